@@ -26,7 +26,7 @@ part "$image" usr-verity- "$tree/medium/usr-verity"
 truncate -s $(($(od -An -t u4 -j 72 -N 4 "$tree/medium/usr-verity") * 4096)) "$tree/medium/usr"
 cp "$image/boot/table" "$image/cmdline" "$tree/medium/"
 
-# place MARKER: where an operator's words go (agent/config/src/medium.rs has size and markers).
+# place MARKER: where an operator's words go (agent/config/src/installer_data.rs has size and markers).
 place() { { printf '%s\n' "$1"; head -c 8M /dev/zero; } | head -c 8M; }
 place 'machined medium 1 boot' >"$tree/medium/operator"
 find "$tree" -exec touch -h -d @0 {} +

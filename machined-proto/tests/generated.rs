@@ -8,7 +8,7 @@
 use std::path::Path;
 
 #[test]
-fn committed_code_is_what_the_protobuf_files_say() {
+fn committed_code_matches_the_protobuf_files() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let descriptors = protox::compile(["machine/v1/machine.proto"], [root.join("proto")])
         .expect("compile the protobuf files");
@@ -26,9 +26,9 @@ fn committed_code_is_what_the_protobuf_files_say() {
         if std::env::var_os("UPDATE").is_some() {
             std::fs::write(&committed, &fresh).expect("write committed file");
         }
-        let kept = std::fs::read(&committed).unwrap_or_default();
+        let committed_bytes = std::fs::read(&committed).unwrap_or_default();
         assert!(
-            kept == fresh,
+            committed_bytes == fresh,
             "{} differs from the protobuf files; run `UPDATE=1 cargo test -p machined-proto`",
             committed.display()
         );

@@ -6,11 +6,11 @@ use std::process::{Child, Command, Stdio};
 
 use anyhow::Context;
 
-use crate::deadline::{Deadline, factor};
+use crate::deadline::{Deadline, slowdown_factor};
 
 /// The result of a finished command.
 #[derive(Debug)]
-pub struct Ran {
+pub struct CommandOutput {
     /// The exit code, or -1 if a signal killed the command.
     pub code: i32,
     /// The captured standard output.
@@ -25,12 +25,15 @@ pub fn run(
     args: &[&str],
     env: &[(&str, &Path)],
     seconds: u64,
-) -> anyhow::Result<Ran> {
+) -> anyhow::Result<CommandOutput> {
     let name = program.file_name().unwrap_or_default().to_string_lossy();
     let what = format!("{name} {}", args.join(" "));
-    let ran = run_quietly(program, args, env, &Deadline::new(seconds, &what))?;
-    eprintln!("$ {what} => {}\n{}{}", ran.code, ran.stdout, ran.stderr);
-    Ok(ran)
+    let output = run_quietly(program, args, env, &Deadline::new(seconds, &what))?;
+    eprintln!(
+        "$ {what} => {}\n{}{}",
+        output.code, output.stdout, output.stderr
+    );
+    Ok(output)
 }
 
 /// Like [`run`], but without logging and under a shared deadline. Use it for polling.
@@ -39,7 +42,7 @@ pub fn run_quietly(
     args: &[&str],
     env: &[(&str, &Path)],
     deadline: &Deadline,
-) -> anyhow::Result<Ran> {
+) -> anyhow::Result<CommandOutput> {
     let mut command = Command::new(program);
     command
         .args(args)
@@ -72,7 +75,7 @@ pub fn run_quietly(
         out.join().unwrap_or_default(),
         err.join().unwrap_or_default(),
     );
-    Ok(Ran {
+    Ok(CommandOutput {
         code: status.code().unwrap_or(-1),
         stdout,
         stderr,
@@ -88,18 +91,18 @@ fn slurp(mut stream: impl std::io::Read) -> String {
 /// Runs the machinectl under test with the test's own config directory. Returns its standard
 /// output, or an error if it fails.
 pub fn machinectl(home: &Path, args: &[&str], seconds: u64) -> anyhow::Result<String> {
-    succeeded("machinectl", args, machinectl_ends(home, args, seconds)?)
+    succeeded("machinectl", args, run_machinectl(home, args, seconds)?)
 }
 
 /// Runs machinectl when this value is dropped or the test process dies, so that an interrupted test
 /// leaves no machines behind.
-pub struct Afterwards(Child);
+pub struct CleanupCommand(Child);
 
-impl Afterwards {
+impl CleanupCommand {
     /// Schedules machinectl to run with these arguments.
     pub fn machinectl(home: &Path, args: &[&str]) -> anyhow::Result<Self> {
         let program = binary("MACHINECTL", "machinectl")?;
-        let waits = Command::new("sh")
+        let child = Command::new("sh")
             .args(["-c", "read -r end; exec \"$0\" \"$@\""])
             .arg(program)
             .args(args)
@@ -109,11 +112,11 @@ impl Afterwards {
             // Use a separate process group, because killing a test kills its whole group.
             .process_group(0)
             .spawn();
-        Ok(Self(waits.context("run sh")?))
+        Ok(Self(child.context("run sh")?))
     }
 }
 
-impl Drop for Afterwards {
+impl Drop for CleanupCommand {
     fn drop(&mut self) {
         drop(self.0.stdin.take());
         match self.0.wait() {
@@ -124,27 +127,27 @@ impl Drop for Afterwards {
 }
 
 /// Like [`machinectl`], but expects the command to fail, and returns its output.
-pub fn machinectl_fails(home: &Path, args: &[&str], seconds: u64) -> anyhow::Result<Ran> {
-    let ran = machinectl_ends(home, args, seconds)?;
+pub fn machinectl_fails(home: &Path, args: &[&str], seconds: u64) -> anyhow::Result<CommandOutput> {
+    let output = run_machinectl(home, args, seconds)?;
     anyhow::ensure!(
-        ran.code != 0,
+        output.code != 0,
         "machinectl {} succeeded, but was expected to fail",
         args.join(" ")
     );
-    Ok(ran)
+    Ok(output)
 }
 
-fn machinectl_ends(home: &Path, args: &[&str], seconds: u64) -> anyhow::Result<Ran> {
+fn run_machinectl(home: &Path, args: &[&str], seconds: u64) -> anyhow::Result<CommandOutput> {
     let env = environment(home);
     let env = env.each_ref().map(|(name, path)| (*name, path.as_path()));
     // Scale the request timeout, so that an emulated machine gets as much guest time to respond as
     // a real machine.
-    let patience = format!("--request-timeout={:.0}s", 30.0 * factor());
-    let told = args.contains(&"--request-timeout");
-    let args = if told {
+    let timeout_flag = format!("--request-timeout={:.0}s", 30.0 * slowdown_factor());
+    let has_timeout = args.contains(&"--request-timeout");
+    let args = if has_timeout {
         args.to_vec()
     } else {
-        [args, &[&patience]].concat()
+        [args, &[&timeout_flag]].concat()
     };
     run(&binary("MACHINECTL", "machinectl")?, &args, &env, seconds)
 }
@@ -194,7 +197,7 @@ pub fn gen_config_to_boot(home: &Path, folder: &str, args: &[&str]) -> anyhow::R
     let out = gen_config(home, folder, args)?;
     if crate::emulated() {
         for entry in std::fs::read_dir(&out)? {
-            spare(&entry?.path())?;
+            disable_slow_features(&entry?.path())?;
         }
     }
     Ok(out)
@@ -202,33 +205,36 @@ pub fn gen_config_to_boot(home: &Path, folder: &str, args: &[&str]) -> anyhow::R
 
 // Flags to turn off under emulation. An emulated machine is too slow for these features, and a
 // cluster with one control plane does not need them (docs/decisions/0008).
-const SPARED: [(&str, &str); 3] = [
+const DISABLED_UNDER_EMULATION: [(&str, &str); 3] = [
     ("apiServer", "enable-priority-and-fairness"),
     ("controllerManager", "leader-elect"),
     ("scheduler", "leader-elect"),
 ];
 
-fn spare(config: &Path) -> anyhow::Result<()> {
+fn disable_slow_features(config: &Path) -> anyhow::Result<()> {
     let mut text = std::fs::read_to_string(config)?;
     if !text.contains("\n  role: controlplane\n") {
         return Ok(());
     }
-    for (component, name) in SPARED {
-        let there = format!("\n  {component}:\n");
+    for (component, name) in DISABLED_UNDER_EMULATION {
+        let section = format!("\n  {component}:\n");
         let argument = format!("    extraArgs: [{{name: {name}, value: \"false\"}}]\n");
         let before = text.clone();
-        text = if text.contains(&there) {
-            text.replacen(&there, &format!("{there}{argument}"), 1)
+        text = if text.contains(&section) {
+            text.replacen(&section, &format!("{section}{argument}"), 1)
         } else {
-            text.replacen("\ncluster:\n", &format!("\ncluster:{there}{argument}"), 1)
+            text.replacen("\ncluster:\n", &format!("\ncluster:{section}{argument}"), 1)
         };
-        anyhow::ensure!(text != before, "the generated config does not have the expected layout");
+        anyhow::ensure!(
+            text != before,
+            "the generated config does not have the expected layout"
+        );
     }
     crate::put(config, &text)
 }
 
 /// Generates the enrollment bundle (trust anchor) that the named machine is given before boot.
-pub fn enrolment(home: &Path, folder: &Path, name: &str) -> anyhow::Result<Vec<u8>> {
+pub fn gen_enrollment(home: &Path, folder: &Path, name: &str) -> anyhow::Result<Vec<u8>> {
     let secrets = folder.join("secrets.yaml").display().to_string();
     let out = home.join(format!("{name}.enrolment"));
     let path = out.display().to_string();
@@ -237,18 +243,22 @@ pub fn enrolment(home: &Path, folder: &Path, name: &str) -> anyhow::Result<Vec<u
     Ok(std::fs::read(out)?)
 }
 
-fn succeeded(program: &str, args: &[&str], ran: Ran) -> anyhow::Result<String> {
+fn succeeded(program: &str, args: &[&str], output: CommandOutput) -> anyhow::Result<String> {
     anyhow::ensure!(
-        ran.code == 0,
+        output.code == 0,
         "{program} {} exited with code {}:\n{}",
         args.join(" "),
-        ran.code,
-        ran.stderr
+        output.code,
+        output.stderr
     );
-    Ok(ran.stdout)
+    Ok(output.stdout)
 }
 
 pub(crate) fn binary(variable: &str, name: &str) -> anyhow::Result<PathBuf> {
     let path = std::env::var_os(variable).map(PathBuf::from);
-    path.ok_or_else(|| anyhow::anyhow!("{variable} must be set to the path of the {name} under test: run `just test`"))
+    path.ok_or_else(|| {
+        anyhow::anyhow!(
+            "{variable} must be set to the path of the {name} under test: run `just test`"
+        )
+    })
 }

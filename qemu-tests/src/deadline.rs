@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 const REFERENCE: Duration = Duration::from_millis(120);
 
 /// Returns how much slower this host currently is than the reference host, from 1 to 10.
-pub fn factor() -> f64 {
+pub fn slowdown_factor() -> f64 {
     static FACTOR: OnceLock<f64> = OnceLock::new();
     *FACTOR.get_or_init(|| {
         // Use two threads, because a guest has two CPUs. This also detects other load on the host.
@@ -55,7 +55,7 @@ impl Deadline {
     /// Like [`Self::new`], but without logging. Use it for one of many waits whose overall progress
     /// is reported elsewhere.
     pub(crate) fn quiet(seconds: u64, what: impl Into<String>) -> Self {
-        let scaled = Duration::from_secs(seconds).mul_f64(factor());
+        let scaled = Duration::from_secs(seconds).mul_f64(slowdown_factor());
         Self {
             end: Instant::now() + scaled,
             what: what.into(),

@@ -7,19 +7,19 @@ use std::process::{Command, Output, Stdio};
 use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
-use machine_kvm::Host;
+use machine_kvm::KvmProbeCache;
 
 const QEMU: &str = "qemu-system-x86_64";
 
 /// How long an emulated kernel may take to boot on a busy host.
-const EMULATION: Duration = Duration::from_secs(180);
+const EMULATED_BOOT_TIMEOUT: Duration = Duration::from_secs(180);
 
-const EMULATED: &str = "qemu64,+ssse3,+sse4.1,+sse4.2,+popcnt,+cx16,+aes,+pclmulqdq,+sha-ni,\
+const EMULATED_CPU: &str = "qemu64,+ssse3,+sse4.1,+sse4.2,+popcnt,+cx16,+aes,+pclmulqdq,+sha-ni,\
     +bmi1,+bmi2,+movbe,+abm,+rdrand,+rdseed";
 
 /// A unit that regularly sets the guest's clock from its hardware clock, which shows the host's
 /// time.
-const CLOCK: &str = "[Unit]
+const CLOCK_SYNC_UNIT: &str = "[Unit]
 DefaultDependencies=no
 [Service]
 ExecStart=/bin/sh -c 'while sleep 5; do date -u -s @$$(cat /sys/class/rtc/rtc0/since_epoch) >/dev/null; done'
@@ -28,14 +28,14 @@ Restart=always
 
 /// Returns the credential for the unit that keeps an emulated machine's clock correct, or `None`
 /// with KVM.
-pub(crate) fn clock() -> Option<(String, Vec<u8>)> {
+pub(crate) fn clock_sync_credential() -> Option<(String, Vec<u8>)> {
     let name = "systemd.extra-unit.host-clock.service";
-    emulated().then(|| (name.to_owned(), CLOCK.as_bytes().to_vec()))
+    emulated().then(|| (name.to_owned(), CLOCK_SYNC_UNIT.as_bytes().to_vec()))
 }
 
 /// Returns extra kernel arguments. An emulated CPU does not execute speculatively, so it needs no
 /// mitigations.
-pub(crate) fn kernel(clock: bool) -> &'static str {
+pub(crate) fn kernel_arguments(clock: bool) -> &'static str {
     match (emulated(), clock) {
         (false, _) => "",
         (true, true) => "mitigations=off systemd.wants=host-clock.service",
@@ -57,7 +57,7 @@ pub(crate) fn accelerator() -> &'static [&'static str] {
             "-smp",
             "1",
             "-cpu",
-            EMULATED,
+            EMULATED_CPU,
         ]
     } else {
         &["-accel", "kvm", "-smp", "2", "-cpu", "host"]
@@ -66,10 +66,10 @@ pub(crate) fn accelerator() -> &'static [&'static str] {
 
 /// Like [`accelerator`], but for a machine that boots through firmware. The firmware polls, which
 /// takes minutes with an instruction-counted clock.
-pub(crate) fn accelerator_of_firmware() -> &'static [&'static str] {
+pub(crate) fn firmware_accelerator() -> &'static [&'static str] {
     if emulated() {
         // With two emulated CPUs, the kernel sometimes hangs while it starts the second.
-        &["-accel", "tcg", "-smp", "1", "-cpu", EMULATED]
+        &["-accel", "tcg", "-smp", "1", "-cpu", EMULATED_CPU]
     } else {
         accelerator()
     }
@@ -82,21 +82,31 @@ pub fn emulated() -> bool {
         let Some(image) = std::env::var_os("MACHINED_IMAGE") else {
             return false;
         };
-        kvm_runs(&Path::new(&image).join("vmlinuz"))
+        kvm_works(&Path::new(&image).join("vmlinuz"))
     })
 }
 
-fn kvm_runs(kernel: &Path) -> bool {
-    let host = Host::of(QEMU);
-    if !Path::new("/dev/kvm").exists() || host.as_ref().is_some_and(Host::runs_none) {
+fn kvm_works(kernel: &Path) -> bool {
+    let host = KvmProbeCache::for_program(QEMU);
+    if !Path::new("/dev/kvm").exists() || host.as_ref().is_some_and(KvmProbeCache::is_known_broken)
+    {
         return false;
     }
-    let works = starts(kernel, &["kvm", "-cpu", "host"], machine_kvm::PATIENCE).is_some();
+    let works = time_test_boot(
+        kernel,
+        &["kvm", "-cpu", "host"],
+        machine_kvm::KVM_PROBE_TIMEOUT,
+    )
+    .is_some();
     if !works
-        && let Some(took) = starts(kernel, &["tcg", "-cpu", EMULATED], EMULATION)
+        && let Some(took) = time_test_boot(
+            kernel,
+            &["tcg", "-cpu", EMULATED_CPU],
+            EMULATED_BOOT_TIMEOUT,
+        )
         && let Some(host) = host
     {
-        host.remember(took);
+        host.record_failure(took);
     }
     eprintln!(
         "KVM {}",
@@ -111,8 +121,8 @@ fn kvm_runs(kernel: &Path) -> bool {
 
 /// Boots a kernel without a root file system, and returns how long it takes to panic and exit QEMU.
 /// This takes seconds if KVM works. Returns `None` if the guest hangs.
-fn starts(kernel: &Path, accelerator: &[&str], limit: Duration) -> Option<Duration> {
-    let began = Instant::now();
+fn time_test_boot(kernel: &Path, accelerator: &[&str], limit: Duration) -> Option<Duration> {
+    let started = Instant::now();
     let machine = "-M q35 -m 512 -nodefaults -display none -serial stdio -no-reboot";
     let probe = Command::new("timeout")
         .args([&limit.as_secs().to_string(), QEMU, "-accel"])
@@ -127,5 +137,5 @@ fn starts(kernel: &Path, accelerator: &[&str], limit: Duration) -> Option<Durati
     let panics = |output: &Output| {
         output.status.success() && String::from_utf8_lossy(&output.stdout).contains("Kernel panic")
     };
-    probe.ok().filter(panics).map(|_| began.elapsed())
+    probe.ok().filter(panics).map(|_| started.elapsed())
 }

@@ -25,26 +25,26 @@ mod vm;
 mod web;
 
 pub use command::{
-    Afterwards, Ran, apply, enrolment, gen_config, gen_config_to_boot, kubectl, machinectl,
-    machinectl_fails, run, run_quietly,
+    CleanupCommand, CommandOutput, apply, gen_config, gen_config_to_boot, gen_enrollment, kubectl,
+    machinectl, machinectl_fails, run, run_quietly,
 };
-pub use deadline::{Deadline, factor};
+pub use deadline::{Deadline, slowdown_factor};
 pub use emulation::emulated;
 pub use hypervisor::Hypervisor;
 pub use local::LocalCluster;
 pub use lone::{
-    booted, bootstrap_cluster, lone_control_plane, ready_kubeconfig, restore_ready_cluster,
-    restore_unconfigured, reusable_control_plane, settled,
+    boot_until, bootstrap_cluster, lone_control_plane, ready_kubeconfig, restore_ready_cluster,
+    restore_unconfigured, reusable_control_plane, wait_until_settled,
 };
 pub use pods::{pods_ready, until_kubectl_prints};
-pub use registry::{Pushed, Registry, peer};
-pub use releases::{UPGRADED, release, upgradable, upgrade};
-pub use requests::Requests;
-pub use seed::{add_static_address, seed_in_a_drive, seed_on_a_disk};
+pub use registry::{PushedImage, Registry, peer_script};
+pub use releases::{UPGRADE_TIMEOUT, boot_upgradable, release, upgrade};
+pub use requests::ApiRequests;
+pub use seed::{add_static_address, create_seed_disk, create_seed_iso};
 pub use server::{Server, empty_disk};
 pub use snapshot::cached_files;
 pub use storage::Storage;
-pub use vm::{Image, Lan, Machine, REGISTRY, Spec, Workshop};
+pub use vm::{Image, Lan, Machine, REGISTRY, Spec, TestDir};
 pub use web::serve;
 
 /// Writes a test file, without syncing it to disk.

@@ -4,17 +4,17 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Context;
 
-use crate::{Afterwards, Image, kubectl, machinectl};
+use crate::{CleanupCommand, Image, kubectl, machinectl};
 
 /// The timeout for a command that waits for several emulated machines.
-const LONG: u64 = 3600;
+const TIMEOUT_SECONDS: u64 = 3600;
 
 /// A local cluster whose machines are destroyed when this value is dropped.
 pub struct LocalCluster<'a> {
     /// The test's directory.
     pub home: &'a Path,
     name: &'static str,
-    _destroyed: Afterwards,
+    _cleanup: CleanupCommand,
 }
 
 impl<'a> LocalCluster<'a> {
@@ -23,7 +23,7 @@ impl<'a> LocalCluster<'a> {
         Ok(Self {
             home,
             name,
-            _destroyed: Afterwards::machinectl(home, &["cluster", "destroy", name])?,
+            _cleanup: CleanupCommand::machinectl(home, &["cluster", "destroy", name])?,
         })
     }
 
@@ -34,7 +34,7 @@ impl<'a> LocalCluster<'a> {
         image: &Image,
         control_planes: usize,
         workers: usize,
-        more: &[&str],
+        extra_args: &[&str],
     ) -> anyhow::Result<()> {
         let create = [
             "cluster",
@@ -45,12 +45,12 @@ impl<'a> LocalCluster<'a> {
             &format!("--control-planes={control_planes}"),
             &format!("--workers={workers}"),
         ];
-        self.machinectl(&[&create, more].concat()).map(drop)
+        self.machinectl(&[&create, extra_args].concat()).map(drop)
     }
 
     /// Runs machinectl with the cluster's context.
     pub fn machinectl(&self, args: &[&str]) -> anyhow::Result<String> {
-        machinectl(self.home, args, LONG)
+        machinectl(self.home, args, TIMEOUT_SECONDS)
     }
 
     /// Returns the path of the administrator's kubeconfig.
@@ -63,10 +63,15 @@ impl<'a> LocalCluster<'a> {
     pub fn kubectl(&self, at: &str, args: &[&str]) -> anyhow::Result<String> {
         let list = self.machinectl(&["cluster", "list", "-o", "json"])?;
         let list: serde_json::Value = serde_json::from_str(&list)?;
-        let machines = list[0]["machines"].as_array().context("`cluster list` shows no machines")?;
+        let machines = list[0]["machines"]
+            .as_array()
+            .context("`cluster list` shows no machines")?;
         let machine = machines.iter().find(|m| m["name"] == at);
         let address = machine.and_then(|m| m["kubernetesApi"].as_str());
-        let server = format!("https://{}", address.context("the cluster has no such machine with an API server")?);
+        let server = format!(
+            "https://{}",
+            address.context("the cluster has no such machine with an API server")?
+        );
         kubectl(
             &self.kubeconfig(),
             &[&["--server", &server], args].concat(),

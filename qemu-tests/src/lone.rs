@@ -5,7 +5,8 @@ use std::path::{Path, PathBuf};
 use crate::command::binary;
 use crate::snapshot::{self, Key};
 use crate::{
-    Image, Machine, Spec, Workshop, emulated, enrolment, gen_config_to_boot, kubectl, machinectl,
+    Image, Machine, Spec, TestDir, emulated, gen_config_to_boot, gen_enrollment, kubectl,
+    machinectl,
 };
 
 /// Generates the cluster's configs. Returns their directory and the VM spec, which includes the
@@ -32,7 +33,7 @@ fn generate_documents(home: &Path) -> anyhow::Result<()> {
                  --node-subnets 10.0.2.0/24 --allow-scheduling-on-control-planes";
     let words: Vec<_> = words.split_whitespace().collect();
     let demo = gen_config_to_boot(home, "demo", &words)?;
-    enrolment(home, &demo, "cp1").map(drop)
+    gen_enrollment(home, &demo, "cp1").map(drop)
 }
 
 fn documents_and_spec(home: &Path) -> anyhow::Result<(PathBuf, Spec)> {
@@ -48,8 +49,8 @@ fn documents_and_spec(home: &Path) -> anyhow::Result<(PathBuf, Spec)> {
 
 /// Boots the machine and waits for a console line that contains `words`. Returns the machine and
 /// the value for `-n`.
-pub fn booted(
-    (image, shop): (&Image, &Workshop),
+pub fn boot_until(
+    (image, shop): (&Image, &TestDir),
     spec: &Spec,
     words: &str,
 ) -> anyhow::Result<(Machine, String)> {
@@ -61,7 +62,7 @@ pub fn booted(
 
 /// Restores a machine that waits for its first config. Returns the machine and the value for `-n`.
 pub fn restore_unconfigured(
-    at: (&Image, &Workshop),
+    at: (&Image, &TestDir),
     spec: &Spec,
 ) -> anyhow::Result<(Machine, String)> {
     let machine = snapshot::restore(at, spec, Key::new("unconfigured"), |machine| {
@@ -76,7 +77,7 @@ fn node_argument(spec: &Spec, machine: &Machine) -> String {
 }
 
 /// Waits until the machine's state matches its config.
-pub fn settled(home: &Path, node: &str) -> anyhow::Result<()> {
+pub fn wait_until_settled(home: &Path, node: &str) -> anyhow::Result<()> {
     let status = ["status", "-n", node, "--wait", "--timeout", "10h"];
     machinectl(home, &status, 1200).map(drop)
 }
@@ -103,9 +104,12 @@ pub fn bootstrap_cluster(
 ) -> anyhow::Result<PathBuf> {
     let config = config.display().to_string();
     machinectl(home, &["apply-config", "-n", node, "-f", &config], 60)?;
-    machine.console("cp1 is serving the machine API with config generation 1", 120)?;
+    machine.console(
+        "cp1 is serving the machine API with config generation 1",
+        120,
+    )?;
     machinectl(home, &["bootstrap", "-n", node], 60)?;
-    settled(home, node)?;
+    wait_until_settled(home, node)?;
     ready_kubeconfig(home, machine, node)
 }
 
@@ -113,7 +117,7 @@ pub fn bootstrap_cluster(
 ///
 /// Returns the machine, the value for `-n` and a kubeconfig. Use it with [`reusable_control_plane`].
 pub fn restore_ready_cluster(
-    (image, shop): (&Image, &Workshop),
+    (image, shop): (&Image, &TestDir),
     spec: &Spec,
     config: &Path,
 ) -> anyhow::Result<(Machine, String, PathBuf)> {

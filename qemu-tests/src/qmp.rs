@@ -24,7 +24,7 @@ impl Channel {
     /// Connects to a QEMU monitor and enters command mode.
     pub(crate) fn monitor(socket: &Path) -> anyhow::Result<Self> {
         let mut monitor = Self::open(socket)?;
-        monitor.ask("qmp_capabilities", &json!({}))?;
+        monitor.execute("qmp_capabilities", &json!({}))?;
         Ok(monitor)
     }
 
@@ -54,11 +54,12 @@ impl Channel {
         }
     }
 
-    pub(crate) fn ask(&mut self, command: &str, arguments: &Value) -> anyhow::Result<Value> {
+    pub(crate) fn execute(&mut self, command: &str, arguments: &Value) -> anyhow::Result<Value> {
         self.send(command, arguments)?;
-        let answers = |said: &Value| said.get("return").or(said.get("error")).is_some();
-        let mut answer = self.next(&format!("the response to {command}"), answers)?;
-        ensure!(answer["error"].is_null(), "{}", answer["error"]["desc"]);
-        Ok(answer["return"].take())
+        let is_response =
+            |message: &Value| message.get("return").or(message.get("error")).is_some();
+        let mut response = self.next(&format!("the response to {command}"), is_response)?;
+        ensure!(response["error"].is_null(), "{}", response["error"]["desc"]);
+        Ok(response["return"].take())
     }
 }

@@ -14,12 +14,12 @@ pub struct Registry {
     child: Child,
     /// The port on 127.0.0.1.
     pub port: u16,
-    images: Vec<Pushed>,
+    images: Vec<PushedImage>,
 }
 
 /// An image in the registry.
 #[derive(Debug, Clone)]
-pub struct Pushed {
+pub struct PushedImage {
     /// The repository name, without the host.
     pub name: String,
     /// The image tag.
@@ -30,7 +30,7 @@ pub struct Pushed {
 
 /// Returns the path of a script in `image/peer`. These scripts build the things that users supply
 /// in addition to the node image.
-pub fn peer(script: &str) -> PathBuf {
+pub fn peer_script(script: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR"))
         .join("../image/peer")
         .join(script)
@@ -38,7 +38,7 @@ pub fn peer(script: &str) -> PathBuf {
 
 impl Registry {
     /// Starts a registry with container images built from the node image's binaries.
-    pub fn filled(home: &Path, image: &Image) -> anyhow::Result<Self> {
+    pub fn with_node_binaries(home: &Path, image: &Image) -> anyhow::Result<Self> {
         let kubernetes = std::env::var("KUBERNETES_BINARIES")
             .context("KUBERNETES_BINARIES is not set: run the tests with `just`")?;
         let folder = image.folder().display().to_string();
@@ -62,21 +62,30 @@ impl Registry {
             port,
             images: Vec::new(),
         };
-        registry.listens()?;
+        registry.wait_until_listening()?;
         let at = format!("http://127.0.0.1:{port}");
-        let made = run(&peer(script), &[words, &[&at]].concat(), &[], 300)?;
-        ensure!(made.code == 0, "{script} failed: {}", made.stderr);
-        registry.images = made.stdout.lines().filter_map(pushed).collect();
+        let output = run(&peer_script(script), &[words, &[&at]].concat(), &[], 300)?;
+        ensure!(output.code == 0, "{script} failed: {}", output.stderr);
+        registry.images = output
+            .stdout
+            .lines()
+            .filter_map(parse_pushed_image)
+            .collect();
         Ok(registry)
     }
 
     /// Restarts the registry as a private registry that uses this TLS certificate and requires
     /// authentication.
-    pub fn lock(&mut self, home: &Path, certificate: &str, key: &str) -> anyhow::Result<()> {
+    pub fn make_private(
+        &mut self,
+        home: &Path,
+        certificate: &str,
+        key: &str,
+    ) -> anyhow::Result<()> {
         let files = [
             ("tls.crt", certificate),
             ("tls.key", key),
-            ("htpasswd", PULLER),
+            ("htpasswd", HTPASSWD),
         ];
         let [certificate, key, users] =
             files.map(|(name, _)| home.join(name).display().to_string());
@@ -85,42 +94,42 @@ impl Registry {
         }
         self.child.kill()?;
         self.child.wait()?;
-        let more = format!(
+        let extra_config = format!(
             ", tls: {{certificate: {certificate}, key: {key}}}}}\n\
              auth: {{htpasswd: {{realm: company, path: {users}}}"
         );
-        self.child = serve(home, self.port, &more)?;
-        self.listens()
+        self.child = serve(home, self.port, &extra_config)?;
+        self.wait_until_listening()
     }
 
-    fn listens(&mut self) -> anyhow::Result<()> {
-        let up = Deadline::new(20, "docker-registry to listen");
+    fn wait_until_listening(&mut self) -> anyhow::Result<()> {
+        let deadline = Deadline::new(20, "docker-registry to listen");
         while std::net::TcpStream::connect(("127.0.0.1", self.port)).is_err() {
             let ended = self.child.try_wait()?;
             ensure!(ended.is_none(), "docker-registry exited: {ended:?}");
-            up.left()?;
+            deadline.left()?;
             std::thread::yield_now();
         }
         Ok(())
     }
 
     /// Returns the image whose name ends with `name`.
-    pub fn image(&self, name: &str) -> anyhow::Result<&Pushed> {
+    pub fn image(&self, name: &str) -> anyhow::Result<&PushedImage> {
         let found = self.images.iter().find(|image| image.name.ends_with(name));
         found.with_context(|| format!("no {name} among {:?}", self.images))
     }
 }
 
 /// The htpasswd entry for a private registry. The password is `example-password`.
-const PULLER: &str = "puller:$2b$05$abcdefghijklmnopqrstuutctEcn9jLJdOiC0zNE0sKf5GrTF.I0C\n";
+const HTPASSWD: &str = "puller:$2b$05$abcdefghijklmnopqrstuutctEcn9jLJdOiC0zNE0sKf5GrTF.I0C\n";
 
-fn serve(home: &Path, port: u16, more: &str) -> anyhow::Result<Child> {
+fn serve(home: &Path, port: u16, extra_config: &str) -> anyhow::Result<Child> {
     let (config, store) = (home.join("registry.yml"), home.join("registry"));
     put(
         &config,
         &format!(
             "version: 0.1\nlog: {{level: warn}}\nstorage: {{filesystem: {{rootdirectory: {}}}}}\n\
-             http: {{addr: \"127.0.0.1:{port}\"{more}}}\n",
+             http: {{addr: \"127.0.0.1:{port}\"{extra_config}}}\n",
             store.display()
         ),
     )?;
@@ -135,9 +144,9 @@ fn serve(home: &Path, port: u16, more: &str) -> anyhow::Result<Child> {
     child.context("start docker-registry")
 }
 
-fn pushed(line: &str) -> Option<Pushed> {
+fn parse_pushed_image(line: &str) -> Option<PushedImage> {
     let mut words = line.split_whitespace().map(str::to_owned);
-    Some(Pushed {
+    Some(PushedImage {
         name: words.next()?,
         tag: words.next()?,
         digest: words.next()?,

@@ -4,11 +4,11 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
 
-use crate::{Image, Machine, Server, Spec, Workshop, lone_control_plane, machinectl};
+use crate::{Image, Machine, Server, Spec, TestDir, lone_control_plane, machinectl};
 
 /// The timeout of an upgrade, in seconds. It is also long enough for a machine with emulated
 /// firmware.
-pub const UPGRADED: u64 = 1800;
+pub const UPGRADE_TIMEOUT: u64 = 1800;
 
 /// Returns the path of a release file that `releases.sh` has built.
 pub fn release(name: &str) -> anyhow::Result<String> {
@@ -24,30 +24,36 @@ pub fn release(name: &str) -> anyhow::Result<String> {
 /// afterwards.
 pub fn upgrade(home: &Path, node: &str, version: &str) -> anyhow::Result<()> {
     let release = release(version)?;
-    let said = machinectl(home, &["upgrade", &release, "-n", node], UPGRADED)?;
-    ensure!(said.contains(&format!("healthy on version {version}")), "{said}");
+    let output = machinectl(home, &["upgrade", &release, "-n", node], UPGRADE_TIMEOUT)?;
+    ensure!(
+        output.contains(&format!("healthy on version {version}")),
+        "{output}"
+    );
     Ok(())
 }
 
 /// Boots a control plane through UEFI firmware, on the image's version, and applies its config.
 /// Returns the machine, its `-n` argument and the config's path.
-pub fn upgradable(
+pub fn boot_upgradable(
     image: &Image,
-    shop: &Workshop,
+    test_dir: &TestDir,
     server: Server,
 ) -> anyhow::Result<(Machine, String, PathBuf)> {
-    let home = shop.path();
+    let home = test_dir.path();
     let (demo, spec) = lone_control_plane(home)?;
     let spec = Spec {
         server: Some(server),
         restarts: true,
         ..spec
     };
-    let machine = Machine::boot(image, shop, &spec)?;
+    let machine = Machine::boot(image, test_dir, &spec)?;
     machine.console("machined: maintenance", 300)?;
     let (node, config) = (format!("cp1={}", machine.api), demo.join("cp1.yaml"));
     let path = config.display().to_string();
     machinectl(home, &["apply-config", "-n", &node, "-f", &path], 60)?;
-    machine.console("cp1 is serving the machine API with config generation 1", 300)?;
+    machine.console(
+        "cp1 is serving the machine API with config generation 1",
+        300,
+    )?;
     Ok((machine, node, config))
 }

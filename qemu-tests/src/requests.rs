@@ -12,7 +12,7 @@ use crate::{Deadline, LocalCluster, apply};
 ///
 /// The counters are stored on the node, so the pod that replaces it after a drain continues from
 /// the same counts.
-const ASKS: &str = r#"
+const CLIENT_MANIFEST: &str = r#"
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRoleBinding
 metadata: {name: asks}
@@ -70,50 +70,67 @@ spec:
 
 /// A stream of API requests. It runs for as long as the cluster exists, except while the worker is
 /// drained.
-pub struct Requests<'a>(&'a LocalCluster<'a>);
+pub struct ApiRequests<'a>(&'a LocalCluster<'a>);
 
-impl<'a> Requests<'a> {
+impl<'a> ApiRequests<'a> {
     /// Creates the client pod.
-    pub fn begin(cluster: &'a LocalCluster<'a>) -> anyhow::Result<Self> {
-        apply(cluster.home, &cluster.kubeconfig(), "asks.yaml", ASKS)?;
+    pub fn start(cluster: &'a LocalCluster<'a>) -> anyhow::Result<Self> {
+        apply(
+            cluster.home,
+            &cluster.kubeconfig(),
+            "asks.yaml",
+            CLIENT_MANIFEST,
+        )?;
         Ok(Self(cluster))
     }
 
     /// Runs `work`, and fails if any API request failed in the meantime or too few were sent.
-    pub fn outlast<T>(&self, work: impl FnOnce() -> anyhow::Result<T>) -> anyhow::Result<T> {
+    pub fn expect_no_failures_during<T>(
+        &self,
+        work: impl FnOnce() -> anyhow::Result<T>,
+    ) -> anyhow::Result<T> {
         let before = self.counts()?;
-        let done = work()?;
+        let result = work()?;
         let after = self.counts()?;
-        let good = after.0.checked_sub(before.0).context("the request counter was reset")?;
-        let failed = after.1.checked_sub(before.1).context("the failure counter was reset")?;
-        ensure!(good > 100, "only {good} requests succeeded");
+        let succeeded = after
+            .0
+            .checked_sub(before.0)
+            .context("the request counter was reset")?;
+        let failed = after
+            .1
+            .checked_sub(before.1)
+            .context("the failure counter was reset")?;
+        ensure!(succeeded > 100, "only {succeeded} requests succeeded");
         ensure!(
             failed == 0,
-            "{failed} requests failed and {good} succeeded: {}",
+            "{failed} requests failed and {succeeded} succeeded: {}",
             self.failures()?
         );
-        eprintln!("{good} requests succeeded, none failed");
-        Ok(done)
+        eprintln!("{succeeded} requests succeeded, none failed");
+        Ok(result)
     }
 
     /// Returns the numbers of successful and of failed requests.
     fn counts(&self) -> anyhow::Result<(u64, u64)> {
         let deadline = Deadline::new(900, "the client pod to log its request counts");
         loop {
-            let said = self.0.kubectl("cp1", &["logs", "asks-0", "--tail=1"]);
-            if let Some(counts) = said.iter().find_map(|said| said.strip_prefix("asked ")) {
-                let (good, failed) = counts.trim().split_once(' ').context("the log line has only one count")?;
-                return Ok((good.parse()?, failed.parse()?));
+            let log = self.0.kubectl("cp1", &["logs", "asks-0", "--tail=1"]);
+            if let Some(counts) = log.iter().find_map(|log| log.strip_prefix("asked ")) {
+                let (succeeded, failed) = counts
+                    .trim()
+                    .split_once(' ')
+                    .context("the log line has only one count")?;
+                return Ok((succeeded.parse()?, failed.parse()?));
             }
-            deadline.left().with_context(|| format!("{said:?}"))?;
+            deadline.left().with_context(|| format!("{log:?}"))?;
             std::thread::sleep(Duration::from_secs(5));
         }
     }
 
     /// Returns the time and the response or error of each failed request.
     fn failures(&self) -> anyhow::Result<String> {
-        let said = self.0.kubectl("cp1", &["logs", "asks-0"])?;
-        let lines = said.lines().filter(|line| line.starts_with("failed at "));
+        let log = self.0.kubectl("cp1", &["logs", "asks-0"])?;
+        let lines = log.lines().filter(|line| line.starts_with("failed at "));
         Ok(lines.collect::<Vec<_>>().join("; "))
     }
 }

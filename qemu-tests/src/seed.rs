@@ -17,15 +17,15 @@ fn run(program: &str, arguments: &[&OsStr]) -> anyhow::Result<()> {
 }
 
 /// Creates a seed ISO with `config` as its user-data, in the same format as `cloud-localds`.
-pub fn seed_in_a_drive(medium: &Path, config: &Path) -> anyhow::Result<()> {
-    let folder = medium.with_extension("files");
+pub fn create_seed_iso(iso: &Path, config: &Path) -> anyhow::Result<()> {
+    let folder = iso.with_extension("files");
     std::fs::create_dir(&folder)?;
     std::fs::copy(config, folder.join("user-data"))?;
     put(&folder.join("meta-data"), "instance-id: cp1\n")?;
-    let words = "-as mkisofs -quiet -V cidata -J -r -o";
-    let mut words: Vec<&OsStr> = words.split(' ').map(OsStr::new).collect();
-    words.extend([medium.as_os_str(), folder.as_os_str()]);
-    run("xorriso", &words)
+    let args = "-as mkisofs -quiet -V cidata -J -r -o";
+    let mut args: Vec<&OsStr> = args.split(' ').map(OsStr::new).collect();
+    args.extend([iso.as_os_str(), folder.as_os_str()]);
+    run("xorriso", &args)
 }
 
 /// Adds a `network-config` in Proxmox's format to a seed disk. It gives the machine's NIC this static address.
@@ -45,10 +45,13 @@ pub fn add_static_address(disk: &Path, address: &str) -> anyhow::Result<()> {
 }
 
 /// Creates a FAT seed disk. Its label is in upper case (`CIDATA`), which is specific to FAT.
-pub fn seed_on_a_disk(disk: &Path, user_data: &Path) -> anyhow::Result<()> {
+pub fn create_seed_disk(disk: &Path, user_data: &Path) -> anyhow::Result<()> {
     std::fs::File::create(disk)?.set_len(4 << 20)?;
     let label = ["-n".as_ref(), "CIDATA".as_ref(), disk.as_os_str()];
     run("mkfs.vfat", &label)?;
-    let at = ["-i".as_ref(), disk.as_os_str(), user_data.as_os_str()];
-    run("mcopy", &[&at[..], &["::user-data".as_ref()]].concat())
+    let copy_args = ["-i".as_ref(), disk.as_os_str(), user_data.as_os_str()];
+    run(
+        "mcopy",
+        &[&copy_args[..], &["::user-data".as_ref()]].concat(),
+    )
 }

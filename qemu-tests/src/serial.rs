@@ -11,7 +11,7 @@ use crate::deadline::Deadline;
 struct Shared {
     /// The lines read so far, and whether the console has closed.
     lines: Mutex<(Vec<String>, bool)>,
-    news: Condvar,
+    changed: Condvar,
 }
 
 /// A serial console whose lines are collected by a background thread.
@@ -36,20 +36,20 @@ impl Serial {
                     .unwrap_or_else(PoisonError::into_inner)
                     .0
                     .push(line);
-                shared.news.notify_all();
+                shared.changed.notify_all();
             }
             shared
                 .lines
                 .lock()
                 .unwrap_or_else(PoisonError::into_inner)
                 .1 = true;
-            shared.news.notify_all();
+            shared.changed.notify_all();
         });
         Ok(serial)
     }
 
     /// Returns the number of lines read so far.
-    pub(crate) fn length(&self) -> usize {
+    pub(crate) fn line_count(&self) -> usize {
         self.0
             .lines
             .lock()
@@ -59,7 +59,7 @@ impl Serial {
     }
 
     /// Returns the lines from index `first` on.
-    pub(crate) fn from(&self, first: usize) -> Vec<String> {
+    pub(crate) fn lines_from(&self, first: usize) -> Vec<String> {
         self.0
             .lines
             .lock()
@@ -81,7 +81,7 @@ impl Serial {
             let left = deadline.left()?;
             lines = self
                 .0
-                .news
+                .changed
                 .wait_timeout(lines, left)
                 .unwrap_or_else(PoisonError::into_inner)
                 .0;

@@ -10,33 +10,33 @@ use anyhow::{Context, ensure};
 const FIRMWARE: &str = "/usr/share/OVMF/OVMF_CODE_4M.fd";
 const VARIABLES: &str = "/usr/share/OVMF/OVMF_VARS_4M.fd";
 /// The firmware build that enforces Secure Boot.
-const STRICT: &str = "/usr/share/OVMF/OVMF_CODE_4M.secboot.fd";
+const SECURE_BOOT_FIRMWARE: &str = "/usr/share/OVMF/OVMF_CODE_4M.secboot.fd";
 
 /// The owner GUID of the keys that are enrolled in the firmware.
-const OWNER: &str = "a0baa8a3-041d-48a8-bc87-c36d121b5e3d";
+const KEY_OWNER: &str = "a0baa8a3-041d-48a8-bc87-c36d121b5e3d";
 
 /// The hardware options of a machine that boots through UEFI firmware.
 #[derive(Debug, Clone, Default)]
 pub struct Server {
     /// A disk image or installer image (`*.iso`) attached by USB. The firmware boots it if the
     /// system disk is not bootable.
-    pub stick: Option<PathBuf>,
+    pub usb_stick: Option<PathBuf>,
     /// Whether an emulated server's clock counts instructions (`-icount`), as on machines without firmware. The server boots more
     /// slowly, but timeouts inside it do not expire on a busy host.
-    pub own_time: bool,
+    pub instruction_clock: bool,
     /// Whether the server has no TPM. By default it has a software TPM.
     pub without_tpm: bool,
     /// A second NVMe disk, whose serial number is `data`.
     pub data: Option<PathBuf>,
     /// Whether the firmware boots from the network if the system disk is not bootable. The boot
     /// file's URL points to [`crate::Spec::registry`].
-    pub net: bool,
+    pub network_boot: bool,
     /// Whether the system disk has 4096-byte logical and physical sectors.
     pub large_sectors: bool,
     /// Whether the disk and the NIC are virtio devices, as on Proxmox and libvirt.
     pub virtio: bool,
     /// Enables Secure Boot, with this certificate as the only trusted one.
-    pub known: Option<PathBuf>,
+    pub secure_boot_certificate: Option<PathBuf>,
 }
 
 impl Server {
@@ -45,28 +45,29 @@ impl Server {
     pub(crate) fn firmware(&self, disk: &Path) -> anyhow::Result<Vec<String>> {
         let variables = disk.with_extension("vars");
         if !variables.exists() {
-            std::fs::copy(VARIABLES, &variables).context("cannot copy the UEFI variables: is Debian's ovmf package installed?")?;
-            if let Some(known) = &self.known {
-                enrol(known, &variables)?;
+            std::fs::copy(VARIABLES, &variables)
+                .context("cannot copy the UEFI variables: is Debian's ovmf package installed?")?;
+            if let Some(certificate) = &self.secure_boot_certificate {
+                enroll_certificate(certificate, &variables)?;
             }
         }
         let flash = |unit: u8, rest: String| {
             let drive = format!("if=pflash,format=raw,unit={unit},{rest}");
             ["-drive".to_owned(), drive]
         };
-        let (board, firmware) = match self.known {
-            Some(_) => ("q35,smm=on", STRICT),
+        let (machine_type, firmware) = match self.secure_boot_certificate {
+            Some(_) => ("q35,smm=on", SECURE_BOOT_FIRMWARE),
             None => ("q35", FIRMWARE),
         };
-        let mut words = vec!["-M".to_owned(), board.to_owned()];
-        if self.known.is_some() {
+        let mut args = vec!["-M".to_owned(), machine_type.to_owned()];
+        if self.secure_boot_certificate.is_some() {
             // Allow only the firmware itself to write the UEFI variables.
             let guard = ["-global", "driver=cfi.pflash01,property=secure,value=on"];
-            words.extend(guard.map(str::to_owned));
+            args.extend(guard.map(str::to_owned));
         }
-        words.extend(flash(0, format!("readonly=on,file={firmware}")));
-        words.extend(flash(1, format!("file={}", variables.display())));
-        Ok(words)
+        args.extend(flash(0, format!("readonly=on,file={firmware}")));
+        args.extend(flash(1, format!("file={}", variables.display())));
+        Ok(args)
     }
 
     /// Returns the QEMU arguments for the devices. They refer to the netdev `net` and the drive
@@ -75,7 +76,7 @@ impl Server {
         let disk = "nvme,drive=disk,serial=disk,bootindex=1";
         let large = format!("{disk},logical_block_size=4096,physical_block_size=4096");
         let disk = if self.large_sectors { &large } else { disk };
-        let devices: &[&str] = match (self.virtio, self.net) {
+        let devices: &[&str] = match (self.virtio, self.network_boot) {
             (true, _) => &[
                 "virtio-scsi-pci",
                 "scsi-hd,drive=disk,bootindex=1",
@@ -84,49 +85,54 @@ impl Server {
             (false, true) => &[disk, "e1000e,netdev=net,bootindex=2"],
             (false, false) => &[disk, "e1000e,netdev=net"],
         };
-        let words = devices.iter().flat_map(|device| ["-device", device]);
-        let mut words: Vec<String> = words.map(str::to_owned).collect();
-        if let Some(stick) = &self.stick {
+        let args = devices.iter().flat_map(|device| ["-device", device]);
+        let mut args: Vec<String> = args.map(str::to_owned).collect();
+        if let Some(stick) = &self.usb_stick {
             // An ISO is a raw file, not qcow2, and must not be modified.
-            let plain = if stick.extension().is_some_and(|kind| kind == "iso") {
+            let raw_options = if stick.extension().is_some_and(|kind| kind == "iso") {
                 ",format=raw,snapshot=on"
             } else {
                 ""
             };
-            let drive = format!("if=none,id=stick,file={}{plain}", stick.display());
+            let drive = format!("if=none,id=stick,file={}{raw_options}", stick.display());
             let device = "usb-storage,drive=stick,bootindex=2";
             let usb = ["-device", "qemu-xhci", "-drive", &drive, "-device", device];
-            words.extend(usb.map(str::to_owned));
+            args.extend(usb.map(str::to_owned));
         }
         if let Some(data) = &self.data {
             let drive = format!("if=none,id=data,file={}", data.display());
             let disk = ["-drive", &drive, "-device", "nvme,drive=data,serial=data"];
-            words.extend(disk.map(str::to_owned));
+            args.extend(disk.map(str::to_owned));
         }
-        words
+        args
     }
 }
 
 /// Enrolls the certificate as the firmware's only Secure Boot key (PK, KEK and db).
-fn enrol(known: &Path, variables: &Path) -> anyhow::Result<()> {
+fn enroll_certificate(certificate: &Path, variables: &Path) -> anyhow::Result<()> {
     let mut command = Command::new("virt-fw-vars");
     command.args(["--loglevel", "warning", "--secure-boot"]);
-    for place in ["--set-pk", "--add-kek", "--add-db"] {
-        command.args([place, OWNER]).arg(known);
+    for option in ["--set-pk", "--add-kek", "--add-db"] {
+        command.args([option, KEY_OWNER]).arg(certificate);
     }
-    let made = command.arg("--inplace").arg(variables).status();
-    let made = made.context("cannot run virt-fw-vars: install it with `.ci/tool virt-firmware`")?;
-    ensure!(made.success(), "virt-fw-vars: {made}");
+    let status = command.arg("--inplace").arg(variables).status();
+    let status =
+        status.context("cannot run virt-fw-vars: install it with `.ci/tool virt-firmware`")?;
+    ensure!(status.success(), "virt-fw-vars: {status}");
     Ok(())
 }
 
 /// Creates an empty 12 GB qcow2 disk.
 pub fn empty_disk(path: &Path) -> anyhow::Result<()> {
-    let made = Command::new("qemu-img")
+    let status = Command::new("qemu-img")
         .args(["create", "-q", "-f", "qcow2"])
         .arg(path)
         .arg("12G")
         .status()?;
-    ensure!(made.success(), "qemu-img create {} failed", path.display());
+    ensure!(
+        status.success(),
+        "qemu-img create {} failed",
+        path.display()
+    );
     Ok(())
 }

@@ -11,7 +11,7 @@ use crate::deadline::Deadline;
 use crate::serial::Serial;
 
 /// The kernel argument that starts the shell's unit.
-pub(crate) const KERNEL: &str = "systemd.wants=story-shell.service";
+pub(crate) const KERNEL_ARGUMENT: &str = "systemd.wants=story-shell.service";
 
 // The unit has no default dependencies, so the shell also runs if the boot is stuck.
 const UNIT: &str = "[Unit]
@@ -38,7 +38,7 @@ pub(crate) fn arguments(socket: &Path) -> Vec<String> {
 }
 
 /// The warning that the shell prints when it starts without a controlling terminal.
-const BEGINS: &str = "job control turned off";
+const STARTUP_MESSAGE: &str = "job control turned off";
 
 /// The host's connection to the shell.
 pub(crate) struct Shell {
@@ -59,7 +59,7 @@ impl Shell {
             std::thread::yield_now();
         };
         let greeting = if resumed {
-            format!("{BEGINS}\n")
+            format!("{STARTUP_MESSAGE}\n")
         } else {
             String::new()
         };
@@ -74,9 +74,9 @@ impl Shell {
 
     /// Waits until the shell has started more than `before` times, which means that the machine has
     /// rebooted.
-    pub(crate) fn anew(&self, before: usize, seconds: u64) -> anyhow::Result<()> {
+    pub(crate) fn wait_for_restart(&self, before: usize, seconds: u64) -> anyhow::Result<()> {
         let deadline = Deadline::new(seconds, "the machine's next boot");
-        while self.starts() <= before {
+        while self.start_count() <= before {
             deadline.left()?;
             std::thread::sleep(std::time::Duration::from_millis(200));
         }
@@ -84,24 +84,30 @@ impl Shell {
     }
 
     /// Returns how many times the shell has started.
-    pub(crate) fn starts(&self) -> usize {
-        let said = self.serial.from(0);
-        said.iter().filter(|line| line.contains(BEGINS)).count()
+    pub(crate) fn start_count(&self) -> usize {
+        let output = self.serial.lines_from(0);
+        output
+            .iter()
+            .filter(|line| line.contains(STARTUP_MESSAGE))
+            .count()
     }
 
     /// Runs a command and returns its output. The end marker is typed with quotes inside it, so
     /// that the terminal's echo of the command does not match it.
     pub(crate) fn run(&mut self, command: &str, seconds: u64) -> anyhow::Result<String> {
         self.count += 1;
-        let (count, first) = (self.count, self.serial.length());
+        let (count, first) = (self.count, self.serial.line_count());
         let deadline = Deadline::new(seconds, format!("a command in the guest: {command}"));
         // Input is lost if it is sent before the shell has started.
-        self.serial.wait(BEGINS, &deadline)?;
+        self.serial.wait(STARTUP_MESSAGE, &deadline)?;
         writeln!(self.stream, "{command}; echo EN\"\"D-{count}-$?.")?;
         let end = self.serial.wait(&format!("END-{count}-"), &deadline)?;
-        let said = self.serial.from(first).join("\n");
-        eprintln!("# {command}\n{said}");
-        ensure!(end.contains("-0."), "command failed in the guest: {command}: {said}");
-        Ok(said)
+        let output = self.serial.lines_from(first).join("\n");
+        eprintln!("# {command}\n{output}");
+        ensure!(
+            end.contains("-0."),
+            "command failed in the guest: {command}: {output}"
+        );
+        Ok(output)
     }
 }

@@ -16,7 +16,7 @@ use self::cache::Cache;
 pub(crate) use self::cache::Key;
 use crate::qmp::Channel;
 use crate::vm::Resume;
-use crate::{Deadline, Image, Machine, Spec, Workshop};
+use crate::{Deadline, Image, Machine, Spec, TestDir};
 
 /// The code that decides which devices a machine has and what is done to it before it is saved.
 const HARNESS: [&str; 6] = [
@@ -64,23 +64,23 @@ pub(crate) fn files_by_key(
 /// `state` has to cover all inputs of `prepare`. The machine is always restored, also right after
 /// the snapshot was made, so a test behaves the same with and without a cached snapshot.
 pub(crate) fn restore(
-    (image, shop): (&Image, &Workshop),
+    (image, test_dir): (&Image, &TestDir),
     spec: &Spec,
     state: Key,
     prepare: impl FnOnce(&Machine) -> anyhow::Result<()>,
 ) -> anyhow::Result<Machine> {
     let key = with_host(with_image(with_spec(state, spec)?, image)?)?;
-    let entry = Cache::machines(shop.path()).get_or_create(key, |folder| {
+    let entry = Cache::machines(test_dir.path()).get_or_create(key, |folder| {
         eprintln!(
             "no snapshot matches this image and config: booting {} to make one",
             spec.name
         );
-        let machine = Machine::boot(image, shop, spec)?;
+        let machine = Machine::boot(image, test_dir, spec)?;
         prepare(&machine)?;
-        save(machine, shop, spec, folder)
+        save(machine, test_dir, spec, folder)
     })?;
     let started = Instant::now();
-    match load(image, shop, spec, &entry.path()) {
+    match load(image, test_dir, spec, &entry.path()) {
         Ok(machine) => {
             let seconds = started.elapsed().as_secs_f64();
             eprintln!("restored {} from a snapshot in {seconds:.1} s", spec.name);
@@ -148,37 +148,42 @@ fn with_host(key: Key) -> anyhow::Result<Key> {
     Ok(HARNESS.iter().fold(key, Key::with))
 }
 
-fn save(mut machine: Machine, shop: &Workshop, spec: &Spec, folder: &Path) -> anyhow::Result<()> {
+fn save(
+    mut machine: Machine,
+    test_dir: &TestDir,
+    spec: &Spec,
+    folder: &Path,
+) -> anyhow::Result<()> {
     // `load` sets the clock through the shell, so the shell has to be running.
     machine.sh("true", 120)?;
-    let mut monitor = Channel::monitor(&spec.file(shop, "monitor"))?;
-    monitor.ask("stop", &json!({}))?;
+    let mut monitor = Channel::monitor(&spec.file(test_dir, "monitor"))?;
+    monitor.execute("stop", &json!({}))?;
     // QEMU's default limit is 128 MiB/s.
     let unlimited = json!({"max-bandwidth": 1_u64 << 40});
-    monitor.ask("migrate-set-parameters", &unlimited)?;
+    monitor.execute("migrate-set-parameters", &unlimited)?;
     let uri = format!("exec:cat >{}", quoted(&folder.join(MEMORY)));
-    monitor.ask("migrate", &json!({ "uri": uri }))?;
+    monitor.execute("migrate", &json!({ "uri": uri }))?;
     wait_for_migration(&mut monitor, "the snapshot to be saved")?;
     monitor.send("quit", &json!({}))?;
-    machine.ended(60)?;
+    machine.wait_for_exit(60)?;
     for (extension, name) in [("qcow2", DISK), ("serial.log", CONSOLE)] {
-        let file = spec.file(shop, extension);
+        let file = spec.file(test_dir, extension);
         std::fs::copy(&file, folder.join(name))?;
         std::fs::remove_file(&file)?;
     }
     Ok(())
 }
 
-fn load(image: &Image, shop: &Workshop, spec: &Spec, folder: &Path) -> anyhow::Result<Machine> {
-    std::fs::copy(folder.join(DISK), spec.file(shop, "qcow2"))?;
+fn load(image: &Image, test_dir: &TestDir, spec: &Spec, folder: &Path) -> anyhow::Result<Machine> {
+    std::fs::copy(folder.join(DISK), spec.file(test_dir, "qcow2"))?;
     let resume = Resume {
         memory_uri: format!("exec:cat {}", quoted(&folder.join(MEMORY))),
         console: std::fs::read(folder.join(CONSOLE))?,
     };
-    let mut machine = Machine::launch(image, shop, spec, Some(resume))?;
-    let mut monitor = Channel::monitor(&spec.file(shop, "monitor"))?;
+    let mut machine = Machine::launch(image, test_dir, spec, Some(resume))?;
+    let mut monitor = Channel::monitor(&spec.file(test_dir, "monitor"))?;
     wait_for_migration(&mut monitor, "the snapshot to be loaded")?;
-    monitor.ask("cont", &json!({}))?;
+    monitor.execute("cont", &json!({}))?;
     // The guest's clock stopped when the snapshot was saved. Certificates issued since then would not be valid yet.
     let now = SystemTime::UNIX_EPOCH.elapsed()?.as_secs_f64();
     machine.sh(&format!("date -u -s @{now:.3}"), 60)?;
@@ -188,7 +193,7 @@ fn load(image: &Image, shop: &Workshop, spec: &Spec, folder: &Path) -> anyhow::R
 fn wait_for_migration(monitor: &mut Channel, subject: &str) -> anyhow::Result<()> {
     let deadline = Deadline::new(180, subject);
     loop {
-        let migration = monitor.ask("query-migrate", &json!({}))?;
+        let migration = monitor.execute("query-migrate", &json!({}))?;
         match migration["status"].as_str() {
             Some("completed") => return Ok(()),
             Some("failed" | "cancelled") => bail!("waiting for {subject}: {migration}"),
@@ -219,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn the_key_covers_what_the_guest_sees_and_not_host_ports() {
+    fn snapshot_key_covers_guest_visible_settings_but_not_host_ports() {
         let key = |change: fn(&mut Spec)| {
             let mut spec = spec();
             change(&mut spec);
@@ -234,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn the_key_changes_with_every_part_of_the_image() {
+    fn snapshot_key_changes_with_every_image_file() {
         let folder = tempfile::tempdir().unwrap();
         let parts =
             ["cmdline", "vmlinuz", "initrd", "disk.raw"].map(|name| folder.path().join(name));
@@ -254,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn a_machine_with_firmware_is_refused() {
+    fn rejects_snapshots_of_machines_with_uefi_firmware() {
         let spec = Spec {
             server: Some(Server::default()),
             ..spec()

@@ -33,12 +33,12 @@ impl Storage {
             .stdout(Stdio::piped())
             .spawn()
             .context("start unshare")?;
-        let said = child.stdout.take().context("no standard output")?;
+        let stdout = child.stdout.take().context("no standard output")?;
         let storage = Self {
             child,
             export: folder.join("export"),
         };
-        let first = BufReader::new(said).lines().next().transpose()?;
+        let first = BufReader::new(stdout).lines().next().transpose()?;
         ensure!(
             first.is_some(),
             "the storage servers did not start: see {}",
@@ -49,9 +49,9 @@ impl Storage {
 
     /// Returns the QEMU options that forward the NFS and iSCSI ports to the servers, with one
     /// process per connection.
-    pub(crate) fn forward(space: u32) -> String {
+    pub(crate) fn forward(pid: u32) -> String {
         let ports = [2049, 3260].map(|port| {
-            let program = format!("nsenter --net=/proc/{space}/ns/net busybox nc {ADDRESS} {port}");
+            let program = format!("nsenter --net=/proc/{pid}/ns/net busybox nc {ADDRESS} {port}");
             format!(",guestfwd=tcp:{ADDRESS}:{port}-cmd:{program}")
         });
         ports.concat()
@@ -59,7 +59,7 @@ impl Storage {
 
     /// Returns the PID that identifies the servers' network namespace, for
     /// [`crate::Spec::storage`].
-    pub fn space(&self) -> u32 {
+    pub fn namespace_pid(&self) -> u32 {
         self.child.id()
     }
 }

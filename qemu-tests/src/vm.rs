@@ -58,28 +58,32 @@ impl Image {
     /// Creates a copy-on-write disk that contains the image, in its state before the first boot.
     pub fn disk(&self, path: &Path) -> anyhow::Result<()> {
         let base = std::fs::canonicalize(self.file("disk.raw"))?;
-        let made = Command::new("qemu-img")
+        let status = Command::new("qemu-img")
             .args(["create", "-q", "-f", "qcow2", "-F", "raw", "-b"])
             .arg(&base)
             .arg(path)
             .arg("12G")
             .status()?;
-        ensure!(made.success(), "qemu-img create {} failed", path.display());
+        ensure!(
+            status.success(),
+            "qemu-img create {} failed",
+            path.display()
+        );
         Ok(())
     }
 }
 
 /// A test's working directory. If the test fails, the directory is kept and its path is printed.
-pub struct Workshop {
+pub struct TestDir {
     path: PathBuf,
     done: bool,
 }
 
-impl Workshop {
+impl TestDir {
     /// Creates an empty directory for the test with this name.
-    pub fn new(story: &str) -> anyhow::Result<Self> {
-        let above = std::env::var_os("STORY_LOGS").map_or_else(std::env::temp_dir, PathBuf::from);
-        let path = above.join(format!("story-{story}"));
+    pub fn new(name: &str) -> anyhow::Result<Self> {
+        let parent = std::env::var_os("STORY_LOGS").map_or_else(std::env::temp_dir, PathBuf::from);
+        let path = parent.join(format!("story-{name}"));
         if path.exists() {
             std::fs::remove_dir_all(&path)?;
         }
@@ -98,7 +102,7 @@ impl Workshop {
     }
 }
 
-impl Drop for Workshop {
+impl Drop for TestDir {
     fn drop(&mut self) {
         if self.done {
             let _ = std::fs::remove_dir_all(&self.path);
@@ -188,8 +192,8 @@ impl Lan {
 
 impl Spec {
     /// The path of one of the machine's files in the test's folder.
-    pub(crate) fn file(&self, shop: &Workshop, extension: &str) -> PathBuf {
-        shop.path().join(format!("{}.{extension}", self.name))
+    pub(crate) fn file(&self, test_dir: &TestDir, extension: &str) -> PathBuf {
+        test_dir.path().join(format!("{}.{extension}", self.name))
     }
 
     /// Returns the MAC address of the second NIC.
@@ -242,18 +246,18 @@ pub struct Machine {
 impl Machine {
     /// Boots a machine in the test's directory. Its disk is created only if it does not exist, so
     /// booting the same spec again starts the same machine, as after a power cut.
-    pub fn boot(image: &Image, shop: &Workshop, spec: &Spec) -> anyhow::Result<Self> {
-        Self::launch(image, shop, spec, None)
+    pub fn boot(image: &Image, test_dir: &TestDir, spec: &Spec) -> anyhow::Result<Self> {
+        Self::launch(image, test_dir, spec, None)
     }
 
     /// Starts QEMU. With `resume`, QEMU loads a snapshot instead of booting, and stays paused.
     pub(crate) fn launch(
         image: &Image,
-        shop: &Workshop,
+        test_dir: &TestDir,
         spec: &Spec,
         resume: Option<Resume>,
     ) -> anyhow::Result<Self> {
-        let disk = spec.file(shop, "qcow2");
+        let disk = spec.file(test_dir, "qcow2");
         if !disk.exists() {
             image.disk(&disk)?;
         }
@@ -263,7 +267,9 @@ impl Machine {
         command
             .args(["--pdeathsig", "KILL", "qemu-system-x86_64"])
             .args(match &spec.server {
-                Some(server) if !server.own_time => crate::emulation::accelerator_of_firmware(),
+                Some(server) if !server.instruction_clock => {
+                    crate::emulation::firmware_accelerator()
+                }
                 _ => crate::emulation::accelerator(),
             })
             .args(["-m", "4096", "-nodefaults"]);
@@ -275,13 +281,19 @@ impl Machine {
         let append = format!(
             "{} {} {}",
             spec.append,
-            crate::emulation::kernel(spec.clock.is_none()),
-            if spec.shell { crate::shell::KERNEL } else { "" }
+            crate::emulation::kernel_arguments(spec.clock.is_none()),
+            if spec.shell {
+                crate::shell::KERNEL_ARGUMENT
+            } else {
+                ""
+            }
         );
         match &spec.server {
             Some(server) => {
                 command.args(server.firmware(&disk)?);
-                let file = shop.path().join(format!("{}-cmdline.smbios", spec.name));
+                let file = test_dir
+                    .path()
+                    .join(format!("{}-cmdline.smbios", spec.name));
                 put(
                     &file,
                     &format!("io.systemd.stub.kernel-cmdline-extra={append}"),
@@ -333,27 +345,31 @@ impl Machine {
             // only one connection.
             forward += &format!(",guestfwd=tcp:10.0.2.100:5000-cmd:busybox nc 127.0.0.1 {port}");
         }
-        if let Some(space) = spec.storage {
-            forward += &crate::storage::Storage::forward(space);
+        if let Some(pid) = spec.storage {
+            forward += &crate::storage::Storage::forward(pid);
         }
-        if spec.server.as_ref().is_some_and(|server| server.net) {
+        if spec
+            .server
+            .as_ref()
+            .is_some_and(|server| server.network_boot)
+        {
             forward += &format!(",bootfile={REGISTRY}/medium.efi");
         }
         command.args(["-netdev", &forward]);
         if let Some(Lan { port, standby }) = spec.lan {
             let lan = format!("socket,id=lan,mcast=239.255.80.79:{port},localaddr=127.0.0.1");
             let standby = if standby { "on" } else { "off" };
-            let card = format!(
+            let nic = format!(
                 "virtio-net-pci,id=lan,netdev=lan,mac={},failover={standby}",
                 spec.mac()
             );
-            command.args(["-netdev", &lan, "-device", &card]);
+            command.args(["-netdev", &lan, "-device", &nic]);
         }
         let with_tpm = spec.server.as_ref().filter(|server| !server.without_tpm);
-        let tpm = with_tpm.map(|_| Tpm::start(&spec.file(shop, "tpm")));
+        let tpm = with_tpm.map(|_| Tpm::start(&spec.file(test_dir, "tpm")));
         let tpm = tpm.transpose()?;
         command.args(tpm.iter().flat_map(Tpm::arguments));
-        let monitor = spec.file(shop, "monitor");
+        let monitor = spec.file(test_dir, "monitor");
         command.args([
             "-qmp",
             &format!("unix:{},server=on,wait=off", monitor.display()),
@@ -362,21 +378,22 @@ impl Machine {
             command.args(["-incoming", &resume.memory_uri]);
         }
         if spec.hypervisor {
-            command.args(crate::hypervisor::arguments(shop, spec));
+            command.args(crate::hypervisor::arguments(test_dir, spec));
         }
         if let Some(clock) = &spec.clock {
             command.args(["-rtc", &format!("base={clock}")]);
         }
         let mut credentials = spec.credentials.clone();
         // Do not correct a clock that the test has set wrong on purpose.
-        credentials.extend(crate::emulation::clock().filter(|_| spec.clock.is_none()));
-        let socket = spec.file(shop, "shell");
+        credentials
+            .extend(crate::emulation::clock_sync_credential().filter(|_| spec.clock.is_none()));
+        let socket = spec.file(test_dir, "shell");
         if spec.shell {
             credentials.push(crate::shell::credential());
             command.args(crate::shell::arguments(&socket));
         }
         for (name, content) in &credentials {
-            let file = shop.path().join(format!("{}-{name}.smbios", spec.name));
+            let file = test_dir.path().join(format!("{}-{name}.smbios", spec.name));
             let text = data_encoding::BASE64.encode(content);
             put(
                 &file,
@@ -396,7 +413,7 @@ impl Machine {
         let earlier = Cursor::new(resume.map(|resume| resume.console).unwrap_or_default());
         let mut machine = Self {
             child,
-            serial: Serial::follow(earlier.chain(out), &spec.file(shop, "serial.log"))?,
+            serial: Serial::follow(earlier.chain(out), &spec.file(test_dir, "serial.log"))?,
             shell: None,
             _tpm: tpm,
             api: format!("127.0.0.1:{api}"),
@@ -418,21 +435,27 @@ impl Machine {
 
     /// Runs a command as root through the machine's shell, and returns its output.
     pub fn sh(&mut self, command: &str, seconds: u64) -> anyhow::Result<String> {
-        let shell = self.shell.as_mut().context("the machine was booted without a shell")?;
+        let shell = self
+            .shell
+            .as_mut()
+            .context("the machine was booted without a shell")?;
         shell.run(command, seconds)
     }
 
     /// Runs a command that causes a reboot, and waits until the machine has booted again.
-    pub fn restarts_by(&mut self, command: &str, seconds: u64) -> anyhow::Result<()> {
-        let shell = self.shell.as_mut().context("the machine was booted without a shell")?;
-        let before = shell.starts();
+    pub fn run_and_wait_for_reboot(&mut self, command: &str, seconds: u64) -> anyhow::Result<()> {
+        let shell = self
+            .shell
+            .as_mut()
+            .context("the machine was booted without a shell")?;
+        let before = shell.start_count();
         shell.run(&format!("(({command}) >/dev/null 2>&1 &)"), 60)?;
-        shell.anew(before, seconds)
+        shell.wait_for_restart(before, seconds)
     }
 
     /// Waits until QEMU exits: the machine has powered off, or has rebooted without
     /// [`Spec::restarts`].
-    pub fn ended(&mut self, seconds: u64) -> anyhow::Result<()> {
+    pub fn wait_for_exit(&mut self, seconds: u64) -> anyhow::Result<()> {
         let deadline = Deadline::new(seconds, "the machine to power off");
         while self.child.try_wait()?.is_none() {
             deadline.left()?;

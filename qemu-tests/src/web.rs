@@ -14,7 +14,7 @@ pub fn serve(file: &Path) -> anyhow::Result<u16> {
         for stream in listener.incoming().flatten() {
             let file = file.clone();
             std::thread::spawn(move || {
-                if let Err(error) = answer(&stream, &file) {
+                if let Err(error) = handle_connection(&stream, &file) {
                     eprintln!("web: {error:#}");
                 }
             });
@@ -24,23 +24,23 @@ pub fn serve(file: &Path) -> anyhow::Result<u16> {
 }
 
 /// Handles the requests on one connection until the client closes it.
-fn answer(mut stream: &TcpStream, path: &PathBuf) -> anyhow::Result<()> {
+fn handle_connection(mut stream: &TcpStream, path: &PathBuf) -> anyhow::Result<()> {
     let mut lines = BufReader::new(stream).lines();
-    while let Some(first) = lines.next().transpose()? {
+    while let Some(request_line) = lines.next().transpose()? {
         // Skip the request headers.
         while lines
             .next()
             .transpose()?
             .is_some_and(|line| !line.is_empty())
         {}
-        eprintln!("web: {first}");
+        eprintln!("web: {request_line}");
         let mut file = File::open(path)?;
         let length = file.metadata()?.len();
         write!(
             stream,
             "HTTP/1.1 200 OK\r\nContent-Type: application/efi\r\nContent-Length: {length}\r\n\r\n"
         )?;
-        if !first.starts_with("HEAD ") {
+        if !request_line.starts_with("HEAD ") {
             std::io::copy(&mut file, &mut stream)?;
         }
     }

@@ -35,15 +35,16 @@ fn archive(built: &Path, work: &Path) -> anyhow::Result<()> {
 }
 
 #[test]
-fn a_release_archive_is_taken_for_what_is_built() -> anyhow::Result<()> {
-    let built = std::env::var_os("KUBERNETES_BINARIES").context("KUBERNETES_BINARIES is not set: run this test with its `just` recipe")?;
+fn image_build_accepts_a_kubernetes_archive_only_with_the_right_digest() -> anyhow::Result<()> {
+    let built = std::env::var_os("KUBERNETES_BINARIES")
+        .context("KUBERNETES_BINARIES is not set: run this test with its `just` recipe")?;
     let work = tempfile::tempdir()?;
     archive(Path::new(&built), work.path())?;
     let file = work.path().join("server.tar.gz");
     let sum = Command::new("sha512sum").arg(&file).output()?.stdout;
     let sum = String::from_utf8(sum)?[..128].to_owned();
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../image/kubernetes.sh");
-    let take = |sum: &str| {
+    let unpack = |sum: &str| {
         let mut command = Command::new(&script);
         command
             .env("KUBERNETES_SERVER_TARBALL", &file)
@@ -52,23 +53,29 @@ fn a_release_archive_is_taken_for_what_is_built() -> anyhow::Result<()> {
         command.output()
     };
 
-    let wrong = take(&"0".repeat(128))?;
-    let said = String::from_utf8_lossy(&wrong.stderr).into_owned();
-    ensure!(!wrong.status.success() && said.contains("digest"), "{said}");
+    let wrong = unpack(&"0".repeat(128))?;
+    let stderr = String::from_utf8_lossy(&wrong.stderr).into_owned();
+    ensure!(
+        !wrong.status.success() && stderr.contains("digest"),
+        "{stderr}"
+    );
 
     for _ in ["made", "found again"] {
-        let taken = take(&sum)?;
-        let said = String::from_utf8_lossy(&taken.stderr).into_owned();
-        ensure!(taken.status.success(), "{said}");
-        let folder = String::from_utf8(taken.stdout)?;
+        let unpacked = unpack(&sum)?;
+        let stderr = String::from_utf8_lossy(&unpacked.stderr).into_owned();
+        ensure!(unpacked.status.success(), "{stderr}");
+        let folder = String::from_utf8(unpacked.stdout)?;
         let version = |folder: &Path| {
             let output = Command::new(folder.join("kubelet"))
                 .arg("--version")
                 .output()?;
             anyhow::Ok(output.stdout)
         };
-        let there = version(Path::new(folder.trim_end()))?;
-        ensure!(there.starts_with(b"Kubernetes v1.") && there == version(Path::new(&built))?);
+        let unpacked_version = version(Path::new(folder.trim_end()))?;
+        ensure!(
+            unpacked_version.starts_with(b"Kubernetes v1.")
+                && unpacked_version == version(Path::new(&built))?
+        );
     }
     Ok(())
 }

@@ -12,15 +12,17 @@ const DOUBLE: &str = env!("CARGO_BIN_EXE_node-double");
 
 #[test]
 fn kubernetes_conformance_tests_pass() -> anyhow::Result<()> {
-    let (image, suite) = (Image::from_env()?, Suite::built()?);
-    let kept = std::env::var_os("CONFORMANCE_RESULTS").context("run `just conformance`")?;
+    let (image, suite) = (Image::from_env()?, Suite::load()?);
+    let results_dir = std::env::var_os("CONFORMANCE_RESULTS").context("run `just conformance`")?;
     // The name of an image's directory is derived from all of the image's inputs.
     let folder = image.folder().canonicalize()?;
-    let name = folder.file_name().context("the image directory has no name")?;
-    let results = Results::at(&Path::new(&kept).join(name))?;
+    let name = folder
+        .file_name()
+        .context("the image directory has no name")?;
+    let results = Results::open(&Path::new(&results_dir).join(name))?;
 
     let focus = std::env::var("FOCUS").unwrap_or_default();
-    let mut tests = suite.named(focus.split('|'))?;
+    let mut tests = suite.matching(focus.split('|'))?;
     let wanted = tests.len();
     tests.retain(|test| !results.has_passed(test));
     eprintln!("{} of {wanted} tests have not passed yet", tests.len());
@@ -44,7 +46,10 @@ fn kubernetes_conformance_tests_pass() -> anyhow::Result<()> {
         } else {
             on_booted("conformance", &image, &suite, &rest, &results)
         };
-        (api.join().unwrap_or_else(|why| resume_unwind(why)), rest)
+        (
+            api.join().unwrap_or_else(|panic| resume_unwind(panic)),
+            rest,
+        )
     });
     eprint!("{}", results.report(&suite.tests)?);
     api.and(rest)

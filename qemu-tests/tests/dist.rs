@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
 use qemu_tests::{
-    Hypervisor, Image, Machine, Server, Spec, Workshop, empty_disk, kubectl, lone_control_plane,
-    machinectl, put, ready_kubeconfig, run, seed_in_a_drive, serve, settled,
+    Hypervisor, Image, Machine, Server, Spec, TestDir, create_seed_iso, empty_disk, kubectl,
+    lone_control_plane, machinectl, put, ready_kubeconfig, run, serve, wait_until_settled,
 };
 
 const NAME: &str = concat!("machined-", env!("CARGO_PKG_VERSION"));
@@ -17,29 +17,29 @@ fn downloaded(name: &str) -> anyhow::Result<String> {
     Ok(format!("{folder}/{name}"))
 }
 
-fn word(path: &Path) -> String {
+fn path_string(path: &Path) -> String {
     path.display().to_string()
 }
 
-fn program(name: &str, words: &[&str]) -> anyhow::Result<()> {
-    let ran = run(Path::new(name), words, &[], 300)?;
-    ensure!(ran.code == 0, "{name}: {}", ran.stderr);
+fn run_program(name: &str, args: &[&str]) -> anyhow::Result<()> {
+    let result = run(Path::new(name), args, &[], 300)?;
+    ensure!(result.code == 0, "{name}: {}", result.stderr);
     Ok(())
 }
 
 /// A control plane that boots through UEFI firmware, and gets its config only from its disks or
 /// installer image.
-struct Story {
+struct Fixture {
     image: Image,
-    shop: Workshop,
-    documents: PathBuf,
+    test_dir: TestDir,
+    config_dir: PathBuf,
     spec: Spec,
 }
 
-impl Story {
+impl Fixture {
     fn new(format: &str) -> anyhow::Result<Self> {
-        let shop = Workshop::new(&format!("dist-{format}"))?;
-        let (documents, spec) = lone_control_plane(shop.path())?;
+        let test_dir = TestDir::new(&format!("dist-{format}"))?;
+        let (config_dir, spec) = lone_control_plane(test_dir.path())?;
         let spec = Spec {
             credentials: Vec::new(),
             shell: false,
@@ -47,139 +47,148 @@ impl Story {
         };
         Ok(Self {
             image: Image::from_env()?,
-            shop,
-            documents,
+            test_dir,
+            config_dir,
             spec,
         })
     }
 
     fn file(&self, name: &str) -> String {
-        word(&self.shop.path().join(name))
+        path_string(&self.test_dir.path().join(name))
     }
 
     /// Creates the machine's disk as an overlay on `disk`, which is not modified.
-    fn over(&self, disk: &str, format: &str) -> anyhow::Result<()> {
-        let own = self.file("cp1.qcow2");
-        program(
+    fn create_overlay(&self, disk: &str, format: &str) -> anyhow::Result<()> {
+        let output = self.file("cp1.qcow2");
+        run_program(
             "qemu-img",
-            &["create", "-f", "qcow2", "-F", format, "-b", disk, &own],
+            &["create", "-f", "qcow2", "-F", format, "-b", disk, &output],
         )
     }
 
     /// Boots from an overlay on `disk`, with the config on a seed ISO.
-    fn seeded(&mut self, disk: &str, format: &str, virtio: bool) -> anyhow::Result<Machine> {
-        self.over(disk, format)?;
-        let seed = self.shop.path().join("seed.iso");
-        seed_in_a_drive(&seed, &self.documents.join("cp1.yaml"))?;
+    fn boot_with_seed(
+        &mut self,
+        disk: &str,
+        format: &str,
+        virtio: bool,
+    ) -> anyhow::Result<Machine> {
+        self.create_overlay(disk, format)?;
+        let seed = self.test_dir.path().join("seed.iso");
+        create_seed_iso(&seed, &self.config_dir.join("cp1.yaml"))?;
         self.spec.cdrom = Some(seed);
         self.boot(virtio)
     }
 
     /// Installs to an empty disk from an installer image that contains the config, then boots from
     /// that disk.
-    fn installed(&mut self, medium: &str) -> anyhow::Result<Machine> {
-        let (own, net) = (self.file(medium), medium.ends_with(".efi"));
+    fn install_and_boot(&mut self, installer: &str) -> anyhow::Result<Machine> {
+        let (output, net) = (self.file(installer), installer.ends_with(".efi"));
         let [secrets, config] =
-            ["secrets.yaml", "cp1.yaml"].map(|name| word(&self.documents.join(name)));
-        let medium = downloaded(medium)?;
-        let mut words = vec![
+            ["secrets.yaml", "cp1.yaml"].map(|name| path_string(&self.config_dir.join(name)));
+        let installer = downloaded(installer)?;
+        let mut args = vec![
             "media",
             "--image",
-            &medium,
+            &installer,
             "-o",
-            &own,
+            &output,
             "--secrets",
             &secrets,
             "--machine",
             &config,
         ];
-        words.extend(net.then_some("--closed-network"));
-        machinectl(self.shop.path(), &words, 60)?;
-        empty_disk(&self.shop.path().join("cp1.qcow2"))?;
+        args.extend(net.then_some("--closed-network"));
+        machinectl(self.test_dir.path(), &args, 60)?;
+        empty_disk(&self.test_dir.path().join("cp1.qcow2"))?;
         let spec = Spec {
-            registry: net.then(|| serve(Path::new(&own))).transpose()?,
+            registry: net.then(|| serve(Path::new(&output))).transpose()?,
             server: Some(Server {
-                stick: (!net).then(|| own.into()),
-                net,
+                usb_stick: (!net).then(|| output.into()),
+                network_boot: net,
                 ..Server::default()
             }),
             ..self.spec.clone()
         };
-        let mut machine = Machine::boot(&self.image, &self.shop, &spec)?;
+        let mut machine = Machine::boot(&self.image, &self.test_dir, &spec)?;
         // iPXE's kernel arguments replace the EFI file's own, which select the serial console.
         // After a network boot, only the next boot shows that the install worked.
         if !net {
             machine.console("cp1 is installed on ", 900)?;
         }
-        machine.ended(900)?;
+        machine.wait_for_exit(900)?;
         self.boot(false)
     }
 
     fn boot(&mut self, virtio: bool) -> anyhow::Result<Machine> {
         self.spec.hypervisor = virtio;
         self.spec.server = Some(Server {
-            own_time: true,
+            instruction_clock: true,
             virtio,
             ..Server::default()
         });
-        let machine = Machine::boot(&self.image, &self.shop, &self.spec)?;
-        machine.console("cp1 is serving the machine API with config generation 1", 900)?;
+        let machine = Machine::boot(&self.image, &self.test_dir, &self.spec)?;
+        machine.console(
+            "cp1 is serving the machine API with config generation 1",
+            900,
+        )?;
         Ok(machine)
     }
 
     /// Bootstraps the cluster and waits until the node is Ready. Returns a kubeconfig.
-    fn ready(&self, machine: &Machine) -> anyhow::Result<PathBuf> {
-        let (home, node) = (self.shop.path(), format!("cp1={}", machine.api));
+    fn bootstrap(&self, machine: &Machine) -> anyhow::Result<PathBuf> {
+        let (home, node) = (self.test_dir.path(), format!("cp1={}", machine.api));
         machinectl(home, &["bootstrap", "-n", &node], 60)?;
-        settled(home, &node)?;
+        wait_until_settled(home, &node)?;
         ready_kubeconfig(home, machine, &node)
     }
 
-    fn ends_ready(self, machine: Machine) -> anyhow::Result<()> {
-        self.ready(&machine)?;
+    fn bootstrap_and_finish(self, machine: Machine) -> anyhow::Result<()> {
+        self.bootstrap(&machine)?;
         machine.cut_power();
-        self.shop.done();
+        self.test_dir.done();
         Ok(())
     }
 }
 
 #[test]
-fn qcow2_starts_and_its_backup_does_after_the_button_was_pressed() -> anyhow::Result<()> {
-    let mut story = Story::new("qcow2")?;
-    let mut machine = story.seeded(&downloaded(&format!("{NAME}.qcow2"))?, "qcow2", true)?;
-    let kubeconfig = story.ready(&machine)?;
-    let mut hypervisor = Hypervisor::of(&story.shop, &story.spec)?;
-    let copy = story.shop.path().join("copy.qcow2");
+fn qcow2_image_boots_and_its_hypervisor_backup_can_be_restored() -> anyhow::Result<()> {
+    let mut fixture = Fixture::new("qcow2")?;
+    let mut machine =
+        fixture.boot_with_seed(&downloaded(&format!("{NAME}.qcow2"))?, "qcow2", true)?;
+    let kubeconfig = fixture.bootstrap(&machine)?;
+    let mut hypervisor = Hypervisor::connect(&fixture.test_dir, &fixture.spec)?;
+    let backup = fixture.test_dir.path().join("copy.qcow2");
     kubectl(&kubeconfig, &["create", "configmap", "before"], 60)?;
     ensure!(
-        hypervisor.back_up(&copy)? == (2, 2),
+        hypervisor.back_up(&backup)? == (2, 2),
         "the backup must freeze and thaw the state and etcd file systems"
     );
     kubectl(&kubeconfig, &["create", "configmap", "after"], 60)?;
     hypervisor.press_button()?;
     machine.console("reboot: Power down", 600)?;
-    machine.ended(30)?;
+    machine.wait_for_exit(30)?;
 
-    std::fs::rename(copy, story.file("cp1.qcow2"))?;
+    std::fs::rename(backup, fixture.file("cp1.qcow2"))?;
     std::fs::remove_file(kubeconfig)?;
-    story.spec.cdrom = None;
-    let machine = story.boot(true)?;
-    let (home, node) = (story.shop.path(), format!("cp1={}", machine.api));
-    settled(home, &node)?;
+    fixture.spec.cdrom = None;
+    let machine = fixture.boot(true)?;
+    let (home, node) = (fixture.test_dir.path(), format!("cp1={}", machine.api));
+    wait_until_settled(home, &node)?;
     let kubeconfig = ready_kubeconfig(home, &machine, &node)?;
-    let there = kubectl(&kubeconfig, &["get", "configmaps", "-o", "name"], 60)?;
+    let configmaps = kubectl(&kubeconfig, &["get", "configmaps", "-o", "name"], 60)?;
     ensure!(
-        there.contains("/before") && !there.contains("/after"),
-        "{there}"
+        configmaps.contains("/before") && !configmaps.contains("/after"),
+        "{configmaps}"
     );
     machine.cut_power();
-    story.shop.done();
+    fixture.test_dir.done();
     Ok(())
 }
 
 /// The steps from docs/operations/servers.md, applied to a file. $1 is the released disk image, $2
 /// the server's disk and $3 the seed.
-const RESCUE: &str = r#"
+const RESCUE_SYSTEM_SCRIPT: &str = r#"
 truncate -s 20G "$2"
 zstd -dc "$1" | dd of="$2" bs=4M iflag=fullblock conv=notrunc,sparse
 sfdisk --relocate gpt-bak-std "$2"
@@ -187,7 +196,7 @@ echo 'size=4MiB, name=seed, type=EBD0A0A2-B9E5-4433-87C0-68B6B72699C7' | sfdisk 
 dd if="$3" of="$2" seek="$(sfdisk --json "$2" | jq '.partitiontable.partitions[5].start')" conv=notrunc
 "#;
 
-const ONE_ADDRESS: &str = r#"machine:
+const SINGLE_ADDRESS_NETWORK: &str = r#"machine:
   network:
     interfaces:
       - hardwareAddress: "52:54:00:12:34:56"
@@ -196,53 +205,66 @@ const ONE_ADDRESS: &str = r#"machine:
 "#;
 
 #[test]
-fn raw_starts_on_a_rented_server() -> anyhow::Result<()> {
-    let mut story = Story::new("raw")?;
-    let config = story.documents.join("cp1.yaml");
+fn raw_image_written_from_a_rescue_system_boots_to_a_ready_node() -> anyhow::Result<()> {
+    let mut fixture = Fixture::new("raw")?;
+    let config = fixture.config_dir.join("cp1.yaml");
     let text = std::fs::read_to_string(&config)?;
-    put(&config, &text.replacen("machine:\n", ONE_ADDRESS, 1))?;
-    let (disk, seed) = (story.file("disk.raw"), story.file("seed.iso"));
-    seed_in_a_drive(Path::new(&seed), &config)?;
+    put(
+        &config,
+        &text.replacen("machine:\n", SINGLE_ADDRESS_NETWORK, 1),
+    )?;
+    let (disk, seed) = (fixture.file("disk.raw"), fixture.file("seed.iso"));
+    create_seed_iso(Path::new(&seed), &config)?;
     let packed = downloaded(&format!("{NAME}.raw.zst"))?;
-    program(
+    run_program(
         "bash",
         &[
-            "-eo", "pipefail", "-c", RESCUE, "rescue", &packed, &disk, &seed,
+            "-eo",
+            "pipefail",
+            "-c",
+            RESCUE_SYSTEM_SCRIPT,
+            "rescue",
+            &packed,
+            &disk,
+            &seed,
         ],
     )?;
-    story.over(&disk, "raw")?;
-    let machine = story.boot(false)?;
-    story.ends_ready(machine)
+    fixture.create_overlay(&disk, "raw")?;
+    let machine = fixture.boot(false)?;
+    fixture.bootstrap_and_finish(machine)
 }
 
 #[test]
-fn vhdx_starts() -> anyhow::Result<()> {
-    let mut story = Story::new("vhdx")?;
-    let machine = story.seeded(&downloaded(&format!("{NAME}.vhdx"))?, "vhdx", false)?;
-    story.ends_ready(machine)
+fn vhdx_image_boots_to_a_ready_node() -> anyhow::Result<()> {
+    let mut fixture = Fixture::new("vhdx")?;
+    let machine = fixture.boot_with_seed(&downloaded(&format!("{NAME}.vhdx"))?, "vhdx", false)?;
+    fixture.bootstrap_and_finish(machine)
 }
 
 #[test]
-fn vmdk_starts_and_is_what_the_ova_has() -> anyhow::Result<()> {
-    let mut story = Story::new("vmdk")?;
+fn vmdk_image_matches_the_ova_and_boots_to_a_ready_node() -> anyhow::Result<()> {
+    let mut fixture = Fixture::new("vmdk")?;
     let (name, archive) = (format!("{NAME}.vmdk"), downloaded(&format!("{NAME}.ova"))?);
-    program("tar", &["-C", &word(story.shop.path()), "-xf", &archive])?;
-    let disk = story.file(&name);
-    program("cmp", &[&disk, &downloaded(&name)?])?;
-    let machine = story.seeded(&disk, "vmdk", false)?;
-    story.ends_ready(machine)
+    run_program(
+        "tar",
+        &["-C", &path_string(fixture.test_dir.path()), "-xf", &archive],
+    )?;
+    let disk = fixture.file(&name);
+    run_program("cmp", &[&disk, &downloaded(&name)?])?;
+    let machine = fixture.boot_with_seed(&disk, "vmdk", false)?;
+    fixture.bootstrap_and_finish(machine)
 }
 
 #[test]
-fn iso_installs_from_a_stick() -> anyhow::Result<()> {
-    let mut story = Story::new("iso")?;
-    let machine = story.installed("medium.iso")?;
-    story.ends_ready(machine)
+fn iso_image_installs_from_a_usb_stick() -> anyhow::Result<()> {
+    let mut fixture = Fixture::new("iso")?;
+    let machine = fixture.install_and_boot("medium.iso")?;
+    fixture.bootstrap_and_finish(machine)
 }
 
 #[test]
-fn efi_installs_from_the_network() -> anyhow::Result<()> {
-    let mut story = Story::new("efi")?;
-    let machine = story.installed("medium.efi")?;
-    story.ends_ready(machine)
+fn efi_image_installs_by_network_boot() -> anyhow::Result<()> {
+    let mut fixture = Fixture::new("efi")?;
+    let machine = fixture.install_and_boot("medium.efi")?;
+    fixture.bootstrap_and_finish(machine)
 }

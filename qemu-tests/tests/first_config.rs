@@ -2,8 +2,8 @@
 //! NoCloud seed from the hypervisor.
 
 use qemu_tests::{
-    Image, Machine, Spec, Workshop, add_static_address, lone_control_plane, machinectl, put,
-    seed_in_a_drive, seed_on_a_disk,
+    Image, Machine, Spec, TestDir, add_static_address, create_seed_disk, create_seed_iso,
+    lone_control_plane, machinectl, put,
 };
 
 /// QEMU's DHCP server offers the same address, but as a dynamic one, and without a gateway or a search domain.
@@ -11,9 +11,9 @@ const HAS_SEED_NETWORK: &str = "until ip -o address | grep ' 10.0.2.15/24 ' | gr
                                 grep -x 'search example' /run/systemd/resolve/resolv.conf; do sleep 1; done";
 
 #[test]
-fn a_machine_takes_the_config_that_its_hypervisor_has() -> anyhow::Result<()> {
-    let (image, shop) = (Image::from_env()?, Workshop::new("first-config")?);
-    let home = shop.path();
+fn first_config_is_read_from_a_systemd_credential_or_nocloud_seed() -> anyhow::Result<()> {
+    let (image, test_dir) = (Image::from_env()?, TestDir::new("first-config")?);
+    let home = test_dir.path();
     let (demo, spec) = lone_control_plane(home)?;
     let config = demo.join("cp1.yaml");
     let credential = Spec {
@@ -21,48 +21,54 @@ fn a_machine_takes_the_config_that_its_hypervisor_has() -> anyhow::Result<()> {
         shell: false,
         ..spec.clone()
     };
-    let machine = Machine::boot(&image, &shop, &credential)?;
-    machine.console("cp1 is serving the machine API with config generation 1", 180)?;
+    let machine = Machine::boot(&image, &test_dir, &credential)?;
+    machine.console(
+        "cp1 is serving the machine API with config generation 1",
+        180,
+    )?;
     machine.cut_power();
 
     // A machine with an enrollment bundle ignores the config on a seed.
     let cdrom = home.join("seed.iso");
-    seed_in_a_drive(&cdrom, &config)?;
-    let anchored = Spec {
+    create_seed_iso(&cdrom, &config)?;
+    let with_bundle = Spec {
         name: "anchored".to_owned(),
         cdrom: Some(cdrom.clone()),
         shell: false,
         ..spec.clone()
     };
-    let machine = Machine::boot(&image, &shop, &anchored)?;
+    let machine = Machine::boot(&image, &test_dir, &with_bundle)?;
     machine.console("the NoCloud seed's user-data is ignored", 180)?;
     machine.cut_power();
 
     let mut spec = spec;
     spec.credentials
         .retain(|(name, _)| name != "machined.enrolment");
-    let given = Spec {
+    let with_seed = Spec {
         name: "other".to_owned(),
         cdrom: Some(cdrom),
         shell: false,
         ..spec.clone()
     };
-    let machine = Machine::boot(&image, &shop, &given)?;
-    machine.console("cp1 is serving the machine API with config generation 1", 180)?;
+    let machine = Machine::boot(&image, &test_dir, &with_seed)?;
+    machine.console(
+        "cp1 is serving the machine API with config generation 1",
+        180,
+    )?;
     machine.cut_power();
 
     // Hypervisors write user-data like this by default.
     let cloud = home.join("cloud-config");
     put(&cloud, "#cloud-config\nhostname: cp1\n")?;
     let disk = home.join("seed.img");
-    seed_on_a_disk(&disk, &cloud)?;
+    create_seed_disk(&disk, &cloud)?;
     add_static_address(&disk, "10.0.2.15")?;
-    let given = Spec {
+    let with_seed = Spec {
         name: "third".to_owned(),
         extra_disk: Some(disk),
         ..spec
     };
-    let mut machine = Machine::boot(&image, &shop, &given)?;
+    let mut machine = Machine::boot(&image, &test_dir, &with_seed)?;
     machine.console("the NoCloud seed's user-data is in cloud-init format", 180)?;
     machine.sh(HAS_SEED_NETWORK, 60)?;
     machine.cut_power();
@@ -70,10 +76,10 @@ fn a_machine_takes_the_config_that_its_hypervisor_has() -> anyhow::Result<()> {
     // The address stays when the seed is gone, and a config that names no interface keeps it.
     let without_seed = Spec {
         extra_disk: None,
-        credentials: anchored.credentials,
-        ..given
+        credentials: with_bundle.credentials,
+        ..with_seed
     };
-    let mut machine = Machine::boot(&image, &shop, &without_seed)?;
+    let mut machine = Machine::boot(&image, &test_dir, &without_seed)?;
     machine.console("applied the seed's network-config", 180)?;
     machine.sh(HAS_SEED_NETWORK, 60)?;
     let (node, config) = (format!("cp1={}", machine.api), config.display().to_string());
@@ -84,6 +90,6 @@ fn a_machine_takes_the_config_that_its_hypervisor_has() -> anyhow::Result<()> {
     )?;
     machine.sh(HAS_SEED_NETWORK, 60)?;
     machine.cut_power();
-    shop.done();
+    test_dir.done();
     Ok(())
 }

@@ -12,38 +12,38 @@ use std::ops::Deref;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use qemu_tests::{Deadline, Image, LocalCluster, Requests, Workshop, apply, release};
+use qemu_tests::{ApiRequests, Deadline, Image, LocalCluster, TestDir, apply, release};
 
 const CONTROL_PLANES: [&str; 3] = ["cp1", "cp2", "cp3"];
 /// The IP address of cp2.
-const CP2: &str = "198.51.100.12";
+const CP2_ADDRESS: &str = "198.51.100.12";
 
 /// The pause between polls. Each poll needs a TLS handshake, which is expensive on an emulated
 /// machine.
-const PAUSE: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Polls until the condition holds. Errors are retried too, because a machine may not be reachable
 /// yet.
 fn until(
     seconds: u64,
-    what: &str,
-    mut so: impl FnMut() -> anyhow::Result<bool>,
+    description: &str,
+    mut condition: impl FnMut() -> anyhow::Result<bool>,
 ) -> anyhow::Result<()> {
-    let deadline = Deadline::new(seconds, what);
+    let deadline = Deadline::new(seconds, description);
     loop {
-        let said = so();
-        if matches!(said, Ok(true)) {
+        let result = condition();
+        if matches!(result, Ok(true)) {
             return Ok(());
         }
-        deadline.left().with_context(|| format!("{said:?}"))?;
-        std::thread::sleep(PAUSE);
+        deadline.left().with_context(|| format!("{result:?}"))?;
+        std::thread::sleep(POLL_INTERVAL);
     }
 }
 
 #[test]
-fn three_control_planes_are_kept_and_made_again() -> anyhow::Result<()> {
-    let (image, shop) = (Image::from_env()?, Workshop::new("ha")?);
-    let cluster = Cluster(LocalCluster::new(shop.path(), "ha")?);
+fn ha_cluster_survives_node_loss_and_reboots_and_recovers_from_quorum_loss() -> anyhow::Result<()> {
+    let (image, test_dir) = (Image::from_env()?, TestDir::new("ha")?);
+    let cluster = Cluster(LocalCluster::new(test_dir.path(), "ha")?);
     cluster.create(&image)?;
     let nodes = [
         "wait",
@@ -53,61 +53,78 @@ fn three_control_planes_are_kept_and_made_again() -> anyhow::Result<()> {
         "--timeout=600s",
     ];
     cluster.kubectl("cp1", &nodes)?;
-    ensure!(cluster.voters("cp1")? == CONTROL_PLANES, "etcd does not have three voters");
+    ensure!(
+        cluster.voters("cp1")? == CONTROL_PLANES,
+        "etcd does not have three voters"
+    );
 
-    apply(shop.path(), &cluster.kubeconfig(), "keeps.yaml", KEEPS)?;
-    let requests = Requests::begin(&cluster)?;
+    apply(
+        test_dir.path(),
+        &cluster.kubeconfig(),
+        "keeps.yaml",
+        STATEFUL_SET,
+    )?;
+    let requests = ApiRequests::start(&cluster)?;
     let rollout = ["rollout", "status", "statefulset/keeps", "--timeout=600s"];
     cluster.kubectl("cp1", &rollout)?;
-    let keeps = cluster.keeps("cp1")?;
+    let pod_identity = cluster.stateful_pod_identity("cp1")?;
 
-    let survivor = cluster.a_holder_is_lost()?;
+    let survivor = cluster.replace_virtual_ip_holder()?;
     ensure!(
-        cluster.keeps(survivor)? == keeps,
+        cluster.stateful_pod_identity(survivor)? == pod_identity,
         "the stateful pod was recreated or restarted"
     );
 
-    let together = CONTROL_PLANES.join(",");
-    requests.outlast(|| cluster.machinectl(&["reboot", "-n", &together, "--timeout", "1h"]))?;
+    let control_planes = CONTROL_PLANES.join(",");
+    requests.expect_no_failures_during(|| {
+        cluster.machinectl(&["reboot", "-n", &control_planes, "--timeout", "1h"])
+    })?;
     ensure!(
-        cluster.keeps("cp1")? == keeps,
+        cluster.stateful_pod_identity("cp1")? == pod_identity,
         "the stateful pod was recreated or restarted"
     );
 
-    cluster.the_quorum_is_lost()?;
+    cluster.recover_from_quorum_loss()?;
     cluster.kubectl("cp1", &nodes)?;
     ensure!(
-        cluster.keeps("cp1")? == keeps,
+        cluster.stateful_pod_identity("cp1")? == pod_identity,
         "the stateful pod was recreated or restarted"
     );
     drop(cluster);
-    shop.done();
+    test_dir.done();
     Ok(())
 }
 
 #[test]
-fn three_control_planes_go_over_to_a_release_and_no_request_is_lost() -> anyhow::Result<()> {
-    let (image, shop) = (Image::from_env()?, Workshop::new("ha-upgrade")?);
-    let cluster = LocalCluster::new(shop.path(), "up")?;
+fn ha_upgrade_loses_no_api_requests() -> anyhow::Result<()> {
+    let (image, test_dir) = (Image::from_env()?, TestDir::new("ha-upgrade")?);
+    let cluster = LocalCluster::new(test_dir.path(), "up")?;
     cluster.create_upgradable(&image, 3, 1, &[])?;
-    let requests = Requests::begin(&cluster)?;
+    let requests = ApiRequests::start(&cluster)?;
 
     let release = release("0.0.1")?;
-    let together = CONTROL_PLANES.join(",");
-    let upgrade = ["upgrade", &release, "-n", &together, "--timeout", "1h"];
-    let upgraded = requests.outlast(|| cluster.machinectl(&upgrade))?;
+    let control_planes = CONTROL_PLANES.join(",");
+    let upgrade = [
+        "upgrade",
+        &release,
+        "-n",
+        &control_planes,
+        "--timeout",
+        "1h",
+    ];
+    let upgraded = requests.expect_no_failures_during(|| cluster.machinectl(&upgrade))?;
     ensure!(
         upgraded.matches("healthy on version 0.0.1").count() == 3,
         "{upgraded}"
     );
     eprintln!("{upgraded}");
     drop(cluster);
-    shop.done();
+    test_dir.done();
     Ok(())
 }
 
 /// A StatefulSet with one pod, which runs on the worker.
-const KEEPS: &str = r#"
+const STATEFUL_SET: &str = r#"
 apiVersion: apps/v1
 kind: StatefulSet
 metadata: {name: keeps}
@@ -154,10 +171,13 @@ impl Cluster<'_> {
             let created = scope.spawn(|| self.machinectl(&create));
             until(3600, "cp2 to be an etcd member", || {
                 let members = self.members("cp1");
-                let joins = members.map(|list| list.lines().any(|line| line.contains(CP2)));
+                let joins = members.map(|list| list.lines().any(|line| line.contains(CP2_ADDRESS)));
                 Ok(created.is_finished() || joins?)
             })?;
-            ensure!(!created.is_finished(), "`cluster create` finished before cp2 was seen joining");
+            ensure!(
+                !created.is_finished(),
+                "`cluster create` finished before cp2 was seen joining"
+            );
             self.machinectl(&["cluster", "stop", "ha", "cp2"])?;
             self.machinectl(&["cluster", "start", "ha", "cp2"])?;
             let created = created
@@ -167,13 +187,13 @@ impl Cluster<'_> {
         })
     }
 
-    fn members(&self, at: &str) -> anyhow::Result<String> {
-        self.machinectl(&["etcd", "members", "-n", at])
+    fn members(&self, node: &str) -> anyhow::Result<String> {
+        self.machinectl(&["etcd", "members", "-n", node])
     }
 
     /// Returns the sorted names of the voting etcd members.
-    fn voters(&self, at: &str) -> anyhow::Result<Vec<String>> {
-        let members = self.members(at)?;
+    fn voters(&self, node: &str) -> anyhow::Result<Vec<String>> {
+        let members = self.members(node)?;
         let rows = members
             .lines()
             .map(|line| line.split_whitespace().collect());
@@ -185,13 +205,13 @@ impl Cluster<'_> {
 
     /// Returns the stateful pod's UID and restart count, which change if it is recreated or
     /// restarted.
-    fn keeps(&self, at: &str) -> anyhow::Result<String> {
+    fn stateful_pod_identity(&self, node: &str) -> anyhow::Result<String> {
         let columns = "jsonpath={.metadata.uid} {.status.containerStatuses[0].restartCount}";
-        self.kubectl(at, &["get", "pod", "keeps-0", "-o", columns])
+        self.kubectl(node, &["get", "pod", "keeps-0", "-o", columns])
     }
 
     /// Returns the machine that holds the virtual IP, according to its keepalived log.
-    fn holder(&self, among: &[&'static str]) -> anyhow::Result<Option<&'static str>> {
+    fn virtual_ip_holder(&self, among: &[&'static str]) -> anyhow::Result<Option<&'static str>> {
         for machine in among {
             let log = self.machinectl(&["logs", "keepalived.service", "-n", machine])?;
             let entered = log.lines().rev().find(|line| line.contains("Entering "));
@@ -205,13 +225,15 @@ impl Cluster<'_> {
     /// Cuts the power of the virtual IP's holder. Another machine must take over the address, and
     /// the worker must keep renewing its lease. A machine with the same name and an empty disk then
     /// replaces the lost machine. Returns a control plane that was up the whole time.
-    fn a_holder_is_lost(&self) -> anyhow::Result<&'static str> {
-        let lost = self.holder(&CONTROL_PLANES)?.context("no machine holds the virtual IP")?;
+    fn replace_virtual_ip_holder(&self) -> anyhow::Result<&'static str> {
+        let lost = self
+            .virtual_ip_holder(&CONTROL_PLANES)?
+            .context("no machine holds the virtual IP")?;
         let rest: Vec<_> = CONTROL_PLANES.into_iter().filter(|m| *m != lost).collect();
         let before = self.members(rest[0])?;
         self.machinectl(&["cluster", "stop", "ha", lost])?;
         until(600, "another machine to hold the virtual IP", || {
-            Ok(self.holder(&rest)?.is_some())
+            Ok(self.virtual_ip_holder(&rest)?.is_some())
         })?;
         let lease = [
             "get",
@@ -228,7 +250,10 @@ impl Cluster<'_> {
             Ok(renewed.get_or_insert_with(|| now.clone()) != &now)
         })?;
         self.machinectl(&["cluster", "start", "ha", lost, "--wipe"])?;
-        ensure!(self.voters(rest[0])? == CONTROL_PLANES, "etcd does not have three voters");
+        ensure!(
+            self.voters(rest[0])? == CONTROL_PLANES,
+            "etcd does not have three voters"
+        );
         let id = |members: &str| {
             let row = members.lines().find(|line| line.starts_with(lost));
             row.and_then(|row| row.split_whitespace().nth(1))
@@ -243,17 +268,23 @@ impl Cluster<'_> {
     }
 
     /// Loses two of the three control planes permanently, and recovers etcd from the third.
-    fn the_quorum_is_lost(&self) -> anyhow::Result<()> {
+    fn recover_from_quorum_loss(&self) -> anyhow::Result<()> {
         for machine in ["cp2", "cp3"] {
             self.machinectl(&["cluster", "stop", "ha", machine])?;
         }
         self.machinectl(&["etcd", "recover", "--from-data", "-n", "cp1"])?;
         self.machinectl(&["status", "--wait", "-n", "cp1", "--timeout", "1h"])?;
-        ensure!(self.voters("cp1")? == ["cp1"], "the lost machines are still etcd voters");
+        ensure!(
+            self.voters("cp1")? == ["cp1"],
+            "the lost machines are still etcd voters"
+        );
         for machine in ["cp2", "cp3"] {
             self.machinectl(&["cluster", "start", "ha", machine, "--wipe"])?;
         }
-        ensure!(self.voters("cp1")? == CONTROL_PLANES, "etcd does not have three voters");
+        ensure!(
+            self.voters("cp1")? == CONTROL_PLANES,
+            "etcd does not have three voters"
+        );
         Ok(())
     }
 }

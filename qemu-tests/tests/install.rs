@@ -8,7 +8,7 @@ use std::path::Path;
 
 use anyhow::ensure;
 use qemu_tests::{
-    Image, Machine, Server, Spec, Workshop, empty_disk, lone_control_plane, machinectl, put, run,
+    Image, Machine, Server, Spec, TestDir, empty_disk, lone_control_plane, machinectl, put, run,
 };
 
 /// One volume on an empty data disk, and one on a disk that holds another machine's installation.
@@ -19,35 +19,40 @@ const VOLUMES: &str = "machine:
 ";
 
 #[test]
-fn a_stick_installs_a_server_that_starts_from_its_disk_and_keeps_its_state_there()
--> anyhow::Result<()> {
-    let (image, shop) = (Image::from_env()?, Workshop::new("install")?);
-    let home = shop.path();
+fn usb_install_picks_the_empty_disk_and_keeps_its_state_there() -> anyhow::Result<()> {
+    let (image, test_dir) = (Image::from_env()?, TestDir::new("install")?);
+    let home = test_dir.path();
     let (demo, spec) = lone_control_plane(home)?;
-    let (medium, stick) = (
+    let (installer, stick) = (
         image.folder().join("media/medium.iso"),
         home.join("stick.iso"),
     );
     let config = demo.join("cp1.yaml");
-    let word = |path: &Path| path.display().to_string();
-    let words = ["media", "--image", &word(&medium), "-o", &word(&stick)];
+    let path_string = |path: &Path| path.display().to_string();
+    let args = [
+        "media",
+        "--image",
+        &path_string(&installer),
+        "-o",
+        &path_string(&stick),
+    ];
     let secrets = [
         "--secrets",
-        &word(&demo.join("secrets.yaml")),
+        &path_string(&demo.join("secrets.yaml")),
         "--machine",
-        &word(&config),
+        &path_string(&config),
     ];
     let arguments = "machine:\n  kernelArguments: [hugepages=4]\n";
     let text = std::fs::read_to_string(&config)?;
     put(&config, &text.replacen("machine:\n", arguments, 1))?;
-    machinectl(home, &[&words[..], &secrets[..]].concat(), 60)?;
+    machinectl(home, &[&args[..], &secrets[..]].concat(), 60)?;
     let (disk, data) = (home.join("cp1.qcow2"), home.join("data.qcow2"));
     empty_disk(&disk)?;
     empty_disk(&data)?;
 
-    let with = |stick: &Path, data: Option<&Path>| Spec {
+    let spec_with = |stick: &Path, data: Option<&Path>| Spec {
         server: Some(Server {
-            stick: Some(stick.to_owned()),
+            usb_stick: Some(stick.to_owned()),
             data: data.map(Path::to_owned),
             // Many servers have no TPM. The other UEFI tests have one.
             without_tpm: true,
@@ -60,24 +65,27 @@ fn a_stick_installs_a_server_that_starts_from_its_disk_and_keeps_its_state_there
     };
     // Only one disk is empty, although udev and the kernel detect nothing on the other disks
     // either.
-    let (twice, lost) = (home.join("twice.raw"), home.join("lost.raw"));
-    used_twice(&twice)?;
-    table_for_large_sectors(&lost)?;
-    let mut server = with(&stick, Some(&lost));
-    (server.shell, server.data_disk) = (false, Some(twice));
-    let mut machine = Machine::boot(&image, &shop, &server)?;
+    let (two_signatures, unreadable_gpt) = (home.join("twice.raw"), home.join("lost.raw"));
+    create_disk_with_two_signatures(&two_signatures)?;
+    create_disk_with_unreadable_gpt(&unreadable_gpt)?;
+    let mut server = spec_with(&stick, Some(&unreadable_gpt));
+    (server.shell, server.data_disk) = (false, Some(two_signatures));
+    let mut machine = Machine::boot(&image, &test_dir, &server)?;
     machine.console("a partition table that this machine cannot read", 300)?;
     machine.console("squashfs", 60)?;
-    let begun = machine.console("cp1 is being installed on ", 300)?;
-    ensure!(begun.contains("serial disk: empty"), "{begun}");
+    let installing = machine.console("cp1 is being installed on ", 300)?;
+    ensure!(installing.contains("serial disk: empty"), "{installing}");
     machine.console("cp1 is installed on ", 300)?;
-    machine.ended(120)?;
+    machine.wait_for_exit(120)?;
 
     // Attach a copy of the installed disk, whose partitions have the same names and IDs.
     let old = home.join("old.qcow2");
     std::fs::copy(&disk, &old)?;
-    let mut machine = Machine::boot(&image, &shop, &with(&old, Some(&data)))?;
-    machine.console("cp1 is serving the machine API with config generation 1", 300)?;
+    let mut machine = Machine::boot(&image, &test_dir, &spec_with(&old, Some(&data)))?;
+    machine.console(
+        "cp1 is serving the machine API with config generation 1",
+        300,
+    )?;
     machine.sh(
         "grep -q 'machined.arguments hugepages=4 ' /proc/cmdline",
         30,
@@ -87,13 +95,13 @@ fn a_stick_installs_a_server_that_starts_from_its_disk_and_keeps_its_state_there
     put(&config, &changed)?;
     machinectl(
         home,
-        &["apply-config", "-n", &node, "-f", &word(&config)],
+        &["apply-config", "-n", &node, "-f", &path_string(&config)],
         60,
     )?;
-    let told = machine.console("machined: volume-missing taken", 300)?;
+    let line = machine.console("machined: volume-missing taken", 300)?;
     ensure!(
-        told.contains("the disk is not empty: a machined installation"),
-        "{told}"
+        line.contains("the disk is not empty: a machined installation"),
+        "{line}"
     );
     machine.sh(
         "grep -q ' /var/mnt/data ext4 ' /proc/mounts && echo kept >/var/mnt/data/file && sync",
@@ -101,25 +109,28 @@ fn a_stick_installs_a_server_that_starts_from_its_disk_and_keeps_its_state_there
     )?;
     machine.cut_power();
 
-    let mut machine = Machine::boot(&image, &shop, &with(&old, Some(&data)))?;
-    machine.console("cp1 is serving the machine API with config generation 2", 300)?;
+    let mut machine = Machine::boot(&image, &test_dir, &spec_with(&old, Some(&data)))?;
+    machine.console(
+        "cp1 is serving the machine API with config generation 2",
+        300,
+    )?;
     machine.console("machined: volume-missing taken", 300)?;
     let kept = machine.sh("cat /var/mnt/data/file", 60)?;
     ensure!(kept.contains("kept"), "{kept}");
     machine.cut_power();
-    shop.done();
+    test_dir.done();
     Ok(())
 }
 
-const DISK: u64 = 16 << 30;
+const DISK_SIZE: u64 = 16 << 30;
 
 /// Creates a disk with two file system signatures. udev reports no file system for such a disk.
-fn used_twice(disk: &Path) -> anyhow::Result<()> {
+fn create_disk_with_two_signatures(disk: &Path) -> anyhow::Result<()> {
     let file = File::create_new(disk)?;
-    file.set_len(DISK)?;
-    let words = ["-q", "-E", "nodiscard", &disk.display().to_string()];
-    let made = run(Path::new("mkfs.ext4"), &words, &[], 60)?;
-    ensure!(made.code == 0, "{}", made.stderr);
+    file.set_len(DISK_SIZE)?;
+    let args = ["-q", "-E", "nodiscard", &disk.display().to_string()];
+    let result = run(Path::new("mkfs.ext4"), &args, &[], 60)?;
+    ensure!(result.code == 0, "{}", result.stderr);
     // A squashfs version 4 signature, in an area that ext4 does not use.
     file.write_all_at(b"hsqs", 0)?;
     Ok(file.write_all_at(&[4, 0], 28)?)
@@ -127,12 +138,12 @@ fn used_twice(disk: &Path) -> anyhow::Result<()> {
 
 /// Creates a disk that has only a protective MBR. This is how a GPT for another sector size looks
 /// to the kernel, which finds neither of its two tables.
-fn table_for_large_sectors(disk: &Path) -> anyhow::Result<()> {
+fn create_disk_with_unreadable_gpt(disk: &Path) -> anyhow::Result<()> {
     let file = File::create_new(disk)?;
-    file.set_len(DISK)?;
-    let guard = [
+    file.set_len(DISK_SIZE)?;
+    let protective_mbr = [
         0, 0, 2, 0, 0xee, 0xff, 0xff, 0xff, 1, 0, 0, 0, 0xff, 0xff, 0xff, 0xff,
     ];
-    file.write_all_at(&guard, 446)?;
+    file.write_all_at(&protective_mbr, 446)?;
     Ok(file.write_all_at(&[0x55, 0xaa], 510)?)
 }

@@ -3,18 +3,18 @@
 use std::path::Path;
 
 use qemu_tests::{
-    Image, Machine, REGISTRY, Registry, Server, Spec, Workshop, apply, kubectl, lone_control_plane,
-    machinectl, pods_ready, put, settled, until_kubectl_prints, upgrade,
+    Image, Machine, REGISTRY, Registry, Server, Spec, TestDir, apply, kubectl, lone_control_plane,
+    machinectl, pods_ready, put, until_kubectl_prints, upgrade, wait_until_settled,
 };
 
 #[test]
 fn real_addons_run_and_a_volume_survives_a_reboot_and_an_upgrade() -> anyhow::Result<()> {
-    let (image, shop) = (Image::from_env()?, Workshop::new("addons")?);
-    let home = shop.path();
+    let (image, test_dir) = (Image::from_env()?, TestDir::new("addons")?);
+    let home = test_dir.path();
     let registry = Registry::with_addons(home, &image)?;
     let (demo, spec) = lone_control_plane(home)?;
     let server = Server {
-        own_time: true,
+        instruction_clock: true,
         virtio: true,
         ..Server::default()
     };
@@ -24,12 +24,15 @@ fn real_addons_run_and_a_volume_survives_a_reboot_and_an_upgrade() -> anyhow::Re
         registry: Some(registry.port),
         ..spec
     };
-    let mut machine = Machine::boot(&image, &shop, &spec)?;
+    let mut machine = Machine::boot(&image, &test_dir, &spec)?;
     machine.console("machined: maintenance", 300)?;
     let node = format!("cp1={}", machine.api);
     let kubeconfig = home.join("kubeconfig");
     configure_without_pod_network(home, &demo.join("cp1.yaml"), &node)?;
-    machine.console("cp1 is serving the machine API with config generation 1", 120)?;
+    machine.console(
+        "cp1 is serving the machine API with config generation 1",
+        120,
+    )?;
     machinectl(home, &["bootstrap", "-n", &node], 60)?;
     let path = kubeconfig.display().to_string();
     machinectl(
@@ -57,7 +60,7 @@ fn real_addons_run_and_a_volume_survives_a_reboot_and_an_upgrade() -> anyhow::Re
         "database.yaml",
         include_str!("long_addons/database.yaml"),
     )?;
-    settled(home, &node)?;
+    wait_until_settled(home, &node)?;
     let has_started = |times: usize| {
         until_kubectl_prints(
             &kubeconfig,
@@ -83,11 +86,11 @@ fn real_addons_run_and_a_volume_survives_a_reboot_and_an_upgrade() -> anyhow::Re
 
     machinectl(home, &["reboot", "-n", &node], 120)?;
     has_started(2)?;
-    settled(home, &node)?;
+    wait_until_settled(home, &node)?;
     upgrade(home, &node, "0.0.1")?;
     has_started(3)?;
     machine.cut_power();
-    shop.done();
+    test_dir.done();
     Ok(())
 }
 
@@ -128,7 +131,7 @@ fn spegel_serves(
     )?;
     // Spegel moves the config's mirror files away. The agent restores them, and leaves Spegel's file alone.
     machine.sh("systemctl restart machined", 120)?;
-    settled(home, node)?;
+    wait_until_settled(home, node)?;
     let both = "grep 30020 /etc/containerd/certs.d/_default/hosts.toml && test -s /etc/containerd/certs.d/docker.io/hosts.toml && \
                 systemctl show -P InvocationID containerd | grep -xFf /run/containerd-id";
     machine.sh(both, 30)?;

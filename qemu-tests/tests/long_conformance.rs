@@ -3,15 +3,19 @@
 
 use anyhow::ensure;
 use qemu_tests::conformance::{Results, Suite, on_booted};
-use qemu_tests::{Image, Workshop};
+use qemu_tests::{Image, TestDir};
 
 #[test]
 fn thirty_conformance_tests_pass() -> anyhow::Result<()> {
-    let (suite, shop) = (Suite::built()?, Workshop::new("thirty-results")?);
-    let tests = suite.named(include_str!("long_conformance/thirty.txt").lines())?;
-    ensure!(tests.len() == 30, "thirty.txt selects {} tests", tests.len());
-    let results = Results::at(shop.path())?;
+    let (suite, test_dir) = (Suite::load()?, TestDir::new("thirty-results")?);
+    let tests = suite.matching(include_str!("long_conformance/thirty.txt").lines())?;
+    ensure!(
+        tests.len() == 30,
+        "thirty.txt selects {} tests",
+        tests.len()
+    );
+    let results = Results::open(test_dir.path())?;
     on_booted("thirty", &Image::from_env()?, &suite, &tests, &results)?;
-    shop.done();
+    test_dir.done();
     Ok(())
 }

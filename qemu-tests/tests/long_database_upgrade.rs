@@ -5,8 +5,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::{anyhow, ensure};
 use qemu_tests::{
-    Deadline, Image, Server, Workshop, apply, kubectl, machinectl, machinectl_fails,
-    ready_kubeconfig, release, settled, upgradable,
+    Deadline, Image, Server, TestDir, apply, boot_upgradable, kubectl, machinectl,
+    machinectl_fails, ready_kubeconfig, release, wait_until_settled,
 };
 
 /// The database needs this long to stop.
@@ -38,16 +38,16 @@ spec: {minAvailable: 1, selector: {matchLabels: {app: db}}}
 ";
 
 #[test]
-fn the_database_stops_cleanly_and_a_crashing_kubelet_is_rolled_back() -> anyhow::Result<()> {
-    let (image, shop) = (Image::from_env()?, Workshop::new("database-upgrade")?);
-    let home = shop.path();
+fn upgrade_stops_a_database_cleanly_and_rolls_back_a_crashing_kubelet() -> anyhow::Result<()> {
+    let (image, test_dir) = (Image::from_env()?, TestDir::new("database-upgrade")?);
+    let home = test_dir.path();
     let server = Server {
-        own_time: true,
+        instruction_clock: true,
         ..Server::default()
     };
-    let (machine, node, _) = upgradable(&image, &shop, server)?;
+    let (machine, node, _) = boot_upgradable(&image, &test_dir, server)?;
     machinectl(home, &["bootstrap", "-n", &node], 60)?;
-    settled(home, &node)?;
+    wait_until_settled(home, &node)?;
     let kubeconfig = ready_kubeconfig(home, &machine, &node)?;
     apply(home, &kubeconfig, "database.yaml", DATABASE)?;
     kubectl(
@@ -83,14 +83,17 @@ fn the_database_stops_cleanly_and_a_crashing_kubelet_is_rolled_back() -> anyhow:
     let reason = "rolled back to version 0.0.0: kubelet";
     ensure!(failed.stderr.contains(reason), "{}", failed.stderr);
     machine.cut_power();
-    shop.done();
+    test_dir.done();
     Ok(())
 }
 
 /// Deletes the PodDisruptionBudget after the drain timeout has passed, and checks that the pod gets
 /// its full shutdown time.
 fn switch_over_late(home: &Path, node: &str, kubeconfig: &Path) -> anyhow::Result<()> {
-    let deadline = Deadline::new(1200, "the PodDisruptionBudget to block the drain beyond its timeout");
+    let deadline = Deadline::new(
+        1200,
+        "the PodDisruptionBudget to block the drain beyond its timeout",
+    );
     loop {
         let status = machinectl(home, &["status", "-n", node], 120).unwrap_or_default();
         if status.contains("cannot evict default/db") {

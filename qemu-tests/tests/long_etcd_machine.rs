@@ -6,29 +6,29 @@ use std::path::Path;
 
 use anyhow::{Context, ensure};
 use qemu_tests::{
-    Deadline, Image, Machine, Spec, Workshop, empty_disk, enrolment, gen_config, machinectl,
+    Deadline, Image, Machine, Spec, TestDir, empty_disk, gen_config, gen_enrollment, machinectl,
     machinectl_fails, put,
 };
 
 /// Puts the etcd data on a dedicated disk.
-const DISK: &str =
+const ETCD_VOLUME: &str =
     "machine: {volumes: [{name: etcd, disk: {serial: data}, mountPath: /var/lib/etcd}]}\n";
 
 #[test]
-fn an_etcd_machine_serves_stays_and_is_made_again() -> anyhow::Result<()> {
-    let (image, shop) = (Image::from_env()?, Workshop::new("etcd-machine")?);
-    let home = shop.path();
+fn etcd_machine_survives_power_cut_and_disk_loss_and_restores_a_snapshot() -> anyhow::Result<()> {
+    let (image, test_dir) = (Image::from_env()?, TestDir::new("etcd-machine")?);
+    let home = test_dir.path();
     let patch = home.join("disk.yaml");
-    put(&patch, DISK)?;
-    let words = format!(
+    put(&patch, ETCD_VOLUME)?;
+    let args = format!(
         "--name demo --endpoint 10.0.2.15:6443 --control-planes cp1 --etcd-nodes e1=10.0.2.15 \
          --patch e1={} --cert-sans 127.0.0.1 --node-subnets 10.0.2.0/24",
         patch.display()
     );
-    let words: Vec<_> = words.split_whitespace().collect();
-    let demo = gen_config(home, "demo", &words)?;
+    let args: Vec<_> = args.split_whitespace().collect();
+    let demo = gen_config(home, "demo", &args)?;
     let config = demo.join("e1.yaml").display().to_string();
-    let bundle = enrolment(home, &demo, "e1")?;
+    let bundle = gen_enrollment(home, &demo, "e1")?;
     let spec = |disk: &str| {
         let data = home.join(format!("{disk}-data.qcow2"));
         empty_disk(&data)?;
@@ -42,17 +42,21 @@ fn an_etcd_machine_serves_stays_and_is_made_again() -> anyhow::Result<()> {
     };
 
     let first = spec("e1")?;
-    let machine = Machine::boot(&image, &shop, &first)?;
+    let machine = Machine::boot(&image, &test_dir, &first)?;
     let node = enrol(home, &machine, &config)?;
     machinectl(home, &["bootstrap", "-n", &node], 60)?;
     settled(home, &node)?;
     let member = member(home, &node)?;
     let services = machinectl(home, &["services", "-n", &node], 60)?;
-    let runs = |line: &str| line.contains("etcd.service") && line.contains(" active (running)");
-    ensure!(services.lines().any(runs), "{services}");
+    let is_running =
+        |line: &str| line.contains("etcd.service") && line.contains(" active (running)");
+    ensure!(services.lines().any(is_running), "{services}");
     for idle in ["kubelet.service", "containerd.service"] {
-        let off = |line: &str| line.contains(idle) && line.contains(" inactive ");
-        ensure!(services.lines().any(off), "{idle} is not inactive: {services}");
+        let is_inactive = |line: &str| line.contains(idle) && line.contains(" inactive ");
+        ensure!(
+            services.lines().any(is_inactive),
+            "{idle} is not inactive: {services}"
+        );
     }
     let health = machinectl(home, &["etcd", "health", "-n", &node], 60)?;
     ensure!(!health.contains("CAUSE"), "{health}");
@@ -62,41 +66,50 @@ fn an_etcd_machine_serves_stays_and_is_made_again() -> anyhow::Result<()> {
     ensure!(refused.stderr.contains("quorum"), "{}", refused.stderr);
 
     machine.cut_power();
-    let mut machine = Machine::boot(&image, &shop, &first)?;
+    let mut machine = Machine::boot(&image, &test_dir, &first)?;
     machine.console("e1 is serving the machine API", 120)?;
     let node = format!("e1={}", machine.api);
     settled(home, &node)?;
     let after = self::member(home, &node)?;
-    ensure!(after == member, "the member ID changed from {member} to {after}");
-    a_disk_that_goes_away(home, &mut machine, &node)?;
+    ensure!(
+        after == member,
+        "the member ID changed from {member} to {after}"
+    );
+    check_detached_etcd_disk(home, &mut machine, &node)?;
     let after = self::member(home, &node)?;
-    ensure!(after == member, "the member ID changed from {member} to {after}");
+    ensure!(
+        after == member,
+        "the member ID changed from {member} to {after}"
+    );
 
     // Boot with new disks, so that all of the cluster's data is lost.
     machine.cut_power();
-    let machine = Machine::boot(&image, &shop, &spec("e1-anew")?)?;
+    let machine = Machine::boot(&image, &test_dir, &spec("e1-anew")?)?;
     let node = enrol(home, &machine, &config)?;
     let recover = ["etcd", "recover", "--from", &snapshot, "-n", &node];
     machinectl(home, &recover, 120)?;
     settled(home, &node)?;
     let recovered = self::member(home, &node)?;
-    ensure!(recovered != member, "a cluster restored from a snapshot must have a new member ID");
-    shop.done();
+    ensure!(
+        recovered != member,
+        "a cluster restored from a snapshot must have a new member ID"
+    );
+    test_dir.done();
     Ok(())
 }
 
 /// Detaches the etcd disk. The agent must keep running and report the missing volume, and no second
 /// member may start on the system disk.
-fn a_disk_that_goes_away(home: &Path, machine: &mut Machine, node: &str) -> anyhow::Result<()> {
-    let pull = "cd $(realpath /sys/block/$(basename $(realpath /dev/disk/by-id/virtio-data))/device/..) && echo 1 >remove";
-    machine.sh(pull, 30)?;
+fn check_detached_etcd_disk(home: &Path, machine: &mut Machine, node: &str) -> anyhow::Result<()> {
+    let detach = "cd $(realpath /sys/block/$(basename $(realpath /dev/disk/by-id/virtio-data))/device/..) && echo 1 >remove";
+    machine.sh(detach, 30)?;
     machine.console("machined: volume-missing etcd: ", 120)?;
     let status = machinectl(home, &["status", "-n", node], 60)?;
     ensure!(status.contains("volume-missing etcd"), "{status}");
     machine.sh("! touch /var/lib/etcd/member", 30)?;
     machine.sh("echo 1 >/sys/bus/pci/rescan && udevadm settle", 60)?;
-    let again = ["services", "restart", "machined-volumes", "-n", node];
-    machinectl(home, &again, 120)?;
+    let restart_volumes = ["services", "restart", "machined-volumes", "-n", node];
+    machinectl(home, &restart_volumes, 120)?;
     machine.console("machined: volume-missing etcd is resolved", 120)?;
     let deadline = Deadline::new(240, "the etcd member to serve again");
     while machinectl(home, &["etcd", "members", "-n", node], 60).is_err() {
@@ -109,7 +122,10 @@ fn enrol(home: &Path, machine: &Machine, config: &str) -> anyhow::Result<String>
     machine.console("machined: maintenance", 120)?;
     let node = format!("e1={}", machine.api);
     machinectl(home, &["apply-config", "-n", &node, "-f", config], 60)?;
-    machine.console("e1 is serving the machine API with config generation 1", 120)?;
+    machine.console(
+        "e1 is serving the machine API with config generation 1",
+        120,
+    )?;
     Ok(node)
 }
 

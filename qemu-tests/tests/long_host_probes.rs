@@ -4,8 +4,9 @@ use std::path::Path;
 
 use anyhow::ensure;
 use qemu_tests::{
-    Image, Machine, Spec, Storage, Workshop, apply, booted, bootstrap_cluster, empty_disk, kubectl,
-    lone_control_plane, machinectl, peer, pods_ready, put, ready_kubeconfig, run, settled,
+    Image, Machine, Spec, Storage, TestDir, apply, boot_until, bootstrap_cluster, empty_disk,
+    kubectl, lone_control_plane, machinectl, peer_script, pods_ready, put, ready_kubeconfig, run,
+    wait_until_settled,
 };
 
 const PROBES: &str = include_str!("long_host_probes/probes.sh");
@@ -22,22 +23,22 @@ chmod +x /opt/cni/bin/chained && until test -e /etc/cni/net.d/10-bridge.conflist
 sed -i 's/^  ]/  ,{"type": "chained"}]/' /etc/cni/net.d/10-bridge.conflist"#;
 
 #[test]
-fn addons_find_what_they_need_on_the_host() -> anyhow::Result<()> {
-    let (image, shop) = (Image::from_env()?, Workshop::new("host-probes")?);
-    let home = shop.path();
+fn host_meets_addon_requirements_before_and_after_a_reboot() -> anyhow::Result<()> {
+    let (image, test_dir) = (Image::from_env()?, TestDir::new("host-probes")?);
+    let home = test_dir.path();
     let storage = Storage::start(home)?;
     let (toolbox, data) = (home.join("toolbox.erofs"), home.join("data.qcow2"));
-    let made = run(
-        &peer("toolbox.sh"),
+    let result = run(
+        &peer_script("toolbox.sh"),
         &[&toolbox.display().to_string()],
         &[],
         600,
     )?;
-    ensure!(made.code == 0, "toolbox.sh failed: {}", made.stderr);
+    ensure!(result.code == 0, "toolbox.sh failed: {}", result.stderr);
     empty_disk(&data)?;
     let (demo, spec) = lone_control_plane(home)?;
     let spec = Spec {
-        storage: Some(storage.space()),
+        storage: Some(storage.namespace_pid()),
         extra_disk: Some(toolbox),
         data_disk: Some(data),
         ..spec
@@ -48,8 +49,8 @@ fn addons_find_what_they_need_on_the_host() -> anyhow::Result<()> {
         .replacen("\ncluster:\n", "\ncluster:\n  proxy: {mode: ipvs}\n", 1);
     put(&config, &text)?;
 
-    let at = (&image, &shop);
-    let (mut machine, node) = booted(at, &spec, "machined: maintenance")?;
+    let at = (&image, &test_dir);
+    let (mut machine, node) = boot_until(at, &spec, "machined: maintenance")?;
     let kubeconfig = bootstrap_cluster(home, &machine, &node, &config)?;
     create_services(home, &kubeconfig)?;
     machine.sh(
@@ -61,15 +62,15 @@ fn addons_find_what_they_need_on_the_host() -> anyhow::Result<()> {
     kubectl(&kubeconfig, &["delete", "pod", "probes", "server"], 300)?;
 
     machinectl(home, &["reboot", "-n", &node], 60)?;
-    machine.ended(300)?;
-    let (mut machine, node) = booted(at, &spec, "cp1 is serving the machine API")?;
-    settled(home, &node)?;
+    machine.wait_for_exit(300)?;
+    let (mut machine, node) = boot_until(at, &spec, "cp1 is serving the machine API")?;
+    wait_until_settled(home, &node)?;
     let kubeconfig = ready_kubeconfig(home, &machine, &node)?;
     machine.sh("grep kept /mnt/data/file", 30)?;
     failures.extend(probe(home, &kubeconfig, &mut machine, &node)?);
     ensure!(failures.is_empty(), "{}", failures.join("\n\n"));
     machine.cut_power();
-    shop.done();
+    test_dir.done();
     Ok(())
 }
 
@@ -121,7 +122,7 @@ fn probe(
     pods_ready(kubeconfig, &["pod/probes", "pod/server"])?;
     // A restart makes the agent reconcile now.
     machine.sh("systemctl restart machined", 120)?;
-    settled(home, node)?;
+    wait_until_settled(home, node)?;
     machine.console(
         "host-path-in-memory default/probes: the pod's data in /data is in memory",
         60,

@@ -5,15 +5,15 @@ use std::path::Path;
 use std::time::SystemTime;
 
 use anyhow::{Context, ensure};
-use machine_pki::leaf::Lifetime;
-use machine_pki::{Authority, AuthorityKind, LeafRequest, Usage};
+use machine_pki::leaf::CertificateLifetime;
+use machine_pki::{CaKind, CertificateAuthority, LeafCertificateSpec, TlsUsage};
 use qemu_tests::{
-    Deadline, Image, Registry, Workshop, apply, cached_files, kubectl, machinectl, put,
+    Deadline, Image, Registry, TestDir, apply, cached_files, kubectl, machinectl, put,
     restore_ready_cluster, reusable_control_plane,
 };
 
 /// The address at which the machine reaches the registry.
-const AT: &str = "10.0.2.100:5000";
+const REGISTRY_ADDRESS: &str = "10.0.2.100:5000";
 
 const SETTINGS: &str = "    auditPolicy: |
       apiVersion: audit.k8s.io/v1
@@ -32,29 +32,29 @@ const SETTINGS: &str = "    auditPolicy: |
 ";
 
 fn write_certificates(folder: &Path) -> anyhow::Result<()> {
-    let authority = Authority::generate(AuthorityKind::Machine, SystemTime::now())?;
-    let request = LeafRequest {
+    let ca = CertificateAuthority::generate(CaKind::Machine, SystemTime::now())?;
+    let request = LeafCertificateSpec {
         common_name: "registry".to_owned(),
         organizations: Vec::new(),
-        usage: Usage::Server,
+        usage: TlsUsage::Server,
         dns: Default::default(),
         ips: ["10.0.2.100".parse()?].into(),
-        lifetime: Lifetime::LEAF,
+        lifetime: CertificateLifetime::LEAF,
     };
-    let leaf = authority.issue(&request, SystemTime::now())?;
-    put(&folder.join("registry-ca.crt"), authority.certificate_pem())?;
+    let leaf = ca.issue(&request, SystemTime::now())?;
+    put(&folder.join("registry-ca.crt"), ca.certificate_pem())?;
     put(&folder.join("registry.crt"), &leaf.certificate_pem)?;
     put(&folder.join("registry.key"), leaf.key.expose())
 }
 
 #[test]
-fn pods_run_from_a_registry_that_knows_its_nodes() -> anyhow::Result<()> {
-    let (image, shop) = (Image::from_env()?, Workshop::new("registry-password")?);
-    let home = shop.path();
-    let mut registry = Registry::filled(home, &image)?;
+fn pods_run_from_a_registry_with_a_private_ca_and_a_password() -> anyhow::Result<()> {
+    let (image, test_dir) = (Image::from_env()?, TestDir::new("registry-password")?);
+    let home = test_dir.path();
+    let mut registry = Registry::with_node_binaries(home, &image)?;
     cached_files(home, "registry CA and certificate", write_certificates)?;
     let read = |name: &str| std::fs::read_to_string(home.join(name));
-    registry.lock(home, &read("registry.crt")?, &read("registry.key")?)?;
+    registry.make_private(home, &read("registry.crt")?, &read("registry.key")?)?;
 
     let (demo, mut spec) = reusable_control_plane(home)?;
     spec.registry = Some(registry.port);
@@ -66,40 +66,40 @@ fn pods_run_from_a_registry_that_knows_its_nodes() -> anyhow::Result<()> {
     let machine = format!(
         "machine:
   containerd:
-    registryMirrors: {{company.example: {{endpoints: [\"https://{AT}\"]}}}}
+    registryMirrors: {{company.example: {{endpoints: [\"https://{REGISTRY_ADDRESS}\"]}}}}
     registries:
-      {AT}:
+      {REGISTRY_ADDRESS}:
         ca: |
           {certificate}
 "
     );
     let cluster = "cluster:\n  etcd: {backup: {interval: 15m}}\n";
-    let whole = text
+    let patched = text
         .replacen("machine:\n", &machine, 1)
         .replacen("cluster:\n", cluster, 1)
         .replacen("  apiServer:\n", &format!("  apiServer:\n{SETTINGS}"), 1);
     // The secrets are the last document.
     let client = "registries: {company.example: {username: puller, password: example-password}}\n";
-    put(&path, &(whole + client))?;
+    put(&path, &(patched + client))?;
 
-    let (mut machine, node, kubeconfig) = restore_ready_cluster((&image, &shop), &spec, &path)?;
+    let (mut machine, node, kubeconfig) = restore_ready_cluster((&image, &test_dir), &spec, &path)?;
 
     let tools = registry.image("tools")?;
-    let pod = |more: &str| {
+    let pod = |setting: &str| {
         format!(
-            "apiVersion: v1\nkind: Pod\nmetadata: {{name: own}}\nspec:\n  {more}\n  containers:\n  \
+            "apiVersion: v1\nkind: Pod\nmetadata: {{name: own}}\nspec:\n  {setting}\n  containers:\n  \
              - {{name: main, image: \"company.example/{}:{}\", command: [/usr/bin/busybox, sleep, \"9999\"]}}\n",
             tools.name, tools.tag
         )
     };
     let refused = apply(home, &kubeconfig, "pod.yaml", &pod("hostNetwork: true"));
-    let why = format!(
+    let error = format!(
         "{:#}",
         refused
             .err()
             .context("a pod with hostNetwork was admitted")?
     );
-    ensure!(why.contains("violates PodSecurity"), "{why}");
+    ensure!(error.contains("violates PodSecurity"), "{error}");
     apply(home, &kubeconfig, "pod.yaml", &pod("restartPolicy: Always"))?;
     let wait = ["wait", "--for=condition=Ready", "pod/own", "--timeout=-1s"];
     kubectl(&kubeconfig, &wait, 400)?;
@@ -108,46 +108,48 @@ fn pods_run_from_a_registry_that_knows_its_nodes() -> anyhow::Result<()> {
         60,
     )?;
     ensure!(!log.contains("No such file"), "{log}");
-    look_inside(
+    check_node_debug_pod(
         &kubeconfig,
         &format!("company.example/{}:{}", tools.name, tools.tag),
     )?;
-    copied(home, &node)?;
-    another_key(home, &kubeconfig, &node, &demo)?;
+    wait_for_verified_backup(home, &node)?;
+    rotate_encryption_key(home, &kubeconfig, &node, &demo)?;
     machine.cut_power();
-    shop.done();
+    test_dir.done();
     Ok(())
 }
 
 /// Checks that a `kubectl debug` container can see the host and run the host's binaries.
-fn look_inside(kubeconfig: &Path, image: &str) -> anyhow::Result<()> {
+fn check_node_debug_pod(kubeconfig: &Path, image: &str) -> anyhow::Result<()> {
     let image = format!("--image={image}");
-    let place = ["-n", "kube-system"];
+    let namespace = ["-n", "kube-system"];
     let debug = ["debug", "node/cp1", "--profile=sysadmin", &image, "--"];
     let busybox = ["busybox", "chroot", "/host", "systemctl", "is-active"];
-    let debug = [&place[..], &debug, &busybox, &["machined.service"]].concat();
-    let said = kubectl(kubeconfig, &debug, 120)?;
-    let words = said.split_whitespace();
+    let debug = [&namespace[..], &debug, &busybox, &["machined.service"]].concat();
+    let output = kubectl(kubeconfig, &debug, 120)?;
+    let words = output.split_whitespace();
     let pod = words
         .into_iter()
         .find(|word| word.starts_with("node-debugger-cp1-"));
-    let pod = pod.with_context(|| said.clone())?;
-    let ended = "--for=jsonpath={.status.phase}=Succeeded";
-    let wait = ["wait", ended, &format!("pod/{pod}"), "--timeout=-1s"];
-    kubectl(kubeconfig, &[&place[..], &wait].concat(), 400)?;
-    let said = kubectl(kubeconfig, &[&place[..], &["logs", pod]].concat(), 120)?;
-    ensure!(said.trim() == "active", "{said}");
+    let pod = pod.with_context(|| output.clone())?;
+    let succeeded = "--for=jsonpath={.status.phase}=Succeeded";
+    let wait = ["wait", succeeded, &format!("pod/{pod}"), "--timeout=-1s"];
+    kubectl(kubeconfig, &[&namespace[..], &wait].concat(), 400)?;
+    let output = kubectl(kubeconfig, &[&namespace[..], &["logs", pod]].concat(), 120)?;
+    ensure!(output.trim() == "active", "{output}");
     Ok(())
 }
 
 /// Waits until the backup unit has taken an etcd backup and verified it.
-fn copied(home: &Path, node: &str) -> anyhow::Result<()> {
+fn wait_for_verified_backup(home: &Path, node: &str) -> anyhow::Result<()> {
     let deadline = Deadline::new(600, "a verified etcd backup");
     loop {
         let list = ["etcd", "backups", "-n", node, "-o", "json"];
         let listed: serde_json::Value = serde_json::from_str(&machinectl(home, &list, 60)?)?;
-        let backups = listed["backups"].as_array().context("the output has no backup list")?;
-        if backups.iter().any(|copy| copy["proven"].is_string()) {
+        let backups = listed["backups"]
+            .as_array()
+            .context("the output has no backup list")?;
+        if backups.iter().any(|backup| backup["proven"].is_string()) {
             return Ok(());
         }
         deadline.left().with_context(|| listed.to_string())?;
@@ -156,7 +158,12 @@ fn copied(home: &Path, node: &str) -> anyhow::Result<()> {
 }
 
 /// Rotates the encryption key for Secrets. Existing Secrets must stay readable at every step.
-fn another_key(home: &Path, kubeconfig: &Path, node: &str, demo: &Path) -> anyhow::Result<()> {
+fn rotate_encryption_key(
+    home: &Path,
+    kubeconfig: &Path,
+    node: &str,
+    demo: &Path,
+) -> anyhow::Result<()> {
     let config = demo.join("cp1.yaml").display().to_string();
     let demo = demo.display().to_string();
     for (step, name) in ["learnt", "used"].into_iter().enumerate() {
@@ -166,21 +173,27 @@ fn another_key(home: &Path, kubeconfig: &Path, node: &str, demo: &Path) -> anyho
         let apply = ["apply-config", "-n", node, "-f", &config, "--wait"];
         machinectl(home, &apply, 900)?;
         let names = ["get", "secrets", "-o", "jsonpath={.items[*].metadata.name}"];
-        let seen = kubectl(kubeconfig, &names, 120)?;
-        ensure!(seen.split(' ').count() == step + 1, "{seen}");
+        let secret_names = kubectl(kubeconfig, &names, 120)?;
+        ensure!(
+            secret_names.split(' ').count() == step + 1,
+            "{secret_names}"
+        );
         let keys = std::fs::read_to_string(&config)?;
-        let told = ["next", "previous"][step];
-        ensure!(keys.contains(&format!("\n{told}EncryptionKey: ")), "{told}");
+        let key_prefix = ["next", "previous"][step];
+        ensure!(
+            keys.contains(&format!("\n{key_prefix}EncryptionKey: ")),
+            "{key_prefix}"
+        );
         let server =
             "get pod -n kube-system kube-apiserver-cp1 -o jsonpath={.spec.containers[0].command}";
         // The kubelet updates a static pod's mirror pod only after the pod has started to respond.
-        let heard = Deadline::new(120, "the API server's new arguments");
+        let deadline = Deadline::new(120, "the API server's new arguments");
         loop {
             let command = kubectl(kubeconfig, &server.split(' ').collect::<Vec<_>>(), 120)?;
             if command.contains("/pki/encryption-") {
                 break;
             }
-            heard.left().context(command)?;
+            deadline.left().context(command)?;
             std::thread::sleep(std::time::Duration::from_secs(2));
         }
     }

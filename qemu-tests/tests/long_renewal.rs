@@ -6,35 +6,36 @@ use std::path::Path;
 
 use anyhow::ensure;
 use qemu_tests::{
-    Image, Machine, Server, Spec, Workshop, kubectl, machinectl, ready_kubeconfig, run, settled,
+    Image, Machine, Server, Spec, TestDir, kubectl, machinectl, ready_kubeconfig, run,
+    wait_until_settled,
 };
 
 #[test]
-fn an_earlier_disk_is_renewed_and_its_cluster_goes_on() -> anyhow::Result<()> {
-    let (image, shop) = (Image::from_env()?, Workshop::new("renewal")?);
-    let (home, here) = (shop.path(), Path::new(env!("CARGO_MANIFEST_DIR")));
-    let word = |path: &Path| path.display().to_string();
-    let stored = here.join("../agent/node/tests/stored/9005063");
-    let made = run(
-        &here.join("earlier-disk.sh"),
-        &[&word(&stored), &word(&home.join("cp1.qcow2"))],
+fn reinstall_over_an_old_version_keeps_cluster_data_despite_a_power_cut() -> anyhow::Result<()> {
+    let (image, test_dir) = (Image::from_env()?, TestDir::new("renewal")?);
+    let (home, manifest_dir) = (test_dir.path(), Path::new(env!("CARGO_MANIFEST_DIR")));
+    let path_string = |path: &Path| path.display().to_string();
+    let stored = manifest_dir.join("../agent/node/tests/stored/9005063");
+    let result = run(
+        &manifest_dir.join("earlier-disk.sh"),
+        &[&path_string(&stored), &path_string(&home.join("cp1.qcow2"))],
         &[],
         120,
     )?;
-    ensure!(made.code == 0, "{}", made.stderr);
-    let (medium, stick) = (
-        word(&image.folder().join("media/medium.iso")),
+    ensure!(result.code == 0, "{}", result.stderr);
+    let (installer, stick) = (
+        path_string(&image.folder().join("media/medium.iso")),
         home.join("stick.iso"),
     );
-    let config = word(&stored.join("cp1.yaml"));
+    let config = path_string(&stored.join("cp1.yaml"));
     machinectl(
         home,
         &[
             "media",
             "--image",
-            &medium,
+            &installer,
             "-o",
-            &word(&stick),
+            &path_string(&stick),
             "--renew",
             "--machine",
             &config,
@@ -48,34 +49,37 @@ fn an_earlier_disk_is_renewed_and_its_cluster_goes_on() -> anyhow::Result<()> {
             "add",
             "demo",
             "--secrets",
-            &word(&stored.join("secrets.yaml")),
+            &path_string(&stored.join("secrets.yaml")),
         ],
         60,
     )?;
     let mut spec = Spec {
         name: "cp1".to_owned(),
         server: Some(Server {
-            stick: Some(stick),
+            usb_stick: Some(stick),
             ..Server::default()
         }),
         ..Spec::default()
     };
 
-    let machine = Machine::boot(&image, &shop, &spec)?;
+    let machine = Machine::boot(&image, &test_dir, &spec)?;
     machine.console("is being reinstalled: copying", 300)?;
     machine.cut_power();
-    let mut machine = Machine::boot(&image, &shop, &spec)?;
+    let mut machine = Machine::boot(&image, &test_dir, &spec)?;
     machine.console("has been reinstalled; the machine will reboot", 400)?;
-    machine.ended(120)?;
+    machine.wait_for_exit(120)?;
 
     spec.server = Some(Server {
-        own_time: true,
+        instruction_clock: true,
         ..Server::default()
     });
-    let machine = Machine::boot(&image, &shop, &spec)?;
-    machine.console("cp1 is serving the machine API with config generation 2", 300)?;
+    let machine = Machine::boot(&image, &test_dir, &spec)?;
+    machine.console(
+        "cp1 is serving the machine API with config generation 2",
+        300,
+    )?;
     let node = format!("cp1={}", machine.api);
-    settled(home, &node)?;
+    wait_until_settled(home, &node)?;
     let kubeconfig = ready_kubeconfig(home, &machine, &node)?;
     let kept = [
         "get",
@@ -89,6 +93,6 @@ fn an_earlier_disk_is_renewed_and_its_cluster_goes_on() -> anyhow::Result<()> {
     let kept = kubectl(&kubeconfig, &kept, 120)?;
     ensure!(kept.trim() == "42 c3RvcmVk", "{kept}");
     machine.cut_power();
-    shop.done();
+    test_dir.done();
     Ok(())
 }

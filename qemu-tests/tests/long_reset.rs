@@ -3,7 +3,7 @@
 
 use anyhow::ensure;
 use qemu_tests::{
-    Image, Machine, Server, Spec, Workshop, empty_disk, enrolment, gen_config, machinectl,
+    Image, Machine, Server, Spec, TestDir, empty_disk, gen_config, gen_enrollment, machinectl,
     machinectl_fails, put,
 };
 
@@ -13,32 +13,35 @@ const SETTINGS: &str = "machine:
   volumes: [{name: etcd, disk: {serial: data}, mountPath: /var/lib/etcd}]
 ";
 
-const LEFTOVER: &str =
+const LEFTOVER_EFI_VARIABLE: &str =
     "/sys/firmware/efi/efivars/LoaderConfigTimeout-4a67b082-0a4c-41cf-b6c7-440b29bb8c4f";
 
 /// Starts a reset and cancels it after its last write.
-const TAKEN_BACK: &str = "named() { blkid --probe /dev/machined/state | grep -q \"PART_ENTRY_NAME=.$1. \"; } \
+const START_AND_CANCEL_RESET: &str = "named() { blkid --probe /dev/machined/state | grep -q \"PART_ENTRY_NAME=.$1. \"; } \
     && echo {} >/run/machined/reset-order && systemctl start machined-reset@start && named state-reset \
     && systemctl start machined-reset@stay && named state";
 
 #[test]
-fn a_machine_that_was_reset_joins_another_cluster() -> anyhow::Result<()> {
-    let (image, shop) = (Image::from_env()?, Workshop::new("reset")?);
-    let home = shop.path();
+fn reset_wipes_the_machine_despite_a_power_cut_so_it_can_be_reused() -> anyhow::Result<()> {
+    let (image, test_dir) = (Image::from_env()?, TestDir::new("reset")?);
+    let home = test_dir.path();
     let (patch, data) = (home.join("settings.yaml"), home.join("data.qcow2"));
     put(&patch, SETTINGS)?;
     empty_disk(&data)?;
-    let cluster = |name: &str, more: &str| {
-        let words = format!(
+    let cluster = |name: &str, extra_args: &str| {
+        let args = format!(
             "--name {name} --endpoint 10.0.2.15:6443 --control-planes cp1 --etcd-nodes e1=10.0.2.15 --cert-sans 127.0.0.1 \
-             --node-subnets 10.0.2.0/24 {more}"
+             --node-subnets 10.0.2.0/24 {extra_args}"
         );
-        gen_config(home, name, &words.split_whitespace().collect::<Vec<_>>())
+        gen_config(home, name, &args.split_whitespace().collect::<Vec<_>>())
     };
     let old = cluster("old", &format!("--patch e1={}", patch.display()))?;
     let mut spec = Spec {
         name: "e1".to_owned(),
-        credentials: vec![("machined.enrolment".into(), enrolment(home, &old, "e1")?)],
+        credentials: vec![(
+            "machined.enrolment".into(),
+            gen_enrollment(home, &old, "e1")?,
+        )],
         server: Some(Server {
             data: Some(data),
             ..Server::default()
@@ -46,7 +49,7 @@ fn a_machine_that_was_reset_joins_another_cluster() -> anyhow::Result<()> {
         shell: true,
         ..Spec::default()
     };
-    let mut machine = Machine::boot(&image, &shop, &spec)?;
+    let mut machine = Machine::boot(&image, &test_dir, &spec)?;
     machine.console("machined: maintenance", 300)?;
     let node = format!("e1={}", machine.api);
     machinectl(
@@ -67,7 +70,7 @@ fn a_machine_that_was_reset_joins_another_cluster() -> anyhow::Result<()> {
         400,
     )?;
     machine.sh(
-        &format!("printf '\\007\\0\\0\\0000\\0\\0\\0' >{LEFTOVER} && echo left >/var/left && sync"),
+        &format!("printf '\\007\\0\\0\\0000\\0\\0\\0' >{LEFTOVER_EFI_VARIABLE} && echo left >/var/left && sync"),
         30,
     )?;
 
@@ -77,31 +80,35 @@ fn a_machine_that_was_reset_joins_another_cluster() -> anyhow::Result<()> {
         &["reset", "-n", &node, "--disk", "other", "--yes"],
         60,
     )?;
-    for why in ["last etcd member", "no disk has the serial", "boot partition"] {
-        ensure!(refused.stderr.contains(why), "{}", refused.stderr);
+    for reason in [
+        "last etcd member",
+        "no disk has the serial",
+        "boot partition",
+    ] {
+        ensure!(refused.stderr.contains(reason), "{}", refused.stderr);
     }
     machine.sh("blockdev --setrw /dev/machined/esp", 30)?;
-    machine.sh(TAKEN_BACK, 120)?;
-    let listed = machinectl(home, &["reset", "-n", &node, "--force", "--yes"], 300)?;
+    machine.sh(START_AND_CANCEL_RESET, 120)?;
+    let output = machinectl(home, &["reset", "-n", &node, "--force", "--yes"], 300)?;
     ensure!(
-        listed
+        output
             .lines()
             .any(|line| line.contains("loses all data on") && line.contains("serial data")),
-        "{listed}"
+        "{output}"
     );
-    machine.ended(120)?;
+    machine.wait_for_exit(120)?;
 
     spec.credentials.clear();
-    let machine = Machine::boot(&image, &shop, &spec)?;
+    let machine = Machine::boot(&image, &test_dir, &spec)?;
     machine.console("reset: wiping /dev/nvme", 300)?;
     machine.cut_power();
-    let mut machine = Machine::boot(&image, &shop, &spec)?;
+    let mut machine = Machine::boot(&image, &test_dir, &spec)?;
     machine.console("reset: done", 300)?;
     let line = machine.console("enrolment code ", 120)?;
     let code = line.rsplit(' ').next().unwrap_or_default().trim();
     let clean = [
         "! test -e /var/left",
-        &format!("! test -e {LEFTOVER}"),
+        &format!("! test -e {LEFTOVER_EFI_VARIABLE}"),
         "! grep -q hugepages /proc/cmdline",
         "test -z \"$(wipefs /dev/disk/by-id/nvme-QEMU_NVMe_Ctrl_data)\"",
         "mkdir /run/esp && mount -o ro /dev/machined/esp /run/esp",
@@ -144,6 +151,6 @@ fn a_machine_that_was_reset_joins_another_cluster() -> anyhow::Result<()> {
     )?;
     machinectl_fails(home, &["-c", "old", "status", "-n", &node], 60)?;
     machine.cut_power();
-    shop.done();
+    test_dir.done();
     Ok(())
 }

@@ -2,14 +2,15 @@
 //! fails to boot stops the rollout, and that version is not tried again without `--retry`.
 
 use anyhow::ensure;
-use qemu_tests::{Afterwards, Image, UPGRADED, Workshop, machinectl, machinectl_fails, release};
+use qemu_tests::{
+    CleanupCommand, Image, TestDir, UPGRADE_TIMEOUT, machinectl, machinectl_fails, release,
+};
 
 #[test]
-fn a_rollout_stops_at_a_release_that_does_not_start_and_goes_through_with_a_good_one()
--> anyhow::Result<()> {
-    let (image, shop) = (Image::from_env()?, Workshop::new("rollout")?);
-    let (home, image) = (shop.path(), image.folder().display().to_string());
-    let destroyed = Afterwards::machinectl(home, &["cluster", "destroy", "roll"])?;
+fn rollout_stops_on_an_unbootable_release_and_finishes_with_a_good_release() -> anyhow::Result<()> {
+    let (image, test_dir) = (Image::from_env()?, TestDir::new("rollout")?);
+    let (home, image) = (test_dir.path(), image.folder().display().to_string());
+    let cleanup = CleanupCommand::machinectl(home, &["cluster", "destroy", "roll"])?;
     machinectl(
         home,
         &[
@@ -22,11 +23,12 @@ fn a_rollout_stops_at_a_release_that_does_not_start_and_goes_through_with_a_good
             "--image",
             &image,
         ],
-        UPGRADED,
+        UPGRADE_TIMEOUT,
     )?;
 
     let (bad, good) = (release("no-usr")?, release("0.0.1")?);
-    let stopped = machinectl_fails(home, &["rollout", "start", &bad, "--wait"], UPGRADED)?.stdout;
+    let stopped =
+        machinectl_fails(home, &["rollout", "start", &bad, "--wait"], UPGRADE_TIMEOUT)?.stdout;
     ensure!(
         stopped.contains("0 of 2 machines done; stopped: cp1: the machine rolled back to version 0.0.0: the new version failed to boot"),
         "{stopped}"
@@ -41,7 +43,7 @@ fn a_rollout_stops_at_a_release_that_does_not_start_and_goes_through_with_a_good
     let done = machinectl(
         home,
         &["rollout", "start", &good, "--retry", "--wait"],
-        UPGRADED,
+        UPGRADE_TIMEOUT,
     )?;
     ensure!(
         done.ends_with("rollout of 0.0.1: 2 of 2 machines done; done\n"),
@@ -52,7 +54,7 @@ fn a_rollout_stops_at_a_release_that_does_not_start_and_goes_through_with_a_good
         versions.matches("\"running\": \"0.0.1\"").count() == 2,
         "{versions}"
     );
-    drop(destroyed);
-    shop.done();
+    drop(cleanup);
+    test_dir.done();
     Ok(())
 }

@@ -4,7 +4,7 @@ use std::time::SystemTime;
 
 use anyhow::ensure;
 use qemu_tests::{
-    Image, Workshop, apply, kubectl, machinectl, restore_ready_cluster, reusable_control_plane,
+    Image, TestDir, apply, kubectl, machinectl, restore_ready_cluster, reusable_control_plane,
 };
 
 const POD: &str = r#"
@@ -26,14 +26,14 @@ spec:
 const MAX_CLOCK_ERROR_SECONDS: u64 = 60;
 
 #[test]
-fn a_restored_cluster_has_the_current_time_and_runs_new_pods() -> anyhow::Result<()> {
+fn cluster_restored_from_a_vm_snapshot_has_the_current_time_and_runs_pods() -> anyhow::Result<()> {
     // The second restore comes from the same snapshot, and must not see the first one's pod.
     for name in ["snapshot-first", "snapshot-second"] {
-        let (image, shop) = (Image::from_env()?, Workshop::new(name)?);
-        let home = shop.path();
+        let (image, test_dir) = (Image::from_env()?, TestDir::new(name)?);
+        let home = test_dir.path();
         let (demo, spec) = reusable_control_plane(home)?;
         let (mut machine, node, kubeconfig) =
-            restore_ready_cluster((&image, &shop), &spec, &demo.join("cp1.yaml"))?;
+            restore_ready_cluster((&image, &test_dir), &spec, &demo.join("cp1.yaml"))?;
 
         let now = SystemTime::UNIX_EPOCH.elapsed()?.as_secs();
         let (earliest, latest) = (now - MAX_CLOCK_ERROR_SECONDS, now + MAX_CLOCK_ERROR_SECONDS);
@@ -59,7 +59,7 @@ fn a_restored_cluster_has_the_current_time_and_runs_new_pods() -> anyhow::Result
         );
         machinectl(home, &["health", "-n", &node], 60)?;
         machine.cut_power();
-        shop.done();
+        test_dir.done();
     }
     Ok(())
 }

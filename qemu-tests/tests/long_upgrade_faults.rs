@@ -5,55 +5,56 @@ use std::time::{Duration, Instant};
 
 use anyhow::ensure;
 use qemu_tests::{
-    Deadline, Image, Server, UPGRADED, Workshop, machinectl, machinectl_fails, release, run,
-    upgradable, upgrade,
+    Deadline, Image, Server, TestDir, UPGRADE_TIMEOUT, boot_upgradable, machinectl,
+    machinectl_fails, release, run, upgrade,
 };
 
 /// Fills the boot partition with an unrelated file.
-const FULL: &str = "mkdir -p /run/look && mount /dev/machined/esp /run/look && \
+const FILL_BOOT_PARTITION: &str = "mkdir -p /run/look && mount /dev/machined/esp /run/look && \
     { dd if=/dev/zero of=/run/look/photos bs=1M; umount /run/look; } 2>&1";
-const ROOM: &str = "mount /dev/machined/esp /run/look && rm /run/look/photos && umount /run/look";
+const FREE_BOOT_PARTITION: &str =
+    "mount /dev/machined/esp /run/look && rm /run/look/photos && umount /run/look";
 
 /// Sets a default boot entry in an EFI variable, as another OS's installer might. The boot loader
 /// would start the matching entry even if that entry has failed.
-const LEFTOVER: &str = "v=/sys/firmware/efi/efivars/LoaderEntryDefault-4a67b082-0a4c-41cf-b6c7-440b29bb8c4f; \
+const SET_LEFTOVER_DEFAULT_ENTRY: &str = "v=/sys/firmware/efi/efivars/LoaderEntryDefault-4a67b082-0a4c-41cf-b6c7-440b29bb8c4f; \
     printf '\\7\\0\\0\\0m\\0a\\0c\\0h\\0i\\0n\\0e\\0d\\0-\\0*\\0\\0\\0' >$v && test -s $v";
 
 /// Returns a command that simulates a power cut during a trial boot. It waits until the trial
 /// record has counted this boot, and so has taken over the counting from the boot loader.
-fn cut(start: u8) -> String {
+fn power_cut_command(start: u8) -> String {
     format!(
         "until grep -qs '\"starts\":{start}' /var/lib/machined/trial; do sleep 0.2; done; echo b >/proc/sysrq-trigger"
     )
 }
 
 /// Prints the serial numbers of the disks that hold the boot, etcd and state partitions.
-const DISKS: &str = "for p in esp etcd state; do p=$(readlink -f /dev/machined/$p); cat /sys/class/block/${p##*/}/../device/serial; done";
+const PRINT_DISK_SERIALS: &str = "for p in esp etcd state; do p=$(readlink -f /dev/machined/$p); cat /sys/class/block/${p##*/}/../device/serial; done";
 
 /// Creates a second disk with the same version installed. All its partitions have the same names,
 /// and the `/usr` partitions also have the same IDs.
-fn installed_too(image: &Image, home: &Path) -> anyhow::Result<PathBuf> {
+fn create_twin_disk(image: &Image, home: &Path) -> anyhow::Result<PathBuf> {
     const MAKE: &str = r#"cd "$INTO" && cp --sparse=always "$IMAGE/disk.raw" twin.raw && truncate -s 12G twin.raw &&
         sfdisk -q --relocate gpt-bak-std twin.raw &&
         sfdisk -q --part-uuid twin.raw 1 7e57d15c-0000-4000-8000-000000000001 &&
         printf 'size=3GiB, name=etcd\nname=state, type=4D21B016-B534-45C2-A9FB-5C16E091FD2D\n' | sfdisk -q --append twin.raw &&
         qemu-img create -q -f qcow2 -F raw -b twin.raw twin.qcow2"#;
     let folder = image.folder().canonicalize()?;
-    let places = [("INTO", home), ("IMAGE", &folder)];
-    let made = run(Path::new("sh"), &["-c", MAKE], &places, 120)?;
-    ensure!(made.code == 0, "{}", made.stderr);
+    let env = [("INTO", home), ("IMAGE", &folder)];
+    let result = run(Path::new("sh"), &["-c", MAKE], &env, 120)?;
+    ensure!(result.code == 0, "{}", result.stderr);
     Ok(home.join("twin.qcow2"))
 }
 
 /// Runs an operation that reboots the machine. Returns the time from the last response of this boot
 /// to the first response of the next boot.
-fn away(
+fn measure_downtime(
     home: &Path,
     node: &str,
-    order: impl FnOnce() -> anyhow::Result<()> + Send,
+    operation: impl FnOnce() -> anyhow::Result<()> + Send,
 ) -> anyhow::Result<Duration> {
     let boot = || {
-        let ask = [
+        let args = [
             "version",
             "-n",
             node,
@@ -62,16 +63,16 @@ fn away(
             "--request-timeout",
             "5s",
         ];
-        let said = machinectl(home, &ask, 60).ok()?;
-        let said: serde_json::Value = serde_json::from_str(&said).ok()?;
-        let boot = said["machines"][0]["result"]["bootId"].as_str()?;
+        let output = machinectl(home, &args, 60).ok()?;
+        let output: serde_json::Value = serde_json::from_str(&output).ok()?;
+        let boot = output["machines"][0]["result"]["bootId"].as_str()?;
         Some(boot.to_owned())
     };
     std::thread::scope(|scope| {
         let (before, mut last) = (boot(), Instant::now());
-        let ordered = scope.spawn(order);
-        let deadline = Deadline::new(UPGRADED, "the machine's next boot");
-        let away = loop {
+        let running = scope.spawn(operation);
+        let deadline = Deadline::new(UPGRADE_TIMEOUT, "the machine's next boot");
+        let downtime = loop {
             deadline.left()?;
             match boot() {
                 None => {}
@@ -79,51 +80,57 @@ fn away(
                 Some(_) => break last.elapsed(),
             }
         };
-        ordered
+        running
             .join()
             .map_err(|_| anyhow::anyhow!("machinectl"))??;
-        Ok(away)
+        Ok(downtime)
     })
 }
 
 #[test]
-fn a_machine_comes_back_from_each_fault() -> anyhow::Result<()> {
-    let (image, shop) = (Image::from_env()?, Workshop::new("upgrade-faults")?);
-    let home = shop.path();
+fn upgrade_survives_a_full_boot_partition_and_damaged_releases() -> anyhow::Result<()> {
+    let (image, test_dir) = (Image::from_env()?, TestDir::new("upgrade-faults")?);
+    let home = test_dir.path();
     let server = Server {
-        data: Some(installed_too(&image, home)?),
+        data: Some(create_twin_disk(&image, home)?),
         ..Server::default()
     };
-    let (mut machine, node, _) = upgradable(&image, &shop, server)?;
-    let disks = machine.sh(DISKS, 60)?;
+    let (mut machine, node, _) = boot_upgradable(&image, &test_dir, server)?;
+    let disks = machine.sh(PRINT_DISK_SERIALS, 60)?;
     let own = disks.lines().filter(|serial| serial.trim() == "disk");
     ensure!(own.count() == 3, "{disks}");
-    machine.sh(FULL, 300)?;
+    machine.sh(FILL_BOOT_PARTITION, 300)?;
     let good = release("0.0.1")?;
-    let refused = machinectl_fails(home, &["upgrade", &good, "-n", &node], UPGRADED)?;
-    let told = "MB free, but the kernel image needs";
-    ensure!(refused.stderr.contains(told), "{}", refused.stderr);
-    machine.sh(ROOM, 60)?;
-    machine.sh(LEFTOVER, 30)?;
+    let refused = machinectl_fails(home, &["upgrade", &good, "-n", &node], UPGRADE_TIMEOUT)?;
+    let expected = "MB free, but the kernel image needs";
+    ensure!(refused.stderr.contains(expected), "{}", refused.stderr);
+    machine.sh(FREE_BOOT_PARTITION, 60)?;
+    machine.sh(SET_LEFTOVER_DEFAULT_ENTRY, 30)?;
 
     for name in ["damaged", "emergency"] {
-        comes_back(home, &node, name, "0.0.0", "the new version failed to boot")?;
+        expect_rollback(home, &node, name, "0.0.0", "the new version failed to boot")?;
     }
     // Three upgrades in a row. The second rolls back to a version that was itself installed by an
     // upgrade, in the other slot.
     upgrade(home, &node, "0.0.1")?;
-    comes_back(home, &node, "half", "0.0.1", "the new version failed to boot")?;
+    expect_rollback(
+        home,
+        &node,
+        "half",
+        "0.0.1",
+        "the new version failed to boot",
+    )?;
     upgrade(home, &node, "0.0.2")?;
     machine.cut_power();
-    shop.done();
+    test_dir.done();
     Ok(())
 }
 
 #[test]
-fn a_machine_comes_back_from_what_stops_or_lacks_its_agent() -> anyhow::Result<()> {
-    let (image, shop) = (Image::from_env()?, Workshop::new("upgrade-stops")?);
-    let (machine, node, _) = upgradable(&image, &shop, Server::default())?;
-    for (name, why) in [
+fn upgrade_rolls_back_if_the_new_version_panics_hangs_or_lacks_the_agent() -> anyhow::Result<()> {
+    let (image, test_dir) = (Image::from_env()?, TestDir::new("upgrade-stops")?);
+    let (machine, node, _) = boot_upgradable(&image, &test_dir, Server::default())?;
+    for (name, reason) in [
         ("panic", "the new version failed to boot"),
         ("hang", "the new version failed to boot"),
         (
@@ -131,45 +138,59 @@ fn a_machine_comes_back_from_what_stops_or_lacks_its_agent() -> anyhow::Result<(
             "these systemd units are not running: containerd.service, machined.service",
         ),
     ] {
-        comes_back(shop.path(), &node, name, "0.0.0", why)?;
+        expect_rollback(test_dir.path(), &node, name, "0.0.0", reason)?;
     }
     machine.cut_power();
-    shop.done();
+    test_dir.done();
     Ok(())
 }
 
-fn comes_back(home: &Path, node: &str, name: &str, to: &str, why: &str) -> anyhow::Result<()> {
+fn expect_rollback(
+    home: &Path,
+    node: &str,
+    name: &str,
+    to: &str,
+    reason: &str,
+) -> anyhow::Result<()> {
     let bad = release(name)?;
-    let left = machinectl_fails(home, &["upgrade", &bad, "-n", node], UPGRADED)?;
-    let told = format!("rolled back to version {to}: {why}");
-    ensure!(left.stderr.contains(&told), "{name}: {}", left.stderr);
+    let failed = machinectl_fails(home, &["upgrade", &bad, "-n", node], UPGRADE_TIMEOUT)?;
+    let expected = format!("rolled back to version {to}: {reason}");
+    ensure!(
+        failed.stderr.contains(&expected),
+        "{name}: {}",
+        failed.stderr
+    );
     Ok(())
 }
 
 #[test]
-fn power_cuts_are_no_fault_and_versions_follow_each_other() -> anyhow::Result<()> {
-    let (image, shop) = (Image::from_env()?, Workshop::new("upgrades")?);
-    let home = shop.path();
-    let (mut machine, node, _) = upgradable(&image, &shop, Server::default())?;
+fn upgrade_survives_power_cuts_and_allows_another_upgrade_and_a_rollback() -> anyhow::Result<()> {
+    let (image, test_dir) = (Image::from_env()?, TestDir::new("upgrades")?);
+    let home = test_dir.path();
+    let (mut machine, node, _) = boot_upgradable(&image, &test_dir, Server::default())?;
     std::thread::scope(|scope| {
-        let asked = scope.spawn(|| upgrade(home, &node, "0.0.1"));
+        let upgrading = scope.spawn(|| upgrade(home, &node, "0.0.1"));
         // The upgrade itself reboots the machine. The power is then cut three times during the
         // health checks.
-        machine.restarts_by("true", UPGRADED)?;
+        machine.run_and_wait_for_reboot("true", UPGRADE_TIMEOUT)?;
         for start in 1..=3 {
-            machine.restarts_by(&cut(start), UPGRADED)?;
+            machine.run_and_wait_for_reboot(&power_cut_command(start), UPGRADE_TIMEOUT)?;
         }
-        asked.join().map_err(|_| anyhow::anyhow!("machinectl"))?
+        upgrading
+            .join()
+            .map_err(|_| anyhow::anyhow!("machinectl"))?
     })?;
-    let upgraded = away(home, &node, || upgrade(home, &node, "0.0.2"))?;
+    let upgraded = measure_downtime(home, &node, || upgrade(home, &node, "0.0.2"))?;
     let reboot = ["reboot", "-n", &node];
-    let rebooted = away(home, &node, || machinectl(home, &reboot, 60).map(drop))?;
+    let rebooted = measure_downtime(home, &node, || machinectl(home, &reboot, 60).map(drop))?;
     let ratio = upgraded.as_secs_f64() / rebooted.as_secs_f64();
-    eprintln!("downtime: {upgraded:.0?} for an upgrade, {rebooted:.0?} for a reboot, ratio {ratio:.2}");
-    let back = machinectl(home, &["rollback", "-n", &node], UPGRADED)?;
-    ensure!(back.contains("healthy on version"), "{back}");
+    eprintln!(
+        "downtime: {upgraded:.0?} for an upgrade, {rebooted:.0?} for a reboot, ratio {ratio:.2}"
+    );
+    let rollback = machinectl(home, &["rollback", "-n", &node], UPGRADE_TIMEOUT)?;
+    ensure!(rollback.contains("healthy on version"), "{rollback}");
     machine.console("version 0.0.1 passed its health checks", 10)?;
     machine.cut_power();
-    shop.done();
+    test_dir.done();
     Ok(())
 }

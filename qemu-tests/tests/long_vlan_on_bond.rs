@@ -7,7 +7,7 @@
 use std::path::Path;
 
 use anyhow::ensure;
-use qemu_tests::{Deadline, Image, Lan, Machine, Workshop, lone_control_plane, machinectl, put};
+use qemu_tests::{Deadline, Image, Lan, Machine, TestDir, lone_control_plane, machinectl, put};
 
 /// Sets up the link partner, which has the same bond and VLAN and accepts TCP connections.
 const PARTNER: &str = "(set -e
@@ -63,13 +63,12 @@ const NETWORK: &str = "  network:
 ";
 
 #[test]
-fn a_vlan_on_a_bond_carries_while_one_cable_is_left_and_goes_with_its_entry() -> anyhow::Result<()>
-{
-    let (image, shop) = (Image::from_env()?, Workshop::new("vlan-on-bond")?);
-    let home = shop.path();
+fn vlan_on_a_bond_survives_a_link_failure_and_is_removed_with_its_config() -> anyhow::Result<()> {
+    let (image, test_dir) = (Image::from_env()?, TestDir::new("vlan-on-bond")?);
+    let home = test_dir.path();
     let (demo, mut spec) = lone_control_plane(home)?;
     spec.lan = Some(Lan::with_standby()?);
-    let mut machine = Machine::boot(&image, &shop, &spec)?;
+    let mut machine = Machine::boot(&image, &test_dir, &spec)?;
     machine.console("machined: maintenance", 180)?;
     machine.sh(PARTNER, 60)?;
     let plain = std::fs::read_to_string(demo.join("cp1.yaml"))?;
@@ -79,16 +78,19 @@ fn a_vlan_on_a_bond_carries_while_one_cable_is_left_and_goes_with_its_entry() ->
     let bonded = plain.replacen(hostname, &format!("{hostname}{network}"), 1);
     let node = format!("cp1={}", machine.api);
     apply(home, &node, &bonded)?;
-    machine.console("cp1 is serving the machine API with config generation 1", 60)?;
+    machine.console(
+        "cp1 is serving the machine API with config generation 1",
+        60,
+    )?;
 
-    heard(&mut machine)?;
+    wait_for_partner(&mut machine)?;
     let bond = machine.sh("cat /proc/net/bonding/bond0", 30)?;
     ensure!(bond.matches("MII Status: up").count() == 3, "{bond}");
-    ways(&mut machine)?;
+    check_routes(&mut machine)?;
     machine.sh("ip netns exec partner ip link set en8 down", 30)?;
-    heard(&mut machine)?;
+    wait_for_partner(&mut machine)?;
 
-    one_card_of_two(&mut machine)?;
+    check_failover_nic(&mut machine)?;
     let deadline = Deadline::new(120, "the MTU from DHCP");
     while !machine
         .sh("cat /sys/class/net/en5/mtu", 30)?
@@ -100,11 +102,11 @@ fn a_vlan_on_a_bond_carries_while_one_cable_is_left_and_goes_with_its_entry() ->
 
     // This change recreates the bond and its VLAN. Routes and addresses that other programs have
     // added to a NIC must survive a change of that NIC's network file.
-    machine.sh(FOREIGN, 30)?;
-    let authority = machine.sh("cat /etc/kubernetes/pki/ca.crt", 30)?;
+    machine.sh(ADD_FOREIGN_ROUTE_AND_ADDRESS, 30)?;
+    let ca = machine.sh("cat /etc/kubernetes/pki/ca.crt", 30)?;
     let syslog = format!(
         "{hostname}  syslog: {{server: 'tls://logs.rack:6514', ca: {}}}\n",
-        serde_json::Value::from(authority.trim())
+        serde_json::Value::from(ca.trim())
     );
     let logged = bonded
         .replace("lacpRate: fast", "lacpRate: slow")
@@ -119,7 +121,7 @@ fn a_vlan_on_a_bond_carries_while_one_cable_is_left_and_goes_with_its_entry() ->
         deadline.left()?;
         std::thread::sleep(std::time::Duration::from_secs(1));
     }
-    heard(&mut machine)?;
+    wait_for_partner(&mut machine)?;
     let deadline = Deadline::new(60, "the NIC's second address");
     while !machine
         .sh("ip -color=never -brief address", 30)?
@@ -127,15 +129,15 @@ fn a_vlan_on_a_bond_carries_while_one_cable_is_left_and_goes_with_its_entry() ->
     {
         deadline.left()?;
     }
-    let left = machine.sh(
+    let remaining = machine.sh(
         "ip -color=never route show 198.18.10.0/24; ip -color=never -brief address",
         30,
     )?;
     ensure!(
-        left.contains("nhid 77") && left.contains("198.18.9.200/32"),
-        "{left}"
+        remaining.contains("nhid 77") && remaining.contains("198.18.9.200/32"),
+        "{remaining}"
     );
-    logs_of_before(home, &mut machine, &node, &logged)?;
+    check_late_syslog_delivery(home, &mut machine, &node, &logged)?;
 
     apply(home, &node, &plain)?;
     let deadline = Deadline::new(120, "the bond to be removed");
@@ -143,15 +145,18 @@ fn a_vlan_on_a_bond_carries_while_one_cable_is_left_and_goes_with_its_entry() ->
         deadline.left()?;
         std::thread::sleep(std::time::Duration::from_secs(1));
     }
-    let left = machine.sh("ip -color=never -brief link", 30)?;
-    ensure!(left.contains("en8") && left.contains("en9"), "{left}");
+    let remaining = machine.sh("ip -color=never -brief link", 30)?;
+    ensure!(
+        remaining.contains("en8") && remaining.contains("en9"),
+        "{remaining}"
+    );
     machine.cut_power();
-    shop.done();
+    test_dir.done();
     Ok(())
 }
 
 /// Adds a route and an address, as a routing daemon and keepalived would.
-const FOREIGN: &str = "set -e
+const ADD_FOREIGN_ROUTE_AND_ADDRESS: &str = "set -e
 card=$(ip -color=never -brief address | grep 198.18.9.2/ | cut -d' ' -f1)
 ip nexthop add id 77 via 198.18.9.9 dev $card proto 196
 ip route add 198.18.10.0/24 nhid 77 proto 196
@@ -159,7 +164,7 @@ ip address add 198.18.9.200/32 dev $card";
 
 /// Checks that only one of the failover NIC's two interfaces gets the address. The kernel itself
 /// manages the second interface, which has the same MAC address.
-fn one_card_of_two(machine: &mut Machine) -> anyhow::Result<()> {
+fn check_failover_nic(machine: &mut Machine) -> anyhow::Result<()> {
     let deadline = Deadline::new(60, "the failover NIC's address");
     loop {
         let all = machine.sh(
@@ -172,16 +177,16 @@ fn one_card_of_two(machine: &mut Machine) -> anyhow::Result<()> {
             _ => anyhow::bail!("both interfaces have the address: {all}"),
         };
     }
-    let behind = "for card in /sys/class/net/*/master/device; do \
+    let standby_status = "for card in /sys/class/net/*/master/device; do \
         networkctl --no-pager status $(echo $card | cut -d/ -f5); done";
-    let behind = machine.sh(behind, 30)?;
-    ensure!(behind.contains("(unmanaged)"), "{behind}");
+    let standby_status = machine.sh(standby_status, 30)?;
+    ensure!(standby_status.contains("(unmanaged)"), "{standby_status}");
     Ok(())
 }
 
 /// The syslog server's name does not resolve at first, and the machine must report that. Once it
 /// resolves, the earlier messages must be delivered, one per line.
-fn logs_of_before(
+fn check_late_syslog_delivery(
     home: &Path,
     machine: &mut Machine,
     node: &str,
@@ -192,8 +197,8 @@ fn logs_of_before(
         (setsid ip netns exec partner socat -u OPENSSL-LISTEN:6514,reuseaddr,fork,verify=0,cert=/run/collector.pem \
         OPEN:/run/collected,creat,append >/dev/null 2>&1 </dev/null &)";
     machine.sh(collect, 30)?;
-    let known = "  network:\n    hosts: [{ip: 192.0.2.1, names: [logs.rack]}]\n";
-    apply(home, node, &config.replacen("  network:\n", known, 1))?;
+    let hosts_entry = "  network:\n    hosts: [{ip: 192.0.2.1, names: [logs.rack]}]\n";
+    apply(home, node, &config.replacen("  network:\n", hosts_entry, 1))?;
     let line =
         "until grep -q '^<[0-9]*>1 .* machined .*machined-syslog' /run/collected; do sleep 1; done";
     machine.sh(line, 120)?;
@@ -207,14 +212,14 @@ fn apply(home: &Path, node: &str, text: &str) -> anyhow::Result<()> {
     machinectl(home, &["apply-config", "-n", node, "-f", &file], 60).map(drop)
 }
 
-fn heard(machine: &mut Machine) -> anyhow::Result<()> {
-    answers(machine, "192.0.2.1:7777")
+fn wait_for_partner(machine: &mut Machine) -> anyhow::Result<()> {
+    wait_for_response(machine, "192.0.2.1:7777")
 }
 
-fn answers(machine: &mut Machine, at: &str) -> anyhow::Result<()> {
-    let deadline = Deadline::new(180, format!("a response from {at}"));
-    let ask = format!("socat -T 3 - TCP:{at},connect-timeout=3 </dev/null || true");
-    while !machine.sh(&ask, 60)?.contains("heard") {
+fn wait_for_response(machine: &mut Machine, address: &str) -> anyhow::Result<()> {
+    let deadline = Deadline::new(180, format!("a response from {address}"));
+    let connect = format!("socat -T 3 - TCP:{address},connect-timeout=3 </dev/null || true");
+    while !machine.sh(&connect, 60)?.contains("heard") {
         deadline.left()?;
     }
     Ok(())
@@ -222,16 +227,16 @@ fn answers(machine: &mut Machine, at: &str) -> anyhow::Result<()> {
 
 /// Checks that traffic from the VLAN's address uses its own routing table, and that the VRF's NIC
 /// is used only from inside the VRF.
-fn ways(machine: &mut Machine) -> anyhow::Result<()> {
-    answers(machine, "203.0.113.1:7777,so-bindtodevice=tenant")?;
-    for (route, by) in [
+fn check_routes(machine: &mut Machine) -> anyhow::Result<()> {
+    wait_for_response(machine, "203.0.113.1:7777,so-bindtodevice=tenant")?;
+    for (route, device) in [
         ("198.51.100.9 from 192.0.2.2", "dev bond0.100"),
         ("203.0.113.1 vrf tenant", "dev en7"),
     ] {
-        let way = machine.sh(&format!("ip -color=never route get {route}"), 30)?;
-        ensure!(way.contains(by), "{way}");
+        let chosen = machine.sh(&format!("ip -color=never route get {route}"), 30)?;
+        ensure!(chosen.contains(device), "{chosen}");
     }
-    let way = machine.sh("ip -color=never route get 203.0.113.1 || true", 30)?;
-    ensure!(!way.contains("en7"), "{way}");
+    let chosen = machine.sh("ip -color=never route get 203.0.113.1 || true", 30)?;
+    ensure!(!chosen.contains("en7"), "{chosen}");
     Ok(())
 }

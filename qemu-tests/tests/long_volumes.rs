@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use qemu_tests::{
-    Deadline, Image, Machine, REGISTRY, Registry, Storage, Workshop, apply, kubectl, machinectl,
-    put, ready_kubeconfig, restore_ready_cluster, reusable_control_plane, settled,
+    Deadline, Image, Machine, REGISTRY, Registry, Storage, TestDir, apply, kubectl, machinectl,
+    put, ready_kubeconfig, restore_ready_cluster, reusable_control_plane, wait_until_settled,
 };
 
 const VOLUMES: &str = "apiVersion: v1
@@ -45,22 +45,25 @@ const WRITER: &str = "busybox date >>/files/starts; busybox date >>/disk/starts;
                       busybox sync; exec busybox sleep 99999";
 
 #[test]
-fn a_machine_comes_back_to_volumes_from_outside() -> anyhow::Result<()> {
-    let (image, shop) = (Image::from_env()?, Workshop::new("volumes")?);
-    let home = shop.path();
-    let (registry, storage) = (Registry::filled(home, &image)?, Storage::start(home)?);
+fn nfs_and_iscsi_volumes_keep_their_data_across_a_reboot() -> anyhow::Result<()> {
+    let (image, test_dir) = (Image::from_env()?, TestDir::new("volumes")?);
+    let home = test_dir.path();
+    let (registry, storage) = (
+        Registry::with_node_binaries(home, &image)?,
+        Storage::start(home)?,
+    );
     let (demo, mut spec) = reusable_control_plane(home)?;
     spec.registry = Some(registry.port);
-    spec.storage = Some(storage.space());
+    spec.storage = Some(storage.namespace_pid());
     let path = demo.join("cp1.yaml");
     let text = std::fs::read_to_string(&path)?;
-    let told = format!(
+    let settings = format!(
         "machine:\n  iscsi: {{enabled: true}}\n  containerd:\n    \
          registryMirrors: {{registry.example: {{endpoints: [\"{REGISTRY}\"]}}}}\n"
     );
-    put(&path, &text.replacen("machine:\n", &told, 1))?;
+    put(&path, &text.replacen("machine:\n", &settings, 1))?;
 
-    let (mut machine, node, kubeconfig) = restore_ready_cluster((&image, &shop), &spec, &path)?;
+    let (mut machine, node, kubeconfig) = restore_ready_cluster((&image, &test_dir), &spec, &path)?;
     let tools = registry.image("tools")?;
     let pods = format!(
         "---\napiVersion: apps/v1\nkind: StatefulSet\nmetadata: {{name: writer}}\nspec:\n  selector: {{matchLabels: {{app: writer}}}}\n  \
@@ -76,37 +79,43 @@ fn a_machine_comes_back_to_volumes_from_outside() -> anyhow::Result<()> {
         "pods.yaml",
         &(VOLUMES.to_owned() + &pods),
     )?;
-    let written = |kubeconfig, times: &str| -> anyhow::Result<()> {
+    let wait_for_writes = |kubeconfig, times: &str| -> anyhow::Result<()> {
         let rollout = ["rollout", "status", "statefulset/writer", "--timeout=0"];
         kubectl(kubeconfig, &rollout, 400)?;
-        let both = ["files", "disk"].map(|place| format!("{times} /{place}/starts"));
-        let wrote = Deadline::new(120, "the pod to write to both volumes");
+        let both = ["files", "disk"].map(|mount| format!("{times} /{mount}/starts"));
+        let deadline = Deadline::new(120, "the pod to write to both volumes");
         loop {
-            let said = kubectl(kubeconfig, &["logs", "writer-0"], 120)?;
-            let lines: Vec<_> = said.lines().map(str::trim).collect();
+            let log = kubectl(kubeconfig, &["logs", "writer-0"], 120)?;
+            let lines: Vec<_> = log.lines().map(str::trim).collect();
             if both.iter().all(|line| lines.contains(&line.as_str())) {
                 return Ok(());
             }
-            wrote.left().with_context(|| said.clone())?;
+            deadline.left().with_context(|| log.clone())?;
             std::thread::sleep(Duration::from_secs(2));
         }
     };
-    written(&kubeconfig, "1")?;
-    let seen = std::fs::read_to_string(storage.export.join("starts"))?;
-    ensure!(seen.lines().count() == 1, "unexpected content on the NFS server: {seen:?}");
+    wait_for_writes(&kubeconfig, "1")?;
+    let exported = std::fs::read_to_string(storage.export.join("starts"))?;
+    ensure!(
+        exported.lines().count() == 1,
+        "unexpected content on the NFS server: {exported:?}"
+    );
 
     // On shutdown, the machine must unmount both volumes before its network goes down.
     machinectl(home, &["reboot", "-n", &node], 60)?;
-    machine.ended(300)?;
+    machine.wait_for_exit(300)?;
     let console = std::fs::read_to_string(home.join("cp1.serial.log"))?;
-    ensure!(!console.contains("cannot start"), "the machine could not start a unit: see cp1.serial.log");
-    let machine = Machine::boot(&image, &shop, &spec)?;
+    ensure!(
+        !console.contains("cannot start"),
+        "the machine could not start a unit: see cp1.serial.log"
+    );
+    let machine = Machine::boot(&image, &test_dir, &spec)?;
     let node = format!("cp1={}", machine.api);
     machine.console("cp1 is serving the machine API", 120)?;
-    settled(home, &node)?;
+    wait_until_settled(home, &node)?;
     let kubeconfig = ready_kubeconfig(home, &machine, &node).context("after the reboot")?;
-    written(&kubeconfig, "2")?;
+    wait_for_writes(&kubeconfig, "2")?;
     machine.cut_power();
-    shop.done();
+    test_dir.done();
     Ok(())
 }

@@ -9,39 +9,48 @@ use std::path::Path;
 
 use anyhow::{Context, ensure};
 use qemu_tests::{
-    Deadline, Image, Lan, Machine, Spec, Workshop, apply, enrolment, gen_config_to_boot, kubectl,
-    machinectl, put,
+    Deadline, Image, Lan, Machine, Spec, TestDir, apply, gen_config_to_boot, gen_enrollment,
+    kubectl, machinectl, put,
 };
 
 #[test]
-fn a_worker_joins_and_comes_back() -> anyhow::Result<()> {
-    let (image, shop) = (Image::from_env()?, Workshop::new("join")?);
-    let home = shop.path();
-    let words = "--name demo --endpoint 10.5.0.11:6443 --control-planes cp1 --workers w1 \
+fn worker_joins_is_drained_for_a_reboot_and_leaves_on_reset() -> anyhow::Result<()> {
+    let (image, test_dir) = (Image::from_env()?, TestDir::new("join")?);
+    let home = test_dir.path();
+    let args = "--name demo --endpoint 10.5.0.11:6443 --control-planes cp1 --workers w1 \
                  --cert-sans 127.0.0.1 --node-subnets 10.5.0.0/24 \
                  --allow-scheduling-on-control-planes";
-    let words: Vec<_> = words.split_whitespace().collect();
-    let demo = gen_config_to_boot(home, "demo", &words)?;
+    let args: Vec<_> = args.split_whitespace().collect();
+    let demo = gen_config_to_boot(home, "demo", &args)?;
     let lan = Lan::new()?;
     let spec = |name: &str| -> anyhow::Result<Spec> {
         Ok(Spec {
             name: name.to_owned(),
-            credentials: vec![("machined.enrolment".into(), enrolment(home, &demo, name)?)],
+            credentials: vec![(
+                "machined.enrolment".into(),
+                gen_enrollment(home, &demo, name)?,
+            )],
             lan: Some(lan.clone()),
             ..Spec::default()
         })
     };
     let (cp1, w1) = (spec("cp1")?, spec("w1")?);
-    let mut worker = Machine::boot(&image, &shop, &w1)?;
+    let mut worker = Machine::boot(&image, &test_dir, &w1)?;
     let w1_node = enrol(home, &demo, &worker, &w1, "10.5.0.12")?;
     // There is no cluster yet, but the worker already responds to status requests.
-    worker.console("w1 is serving the machine API with config generation 1", 120)?;
+    worker.console(
+        "w1 is serving the machine API with config generation 1",
+        120,
+    )?;
     let status = machinectl(home, &["status", "-n", &w1_node, "-o", "json"], 60)?;
     ensure!(status.contains("worker"), "{status}");
 
-    let control_plane = Machine::boot(&image, &shop, &cp1)?;
+    let control_plane = Machine::boot(&image, &test_dir, &cp1)?;
     let cp1_node = enrol(home, &demo, &control_plane, &cp1, "10.5.0.11")?;
-    control_plane.console("cp1 is serving the machine API with config generation 1", 120)?;
+    control_plane.console(
+        "cp1 is serving the machine API with config generation 1",
+        120,
+    )?;
     machinectl(home, &["bootstrap", "-n", &cp1_node, "--wait"], 1200)?;
     let kubeconfig = home.join("kubeconfig");
     let path = kubeconfig.display().to_string();
@@ -68,16 +77,16 @@ fn a_worker_joins_and_comes_back() -> anyhow::Result<()> {
     }
     // So is its kubelet's certificate: no bootstrap token was used, because tokens expire after a
     // day.
-    let asked = ["get", "csr", "-o", "jsonpath={.items[*].spec.username}"];
-    let asked = kubectl(&kubeconfig, &asked, 60)?;
-    ensure!(!asked.contains("system:bootstrap"), "{asked}");
+    let requests = ["get", "csr", "-o", "jsonpath={.items[*].spec.username}"];
+    let requests = kubectl(&kubeconfig, &requests, 60)?;
+    ensure!(!requests.contains("system:bootstrap"), "{requests}");
 
     apply(home, &kubeconfig, "web.yaml", WEB)?;
     pods_reach_each_other(&kubeconfig)?;
 
-    its_kubelet_serves_by_the_clusters_authority(&kubeconfig)?;
+    check_kubelet_serving_certificate(&kubeconfig)?;
 
-    let place = [
+    let get_pod_node = [
         "get",
         "pods",
         "-l",
@@ -85,37 +94,43 @@ fn a_worker_joins_and_comes_back() -> anyhow::Result<()> {
         "-o",
         "jsonpath={.items[*].spec.nodeName}",
     ];
-    let at = kubectl(&kubeconfig, &place, 60)?;
-    ensure!(at == "w1", "the pod should start on w1, but is on {at:?}");
+    let pod_node = kubectl(&kubeconfig, &get_pod_node, 60)?;
+    ensure!(
+        pod_node == "w1",
+        "the pod should start on w1, but is on {pod_node:?}"
+    );
     machinectl(
         home,
         &["reboot", "-n", &w1_node, "--drain-timeout", "4m"],
         60,
     )?;
-    worker.ended(900)?;
+    worker.wait_for_exit(900)?;
     // The pod runs on another node while the worker is down, so it was evicted and not just
     // stopped.
     let rollout = ["rollout", "status", "deployment/roams", "--timeout=0"];
     kubectl(&kubeconfig, &rollout, 200)?;
-    let at = kubectl(&kubeconfig, &place, 60)?;
-    ensure!(at == "cp1", "the worker was not drained: the pod is on {at:?}");
-    let worker = Machine::boot(&image, &shop, &w1)?;
+    let pod_node = kubectl(&kubeconfig, &get_pod_node, 60)?;
+    ensure!(
+        pod_node == "cp1",
+        "the worker was not drained: the pod is on {pod_node:?}"
+    );
+    let worker = Machine::boot(&image, &test_dir, &w1)?;
     let w1_node = format!("w1={}", worker.api);
     worker.console("w1 is serving the machine API", 120)?;
-    let back = ["status", "-n", &w1_node, "--wait", "--timeout", "10h"];
-    machinectl(home, &back, 1200)?;
+    let wait_until_settled = ["status", "-n", &w1_node, "--wait", "--timeout", "10h"];
+    machinectl(home, &wait_until_settled, 1200)?;
     let cordoned = ["get", "node", "w1", "-o", "jsonpath={.spec.unschedulable}"];
     let cordoned = kubectl(&kubeconfig, &cordoned, 60)?;
     ensure!(cordoned.is_empty(), "still cordoned: {cordoned}");
     pods_reach_each_other(&kubeconfig)?;
 
-    a_reset_leaves_no_node(home, &kubeconfig, &format!("{cp1_node},{w1_node}"))?;
-    shop.done();
+    check_reset_deletes_node(home, &kubeconfig, &format!("{cp1_node},{w1_node}"))?;
+    test_dir.done();
     Ok(())
 }
 
 /// A worker is not allowed to delete its own Node, so a control plane from the context deletes it.
-fn a_reset_leaves_no_node(home: &Path, kubeconfig: &Path, both: &str) -> anyhow::Result<()> {
+fn check_reset_deletes_node(home: &Path, kubeconfig: &Path, both: &str) -> anyhow::Result<()> {
     let secrets = home.join("demo/secrets.yaml").display().to_string();
     let context = ["context", "add", "both", "--secrets", &secrets, "-n", both];
     machinectl(home, &context, 60)?;
@@ -128,14 +143,14 @@ fn a_reset_leaves_no_node(home: &Path, kubeconfig: &Path, both: &str) -> anyhow:
 
 /// Checks that the control plane approved the worker kubelet's serving certificate, and that the
 /// kubelet serves. Without a certificate, the kubelet responds to no requests.
-fn its_kubelet_serves_by_the_clusters_authority(kubeconfig: &Path) -> anyhow::Result<()> {
+fn check_kubelet_serving_certificate(kubeconfig: &Path) -> anyhow::Result<()> {
     let columns = "jsonpath={range .items[*]}{.spec.username} {.status.conditions[*].type} \
                    {.status.certificate}{\"\\n\"}{end}";
     let signer = "spec.signerName=kubernetes.io/kubelet-serving";
-    let asked = ["get", "csr", "--field-selector", signer, "-o", columns];
+    let requests = ["get", "csr", "--field-selector", signer, "-o", columns];
     let signed = Deadline::new(240, "the worker kubelet's serving certificate");
     let w1 = |line: &str| line.starts_with("system:node:w1 Approved LS0t");
-    while !kubectl(kubeconfig, &asked, 60)?.lines().any(w1) {
+    while !kubectl(kubeconfig, &requests, 60)?.lines().any(w1) {
         signed.left()?;
     }
     let serves = Deadline::new(120, "the worker's kubelet to serve with its certificate");
@@ -157,7 +172,7 @@ fn enrol(
 ) -> anyhow::Result<String> {
     let text = std::fs::read_to_string(demo.join(format!("{}.yaml", spec.name)))?;
     // The first entry that matches a NIC applies, so the entry with the static address comes first.
-    let cards = format!(
+    let interfaces = format!(
         "machine:\n  network:\n    interfaces:\n      \
          - {{hardwareAddress: \"{}\", addresses: [{address}/24]}}\n      \
          - {{name: \"en*\", dhcp: true}}\n",
@@ -169,11 +184,14 @@ fn enrol(
     } else {
         "machine:\n"
     };
-    let with_cards = text.replacen("machine:\n", &cards, 1);
-    let with_cards = with_cards.replacen("machine:\n", serving, 1);
-    ensure!(with_cards != text, "the generated config has no `machine:` line");
+    let patched = text.replacen("machine:\n", &interfaces, 1);
+    let patched = patched.replacen("machine:\n", serving, 1);
+    ensure!(
+        patched != text,
+        "the generated config has no `machine:` line"
+    );
     let path = home.join(format!("{}.yaml", spec.name));
-    put(&path, &with_cards)?;
+    put(&path, &patched)?;
     machine.console("machined: maintenance", 120)?;
     let node = format!("{}={}", spec.name, machine.api);
     let path = path.display().to_string();
@@ -226,14 +244,14 @@ fn pods_reach_each_other(kubeconfig: &Path) -> anyhow::Result<()> {
     let rollout = ["rollout", "status", "daemonset/web", "--timeout=0"];
     kubectl(kubeconfig, &rollout, 400)?;
     let deadline = Deadline::new(400, "the pods to reach each other and their service");
-    while let Err(why) = all_answer(kubeconfig) {
-        eprintln!("not yet: {why:#}");
+    while let Err(error) = check_pod_connectivity(kubeconfig) {
+        eprintln!("not yet: {error:#}");
         deadline.left()?;
     }
     Ok(())
 }
 
-fn all_answer(kubeconfig: &Path) -> anyhow::Result<()> {
+fn check_pod_connectivity(kubeconfig: &Path) -> anyhow::Result<()> {
     let columns =
         "jsonpath={range .items[*]}{.metadata.name} {.spec.nodeName} {.status.podIP}{\"\\n\"}{end}";
     let get = ["get", "pods", "-l", "app=web", "-o", columns];
@@ -249,16 +267,22 @@ fn all_answer(kubeconfig: &Path) -> anyhow::Result<()> {
         let (&[from, ..], &[_, node, address]) = (from.as_slice(), to.as_slice()) else {
             anyhow::bail!("a pod has no address: {table}");
         };
-        let said = ask(kubeconfig, from, &format!("{address}:8080"))?;
-        ensure!(said.contains(&format!("from {node}")), "unexpected response {said:?} from {to:?}");
-        let said = ask(kubeconfig, from, "10.96.7.7:80")?;
-        ensure!(said.contains("from "), "unexpected response from the service: {said:?}");
+        let response = connect_from_pod(kubeconfig, from, &format!("{address}:8080"))?;
+        ensure!(
+            response.contains(&format!("from {node}")),
+            "unexpected response {response:?} from {to:?}"
+        );
+        let response = connect_from_pod(kubeconfig, from, "10.96.7.7:80")?;
+        ensure!(
+            response.contains("from "),
+            "unexpected response from the service: {response:?}"
+        );
     }
     Ok(())
 }
 
 /// Connects to `address` from inside a pod, and returns the response.
-fn ask(kubeconfig: &Path, pod: &str, address: &str) -> anyhow::Result<String> {
+fn connect_from_pod(kubeconfig: &Path, pod: &str, address: &str) -> anyhow::Result<String> {
     let to = format!("TCP:{address},connect-timeout=5");
     let exec = ["exec", pod, "--", "/usr/bin/socat", "-u", &to, "-"];
     kubectl(kubeconfig, &exec, 60)

@@ -13,55 +13,58 @@ const DOUBLE: &str = env!("CARGO_BIN_EXE_node-double");
 const ALL: [&str; 3] = ["cp1", "cp2", "cp3"];
 
 #[test]
-fn the_virtual_ip_follows_readiness() -> anyhow::Result<()> {
-    let mut cluster = Cluster::sharing("netns-endpoint", DOUBLE, &ALL)?;
+fn virtual_ip_fails_over_to_a_machine_with_a_ready_api_server() -> anyhow::Result<()> {
+    let mut cluster = Cluster::with_virtual_ip("netns-endpoint", DOUBLE, &ALL)?;
     cluster.power_on(&ALL)?;
     cluster.enrol(&ALL)?;
     cluster.bootstrap("cp1", 180)?;
     until_ready(&mut cluster)?;
     // The first machine starts as the etcd leader, because it is the only member.
-    led_elsewhere(&mut cluster)?;
-    let holder = held(&mut cluster)?;
+    wait_for_separate_etcd_leader(&mut cluster)?;
+    let holder = wait_for_holder(&mut cluster)?;
 
-    let asker = Asker::start();
+    let prober = Prober::start();
     cluster.node(&holder)?.kill("kube-apiserver")?;
-    let after = moved(&mut cluster, &holder)?;
-    asker.end("the holder's API server was killed")?;
+    let after = wait_for_failover(&mut cluster, &holder)?;
+    prober.end("the holder's API server was killed")?;
 
     until_ready(&mut cluster)?;
-    let asker = Asker::start();
+    let prober = Prober::start();
     cluster.cut_power(&after)?;
-    let third = moved(&mut cluster, &after)?;
-    asker.end("the holder's power was cut")?;
+    let third = wait_for_failover(&mut cluster, &after)?;
+    prober.end("the holder's power was cut")?;
 
     cluster.power_on(&[&after])?;
     until_ready(&mut cluster)?;
-    let asker = Asker::start();
-    let at = cluster.at(&third)?;
+    let prober = Prober::start();
+    let at = cluster.node_argument(&third)?;
     cluster.machinectl(&["reboot", "-n", &at], 60)?;
-    let fourth = moved(&mut cluster, &third)?;
-    let faults = gave_up(&mut cluster, &fourth)?;
-    cluster.rebooted(&third, 180)?;
-    asker.end("the holder was rebooted")?;
+    let fourth = wait_for_failover(&mut cluster, &third)?;
+    let faults = fault_count(&mut cluster, &fourth)?;
+    cluster.complete_reboot(&third, 180)?;
+    prober.end("the holder was rebooted")?;
 
     until_ready(&mut cluster)?;
     // A machine that returns must not preempt the current holder. It may still get the address if
     // the holder becomes unready, which a long etcd election or a busy host can cause.
-    let last = held(&mut cluster)?;
-    let given = gave_up(&mut cluster, &fourth)? > faults;
-    ensure!(last != third || given, "{third} took the virtual IP back after its reboot");
+    let last = wait_for_holder(&mut cluster)?;
+    let holder_was_unready = fault_count(&mut cluster, &fourth)? > faults;
+    ensure!(
+        last != third || holder_was_unready,
+        "{third} took the virtual IP back after its reboot"
+    );
     // The virtual IP still follows the API server's readiness while the agent restarts.
     cluster.node(&last)?.kill("machined.service")?;
     cluster.node(&last)?.kill("kube-apiserver")?;
-    moved(&mut cluster, &last)?;
+    wait_for_failover(&mut cluster, &last)?;
     until_ready(&mut cluster)?;
-    led_elsewhere(&mut cluster)?;
+    wait_for_separate_etcd_leader(&mut cluster)?;
     cluster.done();
     Ok(())
 }
 
 /// How often this machine's keepalived has withdrawn because its API server was not ready.
-fn gave_up(cluster: &mut Cluster, name: &str) -> anyhow::Result<usize> {
+fn fault_count(cluster: &mut Cluster, name: &str) -> anyhow::Result<usize> {
     let log = cluster
         .node(name)?
         .path("/var/log/keepalived.service.log")?;
@@ -70,7 +73,7 @@ fn gave_up(cluster: &mut Cluster, name: &str) -> anyhow::Result<usize> {
 }
 
 /// Waits until exactly one machine holds the virtual IP, and returns its name.
-fn held(cluster: &mut Cluster) -> anyhow::Result<String> {
+fn wait_for_holder(cluster: &mut Cluster) -> anyhow::Result<String> {
     let mut holder = String::new();
     cluster.until(60, "one machine to hold the virtual IP", |cluster, _| {
         let holders = cluster.holders()?;
@@ -81,10 +84,10 @@ fn held(cluster: &mut Cluster) -> anyhow::Result<String> {
     Ok(holder)
 }
 
-fn moved(cluster: &mut Cluster, from: &str) -> anyhow::Result<String> {
-    let what = format!("a machine other than {from} to hold the virtual IP");
+fn wait_for_failover(cluster: &mut Cluster, from: &str) -> anyhow::Result<String> {
+    let description = format!("a machine other than {from} to hold the virtual IP");
     let mut holder = String::new();
-    cluster.until(60, &what, |cluster, _| {
+    cluster.until(60, &description, |cluster, _| {
         let holders = cluster.holders()?;
         ensure!(
             holders.len() == 1 && holders[0] != from,
@@ -97,9 +100,9 @@ fn moved(cluster: &mut Cluster, from: &str) -> anyhow::Result<String> {
 }
 
 fn until_ready(cluster: &mut Cluster) -> anyhow::Result<()> {
-    cluster.until_together(&ALL, 180)?;
+    cluster.until_joined(&ALL, 180)?;
     for name in ALL {
-        let at = cluster.at(name)?;
+        let at = cluster.node_argument(name)?;
         let settled = ["status", "-n", &at, "--wait", "--timeout", "10h"];
         cluster.machinectl(&settled, 180)?;
     }
@@ -108,74 +111,82 @@ fn until_ready(cluster: &mut Cluster) -> anyhow::Result<()> {
 
 /// Waits until the etcd leader is not the holder of the virtual IP, so that one failure cannot take
 /// out both.
-fn led_elsewhere(cluster: &mut Cluster) -> anyhow::Result<()> {
+fn wait_for_separate_etcd_leader(cluster: &mut Cluster) -> anyhow::Result<()> {
     // After it has handed over the leadership, the holder is allowed to be the leader again for a
     // minute.
-    let what = "the etcd leader to differ from the virtual IP's holder";
-    cluster.until(180, what, |cluster, deadline| {
-        let holder = held(cluster)?;
+    let description = "the etcd leader to differ from the virtual IP's holder";
+    cluster.until(180, description, |cluster, deadline| {
+        let holder = wait_for_holder(cluster)?;
         let members = cluster.members(&ALL, deadline)?;
         let leader = members.iter().find(|m| m.leader);
         let leader = leader.context("etcd has no leader")?;
-        ensure!(leader.name != holder, "{holder} is the etcd leader and holds the virtual IP");
+        ensure!(
+            leader.name != holder,
+            "{holder} is the etcd leader and holds the virtual IP"
+        );
         Ok(())
     })
 }
 
 /// Sends requests to the virtual IP in a loop, each on a new connection.
-struct Asker {
+struct Prober {
     stop: Arc<AtomicBool>,
-    thread: std::thread::JoinHandle<Found>,
+    thread: std::thread::JoinHandle<ProbeStats>,
 }
 
 #[derive(Default)]
-struct Found {
-    asked: u32,
+struct ProbeStats {
+    sent: u32,
     failed: u32,
-    longest: Duration,
+    longest_outage: Duration,
 }
 
-impl Asker {
+impl Prober {
     fn start() -> Self {
         let stop = Arc::new(AtomicBool::new(false));
-        let told = Arc::clone(&stop);
+        let stop_requested = Arc::clone(&stop);
         let thread = std::thread::spawn(move || {
-            let (mut found, mut answered) = (Found::default(), Instant::now());
-            let limit = Deadline::new(60, "a response through the virtual IP");
+            let (mut stats, mut last_success) = (ProbeStats::default(), Instant::now());
+            let deadline = Deadline::new(60, "a response through the virtual IP");
             loop {
-                found.asked += 1;
-                let answer = answers();
-                found.longest = found.longest.max(answered.elapsed());
-                if answer {
-                    answered = Instant::now();
+                stats.sent += 1;
+                let succeeded = virtual_ip_responds();
+                stats.longest_outage = stats.longest_outage.max(last_success.elapsed());
+                if succeeded {
+                    last_success = Instant::now();
                 } else {
-                    found.failed += 1;
+                    stats.failed += 1;
                 }
                 // Stop only after a successful request, or when the deadline has passed.
-                if told.load(Ordering::Relaxed) && (answer || limit.left().is_err()) {
-                    return found;
+                if stop_requested.load(Ordering::Relaxed) && (succeeded || deadline.left().is_err())
+                {
+                    return stats;
                 }
             }
         });
         Self { stop, thread }
     }
 
-    fn end(self, what: &str) -> anyhow::Result<()> {
+    fn end(self, description: &str) -> anyhow::Result<()> {
         self.stop.store(true, Ordering::Relaxed);
-        let found = self.thread.join().ok().context("the prober thread panicked")?;
+        let stats = self
+            .thread
+            .join()
+            .ok()
+            .context("the prober thread panicked")?;
         eprintln!(
-            "when {what}: {} of {} requests failed, and the longest outage was {} ms",
-            found.failed,
-            found.asked,
-            found.longest.as_millis()
+            "when {description}: {} of {} requests failed, and the longest outage was {} ms",
+            stats.failed,
+            stats.sent,
+            stats.longest_outage.as_millis()
         );
-        ensure!(found.asked > found.failed, "no request succeeded");
+        ensure!(stats.sent > stats.failed, "no request succeeded");
         Ok(())
     }
 }
 
-fn answers() -> bool {
-    let [nsenter, seat] = Net::seat();
+fn virtual_ip_responds() -> bool {
+    let [nsenter, seat] = Net::operator_prefix();
     let url = format!("https://{VIRTUAL_IP}:6443/readyz");
     let mut command = std::process::Command::new(nsenter);
     command

@@ -13,22 +13,29 @@ const DOUBLE: &str = env!("CARGO_BIN_EXE_node-double");
 const ALL: [&str; 3] = ["cp1", "cp2", "cp3"];
 
 #[test]
-fn a_copy_that_nobody_asked_for_brings_a_lost_cluster_back() -> anyhow::Result<()> {
+fn scheduled_etcd_backup_restores_a_cluster_that_lost_quorum() -> anyhow::Result<()> {
     let mut cluster = Cluster::new("netns-backup", DOUBLE, &ALL)?;
-    cluster.say("cluster", "  etcd: {backup: {interval: 15m, keep: 3}}\n")?;
+    cluster.add_to_configs("cluster", "  etcd: {backup: {interval: 15m, keep: 3}}\n")?;
     cluster.power_on(&ALL)?;
     cluster.enrol(&ALL)?;
     cluster.bootstrap("cp1", 180)?;
-    cluster.until_together(&ALL, 180)?;
+    cluster.until_joined(&ALL, 180)?;
 
-    let all = ALL.map(|name| cluster.at(name)).into_iter();
+    let all = ALL.map(|name| cluster.node_argument(name)).into_iter();
     let all = all.collect::<Result<Vec<_>, _>>()?.join(",");
     let mut first = Value::Null;
     cluster.until(300, "a scheduled etcd backup", |this, deadline| {
-        let ran = this.ask(&["etcd", "backups", "-n", &all, "-o", "json"], deadline)?;
-        let listed: Value = serde_json::from_str(&ran.stdout).context(ran.stderr)?;
-        let backups = listed["backups"].as_array().context("the output has no backup list")?;
-        ensure!(backups.len() == 1, "expected one backup, found {}", backups.len());
+        let result =
+            this.machinectl_quietly(&["etcd", "backups", "-n", &all, "-o", "json"], deadline)?;
+        let listed: Value = serde_json::from_str(&result.stdout).context(result.stderr)?;
+        let backups = listed["backups"]
+            .as_array()
+            .context("the output has no backup list")?;
+        ensure!(
+            backups.len() == 1,
+            "expected one backup, found {}",
+            backups.len()
+        );
         first = backups[0].clone();
         Ok(())
     })?;
@@ -39,7 +46,7 @@ fn a_copy_that_nobody_asked_for_brings_a_lost_cluster_back() -> anyhow::Result<(
             .context(key.to_owned())
     };
     let (name, holder) = (text("name")?, text("machine")?);
-    let health = cluster.machinectl_ends(&["health", "-n", &all], 60)?;
+    let health = cluster.machinectl_output(&["health", "-n", &all], 60)?;
     ensure!(
         !health.stdout.contains("backup-failed"),
         "{}",
@@ -47,21 +54,28 @@ fn a_copy_that_nobody_asked_for_brings_a_lost_cluster_back() -> anyhow::Result<(
     );
 
     // An object created after the backup is lost in the recovery.
-    cluster.until(60, "a namespace to be created after the backup", |this, deadline| {
-        let ran = this.kubectl(&["create", "namespace", "later"], deadline)?;
-        ensure!(
-            ran.code == 0 || ran.stderr.contains("exists"),
-            "{}",
-            ran.stderr
-        );
-        Ok(())
-    })?;
-    let others: Vec<_> = ALL.into_iter().filter(|one| *one != holder).collect();
+    cluster.until(
+        60,
+        "a namespace to be created after the backup",
+        |this, deadline| {
+            let result = this.kubectl(&["create", "namespace", "later"], deadline)?;
+            ensure!(
+                result.code == 0 || result.stderr.contains("exists"),
+                "{}",
+                result.stderr
+            );
+            Ok(())
+        },
+    )?;
+    let others: Vec<_> = ALL
+        .into_iter()
+        .filter(|machine| *machine != holder)
+        .collect();
     for lost in &others {
         cluster.cut_power(lost)?;
         cluster.node(lost)?.wipe_disk()?;
     }
-    let at = cluster.at(&holder)?;
+    let at = cluster.node_argument(&holder)?;
     cluster.until(180, "the recovery request to be accepted", |this, _| {
         let recover = ["etcd", "recover", "--from", &name, "-n", &at];
         this.machinectl(&recover, 60).map(drop)
@@ -69,18 +83,22 @@ fn a_copy_that_nobody_asked_for_brings_a_lost_cluster_back() -> anyhow::Result<(
     cluster.until_voters(&[&holder], 300)?;
     cluster.power_on(&others)?;
     cluster.enrol(&others)?;
-    cluster.until_together(&ALL, 300)?;
-    cluster.until(60, "the cluster to have the backup's data", |this, deadline| {
-        let ran = this.kubectl(&["get", "namespaces", "-o", "name"], deadline)?;
-        let namespaces = ran.stdout;
-        ensure!(
-            namespaces.contains("kube-system"),
-            "{namespaces}{}",
-            ran.stderr
-        );
-        ensure!(!namespaces.contains("later"), "{namespaces}");
-        Ok(())
-    })?;
+    cluster.until_joined(&ALL, 300)?;
+    cluster.until(
+        60,
+        "the cluster to have the backup's data",
+        |this, deadline| {
+            let result = this.kubectl(&["get", "namespaces", "-o", "name"], deadline)?;
+            let namespaces = result.stdout;
+            ensure!(
+                namespaces.contains("kube-system"),
+                "{namespaces}{}",
+                result.stderr
+            );
+            ensure!(!namespaces.contains("later"), "{namespaces}");
+            Ok(())
+        },
+    )?;
     cluster.done();
     Ok(())
 }
@@ -88,15 +106,20 @@ fn a_copy_that_nobody_asked_for_brings_a_lost_cluster_back() -> anyhow::Result<(
 /// Restores a snapshot from before an encryption key rotation. The missing key must be reported
 /// before the restore, and again afterwards if the operator overrides the check.
 #[test]
-fn a_copy_from_before_another_key_asks_for_it() -> anyhow::Result<()> {
-    let mut cluster = Cluster::together("netns-copy-key", DOUBLE, &["cp1"])?;
-    let at = cluster.at("cp1")?;
+fn restoring_a_snapshot_from_before_a_key_rotation_needs_the_old_key() -> anyhow::Result<()> {
+    let mut cluster = Cluster::bootstrapped("netns-copy-key", DOUBLE, &["cp1"])?;
+    let at = cluster.node_argument("cp1")?;
     let settled = ["status", "-n", &at, "--wait", "--timeout", "10h"];
     cluster.machinectl(&settled, 300)?;
-    let kubectl = |cluster: &Cluster, words: &[&str]| {
-        let ran = cluster.kubectl(words, &Deadline::new(60, "a response from the API server"))?;
-        ensure!(ran.code == 0, "kubectl {}: {}", words.join(" "), ran.stderr);
-        Ok(ran.stdout)
+    let kubectl = |cluster: &Cluster, args: &[&str]| {
+        let result = cluster.kubectl(args, &Deadline::new(60, "a response from the API server"))?;
+        ensure!(
+            result.code == 0,
+            "kubectl {}: {}",
+            args.join(" "),
+            result.stderr
+        );
+        Ok(result.stdout)
     };
     let create = [
         "create",
@@ -107,14 +130,14 @@ fn a_copy_from_before_another_key_asks_for_it() -> anyhow::Result<()> {
     ];
     kubectl(&cluster, &create)?;
     let path = |name: &str| cluster.home().join(name).display().to_string();
-    let (copy, folder, config) = (path("etcd.db"), path("demo"), path("demo/cp1.yaml"));
+    let (snapshot, folder, config) = (path("etcd.db"), path("demo"), path("demo/cp1.yaml"));
     let (old, all) = (path("demo/secrets.yaml.old1"), path("all.json"));
-    cluster.machinectl(&["etcd", "snapshot", &copy, "-n", &at], 60)?;
+    cluster.machinectl(&["etcd", "snapshot", &snapshot, "-n", &at], 60)?;
 
     let rotate = ["rotate", "encryption-key", &folder];
     let apply = ["apply-config", "-n", &at, "-f", &config];
-    for more in [&[][..], &[], &["--rewritten"]] {
-        cluster.machinectl(&[&rotate[..], more].concat(), 30)?;
+    for extra_args in [&[][..], &[], &["--rewritten"]] {
+        cluster.machinectl(&[&rotate[..], extra_args].concat(), 30)?;
         cluster.machinectl(&apply, 60)?;
         cluster.machinectl(&settled, 300)?;
         let secrets = kubectl(&cluster, &["get", "secrets", "-A", "-o", "json"])?;
@@ -122,25 +145,37 @@ fn a_copy_from_before_another_key_asks_for_it() -> anyhow::Result<()> {
         kubectl(&cluster, &["replace", "-f", &all])?;
     }
 
-    let recover = ["etcd", "recover", "--from", &copy, "--force", "-n", &at];
-    let refused = cluster.machinectl_ends(&recover, 60)?;
-    let told = refused.code != 0 && refused.stderr.contains("--read-with");
-    ensure!(told, "{}{}", refused.stdout, refused.stderr);
+    let recover = ["etcd", "recover", "--from", &snapshot, "--force", "-n", &at];
+    let refused = cluster.machinectl_output(&recover, 60)?;
+    let suggests_old_key = refused.code != 0 && refused.stderr.contains("--read-with");
+    ensure!(suggests_old_key, "{}{}", refused.stdout, refused.stderr);
     cluster.machinectl(&[&recover[..], &["--without-key"]].concat(), 60)?;
-    cluster.until(600, "machinectl health to report secrets-locked", |this, deadline| {
-        let health = this.ask(&["health", "-n", &at], deadline)?.stdout;
-        ensure!(health.contains("secrets-locked"), "{health}");
-        Ok(())
-    })?;
+    cluster.until(
+        600,
+        "machinectl health to report secrets-locked",
+        |this, deadline| {
+            let health = this
+                .machinectl_quietly(&["health", "-n", &at], deadline)?
+                .stdout;
+            ensure!(health.contains("secrets-locked"), "{health}");
+            Ok(())
+        },
+    )?;
     cluster.machinectl(&[&rotate[..], &["--read-with", &old]].concat(), 30)?;
     cluster.machinectl(&apply, 60)?;
-    cluster.until(600, "the snapshot's Secrets to be readable", |this, deadline| {
-        let ran = this.kubectl(&["get", "secret", "before"], deadline)?;
-        ensure!(ran.code == 0, "{}", ran.stderr);
-        let health = this.ask(&["health", "-n", &at], deadline)?.stdout;
-        ensure!(!health.contains("secrets-locked"), "{health}");
-        Ok(())
-    })?;
+    cluster.until(
+        600,
+        "the snapshot's Secrets to be readable",
+        |this, deadline| {
+            let result = this.kubectl(&["get", "secret", "before"], deadline)?;
+            ensure!(result.code == 0, "{}", result.stderr);
+            let health = this
+                .machinectl_quietly(&["health", "-n", &at], deadline)?
+                .stdout;
+            ensure!(!health.contains("secrets-locked"), "{health}");
+            Ok(())
+        },
+    )?;
     cluster.done();
     Ok(())
 }

@@ -14,10 +14,10 @@ const DOUBLE: &str = env!("CARGO_BIN_EXE_node-double");
 const ALL: [&str; 3] = ["cp1", "cp2", "cp3"];
 
 /// The number of faults injected in each run.
-const BLOWS: u32 = 12;
+const FAULTS_PER_RUN: u32 = 12;
 
 /// The longest pause between two faults, in milliseconds.
-const PAUSE: u64 = 5000;
+const MAX_PAUSE_MS: u64 = 5000;
 
 #[test]
 fn joins_survive_kills_and_power_cuts() -> anyhow::Result<()> {
@@ -48,11 +48,11 @@ fn run(seed: u64) -> anyhow::Result<()> {
     let mut cluster = Cluster::new("netns-kills", DOUBLE, &ALL)?;
     cluster.power_on(&ALL)?;
     cluster.enrol(&ALL)?;
-    let at = cluster.at("cp1")?;
+    let at = cluster.node_argument("cp1")?;
     cluster.machinectl(&["bootstrap", "-n", &at], 60)?;
-    for _ in 0..BLOWS {
+    for _ in 0..FAULTS_PER_RUN {
         // The faults hit at any point of the join, which takes 10 to 30 seconds without them.
-        std::thread::sleep(Duration::from_millis(random.below(PAUSE)));
+        std::thread::sleep(Duration::from_millis(random.below(MAX_PAUSE_MS)));
         let name = ALL[usize::try_from(random.below(3))?];
         match random.below(5) {
             0 | 1 => {
@@ -65,31 +65,34 @@ fn run(seed: u64) -> anyhow::Result<()> {
         }
     }
     cluster.until(180, "an administrator's kubeconfig", |this, _| {
-        this.take_kubeconfig("cp1")
+        this.fetch_kubeconfig("cp1")
     })?;
-    cluster.until_together(&ALL, 300)?;
+    cluster.until_joined(&ALL, 300)?;
     for name in ALL {
-        let at = cluster.at(name)?;
+        let at = cluster.node_argument(name)?;
         let settled = ["status", "-n", &at, "--wait", "--timeout", "10h"];
         cluster.machinectl(&settled, 180)?;
     }
-    one_cluster(&mut cluster)?;
+    check_same_members(&mut cluster)?;
     cluster.done();
     Ok(())
 }
 
 /// Checks that all machines report the same etcd members.
-fn one_cluster(cluster: &mut Cluster) -> anyhow::Result<()> {
+fn check_same_members(cluster: &mut Cluster) -> anyhow::Result<()> {
     let deadline = Deadline::new(30, "each machine's etcd member list");
-    let mut words = Vec::new();
+    let mut member_lists = Vec::new();
     for name in ALL {
         let members = cluster.members(&[name], &deadline)?;
         let ids = members.into_iter().map(|m| (m.name, m.id));
         let mut ids: Vec<_> = ids.collect();
         ids.sort();
-        words.push(ids);
+        member_lists.push(ids);
     }
-    anyhow::ensure!(words[0] == words[1] && words[1] == words[2], "{words:?}");
+    anyhow::ensure!(
+        member_lists[0] == member_lists[1] && member_lists[1] == member_lists[2],
+        "{member_lists:?}"
+    );
     Ok(())
 }
 

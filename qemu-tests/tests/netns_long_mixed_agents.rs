@@ -11,7 +11,7 @@ const DOUBLE: &str = env!("CARGO_BIN_EXE_node-double");
 const CONTROL_PLANES: [&str; 3] = ["cp1", "cp2", "cp3"];
 
 #[test]
-fn an_upgrade_from_the_earlier_agent_and_a_downgrade_to_it_both_finish() -> anyhow::Result<()> {
+fn rollouts_from_and_back_to_an_older_agent_both_finish() -> anyhow::Result<()> {
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("earlier-agent.sh");
     let built = run(&script, &[], &[], 1500)?;
     ensure!(built.code == 0, "{}", built.stderr);
@@ -42,8 +42,9 @@ fn roll_out(cluster: &mut Cluster, version: &str, options: &[&str]) -> anyhow::R
     cluster.machinectl(&[&["rollout", "start", &release], options].concat(), 120)?;
     let done = format!("rollout of {version}: 3 of 3 machines done; done");
     cluster.until(900, &done, |cluster, deadline| {
-        cluster.turns_on_what_restarts()?;
-        let status = cluster.ask(&["rollout", "status", "--request-timeout", "3s"], deadline)?;
+        cluster.complete_pending_reboots()?;
+        let status = cluster
+            .machinectl_quietly(&["rollout", "status", "--request-timeout", "3s"], deadline)?;
         ensure!(
             status.stdout.contains(&done),
             "{}{}",

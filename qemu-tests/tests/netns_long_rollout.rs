@@ -11,7 +11,7 @@ use qemu_tests::netns::{Cluster, Load};
 use qemu_tests::put;
 
 const DOUBLE: &str = env!("CARGO_BIN_EXE_node-double");
-const SERVING: [&str; 3] = ["cp1", "cp2", "cp3"];
+const CONTROL_PLANES: [&str; 3] = ["cp1", "cp2", "cp3"];
 const ALL: [&str; 5] = ["cp1", "cp2", "cp3", "w1", "w2"];
 
 /// A ConfigMap that keeps a gate closed, and a pod on w1 whose PodDisruptionBudget blocks eviction.
@@ -33,8 +33,9 @@ spec: {minAvailable: 1, selector: {matchLabels: {app: db}}}
 ";
 
 #[test]
-fn a_cluster_goes_over_by_one_order_whatever_happens_meanwhile() -> anyhow::Result<()> {
-    let mut cluster = Cluster::with_workers("netns-long-rollout", DOUBLE, &SERVING, &["w1", "w2"])?;
+fn rollout_finishes_despite_leader_loss_blocked_drains_and_power_cuts() -> anyhow::Result<()> {
+    let mut cluster =
+        Cluster::with_workers("netns-long-rollout", DOUBLE, &CONTROL_PLANES, &["w1", "w2"])?;
     cluster.with_slots(&ALL)?;
     cluster.power_on(&ALL)?;
     cluster.enrol(&ALL)?;
@@ -69,7 +70,7 @@ fn a_cluster_goes_over_by_one_order_whatever_happens_meanwhile() -> anyhow::Resu
         "cp1 is next; held: configmap/storage: .data.copies is \"missing\"",
         180,
     )?;
-    let other = cluster.machinectl_ends(
+    let other = cluster.machinectl_output(
         &["rollout", "start", &cluster.release("1.2.0", "owner")?],
         120,
     )?;
@@ -81,28 +82,41 @@ fn a_cluster_goes_over_by_one_order_whatever_happens_meanwhile() -> anyhow::Resu
     cluster.until_kubectl(r#"patch configmap storage -p {"data":{"copies":"whole"}}"#)?;
     cluster.until(120, "all control planes to have the release", |this, _| {
         ensure!(
-            SERVING.iter().all(|name| this.keeps_a_release(name)),
+            CONTROL_PLANES
+                .iter()
+                .all(|name| this.has_cached_release(name)),
             "a control plane does not have the release"
         );
         Ok(())
     })?;
-    cluster.until_rollout("0 of 5 machines done, cp1 is next; paused: requested by admin", 10)?;
+    cluster.until_rollout(
+        "0 of 5 machines done, cp1 is next; paused: requested by admin",
+        10,
+    )?;
 
-    control_planes_go_under_requests(&mut cluster)?;
-    a_budget_stops_it_and_the_site_loses_its_power(&mut cluster)?;
+    upgrade_control_planes_under_load(&mut cluster)?;
+    check_blocked_drain_and_site_power_cut(&mut cluster)?;
 
     cluster.power_on(&["w2"])?;
-    cluster.until_rollout("w2 is next; running: cp1: the machine is not responding", 180)?;
+    cluster.until_rollout(
+        "w2 is next; running: cp1: the machine is not responding",
+        180,
+    )?;
     cluster.until_rollout("prepared", 180)?;
     cluster.power_on(&["cp1"])?;
-    cluster.rebooted("w2", 300)?;
+    cluster.complete_reboot("w2", 300)?;
     cluster.until_rollout("5 of 5 machines done; done", 180)?;
     let cordoned =
         cluster.until_kubectl("get nodes -o name --field-selector spec.unschedulable=true")?;
-    ensure!(cordoned.trim() == "node/cp2", "only cp2 should be cordoned: {cordoned}");
+    ensure!(
+        cordoned.trim() == "node/cp2",
+        "only cp2 should be cordoned: {cordoned}"
+    );
     cluster.until(120, "the cached release to be deleted", |this, _| {
         ensure!(
-            !SERVING.iter().any(|name| this.keeps_a_release(name)),
+            !CONTROL_PLANES
+                .iter()
+                .any(|name| this.has_cached_release(name)),
             "a control plane still has the release"
         );
         Ok(())
@@ -111,29 +125,29 @@ fn a_cluster_goes_over_by_one_order_whatever_happens_meanwhile() -> anyhow::Resu
     Ok(())
 }
 
-fn control_planes_go_under_requests(cluster: &mut Cluster) -> anyhow::Result<()> {
-    let load = Load::begin(cluster, 1800);
+fn upgrade_control_planes_under_load(cluster: &mut Cluster) -> anyhow::Result<()> {
+    let load = Load::start(cluster, 1800);
     cluster.machinectl(&["rollout", "resume", "-n", "cp2"], 60)?;
-    cluster.ended("cp1", 180)?;
-    let said = cluster.until_rollout("running: cp1: the machine is not responding", 180)?;
-    ensure!(!said.contains("led by cp1"), "{said}");
+    cluster.wait_until_down_for_reboot("cp1", 180)?;
+    let status = cluster.until_rollout("running: cp1: the machine is not responding", 180)?;
+    ensure!(!status.contains("led by cp1"), "{status}");
     cluster.power_on(&["cp1"])?;
-    cluster.rebooted("cp2", 300)?;
-    cluster.rebooted("cp3", 300)?;
+    cluster.complete_reboot("cp2", 300)?;
+    cluster.complete_reboot("cp3", 300)?;
     cluster.until_rollout("3 of 5 machines done", 300)?;
-    load.none_was_lost()
+    load.ensure_no_failures()
 }
 
-fn a_budget_stops_it_and_the_site_loses_its_power(cluster: &mut Cluster) -> anyhow::Result<()> {
-    let said = cluster.until_rollout("stopped: w1: the machine's upgrade was cancelled", 180)?;
+fn check_blocked_drain_and_site_power_cut(cluster: &mut Cluster) -> anyhow::Result<()> {
+    let status = cluster.until_rollout("stopped: w1: the machine's upgrade was cancelled", 180)?;
     ensure!(
-        said.contains("default/db-1") && said.contains("budget db"),
-        "{said}"
+        status.contains("default/db-1") && status.contains("budget db"),
+        "{status}"
     );
     cluster.until_kubectl("delete pdb db")?;
     cluster.machinectl(&["rollout", "resume", "--retry"], 60)?;
-    cluster.ended("w1", 180)?;
-    for name in SERVING {
+    cluster.wait_until_down_for_reboot("w1", 180)?;
+    for name in CONTROL_PLANES {
         cluster.cut_power(name)?;
     }
     cluster.power_on(&["cp2", "cp3", "w1"])?;
@@ -142,10 +156,11 @@ fn a_budget_stops_it_and_the_site_loses_its_power(cluster: &mut Cluster) -> anyh
 }
 
 #[test]
-fn machines_of_role_etcd_go_first_and_an_aborted_rollout_is_taken_back() -> anyhow::Result<()> {
-    let (etcd, serving) = (["etcd1", "etcd2", "etcd3"], ["cp1", "cp2"]);
-    let all = [&etcd[..], &serving].concat();
-    let mut cluster = Cluster::apart("netns-long-rollout-apart", DOUBLE, &etcd, &serving)?;
+fn rollout_upgrades_etcd_machines_first_and_can_be_undone_after_an_abort() -> anyhow::Result<()> {
+    let (etcd, control_planes) = (["etcd1", "etcd2", "etcd3"], ["cp1", "cp2"]);
+    let all = [&etcd[..], &control_planes].concat();
+    let mut cluster =
+        Cluster::with_dedicated_etcd("netns-long-rollout-apart", DOUBLE, &etcd, &control_planes)?;
     cluster.with_slots(&all)?;
     cluster.power_on(&all)?;
     cluster.enrol(&all)?;
@@ -161,7 +176,7 @@ fn machines_of_role_etcd_go_first_and_an_aborted_rollout_is_taken_back() -> anyh
         cluster.release("1.1.0", "owner")?,
     );
     cluster.machinectl(&["rollout", "start", &new, "--canary", "1h"], 120)?;
-    cluster.rebooted("etcd1", 180)?;
+    cluster.complete_reboot("etcd1", 180)?;
     cluster.until_rollout(
         "etcd2 is next; running: etcd1: the machine is healthy and must stay healthy for 1h",
         180,
@@ -169,23 +184,23 @@ fn machines_of_role_etcd_go_first_and_an_aborted_rollout_is_taken_back() -> anyh
     cluster.machinectl(&["rollout", "abort"], 60)?;
     cluster.until_rollout("1 of 5 machines done; aborted: requested by admin", 60)?;
     let refused = cluster
-        .machinectl_ends(&["rollout", "start", &old], 120)?
+        .machinectl_output(&["rollout", "start", &old], 120)?
         .stderr;
     ensure!(
         refused.contains("etcd1: the machine runs version 1.1.0, which is newer"),
         "{refused}"
     );
     cluster.machinectl(&["rollout", "start", &old, "--downgrade"], 120)?;
-    cluster.rebooted("etcd1", 180)?;
+    cluster.complete_reboot("etcd1", 180)?;
     cluster.until_rollout("rollout of 1.0.0: 5 of 5 machines done; done", 180)?;
 
-    let load = Load::begin(&cluster, 1800);
+    let load = Load::start(&cluster, 1800);
     cluster.machinectl(&["rollout", "start", &new], 120)?;
     for name in all {
-        cluster.rebooted(name, 300)?;
+        cluster.complete_reboot(name, 300)?;
     }
     cluster.until_rollout("rollout of 1.1.0: 5 of 5 machines done; done", 300)?;
-    load.none_was_lost()?;
+    load.ensure_no_failures()?;
     cluster.done();
     Ok(())
 }

@@ -10,14 +10,14 @@ use qemu_tests::netns::{Cluster, Load};
 use qemu_tests::put;
 
 const DOUBLE: &str = env!("CARGO_BIN_EXE_node-double");
-const SERVING: [&str; 3] = ["cp1", "cp2", "cp3"];
+const CONTROL_PLANES: [&str; 3] = ["cp1", "cp2", "cp3"];
 const ALL: [&str; 5] = ["cp1", "cp2", "cp3", "w1", "w2"];
 
 /// Enables an API that only 1.35 has, and a feature gate that 1.37 has removed.
-const REMOVED: &str = "extraArgs: {runtime-config: scheduling.k8s.io/v1alpha1=true, feature-gates: 'GenericWorkload=true,APIServerTracing=true'}, ";
+const REMOVED_FEATURES: &str = "extraArgs: {runtime-config: scheduling.k8s.io/v1alpha1=true, feature-gates: 'GenericWorkload=true,APIServerTracing=true'}, ";
 
 /// An object of the removed API, and a node without the agent whose kubelet is too old for 1.37.
-const IN_THE_WAY: &str = "
+const BLOCKING_OBJECTS: &str = "
 apiVersion: scheduling.k8s.io/v1alpha1
 kind: Workload
 metadata: {name: training}
@@ -53,31 +53,31 @@ fn apply(cluster: &mut Cluster, objects: &str) -> anyhow::Result<String> {
     Ok(file.display().to_string())
 }
 
-fn refused(cluster: &Cluster, args: &[&str], words: &[&str]) -> anyhow::Result<()> {
-    let ran = cluster.machinectl_ends(args, 120)?;
-    let missing: Vec<_> = words
+fn expect_refusal(cluster: &Cluster, args: &[&str], expected: &[&str]) -> anyhow::Result<()> {
+    let result = cluster.machinectl_output(args, 120)?;
+    let missing: Vec<_> = expected
         .iter()
-        .filter(|words| !ran.stderr.contains(**words))
+        .filter(|expected| !result.stderr.contains(**expected))
         .collect();
     ensure!(
-        ran.code != 0 && missing.is_empty(),
+        result.code != 0 && missing.is_empty(),
         "expected a failure that contains {missing:?}: {}",
-        ran.stderr
+        result.stderr
     );
     Ok(())
 }
 
-fn made(
-    story: &str,
-    serving: &[&str],
-    working: &[&str],
-    more: &str,
+fn create_cluster(
+    name: &str,
+    control_planes: &[&str],
+    workers: &[&str],
+    settings: &str,
 ) -> anyhow::Result<(Cluster, String)> {
-    let all = [serving, working].concat();
-    let mut cluster = Cluster::with_workers(story, DOUBLE, serving, working)?;
+    let all = [control_planes, workers].concat();
+    let mut cluster = Cluster::with_workers(name, DOUBLE, control_planes, workers)?;
     cluster.with_slots(&all)?;
     let release = cluster.with_old_minors(&all)?;
-    cluster.say("cluster", more)?;
+    cluster.add_to_configs("cluster", settings)?;
     cluster.power_on(&all)?;
     cluster.enrol(&all)?;
     cluster.bootstrap("cp1", 180)?;
@@ -87,7 +87,7 @@ fn made(
 
 /// Returns the lowest and the highest minor version of the API servers, and the highest minor
 /// version of the kubelets.
-fn minors(cluster: &mut Cluster) -> anyhow::Result<(u16, u16, u16)> {
+fn minor_versions(cluster: &mut Cluster) -> anyhow::Result<(u16, u16, u16)> {
     let minor = |version: &str| version.split('.').nth(1)?.parse::<u16>().ok();
     // Read the kubelets first: the API server versions that are read later can only be newer.
     let kubelets = cluster
@@ -98,15 +98,15 @@ fn minors(cluster: &mut Cluster) -> anyhow::Result<(u16, u16, u16)> {
         .max()
         .context("no node reports a kubelet version")?;
     let mut servers = Vec::new();
-    for name in SERVING {
+    for name in CONTROL_PLANES {
         let server = format!("--server=https://{}:6443", cluster.node(name)?.address);
         let deadline = qemu_tests::Deadline::new(60, "an API server's version");
-        let ran = cluster.kubectl(
+        let result = cluster.kubectl(
             &[&server, "--request-timeout=1s", "get", "--raw", "/version"],
             &deadline,
         )?;
-        let said = serde_json::from_str::<serde_json::Value>(&ran.stdout).ok();
-        servers.extend(said.and_then(|said| minor(said["gitVersion"].as_str()?)));
+        let output = serde_json::from_str::<serde_json::Value>(&result.stdout).ok();
+        servers.extend(output.and_then(|output| minor(output["gitVersion"].as_str()?)));
     }
     let (lowest, highest) = servers
         .iter()
@@ -116,7 +116,7 @@ fn minors(cluster: &mut Cluster) -> anyhow::Result<(u16, u16, u16)> {
     Ok((*lowest, *highest, kubelet))
 }
 
-fn web_is_ready(cluster: &mut Cluster) -> anyhow::Result<usize> {
+fn running_web_pods(cluster: &mut Cluster) -> anyhow::Result<usize> {
     let pods: serde_json::Value =
         serde_json::from_str(&cluster.until_kubectl("get pods -l played=web -o json")?)?;
     let pods = pods["items"].as_array().into_iter().flatten();
@@ -128,17 +128,17 @@ fn web_is_ready(cluster: &mut Cluster) -> anyhow::Result<usize> {
 }
 
 #[test]
-fn two_minors_of_kubernetes_and_one_of_etcd_are_crossed_by_one_order() -> anyhow::Result<()> {
-    let (mut cluster, release) = made("netns-minors", &SERVING, &ALL[3..], "")?;
+fn one_rollout_upgrades_kubernetes_by_two_minor_versions_and_etcd_by_one() -> anyhow::Result<()> {
+    let (mut cluster, release) = create_cluster("netns-minors", &CONTROL_PLANES, &ALL[3..], "")?;
     apply(&mut cluster, WEB)?;
     cluster.until_kubectl("wait --for=jsonpath={.status.readyReplicas}=3 deployment/web")?;
     ensure!(
-        minors(&mut cluster)? == (35, 35, 35),
+        minor_versions(&mut cluster)? == (35, 35, 35),
         "the cluster did not start on Kubernetes 1.35"
     );
 
-    let load = Load::begin(&cluster, 3000);
-    let order = [
+    let load = Load::start(&cluster, 3000);
+    let args = [
         "rollout",
         "start",
         &release,
@@ -149,7 +149,7 @@ fn two_minors_of_kubernetes_and_one_of_etcd_are_crossed_by_one_order() -> anyhow
         "--max-unavailable",
         "2",
     ];
-    cluster.machinectl(&order, 120)?;
+    cluster.machinectl(&args, 120)?;
     let (mut last, mut fewest, deadline) = (
         String::new(),
         3,
@@ -157,46 +157,53 @@ fn two_minors_of_kubernetes_and_one_of_etcd_are_crossed_by_one_order() -> anyhow
     );
     while !last.ends_with("; done") {
         deadline.left().with_context(|| last.clone())?;
-        cluster.turns_on_what_restarts()?;
-        let (lowest, highest, kubelet) = minors(&mut cluster)?;
+        cluster.complete_pending_reboots()?;
+        let (lowest, highest, kubelet) = minor_versions(&mut cluster)?;
         ensure!(
             highest - lowest <= 1 && kubelet <= lowest,
             "API servers {lowest} to {highest}, kubelet {kubelet}"
         );
-        fewest = fewest.min(web_is_ready(&mut cluster)?);
-        let said = cluster
-            .ask(&["rollout", "status", "--request-timeout", "3s"], &deadline)?
+        fewest = fewest.min(running_web_pods(&mut cluster)?);
+        let output = cluster
+            .machinectl_quietly(&["rollout", "status", "--request-timeout", "3s"], &deadline)?
             .stdout;
-        if let Some(line) = said
+        if let Some(line) = output
             .lines()
             .find(|line| line.starts_with("rollout of"))
             .filter(|line| *line != last)
         {
             eprintln!("{line}");
-            ensure!(!line.contains("; stopped"), "{said}");
+            ensure!(!line.contains("; stopped"), "{output}");
             last = line.to_owned();
         }
     }
-    load.none_was_lost()?;
-    ensure!(fewest == 2, "the Deployment's lowest number of running pods was {fewest}, not 2");
+    load.ensure_no_failures()?;
+    ensure!(
+        fewest == 2,
+        "the Deployment's lowest number of running pods was {fewest}, not 2"
+    );
     ensure!(
         last.contains("step 7 of 7, kubelet v1.37: 5 of 5 machines done"),
         "{last}"
     );
     ensure!(
-        minors(&mut cluster)? == (37, 37, 37),
+        minor_versions(&mut cluster)? == (37, 37, 37),
         "the cluster did not end on Kubernetes 1.37"
     );
     let etcd = cluster.machinectl(&["etcd", "status", "-o", "json", "-n", "cp1"], 60)?;
     ensure!(etcd.matches("\"3.7.").count() == 3, "{etcd}");
-    let told = cluster.until_kubectl("get configmap kubeadm-config -n kube-system -o yaml")?;
-    ensure!(told.contains("kubernetesVersion: v1.37."), "{told}");
-    refused(
+    let kubeadm_config =
+        cluster.until_kubectl("get configmap kubeadm-config -n kube-system -o yaml")?;
+    ensure!(
+        kubeadm_config.contains("kubernetesVersion: v1.37."),
+        "{kubeadm_config}"
+    );
+    expect_refusal(
         &cluster,
         &["rollback", "-n", "cp2"],
         &["was upgraded to a new minor version since OS version 1.0.0 ran on this machine"],
     )?;
-    refused(
+    expect_refusal(
         &cluster,
         &["rollout", "start", "--kubernetes", "v1.36"],
         &["minor versions cannot be downgraded"],
@@ -206,32 +213,33 @@ fn two_minors_of_kubernetes_and_one_of_etcd_are_crossed_by_one_order() -> anyhow
 }
 
 #[test]
-fn what_a_minor_has_removed_is_named_and_an_api_server_that_does_not_start_goes_back()
--> anyhow::Result<()> {
-    let more =
-        format!("  apiServer: {{{REMOVED}timeoutForControlPlane: 1m}}\n  etcd: {{runAs: unit}}\n");
-    let (mut cluster, release) = made("netns-minors-refused", &["cp1"], &["w1"], &more)?;
-    let objects = apply(&mut cluster, IN_THE_WAY)?;
-    refused(
+fn minor_upgrade_reports_removed_apis_and_rolls_back_a_failing_api_server() -> anyhow::Result<()> {
+    let settings = format!(
+        "  apiServer: {{{REMOVED_FEATURES}timeoutForControlPlane: 1m}}\n  etcd: {{runAs: unit}}\n"
+    );
+    let (mut cluster, release) =
+        create_cluster("netns-minors-refused", &["cp1"], &["w1"], &settings)?;
+    let objects = apply(&mut cluster, BLOCKING_OBJECTS)?;
+    expect_refusal(
         &cluster,
         &["rollout", "start", "--kubernetes", "v1.36"],
         &["cp1: the installed OS includes Kubernetes v1.35, but not v1.36"],
     )?;
-    refused(
+    expect_refusal(
         &cluster,
         &["rollout", "start", &cluster.release("1.2.0", "owner")?],
         &["bundles Kubernetes v1.37, but this machine runs v1.35"],
     )?;
-    let named = [
+    let problems = [
         "no feature gate APIServerTracing",
         "runtime-config refers to scheduling.k8s.io/v1alpha1",
         "cannot read workloads in scheduling.k8s.io/v1alpha1: delete default/training",
         "node stock runs kubelet v1.33",
     ];
-    refused(
+    expect_refusal(
         &cluster,
         &["rollout", "start", &release, "--kubernetes", "v1.37"],
-        &named,
+        &problems,
     )?;
     cluster.until_kubectl(&format!("delete -f {objects}"))?;
     for name in ["cp1", "w1"] {
@@ -241,7 +249,7 @@ fn what_a_minor_has_removed_is_named_and_an_api_server_that_does_not_start_goes_
                 "-n",
                 name,
                 "-f",
-                &cluster.change(name, REMOVED, "")?,
+                &cluster.edit_config(name, REMOVED_FEATURES, "")?,
             ],
             120,
         )?;
@@ -249,33 +257,33 @@ fn what_a_minor_has_removed_is_named_and_an_api_server_that_does_not_start_goes_
 
     cluster.machinectl(&["status", "--wait", "--timeout", "10h"], 400)?;
     cluster.machinectl(&["rollout", "start", &release], 120)?;
-    cluster.rebooted("cp1", 300)?;
-    cluster.rebooted("w1", 300)?;
+    cluster.complete_reboot("cp1", 300)?;
+    cluster.complete_reboot("w1", 300)?;
     cluster.until_rollout(
         "newer minor versions; upgrade to them with: machinectl rollout start --etcd 3.7 --kubernetes v1.37",
         180,
     )?;
-    let runs = |cluster: &mut Cluster| -> anyhow::Result<String> {
+    let versions = |cluster: &mut Cluster| -> anyhow::Result<String> {
         Ok(cluster.until_kubectl("get --raw /version")?
             + &cluster.machinectl(&["etcd", "status", "-o", "json", "-n", "cp1"], 60)?)
     };
-    let said = runs(&mut cluster)?;
+    let output = versions(&mut cluster)?;
     ensure!(
-        said.contains("\"v1.35.") && said.contains("\"3.6."),
-        "the OS upgrade changed a minor version: {said}"
+        output.contains("\"v1.35.") && output.contains("\"3.6."),
+        "the OS upgrade changed a minor version: {output}"
     );
-    let ahead = cluster.change(
+    let ahead = cluster.edit_config(
         "cp1",
         "kubernetesVersion: v1.35",
         "kubernetesVersion: v1.36",
     )?;
-    refused(
+    expect_refusal(
         &cluster,
         &["apply-config", "-n", "cp1", "-f", &ahead],
         &["rollout start --kubernetes v1.36"],
     )?;
 
-    cluster.breaks("cp1", "/usr/lib/kubernetes/v1.36/kube-apiserver")?;
+    cluster.set_failing_binary("cp1", "/usr/lib/kubernetes/v1.36/kube-apiserver")?;
     cluster.cut_power("w1")?;
     cluster.machinectl(
         &["rollout", "start", "--kubernetes", "1.36", "--etcd", "3.7"],
@@ -285,19 +293,19 @@ fn what_a_minor_has_removed_is_named_and_an_api_server_that_does_not_start_goes_
         "stopped: cp1: the minor version upgrade was rolled back to v1.35: kube-apiserver v1.36.",
         600,
     )?;
-    let copies = cluster.machinectl(&["etcd", "backups", "-n", "cp1"], 60)?;
-    ensure!(copies.contains("-cp1"), "{copies}");
-    cluster.breaks("cp1", "")?;
+    let backups = cluster.machinectl(&["etcd", "backups", "-n", "cp1"], 60)?;
+    ensure!(backups.contains("-cp1"), "{backups}");
+    cluster.set_failing_binary("cp1", "")?;
     cluster.machinectl(&["rollout", "resume", "--retry"], 60)?;
-    cluster.rebooted("cp1", 600)?;
+    cluster.complete_reboot("cp1", 600)?;
     cluster.until_rollout("kubelet v1.36: 1 of 2 machines done; waiting", 180)?;
     cluster.power_on(&["w1"])?;
-    cluster.rebooted("w1", 300)?;
+    cluster.complete_reboot("w1", 300)?;
     cluster.until_rollout("set cluster.kubernetesVersion to v1.36", 180)?;
-    let said = runs(&mut cluster)?;
+    let output = versions(&mut cluster)?;
     ensure!(
-        said.contains("\"v1.36.") && said.contains("\"3.7."),
-        "{said}"
+        output.contains("\"v1.36.") && output.contains("\"3.7."),
+        "{output}"
     );
     cluster.machinectl(&["apply-config", "-n", "cp1", "-f", &ahead], 120)?;
     cluster.done();

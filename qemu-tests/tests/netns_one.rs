@@ -10,7 +10,7 @@ use qemu_tests::put;
 
 const DOUBLE: &str = env!("CARGO_BIN_EXE_node-double");
 
-const RANGES: [&str; 4] = [
+const OVERLAPPING_SUBNETS: [&str; 4] = [
     "--pod-subnet",
     "10.96.0.0/12",
     "--service-subnet",
@@ -23,15 +23,17 @@ const WORKER: &str = r#"{"apiVersion": "v1", "kind": "Node",
 "metadata": {"name": "w1", "annotations": {"machined/worker-role": "yes"}}}"#;
 
 /// Selects a node's pod subnet and its worker role label.
-const GIVEN: &str = r"jsonpath={.spec.podCIDR} {.metadata.labels.node-role\.kubernetes\.io/worker}";
+const SUBNET_AND_ROLE: &str =
+    r"jsonpath={.spec.podCIDR} {.metadata.labels.node-role\.kubernetes\.io/worker}";
 
 #[test]
-fn a_machine_becomes_a_cluster_and_stays_one() -> anyhow::Result<()> {
-    let mut cluster = Cluster::with("netns-one", DOUBLE, &["cp1"], &RANGES)?;
+fn single_node_cluster_survives_an_agent_kill_and_a_power_cut() -> anyhow::Result<()> {
+    let mut cluster =
+        Cluster::with_gen_config_args("netns-one", DOUBLE, &["cp1"], &OVERLAPPING_SUBNETS)?;
     cluster.power_on(&["cp1"])?;
     cluster.enrol(&["cp1"])?;
     cluster.bootstrap("cp1", 180)?;
-    cluster.until_together(&["cp1"], 60)?;
+    cluster.until_joined(&["cp1"], 60)?;
 
     // Spegel writes this file once, when its pod starts.
     let spegel = cluster
@@ -43,7 +45,7 @@ fn a_machine_becomes_a_cluster_and_stays_one() -> anyhow::Result<()> {
 
     cluster.node("cp1")?.kill("machined.service")?;
     cluster.node("cp1")?.console("node: the agent ended", 10)?;
-    let at = cluster.at("cp1")?;
+    let at = cluster.node_argument("cp1")?;
     let settled = ["status", "-n", &at, "--wait", "--timeout", "10h"];
     cluster.machinectl(&settled, 120)?;
     ensure!(spegel.exists(), "the agent removed an add-on's hosts.toml");
@@ -51,28 +53,32 @@ fn a_machine_becomes_a_cluster_and_stays_one() -> anyhow::Result<()> {
     // The install guides of other network add-ons tell users to delete kube-proxy.
     let deleted = ["-n", "kube-system", "delete", "daemonset/kube-proxy"];
     cluster.until(60, "kube-proxy to be deleted", |cluster, deadline| {
-        let gone = cluster.kubectl(&deleted, deadline)?;
-        ensure!(gone.code == 0, "{}", gone.stderr);
+        let result = cluster.kubectl(&deleted, deadline)?;
+        ensure!(result.code == 0, "{}", result.stderr);
         Ok(())
     })?;
 
     cluster.cut_power("cp1")?;
-    let gone = cluster.machinectl_ends(&["status", "-n", &at, "--request-timeout", "2s"], 30)?;
-    ensure!(gone.code != 0, "the machine responds although its power is cut");
+    let result =
+        cluster.machinectl_output(&["status", "-n", &at, "--request-timeout", "2s"], 30)?;
+    ensure!(
+        result.code != 0,
+        "the machine responds although its power is cut"
+    );
     cluster.power_on(&["cp1"])?;
     cluster
         .node("cp1")?
         .console("cp1 is serving the machine API", 60)?;
     cluster.machinectl(&settled, 180)?;
-    cluster.until_together(&["cp1"], 60)?;
-    let left = ["-n", "kube-system", "get", "daemonsets", "-o", "name"];
+    cluster.until_joined(&["cp1"], 60)?;
+    let daemonsets = ["-n", "kube-system", "get", "daemonsets", "-o", "name"];
     cluster.until(60, "the API server to list add-ons", |cluster, deadline| {
-        let left = cluster.kubectl(&left, deadline)?;
-        ensure!(left.code == 0, "{}", left.stderr);
+        let daemonsets = cluster.kubectl(&daemonsets, deadline)?;
+        ensure!(daemonsets.code == 0, "{}", daemonsets.stderr);
         ensure!(
-            left.stdout.trim() == "daemonset.apps/coredns",
+            daemonsets.stdout.trim() == "daemonset.apps/coredns",
             "kube-proxy was recreated: {}",
-            left.stdout
+            daemonsets.stdout
         );
         Ok(())
     })?;
@@ -81,20 +87,21 @@ fn a_machine_becomes_a_cluster_and_stays_one() -> anyhow::Result<()> {
     put(&file, WORKER)?;
     let file = file.display().to_string();
     cluster.until(60, "a worker's Node to be created", |cluster, deadline| {
-        let made = cluster.kubectl(&["apply", "-f", &file], deadline)?;
-        ensure!(made.code == 0, "{}", made.stderr);
+        let applied = cluster.kubectl(&["apply", "-f", &file], deadline)?;
+        ensure!(applied.code == 0, "{}", applied.stderr);
         Ok(())
     })?;
     cluster.until(
         60,
         "w1 to have a subnet and its role",
         |cluster, deadline| {
-            let given = cluster.kubectl(&["get", "node", "w1", "-o", GIVEN], deadline)?;
+            let assigned =
+                cluster.kubectl(&["get", "node", "w1", "-o", SUBNET_AND_ROLE], deadline)?;
             // The first 16 /24 subnets belong to services, and the next one to cp1.
             ensure!(
-                given.stdout == "10.96.17.0/24 yes",
+                assigned.stdout == "10.96.17.0/24 yes",
                 "unexpected subnet and role: {}",
-                given.stdout
+                assigned.stdout
             );
             Ok(())
         },

@@ -10,7 +10,7 @@ const DOUBLE: &str = env!("CARGO_BIN_EXE_node-double");
 const ALL: [&str; 3] = ["cp1", "cp2", "cp3"];
 
 /// A pod on cp1 whose PodDisruptionBudget blocks eviction.
-const HELD: &str = "
+const UNEVICTABLE_POD: &str = "
 apiVersion: v1
 kind: Pod
 metadata: {name: db-1, labels: {app: db}}
@@ -22,24 +22,27 @@ metadata: {name: db}
 spec: {minAvailable: 1, selector: {matchLabels: {app: db}}}
 ";
 
-fn kubectl(cluster: &Cluster, words: &str) -> anyhow::Result<String> {
+fn kubectl(cluster: &Cluster, command: &str) -> anyhow::Result<String> {
     let server = format!(
         "--server=https://{}:6443",
-        cluster.at("cp2")?.trim_start_matches("cp2=")
+        cluster.node_argument("cp2")?.trim_start_matches("cp2=")
     );
-    let words: Vec<_> = words.split(' ').chain([server.as_str()]).collect();
-    let ran = cluster.kubectl(&words, &Deadline::new(60, "kubectl"))?;
-    ensure!(ran.code == 0, "{words:?}: {}", ran.stderr);
-    Ok(ran.stdout)
+    let command: Vec<_> = command.split(' ').chain([server.as_str()]).collect();
+    let result = cluster.kubectl(&command, &Deadline::new(60, "kubectl"))?;
+    ensure!(result.code == 0, "{command:?}: {}", result.stderr);
+    Ok(result.stdout)
 }
 
 #[test]
-fn an_order_outlives_its_agent_and_a_reset_leaves_nothing_in_the_cluster() -> anyhow::Result<()> {
-    let mut cluster = Cluster::together("netns-reset", DOUBLE, &ALL)?;
-    let (at, held) = (cluster.at("cp1")?, cluster.home().join("held.yaml"));
-    qemu_tests::put(&held, HELD)?;
+fn pending_reboot_survives_agent_restart_and_reset_removes_member_and_node() -> anyhow::Result<()> {
+    let mut cluster = Cluster::bootstrapped("netns-reset", DOUBLE, &ALL)?;
+    let (at, manifest) = (
+        cluster.node_argument("cp1")?,
+        cluster.home().join("held.yaml"),
+    );
+    qemu_tests::put(&manifest, UNEVICTABLE_POD)?;
     cluster.until(120, "the unevictable pod to be created", |this, _| {
-        kubectl(this, &format!("apply -f {}", held.display()))?;
+        kubectl(this, &format!("apply -f {}", manifest.display()))?;
         kubectl(
             this,
             r#"patch pod db-1 --subresource=status -p {"status":{"phase":"Running"}}"#,
@@ -49,27 +52,34 @@ fn an_order_outlives_its_agent_and_a_reset_leaves_nothing_in_the_cluster() -> an
     cluster.until(180, "cp1 to accept the reboot request", |this, _| {
         this.machinectl(&["reboot", "-n", &at], 60).map(drop)
     })?;
-    let drains = |this: &mut Cluster, deadline: &Deadline| {
-        for (command, words) in [
+    let is_draining = |this: &mut Cluster, deadline: &Deadline| {
+        for (command, expected) in [
             ("status", "1 pod left; cannot evict default/db-1"),
             ("plan", "default/db-1"),
         ] {
-            let said = this.ask(&[command, "-n", &at], deadline)?.stdout;
-            ensure!(said.contains(words), "{said}");
+            let output = this
+                .machinectl_quietly(&[command, "-n", &at], deadline)?
+                .stdout;
+            ensure!(output.contains(expected), "{output}");
         }
         Ok(())
     };
-    cluster.until(60, "the blocked eviction to be reported", drains)?;
+    cluster.until(60, "the blocked eviction to be reported", is_draining)?;
     cluster.node("cp1")?.kill("machined.service")?;
-    cluster.until(60, "the restarted agent to continue the drain", |this, deadline| {
-        let events = this.ask(&["events", "-n", &at, "--kind", "audit"], deadline)?;
-        ensure!(
-            events.code == 0 && !events.stdout.contains("Reboot"),
-            "{}",
-            events.stdout
-        );
-        drains(this, deadline)
-    })?;
+    cluster.until(
+        60,
+        "the restarted agent to continue the drain",
+        |this, deadline| {
+            let events =
+                this.machinectl_quietly(&["events", "-n", &at, "--kind", "audit"], deadline)?;
+            ensure!(
+                events.code == 0 && !events.stdout.contains("Reboot"),
+                "{}",
+                events.stdout
+            );
+            is_draining(this, deadline)
+        },
+    )?;
     eprintln!("{}", cluster.machinectl(&["status", "-n", &at], 60)?);
     cluster.machinectl(&["cancel", "-n", &at], 60)?;
     cluster.machinectl(&["status", "-n", &at, "--wait", "--timeout", "10h"], 120)?;
@@ -82,14 +92,14 @@ fn an_order_outlives_its_agent_and_a_reset_leaves_nothing_in_the_cluster() -> an
     // Reset the machine that bootstrapped the cluster, which has no other members in its stored
     // membership.
     cluster.machinectl(&["reset", "-n", &at, "--yes"], 300)?;
-    cluster.ended("cp1", 60)?;
-    cluster.until_together(&ALL[1..], 120)?;
+    cluster.wait_until_down_for_reboot("cp1", 60)?;
+    cluster.until_joined(&ALL[1..], 120)?;
     let nodes = kubectl(&cluster, "get nodes -o name")?;
     ensure!(!nodes.contains("cp1"), "{nodes}");
     cluster.node("cp1")?.wipe_disk()?;
     cluster.power_on(&["cp1"])?;
     cluster.enrol(&["cp1"])?;
-    cluster.until_together(&ALL, 300)?;
+    cluster.until_joined(&ALL, 300)?;
     cluster.done();
     Ok(())
 }

@@ -10,27 +10,27 @@ use qemu_tests::netns::Cluster;
 
 const DOUBLE: &str = env!("CARGO_BIN_EXE_node-double");
 const ETCD: [&str; 3] = ["etcd1", "etcd2", "etcd3"];
-const SERVING: [&str; 2] = ["cp1", "cp2"];
+const CONTROL_PLANES: [&str; 2] = ["cp1", "cp2"];
 const ALL: [&str; 5] = ["etcd1", "etcd2", "etcd3", "cp1", "cp2"];
 
 #[test]
-fn control_planes_serve_from_etcd_on_machines_of_its_own() -> anyhow::Result<()> {
-    let mut cluster = Cluster::apart("netns-role", DOUBLE, &ETCD, &SERVING)?;
+fn cluster_with_dedicated_etcd_machines_survives_member_loss_and_reboots() -> anyhow::Result<()> {
+    let mut cluster = Cluster::with_dedicated_etcd("netns-role", DOUBLE, &ETCD, &CONTROL_PLANES)?;
     cluster.power_on(&ALL)?;
     cluster.enrol(&ALL)?;
-    begins(&mut cluster)?;
+    bootstrap_etcd_then_kubernetes(&mut cluster)?;
     for name in ETCD {
-        has_nothing_of_kubernetes(&cluster, name)?;
+        check_only_etcd_runs(&cluster, name)?;
     }
 
-    let before = id(&cluster, "etcd1", &["etcd2", "etcd3"])?;
+    let before = member_id(&cluster, "etcd1", &["etcd2", "etcd3"])?;
     cluster.cut_power("etcd1")?;
     until_served(&mut cluster, 60)?;
     cluster.node("etcd1")?.wipe_disk()?;
     cluster.power_on(&["etcd1"])?;
     cluster.enrol(&["etcd1"])?;
     cluster.until(180, "etcd1 to rejoin as a new etcd member", |this, _| {
-        let now = id(this, "etcd1", &["etcd2", "etcd3"])?;
+        let now = member_id(this, "etcd1", &["etcd2", "etcd3"])?;
         ensure!(now != before, "the member ID is still {now}");
         Ok(())
     })?;
@@ -41,17 +41,17 @@ fn control_planes_serve_from_etcd_on_machines_of_its_own() -> anyhow::Result<()>
     cluster.node("etcd2")?.kill("machined.service")?;
     cluster.until_voters(&ETCD, 120)?;
 
-    let at = cluster.at("etcd3")?;
+    let at = cluster.node_argument("etcd3")?;
     cluster.machinectl(&["etcd", "leave", "-n", &at], 60)?;
     cluster.until_voters(&["etcd1", "etcd2"], 120)?;
-    cluster.until_left("etcd3")?;
+    cluster.until_left_etcd("etcd3")?;
     cluster.machinectl(&["etcd", "join", "-n", &at], 60)?;
     cluster.until_voters(&ETCD, 180)?;
 
-    one_at_a_time(&mut cluster)?;
+    check_reboots_are_serialized(&mut cluster)?;
 
     let file = cluster.home().join("etcd.snapshot").display().to_string();
-    let first = cluster.at("etcd1")?;
+    let first = cluster.node_argument("etcd1")?;
     cluster.machinectl(&["etcd", "snapshot", &file, "-n", &first], 60)?;
     for name in ALL {
         cluster.cut_power(name)?;
@@ -62,9 +62,9 @@ fn control_planes_serve_from_etcd_on_machines_of_its_own() -> anyhow::Result<()>
     settled(&cluster, &ALL)?;
     let all: Vec<_> = ALL
         .iter()
-        .map(|name| cluster.at(name))
+        .map(|name| cluster.node_argument(name))
         .collect::<Result<_, _>>()?;
-    let health = cluster.machinectl_ends(&["health", "-n", &all.join(",")], 60)?;
+    let health = cluster.machinectl_output(&["health", "-n", &all.join(",")], 60)?;
     ensure!(
         !health.stdout.contains("Kubernetes does not report"),
         "{}",
@@ -76,7 +76,7 @@ fn control_planes_serve_from_etcd_on_machines_of_its_own() -> anyhow::Result<()>
 
 fn settled(cluster: &Cluster, names: &[&str]) -> anyhow::Result<()> {
     for name in names {
-        let at = cluster.at(name)?;
+        let at = cluster.node_argument(name)?;
         cluster.machinectl(&["status", "-n", &at, "--wait", "--timeout", "10h"], 180)?;
     }
     Ok(())
@@ -84,79 +84,96 @@ fn settled(cluster: &Cluster, names: &[&str]) -> anyhow::Result<()> {
 
 /// Checks that while one etcd machine reboots, a reboot of another is rejected until the first is
 /// healthy again.
-fn one_at_a_time(cluster: &mut Cluster) -> anyhow::Result<()> {
+fn check_reboots_are_serialized(cluster: &mut Cluster) -> anyhow::Result<()> {
     settled(cluster, &ETCD)?;
-    let (second, third) = (cluster.at("etcd2")?, cluster.at("etcd3")?);
+    let (second, third) = (
+        cluster.node_argument("etcd2")?,
+        cluster.node_argument("etcd3")?,
+    );
     cluster.machinectl(&["reboot", "-n", &second], 60)?;
-    let refused = cluster.machinectl_ends(&["reboot", "-n", &third], 60)?;
-    let why = &refused.stderr;
-    let told = why.contains("holds the maintenance lock") || why.contains("voters would respond");
-    ensure!(refused.code != 0 && told, "{why}");
-    cluster.rebooted("etcd2", 120)?;
+    let refused = cluster.machinectl_output(&["reboot", "-n", &third], 60)?;
+    let stderr = &refused.stderr;
+    let explained =
+        stderr.contains("holds the maintenance lock") || stderr.contains("voters would respond");
+    ensure!(refused.code != 0 && explained, "{stderr}");
+    cluster.complete_reboot("etcd2", 120)?;
     until_served(cluster, 60)?;
     cluster.until(180, "etcd3 to accept the reboot request", |this, _| {
         this.machinectl(&["reboot", "-n", &third], 60).map(drop)
     })?;
-    cluster.rebooted("etcd3", 120)?;
+    cluster.complete_reboot("etcd3", 120)?;
     cluster.until_voters(&ETCD, 180)?;
     settled(cluster, &ETCD)
 }
 
 /// Bootstraps etcd, then Kubernetes. A control plane that is bootstrapped too early waits for etcd,
 /// and a bootstrap that would create a second cluster is rejected.
-fn begins(cluster: &mut Cluster) -> anyhow::Result<()> {
+fn bootstrap_etcd_then_kubernetes(cluster: &mut Cluster) -> anyhow::Result<()> {
     let (first, second, cp) = (
-        cluster.at("etcd1")?,
-        cluster.at("etcd2")?,
-        cluster.at("cp1")?,
+        cluster.node_argument("etcd1")?,
+        cluster.node_argument("etcd2")?,
+        cluster.node_argument("cp1")?,
     );
     cluster.machinectl(&["bootstrap", "-n", &cp], 60)?;
     cluster.until(60, "cp1 to wait for etcd", |this, deadline| {
-        let ran = this.ask(&["status", "-n", &cp], deadline)?;
-        let waits = ran
+        let result = this.machinectl_quietly(&["status", "-n", &cp], deadline)?;
+        let waits = result
             .stdout
             .contains("no etcd member is listening at 192.0.2.11");
-        ensure!(waits, "{}", ran.stdout);
+        ensure!(waits, "{}", result.stdout);
         Ok(())
     })?;
-    let order = ["bootstrap", "-n", &first, "--wait", "--timeout", "10h"];
-    cluster.machinectl(&order, 180)?;
-    let again = cluster.machinectl_ends(&["bootstrap", "-n", &second], 60)?;
+    let args = ["bootstrap", "-n", &first, "--wait", "--timeout", "10h"];
+    cluster.machinectl(&args, 180)?;
+    let again = cluster.machinectl_output(&["bootstrap", "-n", &second], 60)?;
     ensure!(again.code != 0, "a second etcd bootstrap was accepted");
     cluster.until_voters(&ETCD, 180)?;
-    settled(cluster, &SERVING)?;
-    cluster.take_kubeconfig("cp2")?;
+    settled(cluster, &CONTROL_PLANES)?;
+    cluster.fetch_kubeconfig("cp2")?;
     until_served(cluster, 60)?;
 
-    let refused = cluster.machinectl_ends(&["etcd", "members", "-n", &cp], 30)?;
-    let told = refused
+    let refused = cluster.machinectl_output(&["etcd", "members", "-n", &cp], 30)?;
+    let explained = refused
         .stderr
         .contains("192.0.2.11, 192.0.2.12, 192.0.2.13");
-    ensure!(refused.code != 0 && told, "{}", refused.stderr);
-    let nodes = cluster.ready(&Deadline::new(30, "the list of Ready nodes"))?;
-    ensure!(nodes == SERVING, "unexpected Ready nodes: {nodes:?}");
+    ensure!(refused.code != 0 && explained, "{}", refused.stderr);
+    let nodes = cluster.ready_nodes(&Deadline::new(30, "the list of Ready nodes"))?;
+    ensure!(nodes == CONTROL_PLANES, "unexpected Ready nodes: {nodes:?}");
     Ok(())
 }
 
 fn until_served(cluster: &mut Cluster, seconds: u64) -> anyhow::Result<()> {
     cluster.until(seconds, "the API server to respond", |this, deadline| {
-        let ran = this.kubectl(&["get", "--raw", "/readyz"], deadline)?;
-        ensure!(ran.code == 0 && ran.stdout.contains("ok"), "{}", ran.stderr);
+        let result = this.kubectl(&["get", "--raw", "/readyz"], deadline)?;
+        ensure!(
+            result.code == 0 && result.stdout.contains("ok"),
+            "{}",
+            result.stderr
+        );
         Ok(())
     })
 }
 
-fn has_nothing_of_kubernetes(cluster: &Cluster, name: &str) -> anyhow::Result<()> {
-    let shown = cluster.machinectl(&["services", "-n", &cluster.at(name)?], 30)?;
-    let unit = |unit: &str| shown.lines().find(|line| line.contains(unit));
-    let runs = |line: &&str| line.contains("active") && !line.contains("inactive");
-    ensure!(unit("etcd.service").filter(runs).is_some(), "{shown}");
-    ensure!(unit("kubelet.service").filter(runs).is_none(), "{shown}");
-    ensure!(unit("containerd.service").filter(runs).is_none(), "{shown}");
+fn check_only_etcd_runs(cluster: &Cluster, name: &str) -> anyhow::Result<()> {
+    let services = cluster.machinectl(&["services", "-n", &cluster.node_argument(name)?], 30)?;
+    let unit = |unit: &str| services.lines().find(|line| line.contains(unit));
+    let is_active = |line: &&str| line.contains("active") && !line.contains("inactive");
+    ensure!(
+        unit("etcd.service").filter(is_active).is_some(),
+        "{services}"
+    );
+    ensure!(
+        unit("kubelet.service").filter(is_active).is_none(),
+        "{services}"
+    );
+    ensure!(
+        unit("containerd.service").filter(is_active).is_none(),
+        "{services}"
+    );
     Ok(())
 }
 
-fn id(cluster: &Cluster, name: &str, at: &[&str]) -> anyhow::Result<String> {
+fn member_id(cluster: &Cluster, name: &str, at: &[&str]) -> anyhow::Result<String> {
     let deadline = Deadline::new(60, format!("{name}'s etcd member ID"));
     let members = cluster.members(at, &deadline)?;
     let member = members.into_iter().find(|member| member.name == name);

@@ -6,35 +6,39 @@ use std::path::Path;
 
 use anyhow::{Context, ensure};
 use qemu_tests::netns::{Cluster, Load, Net};
-use qemu_tests::{Deadline, Ran, run_quietly};
+use qemu_tests::{CommandOutput, Deadline, run_quietly};
 
 const DOUBLE: &str = env!("CARGO_BIN_EXE_node-double");
 const ALL: [&str; 3] = ["cp1", "cp2", "cp3"];
 
 #[test]
-fn reboots_in_turn_cost_no_quorum() -> anyhow::Result<()> {
-    let mut cluster = Cluster::together("netns-rolling", DOUBLE, &ALL)?;
+fn control_plane_reboots_in_turn_lose_no_api_requests() -> anyhow::Result<()> {
+    let mut cluster = Cluster::bootstrapped("netns-rolling", DOUBLE, &ALL)?;
     for name in ALL {
-        let at = cluster.at(name)?;
+        let at = cluster.node_argument(name)?;
         let settled = ["status", "-n", &at, "--wait", "--timeout", "10h"];
         cluster.machinectl(&settled, 120)?;
-        let load = Load::begin(&cluster, 1200);
+        let load = Load::start(&cluster, 1200);
         // Retry, because a machine may reject the request while the previous machine is not back
         // yet.
-        cluster.until(120, &format!("{name} to accept the reboot request"), |this, _| {
-            let reboot = ["reboot", "-n", &at, "--drain-timeout", "20s"];
-            this.machinectl(&reboot, 60).map(drop)
-        })?;
-        cluster.rebooted(name, 180)?;
-        cluster.until_together(&ALL, 300)?;
-        let (asked, failed) = load.end()?;
-        eprintln!("{name} rebooted: {asked} requests, {failed} failed");
-        ensure!(asked > 0, "no requests were sent");
+        cluster.until(
+            120,
+            &format!("{name} to accept the reboot request"),
+            |this, _| {
+                let reboot = ["reboot", "-n", &at, "--drain-timeout", "20s"];
+                this.machinectl(&reboot, 60).map(drop)
+            },
+        )?;
+        cluster.complete_reboot(name, 180)?;
+        cluster.until_joined(&ALL, 300)?;
+        let (sent, failed) = load.finish()?;
+        eprintln!("{name} rebooted: {sent} requests, {failed} failed");
+        ensure!(sent > 0, "no requests were sent");
         // No request may fail, because clients move off an API server before it stops, and the API
         // server stops before its etcd member.
         ensure!(
             failed == 0,
-            "{failed} of {asked} requests failed while {name} rebooted"
+            "{failed} of {sent} requests failed while {name} rebooted"
         );
     }
     cluster.done();
@@ -42,50 +46,51 @@ fn reboots_in_turn_cost_no_quorum() -> anyhow::Result<()> {
 }
 
 #[test]
-fn told_all_at_once_they_go_one_at_a_time() -> anyhow::Result<()> {
-    let mut cluster = Cluster::together("netns-at-once", DOUBLE, &ALL)?;
+fn concurrent_reboot_requests_reboot_one_control_plane_at_a_time() -> anyhow::Result<()> {
+    let mut cluster = Cluster::bootstrapped("netns-at-once", DOUBLE, &ALL)?;
     let settled = |cluster: &Cluster| -> anyhow::Result<()> {
         for name in ALL {
-            let at = cluster.at(name)?;
+            let at = cluster.node_argument(name)?;
             let settled = ["status", "-n", &at, "--wait", "--timeout", "10h"];
             cluster.machinectl(&settled, 180)?;
         }
         Ok(())
     };
     settled(&cluster)?;
-    let mut left = ALL.to_vec();
-    let mut waited = 0;
-    while !left.is_empty() {
-        let mut goes = Vec::new();
+    let mut remaining = ALL.to_vec();
+    let mut lock_rejections = 0;
+    while !remaining.is_empty() {
+        let mut rebooting = Vec::new();
         // All machines reject the request until the previously rebooted machine is healthy.
         cluster.until(300, "a machine to accept the reboot request", |this, _| {
-            let (yes, no): (Vec<_>, Vec<_>) = told(this, &left)?
-                .into_iter()
-                .partition(|(_, ran)| ran.code == 0);
-            waited += no
+            let (accepted, rejected): (Vec<_>, Vec<_>) =
+                request_reboots_concurrently(this, &remaining)?
+                    .into_iter()
+                    .partition(|(_, result)| result.code == 0);
+            lock_rejections += rejected
                 .iter()
-                .filter(|(_, ran)| ran.stderr.contains("holds the maintenance lock"))
+                .filter(|(_, result)| result.stderr.contains("holds the maintenance lock"))
                 .count();
-            goes = yes.into_iter().map(|(name, _)| name).collect();
-            let why = no
+            rebooting = accepted.into_iter().map(|(name, _)| name).collect();
+            let reasons = rejected
                 .iter()
-                .map(|(_, ran)| ran.stderr.trim())
+                .map(|(_, result)| result.stderr.trim())
                 .collect::<Vec<_>>();
-            ensure!(!goes.is_empty(), "{}", why.join("; "));
+            ensure!(!rebooting.is_empty(), "{}", reasons.join("; "));
             Ok(())
         })?;
-        let [name] = goes[..] else {
-            anyhow::bail!("several machines accepted the reboot at once: {goes:?}");
+        let [name] = rebooting[..] else {
+            anyhow::bail!("several machines accepted the reboot at once: {rebooting:?}");
         };
-        eprintln!("{name} reboots first of {left:?}");
-        cluster.rebooted(name, 180)?;
-        left.retain(|other| *other != name);
+        eprintln!("{name} reboots first of {remaining:?}");
+        cluster.complete_reboot(name, 180)?;
+        remaining.retain(|other| *other != name);
     }
     ensure!(
-        waited >= 2,
-        "only {waited} requests were rejected because another machine held the maintenance lock"
+        lock_rejections >= 2,
+        "only {lock_rejections} requests were rejected because another machine held the maintenance lock"
     );
-    cluster.until_together(&ALL, 300)?;
+    cluster.until_joined(&ALL, 300)?;
     // The last machine must release the maintenance lock. A machine that still holds it is not
     // settled.
     settled(&cluster)?;
@@ -94,52 +99,66 @@ fn told_all_at_once_they_go_one_at_a_time() -> anyhow::Result<()> {
 }
 
 /// Sends a reboot request to all of these machines at the same time, and returns each result.
-fn told<'a>(cluster: &Cluster, names: &[&'a str]) -> anyhow::Result<Vec<(&'a str, Ran)>> {
+fn request_reboots_concurrently<'a>(
+    cluster: &Cluster,
+    names: &[&'a str],
+) -> anyhow::Result<Vec<(&'a str, CommandOutput)>> {
     let machinectl = std::env::var("MACHINECTL").context("MACHINECTL is not set")?;
     let contexts = cluster.home().join("contexts.yaml");
-    let mut telling = Vec::new();
+    let mut requests = Vec::new();
     for name in names {
-        let (at, machinectl, contexts) = (cluster.at(name)?, machinectl.clone(), contexts.clone());
-        let telling_one = std::thread::spawn(move || {
-            let [nsenter, seat] = Net::seat();
-            let order = ["reboot", "-n", &at, "--drain-timeout", "20s"];
-            let words = [&[seat.as_str(), &machinectl], &order[..]].concat();
+        let (at, machinectl, contexts) = (
+            cluster.node_argument(name)?,
+            machinectl.clone(),
+            contexts.clone(),
+        );
+        let request = std::thread::spawn(move || {
+            let [nsenter, seat] = Net::operator_prefix();
+            let reboot = ["reboot", "-n", &at, "--drain-timeout", "20s"];
+            let args = [&[seat.as_str(), &machinectl], &reboot[..]].concat();
             let env = [("MACHINECTL_CONFIG", contexts.as_path())];
             let deadline = Deadline::new(60, "a response to the reboot request");
-            run_quietly(Path::new(&nsenter), &words, &env, &deadline)
+            run_quietly(Path::new(&nsenter), &args, &env, &deadline)
         });
-        telling.push((*name, telling_one));
+        requests.push((*name, request));
     }
-    let ended = telling.into_iter().map(|(name, telling)| {
-        let ran = telling.join().ok().context("the thread of a reboot request panicked")?;
-        Ok((name, ran?))
+    let results = requests.into_iter().map(|(name, requests)| {
+        let result = requests
+            .join()
+            .ok()
+            .context("the thread of a reboot request panicked")?;
+        Ok((name, result?))
     });
-    ended.collect()
+    results.collect()
 }
 
 #[test]
 fn an_api_server_ends_before_its_etcd_restarts() -> anyhow::Result<()> {
-    let mut cluster = Cluster::together("netns-etcd-restart", DOUBLE, &ALL)?;
-    let at = cluster.at("cp2")?;
+    let mut cluster = Cluster::bootstrapped("netns-etcd-restart", DOUBLE, &ALL)?;
+    let at = cluster.node_argument("cp2")?;
     let settled = ["status", "-n", &at, "--wait", "--timeout", "10h"];
     cluster.machinectl(&settled, 180)?;
     let argument = "\ncluster:\n  etcd: {extraArgs: {snapshot-count: '9999'}}\n";
-    let config = cluster.change("cp2", "\ncluster:\n", argument)?;
+    let config = cluster.edit_config("cp2", "\ncluster:\n", argument)?;
 
-    let load = Load::begin(&cluster, 1200);
+    let load = Load::start(&cluster, 1200);
     cluster.machinectl(&["apply-config", "-n", &at, "-f", &config], 60)?;
     cluster.machinectl(&settled, 400)?;
-    cluster.until_together(&ALL, 300)?;
-    load.none_was_lost()?;
+    cluster.until_joined(&ALL, 300)?;
+    load.ensure_no_failures()?;
 
-    let done = cluster.machinectl(&["events", "-n", &at, "--kind", "action"], 60)?;
-    let when = |what| done.rfind(what).with_context(|| format!("{what}: {done}"));
+    let events = cluster.machinectl(&["events", "-n", &at, "--kind", "action"], 60)?;
+    let position = |action| {
+        events
+            .rfind(action)
+            .with_context(|| format!("{action}: {events}"))
+    };
     let steps = [
-        when("remove /etc/kubernetes/manifests/kube-apiserver.yaml")?,
-        when("write /etc/kubernetes/manifests/etcd.yaml")?,
-        when("write /etc/kubernetes/manifests/kube-apiserver.yaml")?,
+        position("remove /etc/kubernetes/manifests/kube-apiserver.yaml")?,
+        position("write /etc/kubernetes/manifests/etcd.yaml")?,
+        position("write /etc/kubernetes/manifests/kube-apiserver.yaml")?,
     ];
-    ensure!(steps.is_sorted(), "{done}");
+    ensure!(steps.is_sorted(), "{events}");
     cluster.done();
     Ok(())
 }

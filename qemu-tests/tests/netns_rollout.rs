@@ -8,7 +8,7 @@ const DOUBLE: &str = env!("CARGO_BIN_EXE_node-double");
 const ALL: [&str; 2] = ["cp1", "w1"];
 
 #[test]
-fn a_cluster_of_one_control_plane_goes_over_by_itself() -> anyhow::Result<()> {
+fn rollout_finishes_although_the_only_control_plane_reboots() -> anyhow::Result<()> {
     let mut cluster = Cluster::with_workers("netns-rollout", DOUBLE, &["cp1"], &["w1"])?;
     cluster.with_slots(&ALL)?;
     cluster.power_on(&ALL)?;
@@ -16,18 +16,18 @@ fn a_cluster_of_one_control_plane_goes_over_by_itself() -> anyhow::Result<()> {
     cluster.bootstrap("cp1", 180)?;
     cluster.machinectl(&["status", "--wait", "--timeout", "10h"], 180)?;
 
-    let (foreign, release) = (
+    let (untrusted, release) = (
         cluster.release("1.0.1", "stranger")?,
         cluster.release("1.1.0", "owner")?,
     );
-    for (words, code, why) in [
+    for (args, code, expected) in [
         (&["status"][..], 1, "has never had a rollout"),
         (
             &["status", "-n", "w1"],
             2,
             "none of the selected machines is a control plane",
         ),
-        (&["start", &foreign], 3, "cp1, w1: "),
+        (&["start", &untrusted], 3, "cp1, w1: "),
         (
             &["start", &release, "--wait-for", "volumes .a=b"],
             3,
@@ -83,21 +83,21 @@ fn a_cluster_of_one_control_plane_goes_over_by_itself() -> anyhow::Result<()> {
             "maintenance window",
         ),
     ] {
-        let ran = cluster.machinectl_ends(&[&["rollout"], words].concat(), 60)?;
+        let result = cluster.machinectl_output(&[&["rollout"], args].concat(), 60)?;
         ensure!(
-            ran.code == code && format!("{}{}", ran.stdout, ran.stderr).contains(why),
-            "{words:?}"
+            result.code == code && format!("{}{}", result.stdout, result.stderr).contains(expected),
+            "{args:?}"
         );
         ensure!(
-            !cluster.keeps_a_release("cp1"),
-            "{words:?} left a cached release behind"
+            !cluster.has_cached_release("cp1"),
+            "{args:?} left a cached release behind"
         );
     }
 
-    cluster.starts_others("w1", false)?;
+    cluster.set_other_version_boots("w1", false)?;
     cluster.machinectl(&["rollout", "start", &release], 60)?;
-    cluster.rebooted("cp1", 180)?;
-    cluster.rebooted("w1", 180)?;
+    cluster.complete_reboot("cp1", 180)?;
+    cluster.complete_reboot("w1", 180)?;
     cluster.until_rollout(
         "1 of 2 machines done; stopped: w1: the machine rolled back to version 1.0.0: the new version failed to boot",
         120,
@@ -108,22 +108,22 @@ fn a_cluster_of_one_control_plane_goes_over_by_itself() -> anyhow::Result<()> {
         "{status}"
     );
 
-    cluster.starts_others("w1", true)?;
+    cluster.set_other_version_boots("w1", true)?;
     cluster.machinectl(&["rollout", "resume", "--retry"], 60)?;
-    cluster.rebooted("w1", 180)?;
+    cluster.complete_reboot("w1", 180)?;
     let done = cluster.machinectl(&["rollout", "status", "--wait"], 180)?;
     ensure!(
         done.ends_with("rollout of 1.1.0: 2 of 2 machines done; done\n"),
         "{done}"
     );
-    forged_record_is_not_carried_out(&mut cluster)?;
+    check_forged_record_is_ignored(&mut cluster)?;
     cluster.done();
     Ok(())
 }
 
 /// Reopens the finished rollout by editing its ConfigMap, as an add-on with write access could. The
 /// agents must not execute it.
-fn forged_record_is_not_carried_out(cluster: &mut Cluster) -> anyhow::Result<()> {
+fn check_forged_record_is_ignored(cluster: &mut Cluster) -> anyhow::Result<()> {
     let get = r"-n kube-system get configmap machined-rollout -o jsonpath={.data.rollout\.json}";
     let forged = cluster.until_kubectl(get)?;
     let forged = forged.replace(r#""phase":"done""#, r#""phase":"running""#);

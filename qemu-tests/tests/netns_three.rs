@@ -11,17 +11,17 @@ const DOUBLE: &str = env!("CARGO_BIN_EXE_node-double");
 const ALL: [&str; 3] = ["cp1", "cp2", "cp3"];
 
 #[test]
-fn three_control_planes_come_together() -> anyhow::Result<()> {
+fn three_control_planes_form_a_cluster_after_one_bootstrap() -> anyhow::Result<()> {
     let mut cluster = Cluster::new("netns-three", DOUBLE, &ALL)?;
     cluster.power_on(&ALL)?;
     cluster.enrol(&ALL)?;
-    let begun = Instant::now();
+    let started = Instant::now();
     cluster.bootstrap("cp1", 180)?;
-    let one = begun.elapsed();
-    cluster.until_together(&ALL, 180)?;
-    let three = begun.elapsed();
+    let one = started.elapsed();
+    cluster.until_joined(&ALL, 180)?;
+    let three = started.elapsed();
     for name in ALL {
-        let at = cluster.at(name)?;
+        let at = cluster.node_argument(name)?;
         let settled = ["status", "-n", &at, "--wait", "--timeout", "10h"];
         cluster.machinectl(&settled, 120)?;
     }
@@ -30,31 +30,38 @@ fn three_control_planes_come_together() -> anyhow::Result<()> {
         one.as_secs_f64(),
         three.as_secs_f64()
     );
-    an_archive_without_secrets(&cluster)?;
+    check_support_archive(&cluster)?;
     cluster.done();
     Ok(())
 }
 
 /// Checks that the support archive has the machines' diagnostics and none of the cluster's secrets.
-fn an_archive_without_secrets(cluster: &Cluster) -> anyhow::Result<()> {
+fn check_support_archive(cluster: &Cluster) -> anyhow::Result<()> {
     let path = cluster.home().join("support.tar.gz").display().to_string();
     cluster.machinectl(&["support", "-f", &path], 120)?;
-    let texts = Command::new("tar").args(["-xzOf", &path]).output()?;
-    let texts = String::from_utf8(texts.stdout)?;
-    for told in [
+    let content = Command::new("tar").args(["-xzOf", &path]).output()?;
+    let content = String::from_utf8(content.stdout)?;
+    for expected in [
         "ANSWERS",
         "generation: 1",
         "machined_settled 1",
         "Ready    control-plane",
     ] {
-        ensure!(texts.contains(told), "the archive does not contain {told:?}");
+        ensure!(
+            content.contains(expected),
+            "the archive does not contain {expected:?}"
+        );
     }
     let secrets = std::fs::read_to_string(cluster.home().join("demo/secrets.yaml"))?;
     let secrets = machine_secrets(&secrets);
-    ensure!(secrets.len() > 8, "found only {} secrets in secrets.yaml", secrets.len());
+    ensure!(
+        secrets.len() > 8,
+        "found only {} secrets in secrets.yaml",
+        secrets.len()
+    );
     for secret in secrets {
         ensure!(
-            !texts.contains(secret),
+            !content.contains(secret),
             "the archive contains a secret: {secret}"
         );
     }

@@ -9,19 +9,20 @@ const DOUBLE: &str = env!("CARGO_BIN_EXE_node-double");
 const ALL: [&str; 3] = ["cp1", "cp2", "cp3"];
 
 #[test]
-fn members_that_are_units_come_together_and_leave_by_order() -> anyhow::Result<()> {
+fn etcd_members_run_as_systemd_units_can_join_crash_leave_and_rejoin() -> anyhow::Result<()> {
     let as_units = ["--etcd-run-as", "unit"];
-    let mut cluster = Cluster::with("netns-unit", DOUBLE, &ALL, &as_units)?;
+    let mut cluster = Cluster::with_gen_config_args("netns-unit", DOUBLE, &ALL, &as_units)?;
     cluster.power_on(&ALL)?;
     cluster.enrol(&ALL)?;
     cluster.bootstrap("cp1", 180)?;
-    cluster.until_together(&ALL, 180)?;
+    cluster.until_joined(&ALL, 180)?;
     for name in ALL {
-        let shown = cluster.machinectl(&["services", "-n", &cluster.at(name)?], 30)?;
-        let unit = shown.lines().find(|line| line.contains("etcd.service"));
+        let services =
+            cluster.machinectl(&["services", "-n", &cluster.node_argument(name)?], 30)?;
+        let unit = services.lines().find(|line| line.contains("etcd.service"));
         ensure!(
             unit.is_some_and(|line| line.contains("active") && !line.contains("inactive")),
-            "{name}: {shown}"
+            "{name}: {services}"
         );
     }
 
@@ -29,24 +30,27 @@ fn members_that_are_units_come_together_and_leave_by_order() -> anyhow::Result<(
     cluster
         .node("cp2")?
         .console("node: etcd.service ended", 10)?;
-    cluster.until_together(&ALL, 120)?;
+    cluster.until_joined(&ALL, 120)?;
     cluster.cut_power("cp3")?;
     cluster.power_on(&["cp3"])?;
-    cluster.until_together(&ALL, 180)?;
+    cluster.until_joined(&ALL, 180)?;
 
-    let at = cluster.at("cp3")?;
+    let at = cluster.node_argument("cp3")?;
     cluster.machinectl(&["etcd", "leave", "-n", &at], 60)?;
-    cluster.until_left("cp3")?;
-    let members = cluster.members(&["cp1", "cp2"], &Deadline::new(60, "the remaining etcd members"))?;
+    cluster.until_left_etcd("cp3")?;
+    let members = cluster.members(
+        &["cp1", "cp2"],
+        &Deadline::new(60, "the remaining etcd members"),
+    )?;
     ensure!(members.len() == 2, "expected two etcd members: {members:?}");
-    let shown = cluster.machinectl(&["services", "-n", &at], 30)?;
-    let unit = shown.lines().find(|line| line.contains("etcd.service"));
+    let services = cluster.machinectl(&["services", "-n", &at], 30)?;
+    let unit = services.lines().find(|line| line.contains("etcd.service"));
     ensure!(
         unit.is_some_and(|line| line.contains("inactive")),
-        "{shown}"
+        "{services}"
     );
     cluster.machinectl(&["etcd", "join", "-n", &at], 60)?;
-    cluster.until_together(&ALL, 180)?;
+    cluster.until_joined(&ALL, 180)?;
     cluster.done();
     Ok(())
 }

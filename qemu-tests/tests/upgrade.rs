@@ -5,37 +5,41 @@ use std::path::Path;
 
 use anyhow::ensure;
 use qemu_tests::{
-    Image, Server, UPGRADED, Workshop, machinectl, machinectl_fails, release, upgradable, upgrade,
+    Image, Server, TestDir, UPGRADE_TIMEOUT, boot_upgradable, machinectl, machinectl_fails,
+    release, upgrade,
 };
 
 /// Runs a machinectl command that must fail, and returns its stdout and stderr.
-fn refusal(home: &Path, args: &[&str], seconds: u64) -> anyhow::Result<String> {
-    let ran = machinectl_fails(home, args, seconds)?;
-    Ok(format!("{}{}", ran.stdout, ran.stderr))
+fn failure_output(home: &Path, args: &[&str], seconds: u64) -> anyhow::Result<String> {
+    let result = machinectl_fails(home, args, seconds)?;
+    Ok(format!("{}{}", result.stdout, result.stderr))
 }
 
 #[test]
-fn a_version_is_kept_when_it_is_good_and_left_when_it_is_not() -> anyhow::Result<()> {
-    let (image, shop) = (Image::from_env()?, Workshop::new("upgrade")?);
-    let home = shop.path();
-    let (machine, node, config) = upgradable(&image, &shop, Server::default())?;
+fn upgrade_keeps_a_healthy_version_and_rolls_back_an_unbootable_version() -> anyhow::Result<()> {
+    let (image, test_dir) = (Image::from_env()?, TestDir::new("upgrade")?);
+    let home = test_dir.path();
+    let (machine, node, config) = boot_upgradable(&image, &test_dir, Server::default())?;
 
     let path = config.display().to_string();
-    let refused = refusal(home, &["upgrade", &path, "-n", &node], 60)?;
+    let refused = failure_output(home, &["upgrade", &path, "-n", &node], 60)?;
     ensure!(refused.contains("not a release file"), "{refused}");
     // A config that pins a Kubernetes patch version must first be changed to the release's patch
     // version, or to the minor version only.
     let other = release("other-patch")?;
-    let refused = refusal(home, &["upgrade", &other, "-n", &node], UPGRADED)?;
-    ensure!(refused.contains("v1.37.3 is not compatible with this OS image"), "{refused}");
+    let refused = failure_output(home, &["upgrade", &other, "-n", &node], UPGRADE_TIMEOUT)?;
+    ensure!(
+        refused.contains("v1.37.3 is not compatible with this OS image"),
+        "{refused}"
+    );
 
     let bad = release("no-usr")?;
-    let left = refusal(home, &["upgrade", &bad, "-n", &node], UPGRADED)?;
-    let told = "rolled back to version 0.0.0: the new version failed to boot";
-    ensure!(left.contains(told), "{left}");
-    let health = refusal(home, &["health", "-n", &node], 60)?;
+    let rolled_back = failure_output(home, &["upgrade", &bad, "-n", &node], UPGRADE_TIMEOUT)?;
+    let expected = "rolled back to version 0.0.0: the new version failed to boot";
+    ensure!(rolled_back.contains(expected), "{rolled_back}");
+    let health = failure_output(home, &["health", "-n", &node], 60)?;
     ensure!(health.contains("upgrade-failed"), "{health}");
-    let refused = refusal(home, &["rollback", "-n", &node], 60)?;
+    let refused = failure_output(home, &["rollback", "-n", &node], 60)?;
     ensure!(
         refused.contains("0.0.1 failed on this machine"),
         "{refused}"
@@ -52,6 +56,6 @@ fn a_version_is_kept_when_it_is_good_and_left_when_it_is_not() -> anyhow::Result
     let events = machinectl(home, &["events", "-n", &node], 60)?;
     ensure!(!events.contains("could not check the config"), "{events}");
     machine.cut_power();
-    shop.done();
+    test_dir.done();
     Ok(())
 }

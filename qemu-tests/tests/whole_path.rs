@@ -6,21 +6,23 @@ use std::path::Path;
 
 use anyhow::ensure;
 use qemu_tests::{
-    Deadline, Image, Machine, Workshop, apply, booted, gen_config, kubectl, lone_control_plane,
-    machinectl, machinectl_fails, pods_ready, put, ready_kubeconfig, settled, until_kubectl_prints,
+    Deadline, Image, Machine, TestDir, apply, boot_until, gen_config, kubectl, lone_control_plane,
+    machinectl, machinectl_fails, pods_ready, put, ready_kubeconfig, until_kubectl_prints,
+    wait_until_settled,
 };
 
 #[test]
-fn a_machine_becomes_a_cluster_and_stays_one() -> anyhow::Result<()> {
-    let (image, shop) = (Image::from_env()?, Workshop::new("whole-path")?);
-    let home = shop.path();
+fn new_machine_bootstraps_runs_workloads_and_survives_power_cuts() -> anyhow::Result<()> {
+    let (image, test_dir) = (Image::from_env()?, TestDir::new("whole-path")?);
+    let home = test_dir.path();
     let (demo, spec) = lone_control_plane(home)?;
     let config = demo.join("cp1.yaml");
     let text = std::fs::read_to_string(&config)?;
     // The endpoint is a virtual IP that the machine has to acquire. The API server's readiness is
     // checked once per advertisement, and ten checks per second are too many for an emulated
     // machine.
-    let held = "cluster:\n  virtualIP: {address: 10.0.2.50, advertIntervalMilliseconds: 3000}\n";
+    let virtual_ip =
+        "cluster:\n  virtualIP: {address: 10.0.2.50, advertIntervalMilliseconds: 3000}\n";
     let text = text
         .replace("\"10.0.2.15:6443\"", "\"10.0.2.50:6443\"")
         .replacen(
@@ -28,40 +30,47 @@ fn a_machine_becomes_a_cluster_and_stays_one() -> anyhow::Result<()> {
             "  containerd: {appArmor: true}\ncluster:\n",
             1,
         )
-        .replacen("cluster:\n", held, 1);
+        .replacen("cluster:\n", virtual_ip, 1);
     // A setting that the kernel rejects must affect only that setting, in this boot and the next.
     let refused = "  sysctls: {vm.swappiness: \"500\"}\n  kernelModules: [no_such_module]\n  \
                    udevRules: ['SUBSYSTEM=\"block\"']\n  watchdog: {timeout: 10m}\n  swap: {size: 100MiB}\ncluster:\n";
     put(&config, &text.replacen("cluster:\n", refused, 1))?;
     let config = config.display().to_string();
-    let at = (&image, &shop);
-    let (machine, node) = booted(at, &spec, "machined: maintenance")?;
+    let at = (&image, &test_dir);
+    let (machine, node) = boot_until(at, &spec, "machined: maintenance")?;
 
-    strangers_are_refused(home, &node)?;
-    every_problem_is_named(home, &node, &config)?;
+    check_untrusted_clients_are_rejected(home, &node)?;
+    check_all_config_errors_are_reported(home, &node, &config)?;
 
     machinectl(home, &["apply-config", "-n", &node, "-f", &config], 60)?;
     machine.console("config accepted as generation 1", 30)?;
     // Cut the power right after the config was acknowledged.
     machine.cut_power();
-    let (mut machine, node) = booted(at, &spec, "cp1 is serving the machine API with config generation 1")?;
+    let (mut machine, node) = boot_until(
+        at,
+        &spec,
+        "cp1 is serving the machine API with config generation 1",
+    )?;
 
     machinectl(home, &["bootstrap", "-n", &node], 60)?;
-    settled(home, &node)?;
-    machine.console("kernel-refused vm.swappiness: the kernel rejected the value `500`: ", 60)?;
+    wait_until_settled(home, &node)?;
+    machine.console(
+        "kernel-refused vm.swappiness: the kernel rejected the value `500`: ",
+        60,
+    )?;
     machine.console("kernel-refused no_such_module: ", 60)?;
     machine.console("kernel-refused udevRules[0]: ", 60)?;
     // This machine has no hardware watchdog, so the kernel's software watchdog is used.
-    let watched = "systemctl show --property RuntimeWatchdogUSec --property WatchdogDevice";
-    let watched = machine.sh(watched, 30)?;
+    let watchdog = "systemctl show --property RuntimeWatchdogUSec --property WatchdogDevice";
+    let watchdog = machine.sh(watchdog, 30)?;
     ensure!(
-        watched.contains("=10min") && watched.contains("/dev/watchdog"),
-        "{watched}"
+        watchdog.contains("=10min") && watchdog.contains("/dev/watchdog"),
+        "{watchdog}"
     );
     let kubeconfig = ready_kubeconfig(home, &machine, &node)?;
     // keepalived can hold the virtual IP despite the sandboxing of its unit.
-    let held = "until ip -o address | grep -F ' 10.0.2.50/32 '; do sleep 1; done";
-    machine.sh(held, 120)?;
+    let virtual_ip = "until ip -o address | grep -F ' 10.0.2.50/32 '; do sleep 1; done";
+    machine.sh(virtual_ip, 120)?;
     machine.sh(
         "systemctl show -P InvocationID containerd >/run/containerd-id",
         30,
@@ -81,32 +90,36 @@ fn a_machine_becomes_a_cluster_and_stays_one() -> anyhow::Result<()> {
         limit.lines().any(|line| line.trim() == "0") && limit.contains("/var/swap"),
         "{limit}"
     );
-    a_second_cluster_is_refused(home, &node)?;
-    what_is_taken_out_goes_and_what_is_refused_is_said(home, &mut machine, &node, &config, &text)?;
+    check_second_bootstrap_is_rejected(home, &node)?;
+    check_removed_and_rejected_settings(home, &mut machine, &node, &config, &text)?;
 
     // The agent has reconciled two configs since the pod wrote its mirror file.
     let untouched = "test -s /etc/containerd/certs.d/_default/hosts.toml && \
                      systemctl show -P InvocationID containerd | grep -xFf /run/containerd-id";
     machine.sh(untouched, 30)?;
 
-    processors_for_pods_alone_from_the_next_boot_on(home, &node, &config)?;
+    stage_static_cpu_manager_policy(home, &node, &config)?;
     // A power cut can leave a certificate that the kubelet has just written as an empty file.
     machine.sh(
         ": >/var/lib/kubelet/pki/kubelet-client-current.pem && sync",
         30,
     )?;
     machine.cut_power();
-    let (mut machine, node) = booted(at, &spec, "cp1 is serving the machine API with config generation 4")?;
-    settled(home, &node)?;
+    let (mut machine, node) = boot_until(
+        at,
+        &spec,
+        "cp1 is serving the machine API with config generation 4",
+    )?;
+    wait_until_settled(home, &node)?;
     let both_starts = "until grep -c start /opt/local-path-provisioner/pvc-1/starts | grep -x 2; do sleep 2; done";
     machine.sh(both_starts, 400)?;
-    shop.done();
+    test_dir.done();
     Ok(())
 }
 
 /// Checks that removed settings are undone, and that `apply-config --wait` reports a setting that
 /// the kernel rejects. `plain` is the config without the rejected settings and without swap.
-fn what_is_taken_out_goes_and_what_is_refused_is_said(
+fn check_removed_and_rejected_settings(
     home: &Path,
     machine: &mut Machine,
     node: &str,
@@ -132,15 +145,15 @@ fn what_is_taken_out_goes_and_what_is_refused_is_said(
         status.contains("next boot: machine.sysctls: sysctl vm.swappiness"),
         "{status}"
     );
-    let ruled = "until nft list tables | grep -q kube-proxy; do sleep 2; done";
-    machine.sh(ruled, 300)?;
+    let wait_for_rules = "until nft list tables | grep -q kube-proxy; do sleep 2; done";
+    machine.sh(wait_for_rules, 300)?;
 
     let again = ["apply-config", "-n", node, "-f", config, "--wait"];
     let refused = machinectl_fails(home, &again, 900)?;
-    let said = &refused.stderr;
+    let output = &refused.stderr;
     ensure!(
-        said.contains("kernel-refused vm.swappiness: the kernel rejected the value `500`"),
-        "{said}"
+        output.contains("kernel-refused vm.swappiness: the kernel rejected the value `500`"),
+        "{output}"
     );
     ensure!(refused.code == 1, "exit code {}", refused.code);
     Ok(())
@@ -148,11 +161,7 @@ fn what_is_taken_out_goes_and_what_is_refused_is_said(
 
 /// Stages the static CPU manager policy for the next boot. The kubelet refuses to start with it
 /// while the state file of the previous policy exists.
-fn processors_for_pods_alone_from_the_next_boot_on(
-    home: &Path,
-    node: &str,
-    config: &str,
-) -> anyhow::Result<()> {
+fn stage_static_cpu_manager_policy(home: &Path, node: &str, config: &str) -> anyhow::Result<()> {
     let text = std::fs::read_to_string(config)?;
     let settings = "machine:\n  kubelet:\n    extraConfig:\n      cpuManagerPolicy: static\n      \
                     kubeReserved: {cpu: 200m}\n";
@@ -163,7 +172,7 @@ fn processors_for_pods_alone_from_the_next_boot_on(
     machinectl(home, &staged, 60).map(drop)
 }
 
-fn strangers_are_refused(home: &Path, node: &str) -> anyhow::Result<()> {
+fn check_untrusted_clients_are_rejected(home: &Path, node: &str) -> anyhow::Result<()> {
     // Another cluster's administrator, whose certificate is valid except that it is from another
     // CA.
     let other = home.join("other");
@@ -191,25 +200,32 @@ fn strangers_are_refused(home: &Path, node: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn every_problem_is_named(home: &Path, node: &str, config: &str) -> anyhow::Result<()> {
+fn check_all_config_errors_are_reported(
+    home: &Path,
+    node: &str,
+    config: &str,
+) -> anyhow::Result<()> {
     let text = std::fs::read_to_string(config)?;
     let bad = text
         .replace("hostname: cp1", "hostname: CP_1\n  hostnam: cp1")
         .replace("kubernetesVersion: v1.", "kubernetesVersion: v1.99");
-    ensure!(bad != text, "cannot patch the generated config, because its layout has changed");
+    ensure!(
+        bad != text,
+        "cannot patch the generated config, because its layout has changed"
+    );
     let path = home.join("bad.yaml");
     put(&path, &bad)?;
     let path = path.display().to_string();
     let refused = machinectl_fails(home, &["apply-config", "-n", node, "-f", &path], 60)?;
-    for words in [
+    for expected in [
         "machine.hostnam:",
         "machine.hostname:",
         "v1.99",
         "bad.yaml:5:",
     ] {
         ensure!(
-            refused.stderr.contains(words),
-            "the error does not mention {words}: {}",
+            refused.stderr.contains(expected),
+            "the error does not mention {expected}: {}",
             refused.stderr
         );
     }
@@ -260,22 +276,25 @@ fn workloads_run(home: &Path, kubeconfig: &Path) -> anyhow::Result<()> {
         400,
     )?;
     // A container is running before its process has written any output.
-    let wrote = Deadline::new(60, "db-0 to write to its log");
-    let said = loop {
-        let said = kubectl(kubeconfig, &["logs", "db-0"], 60)?;
-        if said.contains("it runs") {
-            break said;
+    let deadline = Deadline::new(60, "db-0 to write to its log");
+    let output = loop {
+        let output = kubectl(kubeconfig, &["logs", "db-0"], 60)?;
+        if output.contains("it runs") {
+            break output;
         }
-        wrote.left()?;
+        deadline.left()?;
     };
     // Cluster DNS must work from the moment a pod starts, because workloads use it to find each
     // other.
     ensure!(
-        said.starts_with("10.96.0.1 "),
-        "the API server's DNS name resolves to {said:?}"
+        output.starts_with("10.96.0.1 "),
+        "the API server's DNS name resolves to {output:?}"
     );
     let host = kubectl(kubeconfig, &["exec", "db-0", "--", "/usr/bin/hostname"], 60)?;
-    ensure!(host.trim() == "db-0", "kubectl exec printed the hostname {host:?}");
+    ensure!(
+        host.trim() == "db-0",
+        "kubectl exec printed the hostname {host:?}"
+    );
     let limit = "/sys/fs/cgroup/memory.swap.max";
     let limit = kubectl(
         kubeconfig,
@@ -304,7 +323,7 @@ fn addon_pods_run(kubeconfig: &Path, machine: &mut Machine) -> anyhow::Result<()
     machine.sh(mapped, 60).map(drop)
 }
 
-fn a_second_cluster_is_refused(home: &Path, node: &str) -> anyhow::Result<()> {
+fn check_second_bootstrap_is_rejected(home: &Path, node: &str) -> anyhow::Result<()> {
     let refused = machinectl_fails(home, &["bootstrap", "-n", node], 60)?;
     ensure!(refused.stderr.contains("bootstrap"), "{}", refused.stderr);
     Ok(())

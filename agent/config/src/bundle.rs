@@ -9,7 +9,7 @@ use crate::secrets::ClusterSecrets;
 
 /// A validated document stream: a machine config and, optionally, the cluster secrets.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Bundle {
+pub struct ConfigBundle {
     /// The machine's desired state.
     pub config: MachineConfig,
     /// The cluster secrets, if the stream has a `ClusterSecrets` document.
@@ -17,17 +17,17 @@ pub struct Bundle {
     /// The original text of the stream.
     pub(crate) source: Secret,
     /// The byte ranges of the secrets in `source`, sorted and not overlapping.
-    pub(crate) hidden: Vec<Range<usize>>,
+    pub(crate) secret_ranges: Vec<Range<usize>>,
 }
 
-impl Bundle {
+impl ConfigBundle {
     /// Returns the original text, including comments, with every secret replaced by `<redacted>`.
     #[must_use]
     pub fn redacted(&self) -> String {
         let source = self.source.expose();
         let mut text = String::with_capacity(source.len());
         let mut from = 0;
-        for range in &self.hidden {
+        for range in &self.secret_ranges {
             let (Some(before), Some(hidden)) =
                 (source.get(from..range.start), source.get(range.clone()))
             else {
@@ -49,7 +49,7 @@ impl Bundle {
         let Some(secrets) = &self.secrets else {
             return text;
         };
-        for secret in secrets.values() {
+        for secret in secrets.secret_values() {
             let lines = secret.expose().lines().map(str::trim);
             for line in lines.filter(|line| line.len() >= 12 && !line.starts_with("-----")) {
                 if text.contains(line) {

@@ -3,10 +3,11 @@
 
 use crate::document::NetworkingSection;
 pub use crate::rules::{
-    OWN_VOLUMES, is_owned, is_pair, is_start_timeout, is_there, reads_missing, registry_host,
-    unknown_to_kubelet, unknown_to_proxy, without_spaces,
+    RESERVED_VOLUME_NAMES, check_registry_host, exists_on_machine, is_managed_flag,
+    is_pem_certificate_and_key, is_valid_start_timeout, normalized_list_value,
+    refers_to_missing_file, unknown_kubelet_field, unknown_proxy_field,
 };
-pub use crate::types::{check_label, is_link_local};
+pub use crate::types::{check_dns_label, is_link_local};
 
 /// Returns the service subnet that is used if the config sets none.
 pub fn default_service_subnet() -> String {

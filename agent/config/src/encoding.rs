@@ -3,7 +3,7 @@
 /// Converts UTF-16 with a byte order mark, as PowerShell's `>` writes it, to UTF-8, and removes
 /// UTF-8's byte order mark. Other input is returned unchanged.
 #[must_use]
-pub fn decoded(bytes: Vec<u8>) -> Vec<u8> {
+pub fn decode_to_utf8(bytes: Vec<u8>) -> Vec<u8> {
     let unit: fn([u8; 2]) -> u16 = match bytes.as_slice() {
         [0xef, 0xbb, 0xbf, text @ ..] => return text.to_vec(),
         [0xff, 0xfe, ..] => u16::from_le_bytes,
@@ -24,7 +24,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_says_that_it_is_utf_16_is_read_as_such() {
+    fn decodes_utf16_input_that_has_a_byte_order_mark() {
         let text = "kind: é\n";
         let little = std::iter::once(0xfeff).chain(text.encode_utf16());
         let little: Vec<u8> = little.flat_map(u16::to_le_bytes).collect();
@@ -33,10 +33,10 @@ mod tests {
             .flat_map(|pair| [pair[1], pair[0]])
             .collect();
         for bytes in [little, big] {
-            assert_eq!(decoded(bytes), text.as_bytes());
+            assert_eq!(decode_to_utf8(bytes), text.as_bytes());
         }
         assert_eq!(
-            decoded(format!("\u{feff}{text}").into_bytes()),
+            decode_to_utf8(format!("\u{feff}{text}").into_bytes()),
             text.as_bytes()
         );
         for bytes in [
@@ -44,7 +44,7 @@ mod tests {
             vec![0xff, 0xfe, 0x00],
             vec![0xff, 0xfe, 0x00, 0xd8],
         ] {
-            assert_eq!(decoded(bytes.clone()), bytes);
+            assert_eq!(decode_to_utf8(bytes.clone()), bytes);
         }
     }
 }

@@ -2,22 +2,28 @@
 //! machine config.
 
 use crate::machine::MachineConfig;
-use crate::types::{Component, Program};
+use crate::types::{ComponentKind, ComponentSettings};
 
 impl MachineConfig {
     /// Returns this config with the component's extra settings taken from `other`, or removed if
     /// `other` is `None`. The component's remaining settings, such as certificate SANs and node
     /// labels, are unchanged.
     #[must_use]
-    pub fn with_extras_of(mut self, program: Program, other: Option<&Self>) -> Self {
+    pub fn with_extra_settings_from(
+        mut self,
+        program: ComponentKind,
+        other: Option<&Self>,
+    ) -> Self {
         let mut other = other.cloned();
-        if let Some(own) = self.component(program) {
-            let from = other.as_mut().and_then(|other| other.component(program));
+        if let Some(own) = self.component_mut(program) {
+            let from = other
+                .as_mut()
+                .and_then(|other| other.component_mut(program));
             let from = from.map(std::mem::take).unwrap_or_default();
             own.extra_args = from.extra_args;
             own.extra_volumes = from.extra_volumes;
             own.files = from.files;
-        } else if program == Program::Containerd {
+        } else if program == ComponentKind::Containerd {
             let from = other.map(|other| other.containerd).unwrap_or_default();
             self.containerd.extra_config = from.extra_config;
         } else {
@@ -30,13 +36,13 @@ impl MachineConfig {
 
     /// Returns the settings of a control plane component or etcd, or `None` for kubelet and
     /// containerd.
-    fn component(&mut self, program: Program) -> Option<&mut Component> {
+    fn component_mut(&mut self, program: ComponentKind) -> Option<&mut ComponentSettings> {
         match program {
-            Program::Containerd | Program::Kubelet => None,
-            Program::Etcd => Some(&mut self.etcd),
-            Program::ApiServer => Some(&mut self.api_server),
-            Program::ControllerManager => Some(&mut self.controller_manager),
-            Program::Scheduler => Some(&mut self.scheduler),
+            ComponentKind::Containerd | ComponentKind::Kubelet => None,
+            ComponentKind::Etcd => Some(&mut self.etcd),
+            ComponentKind::ApiServer => Some(&mut self.api_server),
+            ComponentKind::ControllerManager => Some(&mut self.controller_manager),
+            ComponentKind::Scheduler => Some(&mut self.scheduler),
         }
     }
 }
@@ -47,7 +53,7 @@ mod tests {
     use crate::types::Arg;
 
     #[test]
-    fn extras_are_taken_and_what_else_is_said_stays() {
+    fn replacing_a_components_extra_args_keeps_all_other_settings() {
         let document = include_str!("../tests/documents/accepted/controlplane-with-secrets.yaml");
         let own = crate::read(document.as_bytes()).unwrap().config;
         let arg = |value: &str| {
@@ -70,19 +76,23 @@ mod tests {
             }
             config
         };
-        let of_flags = |program: &Program| *program != Program::Containerd;
-        for program in Program::ALL.into_iter().filter(of_flags) {
-            let mixed = with("2").with_extras_of(program, Some(&with("9")));
+        let takes_flags = |program: &ComponentKind| *program != ComponentKind::Containerd;
+        for program in ComponentKind::ALL.into_iter().filter(takes_flags) {
+            let mixed = with("2").with_extra_settings_from(program, Some(&with("9")));
             let args = |config: &MachineConfig, of| {
                 let mut config = config.clone();
-                let component = config.component(of).map(std::mem::take);
+                let component = config.component_mut(of).map(std::mem::take);
                 component.map_or(config.kubelet.extra_args, |component| component.extra_args)
             };
-            for of in Program::ALL.into_iter().filter(of_flags) {
+            for of in ComponentKind::ALL.into_iter().filter(takes_flags) {
                 let expected = if of == program { "9" } else { "2" };
-                assert_eq!(args(&mixed, of), arg(expected), "arguments of {of} after replacing those of {program}");
+                assert_eq!(
+                    args(&mixed, of),
+                    arg(expected),
+                    "arguments of {of} after replacing those of {program}"
+                );
             }
-            let bare = with("2").with_extras_of(program, None);
+            let bare = with("2").with_extra_settings_from(program, None);
             assert_eq!(args(&bare, program), []);
             assert_eq!(bare.api_server.cert_sans, own.api_server.cert_sans);
             assert_eq!(bare.kubelet.labels, own.kubelet.labels);

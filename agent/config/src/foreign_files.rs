@@ -1,27 +1,27 @@
 //! Recognizes the config files of other tools, so that the user gets one error that names the tool
 //! instead of an error for each unknown field.
 
-use crate::problem::Fault;
-use crate::yaml::Node;
+use crate::problem::ValueError;
+use crate::yaml::YamlNode;
 
-const TALOS: &str = "the document is a Talos machine config";
+const TALOS_MESSAGE: &str = "the document is a Talos machine config";
 
-const MANUAL: &str = "convert it to a MachineConfig with: machinectl import talos FILE";
+const TALOS_HINT: &str = "convert it to a MachineConfig with: machinectl import talos FILE";
 
 /// The hint for configs that have no importer.
-const OURS: &str = "generate a MachineConfig with: machinectl gen config";
+const GENERATE_HINT: &str = "generate a MachineConfig with: machinectl gen config";
 
 /// The error for Cluster API resources, which embed kubeadm configs.
-const CLUSTER_API: &str = "the document is a Cluster API resource";
-const INSIDE: &str = "save its clusterConfiguration and initConfiguration as separate files, each with apiVersion and kind, and run machinectl import kubeadm";
+const CLUSTER_API_MESSAGE: &str = "the document is a Cluster API resource";
+const CLUSTER_API_HINT: &str = "save its clusterConfiguration and initConfiguration as separate files, each with apiVersion and kind, and run machinectl import kubeadm";
 
-const TALHELPER: &str = "the document is a talhelper cluster config";
-const TALHELPERS: &str =
+const TALHELPER_MESSAGE: &str = "the document is a talhelper cluster config";
+const TALHELPER_HINT: &str =
     "run talhelper genconfig, then convert each Talos config with machinectl import talos";
-const NETPLAN: &str = "the document is a netplan or cloud-init network config";
+const NETPLAN_MESSAGE: &str = "the document is a netplan or cloud-init network config";
 
 /// Documents that are recognized by their `apiVersion`, as (prefix, error message, hint).
-const VERSIONS: [(&str, &str, &str); 14] = [
+const BY_API_VERSION: [(&str, &str, &str); 14] = [
     (
         "kubeadm.k8s.io/",
         "the document is a kubeadm config",
@@ -57,12 +57,32 @@ const VERSIONS: [(&str, &str, &str); 14] = [
         "the document is machinectl's context file",
         "list its contexts with: machinectl context list",
     ),
-    ("v1alpha1", TALOS, MANUAL),
-    ("bootstrap.cluster.x-k8s.io/", CLUSTER_API, INSIDE),
-    ("controlplane.cluster.x-k8s.io/", CLUSTER_API, INSIDE),
-    ("k0s.k0sproject.io/", "the document is a k0s config", OURS),
-    ("k0sctl.k0sproject.io/", "the document is a k0s config", OURS),
-    ("kops.k8s.io/", "the document is a kOps config", OURS),
+    ("v1alpha1", TALOS_MESSAGE, TALOS_HINT),
+    (
+        "bootstrap.cluster.x-k8s.io/",
+        CLUSTER_API_MESSAGE,
+        CLUSTER_API_HINT,
+    ),
+    (
+        "controlplane.cluster.x-k8s.io/",
+        CLUSTER_API_MESSAGE,
+        CLUSTER_API_HINT,
+    ),
+    (
+        "k0s.k0sproject.io/",
+        "the document is a k0s config",
+        GENERATE_HINT,
+    ),
+    (
+        "k0sctl.k0sproject.io/",
+        "the document is a k0s config",
+        GENERATE_HINT,
+    ),
+    (
+        "kops.k8s.io/",
+        "the document is a kOps config",
+        GENERATE_HINT,
+    ),
     (
         "kind.x-k8s.io/",
         "the document is a kind cluster config",
@@ -72,11 +92,11 @@ const VERSIONS: [(&str, &str, &str); 14] = [
 
 /// Documents without an `apiVersion`, as (top-level keys, error message, hint). A document matches
 /// if it has any of the keys.
-const KEYS: [(&[&str], &str, &str); 7] = [
+const BY_TOP_LEVEL_KEY: [(&[&str], &str, &str); 7] = [
     (
         &["talosVersion", "talosImageURL", "clusterName"],
-        TALHELPER,
-        TALHELPERS,
+        TALHELPER_MESSAGE,
+        TALHELPER_HINT,
     ),
     (
         &["contexts"],
@@ -114,16 +134,16 @@ const KEYS: [(&[&str], &str, &str); 7] = [
             "write-kubeconfig-mode",
         ],
         "the document is a k3s or RKE2 config",
-        OURS,
+        GENERATE_HINT,
     ),
     (
         &["ethernets", "renderer"],
-        NETPLAN,
+        NETPLAN_MESSAGE,
         "configure the network in machine.network of a MachineConfig",
     ),
     (
         &["network"],
-        NETPLAN,
+        NETPLAN_MESSAGE,
         "configure the network in machine.network of a MachineConfig",
     ),
 ];
@@ -150,18 +170,19 @@ pub enum ForeignKind {
 
 /// Returns an error that names the tool to which a document belongs, or `None` if the document is
 /// not recognized.
-pub fn of(document: &Node) -> Option<Fault> {
-    identify(document).map(|(_, fault)| fault)
+pub fn foreign_document_error(document: &YamlNode) -> Option<ValueError> {
+    identify(document).map(|(_, error)| error)
 }
 
 /// Like [`foreign_document_error`], but also returns the document's kind.
-pub fn identify(document: &Node) -> Option<(ForeignKind, Fault)> {
-    let text = |key| document.get(key).and_then(Node::text);
-    let of_kind = |kind, what: &str, hint: &str| Some((kind, Fault::new(what).hint(hint)));
-    let fault = |what: &str, hint: &str| of_kind(ForeignKind::Other, what, hint);
+pub fn identify(document: &YamlNode) -> Option<(ForeignKind, ValueError)> {
+    let text = |key| document.get(key).and_then(YamlNode::text);
+    let of_kind =
+        |kind, message: &str, hint: &str| Some((kind, ValueError::new(message).hint(hint)));
+    let error = |message: &str, hint: &str| of_kind(ForeignKind::Other, message, hint);
     let version = text("apiVersion").unwrap_or_default();
     if document.get("sops").is_some() {
-        return fault(
+        return error(
             "the document is encrypted with SOPS",
             "decrypt it first with: sops --decrypt FILE",
         );
@@ -173,7 +194,7 @@ pub fn identify(document: &Node) -> Option<(ForeignKind, Fault)> {
             "a kubeconfig is for kubectl and cannot configure a machine",
         );
     }
-    if let Some((_, what, hint)) = VERSIONS
+    if let Some((_, message, hint)) = BY_API_VERSION
         .iter()
         .find(|(begin, ..)| version.starts_with(begin))
     {
@@ -181,9 +202,9 @@ pub fn identify(document: &Node) -> Option<(ForeignKind, Fault)> {
             .iter()
             .any(|prefix| version.starts_with(prefix))
         {
-            return of_kind(ForeignKind::KubernetesConfig, what, hint);
+            return of_kind(ForeignKind::KubernetesConfig, message, hint);
         }
-        return fault(what, hint);
+        return error(message, hint);
     }
     if !version.is_empty() {
         let object = document.get("metadata").is_some() && text("kind").is_some();
@@ -201,25 +222,25 @@ pub fn identify(document: &Node) -> Option<(ForeignKind, Fault)> {
         return None;
     }
     if document.get("trustdinfo").is_some() {
-        return fault(
+        return error(
             "the document is a Talos secrets bundle",
             "generate secrets for a new cluster with: machinectl gen secrets",
         );
     }
     if document.get("talosVersion").is_some() {
-        return fault(TALHELPER, TALHELPERS);
+        return error(TALHELPER_MESSAGE, TALHELPER_HINT);
     }
-    let ours = ["machine", "cluster"]
+    let has_machine_keys = ["machine", "cluster"]
         .iter()
         .any(|key| document.get(key).is_some());
-    if ours {
+    if has_machine_keys {
         let talos = ["version", "debug", "persist"]
             .iter()
             .any(|key| document.get(key).is_some());
-        return fault(TALOS, MANUAL).filter(|_| talos);
+        return error(TALOS_MESSAGE, TALOS_HINT).filter(|_| talos);
     }
-    let found = KEYS
+    let found = BY_TOP_LEVEL_KEY
         .iter()
         .find(|(keys, ..)| keys.iter().any(|key| document.get(key).is_some()));
-    found.and_then(|(_, what, hint)| fault(what, hint))
+    found.and_then(|(_, message, hint)| error(message, hint))
 }

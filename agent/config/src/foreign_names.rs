@@ -5,7 +5,7 @@ use crate::rules::is_kubelet_field;
 /// Hints for unknown fields, as (field name, path prefix, hint). A path that starts with `=`
 /// matches only that path, not the paths below it.
 #[rustfmt::skip]
-const CALLED: &[(&str, &str, &str)] = &[
+const FIELD_HINTS: &[(&str, &str, &str)] = &[
     // Machine settings of Talos, netplan and cloud-init.
     ("type", "=machine", "use machine.role: controlplane, worker or etcd"),
     ("ca", "=machine", "CAs and tokens belong in the ClusterSecrets document"),
@@ -81,7 +81,7 @@ const CALLED: &[(&str, &str, &str)] = &[
 ];
 
 /// Enum values of other tools, each with its equivalent in our config.
-const WORDS: &[(&str, &str)] = &[
+const VALUE_EQUIVALENTS: &[(&str, &str)] = &[
     ("master", "controlplane"),
     ("server", "controlplane"),
     ("agent", "worker"),
@@ -100,26 +100,32 @@ const WORDS: &[(&str, &str)] = &[
 
 /// Returns the value in `known` that corresponds to another tool's value, such as `controlplane`
 /// for `master`.
-pub(crate) fn word<'w>(text: &str, known: impl Iterator<Item = &'w str>) -> Option<&'w str> {
+pub(crate) fn equivalent_value<'w>(
+    text: &str,
+    known: impl Iterator<Item = &'w str>,
+) -> Option<&'w str> {
     let text = text.to_ascii_lowercase();
-    let ours = WORDS.iter().filter(|(theirs, _)| *theirs == text);
-    let ours: Vec<_> = ours.map(|(_, ours)| *ours).collect();
-    known.into_iter().find(|word| ours.contains(word))
+    let equivalent = VALUE_EQUIVALENTS
+        .iter()
+        .filter(|(foreign, _)| *foreign == text);
+    let equivalent: Vec<_> = equivalent.map(|(_, equivalent)| *equivalent).collect();
+    known.into_iter().find(|word| equivalent.contains(word))
 }
 
 /// Returns a hint for the unknown field `key` at `path`, if another tool has a field of that name.
-pub(crate) fn instead(key: &str, path: &str) -> Option<&'static str> {
-    let at = |place: &str| match place.strip_prefix('=') {
-        Some(place) => path.split('[').next() == Some(place) && !path.contains("]."),
-        None => path.starts_with(place),
+pub(crate) fn unknown_field_hint(key: &str, path: &str) -> Option<&'static str> {
+    let at = |scope: &str| match scope.strip_prefix('=') {
+        Some(scope) => path.split('[').next() == Some(scope) && !path.contains("]."),
+        None => path.starts_with(scope),
     };
-    let named = CALLED
+    let named = FIELD_HINTS
         .iter()
-        .find(|(name, place, _)| *name == key && at(place));
-    let kubelets = path == "machine.kubelet" && is_kubelet_field(key);
-    named
-        .map(|(.., hint)| *hint)
-        .or_else(|| kubelets.then_some("put KubeletConfiguration fields in machine.kubelet.extraConfig"))
+        .find(|(name, scope, _)| *name == key && at(scope));
+    let is_kubelet_setting = path == "machine.kubelet" && is_kubelet_field(key);
+    named.map(|(.., hint)| *hint).or_else(|| {
+        is_kubelet_setting
+            .then_some("put KubeletConfiguration fields in machine.kubelet.extraConfig")
+    })
 }
 
 #[cfg(test)]
@@ -127,7 +133,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_is_answered_where_it_is_meant() {
+    fn hint_for_another_tools_field_name_depends_on_the_config_path() {
         for (key, path, word) in [
             ("type", "machine", "role"),
             ("type", "machine.volumes[0]", ""),
@@ -137,7 +143,7 @@ mod tests {
             ("maxPods", "machine.kubelet", "extraConfig"),
             ("maxPods", "machine", ""),
         ] {
-            let found = instead(key, path).unwrap_or_default();
+            let found = unknown_field_hint(key, path).unwrap_or_default();
             assert_eq!(
                 found.contains(word) && !found.is_empty(),
                 !word.is_empty(),

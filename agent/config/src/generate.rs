@@ -11,16 +11,19 @@ mod secrets;
 use std::collections::BTreeSet;
 use std::time::SystemTime;
 
-use machine_pki::{PkiError, Secret, inspect};
+use machine_pki::{PkiError, Secret, inspect_certificate};
 
 use crate::problem::Problems;
 use crate::secrets::ClusterSecrets;
 use crate::types::Role;
 use config::write_config;
-pub use encryption::{Step, with_encryption};
-pub use patch::Patch;
-use secrets::{authority, control_planes_part, etcds_part, identity, workers_part};
-pub use secrets::{secrets, secrets_with, write_secrets};
+pub use encryption::{KeyRotationStep, replace_encryption_keys};
+pub use patch::ConfigPatch;
+use secrets::{
+    control_plane_secrets, etcd_machine_secrets, issue_worker_identity, require_machine_ca,
+    worker_secrets,
+};
+pub use secrets::{new_secrets, new_secrets_with_etcd, write_secrets};
 
 /// The input for generating a cluster's configs. A field that is `None` keeps the config's default.
 #[derive(Debug, Clone, PartialEq, Default)]
@@ -63,9 +66,9 @@ pub struct ClusterDescription {
     pub etcd_run_as: Option<String>,
     /// The config of an existing machine in the cluster. It supplies the settings that this
     /// description leaves unset.
-    pub like: Option<Secret>,
+    pub base_config: Option<Secret>,
     /// The patches to apply to each config, in order.
-    pub patches: Vec<Patch>,
+    pub patches: Vec<ConfigPatch>,
 }
 
 /// A machine for which to generate a config.
@@ -90,7 +93,7 @@ pub struct NodeDocuments {
 impl NodeDocuments {
     /// Returns both documents as one YAML stream, ready to send to the machine.
     #[must_use]
-    pub fn stream(&self) -> Secret {
+    pub fn to_yaml_stream(&self) -> Secret {
         Secret::new(format!("{}---\n{}", self.config, self.secrets.expose()))
     }
 }
@@ -103,26 +106,24 @@ pub enum GenerateError {
     Pki(#[from] PkiError),
     /// Two machines have the same hostname.
     #[error("cannot generate configs: two machines have the hostname {hostname:?}")]
-    SameName {
-        hostname: String,
-    },
+    DuplicateHostname { hostname: String },
     /// The cluster description results in an invalid config.
     #[error("cannot generate a valid config for {hostname:?}:\n{problems}")]
-    Refused {
+    InvalidConfig {
         hostname: String,
         /// The validation problems, with their paths in the generated config.
         problems: Problems,
     },
     /// A patch or the base config cannot be parsed.
     #[error("{name}:\n{problems}")]
-    Patch {
+    InvalidPatch {
         /// The name of the patch or config, for the error message.
         name: String,
         problems: Problems,
     },
     /// The secrets lack a required key, for example because they are a worker's subset.
     #[error("cannot generate configs: the cluster secrets are incomplete: {missing} is missing")]
-    Incomplete {
+    IncompleteSecrets {
         /// The path of the first missing field.
         missing: &'static str,
     },
@@ -134,38 +135,43 @@ pub enum GenerateError {
 /// # Errors
 ///
 /// Fails if the description results in an invalid config.
-pub fn documents(
+pub fn node_documents(
     cluster: &ClusterDescription,
     secrets: &ClusterSecrets,
     now: SystemTime,
 ) -> Result<Vec<NodeDocuments>, GenerateError> {
     let id = &cluster_id(secrets)?;
-    let authority = authority(secrets)?;
-    let full = write_secrets(&control_planes_part(
+    let machine_ca = require_machine_ca(secrets)?;
+    let control_plane_text = write_secrets(&control_plane_secrets(
         secrets,
         !cluster.etcd_endpoints.is_empty(),
     )?);
-    let mut bare = workers_part(secrets);
+    let mut worker_subset = worker_secrets(secrets);
     let mut names = BTreeSet::new();
     let mut checked = BTreeSet::new();
-    let mut made = Vec::with_capacity(cluster.nodes.len());
+    let mut generated = Vec::with_capacity(cluster.nodes.len());
     for node in &cluster.nodes {
         if !names.insert(&node.hostname) {
-            return Err(GenerateError::SameName {
+            return Err(GenerateError::DuplicateHostname {
                 hostname: node.hostname.clone(),
             });
         }
-        let config = patch::patched(write_config(cluster, node, id), cluster, node)?;
+        let config = patch::apply_patches(write_config(cluster, node, id), cluster, node)?;
         let documents = NodeDocuments {
             hostname: node.hostname.clone(),
             role: node.role,
             secrets: match node.role {
-                Role::ControlPlane => full.clone(),
-                Role::Etcd => write_secrets(&etcds_part(secrets)?),
+                Role::ControlPlane => control_plane_text.clone(),
+                Role::Etcd => write_secrets(&etcd_machine_secrets(secrets)?),
                 Role::Worker => {
-                    let sans = sans(&config, cluster);
-                    bare.machine_identity = Some(identity(&authority, &node.hostname, &sans, now)?);
-                    write_secrets(&bare)
+                    let sans = effective_sans(&config, cluster);
+                    worker_subset.machine_identity = Some(issue_worker_identity(
+                        &machine_ca,
+                        &node.hostname,
+                        &sans,
+                        now,
+                    )?);
+                    write_secrets(&worker_subset)
                 }
             },
             config,
@@ -174,24 +180,26 @@ pub fn documents(
         // enough.
         let first = checked.insert(node.role.as_str());
         let stream = if first {
-            documents.stream()
+            documents.to_yaml_stream()
         } else {
             Secret::new(documents.config.clone())
         };
-        crate::read(stream.expose().as_bytes()).map_err(|problems| GenerateError::Refused {
-            hostname: node.hostname.clone(),
-            problems: patch::placed(problems.without_places(), cluster, node),
+        crate::read(stream.expose().as_bytes()).map_err(|problems| {
+            GenerateError::InvalidConfig {
+                hostname: node.hostname.clone(),
+                problems: patch::add_patch_positions(problems.without_positions(), cluster, node),
+            }
         })?;
-        made.push(documents);
+        generated.push(documents);
     }
-    Ok(made)
+    Ok(generated)
 }
 
 /// Returns the machine API's SANs from the patched config, or from the cluster description if that
 /// config is invalid.
-fn sans(config: &str, cluster: &ClusterDescription) -> Vec<String> {
+fn effective_sans(config: &str, cluster: &ClusterDescription) -> Vec<String> {
     let read = crate::read(config.as_bytes());
-    let said = read.map(|bundle| {
+    let from_config = read.map(|bundle| {
         bundle
             .config
             .cert_sans()
@@ -199,7 +207,7 @@ fn sans(config: &str, cluster: &ClusterDescription) -> Vec<String> {
             .map(ToString::to_string)
             .collect()
     });
-    said.unwrap_or_else(|_| cluster.cert_sans.clone())
+    from_config.unwrap_or_else(|_| cluster.cert_sans.clone())
 }
 
 /// Derives the cluster ID from the public key of the machine CA.
@@ -208,7 +216,7 @@ fn sans(config: &str, cluster: &ClusterDescription) -> Vec<String> {
 ///
 /// Fails if the machine CA's certificate cannot be parsed.
 pub fn cluster_id(secrets: &ClusterSecrets) -> Result<String, PkiError> {
-    let mut digest = inspect(&secrets.machine_ca.certificate)?.spki_sha256;
+    let mut digest = inspect_certificate(&secrets.machine_ca.certificate)?.spki_sha256;
     digest.truncate(32);
     Ok(digest)
 }
@@ -218,40 +226,41 @@ pub fn cluster_id(secrets: &ClusterSecrets) -> Result<String, PkiError> {
 /// # Errors
 ///
 /// Fails if the config or the combined stream is invalid.
-pub fn with_secrets(
+pub fn attach_secrets(
     config: String,
     secrets: &ClusterSecrets,
     now: SystemTime,
 ) -> Result<NodeDocuments, GenerateError> {
-    let authority = authority(secrets)?;
-    let refused = |hostname: &str| {
+    let machine_ca = require_machine_ca(secrets)?;
+    let invalid_config = |hostname: &str| {
         let hostname = hostname.to_owned();
-        move |problems| GenerateError::Refused { hostname, problems }
+        move |problems| GenerateError::InvalidConfig { hostname, problems }
     };
-    let bundle = crate::read(config.as_bytes()).map_err(refused("the machine"))?;
+    let bundle = crate::read(config.as_bytes()).map_err(invalid_config("the machine"))?;
     let hostname = bundle.config.hostname().to_string();
     let role = bundle.config.role();
-    let part = match role {
+    let role_secrets = match role {
         Role::ControlPlane => {
             let external = bundle.config.external_etcd().is_some();
-            write_secrets(&control_planes_part(secrets, external)?)
+            write_secrets(&control_plane_secrets(secrets, external)?)
         }
-        Role::Etcd => write_secrets(&etcds_part(secrets)?),
+        Role::Etcd => write_secrets(&etcd_machine_secrets(secrets)?),
         Role::Worker => {
             let sans = bundle.config.cert_sans().iter().map(ToString::to_string);
             let sans = sans.collect::<Vec<_>>();
-            let mut bare = workers_part(secrets);
-            bare.machine_identity = Some(identity(&authority, &hostname, &sans, now)?);
-            write_secrets(&bare)
+            let mut worker_subset = worker_secrets(secrets);
+            worker_subset.machine_identity =
+                Some(issue_worker_identity(&machine_ca, &hostname, &sans, now)?);
+            write_secrets(&worker_subset)
         }
     };
     let documents = NodeDocuments {
         hostname,
         role,
         config,
-        secrets: part,
+        secrets: role_secrets,
     };
-    let stream = documents.stream();
-    crate::read(stream.expose().as_bytes()).map_err(refused(&documents.hostname))?;
+    let stream = documents.to_yaml_stream();
+    crate::read(stream.expose().as_bytes()).map_err(invalid_config(&documents.hostname))?;
     Ok(documents)
 }

@@ -9,19 +9,19 @@
 //! `document`), `rules` validates the values and their combinations, and `machine` holds the
 //! validated config.
 
-mod agreement;
 mod bundle;
 pub mod checks;
+mod consistency;
 mod document;
 mod encoding;
 mod extras;
 pub mod foreign_files;
 mod foreign_names;
 pub mod generate;
+pub mod installer_data;
 mod machine;
-pub mod medium;
 mod merge;
-mod other_minor;
+mod minor_upgrade;
 mod path;
 mod pattern;
 mod problem;
@@ -45,30 +45,32 @@ mod warnings;
 mod write;
 mod yaml;
 
-pub use agreement::{clashes, disagreements};
-pub use bundle::Bundle;
-pub use encoding::decoded;
+pub use bundle::ConfigBundle;
+pub use consistency::{duplicate_identifiers, mismatched_settings};
+pub use encoding::decode_to_utf8;
 pub use ipnet::IpNet;
 pub use machine::MachineConfig;
-pub use other_minor::problems_with;
-pub use problem::{Fault, Problem, Problems};
-pub use read::{LARGEST, holds_secrets_alone, read, read_secrets, read_stored};
+pub use minor_upgrade::minor_upgrade_problems;
+pub use problem::{Problem, Problems, ValueError};
+pub use read::{MAX_CONFIG_SIZE, has_only_secrets, read, read_secrets, read_stored};
 pub use redacted::without_redacted_secrets;
 pub use reference::reference_markdown;
-pub use rules::{ETCD_GATES, RemovedApi, go_duration, is_label_value, removed_apis};
+pub use rules::{ETCD_FEATURE_GATES, RemovedApi, is_label_value, parse_go_duration, removed_apis};
 pub use schema::json_schema;
-pub use scrubber::Scrubber;
+pub use scrubber::SecretScrubber;
 pub use secrets::{
-    CaPair, ClusterSecrets, EncryptionKeys, EtcdClient, MACHINE_GROUP, MachineIdentity,
-    RegistryClient, ServiceAccount, User,
+    CaPair, ClusterSecrets, EncryptionKeys, ExternalEtcdCredentials, MACHINE_GROUP,
+    MachineIdentity, RegistryCredentials, ServiceAccountKeyPair, UserCredentials,
 };
 pub use seed_network::{is_seed_network, read_seed_network};
 pub use types::{
-    Arg, BackupStore, Bond, BondMode, Cidr, Component, ComponentSource, Containerd, DataVolume,
-    DiskSelector, DiskSize, EMBEDDED_IMAGE, Endpoint, EtcdBackup, EtcdRunAs, Firewall, Hardware,
-    HashPolicy, HostVolume, Hostname, ImageVersions, Ingress, Interface, InterfaceSelector,
-    Kubelet, KubernetesVersion, LacpRate, Made, Mirror, Network, NetworkAddon, OutgoingProxy,
-    PROGRAM_FILES, PathType, Program, Proxy, ProxyMode, Registry, Role, Route, RoutingRule, San,
-    Syslog, Taint, TaintEffect, Transport, VirtualIp, WORKER_ROLE, is_system_partition,
+    Arg, BackupStore, Bond, BondMode, COMPONENT_FILES_DIR, Cidr, ComponentKind, ComponentSettings,
+    ComponentSource, ContainerdSettings, DataVolume, DiskSelector, DiskSize, EMBEDDED_IMAGE,
+    Endpoint, EtcdBackupSettings, EtcdRunAs, FirewallSettings, HardwareSettings, HashPolicy,
+    HostVolume, Hostname, ImageVersions, IngressRule, Interface, InterfaceSelector,
+    KubeProxySettings, KubeletSettings, KubernetesVersion, LacpRate, NetworkAddon, NetworkSettings,
+    OutgoingProxy, PathType, ProxyMode, RegistryMirror, RegistryTlsSettings, Role, Route,
+    RoutingRule, SubjectAltName, SyslogSettings, Taint, TaintEffect, Transport, VirtualIp,
+    VirtualLink, WORKER_ROLE_LABEL, is_system_partition,
 };
-pub use warnings::{members as members_warning, warnings};
+pub use warnings::{etcd_size_warning, warnings};

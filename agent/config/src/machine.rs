@@ -8,9 +8,10 @@ use std::time::Duration;
 use ipnet::IpNet;
 
 use crate::types::{
-    Cidr, Component, ComponentSource, Containerd, DataVolume, DiskSelector, Endpoint, EtcdBackup,
-    EtcdRunAs, Hardware, Hostname, ImageVersions, Kubelet, KubernetesVersion, Network,
-    NetworkAddon, OutgoingProxy, Proxy, Role, San, Syslog, VirtualIp,
+    Cidr, ComponentSettings, ComponentSource, ContainerdSettings, DataVolume, DiskSelector,
+    Endpoint, EtcdBackupSettings, EtcdRunAs, HardwareSettings, Hostname, ImageVersions,
+    KubeProxySettings, KubeletSettings, KubernetesVersion, NetworkAddon, NetworkSettings,
+    OutgoingProxy, Role, SubjectAltName, SyslogSettings, VirtualIp,
 };
 
 /// The validated desired state of one machine. Only [`crate::read`] creates it.
@@ -20,19 +21,19 @@ pub struct MachineConfig {
     pub(crate) hostname: Hostname,
     pub(crate) install_disk: DiskSelector,
     pub(crate) volumes: Vec<DataVolume>,
-    pub(crate) network: Network,
+    pub(crate) network: NetworkSettings,
     pub(crate) node_ip_subnets: Vec<Cidr>,
-    pub(crate) kubelet: Kubelet,
-    pub(crate) containerd: Containerd,
+    pub(crate) kubelet: KubeletSettings,
+    pub(crate) containerd: ContainerdSettings,
     pub(crate) trusted_cas: Vec<String>,
     pub(crate) release_keys: Vec<String>,
     pub(crate) outgoing_proxy: Option<OutgoingProxy>,
-    pub(crate) syslog: Option<Syslog>,
+    pub(crate) syslog: Option<SyslogSettings>,
     pub(crate) sysctls: BTreeMap<String, String>,
     pub(crate) kernel_modules: Vec<String>,
     pub(crate) module_parameters: BTreeMap<String, String>,
-    pub(crate) hardware: Hardware,
-    pub(crate) cert_sans: Vec<San>,
+    pub(crate) hardware: HardwareSettings,
+    pub(crate) cert_sans: Vec<SubjectAltName>,
     pub(crate) cluster_name: String,
     pub(crate) cluster_id: String,
     pub(crate) control_plane_endpoint: Endpoint,
@@ -41,22 +42,22 @@ pub struct MachineConfig {
     pub(crate) node_load_balancer: bool,
     pub(crate) start_timeout: Duration,
     pub(crate) kubernetes_version: KubernetesVersion,
-    pub(crate) any_patch: bool,
+    pub(crate) allows_any_patch: bool,
     pub(crate) image_version: Option<ImageVersions>,
     pub(crate) pod_subnets: Vec<IpNet>,
     pub(crate) service_subnets: Vec<IpNet>,
     pub(crate) dns_domain: String,
-    pub(crate) api_server: Component,
-    pub(crate) controller_manager: Component,
-    pub(crate) scheduler: Component,
-    pub(crate) etcd: Component,
+    pub(crate) api_server: ComponentSettings,
+    pub(crate) controller_manager: ComponentSettings,
+    pub(crate) scheduler: ComponentSettings,
+    pub(crate) etcd: ComponentSettings,
     pub(crate) etcd_run_as: EtcdRunAs,
     pub(crate) external_etcd: Option<Vec<Endpoint>>,
     pub(crate) etcd_members: Option<Vec<IpAddr>>,
-    pub(crate) etcd_backup: Option<EtcdBackup>,
+    pub(crate) etcd_backup: Option<EtcdBackupSettings>,
     pub(crate) network_addon: NetworkAddon,
     pub(crate) dns: bool,
-    pub(crate) proxy: Proxy,
+    pub(crate) proxy: KubeProxySettings,
     pub(crate) extra_manifests: Vec<String>,
     pub(crate) component_source: ComponentSource,
     pub(crate) allow_scheduling_on_control_planes: bool,
@@ -89,7 +90,7 @@ impl MachineConfig {
 
     /// The network settings: interfaces, DNS, time servers and firewall.
     #[must_use]
-    pub fn network(&self) -> &Network {
+    pub fn network(&self) -> &NetworkSettings {
         &self.network
     }
 
@@ -103,7 +104,7 @@ impl MachineConfig {
     /// Whether an address is in one of the node IP subnets. Always true if no subnets are
     /// configured.
     #[must_use]
-    pub fn node_ip_allowed(&self, address: IpAddr) -> bool {
+    pub fn is_allowed_node_ip(&self, address: IpAddr) -> bool {
         self.node_ip_subnets.is_empty()
             || self
                 .node_ip_subnets
@@ -113,13 +114,13 @@ impl MachineConfig {
 
     /// The user's settings for kubelet.
     #[must_use]
-    pub fn kubelet(&self) -> &Kubelet {
+    pub fn kubelet(&self) -> &KubeletSettings {
         &self.kubelet
     }
 
     /// The user's settings for containerd.
     #[must_use]
-    pub fn containerd(&self) -> &Containerd {
+    pub fn containerd(&self) -> &ContainerdSettings {
         &self.containerd
     }
 
@@ -161,19 +162,19 @@ impl MachineConfig {
 
     /// The syslog server to which the machine's logs are forwarded.
     #[must_use]
-    pub fn syslog(&self) -> Option<&Syslog> {
+    pub fn syslog(&self) -> Option<&SyslogSettings> {
         self.syslog.as_ref()
     }
 
     /// Kernel arguments, udev rules, and the watchdog, swap and iSCSI settings.
     #[must_use]
-    pub fn hardware(&self) -> &Hardware {
+    pub fn hardware(&self) -> &HardwareSettings {
         &self.hardware
     }
 
     /// Extra SANs for the machine API's certificate.
     #[must_use]
-    pub fn cert_sans(&self) -> &[San] {
+    pub fn cert_sans(&self) -> &[SubjectAltName] {
         &self.cert_sans
     }
 
@@ -203,20 +204,20 @@ impl MachineConfig {
 
     /// Returns the virtual IP addresses: none, one, or one per address family.
     pub fn virtual_ips(&self) -> impl Iterator<Item = IpAddr> + use<> {
-        let both = |wish: &VirtualIp| [Some(wish.address), wish.second];
+        let both = |vip: &VirtualIp| [Some(vip.address), vip.second];
         let both = self.virtual_ip.as_ref().map(both);
         both.into_iter().flatten().flatten()
     }
 
     /// Whether this node runs a local load balancer for the API servers.
     #[must_use]
-    pub fn node_load_balancer(&self) -> bool {
+    pub fn has_node_load_balancer(&self) -> bool {
         self.node_load_balancer
     }
 
     /// How long a control plane pod may take to start.
     #[must_use]
-    pub fn start_timeout(&self) -> Duration {
+    pub fn control_plane_start_timeout(&self) -> Duration {
         self.start_timeout
     }
 
@@ -224,9 +225,9 @@ impl MachineConfig {
     /// override the configured version, because OS and Kubernetes upgrades do not change the
     /// config.
     #[must_use]
-    pub fn on_image(self, runs: ImageVersions) -> Self {
+    pub fn with_image_versions(self, running: ImageVersions) -> Self {
         Self {
-            image_version: Some(runs),
+            image_version: Some(running),
             ..self
         }
     }
@@ -247,31 +248,31 @@ impl MachineConfig {
     /// Whether `version` matches the configured Kubernetes version. If the config gives only a
     /// minor version, any of its patch versions matches.
     #[must_use]
-    pub fn wants_version(&self, version: KubernetesVersion) -> bool {
+    pub fn matches_kubernetes_version(&self, version: KubernetesVersion) -> bool {
         let minors = (self.kubernetes_version.minor(), version.minor());
-        self.kubernetes_version == version || (self.any_patch && minors.0 == minors.1)
+        self.kubernetes_version == version || (self.allows_any_patch && minors.0 == minors.1)
     }
 
     /// The Kubernetes version of the controllers and add-ons. This is the configured version,
     /// unless [`MachineConfig::with_image_versions`] has overridden it.
     #[must_use]
     pub fn kubernetes_version(&self) -> &KubernetesVersion {
-        let runs = self.image_version.as_ref();
-        runs.map_or(&self.kubernetes_version, |runs| &runs.controllers)
+        let running = self.image_version.as_ref();
+        running.map_or(&self.kubernetes_version, |running| &running.controllers)
     }
 
     /// The version of this machine's API server, which is upgraded before the other components.
     #[must_use]
     pub fn api_server_version(&self) -> KubernetesVersion {
         self.image_version
-            .map_or(self.kubernetes_version, |runs| runs.api_server)
+            .map_or(self.kubernetes_version, |running| running.api_server)
     }
 
     /// The version of this machine's kubelet.
     #[must_use]
     pub fn kubelet_version(&self) -> KubernetesVersion {
         self.image_version
-            .map_or(self.kubernetes_version, |runs| runs.kubelet)
+            .map_or(self.kubernetes_version, |running| running.kubelet)
     }
 
     /// One pod subnet, or two of different address families with the preferred family first.
@@ -294,25 +295,25 @@ impl MachineConfig {
 
     /// The user's settings for kube-apiserver.
     #[must_use]
-    pub fn api_server(&self) -> &Component {
+    pub fn api_server(&self) -> &ComponentSettings {
         &self.api_server
     }
 
     /// The user's settings for kube-controller-manager.
     #[must_use]
-    pub fn controller_manager(&self) -> &Component {
+    pub fn controller_manager(&self) -> &ComponentSettings {
         &self.controller_manager
     }
 
     /// The user's settings for kube-scheduler.
     #[must_use]
-    pub fn scheduler(&self) -> &Component {
+    pub fn scheduler(&self) -> &ComponentSettings {
         &self.scheduler
     }
 
     /// The user's settings for etcd.
     #[must_use]
-    pub fn etcd(&self) -> &Component {
+    pub fn etcd(&self) -> &ComponentSettings {
         &self.etcd
     }
 
@@ -342,7 +343,7 @@ impl MachineConfig {
 
     /// The settings for automatic etcd backups, or `None` if they are off.
     #[must_use]
-    pub fn etcd_backup(&self) -> Option<&EtcdBackup> {
+    pub fn etcd_backup(&self) -> Option<&EtcdBackupSettings> {
         self.etcd_backup.as_ref()
     }
 
@@ -358,7 +359,7 @@ impl MachineConfig {
 
     /// Whether this is a control plane that uses an external etcd or dedicated etcd machines.
     #[must_use]
-    pub fn etcd_is_elsewhere(&self) -> bool {
+    pub fn uses_remote_etcd(&self) -> bool {
         self.role.is_control_plane() && !self.has_etcd_member()
     }
 
@@ -376,7 +377,7 @@ impl MachineConfig {
 
     /// The settings for kube-proxy.
     #[must_use]
-    pub fn proxy(&self) -> &Proxy {
+    pub fn proxy(&self) -> &KubeProxySettings {
         &self.proxy
     }
 

@@ -4,7 +4,7 @@ use std::fmt;
 
 /// One segment of a path in a document.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub enum Step {
+pub enum DocumentPathSegment {
     /// A field of a mapping.
     Key(String),
     /// A zero-based index into a list.
@@ -13,9 +13,9 @@ pub enum Step {
 
 /// The path from a document's root to one value.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Default)]
-pub struct Path(Vec<Step>);
+pub struct DocumentPath(Vec<DocumentPathSegment>);
 
-impl Path {
+impl DocumentPath {
     /// Returns the empty path, which refers to the whole document.
     pub fn root() -> Self {
         Self::default()
@@ -23,51 +23,51 @@ impl Path {
 
     /// Returns this path extended by a field name.
     pub fn key(&self, key: &str) -> Self {
-        self.with(Step::Key(key.to_owned()))
+        self.with_segment(DocumentPathSegment::Key(key.to_owned()))
     }
 
     /// Returns this path extended by a list index.
     pub fn index(&self, index: usize) -> Self {
-        self.with(Step::Index(index))
+        self.with_segment(DocumentPathSegment::Index(index))
     }
 
     /// Returns the path's segments, starting at the root.
-    pub fn steps(&self) -> &[Step] {
+    pub fn segments(&self) -> &[DocumentPathSegment] {
         &self.0
     }
 
     /// Returns all ancestors of this path, starting at the root, and then the path itself.
-    pub fn prefixes(&self) -> impl Iterator<Item = Path> + '_ {
+    pub fn prefixes(&self) -> impl Iterator<Item = DocumentPath> + '_ {
         (0..=self.0.len()).map(|length| Self(self.0[..length].to_vec()))
     }
 
-    fn with(&self, step: Step) -> Self {
-        let mut steps = Vec::with_capacity(self.0.len() + 1);
-        steps.extend_from_slice(&self.0);
-        steps.push(step);
-        Self(steps)
+    fn with_segment(&self, segment: DocumentPathSegment) -> Self {
+        let mut segments = Vec::with_capacity(self.0.len() + 1);
+        segments.extend_from_slice(&self.0);
+        segments.push(segment);
+        Self(segments)
     }
 }
 
-impl fmt::Display for Path {
+impl fmt::Display for DocumentPath {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (index, step) in self.0.iter().enumerate() {
-            match step {
-                Step::Index(position) => write!(f, "[{position}]")?,
-                Step::Key(key) if is_word(key) => {
+        for (index, segment) in self.0.iter().enumerate() {
+            match segment {
+                DocumentPathSegment::Index(position) => write!(f, "[{position}]")?,
+                DocumentPathSegment::Key(key) if is_plain_key(key) => {
                     if index > 0 {
                         f.write_str(".")?;
                     }
                     f.write_str(key)?;
                 }
-                Step::Key(key) => write!(f, "[{}]", quote(key))?,
+                DocumentPathSegment::Key(key) => write!(f, "[{}]", quote(key))?,
             }
         }
         Ok(())
     }
 }
 
-fn is_word(key: &str) -> bool {
+fn is_plain_key(key: &str) -> bool {
     !key.is_empty()
         && key.len() <= 60
         && key
@@ -78,13 +78,13 @@ fn is_word(key: &str) -> bool {
 /// Quotes user input for a message. Escapes control characters and truncates the text to 60
 /// characters.
 pub fn quote(text: &str) -> String {
-    const LONGEST: usize = 60;
+    const MAX_CHARS: usize = 60;
     let mut shown: String = text
         .chars()
-        .take(LONGEST)
+        .take(MAX_CHARS)
         .flat_map(char::escape_debug)
         .collect();
-    if text.chars().nth(LONGEST).is_some() {
+    if text.chars().nth(MAX_CHARS).is_some() {
         shown.push('…');
     }
     format!("\"{shown}\"")
@@ -95,13 +95,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn reads_like_a_field() {
-        let path = Path::root()
+    fn formats_field_paths_with_dots_indexes_and_quoted_keys() {
+        let path = DocumentPath::root()
             .key("machine")
             .key("sysctls")
             .key("net.core.somaxconn");
         assert_eq!(path.to_string(), "machine.sysctls[\"net.core.somaxconn\"]");
-        let path = Path::root()
+        let path = DocumentPath::root()
             .key("network")
             .key("interfaces")
             .index(2)
@@ -110,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn quotes_briefly_and_without_control_characters() {
+    fn quote_truncates_long_values_and_escapes_control_characters() {
         assert_eq!(quote("a\u{1b}[31m\n"), "\"a\\u{1b}[31m\\n\"");
         assert!(quote(&"x".repeat(500)).chars().count() < 70);
     }

@@ -1,11 +1,11 @@
 //! Glob matching with the wildcards `*` and `?`.
 
 /// Whether `name` matches a glob pattern. Uses backtracking, so both inputs must be short.
-pub(crate) fn matches(pattern: &[u8], name: &[u8]) -> bool {
+pub(crate) fn glob_matches(pattern: &[u8], name: &[u8]) -> bool {
     match (pattern, name) {
-        ([b'*', rest @ ..], _) => (0..=name.len()).any(|at| matches(rest, &name[at..])),
-        ([b'?', rest @ ..], [_, name @ ..]) => matches(rest, name),
-        ([a, rest @ ..], [b, name @ ..]) => a == b && matches(rest, name),
+        ([b'*', rest @ ..], _) => (0..=name.len()).any(|at| glob_matches(rest, &name[at..])),
+        ([b'?', rest @ ..], [_, name @ ..]) => glob_matches(rest, name),
+        ([a, rest @ ..], [b, name @ ..]) => a == b && glob_matches(rest, name),
         ([], name) => name.is_empty(),
         _ => false,
     }
@@ -14,7 +14,7 @@ pub(crate) fn matches(pattern: &[u8], name: &[u8]) -> bool {
 #[cfg(test)]
 mod tests {
     #[test]
-    fn patterns_match_as_in_a_shell() {
+    fn wildcard_patterns_match_like_shell_globs() {
         for (pattern, name, expected) in [
             ("eth*", "eth0", true),
             ("*", "anything", true),
@@ -24,7 +24,7 @@ mod tests {
             ("eth", "eth0", false),
             ("eth?", "eth", false),
         ] {
-            let matched = super::matches(pattern.as_bytes(), name.as_bytes());
+            let matched = super::glob_matches(pattern.as_bytes(), name.as_bytes());
             assert_eq!(matched, expected, "{pattern} {name}");
         }
     }

@@ -45,22 +45,25 @@ pub struct Problems(Vec<Problem>);
 impl Problems {
     /// The maximum number of problems that are listed. A megabyte of garbage can have tens of
     /// thousands, so a final entry reports how many were omitted.
-    pub const MOST: usize = 200;
+    pub const MAX_LISTED: usize = 200;
 
     /// Sorts, deduplicates and truncates the problems. `unrecorded` is the number of further
     /// problems that were only counted.
-    pub(crate) fn new(mut problems: Vec<Problem>, uncounted: usize) -> Self {
-        debug_assert!(!problems.is_empty(), "a validation failure must have at least one problem");
+    pub(crate) fn new(mut problems: Vec<Problem>, unrecorded: usize) -> Self {
+        debug_assert!(
+            !problems.is_empty(),
+            "a validation failure must have at least one problem"
+        );
         problems.sort();
         problems.dedup();
-        let left_out = problems.len().saturating_sub(Self::MOST) + uncounted;
-        if left_out > 0 {
-            problems.truncate(Self::MOST);
+        let omitted = problems.len().saturating_sub(Self::MAX_LISTED) + unrecorded;
+        if omitted > 0 {
+            problems.truncate(Self::MAX_LISTED);
             problems.push(Problem {
                 line: 0,
                 column: 0,
                 path: String::new(),
-                message: format!("{left_out} more problems are not listed"),
+                message: format!("{omitted} more problems are not listed"),
                 hint: None,
                 conflicts_with_pod_subnet: false,
             });
@@ -68,7 +71,7 @@ impl Problems {
         Self(problems)
     }
 
-    pub(crate) fn whole_input(message: impl Into<String>, hint: impl Into<String>) -> Self {
+    pub(crate) fn for_whole_input(message: impl Into<String>, hint: impl Into<String>) -> Self {
         Self(vec![Problem {
             line: 0,
             column: 0,
@@ -82,7 +85,7 @@ impl Problems {
     /// Clears the line and column numbers. Use this for generated text that the user has never
     /// seen.
     #[must_use]
-    pub fn without_places(mut self) -> Self {
+    pub fn without_positions(mut self) -> Self {
         for problem in &mut self.0 {
             (problem.line, problem.column) = (0, 0);
         }
@@ -90,8 +93,8 @@ impl Problems {
     }
 
     /// Applies `edit` to each problem.
-    pub(crate) fn told_by(mut self, tell: impl Fn(&mut Problem)) -> Self {
-        self.0.iter_mut().for_each(tell);
+    pub(crate) fn edit_each(mut self, edit: impl Fn(&mut Problem)) -> Self {
+        self.0.iter_mut().for_each(edit);
         self
     }
 
@@ -101,7 +104,10 @@ impl Problems {
 
     /// Returns the number of listed problems.
     #[must_use]
-    #[allow(clippy::len_without_is_empty, reason = "the list of problems is never empty")]
+    #[allow(
+        clippy::len_without_is_empty,
+        reason = "the list of problems is never empty"
+    )]
     pub fn len(&self) -> usize {
         self.0.len()
     }
@@ -142,7 +148,7 @@ impl<'a> IntoIterator for &'a Problems {
 /// A validation error for one value, without the value's path or position.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{message}{}", hint.as_ref().map(|hint| format!(" ({hint})")).unwrap_or_default())]
-pub struct Fault {
+pub struct ValueError {
     /// The error message, which is printed after the value's path.
     pub message: String,
     /// A suggestion for fixing the value.
@@ -151,7 +157,7 @@ pub struct Fault {
     pub conflicts_with_pod_subnet: bool,
 }
 
-impl Fault {
+impl ValueError {
     /// Creates an error without a hint.
     pub fn new(message: impl Into<String>) -> Self {
         Self {
@@ -162,7 +168,7 @@ impl Fault {
     }
 
     /// Marks the error as a conflict with the pod subnet.
-    pub(crate) fn about_pod_subnet(mut self) -> Self {
+    pub(crate) fn with_pod_subnet_conflict(mut self) -> Self {
         self.conflicts_with_pod_subnet = true;
         self
     }

@@ -4,31 +4,31 @@
 use machine_pki::REDACTED;
 
 use crate::document::{CLUSTER_SECRETS, MACHINE_CONFIG};
-use crate::path::Path;
-use crate::problem::{Fault, Problem};
-use crate::read::text;
-use crate::report::Report;
-use crate::stream::Stream;
+use crate::path::DocumentPath;
+use crate::problem::{Problem, ValueError};
+use crate::read::checked_text;
+use crate::report::ProblemReport;
+use crate::stream::DocumentStream;
 use crate::structure;
-use crate::yaml::{Body, Node};
+use crate::yaml::{YamlNode, YamlValue};
 
 /// Removes the `ClusterSecrets` document from a stream if all of its secrets are redacted, so that
 /// the machine keeps its current secrets. Line numbers are preserved. Returns `None` for any other
 /// stream.
 #[must_use]
 pub fn without_redacted_secrets(bytes: &[u8]) -> Option<String> {
-    let text = text(bytes).ok()?;
-    let mut stream = Stream::parse(text);
+    let text = checked_text(bytes).ok()?;
+    let mut stream = DocumentStream::parse(text);
     stream.take(MACHINE_CONFIG)?;
     let node = stream.take(CLUSTER_SECRETS)?;
-    if !is_shown(&node, text) {
+    if !is_fully_redacted(&node, text) {
         return None;
     }
     let lines: Vec<_> = text.split_inclusive('\n').collect();
-    let begins = |line: &&str| line.trim_end() == "---" || line.starts_with("--- ");
+    let is_separator = |line: &&str| line.trim_end() == "---" || line.starts_with("--- ");
     let (before, after) = lines.split_at_checked(node.place.line)?;
-    let from = before.iter().rposition(begins).unwrap_or(0);
-    let to = after.iter().position(begins);
+    let from = before.iter().rposition(is_separator).unwrap_or(0);
+    let to = after.iter().position(is_separator);
     let to = to.map_or(lines.len(), |index| node.place.line + index);
     let blank = if to < lines.len() {
         "\n".repeat(to - from)
@@ -39,23 +39,23 @@ pub fn without_redacted_secrets(bytes: &[u8]) -> Option<String> {
 }
 
 /// Whether the document has secrets and all of them are redacted.
-fn is_shown(node: &Node, text: &str) -> bool {
-    let mut report = Report::new(node, true);
-    let secrets = structure::walk(node, CLUSTER_SECRETS, &mut report).secrets;
-    let shown = |range: &std::ops::Range<usize>| {
+fn is_fully_redacted(node: &YamlNode, text: &str) -> bool {
+    let mut report = ProblemReport::new(node, true);
+    let secrets = structure::check_against_schema(node, CLUSTER_SECRETS, &mut report).secrets;
+    let is_redacted = |range: &std::ops::Range<usize>| {
         text.get(range.clone())
             .is_some_and(|text| text.contains(REDACTED))
     };
-    !secrets.is_empty() && secrets.iter().all(shown)
+    !secrets.is_empty() && secrets.iter().all(is_redacted)
 }
 
 /// Returns the problems of a `ClusterSecrets` document in which some or all secrets are redacted.
-pub(crate) fn problems(node: &Node, text: &str) -> Vec<Problem> {
-    let places = places(node);
-    if places.is_empty() {
+pub(crate) fn redacted_secret_problems(node: &YamlNode, text: &str) -> Vec<Problem> {
+    let redacted_values = find_redacted(node);
+    if redacted_values.is_empty() {
         return Vec::new();
     }
-    let problem = |node: &Node, path: &Path, message: &str, hint: &str| Problem {
+    let problem = |node: &YamlNode, path: &DocumentPath, message: &str, hint: &str| Problem {
         line: node.place.line,
         column: node.place.column,
         path: path.to_string(),
@@ -63,46 +63,48 @@ pub(crate) fn problems(node: &Node, text: &str) -> Vec<Problem> {
         hint: Some(hint.to_owned()),
         conflicts_with_pod_subnet: false,
     };
-    if is_shown(node, text) {
+    if is_fully_redacted(node, text) {
         let hint = "omit this document to keep the machine's current secrets; a new machine needs the real cluster secrets";
         return vec![problem(
             node,
-            &Path::root(),
+            &DocumentPath::root(),
             "all secrets in this document are redacted",
             hint,
         )];
     }
     let hint = "replace it with the real secret, or omit this document to keep the machine's current secrets";
-    let each = places.iter();
+    let each = redacted_values.iter();
     each.map(|(path, node)| problem(node, path, "the secret is redacted", hint))
         .collect()
 }
 
 /// Reports each value of a `MachineConfig` that contains `<redacted>`, such as a manifest with a
 /// Secret.
-pub(crate) fn report(node: &Node, report: &mut Report<'_>) {
-    for (path, _) in places(node) {
-        let fault = Fault::new(format!("contains {REDACTED}, the placeholder for a hidden secret"));
-        report.later(&path, fault.hint("restore the original value"));
+pub(crate) fn report_redacted_values(node: &YamlNode, report: &mut ProblemReport<'_>) {
+    for (path, _) in find_redacted(node) {
+        let error = ValueError::new(format!(
+            "contains {REDACTED}, the placeholder for a hidden secret"
+        ));
+        report.reject_unless_stored(&path, error.hint("restore the original value"));
     }
 }
 
 /// Returns the scalars that contain `<redacted>`, with their paths.
-fn places(node: &Node) -> Vec<(Path, &Node)> {
+fn find_redacted(node: &YamlNode) -> Vec<(DocumentPath, &YamlNode)> {
     let mut found = Vec::new();
-    let mut left = vec![(Path::root(), node)];
-    while let Some((path, node)) = left.pop() {
+    let mut pending = vec![(DocumentPath::root(), node)];
+    while let Some((path, node)) = pending.pop() {
         match &node.body {
-            Body::Scalar { text, .. } if text.contains(REDACTED) => found.push((path, node)),
-            Body::Scalar { .. } | Body::Refused => {}
-            Body::List(entries) => {
+            YamlValue::Scalar { text, .. } if text.contains(REDACTED) => found.push((path, node)),
+            YamlValue::Scalar { .. } | YamlValue::Unsupported => {}
+            YamlValue::List(entries) => {
                 let entries = entries.iter().enumerate().rev();
-                left.extend(entries.map(|(index, node)| (path.index(index), node)));
+                pending.extend(entries.map(|(index, node)| (path.index(index), node)));
             }
-            Body::Map(entries) => {
+            YamlValue::Map(entries) => {
                 let entries = entries.iter().rev();
                 let entries = entries.filter_map(|(key, node)| Some((key.text.as_ref()?, node)));
-                left.extend(entries.map(|(key, node)| (path.key(key), node)));
+                pending.extend(entries.map(|(key, node)| (path.key(key), node)));
             }
         }
     }
@@ -121,7 +123,7 @@ mod tests {
     /// section.
     fn config(more: &str) -> String {
         let now = SystemTime::now();
-        let secrets = generate::secrets(now).unwrap();
+        let secrets = generate::new_secrets(now).unwrap();
         let secrets = crate::read_secrets(secrets.expose().as_bytes()).unwrap();
         let node = NodeDescription {
             hostname: "cp1".to_owned(),
@@ -134,26 +136,28 @@ mod tests {
             nodes: vec![node],
             ..ClusterDescription::default()
         };
-        let made = generate::documents(&cluster, &secrets, now).unwrap();
-        let config = made[0]
+        let generated = generate::node_documents(&cluster, &secrets, now).unwrap();
+        let config = generated[0]
             .config
             .replacen("cluster:\n", &format!("cluster:\n{more}"), 1);
-        format!("{config}---\n{}", made[0].secrets.expose())
+        format!("{config}---\n{}", generated[0].secrets.expose())
     }
 
     #[test]
-    fn what_a_machine_shows_is_taken_again_without_its_secrets() {
+    fn redacted_config_is_accepted_after_dropping_its_secrets_document() {
         let whole = read(config("").as_bytes()).unwrap();
         let shown = whole.redacted();
         let (machine, secrets) = shown.split_once("\n---\n").unwrap();
         // The two documents may come in either order. The config keeps its line numbers, so that
         // errors point to the right line.
         for text in [shown.clone(), format!("{secrets}\n---\n{machine}\n")] {
-            let refused = read(text.as_bytes()).unwrap_err();
-            assert_eq!(refused.iter().count(), 1, "{refused}");
+            let problems = read(text.as_bytes()).unwrap_err();
+            assert_eq!(problems.iter().count(), 1, "{problems}");
             assert!(
-                refused.to_string().contains("all secrets in this document are redacted"),
-                "{refused}"
+                problems
+                    .to_string()
+                    .contains("all secrets in this document are redacted"),
+                "{problems}"
             );
             let kept = without_redacted_secrets(text.as_bytes()).unwrap();
             let bundle = read(kept.as_bytes()).unwrap();
@@ -169,18 +173,18 @@ mod tests {
     }
 
     #[test]
-    fn what_stands_for_a_secret_never_replaces_one() {
+    fn redaction_placeholder_is_never_accepted_as_a_secret() {
         let secret = "  extraManifests:\n  - |\n    apiVersion: v1\n    kind: Secret\n    metadata: {name: a, namespace: b}\n    \
                       stringData: {password: correct-horse}\n";
         let whole = config(secret);
         let shown = read(whole.as_bytes()).unwrap().redacted();
         assert!(!shown.contains("correct-horse"));
         let kept = without_redacted_secrets(shown.as_bytes()).unwrap();
-        let refused = read(kept.as_bytes()).unwrap_err().to_string();
+        let problems = read(kept.as_bytes()).unwrap_err().to_string();
         assert!(
-            refused.contains("cluster.extraManifests[0]")
-                && refused.contains("the placeholder for a hidden secret"),
-            "{refused}"
+            problems.contains("cluster.extraManifests[0]")
+                && problems.contains("the placeholder for a hidden secret"),
+            "{problems}"
         );
 
         // A document that mixes real and redacted secrets is rejected, not dropped.
@@ -196,11 +200,13 @@ mod tests {
         let some = some.collect::<Vec<_>>().join("\n");
         assert!(some.contains(token) && some.starts_with(machine));
         assert_eq!(without_redacted_secrets(some.as_bytes()), None);
-        let refused = read(some.as_bytes()).unwrap_err();
-        assert_eq!(refused.iter().count(), 1, "{refused}");
+        let problems = read(some.as_bytes()).unwrap_err();
+        assert_eq!(problems.iter().count(), 1, "{problems}");
         assert!(
-            refused.to_string().contains("encryptionKey: the secret is redacted"),
-            "{refused}"
+            problems
+                .to_string()
+                .contains("encryptionKey: the secret is redacted"),
+            "{problems}"
         );
     }
 }

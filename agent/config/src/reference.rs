@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 use serde_json::Value;
 
 use crate::document::{CLUSTER_SECRETS, MACHINE_CONFIG};
-use crate::schema::{definitions, resolve, words};
+use crate::schema::{definitions, enum_values, resolve_ref};
 
 /// Returns the content of `docs/config-reference.md`, which lists every field with its type,
 /// default and description.
@@ -14,7 +14,7 @@ pub fn reference_markdown() -> String {
     let mut out = String::from(INTRODUCTION);
     for kind in [MACHINE_CONFIG, CLUSTER_SECRETS] {
         let mut sections = Vec::new();
-        collect("", kind, &mut sections);
+        collect_sections("", kind, &mut sections);
         for section in &sections {
             write_section(&mut out, kind, section);
         }
@@ -23,21 +23,24 @@ pub fn reference_markdown() -> String {
 }
 
 /// One table of the reference: a schema definition, and the config paths that use it.
-struct Section {
-    shape: String,
-    places: Vec<String>,
+struct ReferenceSection {
+    definition: String,
+    paths: Vec<String>,
 }
 
 /// Collects a schema definition and all definitions below it, each once, in depth-first order.
-fn collect(path: &str, shape: &str, sections: &mut Vec<Section>) {
-    match sections.iter_mut().find(|section| section.shape == shape) {
-        Some(section) => section.places.push(path.to_owned()),
-        None => sections.push(Section {
-            shape: shape.to_owned(),
-            places: vec![path.to_owned()],
+fn collect_sections(path: &str, definition: &str, sections: &mut Vec<ReferenceSection>) {
+    match sections
+        .iter_mut()
+        .find(|section| section.definition == definition)
+    {
+        Some(section) => section.paths.push(path.to_owned()),
+        None => sections.push(ReferenceSection {
+            definition: definition.to_owned(),
+            paths: vec![path.to_owned()],
         }),
     }
-    for (name, field) in fields(&definitions()[shape]) {
+    for (name, field) in fields(&definitions()[definition]) {
         let below = if path.is_empty() {
             name.clone()
         } else {
@@ -50,12 +53,12 @@ fn collect(path: &str, shape: &str, sections: &mut Vec<Section>) {
         } else {
             (below, field)
         };
-        if resolve(inner).get("properties").is_some()
-            && let Some(shape) = inner.get("$ref").and_then(Value::as_str)
+        if resolve_ref(inner).get("properties").is_some()
+            && let Some(definition) = inner.get("$ref").and_then(Value::as_str)
         {
-            collect(
+            collect_sections(
                 &below,
-                shape.rsplit('/').next().unwrap_or_default(),
+                definition.rsplit('/').next().unwrap_or_default(),
                 sections,
             );
         }
@@ -92,21 +95,21 @@ separated by `---`. What holds everywhere:
 
 ";
 
-fn write_section(out: &mut String, kind: &str, section: &Section) {
-    let schema = &definitions()[&section.shape];
-    let heading = match section.places.as_slice() {
+fn write_section(out: &mut String, kind: &str, section: &ReferenceSection) {
+    let schema = &definitions()[&section.definition];
+    let heading = match section.paths.as_slice() {
         [root] if root.is_empty() => format!("## {kind}"),
         [place] => format!("### {place}"),
-        _ => format!("### {}", section.shape),
+        _ => format!("### {}", section.definition),
     };
     let _ = write!(out, "{heading}\n\n{}\n\n", description(schema));
-    if section.places.len() > 1 {
-        let places: Vec<String> = section
-            .places
+    if section.paths.len() > 1 {
+        let paths: Vec<String> = section
+            .paths
             .iter()
             .map(|place| format!("`{place}`"))
             .collect();
-        let _ = write!(out, "Used at {}.\n\n", places.join(", "));
+        let _ = write!(out, "Used at {}.\n\n", paths.join(", "));
     }
     out.push_str("| field | type | default | meaning |\n|---|---|---|---|\n");
     let required = schema.get("required").and_then(Value::as_array);
@@ -115,7 +118,7 @@ fn write_section(out: &mut String, kind: &str, section: &Section) {
         let default = if needed {
             "required".to_owned()
         } else {
-            default(field)
+            default_text(field)
         };
         let about = description(field).replace('|', "\\|");
         let _ = writeln!(
@@ -131,8 +134,8 @@ fn type_of(field: &Value) -> String {
     if let Some(only) = field.get("const").and_then(Value::as_str) {
         return format!("`{only}`");
     }
-    let inner = resolve(field);
-    if let Some(words) = words(inner) {
+    let inner = resolve_ref(field);
+    if let Some(words) = enum_values(inner) {
         let words: Vec<String> = words.iter().map(|(word, _)| format!("`{word}`")).collect();
         return words.join(", ");
     }
@@ -150,7 +153,7 @@ fn type_of(field: &Value) -> String {
     }
 }
 
-fn default(field: &Value) -> String {
+fn default_text(field: &Value) -> String {
     match field.get("default") {
         Some(Value::String(text)) if !text.is_empty() => format!("`{text}`"),
         Some(value @ (Value::Bool(_) | Value::Number(_))) => format!("`{value}`"),
@@ -160,13 +163,13 @@ fn default(field: &Value) -> String {
 
 /// Returns a field's description on one line, followed by the descriptions of its enum values.
 fn description(field: &Value) -> String {
-    let inner = resolve(field);
+    let inner = resolve_ref(field);
     let own = field
         .get("description")
         .or_else(|| inner.get("description"));
     let own = own.and_then(Value::as_str).unwrap_or_default();
     let mut text = own.split_whitespace().collect::<Vec<_>>().join(" ");
-    for (word, about) in words(inner).unwrap_or_default() {
+    for (word, about) in enum_values(inner).unwrap_or_default() {
         if !about.is_empty() {
             let about = about.split_whitespace().collect::<Vec<_>>().join(" ");
             let _ = write!(text, " `{word}`: {}", lower_first(&about));

@@ -4,116 +4,126 @@
 use std::collections::HashSet;
 use std::str::FromStr;
 
-use crate::path::{Path, Step};
-use crate::problem::{Fault, Problem};
-use crate::yaml::{Body, Node, Place};
+use crate::path::{DocumentPath, DocumentPathSegment};
+use crate::problem::{Problem, ValueError};
+use crate::yaml::{SourcePosition, YamlNode, YamlValue};
 
 /// The validation problems that have been found in one document so far.
-pub(crate) struct Report<'a> {
-    root: &'a Node,
+pub(crate) struct ProblemReport<'a> {
+    root: &'a YamlNode,
     /// Whether a machine has already accepted and stored this document.
     stored: bool,
     problems: Vec<Problem>,
-    left_out: usize,
+    omitted: usize,
     /// Paths whose value was reported and replaced by a placeholder. Later rules skip them, to
     /// avoid errors about the placeholder.
-    broken: HashSet<Path>,
+    invalid: HashSet<DocumentPath>,
     /// The paths in `invalid`, and all of their ancestors.
-    around_broken: HashSet<Path>,
+    invalid_ancestors: HashSet<DocumentPath>,
 }
 
 /// Problems beyond this number are only counted. Finding positions and suggestions for a megabyte
 /// of garbage would take seconds.
-const KEPT: usize = 1000;
+const MAX_RECORDED: usize = 1000;
 
-impl<'a> Report<'a> {
-    pub(crate) fn new(root: &'a Node, stored: bool) -> Self {
+impl<'a> ProblemReport<'a> {
+    pub(crate) fn new(root: &'a YamlNode, stored: bool) -> Self {
         Self {
             root,
             stored,
             problems: Vec::new(),
-            left_out: 0,
-            broken: HashSet::new(),
-            around_broken: HashSet::new(),
+            omitted: 0,
+            invalid: HashSet::new(),
+            invalid_ancestors: HashSet::new(),
         }
     }
 
     /// Returns the recorded problems, and the number of further problems that were only counted.
     pub(crate) fn finish(self) -> (Vec<Problem>, usize) {
-        (self.problems, self.left_out)
+        (self.problems, self.omitted)
     }
 
     /// Whether the limit is reached, so that further problems are only counted.
     pub(crate) fn is_full(&self) -> bool {
-        self.problems.len() >= KEPT
+        self.problems.len() >= MAX_RECORDED
     }
 
     /// Reports an error at the position of the path's value, unless the path is already marked
     /// invalid.
-    pub(crate) fn value(&mut self, path: &Path, fault: Fault) {
-        if self.sound(path) {
-            let place = self.place(path);
-            self.push(place, path, fault);
+    pub(crate) fn reject_value(&mut self, path: &DocumentPath, error: ValueError) {
+        if self.is_valid(path) {
+            let position = self.position_of(path);
+            self.push(position, path, error);
         }
     }
 
     /// Reports an error for a rule that earlier releases did not have. Stored configs are exempt,
     /// so that a new rule never invalidates the config of a running machine.
-    pub(crate) fn later(&mut self, path: &Path, fault: Fault) {
+    pub(crate) fn reject_unless_stored(&mut self, path: &DocumentPath, error: ValueError) {
         if !self.stored {
-            self.wrong(path, fault);
+            self.reject_subtree(path, error);
         }
     }
 
     /// Reports an error at the position of the path's last key, unless the path is already marked
     /// invalid.
-    pub(crate) fn key(&mut self, path: &Path, fault: Fault) {
-        if self.sound(path) {
-            let place = if self.is_full() {
+    pub(crate) fn reject_key(&mut self, path: &DocumentPath, error: ValueError) {
+        if self.is_valid(path) {
+            let position = if self.is_full() {
                 self.root.place
             } else {
                 self.locate(path).0
             };
-            self.push(place, path, fault);
+            self.push(position, path, error);
         }
     }
 
     /// Reports an error at the given position, and suppresses further errors at or below the path.
-    pub(crate) fn broken(&mut self, place: Place, path: &Path, fault: Fault) {
-        self.push(place, path, fault);
-        self.silence(path);
+    pub(crate) fn reject_subtree_at(
+        &mut self,
+        position: SourcePosition,
+        path: &DocumentPath,
+        error: ValueError,
+    ) {
+        self.push(position, path, error);
+        self.mark_invalid(path);
     }
 
     /// Reports an error for a value, and marks the path invalid so that cross-field rules skip it.
-    pub(crate) fn wrong(&mut self, path: &Path, fault: Fault) {
-        self.value(path, fault);
-        self.silence(path);
+    pub(crate) fn reject_subtree(&mut self, path: &DocumentPath, error: ValueError) {
+        self.reject_value(path, error);
+        self.mark_invalid(path);
     }
 
     /// Marks a path invalid without reporting an error, because the error is reported elsewhere.
-    pub(crate) fn silence(&mut self, path: &Path) {
-        if self.broken.insert(path.clone()) {
-            self.around_broken.extend(path.prefixes());
+    pub(crate) fn mark_invalid(&mut self, path: &DocumentPath) {
+        if self.invalid.insert(path.clone()) {
+            self.invalid_ancestors.extend(path.prefixes());
         }
     }
 
-    pub(crate) fn push(&mut self, place: Place, path: &Path, fault: Fault) {
+    pub(crate) fn push(
+        &mut self,
+        position: SourcePosition,
+        path: &DocumentPath,
+        error: ValueError,
+    ) {
         if self.is_full() {
-            self.left_out += 1;
+            self.omitted += 1;
             return;
         }
         self.problems.push(Problem {
-            line: place.line,
-            column: place.column,
+            line: position.line,
+            column: position.column,
             path: path.to_string(),
-            message: fault.message,
-            hint: fault.hint,
-            conflicts_with_pod_subnet: fault.conflicts_with_pod_subnet,
+            message: error.message,
+            hint: error.hint,
+            conflicts_with_pod_subnet: error.conflicts_with_pod_subnet,
         });
     }
 
     /// Returns the source position to show for the value at a path.
-    pub(crate) fn place(&self, path: &Path) -> Place {
+    pub(crate) fn position_of(&self, path: &DocumentPath) -> SourcePosition {
         if self.is_full() {
             self.root.place
         } else {
@@ -122,31 +132,35 @@ impl<'a> Report<'a> {
     }
 
     /// Whether neither the path nor any of its ancestors is marked invalid.
-    pub(crate) fn sound(&self, path: &Path) -> bool {
-        self.broken.is_empty() || !path.prefixes().any(|prefix| self.broken.contains(&prefix))
+    pub(crate) fn is_valid(&self, path: &DocumentPath) -> bool {
+        self.invalid.is_empty() || !path.prefixes().any(|prefix| self.invalid.contains(&prefix))
     }
 
     /// Whether the path, its ancestors and everything below it are valid. Cross-field rules check
     /// this first.
-    pub(crate) fn whole(&self, path: &Path) -> bool {
-        self.sound(path) && !self.around_broken.contains(path)
+    pub(crate) fn is_subtree_valid(&self, path: &DocumentPath) -> bool {
+        self.is_valid(path) && !self.invalid_ancestors.contains(path)
     }
 
     /// Parses the text of the value at a path. On failure, reports the error and returns `None`.
-    pub(crate) fn parse<T: FromStr<Err = Fault>>(&mut self, path: &Path, text: &str) -> Option<T> {
+    pub(crate) fn parse<T: FromStr<Err = ValueError>>(
+        &mut self,
+        path: &DocumentPath,
+        text: &str,
+    ) -> Option<T> {
         match text.parse() {
             Ok(value) => Some(value),
-            Err(fault) => {
-                self.value(path, fault);
+            Err(error) => {
+                self.reject_value(path, error);
                 None
             }
         }
     }
 
     /// Parses each entry of a list. Invalid entries are reported and omitted from the result.
-    pub(crate) fn parse_all<T: FromStr<Err = Fault>>(
+    pub(crate) fn parse_all<T: FromStr<Err = ValueError>>(
         &mut self,
-        path: &Path,
+        path: &DocumentPath,
         texts: &[String],
     ) -> Vec<T> {
         let each = texts.iter().enumerate();
@@ -156,12 +170,12 @@ impl<'a> Report<'a> {
 
     /// Returns the source positions of the key and the value at a path. For a missing field,
     /// returns the position of its closest ancestor.
-    fn locate(&self, path: &Path) -> (Place, Place) {
+    fn locate(&self, path: &DocumentPath) -> (SourcePosition, SourcePosition) {
         let mut node = self.root;
         let mut found = (node.place, node.place);
-        for (number, step) in path.steps().iter().enumerate() {
+        for (number, step) in path.segments().iter().enumerate() {
             match (&node.body, step) {
-                (Body::Map(entries), Step::Key(key)) => {
+                (YamlValue::Map(entries), DocumentPathSegment::Key(key)) => {
                     let Some((key, next)) =
                         entries.iter().find(|(k, _)| k.text.as_ref() == Some(key))
                     else {
@@ -170,13 +184,13 @@ impl<'a> Report<'a> {
                     // For a mapping or list, point at its key. Its own position is that of its
                     // first entry, or after the key if it is empty.
                     let value = match &next.body {
-                        Body::Map(_) | Body::List(_) => key.place,
+                        YamlValue::Map(_) | YamlValue::List(_) => key.place,
                         _ => next.place,
                     };
                     found = (key.place, value);
                     node = next;
                 }
-                (Body::List(entries), Step::Index(index)) => {
+                (YamlValue::List(entries), DocumentPathSegment::Index(index)) => {
                     let Some(next) = entries.get(*index) else {
                         return (found.0, found.0);
                     };
@@ -184,14 +198,14 @@ impl<'a> Report<'a> {
                     node = next;
                 }
                 // A list that was written as a mapping of names to values.
-                (Body::Map(entries), Step::Index(index)) => {
+                (YamlValue::Map(entries), DocumentPathSegment::Index(index)) => {
                     let Some((key, next)) = entries.get(*index) else {
                         return (found.0, found.0);
                     };
-                    let value =
-                        path.steps().get(number + 1) == Some(&Step::Key("value".to_owned()));
-                    let place = if value { next.place } else { key.place };
-                    return (place, place);
+                    let value = path.segments().get(number + 1)
+                        == Some(&DocumentPathSegment::Key("value".to_owned()));
+                    let position = if value { next.place } else { key.place };
+                    return (position, position);
                 }
                 _ => return (found.0, found.0),
             }

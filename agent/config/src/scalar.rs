@@ -4,7 +4,7 @@ use serde_json::{Number, Value};
 
 /// Parses an unquoted scalar with YAML 1.2's core schema. Returns `None` for a number that JSON
 /// cannot represent.
-pub(crate) fn plain(text: &str) -> Option<Value> {
+pub(crate) fn parse_yaml12_scalar(text: &str) -> Option<Value> {
     let unsigned = text.strip_prefix(['-', '+']).unwrap_or(text);
     match text {
         "" | "~" | "null" | "Null" | "NULL" => return Some(Value::Null),
@@ -15,11 +15,11 @@ pub(crate) fn plain(text: &str) -> Option<Value> {
     if matches!(unsigned, ".inf" | ".Inf" | ".INF") || matches!(text, ".nan" | ".NaN" | ".NAN") {
         return None;
     }
-    let based = |prefix, base| {
+    let parse_radix = |prefix, base| {
         text.strip_prefix(prefix)
             .and_then(|digits| u64::from_str_radix(digits, base).ok())
     };
-    if let Some(number) = based("0x", 16).or_else(|| based("0o", 8)) {
+    if let Some(number) = parse_radix("0x", 16).or_else(|| parse_radix("0o", 8)) {
         return Some(Value::from(number));
     }
     let digits = |text: &str| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
@@ -40,9 +40,9 @@ pub(crate) fn plain(text: &str) -> Option<Value> {
         ),
         None => (unsigned, None),
     };
-    let (whole, part) = mantissa.split_once('.').unwrap_or((mantissa, ""));
-    let float = (digits(whole) || (whole.is_empty() && digits(part)))
-        && (part.is_empty() || digits(part))
+    let (whole, fraction) = mantissa.split_once('.').unwrap_or((mantissa, ""));
+    let float = (digits(whole) || (whole.is_empty() && digits(fraction)))
+        && (fraction.is_empty() || digits(fraction))
         && exponent.is_none_or(digits);
     if float {
         return text
@@ -56,7 +56,7 @@ pub(crate) fn plain(text: &str) -> Option<Value> {
 
 /// Parses an unquoted scalar with YAML 1.1 rules, as kubeadm and kubelet do: `yes` and `off` are
 /// booleans, a leading 0 means octal, and numbers may contain underscores.
-pub fn older(text: &str) -> Option<Value> {
+pub fn parse_yaml11_scalar(text: &str) -> Option<Value> {
     match text {
         "yes" | "Yes" | "YES" | "on" | "On" | "ON" => return Some(Value::Bool(true)),
         "no" | "No" | "NO" | "off" | "Off" | "OFF" => return Some(Value::Bool(false)),
@@ -75,7 +75,7 @@ pub fn older(text: &str) -> Option<Value> {
     };
     match number {
         Some(number) => Some(Value::from(sign * number)),
-        None => plain(text),
+        None => parse_yaml12_scalar(text),
     }
 }
 
@@ -86,7 +86,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn older_tools_read_more_into_it() {
+    fn yaml_1_1_mode_parses_yes_no_octal_and_underscored_numbers() {
         for (text, value) in [
             ("yes", json!(true)),
             ("Off", json!(false)),
@@ -101,12 +101,12 @@ mod tests {
             ("y", json!("y")),
             ("1.5", json!(1.5)),
         ] {
-            assert_eq!(older(text), Some(value), "{text:?}");
+            assert_eq!(parse_yaml11_scalar(text), Some(value), "{text:?}");
         }
     }
 
     #[test]
-    fn follows_the_core_schema_and_nothing_older() {
+    fn plain_scalars_follow_the_yaml_1_2_core_schema() {
         let cases = [
             ("", json!(null)),
             ("~", json!(null)),
@@ -135,10 +135,10 @@ mod tests {
             ("2026-11-21", json!("2026-11-21")),
         ];
         for (text, value) in cases {
-            assert_eq!(plain(text), Some(value), "{text:?}");
+            assert_eq!(parse_yaml12_scalar(text), Some(value), "{text:?}");
         }
         for text in [".inf", "-.inf", ".nan", "1e999", "18446744073709551616"] {
-            assert_eq!(plain(text), None, "{text:?}");
+            assert_eq!(parse_yaml12_scalar(text), None, "{text:?}");
         }
     }
 }

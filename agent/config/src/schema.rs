@@ -11,14 +11,14 @@ use crate::document::{CLUSTER_SECRETS, MACHINE_CONFIG, MachineDocument, SecretsD
 
 /// The schema keyword for a mapping that may be written as a string. It names the field that the
 /// string sets, or a pattern of fields such as `key=value:effect`.
-pub(crate) const TEXT_IS: &str = "x-text";
+pub(crate) const STRING_SHORTHAND_KEYWORD: &str = "x-text";
 
 /// The field that is set if a boolean is written in place of a mapping.
-pub(crate) const SWITCH: &str = "enabled";
+pub(crate) const BOOL_SHORTHAND_FIELD: &str = "enabled";
 
 /// The schema keyword for list entries that may be written as a mapping. It names the two fields
 /// that each key and value set.
-pub(crate) const PAIR_IS: &str = "x-pair";
+pub(crate) const MAP_SHORTHAND_KEYWORD: &str = "x-pair";
 
 /// Returns the JSON Schema (2020-12) of a `MachineConfig` or `ClusterSecrets` document, for
 /// editors.
@@ -26,7 +26,7 @@ pub(crate) const PAIR_IS: &str = "x-pair";
 pub fn json_schema() -> Value {
     let mut definitions = definitions().clone();
     definitions.sort_keys();
-    definitions.values_mut().for_each(as_read);
+    definitions.values_mut().for_each(allow_short_forms);
     json!({
         "$schema": "https://json-schema.org/draft/2020-12/schema",
         "title": "machined/v1 document",
@@ -53,7 +53,7 @@ pub(crate) fn definitions() -> &'static Map<String, Value> {
 }
 
 /// Returns the definition that a `$ref` points to, or the schema itself if it has no `$ref`.
-pub(crate) fn resolve(schema: &Value) -> &Value {
+pub(crate) fn resolve_ref(schema: &Value) -> &Value {
     let name = schema
         .get("$ref")
         .and_then(Value::as_str)
@@ -65,12 +65,12 @@ pub(crate) fn resolve(schema: &Value) -> &Value {
 }
 
 /// Whether the schema's type is `string`.
-pub(crate) fn is_text(schema: &Value) -> bool {
+pub(crate) fn is_string_schema(schema: &Value) -> bool {
     schema.get("type") == Some(&json!("string"))
 }
 
 /// Returns an enum's values with their descriptions, or `None` if the schema is not an enum.
-pub(crate) fn words(schema: &Value) -> Option<Vec<(&str, &str)>> {
+pub(crate) fn enum_values(schema: &Value) -> Option<Vec<(&str, &str)>> {
     if let Some(words) = schema.get("enum").and_then(Value::as_array) {
         return Some(
             words
@@ -97,7 +97,7 @@ pub(crate) fn words(schema: &Value) -> Option<Vec<(&str, &str)>> {
 
 /// Extends a schema with the short forms that the parser accepts: unquoted numbers and booleans as
 /// strings, and the shorthands for mappings and lists.
-fn as_read(schema: &mut Value) {
+fn allow_short_forms(schema: &mut Value) {
     match schema {
         Value::Object(object) => {
             let word = object.contains_key("const") || object.contains_key("enum");
@@ -105,23 +105,25 @@ fn as_read(schema: &mut Value) {
             if !word && !secret && object.get("type") == Some(&json!("string")) {
                 object.insert("type".to_owned(), json!(["string", "number", "boolean"]));
             }
-            let switch = object
+            let has_enabled_field = object
                 .get("properties")
-                .is_some_and(|known| known.get(SWITCH).is_some());
-            let listed = object.get("additionalProperties").is_some_and(is_text);
-            object.values_mut().for_each(as_read);
-            object.remove(PAIR_IS);
+                .is_some_and(|known| known.get(BOOL_SHORTHAND_FIELD).is_some());
+            let is_string_map = object
+                .get("additionalProperties")
+                .is_some_and(is_string_schema);
+            object.values_mut().for_each(allow_short_forms);
+            object.remove(MAP_SHORTHAND_KEYWORD);
             let pairs = object
                 .get("items")
-                .is_some_and(|items| resolve(items).get(PAIR_IS).is_some());
+                .is_some_and(|items| resolve_ref(items).get(MAP_SHORTHAND_KEYWORD).is_some());
             let short = if pairs {
                 let values = json!({ "type": ["string", "number", "boolean"] });
                 Some(json!({ "type": "object", "additionalProperties": values }))
-            } else if object.remove(TEXT_IS).is_some() {
+            } else if object.remove(STRING_SHORTHAND_KEYWORD).is_some() {
                 Some(json!({ "type": ["string", "number", "boolean"] }))
-            } else if switch {
+            } else if has_enabled_field {
                 Some(json!({ "type": "boolean" }))
-            } else if listed {
+            } else if is_string_map {
                 Some(json!({ "type": "array", "items": { "type": "string" } }))
             } else {
                 None
@@ -133,7 +135,7 @@ fn as_read(schema: &mut Value) {
                 object.insert("anyOf".to_owned(), json!([long, short]));
             }
         }
-        Value::Array(entries) => entries.iter_mut().for_each(as_read),
+        Value::Array(entries) => entries.iter_mut().for_each(allow_short_forms),
         _ => {}
     }
 }

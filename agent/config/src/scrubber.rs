@@ -9,41 +9,41 @@ use crate::secrets::ClusterSecrets;
 
 /// Secrets shorter than this many bytes are not redacted, because they would also match ordinary
 /// words.
-const SHORTEST: usize = 8;
+const MIN_SECRET_LENGTH: usize = 8;
 
 /// Replaces the values of a set of cluster secrets with `<redacted>` in text such as logs.
 #[derive(Debug, Default)]
-pub struct Scrubber {
+pub struct SecretScrubber {
     /// Sorted longest first, because one secret may contain another.
-    known: Vec<Secret>,
+    secrets: Vec<Secret>,
 }
 
-impl Scrubber {
+impl SecretScrubber {
     /// Creates a scrubber for every secret value in the given `ClusterSecrets`.
     pub fn new<'a>(all: impl IntoIterator<Item = &'a ClusterSecrets>) -> Self {
         let mut known = BTreeSet::new();
         for secrets in all {
             // Match each line separately: a log splits a PEM key into lines or escapes its
             // newlines.
-            let values = secrets.values();
+            let values = secrets.secret_values();
             let lines = values.flat_map(|secret| secret.expose().lines().map(str::trim));
             known.extend(lines.map(str::to_owned));
             // Also match the base64 form that is sent in an HTTP Basic authentication header.
             let basic =
                 |name: &str, password: &str| BASE64.encode(format!("{name}:{password}").as_bytes());
-            let users = secrets.users();
+            let users = secrets.user_credentials();
             known.extend(users.map(|user| basic(&user.username, user.password.expose())));
         }
-        known.retain(|line| line.len() >= SHORTEST && !line.starts_with("-----"));
+        known.retain(|line| line.len() >= MIN_SECRET_LENGTH && !line.starts_with("-----"));
         let mut known: Vec<_> = known.into_iter().map(Secret::new).collect();
         known.sort_by_key(|secret| std::cmp::Reverse(secret.expose().len()));
-        Self { known }
+        Self { secrets: known }
     }
 
     /// Returns `text` with every known secret replaced by `<redacted>`.
     #[must_use]
     pub fn scrub(&self, mut text: String) -> String {
-        for secret in &self.known {
+        for secret in &self.secrets {
             if text.contains(secret.expose()) {
                 text = text.replace(secret.expose(), REDACTED);
             }
@@ -59,26 +59,26 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_secret_of_a_config_is_found_in_a_log() {
-        let made = crate::generate::secrets(SystemTime::now()).unwrap();
+    fn scrubs_every_cluster_secret_from_log_text() {
+        let generated = crate::generate::new_secrets(SystemTime::now()).unwrap();
         let more = "registries:\n  registry.example:\n    username: ann\n    password: correct-horse\n\
                     proxy:\n  username: mill\n  password: battery-staple\n";
-        let text = format!("{}\n{more}", made.expose());
+        let text = format!("{}\n{more}", generated.expose());
         let secrets = crate::read_secrets(text.as_bytes()).unwrap();
-        let scrubber = Scrubber::new([&secrets]);
-        let values: Vec<_> = secrets.values().collect();
+        let scrubber = SecretScrubber::new([&secrets]);
+        let values: Vec<_> = secrets.secret_values().collect();
         // The secrets are four CA keys, the service account key, the bootstrap token, the
         // encryption key and two passwords.
         assert_eq!(values.len(), 9);
         for secret in values {
             let escaped = secret.expose().replace('\n', "\\n");
-            for said in [secret.expose(), &escaped] {
-                let clean = scrubber.scrub(format!("before {said} after"));
+            for logged in [secret.expose(), &escaped] {
+                let clean = scrubber.scrub(format!("before {logged} after"));
                 assert!(clean.starts_with("before ") && clean.ends_with(" after"));
                 let kept = secret
                     .expose()
                     .lines()
-                    .filter(|line| line.len() >= SHORTEST);
+                    .filter(|line| line.len() >= MIN_SECRET_LENGTH);
                 let kept = kept.filter(|line| !line.starts_with("-----") && clean.contains(*line));
                 assert_eq!(kept.count(), 0, "{clean}");
             }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use machine_pki::{Authority, AuthorityKind, Secret};
+use machine_pki::{CaKind, CertificateAuthority, Secret};
 
 /// The organization (`O=`) in a machine's own certificate. It is the same for all roles.
 pub const MACHINE_GROUP: &str = "machined:node";
@@ -20,12 +20,12 @@ pub struct ClusterSecrets {
     pub etcd_ca: Option<CaPair>,
     /// The API server's client credentials for an external etcd. Present on control planes if etcd
     /// is external. Workers never have them.
-    pub external_etcd: Option<EtcdClient>,
+    pub external_etcd: Option<ExternalEtcdCredentials>,
     /// The CA for the client certificates of the API aggregation layer. Only control planes have
     /// it.
     pub front_proxy_ca: Option<CaPair>,
     /// The key pair that signs service account tokens. Only control planes have it.
-    pub service_account: Option<ServiceAccount>,
+    pub service_account: Option<ServiceAccountKeyPair>,
     /// A worker's initial machine API certificate and key. Other roles never have one.
     pub machine_identity: Option<MachineIdentity>,
     /// The Kubernetes bootstrap token with which new nodes first authenticate to the cluster.
@@ -33,11 +33,11 @@ pub struct ClusterSecrets {
     /// The keys that encrypt Kubernetes Secrets at rest in etcd. Only control planes have them.
     pub encryption: EncryptionKeys,
     /// Container registry credentials, by registry host. Empty on machines with the role `etcd`.
-    pub registries: BTreeMap<String, RegistryClient>,
+    pub registries: BTreeMap<String, RegistryCredentials>,
     /// The credentials for the outgoing HTTP proxy.
-    pub proxy: Option<User>,
+    pub proxy: Option<UserCredentials>,
     /// The S3 access key ID and secret key for uploading etcd backups. Workers never have them.
-    pub backup_store: Option<User>,
+    pub backup_store: Option<UserCredentials>,
 }
 
 /// The keys that encrypt Kubernetes Secrets at rest in etcd. Each key is 32 bytes, base64-encoded.
@@ -61,7 +61,7 @@ impl EncryptionKeys {
 
     /// Whether these keys can decrypt Secrets that were written with the current key of `others`.
     #[must_use]
-    pub fn read_what_is_written_with(&self, others: &Self) -> bool {
+    pub fn can_decrypt_writes_of(&self, others: &Self) -> bool {
         let written = others.key.as_ref();
         written.is_none_or(|key| self.all().any(|own| own == key))
     }
@@ -69,16 +69,16 @@ impl EncryptionKeys {
 
 /// A username and password, or an S3 access key ID and secret key.
 #[derive(Debug, Clone, PartialEq)]
-pub struct User {
+pub struct UserCredentials {
     pub username: String,
     pub password: Secret,
 }
 
 /// The credentials with which nodes authenticate to one container registry.
 #[derive(Debug, Clone, PartialEq)]
-pub struct RegistryClient {
+pub struct RegistryCredentials {
     /// The username and password for the registry.
-    pub user: Option<User>,
+    pub user: Option<UserCredentials>,
     /// A TLS client certificate and its private key, both in PEM format.
     pub certificate: Option<(String, Secret)>,
 }
@@ -95,7 +95,7 @@ pub struct CaPair {
 
 /// The TLS credentials for connecting to an external etcd cluster.
 #[derive(Debug, Clone, PartialEq)]
-pub struct EtcdClient {
+pub struct ExternalEtcdCredentials {
     /// The CA certificate that verifies the etcd servers, in PEM format.
     pub ca: String,
     /// The client certificate in PEM format.
@@ -116,7 +116,7 @@ pub struct MachineIdentity {
 
 /// The key pair that signs and verifies service account tokens.
 #[derive(Debug, Clone, PartialEq)]
-pub struct ServiceAccount {
+pub struct ServiceAccountKeyPair {
     /// The private key in PEM format. Always present on control planes.
     pub key: Option<Secret>,
     /// The public key in PEM format.
@@ -126,35 +126,32 @@ pub struct ServiceAccount {
 impl ClusterSecrets {
     /// Returns the CA of the given kind, or `None` if this machine does not hold that CA.
     #[must_use]
-    pub fn ca(&self, kind: AuthorityKind) -> Option<&CaPair> {
+    pub fn ca(&self, kind: CaKind) -> Option<&CaPair> {
         match kind {
-            AuthorityKind::Machine => Some(&self.machine_ca),
-            AuthorityKind::Kubernetes => self.kubernetes_ca.as_ref(),
-            AuthorityKind::Etcd => self.etcd_ca.as_ref(),
-            AuthorityKind::FrontProxy => self.front_proxy_ca.as_ref(),
+            CaKind::Machine => Some(&self.machine_ca),
+            CaKind::Kubernetes => self.kubernetes_ca.as_ref(),
+            CaKind::Etcd => self.etcd_ca.as_ref(),
+            CaKind::FrontProxy => self.front_proxy_ca.as_ref(),
         }
     }
 
     /// Loads the CA of the given kind for signing. Returns `None` if the machine lacks the CA key,
     /// as workers do.
     #[must_use]
-    pub fn authority(&self, kind: AuthorityKind) -> Option<Authority> {
+    pub fn signing_ca(&self, kind: CaKind) -> Option<CertificateAuthority> {
         let pair = self.ca(kind)?;
-        Authority::from_pem(kind, &pair.certificate, pair.key.as_ref()?).ok()
+        CertificateAuthority::from_pem(kind, &pair.certificate, pair.key.as_ref()?).ok()
     }
     /// Returns every confidential value: private keys, the bootstrap token, encryption keys and
     /// passwords.
-    pub fn values(&self) -> impl Iterator<Item = &Secret> {
-        let authorities = [
+    pub fn secret_values(&self) -> impl Iterator<Item = &Secret> {
+        let cas = [
             Some(&self.machine_ca),
             self.kubernetes_ca.as_ref(),
             self.etcd_ca.as_ref(),
             self.front_proxy_ca.as_ref(),
         ];
-        let keys = authorities
-            .into_iter()
-            .flatten()
-            .filter_map(|ca| ca.key.as_ref());
+        let keys = cas.into_iter().flatten().filter_map(|ca| ca.key.as_ref());
         let signing = self.service_account.as_ref();
         let others = [
             signing.and_then(|pair| pair.key.as_ref()),
@@ -164,7 +161,7 @@ impl ClusterSecrets {
         ];
         let clients = self.registries.values();
         let clients = clients.filter_map(|client| Some(&client.certificate.as_ref()?.1));
-        let passwords = self.users().map(|user| &user.password);
+        let passwords = self.user_credentials().map(|user| &user.password);
         keys.chain(others.into_iter().flatten())
             .chain(self.encryption.all())
             .chain(clients)
@@ -172,7 +169,7 @@ impl ClusterSecrets {
     }
 
     /// Returns the username and password pairs for registries, the proxy and the backup store.
-    pub(crate) fn users(&self) -> impl Iterator<Item = &User> {
+    pub(crate) fn user_credentials(&self) -> impl Iterator<Item = &UserCredentials> {
         let registries = self.registries.values();
         let registries = registries.filter_map(|client| client.user.as_ref());
         registries.chain(&self.proxy).chain(&self.backup_store)

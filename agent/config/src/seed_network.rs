@@ -5,8 +5,8 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use ipnet::IpNet;
 
 use crate::problem::{Problem, Problems};
-use crate::types::{Interface, InterfaceSelector, Network, Route, check_subdomain};
-use crate::yaml::{self, Body, Node};
+use crate::types::{Interface, InterfaceSelector, NetworkSettings, Route, check_dns_subdomain};
+use crate::yaml::{self, YamlNode, YamlValue};
 
 const USE_CONFIG: &str = "set the network in machine.network of the MachineConfig instead";
 
@@ -22,27 +22,27 @@ pub fn is_seed_network(bytes: &[u8]) -> bool {
 /// # Errors
 ///
 /// Returns the first value that is invalid or unsupported. A network is never applied partially.
-pub fn read_seed_network(bytes: &[u8]) -> Result<Network, Problems> {
-    network(&parse(bytes)?).map_err(|problem| Problems::new(vec![problem], 0))
+pub fn read_seed_network(bytes: &[u8]) -> Result<NetworkSettings, Problems> {
+    parse_network(&parse(bytes)?).map_err(|problem| Problems::new(vec![problem], 0))
 }
 
-fn parse(bytes: &[u8]) -> Result<Node, Problems> {
+fn parse(bytes: &[u8]) -> Result<YamlNode, Problems> {
     let mut problems = Vec::new();
-    let documents = yaml::parse_resolved(crate::read::text(bytes)?, &mut problems);
+    let documents = yaml::parse_resolved(crate::read::checked_text(bytes)?, &mut problems);
     if !problems.is_empty() {
         return Err(Problems::new(problems, 0));
     }
     let root = documents
         .first()
-        .ok_or_else(|| Problems::whole_input("the network-config file is empty", USE_CONFIG))?;
+        .ok_or_else(|| Problems::for_whole_input("the network-config file is empty", USE_CONFIG))?;
     Ok(root.get("network").unwrap_or(root).clone())
 }
 
-fn version(root: &Node) -> Option<&str> {
+fn version(root: &YamlNode) -> Option<&str> {
     root.get("version")?.text()
 }
 
-fn network(root: &Node) -> Result<Network, Problem> {
+fn parse_network(root: &YamlNode) -> Result<NetworkSettings, Problem> {
     if version(root) != Some("1") {
         let at = root.get("version").unwrap_or(root);
         return Err(problem(
@@ -51,12 +51,14 @@ fn network(root: &Node) -> Result<Network, Problem> {
             USE_CONFIG,
         ));
     }
-    let mut network = Network::default();
+    let mut network = NetworkSettings::default();
     for entry in list(Some(required(root, "config")?)) {
         let kind = required(entry, "type")?;
         match kind.text() {
-            Some("physical") => physical(entry, &mut network)?,
-            Some("nameserver") => dns(entry.get("address"), entry.get("search"), &mut network)?,
+            Some("physical") => add_physical_nic(entry, &mut network)?,
+            Some("nameserver") => {
+                add_dns_settings(entry.get("address"), entry.get("search"), &mut network)?
+            }
             _ => {
                 return Err(problem(
                     kind,
@@ -69,10 +71,10 @@ fn network(root: &Node) -> Result<Network, Problem> {
     Ok(network)
 }
 
-fn physical(entry: &Node, network: &mut Network) -> Result<(), Problem> {
+fn add_physical_nic(entry: &YamlNode, network: &mut NetworkSettings) -> Result<(), Problem> {
     let mut interface = Interface {
         selector: selector(entry)?,
-        made: None,
+        virtual_link: None,
         dhcp: false,
         dhcp_ipv4: true,
         dhcp_ipv6: true,
@@ -86,7 +88,7 @@ fn physical(entry: &Node, network: &mut Network) -> Result<(), Problem> {
     for subnet in list(entry.get("subnets")) {
         let kind = required(subnet, "type")?;
         match kind.text().unwrap_or_default() {
-            "static" | "static6" => interface.addresses.push(range(subnet, "address")?),
+            "static" | "static6" => interface.addresses.push(parse_cidr(subnet, "address")?),
             "dhcp" | "dhcp4" => ipv4 = true,
             "dhcp6" | "ipv6_slaac" | "ipv6_dhcpv6-stateful" | "ipv6_dhcpv6-stateless" => {
                 ipv6 = true
@@ -100,8 +102,8 @@ fn physical(entry: &Node, network: &mut Network) -> Result<(), Problem> {
                 ));
             }
         }
-        routes(subnet, &mut interface)?;
-        dns(
+        add_routes(subnet, &mut interface)?;
+        add_dns_settings(
             subnet.get("dns_nameservers"),
             subnet.get("dns_search"),
             network,
@@ -117,7 +119,7 @@ fn physical(entry: &Node, network: &mut Network) -> Result<(), Problem> {
 
 /// Selects the NIC by MAC address if the entry has one. cloud-init renames a NIC to `name`, but the
 /// agent does not.
-fn selector(entry: &Node) -> Result<InterfaceSelector, Problem> {
+fn selector(entry: &YamlNode) -> Result<InterfaceSelector, Problem> {
     if let Some(node) = optional(entry, "mac_address") {
         let mac = node.text().unwrap_or_default().to_ascii_lowercase();
         let is_byte =
@@ -144,14 +146,14 @@ fn selector(entry: &Node) -> Result<InterfaceSelector, Problem> {
     Ok(InterfaceSelector::Name(name.to_owned()))
 }
 
-fn mtu(node: &Node) -> Result<u32, Problem> {
+fn mtu(node: &YamlNode) -> Result<u32, Problem> {
     let mtu = node.text().and_then(|text| text.parse().ok());
     mtu.filter(|mtu| (576..=65535).contains(mtu))
         .ok_or_else(|| problem(node, "invalid MTU", "use an MTU between 576 and 65535"))
 }
 
-fn routes(subnet: &Node, interface: &mut Interface) -> Result<(), Problem> {
-    let mut add = |to: Option<IpNet>, entry: &Node| -> Result<(), Problem> {
+fn add_routes(subnet: &YamlNode, interface: &mut Interface) -> Result<(), Problem> {
+    let mut add = |to: Option<IpNet>, entry: &YamlNode| -> Result<(), Problem> {
         let via = optional(entry, "gateway").map(address).transpose()?;
         let default = via.map(|via| match via {
             IpAddr::V4(_) => IpNet::new_assert(Ipv4Addr::UNSPECIFIED.into(), 0),
@@ -166,7 +168,7 @@ fn routes(subnet: &Node, interface: &mut Interface) -> Result<(), Problem> {
             via,
             metric: entry
                 .get("metric")
-                .and_then(Node::text)
+                .and_then(YamlNode::text)
                 .and_then(|text| text.parse().ok()),
             on_link: via.is_some_and(|via| !in_own_subnet(via)),
             table: None,
@@ -180,15 +182,15 @@ fn routes(subnet: &Node, interface: &mut Interface) -> Result<(), Problem> {
         } else {
             "network"
         };
-        add(Some(range(route, key)?), route)?;
+        add(Some(parse_cidr(route, key)?), route)?;
     }
     Ok(())
 }
 
-fn dns(
-    servers: Option<&Node>,
-    domains: Option<&Node>,
-    network: &mut Network,
+fn add_dns_settings(
+    servers: Option<&YamlNode>,
+    domains: Option<&YamlNode>,
+    network: &mut NetworkSettings,
 ) -> Result<(), Problem> {
     for server in list(servers) {
         let server = address(server)?;
@@ -206,15 +208,20 @@ fn dns(
         if domain.is_empty() || network.search_domains.contains(&domain) {
             continue;
         }
-        check_subdomain(&domain)
-            .map_err(|_| problem(node, "invalid search domain", "write a domain such as example.com"))?;
+        check_dns_subdomain(&domain).map_err(|_| {
+            problem(
+                node,
+                "invalid search domain",
+                "write a domain such as example.com",
+            )
+        })?;
         network.search_domains.push(domain);
     }
     Ok(())
 }
 
 /// Parses `key` in CIDR notation, or as an address with a separate `netmask` or `prefix` field.
-fn range(entry: &Node, key: &str) -> Result<IpNet, Problem> {
+fn parse_cidr(entry: &YamlNode, key: &str) -> Result<IpNet, Problem> {
     let node = required(entry, key)?;
     if let Some(range) = node.text().and_then(|text| text.parse().ok()) {
         return Ok(range);
@@ -226,36 +233,53 @@ fn range(entry: &Node, key: &str) -> Result<IpNet, Problem> {
     let length = length.or_else(|| ipnet::ip_mask_to_prefix(text.parse().ok()?).ok());
     length
         .and_then(|length| IpNet::new(ip, length).ok())
-        .ok_or_else(|| problem(mask, "invalid netmask", "write a netmask such as 255.255.255.0, or a prefix length such as 24"))
+        .ok_or_else(|| {
+            problem(
+                mask,
+                "invalid netmask",
+                "write a netmask such as 255.255.255.0, or a prefix length such as 24",
+            )
+        })
 }
 
-fn address(node: &Node) -> Result<IpAddr, Problem> {
+fn address(node: &YamlNode) -> Result<IpAddr, Problem> {
     let address = node.text().and_then(|text| text.parse().ok());
-    address.ok_or_else(|| problem(node, "invalid IP address", "write an IP address such as 192.0.2.11"))
+    address.ok_or_else(|| {
+        problem(
+            node,
+            "invalid IP address",
+            "write an IP address such as 192.0.2.11",
+        )
+    })
 }
 
 /// Returns the node's list entries. Like cloud-init, accepts a single value in place of a list.
-fn list(node: Option<&Node>) -> &[Node] {
+fn list(node: Option<&YamlNode>) -> &[YamlNode] {
     match node {
-        Some(Node {
-            body: Body::List(entries),
+        Some(YamlNode {
+            body: YamlValue::List(entries),
             ..
         }) => entries,
-        Some(node) if !node.is_nothing() => std::slice::from_ref(node),
+        Some(node) if !node.is_null() => std::slice::from_ref(node),
         _ => &[],
     }
 }
 
-fn optional<'a>(entry: &'a Node, key: &str) -> Option<&'a Node> {
-    entry.get(key).filter(|node| !node.is_nothing())
+fn optional<'a>(entry: &'a YamlNode, key: &str) -> Option<&'a YamlNode> {
+    entry.get(key).filter(|node| !node.is_null())
 }
 
-fn required<'a>(entry: &'a Node, key: &str) -> Result<&'a Node, Problem> {
-    optional(entry, key)
-        .ok_or_else(|| problem(entry, &format!("{key} is missing"), "add the missing key to this entry"))
+fn required<'a>(entry: &'a YamlNode, key: &str) -> Result<&'a YamlNode, Problem> {
+    optional(entry, key).ok_or_else(|| {
+        problem(
+            entry,
+            &format!("{key} is missing"),
+            "add the missing key to this entry",
+        )
+    })
 }
 
-fn problem(at: &Node, message: &str, hint: &str) -> Problem {
+fn problem(at: &YamlNode, message: &str, hint: &str) -> Problem {
     Problem {
         line: at.place.line,
         column: at.place.column,

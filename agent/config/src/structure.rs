@@ -15,20 +15,20 @@ use placeholder::placeholder;
 use serde_json::{Map, Value, json};
 
 use crate::foreign_names;
-use crate::path::Path;
-use crate::problem::Fault;
-use crate::report::Report;
-use crate::scalar::plain;
-use crate::schema::{PAIR_IS, definitions, resolve, words};
-use crate::suggest::{nearest, place_of};
+use crate::path::DocumentPath;
+use crate::problem::ValueError;
+use crate::report::ProblemReport;
+use crate::scalar::parse_yaml12_scalar;
+use crate::schema::{MAP_SHORTHAND_KEYWORD, definitions, enum_values, resolve_ref};
+use crate::suggest::{closest_match, section_of_field};
 use crate::typography;
-use crate::yaml::{Body, Key, Node, Place};
+use crate::yaml::{SourcePosition, YamlKey, YamlNode, YamlValue};
 
 /// The maximum number of entries in a list or mapping of a config.
-const MOST_ENTRIES: usize = 1000;
+const MAX_ENTRIES: usize = 1000;
 
 /// The result of checking a document against its schema.
-pub(crate) struct Structure {
+pub(crate) struct CheckedDocument {
     /// The document as JSON. Invalid values are replaced by placeholders, so it always
     /// deserializes.
     pub(crate) value: Value,
@@ -37,40 +37,44 @@ pub(crate) struct Structure {
 }
 
 /// Checks a document against the schema of `kind`, and adds any problems to `report`.
-pub(crate) fn walk(node: &Node, kind: &str, report: &mut Report<'_>) -> Structure {
+pub(crate) fn check_against_schema(
+    node: &YamlNode,
+    kind: &str,
+    report: &mut ProblemReport<'_>,
+) -> CheckedDocument {
     let holds_secrets = kind == crate::document::CLUSTER_SECRETS;
-    let mut walk = Walk {
+    let mut walk = SchemaWalker {
         kind,
         report,
         holds_secrets,
         secrets: Vec::new(),
     };
     let schema = &definitions()[kind];
-    let value = walk.value(node, schema, &Path::root());
+    let value = walk.value(node, schema, &DocumentPath::root());
     let value = value.unwrap_or_else(|| placeholder(schema));
-    Structure {
+    CheckedDocument {
         value,
         secrets: walk.secrets,
     }
 }
 
-struct Walk<'w, 'a> {
+struct SchemaWalker<'w, 'a> {
     kind: &'w str,
-    report: &'w mut Report<'a>,
+    report: &'w mut ProblemReport<'a>,
     holds_secrets: bool,
     secrets: Vec<Range<usize>>,
 }
 
-impl Walk<'_, '_> {
-    fn value(&mut self, node: &Node, schema: &Value, path: &Path) -> Option<Value> {
+impl SchemaWalker<'_, '_> {
+    fn value(&mut self, node: &YamlNode, schema: &Value, path: &DocumentPath) -> Option<Value> {
         if schema.get("writeOnly").is_some() {
             self.secrets.push(node.bytes.clone());
         }
-        let schema = resolve(schema);
-        if matches!(node.body, Body::Refused) {
+        let schema = resolve_ref(schema);
+        if matches!(node.body, YamlValue::Unsupported) {
             // The YAML parser already reported this value. Only exclude it from the validation
             // rules.
-            self.report.silence(path);
+            self.report.mark_invalid(path);
             return None;
         }
         match schema.get("type").and_then(Value::as_str) {
@@ -79,42 +83,48 @@ impl Walk<'_, '_> {
             Some("boolean") => self.boolean(node, path),
             Some("integer") => self.integer(node, schema, path),
             Some("string") => self.text(node, path).map(Value::String),
-            _ => match words(schema) {
-                Some(words) => self.word(node, &words, path),
-                None => self.free(node, path),
+            _ => match enum_values(schema) {
+                Some(words) => self.enum_value(node, &words, path),
+                None => self.free_form_value(node, path),
             },
         }
         .or_else(|| {
-            self.report.silence(path);
+            self.report.mark_invalid(path);
             None
         })
     }
 
-    fn wrong(&mut self, node: &Node, path: &Path, wanted: &str, hint: &str) {
-        if let Some(fault) = node.text().and_then(typography::fault) {
-            return self.report.broken(node.place, path, fault);
+    fn report_wrong_type(
+        &mut self,
+        node: &YamlNode,
+        path: &DocumentPath,
+        expected: &str,
+        hint: &str,
+    ) {
+        if let Some(fault) = node.text().and_then(typography::check_pasted_chars) {
+            return self.report.reject_subtree_at(node.place, path, fault);
         }
-        let message = format!("must be {wanted}, but is {}", node.describe());
-        let hint = if node.is_nothing() {
+        let message = format!("must be {expected}, but is {}", node.describe_type());
+        let hint = if node.is_null() {
             "set a value or remove the key"
         } else {
             hint
         };
         self.report
-            .broken(node.place, path, Fault::new(message).hint(hint));
+            .reject_subtree_at(node.place, path, ValueError::new(message).hint(hint));
     }
 
-    fn object(&mut self, node: &Node, schema: &Value, path: &Path) -> Option<Value> {
+    fn object(&mut self, node: &YamlNode, schema: &Value, path: &DocumentPath) -> Option<Value> {
         let short;
         let entries = match &node.body {
-            Body::Map(entries) => entries,
-            _ => match short::entries(node, schema) {
+            YamlValue::Map(entries) => entries,
+            _ => match short::expand_shorthand(node, schema) {
                 Some(entries) => {
                     short = entries;
                     &short
                 }
                 None => {
-                    self.wrong(node, path, "a mapping", &short::hint(schema));
+                    self.report_wrong_type(node, path, "a mapping", &short::mapping_hint(schema));
                     return None;
                 }
             },
@@ -126,17 +136,18 @@ impl Walk<'_, '_> {
             .unwrap_or(&empty);
         let others = schema.get("additionalProperties");
         let mut object = Map::new();
-        let mut meant = Vec::new();
-        if matches!(others, Some(Value::Object(_))) && !self.few(entries.len(), path) {
+        let mut suggested_keys = Vec::new();
+        if matches!(others, Some(Value::Object(_))) && !self.check_entry_count(entries.len(), path)
+        {
             return None;
         }
-        for (name, place, child) in self.distinct(entries, path) {
+        for (name, place, child) in self.unique_entries(entries, path) {
             if let Some(schema) = known.get(name) {
                 if let Some(value) = self.value(child, schema, &path.key(name)) {
                     object.insert(name.to_owned(), value);
                 }
             } else if others == Some(&Value::Bool(false)) {
-                meant.extend(self.unknown(name, place, known, path));
+                suggested_keys.extend(self.report_unknown_key(name, place, known, path));
             } else {
                 let path = path.key(name);
                 let value = match others {
@@ -144,25 +155,29 @@ impl Walk<'_, '_> {
                         let value = self.value(child, schema, &path);
                         Some(value.unwrap_or_else(|| placeholder(schema)))
                     }
-                    _ => self.free(child, &path),
+                    _ => self.free_form_value(child, &path),
                 };
                 object.insert(name.to_owned(), value.unwrap_or(Value::Null));
             }
         }
-        for name in required(schema) {
+        for name in required_fields(schema) {
             if object.contains_key(name) {
                 continue;
             }
             let child = path.key(name);
             let schema = &known[name];
-            let reported = !self.report.sound(&child) || meant.iter().any(|word| word == name);
+            let reported =
+                !self.report.is_valid(&child) || suggested_keys.iter().any(|word| word == name);
             if reported {
-                self.report.silence(&child);
+                self.report.mark_invalid(&child);
             } else {
-                let about = about(schema);
-                let place = self.report.place(path);
-                self.report
-                    .broken(place, &child, Fault::new("required field is missing").hint(about));
+                let about = field_summary(schema);
+                let place = self.report.position_of(path);
+                self.report.reject_subtree_at(
+                    place,
+                    &child,
+                    ValueError::new("required field is missing").hint(about),
+                );
             }
             object.insert(name.to_owned(), placeholder(schema));
         }
@@ -170,11 +185,11 @@ impl Walk<'_, '_> {
     }
 
     /// Reports duplicate keys, and returns the entries with only the first occurrence of each key.
-    fn distinct<'n>(
+    fn unique_entries<'n>(
         &mut self,
-        entries: &'n [(Key, Node)],
-        path: &Path,
-    ) -> Vec<(&'n str, Place, &'n Node)> {
+        entries: &'n [(YamlKey, YamlNode)],
+        path: &DocumentPath,
+    ) -> Vec<(&'n str, SourcePosition, &'n YamlNode)> {
         let mut lines: HashMap<&str, usize> = HashMap::new();
         let mut distinct = Vec::with_capacity(entries.len());
         for (key, child) in entries {
@@ -187,9 +202,10 @@ impl Walk<'_, '_> {
                     distinct.push((name, key.place, child));
                 }
                 Some(line) => {
-                    let fault = Fault::new(format!("duplicate key; the first one is on line {line}"))
-                        .hint("remove one of the duplicate keys");
-                    let path = self.shown(name, path);
+                    let fault =
+                        ValueError::new(format!("duplicate key; the first one is on line {line}"))
+                            .hint("remove one of the duplicate keys");
+                    let path = self.printable_path(name, path);
                     self.report.push(key.place, &path, fault);
                 }
             }
@@ -198,47 +214,47 @@ impl Walk<'_, '_> {
     }
 
     /// Reports an unknown key. Returns the known key that was probably intended, if any.
-    fn unknown(
+    fn report_unknown_key(
         &mut self,
         key: &str,
-        place: Place,
+        place: SourcePosition,
         known: &Map<String, Value>,
-        path: &Path,
+        path: &DocumentPath,
     ) -> Option<String> {
         if self.report.is_full() {
             self.report
-                .push(place, path, Fault::new("unknown field"));
+                .push(place, path, ValueError::new("unknown field"));
             return None;
         }
         let names = || known.keys().map(String::as_str);
         // Most other tools call this field `dns`.
-        let near = match key {
+        let suggestion = match key {
             "dns" if known.contains_key("nameservers") => Some("nameservers"),
-            _ => nearest(key, names()),
+            _ => closest_match(key, names()),
         };
-        let near = near.map(str::to_owned);
+        let suggestion = suggestion.map(str::to_owned);
         let hint = if key == "<<" {
             "YAML merge keys (<<) are not supported; write the values out".to_owned()
-        } else if let Some(instead) = foreign_names::instead(key, &path.to_string()) {
+        } else if let Some(instead) = foreign_names::unknown_field_hint(key, &path.to_string()) {
             instead.to_owned()
-        } else if let Some(near) = &near {
-            format!("did you mean {near}?")
-        } else if let Some(place) = place_of(self.kind, key) {
+        } else if let Some(suggestion) = &suggestion {
+            format!("did you mean {suggestion}?")
+        } else if let Some(place) = section_of_field(self.kind, key) {
             format!("this field belongs under {place}")
         } else {
             format!("valid fields: {}", names().collect::<Vec<_>>().join(", "))
         };
-        let path = self.shown(key, path);
-        let fault = typography::fault(key);
-        let fault = fault.unwrap_or_else(|| Fault::new("unknown field").hint(hint));
+        let path = self.printable_path(key, path);
+        let fault = typography::check_pasted_chars(key);
+        let fault = fault.unwrap_or_else(|| ValueError::new("unknown field").hint(hint));
         self.report.push(place, &path, fault);
-        near
+        suggestion
     }
 
     /// Returns the path to print for an unknown or duplicate key. In a secrets document, wrong
     /// indentation can turn a secret into a key, so anything but a short alphabetic word is printed
     /// as `?`.
-    fn shown(&self, key: &str, path: &Path) -> Path {
+    fn printable_path(&self, key: &str, path: &DocumentPath) -> DocumentPath {
         let word = key.len() <= 24 && key.bytes().all(|byte| byte.is_ascii_alphabetic());
         path.key(if self.holds_secrets && !word {
             "?"
@@ -249,24 +265,24 @@ impl Walk<'_, '_> {
 
     /// Reports a collection with more than `MAX_ENTRIES` entries and returns `false`. The limit
     /// keeps rules cheap that compare every pair of entries.
-    fn few(&mut self, entries: usize, path: &Path) -> bool {
-        if entries > MOST_ENTRIES {
-            let fault = Fault::new(format!("too many entries: {entries}"));
-            let hint = format!("at most {MOST_ENTRIES} entries are allowed");
-            let place = self.report.place(path);
-            self.report.broken(place, path, fault.hint(hint));
+    fn check_entry_count(&mut self, entries: usize, path: &DocumentPath) -> bool {
+        if entries > MAX_ENTRIES {
+            let fault = ValueError::new(format!("too many entries: {entries}"));
+            let hint = format!("at most {MAX_ENTRIES} entries are allowed");
+            let place = self.report.position_of(path);
+            self.report.reject_subtree_at(place, path, fault.hint(hint));
         }
-        entries <= MOST_ENTRIES
+        entries <= MAX_ENTRIES
     }
 
-    fn array(&mut self, node: &Node, schema: &Value, path: &Path) -> Option<Value> {
-        if let Body::Map(entries) = &node.body
-            && let Some([name, value]) = pair(&schema["items"])
+    fn array(&mut self, node: &YamlNode, schema: &Value, path: &DocumentPath) -> Option<Value> {
+        if let YamlValue::Map(entries) = &node.body
+            && let Some([name, value]) = pair_field_names(&schema["items"])
         {
-            return self.pairs(entries, [name, value], path);
+            return self.mapping_to_pair_list(entries, [name, value], path);
         }
-        let Body::List(entries) = &node.body else {
-            self.wrong(
+        let YamlValue::List(entries) = &node.body else {
+            self.report_wrong_type(
                 node,
                 path,
                 "a list",
@@ -274,7 +290,7 @@ impl Walk<'_, '_> {
             );
             return None;
         };
-        if !self.few(entries.len(), path) {
+        if !self.check_entry_count(entries.len(), path) {
             return None;
         }
         let items = &schema["items"];
@@ -289,15 +305,21 @@ impl Walk<'_, '_> {
 
     /// Converts a `name: value` mapping into the list of name and value objects that the schema
     /// expects.
-    fn pairs(&mut self, entries: &[(Key, Node)], fields: [&str; 2], path: &Path) -> Option<Value> {
-        if !self.few(entries.len(), path) {
+    fn mapping_to_pair_list(
+        &mut self,
+        entries: &[(YamlKey, YamlNode)],
+        fields: [&str; 2],
+        path: &DocumentPath,
+    ) -> Option<Value> {
+        if !self.check_entry_count(entries.len(), path) {
             return None;
         }
         let mut list = Vec::new();
-        for (index, (name, _, child)) in self.distinct(entries, path).into_iter().enumerate() {
+        for (index, (name, _, child)) in self.unique_entries(entries, path).into_iter().enumerate()
+        {
             let value = self.text(child, &path.index(index).key(fields[1]));
             let value = value.unwrap_or_else(|| {
-                self.report.silence(&path.index(index));
+                self.report.mark_invalid(&path.index(index));
                 String::new()
             });
             list.push(json!({ fields[0]: name, fields[1]: value }));
@@ -306,54 +328,56 @@ impl Walk<'_, '_> {
     }
 
     /// Returns a string exactly as written, even if it looks like a number: `1.20` stays "1.20".
-    fn text(&mut self, node: &Node, path: &Path) -> Option<String> {
+    fn text(&mut self, node: &YamlNode, path: &DocumentPath) -> Option<String> {
         match node.text() {
-            Some(text) if !node.is_nothing() => {
-                if let Some(fault) = typography::fault(text) {
-                    self.report.later(path, fault);
+            Some(text) if !node.is_null() => {
+                if let Some(fault) = typography::check_pasted_chars(text) {
+                    self.report.reject_unless_stored(path, fault);
                 }
                 Some(text.to_owned())
             }
             _ => {
                 let hint = "write a single value; start a multi-line string with |";
-                self.wrong(node, path, "text", hint);
+                self.report_wrong_type(node, path, "text", hint);
                 None
             }
         }
     }
 
     /// Converts a value that has no schema. Scalar types follow the YAML 1.2 core schema.
-    fn free(&mut self, node: &Node, path: &Path) -> Option<Value> {
+    fn free_form_value(&mut self, node: &YamlNode, path: &DocumentPath) -> Option<Value> {
         match &node.body {
-            Body::Refused => None,
-            Body::Scalar { text, .. } if typography::fault(text).is_some() => {
-                if let Some(fault) = typography::fault(text) {
-                    self.report.later(path, fault);
+            YamlValue::Unsupported => None,
+            YamlValue::Scalar { text, .. } if typography::check_pasted_chars(text).is_some() => {
+                if let Some(fault) = typography::check_pasted_chars(text) {
+                    self.report.reject_unless_stored(path, fault);
                 }
                 Some(Value::String(text.clone()))
             }
-            Body::Scalar { text, plain: false } => Some(Value::String(text.clone())),
-            Body::Scalar { text, plain: true } => {
-                let value = plain(text);
+            YamlValue::Scalar { text, plain: false } => Some(Value::String(text.clone())),
+            YamlValue::Scalar { text, plain: true } => {
+                let value = parse_yaml12_scalar(text);
                 if value.is_none() {
-                    let fault = Fault::new("this number cannot be represented in JSON").hint("put the value in quotes");
-                    self.report.broken(node.place, path, fault);
+                    let fault = ValueError::new("this number cannot be represented in JSON")
+                        .hint("put the value in quotes");
+                    self.report.reject_subtree_at(node.place, path, fault);
                 }
                 value
             }
-            Body::List(entries) => {
+            YamlValue::List(entries) => {
                 let each = entries.iter().enumerate();
                 Some(Value::Array(
                     each.map(|(index, entry)| {
-                        self.free(entry, &path.index(index)).unwrap_or(Value::Null)
+                        self.free_form_value(entry, &path.index(index))
+                            .unwrap_or(Value::Null)
                     })
                     .collect(),
                 ))
             }
-            Body::Map(entries) => {
+            YamlValue::Map(entries) => {
                 let mut object = Map::new();
-                for (name, _, child) in self.distinct(entries, path) {
-                    let value = self.free(child, &path.key(name));
+                for (name, _, child) in self.unique_entries(entries, path) {
+                    let value = self.free_form_value(child, &path.key(name));
                     object.insert(name.to_owned(), value.unwrap_or(Value::Null));
                 }
                 Some(Value::Object(object))
@@ -362,21 +386,21 @@ impl Walk<'_, '_> {
     }
 }
 
-fn pair(items: &Value) -> Option<[&str; 2]> {
-    let fields = resolve(items).get(PAIR_IS)?.as_array()?;
+fn pair_field_names(items: &Value) -> Option<[&str; 2]> {
+    let fields = resolve_ref(items).get(MAP_SHORTHAND_KEYWORD)?.as_array()?;
     Some([fields.first()?.as_str()?, fields.get(1)?.as_str()?])
 }
 
-fn required(schema: &Value) -> impl Iterator<Item = &str> {
+fn required_fields(schema: &Value) -> impl Iterator<Item = &str> {
     let names = schema.get("required").and_then(Value::as_array);
     names.into_iter().flatten().filter_map(Value::as_str)
 }
 
 /// Returns the first sentence of a field's schema description, for use as a hint.
-fn about(schema: &Value) -> String {
+fn field_summary(schema: &Value) -> String {
     let described = schema
         .get("description")
-        .or_else(|| resolve(schema).get("description"));
+        .or_else(|| resolve_ref(schema).get("description"));
     let text = described
         .and_then(Value::as_str)
         .unwrap_or("this field is required");

@@ -5,20 +5,20 @@
 use serde_json::Value;
 
 pub use crate::document::{API_VERSION, MACHINE_CONFIG};
-pub use crate::path::{Path, Step, quote};
-pub use crate::read::text;
-use crate::report::Report;
-pub use crate::scalar::older;
-use crate::stream::Stream;
+pub use crate::path::{DocumentPath, DocumentPathSegment, quote};
+pub use crate::read::checked_text;
+use crate::report::ProblemReport;
+pub use crate::scalar::parse_yaml11_scalar;
+use crate::stream::DocumentStream;
 use crate::structure;
-pub use crate::suggest::nearest;
-pub use crate::write::Writer;
-pub use crate::yaml::{Body, Key, Node, Place, parse_resolved};
+pub use crate::suggest::closest_match;
+pub use crate::write::YamlWriter;
+pub use crate::yaml::{SourcePosition, YamlKey, YamlNode, YamlValue, parse_resolved};
 
 /// Returns the input's `MachineConfig` document as JSON with shorthand forms expanded. No
 /// validation rules are run.
-pub fn machine_document(text: &str) -> Option<Value> {
-    let node = Stream::parse(text).take(MACHINE_CONFIG)?;
-    let mut report = Report::new(&node, true);
-    Some(structure::walk(&node, MACHINE_CONFIG, &mut report).value)
+pub fn machine_config_as_json(text: &str) -> Option<Value> {
+    let node = DocumentStream::parse(text).take(MACHINE_CONFIG)?;
+    let mut report = ProblemReport::new(&node, true);
+    Some(structure::check_against_schema(&node, MACHINE_CONFIG, &mut report).value)
 }

@@ -1,13 +1,13 @@
 //! Detects typographic quotes and invisible characters, which get into a config when text is pasted
 //! from word processors or chat tools.
 
-use crate::problem::Fault;
+use crate::problem::ValueError;
 
 /// The typographic quotes that word processors and chat tools substitute for straight quotes.
-const QUOTES: &str = "“”„‟«»‘’‚‛";
+const TYPOGRAPHIC_QUOTES: &str = "“”„‟«»‘’‚‛";
 
 /// Unicode spaces that parsers do not treat as whitespace, and invisible characters.
-const UNSEEN: [std::ops::RangeInclusive<char>; 9] = [
+const INVISIBLE_CHARS: [std::ops::RangeInclusive<char>; 9] = [
     '\u{a0}'..='\u{a0}',
     '\u{ad}'..='\u{ad}',
     '\u{2000}'..='\u{200f}',
@@ -22,23 +22,25 @@ const UNSEEN: [std::ops::RangeInclusive<char>; 9] = [
 /// Returns an error if `text` is enclosed in typographic quotes or contains an invisible character.
 /// Multi-line text and one-line objects are not checked, because they are embedded files that may
 /// contain anything.
-pub(crate) fn fault(text: &str) -> Option<Fault> {
+pub(crate) fn check_pasted_chars(text: &str) -> Option<ValueError> {
     if text.is_ascii() || text.contains(['\n', '{']) {
         return None;
     }
-    let quote = |c: char| QUOTES.contains(c);
+    let quote = |c: char| TYPOGRAPHIC_QUOTES.contains(c);
     if text.starts_with(quote) && text.ends_with(quote) {
-        let fault = Fault::new("is enclosed in typographic quotes, which YAML treats as part of the value");
+        let fault = ValueError::new(
+            "is enclosed in typographic quotes, which YAML treats as part of the value",
+        );
         return Some(fault.hint("use straight quotes: \" or '"));
     }
-    let unseen = |c: &char| UNSEEN.iter().any(|range| range.contains(c));
-    let (index, found) = text.chars().enumerate().find(|(_, c)| unseen(c))?;
+    let is_invisible = |c: &char| INVISIBLE_CHARS.iter().any(|range| range.contains(c));
+    let (index, found) = text.chars().enumerate().find(|(_, c)| is_invisible(c))?;
     let what = match found {
         '\u{a0}' => "a no-break space",
         _ => "an invisible character",
     };
     let number = u32::from(found);
-    let fault = Fault::new(format!(
+    let fault = ValueError::new(format!(
         "contains {what} (U+{number:04X}) at position {}",
         index + 1
     ));
@@ -47,10 +49,10 @@ pub(crate) fn fault(text: &str) -> Option<Fault> {
 
 #[cfg(test)]
 mod tests {
-    use super::fault;
+    use super::check_pasted_chars;
 
     #[test]
-    fn what_nobody_typed_is_named() {
+    fn reports_typographic_quotes_and_invisible_characters() {
         for (text, part) in [
             ("“65535”", "typographic quotes"),
             ("‘a’", "typographic quotes"),
@@ -59,8 +61,10 @@ mod tests {
             ("\u{a0}\u{a0}role", "no-break space"),
             ("\u{feff}kind", "U+FEFF"),
         ] {
-            let said = fault(text).map(|fault| fault.message).unwrap_or_default();
-            assert!(said.contains(part), "{text:?}: {said}");
+            let message = check_pasted_chars(text)
+                .map(|fault| fault.message)
+                .unwrap_or_default();
+            assert!(message.contains(part), "{text:?}: {message}");
         }
         for text in [
             "\"a\"",
@@ -71,7 +75,7 @@ mod tests {
             "",
             "{\"a\": \"\u{200d}\"}",
         ] {
-            assert_eq!(fault(text), None, "{text:?}");
+            assert_eq!(check_pasted_chars(text), None, "{text:?}");
         }
     }
 }

@@ -13,8 +13,10 @@ use std::path::Path;
 use ipnet::IpNet;
 
 use crate::machine::MachineConfig;
-use crate::rules::POST_QUANTUM;
-use crate::types::{Component, Endpoint, KubernetesVersion, ProxyMode, Role, is_link_local};
+use crate::rules::AGE_POST_QUANTUM_PREFIX;
+use crate::types::{
+    ComponentSettings, Endpoint, KubernetesVersion, ProxyMode, Role, is_link_local,
+};
 
 /// Returns a warning message for each setting in `config` that is valid but probably unintended.
 #[must_use]
@@ -22,37 +24,37 @@ pub fn warnings(config: &MachineConfig) -> Vec<String> {
     let endpoints = config.external_etcd().unwrap_or_default();
     // A single endpoint is fine: it may be a load balancer, or a DNS name for all members.
     let own = config.etcd_members().unwrap_or_default();
-    let count = members(endpoints.len() + own.len());
+    let count = etcd_size_warning(endpoints.len() + own.len());
     let more = [
-        unlisted(config),
-        unled(config),
-        endpoint(config),
-        family(config),
-        unbridged(config),
-        apart(config),
-        unheld(config),
-        given_away(config),
-        unguarded(config),
-        ungated(config),
-        unready_to_shut_down(config),
-        unwritten(config),
-        unheld_version(config),
-        outdated(config),
-        readable_later(config),
-        ranges::parts(config),
+        etcd_machine_not_listed(config),
+        leader_election_disabled(config),
+        unreachable_endpoint(config),
+        ip_family_mismatch(config),
+        bridge_netfilter_disabled(config),
+        nodes_in_several_subnets(config),
+        virtual_ip_family_mismatch(config),
+        virtual_ip_in_cluster_subnet(config),
+        missing_node_restriction(config),
+        missing_dual_stack_gate(config),
+        missing_shutdown_gate(config),
+        api_server_needs_host_file(config),
+        unsupported_kubernetes_version(config),
+        deprecated_ipvs_mode(config),
+        weak_backup_encryption(config),
+        ranges::small_pod_subnet(config),
     ];
     count
         .into_iter()
         .chain(more.into_iter().flatten())
-        .chain(host::warnings(config))
-        .chain(network::warnings(config))
+        .chain(host::host_warnings(config))
+        .chain(network::network_warnings(config))
         .collect()
 }
 
 /// Warns if the control plane endpoint is a local address, or points to a control plane on a port
 /// other than 6443. These are only warnings because a single-node cluster may not need a working
 /// endpoint.
-fn endpoint(config: &MachineConfig) -> Option<String> {
+fn unreachable_endpoint(config: &MachineConfig) -> Option<String> {
     let endpoint = config.control_plane_endpoint();
     let ip = endpoint.ip();
     let own = match ip {
@@ -64,14 +66,13 @@ fn endpoint(config: &MachineConfig) -> Option<String> {
             "cluster.controlPlaneEndpoint {endpoint} points each machine to itself, so no other machine can join the cluster"
         ));
     }
-    let shared = config.virtual_ip().map(|shared| shared.address);
-    let fixed = config.network().fixed_addresses().unwrap_or_default();
+    let vip = config.virtual_ip().map(|vip| vip.address);
+    let fixed = config.network().static_addresses().unwrap_or_default();
     let own = fixed.into_iter().chain(config.kubelet().node_ip);
     let own: Vec<_> = own.filter(|_| config.role().is_control_plane()).collect();
-    let ours = |ip: IpAddr| {
-        config.control_planes().contains(&ip) || shared == Some(ip) || own.contains(&ip)
-    };
-    (ip.is_some_and(ours) && endpoint.port() != Endpoint::DEFAULT_PORT).then(|| {
+    let is_control_plane_ip =
+        |ip: IpAddr| config.control_planes().contains(&ip) || vip == Some(ip) || own.contains(&ip);
+    (ip.is_some_and(is_control_plane_ip) && endpoint.port() != Endpoint::DEFAULT_PORT).then(|| {
         format!(
             "cluster.controlPlaneEndpoint {endpoint} has the wrong port: control planes serve the Kubernetes API only on port {}",
             Endpoint::DEFAULT_PORT
@@ -82,24 +83,21 @@ fn endpoint(config: &MachineConfig) -> Option<String> {
 /// Warns if the virtual IP or the service subnet is in an IP family that `cluster.controlPlanes`
 /// does not have. This is not an error, because dual-stack control planes may be listed by only one
 /// address.
-fn family(config: &MachineConfig) -> Option<String> {
+fn ip_family_mismatch(config: &MachineConfig) -> Option<String> {
     let known = config.control_planes();
-    let shared = config.virtual_ip().map(|shared| shared.address);
+    let vip = config.virtual_ip().map(|vip| vip.address);
     let services = config.service_subnets().first().map(IpNet::addr);
-    let strange =
+    let is_other_family =
         |ip: &IpAddr| !known.is_empty() && known.iter().all(|k| k.is_ipv4() != ip.is_ipv4());
-    let (name, ip) = [
-        ("virtualIP", shared),
-        ("networking.serviceSubnet", services),
-    ]
-    .into_iter()
-    .find_map(|(name, ip)| Some((name, ip.filter(strange)?)))?;
+    let (name, ip) = [("virtualIP", vip), ("networking.serviceSubnet", services)]
+        .into_iter()
+        .find_map(|(name, ip)| Some((name, ip.filter(is_other_family)?)))?;
     Some(format!(
         "cluster.{name} ({ip}) is in a different IP family than cluster.controlPlanes: the control planes also need an address in that family"
     ))
 }
 
-fn unbridged(config: &MachineConfig) -> Option<String> {
+fn bridge_netfilter_disabled(config: &MachineConfig) -> Option<String> {
     let bridge = config.network_addon().is_built_in();
     let off = |name: &str| {
         config
@@ -122,12 +120,13 @@ fn unbridged(config: &MachineConfig) -> Option<String> {
 
 /// Warns if nodes may be in different subnets. Pod routes use the other node as their next hop, so
 /// there must be no router in between.
-fn apart(config: &MachineConfig) -> Option<String> {
-    let routes = config.network_addon().routes_between_nodes() && config.role().has_node();
+fn nodes_in_several_subnets(config: &MachineConfig) -> Option<String> {
+    let routes =
+        config.network_addon().routes_between_nodes() && config.role().is_kubernetes_node();
     let several = [true, false].into_iter().any(|v4| {
         let nets = config.node_ip_subnets().iter();
-        let of_it = nets.filter(|net| net.prefix_len() > 0 && net.addr().is_ipv4() == v4);
-        of_it.count() > 1
+        let in_family = nets.filter(|net| net.prefix_len() > 0 && net.addr().is_ipv4() == v4);
+        in_family.count() > 1
     });
     (routes && several).then(|| {
         "machine.nodeAddress.subnets has several subnets of one IP family: the built-in pod \
@@ -138,18 +137,18 @@ fn apart(config: &MachineConfig) -> Option<String> {
 
 /// Warns if the virtual IP and the node's address are in different IP families. A control plane
 /// adds the virtual IP next to its node address, whose family is the first one in the config.
-fn unheld(config: &MachineConfig) -> Option<String> {
-    let shared = config.virtual_ip()?.address;
+fn virtual_ip_family_mismatch(config: &MachineConfig) -> Option<String> {
+    let vip = config.virtual_ip()?.address;
     let subnets = config.node_ip_subnets().first().map(IpNet::addr);
     let pods = || config.pod_subnets().first().map(IpNet::addr);
     let own = config.kubelet().node_ip.or(subnets).or_else(pods)?;
-    (own.is_ipv4() != shared.is_ipv4()).then(|| {
-        format!("cluster.virtualIP ({shared}) is in a different IP family than the node's address: no control plane will hold the virtual IP")
+    (own.is_ipv4() != vip.is_ipv4()).then(|| {
+        format!("cluster.virtualIP ({vip}) is in a different IP family than the node's address: no control plane will hold the virtual IP")
     })
 }
 
 /// Warns if a virtual IP is inside the pod or service subnet. It must be in the machines' network.
-fn given_away(config: &MachineConfig) -> Option<String> {
+fn virtual_ip_in_cluster_subnet(config: &MachineConfig) -> Option<String> {
     let ranges = [
         ("podSubnet", config.pod_subnets()),
         ("serviceSubnet", config.service_subnets()),
@@ -158,16 +157,16 @@ fn given_away(config: &MachineConfig) -> Option<String> {
         let has = |(_, nets): &&(&str, &[IpNet])| nets.iter().any(|net| net.contains(ip));
         ranges.iter().find(has).map(|(name, _)| *name)
     };
-    let (name, shared) = config
+    let (name, vip) = config
         .virtual_ips()
         .find_map(|ip| Some((inside(&ip)?, ip)))?;
     Some(format!(
-        "cluster.virtualIP ({shared}) is inside cluster.networking.{name}, so the same address may be assigned to a pod or Service"
+        "cluster.virtualIP ({vip}) is inside cluster.networking.{name}, so the same address may be assigned to a pod or Service"
     ))
 }
 
 /// Warns about kube-proxy's IPVS mode, which a later Kubernetes version will remove.
-fn outdated(config: &MachineConfig) -> Option<String> {
+fn deprecated_ipvs_mode(config: &MachineConfig) -> Option<String> {
     let proxy = config.proxy();
     let ipvs = proxy.enabled && proxy.mode == ProxyMode::Ipvs;
     (ipvs && config.kubernetes_version().at_least(35)).then(|| {
@@ -176,14 +175,14 @@ fn outdated(config: &MachineConfig) -> Option<String> {
     })
 }
 
-fn last_argument<'a>(component: &'a Component, name: &str) -> Option<&'a str> {
+fn last_argument<'a>(component: &'a ComponentSettings, name: &str) -> Option<&'a str> {
     let mut args = component.extra_args.iter().rev();
     Some(args.find(|arg| arg.name == name)?.value.as_str())
 }
 
 /// Warns if `enable-admission-plugins` omits `NodeRestriction`. The argument replaces the agent's
 /// default, as it does with kubeadm.
-fn unguarded(config: &MachineConfig) -> Option<String> {
+fn missing_node_restriction(config: &MachineConfig) -> Option<String> {
     let plugins = last_argument(config.api_server(), "enable-admission-plugins")?;
     let guarded = plugins
         .split(',')
@@ -196,7 +195,7 @@ fn unguarded(config: &MachineConfig) -> Option<String> {
 
 /// Warns if the API server needs a file from a host path. It reads the file at startup, before any
 /// pod could have written it.
-fn unwritten(config: &MachineConfig) -> Option<String> {
+fn api_server_needs_host_file(config: &MachineConfig) -> Option<String> {
     let component = config.api_server();
     let read = [
         ("audit-policy-file", "auditPolicy"),
@@ -217,7 +216,7 @@ fn unwritten(config: &MachineConfig) -> Option<String> {
     ))
 }
 
-fn ungated(config: &MachineConfig) -> Option<String> {
+fn missing_dual_stack_gate(config: &MachineConfig) -> Option<String> {
     let dual = config.service_subnets().len() > 1 && !config.kubernetes_version().at_least(21);
     let gates = last_argument(config.api_server(), "feature-gates").filter(|_| dual)?;
     let gated = gates
@@ -229,7 +228,7 @@ fn ungated(config: &MachineConfig) -> Option<String> {
     })
 }
 
-fn unready_to_shut_down(config: &MachineConfig) -> Option<String> {
+fn missing_shutdown_gate(config: &MachineConfig) -> Option<String> {
     let kubelet = &config.kubelet().extra_config;
     let gated = kubelet
         .get("featureGates")
@@ -247,25 +246,25 @@ fn unready_to_shut_down(config: &MachineConfig) -> Option<String> {
 
 /// Warns if no supported OS image bundles the configured Kubernetes version. kubelet comes from the
 /// image and must not be newer than the API server.
-fn unheld_version(config: &MachineConfig) -> Option<String> {
+fn unsupported_kubernetes_version(config: &MachineConfig) -> Option<String> {
     let (version, oldest) = (
         config.configured_version(),
         KubernetesVersion::OLDEST_SUPPORTED_MINOR,
     );
     let newest = KubernetesVersion::NEWEST_MINOR;
-    (config.role().has_node() && !version.at_least(oldest)).then(|| {
+    (config.role().is_kubernetes_node() && !version.at_least(oldest)).then(|| {
         format!("cluster.kubernetesVersion {version} is not in any supported OS image: the images contain v1.{oldest} to v1.{newest}")
     })
 }
 
 /// Warns if leader election is off on a cluster with several control planes, whose controllers
 /// would then overwrite each other's changes.
-fn unled(config: &MachineConfig) -> Option<String> {
+fn leader_election_disabled(config: &MachineConfig) -> Option<String> {
     let components = [
         ("controllerManager", config.controller_manager()),
         ("scheduler", config.scheduler()),
     ];
-    let off = |component: &Component| {
+    let off = |component: &ComponentSettings| {
         let elects = last_argument(component, "leader-elect");
         elects.is_some_and(|elects| elects.eq_ignore_ascii_case("false"))
     };
@@ -277,10 +276,10 @@ fn unled(config: &MachineConfig) -> Option<String> {
 
 /// Warns if a machine with the role `etcd` is missing from `cluster.etcd.members`. Machines that
 /// use DHCP are not checked, because their address is unknown.
-fn unlisted(config: &MachineConfig) -> Option<String> {
-    let told = config.etcd_members()?;
-    let own = config.network().fixed_addresses();
-    let found = own.is_none_or(|own| own.iter().any(|ip| told.contains(ip)));
+fn etcd_machine_not_listed(config: &MachineConfig) -> Option<String> {
+    let listed = config.etcd_members()?;
+    let own = config.network().static_addresses();
+    let found = own.is_none_or(|own| own.iter().any(|ip| listed.contains(ip)));
     (config.role() == Role::Etcd && !found).then(|| {
         "cluster.etcd.members lists none of this machine's addresses: control planes will not connect to its etcd member"
             .to_owned()
@@ -289,8 +288,8 @@ fn unlisted(config: &MachineConfig) -> Option<String> {
 
 /// Returns a warning if an etcd cluster of `count` members has an even size or more than 7 members.
 #[must_use]
-pub fn members(count: usize) -> Option<String> {
-    let outlives = |count: usize| count.saturating_sub(1) / 2;
+pub fn etcd_size_warning(count: usize) -> Option<String> {
+    let tolerated_failures = |count: usize| count.saturating_sub(1) / 2;
     match count {
         0 | 1 | 3 | 5 | 7 => None,
         2 => Some(
@@ -299,7 +298,7 @@ pub fn members(count: usize) -> Option<String> {
         ),
         count if count.is_multiple_of(2) => Some(format!(
             "an etcd cluster of {count} members tolerates the loss of only {}, the same as {} members: use {} or {} members",
-            outlives(count),
+            tolerated_failures(count),
             count - 1,
             count - 1,
             count + 1
@@ -312,17 +311,17 @@ pub fn members(count: usize) -> Option<String> {
 
 /// Warns if uploaded backups are unencrypted, or encrypted with keys that are not post-quantum. An
 /// attacker could store a backup today and decrypt it years later.
-fn readable_later(config: &MachineConfig) -> Option<String> {
+fn weak_backup_encryption(config: &MachineConfig) -> Option<String> {
     let store = config.etcd_backup()?.store.as_ref()?;
     let recipients = &store.recipients;
-    let before = |one: &String| !one.starts_with(POST_QUANTUM);
+    let is_not_post_quantum = |one: &String| !one.starts_with(AGE_POST_QUANTUM_PREFIX);
     if recipients.is_empty() {
         Some(
             "cluster.etcd.backup.s3 has no recipients, so backups are uploaded unencrypted: anyone who can read the bucket can read every Secret in the cluster"
                 .to_owned(),
         )
     } else {
-        recipients.iter().any(before).then(|| {
+        recipients.iter().any(is_not_post_quantum).then(|| {
             "cluster.etcd.backup.s3.recipients has keys that are not post-quantum secure: create new keys with age-keygen -pq"
                 .to_owned()
         })

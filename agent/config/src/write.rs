@@ -3,12 +3,12 @@
 use serde_json::Value;
 
 use crate::document::API_VERSION;
-use crate::yaml::{Body, Node};
+use crate::yaml::{YamlNode, YamlValue};
 
 /// Builds the text of a YAML document.
-pub struct Writer(String);
+pub struct YamlWriter(String);
 
-impl Writer {
+impl YamlWriter {
     /// Starts a document with the `apiVersion` of machined configs and the given `kind`.
     pub fn document(kind: &str) -> Self {
         Self(format!("apiVersion: {API_VERSION}\nkind: {kind}\n"))
@@ -20,8 +20,8 @@ impl Writer {
     }
 
     /// Writes all fields of a parsed document. Each scalar keeps its original text.
-    pub fn node(&mut self, document: &Node) {
-        if let Body::Map(entries) = &document.body {
+    pub fn write_document(&mut self, document: &YamlNode) {
+        if let YamlValue::Map(entries) = &document.body {
             for (key, node) in entries {
                 self.field(0, key.text.as_deref().unwrap_or_default(), node);
             }
@@ -29,19 +29,19 @@ impl Writer {
     }
 
     /// Writes a top-level key with a parsed YAML node as its value.
-    pub fn listed(&mut self, key: &str, node: &Node) {
+    pub fn write_node(&mut self, key: &str, node: &YamlNode) {
         self.field(0, key, node);
     }
 
-    fn field(&mut self, indent: usize, name: &str, node: &Node) {
-        self.headed(indent, &format!("{}:", scalar(name)), node);
+    fn field(&mut self, indent: usize, name: &str, node: &YamlNode) {
+        self.write_after_head(indent, &format!("{}:", quote_if_needed(name)), node);
     }
 
     /// Writes a node after `head`, which is either `key:` or the dash of a list entry.
-    fn headed(&mut self, indent: usize, head: &str, node: &Node) {
+    fn write_after_head(&mut self, indent: usize, head: &str, node: &YamlNode) {
         match &node.body {
-            Body::Map(entries) if !entries.is_empty() => {
-                let began = self.0.len();
+            YamlValue::Map(entries) if !entries.is_empty() => {
+                let start = self.0.len();
                 if head != "-" {
                     self.line(indent, head);
                 }
@@ -49,30 +49,34 @@ impl Writer {
                     self.field(indent + 2, key.text.as_deref().unwrap_or_default(), node);
                 }
                 if head == "-" {
-                    let dash = began + indent;
+                    let dash = start + indent;
                     self.0.replace_range(dash..=dash, "-");
                 }
             }
-            Body::List(entries) if !entries.is_empty() => {
+            YamlValue::List(entries) if !entries.is_empty() => {
                 self.line(indent, head);
                 for entry in entries {
-                    self.headed(indent + 2, "-", entry);
+                    self.write_after_head(indent + 2, "-", entry);
                 }
             }
-            Body::Map(_) => self.line(indent, &format!("{head} {{}}")),
-            Body::List(_) => self.line(indent, &format!("{head} []")),
-            Body::Scalar { text, plain: false } => self.words(indent, head, text),
-            Body::Scalar { text, .. } if text.contains('\n') => self.words(indent, head, text),
-            Body::Scalar { text, .. } if !text.is_empty() => {
+            YamlValue::Map(_) => self.line(indent, &format!("{head} {{}}")),
+            YamlValue::List(_) => self.line(indent, &format!("{head} []")),
+            YamlValue::Scalar { text, plain: false } => self.write_string(indent, head, text),
+            YamlValue::Scalar { text, .. } if text.contains('\n') => {
+                self.write_string(indent, head, text)
+            }
+            YamlValue::Scalar { text, .. } if !text.is_empty() => {
                 self.line(indent, &format!("{head} {text}"));
             }
-            Body::Scalar { .. } | Body::Refused => self.line(indent, &format!("{head} null")),
+            YamlValue::Scalar { .. } | YamlValue::Unsupported => {
+                self.line(indent, &format!("{head} null"))
+            }
         }
     }
 
-    fn words(&mut self, indent: usize, head: &str, value: &str) {
-        if !is_block(value) {
-            return self.line(indent, &format!("{head} {}", scalar(value)));
+    fn write_string(&mut self, indent: usize, head: &str, value: &str) {
+        if !fits_block_scalar(value) {
+            return self.line(indent, &format!("{head} {}", quote_if_needed(value)));
         }
         self.line(indent, &format!("{head} |"));
         for line in value.lines() {
@@ -94,8 +98,8 @@ impl Writer {
     }
 
     /// Like `section`, but for a user-supplied key that may need quotes.
-    pub(crate) fn named(&mut self, indent: usize, key: &str) {
-        self.section(indent, &scalar(key));
+    pub(crate) fn quoted_section(&mut self, indent: usize, key: &str) {
+        self.section(indent, &quote_if_needed(key));
     }
 
     /// Writes `key: true`.
@@ -105,7 +109,7 @@ impl Writer {
 
     /// Writes a key with a string value. Multi-line text such as PEM becomes a block scalar.
     pub(crate) fn text(&mut self, indent: usize, key: &str, value: &str) {
-        self.words(indent, &format!("{key}:"), value);
+        self.write_string(indent, &format!("{key}:"), value);
     }
 
     /// Writes a key with a list of strings, or nothing if the list is empty.
@@ -115,18 +119,18 @@ impl Writer {
         }
         self.section(indent, key);
         for value in values {
-            self.line(indent + 2, &format!("- {}", scalar(value)));
+            self.line(indent + 2, &format!("- {}", quote_if_needed(value)));
         }
     }
 
     /// Writes a key with an arbitrary JSON value.
-    pub fn value(&mut self, indent: usize, key: &str, value: &Value) {
-        let key = scalar(key);
+    pub fn write_value(&mut self, indent: usize, key: &str, value: &Value) {
+        let key = quote_if_needed(key);
         match value {
             Value::Object(fields) if !fields.is_empty() => {
                 self.section(indent, &key);
                 for (name, value) in fields {
-                    self.value(indent + 2, name, value);
+                    self.write_value(indent + 2, name, value);
                 }
             }
             Value::Array(entries) if !entries.is_empty() => {
@@ -135,7 +139,7 @@ impl Writer {
                     self.entry(indent + 2, entry);
                 }
             }
-            Value::String(text) => self.words(indent, &format!("{key}:"), text),
+            Value::String(text) => self.write_string(indent, &format!("{key}:"), text),
             single => self.line(indent, &format!("{key}: {single}")),
         }
     }
@@ -144,16 +148,16 @@ impl Writer {
     fn entry(&mut self, indent: usize, value: &Value) {
         let nested = matches!(value, Value::Object(fields) if !fields.is_empty());
         if let Value::String(text) = value {
-            return self.words(indent, "-", text);
+            return self.write_string(indent, "-", text);
         }
         if !nested {
             return self.line(indent, &format!("- {value}"));
         }
-        let began = self.0.len();
+        let start = self.0.len();
         for (name, value) in value.as_object().into_iter().flatten() {
-            self.value(indent + 2, name, value);
+            self.write_value(indent + 2, name, value);
         }
-        let dash = began + indent;
+        let dash = start + indent;
         self.0.replace_range(dash..=dash, "-");
     }
 
@@ -166,8 +170,8 @@ impl Writer {
 
 /// Whether `value` can be written unchanged as a block scalar: it has only visible characters and
 /// complete lines, and its first line is not indented.
-fn is_block(value: &str) -> bool {
-    let seen = |c: char| {
+fn fits_block_scalar(value: &str) -> bool {
+    let is_visible = |c: char| {
         matches!(c, '\n' | '\t')
             || !(c.is_control() || matches!(c, '\u{85}' | '\u{2028}' | '\u{2029}' | '\u{feff}'))
     };
@@ -175,13 +179,13 @@ fn is_block(value: &str) -> bool {
     let mut ends = value.strip_suffix('\n').into_iter();
     ends.any(|lines| !lines.ends_with('\n'))
         && value.starts_with(|c: char| !c.is_whitespace())
-        && value.chars().all(seen)
+        && value.chars().all(is_visible)
         && !value.lines().any(blank)
 }
 
 /// Returns `value` unquoted if every YAML parser reads it as a string, and quoted otherwise. JSON
 /// quoting is also valid YAML.
-fn scalar(value: &str) -> String {
+fn quote_if_needed(value: &str) -> String {
     let word = value.len() >= 2
         && value.starts_with(|c: char| c.is_ascii_alphabetic())
         && value
@@ -203,7 +207,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_written_reads_back() {
+    fn written_yaml_strings_parse_back_unchanged() {
         let values = [
             "cp1",
             "no",
@@ -225,7 +229,7 @@ mod tests {
             "x\n",
         ];
         for value in values {
-            let mut out = Writer::document("Test");
+            let mut out = YamlWriter::document("Test");
             out.section(0, "a");
             out.text(2, "b", value);
             out.list(2, "c", &[value.to_owned()]);
@@ -235,7 +239,7 @@ mod tests {
             assert_eq!(problems, [], "{text}");
             let a = roots[0].get("a").unwrap();
             assert_eq!(a.get("b").unwrap().text(), Some(value), "{text}");
-            let crate::yaml::Body::List(list) = &a.get("c").unwrap().body else {
+            let crate::yaml::YamlValue::List(list) = &a.get("c").unwrap().body else {
                 panic!()
             };
             assert_eq!(list[0].text(), Some(value), "{text}");
@@ -243,33 +247,35 @@ mod tests {
     }
 
     #[test]
-    fn a_value_of_any_shape_reads_back() {
+    fn nested_json_values_round_trip_through_yaml() {
         use serde_json::json;
         let value = json!({
             "no": "no", "n": 1, "f": 1.5, "t": true, "null": null, "e": {}, "l": [], "a.b/c": "x",
             "list": [{ "name": "v", "value": "2", "deep": { "a": [[1], {}, { "b": [] }] } }, "x", 2],
         });
-        let mut out = Writer::document("Test");
-        out.value(0, "v", &value);
+        let mut out = YamlWriter::document("Test");
+        out.write_value(0, "v", &value);
         let text = out.finish();
         let mut problems = Vec::new();
         let roots = crate::yaml::parse(&text, &mut problems);
         assert_eq!(problems, [], "{text}");
-        fn back(node: &crate::yaml::Node) -> Value {
-            use crate::yaml::Body;
+        fn to_json(node: &crate::yaml::YamlNode) -> Value {
+            use crate::yaml::YamlValue;
             match &node.body {
-                Body::Scalar { text, plain: true } => crate::scalar::plain(text).unwrap(),
-                Body::Scalar { text, .. } => text.clone().into(),
-                Body::List(entries) => entries.iter().map(back).collect(),
-                Body::Map(entries) => {
-                    let field = |(key, node): &(crate::yaml::Key, crate::yaml::Node)| {
-                        (key.text.clone().unwrap(), back(node))
+                YamlValue::Scalar { text, plain: true } => {
+                    crate::scalar::parse_yaml12_scalar(text).unwrap()
+                }
+                YamlValue::Scalar { text, .. } => text.clone().into(),
+                YamlValue::List(entries) => entries.iter().map(to_json).collect(),
+                YamlValue::Map(entries) => {
+                    let field = |(key, node): &(crate::yaml::YamlKey, crate::yaml::YamlNode)| {
+                        (key.text.clone().unwrap(), to_json(node))
                     };
                     Value::Object(entries.iter().map(field).collect())
                 }
-                Body::Refused => panic!(),
+                YamlValue::Unsupported => panic!(),
             }
         }
-        assert_eq!(back(roots[0].get("v").unwrap()), value, "{text}");
+        assert_eq!(to_json(roots[0].get("v").unwrap()), value, "{text}");
     }
 }

@@ -10,48 +10,48 @@ use std::ops::ControlFlow;
 
 use anchors::Anchors;
 use granit_parser::{ErrorKind, Event, Parser, ScalarStyle, ScanError, Span};
-pub use node::{Body, Key, Node, Place};
+pub use node::{SourcePosition, YamlKey, YamlNode, YamlValue};
 
-use crate::path::Path;
+use crate::path::DocumentPath;
 use crate::problem::Problem;
 use crate::typography;
 
 /// The maximum nesting depth of a YAML document. Real configs have fewer than 12 levels.
-pub(crate) const DEEPEST: usize = 64;
+pub(crate) const MAX_NESTING_DEPTH: usize = 64;
 
 /// The maximum number of values in a YAML input. This limits the memory used by input such as a
 /// megabyte of `[a,a,a,…`. Real configs have a few thousand values at most.
-const MOST_VALUES: usize = 100_000;
+const MAX_VALUES: usize = 100_000;
 
 /// Parsing stops after this many problems.
-const MOST_PROBLEMS: usize = 500;
+const MAX_PROBLEMS: usize = 500;
 
 /// The error message for a file that still contains template syntax.
-const TEMPLATE: &str = "is an unrendered template, not valid YAML";
-const FILLED: &str =
+const TEMPLATE_MESSAGE: &str = "is an unrendered template, not valid YAML";
+const TEMPLATE_HINT: &str =
     "render the template first (with Ansible, Helm or minijinja) and use the output";
 
-const UNREAD: &str = "the rest of the file was not parsed";
+const NOT_PARSED_HINT: &str = "the rest of the file was not parsed";
 
 /// Parses all documents in `text`, up to the first syntax error, and appends errors to `problems`.
 /// Anchors and aliases are rejected.
-pub(crate) fn parse(text: &str, problems: &mut Vec<Problem>) -> Vec<Node> {
+pub(crate) fn parse(text: &str, problems: &mut Vec<Problem>) -> Vec<YamlNode> {
     read(text, None, problems)
 }
 
 /// Parses all YAML documents in `text`, expanding aliases and merge keys. Appends errors to
 /// `problems`.
-pub fn parse_resolved(text: &str, problems: &mut Vec<Problem>) -> Vec<Node> {
+pub fn parse_resolved(text: &str, problems: &mut Vec<Problem>) -> Vec<YamlNode> {
     read(text, Some(Anchors::default()), problems)
 }
 
-fn read(text: &str, anchors: Option<Anchors>, problems: &mut Vec<Problem>) -> Vec<Node> {
+fn read(text: &str, anchors: Option<Anchors>, problems: &mut Vec<Problem>) -> Vec<YamlNode> {
     let options = granit_parser::options! {
         emit_comments: false,
         emit_unresolved_aliases: true,
         disallow_directives: true,
     };
-    let mut builder = Builder {
+    let mut builder = TreeBuilder {
         text,
         stack: Vec::new(),
         roots: Vec::new(),
@@ -62,12 +62,12 @@ fn read(text: &str, anchors: Option<Anchors>, problems: &mut Vec<Problem>) -> Ve
     for event in Parser::new_from_str_with_options(text, options) {
         match event {
             Ok((event, span)) => {
-                if builder.take(event, span).is_break() {
+                if builder.handle_event(event, span).is_break() {
                     break;
                 }
             }
             Err(error) => {
-                builder.syntax(&error);
+                builder.report_syntax_error(&error);
                 break;
             }
         }
@@ -77,66 +77,72 @@ fn read(text: &str, anchors: Option<Anchors>, problems: &mut Vec<Problem>) -> Ve
 
 enum Frame {
     List {
-        place: Place,
+        place: SourcePosition,
         anchor: usize,
-        entries: Vec<Node>,
+        entries: Vec<YamlNode>,
     },
     Map {
-        place: Place,
+        place: SourcePosition,
         anchor: usize,
-        entries: Vec<(Key, Node)>,
-        key: Option<Key>,
+        entries: Vec<(YamlKey, YamlNode)>,
+        key: Option<YamlKey>,
     },
 }
 
-struct Builder<'a> {
+struct TreeBuilder<'a> {
     text: &'a str,
     stack: Vec<Frame>,
-    roots: Vec<Node>,
+    roots: Vec<YamlNode>,
     values: usize,
     /// The anchors seen so far. `None` if anchors and aliases are rejected.
     anchors: Option<Anchors>,
     problems: &'a mut Vec<Problem>,
 }
 
-impl Builder<'_> {
-    fn take(&mut self, event: Event<'_>, span: Span) -> ControlFlow<()> {
-        let place = place(&span);
+impl TreeBuilder<'_> {
+    fn handle_event(&mut self, event: Event<'_>, span: Span) -> ControlFlow<()> {
+        let place = position_of(&span);
         self.values += 1;
-        if self.values > MOST_VALUES {
-            let message = format!("has more than {MOST_VALUES} YAML values");
-            self.problem(place, &message, UNREAD);
+        if self.values > MAX_VALUES {
+            let message = format!("has more than {MAX_VALUES} YAML values");
+            self.problem(place, &message, NOT_PARSED_HINT);
             return ControlFlow::Break(());
         }
-        if self.problems.len() >= MOST_PROBLEMS {
+        if self.problems.len() >= MAX_PROBLEMS {
             return ControlFlow::Break(());
         }
         let bytes = span.byte_range().unwrap_or(0..0);
         match event {
             Event::Scalar(text, style, anchor, tag) => {
                 let plain = style == ScalarStyle::Plain;
-                let refused = self.decorated(place, anchor, tag.is_some());
+                let refused = self.reject_anchor_or_tag(place, anchor, tag.is_some());
                 let body = if refused {
-                    Body::Refused
+                    YamlValue::Unsupported
                 } else {
-                    Body::Scalar {
+                    YamlValue::Scalar {
                         text: text.into_owned(),
                         plain,
                     }
                 };
-                self.done(anchor, Node { place, bytes, body });
+                self.complete_node(anchor, YamlNode { place, bytes, body });
             }
-            Event::Alias(anchor) if self.anchors.is_some() => return self.expand(anchor, place),
+            Event::Alias(anchor) if self.anchors.is_some() => {
+                return self.expand_alias(anchor, place);
+            }
             Event::Alias(_) | Event::UnresolvedAlias(_) => {
-                self.problem(place, "is a YAML alias (*), which is not supported", "replace the alias with the value itself");
-                self.put(Node {
+                self.problem(
+                    place,
+                    "is a YAML alias (*), which is not supported",
+                    "replace the alias with the value itself",
+                );
+                self.add_to_parent(YamlNode {
                     place,
                     bytes,
-                    body: Body::Refused,
+                    body: YamlValue::Unsupported,
                 });
             }
             Event::SequenceStart(_, anchor, tag) => {
-                self.decorated(place, anchor, tag.is_some());
+                self.reject_anchor_or_tag(place, anchor, tag.is_some());
                 return self.open(
                     place,
                     Frame::List {
@@ -147,7 +153,7 @@ impl Builder<'_> {
                 );
             }
             Event::MappingStart(_, anchor, tag) => {
-                self.decorated(place, anchor, tag.is_some());
+                self.reject_anchor_or_tag(place, anchor, tag.is_some());
                 return self.open(
                     place,
                     Frame::Map {
@@ -164,7 +170,7 @@ impl Builder<'_> {
                         place,
                         anchor,
                         entries,
-                    }) => (place, anchor, Body::List(entries)),
+                    }) => (place, anchor, YamlValue::List(entries)),
                     Some(Frame::Map {
                         place,
                         anchor,
@@ -172,25 +178,25 @@ impl Builder<'_> {
                         ..
                     }) => {
                         let entries = match self.anchors {
-                            Some(_) => anchors::merged(entries),
+                            Some(_) => anchors::expand_merge_keys(entries),
                             None => entries,
                         };
-                        (place, anchor, Body::Map(entries))
+                        (place, anchor, YamlValue::Map(entries))
                     }
                     None => return ControlFlow::Continue(()),
                 };
                 let bytes = 0..0;
-                self.done(anchor, Node { place, bytes, body });
+                self.complete_node(anchor, YamlNode { place, bytes, body });
             }
             _ => {}
         }
         ControlFlow::Continue(())
     }
 
-    fn open(&mut self, place: Place, frame: Frame) -> ControlFlow<()> {
-        if self.stack.len() >= DEEPEST {
-            let message = format!("is nested more than {DEEPEST} levels deep");
-            self.problem(place, &message, UNREAD);
+    fn open(&mut self, place: SourcePosition, frame: Frame) -> ControlFlow<()> {
+        if self.stack.len() >= MAX_NESTING_DEPTH {
+            let message = format!("is nested more than {MAX_NESTING_DEPTH} levels deep");
+            self.problem(place, &message, NOT_PARSED_HINT);
             return ControlFlow::Break(());
         }
         self.stack.push(frame);
@@ -198,27 +204,27 @@ impl Builder<'_> {
     }
 
     /// Adds a complete value to its parent, and stores it if it has an anchor.
-    fn done(&mut self, anchor: usize, node: Node) {
+    fn complete_node(&mut self, anchor: usize, node: YamlNode) {
         if let Some(anchors) = &mut self.anchors {
-            anchors.keep(anchor, &node);
+            anchors.store(anchor, &node);
         }
-        self.put(node);
+        self.add_to_parent(node);
     }
 
     /// Expands an alias. The copy counts toward `MAX_VALUES`, because a few lines of aliases could
     /// otherwise exhaust memory.
-    fn expand(&mut self, anchor: usize, place: Place) -> ControlFlow<()> {
+    fn expand_alias(&mut self, anchor: usize, place: SourcePosition) -> ControlFlow<()> {
         let size = self.anchors.as_ref().and_then(|known| known.size(anchor));
         self.values += size.unwrap_or(0);
-        if self.values > MOST_VALUES {
-            let message = format!("is a YAML alias that expands to more than {MOST_VALUES} values");
-            self.problem(place, &message, UNREAD);
+        if self.values > MAX_VALUES {
+            let message = format!("is a YAML alias that expands to more than {MAX_VALUES} values");
+            self.problem(place, &message, NOT_PARSED_HINT);
             return ControlFlow::Break(());
         }
         let node = self
             .anchors
             .as_ref()
-            .and_then(|known| known.at(anchor, place));
+            .and_then(|known| known.resolve_at(anchor, place));
         if node.is_none() {
             self.problem(
                 place,
@@ -226,15 +232,15 @@ impl Builder<'_> {
                 "replace the alias with the value itself",
             );
         }
-        self.put(node.unwrap_or(Node {
+        self.add_to_parent(node.unwrap_or(YamlNode {
             place,
             bytes: 0..0,
-            body: Body::Refused,
+            body: YamlValue::Unsupported,
         }));
         ControlFlow::Continue(())
     }
 
-    fn put(&mut self, node: Node) {
+    fn add_to_parent(&mut self, node: YamlNode) {
         match self.stack.last_mut() {
             None => self.roots.push(node),
             Some(Frame::List { entries, .. }) => entries.push(node),
@@ -242,23 +248,28 @@ impl Builder<'_> {
                 Some(key) => entries.push((key, node)),
                 None => {
                     let place = node.place;
-                    let (text, several) = match node.body {
-                        Body::Scalar { text, .. } => (Some(text), false),
-                        Body::Refused => (None, false),
-                        Body::List(_) | Body::Map(_) => (None, true),
+                    let (text, is_collection) = match node.body {
+                        YamlValue::Scalar { text, .. } => (Some(text), false),
+                        YamlValue::Unsupported => (None, false),
+                        YamlValue::List(_) | YamlValue::Map(_) => (None, true),
                     };
-                    *key = Some(Key { text, place });
-                    if several {
+                    *key = Some(YamlKey { text, place });
+                    if is_collection {
                         // YAML parses a template expression such as `{{ name }}` as a mapping whose
                         // key is a mapping.
                         let line = self.text.lines().nth(place.line - 1);
-                        let told = self.problems.iter().any(|one| one.message == TEMPLATE);
+                        let already_reported = self
+                            .problems
+                            .iter()
+                            .any(|one| one.message == TEMPLATE_MESSAGE);
                         match line.is_some_and(is_template) {
-                            true if told => {}
-                            true => self.problem(place, TEMPLATE, FILLED),
-                            false => {
-                                self.problem(place, "uses a list or mapping as a key", "use a string as the key")
-                            }
+                            true if already_reported => {}
+                            true => self.problem(place, TEMPLATE_MESSAGE, TEMPLATE_HINT),
+                            false => self.problem(
+                                place,
+                                "uses a list or mapping as a key",
+                                "use a string as the key",
+                            ),
                         }
                     }
                 }
@@ -269,7 +280,7 @@ impl Builder<'_> {
     /// Reports tags and, unless they are allowed, anchors. Returns whether there is a tag. Both
     /// change the meaning of what is written, and a machine config should be readable from top to
     /// bottom.
-    fn decorated(&mut self, place: Place, anchor: usize, tag: bool) -> bool {
+    fn reject_anchor_or_tag(&mut self, place: SourcePosition, anchor: usize, tag: bool) -> bool {
         if anchor != 0 && self.anchors.is_none() {
             self.problem(
                 place,
@@ -278,14 +289,18 @@ impl Builder<'_> {
             );
         }
         if tag {
-            self.problem(place, "has a YAML tag (!), which is not supported", "put the value in quotes if it is a string");
+            self.problem(
+                place,
+                "has a YAML tag (!), which is not supported",
+                "put the value in quotes if it is a string",
+            );
         }
         tag
     }
 
-    fn syntax(&mut self, error: &ScanError) {
+    fn report_syntax_error(&mut self, error: &ScanError) {
         let marker = error.marker();
-        let place = Place {
+        let place = SourcePosition {
             line: marker.line().max(1),
             column: marker.col() + 1,
         };
@@ -295,34 +310,35 @@ impl Builder<'_> {
             // The parser looks ahead, so it can reach its own depth limit before `open` checks
             // ours.
             ErrorKind::RecursionLimitExceeded => {
-                format!("is nested more than {DEEPEST} levels deep")
+                format!("is nested more than {MAX_NESTING_DEPTH} levels deep")
             }
             kind => format!("is not valid YAML: {kind}"),
         };
         let numbered = |number: usize| self.text.lines().nth(number).unwrap_or_default();
         let line = numbered(place.line - 1);
         let mut blank = line.chars().take_while(|c| c.is_whitespace());
-        let said = |which: &str, line| {
-            typography::fault(line).map(|fault| format!("the line {which}{}", fault.message))
+        let describe_bad_char = |which: &str, line| {
+            typography::check_pasted_chars(line)
+                .map(|fault| format!("the line {which}{}", fault.message))
         };
         // If a bad character breaks a key's colon, the parser reports the error on the next line.
-        let above = || said("above ", numbered(place.line.checked_sub(2)?));
-        let typed = said("", line).or_else(above);
+        let above = || describe_bad_char("above ", numbered(place.line.checked_sub(2)?));
+        let bad_char_hint = describe_bad_char("", line).or_else(above);
         let template = [line, numbered(place.line.saturating_sub(2))];
         let template = template.iter().any(|line| is_template(line));
-        let hint = match typed {
+        let hint = match bad_char_hint {
             _ if template => {
-                return self.problem(place, TEMPLATE, FILLED);
+                return self.problem(place, TEMPLATE_MESSAGE, TEMPLATE_HINT);
             }
-            Some(typed) => typed,
+            Some(bad_char_hint) => bad_char_hint,
             None if blank.any(|c| c == '\t') => "indent with spaces, not tabs".to_owned(),
             None if line.starts_with("```") => "remove the Markdown code fence (```)".to_owned(),
-            None => UNREAD.to_owned(),
+            None => NOT_PARSED_HINT.to_owned(),
         };
         self.problem(place, &message, &hint);
     }
 
-    fn problem(&mut self, place: Place, message: &str, hint: &str) {
+    fn problem(&mut self, place: SourcePosition, message: &str, hint: &str) {
         self.problems.push(Problem {
             line: place.line,
             column: place.column,
@@ -334,7 +350,7 @@ impl Builder<'_> {
     }
 
     fn path(&self) -> String {
-        let mut path = Path::root();
+        let mut path = DocumentPath::root();
         for frame in &self.stack {
             match frame {
                 Frame::List { entries, .. } => path = path.index(entries.len()),
@@ -345,7 +361,7 @@ impl Builder<'_> {
             }
         }
         // Omit very deep paths: they do not help the reader and can get very long.
-        if path.steps().len() > 12 {
+        if path.segments().len() > 12 {
             String::new()
         } else {
             path.to_string()
@@ -363,8 +379,8 @@ fn is_template(line: &str) -> bool {
     })
 }
 
-fn place(span: &Span) -> Place {
-    Place {
+fn position_of(span: &Span) -> SourcePosition {
+    SourcePosition {
         line: span.start.line().max(1),
         column: span.start.col() + 1,
     }

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 use machine_config::{Role, json_schema, read, read_secrets, read_stored, reference_markdown};
 
-fn documents(folder: &str) -> Vec<PathBuf> {
+fn corpus_files(folder: &str) -> Vec<PathBuf> {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR"))
         .join("tests/documents")
         .join(folder);
@@ -19,12 +19,16 @@ fn documents(folder: &str) -> Vec<PathBuf> {
         .filter(|path| path.extension().is_some_and(|e| e == "yaml"))
         .collect();
     files.sort();
-    assert!(!files.is_empty(), "{} contains no YAML files", folder.display());
+    assert!(
+        !files.is_empty(),
+        "{} contains no YAML files",
+        folder.display()
+    );
     files
 }
 
 /// Compares `actual` with a golden file, or rewrites the file if `UPDATE` is set.
-fn expect(path: &Path, actual: &str) {
+fn assert_golden(path: &Path, actual: &str) {
     if std::env::var_os("UPDATE").is_some() {
         #[allow(
             clippy::disallowed_methods,
@@ -41,8 +45,8 @@ fn expect(path: &Path, actual: &str) {
 }
 
 #[test]
-fn accepted_documents_are_accepted() {
-    for path in documents("accepted") {
+fn valid_example_configs_are_accepted() {
+    for path in corpus_files("accepted") {
         if let Err(problems) = read(&std::fs::read(&path).unwrap()) {
             panic!("{}:\n{problems}", path.display());
         }
@@ -50,35 +54,35 @@ fn accepted_documents_are_accepted() {
 }
 
 #[test]
-fn refused_documents_are_refused_in_these_words() {
-    for path in documents("refused") {
+fn invalid_example_configs_are_rejected_with_the_expected_errors() {
+    for path in corpus_files("refused") {
         let Err(problems) = read(&std::fs::read(&path).unwrap()) else {
             panic!("{} was accepted, but must be rejected", path.display());
         };
-        expect(&path.with_extension("problems"), &format!("{problems}\n"));
+        assert_golden(&path.with_extension("problems"), &format!("{problems}\n"));
     }
 }
 
 /// A validation rule that was added after a release rejects new configs, but a machine that has
 /// already stored such a config can still read it.
 #[test]
-fn what_was_accepted_once_stays_readable_where_it_is_stored() {
-    for path in documents("later") {
+fn stored_configs_stay_readable_after_validation_gets_stricter() {
+    for path in corpus_files("later") {
         let bytes = std::fs::read(&path).unwrap();
         let Err(problems) = read(&bytes) else {
             panic!("{} was accepted, but must be rejected", path.display());
         };
-        expect(&path.with_extension("problems"), &format!("{problems}\n"));
+        assert_golden(&path.with_extension("problems"), &format!("{problems}\n"));
         read_stored(&bytes).unwrap_or_else(|p| panic!("{}:\n{p}", path.display()));
     }
 }
 
 /// A config in a released format keeps its meaning, including the defaults of omitted fields.
 #[test]
-fn frozen_documents_keep_their_meaning() {
-    for path in documents("frozen/v1") {
+fn released_v1_configs_parse_to_the_same_settings_and_defaults() {
+    for path in corpus_files("frozen/v1") {
         let bundle = read(&std::fs::read(&path).unwrap()).unwrap_or_else(|p| panic!("{p}"));
-        expect(
+        assert_golden(
             &path.with_extension("meaning"),
             &format!("{:#?}\n", bundle.config),
         );
@@ -86,20 +90,22 @@ fn frozen_documents_keep_their_meaning() {
 }
 
 #[test]
-fn the_secrets_file_is_read_alone() {
+fn secrets_file_parses_as_secrets_but_not_as_a_machine_config() {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/documents/secrets.yaml");
     let bytes = std::fs::read(path).unwrap();
     let secrets = read_secrets(&bytes).unwrap();
     assert!(secrets.etcd_ca.is_some_and(|ca| ca.key.is_some()));
     let problems = read(&bytes).unwrap_err();
     assert!(
-        problems.to_string().contains("has no MachineConfig document"),
+        problems
+            .to_string()
+            .contains("has no MachineConfig document"),
         "{problems}"
     );
 }
 
 #[test]
-fn a_worker_is_told_every_key_it_must_not_hold() {
+fn worker_config_error_lists_every_forbidden_private_key() {
     let path = "tests/documents/refused/worker-with-keys.yaml";
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(path);
     let problems = read(&std::fs::read(path).unwrap()).unwrap_err().to_string();
@@ -118,7 +124,7 @@ fn a_worker_is_told_every_key_it_must_not_hold() {
 }
 
 #[test]
-fn everything_is_read_into_its_place() {
+fn full_example_config_parses_into_the_expected_fields() {
     let path =
         Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/documents/accepted/everything.yaml");
     let bundle = read(&std::fs::read(path).unwrap()).unwrap();
@@ -140,13 +146,13 @@ fn everything_is_read_into_its_place() {
 }
 
 #[test]
-fn schema_is_as_written_down() {
+fn committed_json_schema_is_up_to_date() {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("schema.json");
-    expect(&path, &format!("{:#}\n", json_schema()));
+    assert_golden(&path, &format!("{:#}\n", json_schema()));
 }
 
 #[test]
-fn reference_is_as_written_down() {
+fn committed_config_reference_is_up_to_date() {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/config-reference.md");
-    expect(&path, &reference_markdown());
+    assert_golden(&path, &reference_markdown());
 }

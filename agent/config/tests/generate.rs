@@ -5,7 +5,8 @@
 use std::time::{Duration, Instant, SystemTime};
 
 use machine_config::generate::{
-    ClusterDescription, GenerateError, NodeDescription, documents, secrets, secrets_with,
+    ClusterDescription, GenerateError, NodeDescription, new_secrets, new_secrets_with_etcd,
+    node_documents,
 };
 use machine_config::{
     CaPair, EtcdRunAs, KubernetesVersion, NetworkAddon, Role, read, read_secrets,
@@ -29,8 +30,8 @@ fn node(hostname: &str, role: Role) -> NodeDescription {
 }
 
 #[test]
-fn every_stream_is_accepted_and_workers_get_no_authority() {
-    let text = secrets(SystemTime::now()).unwrap();
+fn generated_configs_are_valid_and_workers_get_no_ca_keys() {
+    let text = new_secrets(SystemTime::now()).unwrap();
     let cluster = read_secrets(text.expose().as_bytes()).unwrap();
     let description = ClusterDescription {
         cert_sans: vec!["127.0.0.1".into(), "api.example".into()],
@@ -43,48 +44,56 @@ fn every_stream_is_accepted_and_workers_get_no_authority() {
             node("w1", Role::Worker),
         ])
     };
-    let made = documents(&description, &cluster, SystemTime::now()).unwrap();
-    let [cp, worker] = made.as_slice() else {
-        panic!("expected 2 configs, got {}", made.len())
+    let generated = node_documents(&description, &cluster, SystemTime::now()).unwrap();
+    let [cp, worker] = generated.as_slice() else {
+        panic!("expected 2 configs, got {}", generated.len())
     };
-    let cp_bundle = read(cp.stream().expose().as_bytes()).unwrap();
+    let cp_bundle = read(cp.to_yaml_stream().expose().as_bytes()).unwrap();
     assert_eq!(cp_bundle.secrets.as_ref(), Some(&cluster));
     assert_eq!(cp_bundle.config.network_addon(), &NetworkAddon::None);
     assert!(cp_bundle.config.allow_scheduling_on_control_planes());
-    let keys = worker.stream().expose().matches("BEGIN PRIVATE").count();
+    let keys = worker
+        .to_yaml_stream()
+        .expose()
+        .matches("BEGIN PRIVATE")
+        .count();
     assert_eq!(
         keys, 1,
         "a worker must have only the private key of its own certificate"
     );
-    let worker_bundle = read(worker.stream().expose().as_bytes()).unwrap();
+    let worker_bundle = read(worker.to_yaml_stream().expose().as_bytes()).unwrap();
     assert_eq!(
         worker_bundle.config.cluster_id(),
         cp_bundle.config.cluster_id()
     );
-    let held = worker_bundle.secrets.unwrap();
-    assert_eq!(held.bootstrap_token, cluster.bootstrap_token);
+    let machine_secrets = worker_bundle.secrets.unwrap();
+    assert_eq!(machine_secrets.bootstrap_token, cluster.bootstrap_token);
     let certificate = |ca: Option<&CaPair>| ca.map(|ca| ca.certificate.clone());
     assert_eq!(
-        certificate(held.kubernetes_ca.as_ref()),
+        certificate(machine_secrets.kubernetes_ca.as_ref()),
         certificate(cluster.kubernetes_ca.as_ref())
     );
-    assert!(held.etcd_ca.is_none() && held.service_account.is_none());
-    let identity = held.machine_identity.unwrap();
-    let facts = machine_pki::inspect(&identity.certificate).unwrap();
+    assert!(machine_secrets.etcd_ca.is_none() && machine_secrets.service_account.is_none());
+    let identity = machine_secrets.machine_identity.unwrap();
+    let facts = machine_pki::inspect_certificate(&identity.certificate).unwrap();
     assert_eq!(facts.common_name, "w1");
     for name in ["w1", "api.example"] {
         assert!(facts.dns.contains(name), "{facts:?}");
     }
     assert!(!facts.ips.is_empty(), "{facts:?}");
-    let again = documents(&description, &cluster, SystemTime::now()).unwrap();
-    assert_eq!(again.first(), made.first(), "the same description must generate the same config");
+    let again = node_documents(&description, &cluster, SystemTime::now()).unwrap();
+    assert_eq!(
+        again.first(),
+        generated.first(),
+        "the same description must generate the same config"
+    );
     assert_eq!(again[1].config, worker.config);
 }
 
 #[test]
-fn a_hundred_machines_take_no_time() {
+fn generates_configs_for_100_machines_within_10_seconds() {
     let started = Instant::now();
-    let text = secrets(SystemTime::now()).unwrap();
+    let text = new_secrets(SystemTime::now()).unwrap();
     let cluster = read_secrets(text.expose().as_bytes()).unwrap();
     let role = |n| {
         if n < 3 {
@@ -97,7 +106,7 @@ fn a_hundred_machines_take_no_time() {
         .map(|n| node(&format!("node-{n}"), role(n)))
         .collect();
     assert_eq!(
-        documents(&demo(nodes), &cluster, SystemTime::now())
+        node_documents(&demo(nodes), &cluster, SystemTime::now())
             .unwrap()
             .len(),
         100
@@ -112,15 +121,15 @@ fn a_hundred_machines_take_no_time() {
 }
 
 #[test]
-fn wrong_words_are_refused_as_the_machine_would() {
-    let text = secrets(SystemTime::now()).unwrap();
+fn generation_rejects_invalid_values_duplicate_names_and_missing_secrets() {
+    let text = new_secrets(SystemTime::now()).unwrap();
     let cluster = read_secrets(text.expose().as_bytes()).unwrap();
     let description = ClusterDescription {
         endpoint: "https://x".into(),
         ..demo(vec![node("CP", Role::Worker)])
     };
-    let Err(GenerateError::Refused { problems, .. }) =
-        documents(&description, &cluster, SystemTime::now())
+    let Err(GenerateError::InvalidConfig { problems, .. }) =
+        node_documents(&description, &cluster, SystemTime::now())
     else {
         panic!("accepted")
     };
@@ -131,25 +140,25 @@ fn wrong_words_are_refused_as_the_machine_would() {
     );
     let twice = demo(vec![node("a", Role::Worker), node("a", Role::Worker)]);
     assert!(matches!(
-        documents(&twice, &cluster, SystemTime::now()),
-        Err(GenerateError::SameName { .. })
+        node_documents(&twice, &cluster, SystemTime::now()),
+        Err(GenerateError::DuplicateHostname { .. })
     ));
-    let mut poor = cluster;
-    poor.etcd_ca = None;
+    let mut incomplete = cluster;
+    incomplete.etcd_ca = None;
     assert!(matches!(
-        documents(&twice, &poor, SystemTime::now()),
-        Err(GenerateError::Incomplete { .. })
+        node_documents(&twice, &incomplete, SystemTime::now()),
+        Err(GenerateError::IncompleteSecrets { .. })
     ));
 }
 
 #[test]
-fn an_identity_is_one_machines_own() {
-    let text = secrets(SystemTime::now()).unwrap();
+fn worker_certificate_must_match_the_hostname_key_and_machine_ca() {
+    let text = new_secrets(SystemTime::now()).unwrap();
     let cluster = read_secrets(text.expose().as_bytes()).unwrap();
-    let other = secrets(SystemTime::now()).unwrap();
+    let other = new_secrets(SystemTime::now()).unwrap();
     let other = read_secrets(other.expose().as_bytes()).unwrap();
     let workers = demo(vec![node("w1", Role::Worker), node("w2", Role::Worker)]);
-    let of = |secrets| documents(&workers, secrets, SystemTime::now()).unwrap();
+    let of = |secrets| node_documents(&workers, secrets, SystemTime::now()).unwrap();
     let (mine, foreign) = (of(&cluster), of(&other));
     let part = |text: &str, from: &str, to: &str| {
         let start = text.find(from).unwrap();
@@ -157,10 +166,13 @@ fn an_identity_is_one_machines_own() {
     };
     let identity = |text: &str| part(text, "machineIdentity:", "bootstrapToken:");
     let key = |text: &str| part(&identity(text), "  key: |", "-----END PRIVATE");
-    let whole = mine[0].stream().expose().to_owned();
+    let whole = mine[0].to_yaml_stream().expose().to_owned();
     let at = |secrets: &machine_pki::Secret| identity(secrets.expose());
     let cases = [
-        (at(&mine[1].secrets), "was issued for \"w2\", but the hostname is \"w1\""),
+        (
+            at(&mine[1].secrets),
+            "was issued for \"w2\", but the hostname is \"w1\"",
+        ),
         (at(&foreign[0].secrets), "is not signed by machineCA"),
         (
             identity(&whole).replace(&key(&whole), &key(mine[1].secrets.expose())),
@@ -174,15 +186,15 @@ fn an_identity_is_one_machines_own() {
             "must be a leaf certificate with the organization machined:node",
         ),
     ];
-    for (instead, message) in cases {
-        let text = whole.replace(&identity(&whole), &instead);
+    for (replacement, message) in cases {
+        let text = whole.replace(&identity(&whole), &replacement);
         let problems = read(text.as_bytes()).unwrap_err().to_string();
         assert!(problems.contains(message), "{message}: {problems}");
         assert!(problems.contains("machineIdentity."), "{problems}");
     }
     let cp = demo(vec![node("cp1", Role::ControlPlane)]);
-    let cp = documents(&cp, &cluster, SystemTime::now()).unwrap();
-    let stream = cp[0].stream();
+    let cp = node_documents(&cp, &cluster, SystemTime::now()).unwrap();
+    let stream = cp[0].to_yaml_stream();
     let text = stream
         .expose()
         .replace("bootstrapToken:", &(identity(&whole) + "bootstrapToken:"));
@@ -194,7 +206,7 @@ fn an_identity_is_one_machines_own() {
 }
 
 #[test]
-fn an_external_etcd_gets_a_client_and_no_authority() {
+fn external_etcd_config_has_a_client_certificate_and_no_etcd_ca() {
     let path = concat!(
         env!("CARGO_MANIFEST_DIR"),
         "/tests/documents/accepted/external-etcd.yaml"
@@ -216,44 +228,47 @@ fn an_external_etcd_gets_a_client_and_no_authority() {
     let line = key.lines().nth(1).unwrap();
     assert!(!redacted.contains(line) && redacted.contains("externalEtcd"));
 
-    let text = secrets_with(client.clone(), SystemTime::now()).unwrap();
+    let text = new_secrets_with_etcd(client.clone(), SystemTime::now()).unwrap();
     let cluster = read_secrets(text.expose().as_bytes()).unwrap();
-    assert!(cluster.etcd_ca.is_some(), "the cluster secrets may have both an etcd CA and an external etcd client");
-    let of_its_own = demo(vec![
+    assert!(
+        cluster.etcd_ca.is_some(),
+        "the cluster secrets may have both an etcd CA and an external etcd client"
+    );
+    let managed_etcd = demo(vec![
         node("cp1", Role::ControlPlane),
         node("w1", Role::Worker),
     ]);
-    let of_another = ClusterDescription {
+    let external_etcd = ClusterDescription {
         etcd_endpoints: urls,
-        ..of_its_own.clone()
+        ..managed_etcd.clone()
     };
-    for (description, external) in [(&of_its_own, false), (&of_another, true)] {
-        let made = documents(description, &cluster, SystemTime::now()).unwrap();
-        let [cp, worker] = made.as_slice() else {
-            panic!("expected 2 configs, got {}", made.len())
+    for (description, external) in [(&managed_etcd, false), (&external_etcd, true)] {
+        let generated = node_documents(description, &cluster, SystemTime::now()).unwrap();
+        let [cp, worker] = generated.as_slice() else {
+            panic!("expected 2 configs, got {}", generated.len())
         };
-        let cp = read(cp.stream().expose().as_bytes()).unwrap();
+        let cp = read(cp.to_yaml_stream().expose().as_bytes()).unwrap();
         assert_eq!(cp.config.external_etcd().is_some(), external);
-        let held = cp.secrets.unwrap();
-        assert_eq!(held.etcd_ca.is_none(), external);
-        assert_eq!(held.external_etcd.is_some(), external);
-        let worker = read(worker.stream().expose().as_bytes()).unwrap();
-        let held = worker.secrets.unwrap();
-        assert!(held.etcd_ca.is_none() && held.external_etcd.is_none());
+        let machine_secrets = cp.secrets.unwrap();
+        assert_eq!(machine_secrets.etcd_ca.is_none(), external);
+        assert_eq!(machine_secrets.external_etcd.is_some(), external);
+        let worker = read(worker.to_yaml_stream().expose().as_bytes()).unwrap();
+        let machine_secrets = worker.secrets.unwrap();
+        assert!(machine_secrets.etcd_ca.is_none() && machine_secrets.external_etcd.is_none());
     }
-    let without = secrets(SystemTime::now()).unwrap();
+    let without = new_secrets(SystemTime::now()).unwrap();
     let without = read_secrets(without.expose().as_bytes()).unwrap();
     assert!(matches!(
-        documents(&of_another, &without, SystemTime::now()),
-        Err(GenerateError::Incomplete {
+        node_documents(&external_etcd, &without, SystemTime::now()),
+        Err(GenerateError::IncompleteSecrets {
             missing: "externalEtcd"
         })
     ));
 }
 
 #[test]
-fn machines_of_role_etcd_hold_two_authorities_and_nothing_of_kubernetes() {
-    let text = secrets(SystemTime::now()).unwrap();
+fn etcd_machines_get_the_machine_and_etcd_cas_but_no_kubernetes_secrets() {
+    let text = new_secrets(SystemTime::now()).unwrap();
     let cluster = read_secrets(text.expose().as_bytes()).unwrap();
     let description = ClusterDescription {
         etcd_members: vec!["10.0.2.21".into(), "fd00::22".into()],
@@ -263,9 +278,9 @@ fn machines_of_role_etcd_hold_two_authorities_and_nothing_of_kubernetes() {
             node("w1", Role::Worker),
         ])
     };
-    let made = documents(&description, &cluster, SystemTime::now()).unwrap();
+    let generated = node_documents(&description, &cluster, SystemTime::now()).unwrap();
     let read_again = |index: usize| {
-        let stream = made[index].stream();
+        let stream = generated[index].to_yaml_stream();
         read(stream.expose().as_bytes()).unwrap()
     };
     let [etcd, cp, worker] = [read_again(0), read_again(1), read_again(2)];
@@ -273,24 +288,26 @@ fn machines_of_role_etcd_hold_two_authorities_and_nothing_of_kubernetes() {
         let members = bundle.config.etcd_members().unwrap();
         assert_eq!(members.len(), 2);
     }
-    assert!(etcd.config.has_etcd_member() && !etcd.config.etcd_is_elsewhere());
-    assert!(!cp.config.has_etcd_member() && cp.config.etcd_is_elsewhere());
-    assert!(!worker.config.has_etcd_member() && !worker.config.etcd_is_elsewhere());
+    assert!(etcd.config.has_etcd_member() && !etcd.config.uses_remote_etcd());
+    assert!(!cp.config.has_etcd_member() && cp.config.uses_remote_etcd());
+    assert!(!worker.config.has_etcd_member() && !worker.config.uses_remote_etcd());
     assert_eq!(etcd.config.etcd_run_as(), EtcdRunAs::Unit);
-    let held = etcd.secrets.unwrap();
+    let machine_secrets = etcd.secrets.unwrap();
     assert_eq!(
-        (held.machine_ca, held.etcd_ca),
+        (machine_secrets.machine_ca, machine_secrets.etcd_ca),
         (cluster.machine_ca.clone(), cluster.etcd_ca.clone())
     );
-    assert!(held.kubernetes_ca.is_none() && held.front_proxy_ca.is_none());
-    assert!(held.service_account.is_none() && held.machine_identity.is_none());
-    assert!(held.bootstrap_token.is_none() && held.encryption.key.is_none());
+    assert!(machine_secrets.kubernetes_ca.is_none() && machine_secrets.front_proxy_ca.is_none());
+    assert!(
+        machine_secrets.service_account.is_none() && machine_secrets.machine_identity.is_none()
+    );
+    assert!(machine_secrets.bootstrap_token.is_none() && machine_secrets.encryption.key.is_none());
     assert_eq!(cp.secrets.unwrap().etcd_ca, cluster.etcd_ca);
 }
 
 #[test]
-fn control_planes_are_named_to_each_other_and_to_etcds_machines() {
-    let text = secrets(SystemTime::now()).unwrap();
+fn config_lists_control_plane_addresses_only_if_other_machines_need_them() {
+    let text = new_secrets(SystemTime::now()).unwrap();
     let cluster = read_secrets(text.expose().as_bytes()).unwrap();
     let named = |nodes: &[&str], control_planes: &[&str], etcd_members: &[&str]| {
         let texts = |list: &[&str]| list.iter().map(|ip| (*ip).to_owned()).collect();
@@ -299,8 +316,8 @@ fn control_planes_are_named_to_each_other_and_to_etcds_machines() {
             etcd_members: texts(etcd_members),
             ..demo(nodes.iter().map(|n| node(n, Role::ControlPlane)).collect())
         };
-        let made = documents(&description, &cluster, SystemTime::now()).unwrap();
-        let stream = made[0].stream();
+        let generated = node_documents(&description, &cluster, SystemTime::now()).unwrap();
+        let stream = generated[0].to_yaml_stream();
         let bundle = read(stream.expose().as_bytes()).unwrap();
         bundle.config.control_planes().len()
     };
@@ -312,36 +329,39 @@ fn control_planes_are_named_to_each_other_and_to_etcds_machines() {
         "the second control plane needs the address of the first"
     );
     let alone = named(&two[..1], &["10.0.2.11"], &[]);
-    assert_eq!(alone, 0, "a single control plane would only discover itself");
+    assert_eq!(
+        alone, 0,
+        "a single control plane would only discover itself"
+    );
     let elsewhere = named(&two[..1], &["10.0.2.11"], &["10.0.9.21"]);
-    assert_eq!(elsewhere, 1, "dedicated etcd machines need the address to admit the control plane");
+    assert_eq!(
+        elsewhere, 1,
+        "dedicated etcd machines need the address to admit the control plane"
+    );
 }
 
 #[test]
-fn as_what_etcd_runs_is_written_where_it_is_said() {
-    let text = secrets(SystemTime::now()).unwrap();
+fn etcd_run_as_is_written_only_if_specified() {
+    let text = new_secrets(SystemTime::now()).unwrap();
     let cluster = read_secrets(text.expose().as_bytes()).unwrap();
-    for (said, expected) in [
+    for (run_as, expected) in [
         (None, EtcdRunAs::Pod),
         (Some("pod"), EtcdRunAs::Pod),
         (Some("unit"), EtcdRunAs::Unit),
     ] {
         let description = ClusterDescription {
-            etcd_run_as: said.map(str::to_owned),
+            etcd_run_as: run_as.map(str::to_owned),
             ..demo(vec![node("cp1", Role::ControlPlane)])
         };
-        let made = documents(&description, &cluster, SystemTime::now()).unwrap();
-        assert_eq!(made[0].config.contains("runAs"), said.is_some());
-        let bundle = read(made[0].config.as_bytes()).unwrap();
+        let generated = node_documents(&description, &cluster, SystemTime::now()).unwrap();
+        assert_eq!(generated[0].config.contains("runAs"), run_as.is_some());
+        let bundle = read(generated[0].config.as_bytes()).unwrap();
         assert_eq!(bundle.config.etcd_run_as(), expected);
     }
     let wrong = ClusterDescription {
         etcd_run_as: Some("systemd".to_owned()),
         ..demo(vec![node("cp1", Role::ControlPlane)])
     };
-    let refused = documents(&wrong, &cluster, SystemTime::now()).unwrap_err();
-    assert!(
-        refused.to_string().contains("cluster.etcd.runAs"),
-        "{refused}"
-    );
+    let error = node_documents(&wrong, &cluster, SystemTime::now()).unwrap_err();
+    assert!(error.to_string().contains("cluster.etcd.runAs"), "{error}");
 }

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::sync::LazyLock;
 use std::time::Duration;
 
-use machine_config::{LARGEST, read, read_secrets};
+use machine_config::{MAX_CONFIG_SIZE, read, read_secrets};
 use proptest::prelude::*;
 
 fn document(name: &str) -> String {
@@ -56,14 +56,17 @@ static SECRETS: LazyLock<Vec<String>> = LazyLock::new(|| {
         .collect()
 });
 
-fn no_secret_in(text: &str) {
+fn assert_no_secrets(text: &str) {
     for secret in SECRETS.iter() {
         // Eight consecutive characters of a secret count as a leak.
         for start in (0..secret.len().saturating_sub(8)).step_by(4) {
             let part = &secret[start..start + 8];
             // All of these PEM keys start with the same header bytes, which are not secret.
             if !secret.starts_with("MIGH") || start > 40 {
-                assert!(!text.contains(part), "the secret fragment {part} appears in\n{text}");
+                assert!(
+                    !text.contains(part),
+                    "the secret fragment {part} appears in\n{text}"
+                );
             }
         }
     }
@@ -74,7 +77,7 @@ fn no_secret_in(text: &str) {
 enum Damage {
     Remove(usize, usize),
     Insert(usize, String),
-    DoubleLine(usize),
+    DuplicateLine(usize),
     DropLine(usize),
     Indent(usize, usize),
 }
@@ -117,7 +120,7 @@ fn damage() -> impl Strategy<Value = Damage> {
     prop_oneof![
         (any::<usize>(), 1..30_usize).prop_map(|(at, length)| Damage::Remove(at, length)),
         (any::<usize>(), piece).prop_map(|(at, piece)| Damage::Insert(at, piece)),
-        any::<usize>().prop_map(Damage::DoubleLine),
+        any::<usize>().prop_map(Damage::DuplicateLine),
         any::<usize>().prop_map(Damage::DropLine),
         (any::<usize>(), 0..8_usize).prop_map(|(line, by)| Damage::Indent(line, by)),
     ]
@@ -143,11 +146,11 @@ fn apply(text: &str, damage: &Damage) -> String {
             let at = floor(*at);
             format!("{}{piece}{}", &text[..at], &text[at..])
         }
-        Damage::DoubleLine(line) | Damage::DropLine(line) | Damage::Indent(line, _) => {
+        Damage::DuplicateLine(line) | Damage::DropLine(line) | Damage::Indent(line, _) => {
             let chosen = line % count;
             let each = lines.iter().enumerate().map(|(index, line)| match damage {
                 _ if index != chosen => (*line).to_owned(),
-                Damage::DoubleLine(_) => format!("{line}{line}"),
+                Damage::DuplicateLine(_) => format!("{line}{line}"),
                 Damage::Indent(_, by) => {
                     format!("{}{}", " ".repeat(*by), line.trim_start_matches(' '))
                 }
@@ -163,18 +166,18 @@ proptest! {
     #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn any_bytes_are_answered(bytes in prop::collection::vec(any::<u8>(), 0..400)) {
+    fn config_parser_never_panics_on_random_bytes(bytes in prop::collection::vec(any::<u8>(), 0..400)) {
         let _ = read(&bytes);
         let _ = read_secrets(&bytes);
     }
 
     #[test]
-    fn any_text_is_answered(text in "[-a-c:?|>&*!%'\"{}\\[\\],# \\n\\t0-9~.é]{0,200}") {
+    fn config_parser_never_panics_on_random_yaml_syntax(text in "[-a-c:?|>&*!%'\"{}\\[\\],# \\n\\t0-9~.é]{0,200}") {
         let _ = read(text.as_bytes());
     }
 
     #[test]
-    fn damaged_documents_are_answered_without_secrets(
+    fn corrupted_configs_never_leak_secrets_in_output(
         which in 0..4_usize,
         damages in prop::collection::vec(damage(), 1..5),
     ) {
@@ -186,12 +189,12 @@ proptest! {
                 problems.to_string()
             }
         };
-        no_secret_in(&answer);
+        assert_no_secrets(&answer);
     }
 }
 
 #[test]
-fn redaction_keeps_everything_else() {
+fn redaction_hides_secrets_and_leaves_other_text_unchanged() {
     let text = document("accepted/everything.yaml");
     let shown = read(text.as_bytes()).unwrap().redacted();
     assert!(!shown.contains("do-not-show-this"), "{shown}");
@@ -205,13 +208,13 @@ fn redaction_keeps_everything_else() {
 
     let text = document("accepted/controlplane-with-secrets.yaml");
     let bundle = read(text.as_bytes()).unwrap();
-    no_secret_in(&bundle.redacted());
-    no_secret_in(&format!("{bundle:?}"));
+    assert_no_secrets(&bundle.redacted());
+    assert_no_secrets(&format!("{bundle:?}"));
     assert_eq!(bundle.redacted().matches("<redacted>").count(), 7);
 }
 
 #[test]
-fn redaction_finds_copies_and_every_way_to_write() {
+fn redaction_finds_secrets_in_comments_and_folded_yaml_scalars() {
     let secrets = document("secrets.yaml");
     let token = secrets
         .lines()
@@ -226,22 +229,22 @@ fn redaction_finds_copies_and_every_way_to_write() {
     let shown = read(text.as_bytes())
         .unwrap_or_else(|p| panic!("{p}"))
         .redacted();
-    no_secret_in(&shown);
+    assert_no_secrets(&shown);
     assert!(shown.contains("# the token is <redacted>"), "{shown}");
 }
 
 /// Returns the CPU time of this process, which does not grow when the machine is busy.
-fn processor_time() -> Duration {
+fn cpu_time() -> Duration {
     let used = rustix::time::clock_gettime(rustix::time::ClockId::ProcessCPUTime);
     used.try_into().unwrap()
 }
 
 #[test]
-fn too_much_is_refused_quickly() {
+fn huge_or_deeply_nested_configs_are_rejected_quickly() {
     let head = "apiVersion: machined/v1\nkind: MachineConfig\n";
-    let fill = |piece: &str| piece.repeat((LARGEST - 2000) / piece.len());
+    let fill = |piece: &str| piece.repeat((MAX_CONFIG_SIZE - 2000) / piece.len());
     let floods = [
-        " ".repeat(LARGEST + 1),
+        " ".repeat(MAX_CONFIG_SIZE + 1),
         fill("["),
         fill("- "),
         fill("{"),
@@ -275,10 +278,10 @@ fn too_much_is_refused_quickly() {
         format!("{head}cluster:\n  name: \"{}\"", fill("\\n")),
     ];
     for flood in floods {
-        let before = processor_time();
+        let before = cpu_time();
         let problems = read(flood.as_bytes()).unwrap_err();
-        let took = processor_time() - before;
-        assert!(problems.len() <= machine_config::Problems::MOST + 1);
+        let took = cpu_time() - before;
+        assert!(problems.len() <= machine_config::Problems::MAX_LISTED + 1);
         assert!(problems.to_string().len() < 100_000);
         // The limit allows for a debug build; its purpose is to catch quadratic run time.
         assert!(
@@ -290,7 +293,7 @@ fn too_much_is_refused_quickly() {
 }
 
 #[test]
-fn line_ends_and_marks_of_other_systems_are_read() {
+fn accepts_crlf_line_endings_and_a_byte_order_mark() {
     let text = ACCEPTED[0].replace('\n', "\r\n");
     read(text.as_bytes()).unwrap_or_else(|p| panic!("{p}"));
     let text = format!("\u{feff}{}", ACCEPTED[0]);

@@ -22,7 +22,7 @@ cluster:
 
 /// Returns the validation errors of a config that embeds `text` in this API server field, or an
 /// empty string if the config is valid.
-fn said(field: &str, kind: &str, text: &str) -> String {
+fn validation_errors(field: &str, kind: &str, text: &str) -> String {
     let mut config = MACHINE.replace("FIELD", field).replace("KIND", kind);
     for line in text.lines() {
         config += &format!("      {line}\n");
@@ -32,7 +32,7 @@ fn said(field: &str, kind: &str, text: &str) -> String {
 }
 
 #[test]
-fn admission_plugins_find_their_settings() {
+fn validates_admission_plugin_file_paths_and_pod_security_levels() {
     for (plugin, problem) in [
         ("{name: EventRateLimit, path: events.yaml}", ""),
         (
@@ -66,7 +66,7 @@ fn admission_plugins_find_their_settings() {
         ),
     ] {
         let text = format!("plugins:\n- {plugin}");
-        let found = said("admissionConfiguration", "AdmissionConfiguration", &text);
+        let found = validation_errors("admissionConfiguration", "AdmissionConfiguration", &text);
         assert!(
             found.contains(problem) && found.is_empty() == problem.is_empty(),
             "{plugin}: {found}"
@@ -75,7 +75,7 @@ fn admission_plugins_find_their_settings() {
 }
 
 #[test]
-fn issuers_are_whole() {
+fn jwt_issuer_requires_an_https_url_audiences_and_claim_mappings() {
     for (jwt, problem) in [
         (
             "{issuer: {url: 'https://sso.example', audiences: [k]}, claimMappings: {username: {claim: email, prefix: ''}}}",
@@ -93,7 +93,10 @@ fn issuers_are_whole() {
             "{issuer: {url: 'http://sso.example', audiences: [k]}}",
             "line 4 of the authentication configuration must have an https:// url",
         ),
-        ("{issuer: {url: 'https://sso.example'}}", "must have at least one audience"),
+        (
+            "{issuer: {url: 'https://sso.example'}}",
+            "must have at least one audience",
+        ),
         (
             "{issuer: {url: 'https://sso.example', audiences: [k, l]}}",
             "audienceMatchPolicy: MatchAny",
@@ -112,7 +115,7 @@ fn issuers_are_whole() {
         ),
     ] {
         let text = format!("jwt:\n- {jwt}");
-        let found = said(
+        let found = validation_errors(
             "authenticationConfiguration",
             "AuthenticationConfiguration",
             &text,

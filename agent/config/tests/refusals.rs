@@ -14,7 +14,7 @@ use rows::{ROWS, Row};
 use settings::settings;
 
 /// Returns the index of the row that covers this setting, and the longest matching path prefix.
-fn row(setting: &str) -> Option<(usize, &'static str)> {
+fn find_row(setting: &str) -> Option<(usize, &'static str)> {
     let fits = |prefix: &str| {
         setting
             .strip_prefix(prefix)
@@ -41,11 +41,15 @@ of a setting that a later config no longer names.
 ";
 
 #[test]
-fn every_setting_has_its_row_and_every_row_its_tests() {
+fn rejected_settings_doc_covers_every_setting_and_cites_existing_tests() {
     let mut used = Vec::new();
     for setting in settings() {
-        let found = row(&setting);
-        used.push(found.unwrap_or_else(|| panic!("{setting} has no row in refusals/rows.rs")).1);
+        let found = find_row(&setting);
+        used.push(
+            found
+                .unwrap_or_else(|| panic!("{setting} has no row in refusals/rows.rs"))
+                .1,
+        );
     }
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
     let mut page = INTRODUCTION.to_owned();
@@ -53,7 +57,11 @@ fn every_setting_has_its_row_and_every_row_its_tests() {
         for prefix in row.settings {
             assert!(used.contains(prefix), "{prefix} matches no config setting");
         }
-        assert!(!row.tests.is_empty(), "the row for {} lists no test", row.program);
+        assert!(
+            !row.tests.is_empty(),
+            "the row for {} lists no test",
+            row.component
+        );
         for (file, name) in row.tests {
             let text = std::fs::read_to_string(root.join(file)).unwrap();
             assert!(
@@ -63,21 +71,24 @@ fn every_setting_has_its_row_and_every_row_its_tests() {
         }
         let settings: Vec<_> = row.settings.iter().map(|one| format!("`{one}`")).collect();
         let Row {
-            program,
-            at_once,
-            boot,
-            taken_out,
+            component,
+            immediately,
+            after_boot,
+            when_removed,
             ..
         } = row;
         let _ = writeln!(
             page,
-            "| {} | {program} | {at_once} | {boot} | {taken_out} |",
+            "| {} | {component} | {immediately} | {after_boot} | {when_removed} |",
             settings.join(", ")
         );
     }
     let path = root.join("docs/refusals.md");
     if std::env::var_os("UPDATE").is_some() {
-        #[allow(clippy::disallowed_methods, reason = "rewrites a generated page on request")]
+        #[allow(
+            clippy::disallowed_methods,
+            reason = "rewrites a generated page on request"
+        )]
         std::fs::write(&path, &page).unwrap();
     }
     let written = std::fs::read_to_string(&path).unwrap_or_default();

@@ -31,7 +31,7 @@ fn config([disk, args, address]: [&str; 3]) -> Result<machine_config::MachineCon
 }
 
 #[test]
-fn short_and_long_say_the_same() {
+fn short_forms_of_disk_extra_args_and_virtual_ip_equal_the_long_forms() {
     let long = config([
         "{path: /dev/sda}",
         "[{name: v, value: '2'}, {name: log-flush-frequency, value: 10s}]",
@@ -42,7 +42,7 @@ fn short_and_long_say_the_same() {
 }
 
 #[test]
-fn what_is_wrong_in_a_short_form_is_found_there() {
+fn errors_in_short_form_extra_args_have_the_right_line_and_column() {
     for (args, problem) in [
         (
             "{v: 2, no-such-flag: x}",
@@ -123,7 +123,7 @@ fn worker(fields: &[(&str, &str)]) -> Result<machine_config::MachineConfig, Stri
 }
 
 #[test]
-fn each_short_form_stands_for_its_long_one() {
+fn each_short_form_parses_to_the_same_config_as_its_long_form() {
     let long = worker(&[]).unwrap();
     for short in [
         ("FIREWALL", "false"),
@@ -152,7 +152,7 @@ fn each_short_form_stands_for_its_long_one() {
 }
 
 #[test]
-fn a_short_form_that_says_too_little_is_refused_by_its_place() {
+fn invalid_short_forms_are_rejected_with_the_field_path() {
     for (field, value, problem) in [
         (
             "TAINTS",
@@ -198,7 +198,7 @@ fn a_short_form_that_says_too_little_is_refused_by_its_place() {
 }
 
 #[test]
-fn a_minor_alone_takes_any_patch_of_the_image_and_no_registry() {
+fn kubernetes_version_may_omit_the_patch_only_with_embedded_images() {
     let with = |version: &str, more: &str| {
         let text = MACHINE
             .replace("DISK", "/dev/sda")
@@ -210,15 +210,15 @@ fn a_minor_alone_takes_any_patch_of_the_image_and_no_registry() {
     };
     let wants = |config: &str, image: &str| {
         let config = with(config, "").unwrap();
-        config.wants_version(image.parse().unwrap())
+        config.matches_kubernetes_version(image.parse().unwrap())
     };
     assert!(wants("v1.37", "v1.37.3") && wants("v1.37", "v1.37.9"));
     assert!(wants("v1.36", "v1.36.7") && !wants("v1.36", "v1.37.3"));
     assert!(wants("v1.37.3", "v1.37.3") && !wants("v1.37.3", "v1.37.4"));
-    let refused = with("v1.37", "\n  image: registry.example/k8s").unwrap_err();
+    let error = with("v1.37", "\n  image: registry.example/k8s").unwrap_err();
     assert!(
-        refused.contains("must include the patch version") && refused.contains("v1.37.3"),
-        "{refused}"
+        error.contains("must include the patch version") && error.contains("v1.37.3"),
+        "{error}"
     );
     for wrong in ["v1.", "v1.19", "1.37", "v1.x", "v1.037"] {
         assert!(with(wrong, "").is_err(), "{wrong}");

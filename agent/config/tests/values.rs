@@ -2,10 +2,10 @@
 
 #![allow(clippy::unwrap_used, reason = "a failed test may panic")]
 
-use machine_config::{Endpoint, Hostname, KubernetesVersion, San};
+use machine_config::{Endpoint, Hostname, KubernetesVersion, SubjectAltName};
 
 #[test]
-fn hostnames() {
+fn accepts_only_valid_hostnames() {
     for text in ["a", "cp1", "1", "node-7.rack-2.example", &"a".repeat(63)] {
         assert_eq!(text.parse::<Hostname>().unwrap().to_string(), text);
     }
@@ -28,7 +28,7 @@ fn hostnames() {
 }
 
 #[test]
-fn versions() {
+fn accepts_only_supported_kubernetes_versions() {
     for text in ["v1.20.0", "v1.20.2", "v1.37.0", "v1.36.11"] {
         assert_eq!(text.parse::<KubernetesVersion>().unwrap().to_string(), text);
     }
@@ -58,7 +58,7 @@ fn versions() {
 
 /// The default Kubernetes version of a config must be the version that the OS image is built with.
 #[test]
-fn the_newest_supported_version_is_the_images() {
+fn newest_supported_kubernetes_version_matches_the_os_image() {
     let modules = std::path::Path::new(env!("CARGO_MANIFEST_DIR"))
         .join("../../image/components/kubernetes/go.mod");
     let text = std::fs::read_to_string(&modules).unwrap();
@@ -71,7 +71,7 @@ fn the_newest_supported_version_is_the_images() {
 }
 
 #[test]
-fn endpoints() {
+fn parses_endpoints_with_default_port_6443_and_rejects_invalid_ones() {
     for (text, shown, ip) in [
         ("10.0.2.15:6443", "10.0.2.15:6443", true),
         ("10.0.2.15", "10.0.2.15:6443", true),
@@ -116,9 +116,9 @@ fn endpoints() {
 }
 
 #[test]
-fn names_of_certificates() {
+fn accepts_only_valid_certificate_sans() {
     for text in ["a.example", "*.a.example", "10.0.0.1", "fd00::1", "a"] {
-        assert_eq!(text.parse::<San>().unwrap().to_string(), text);
+        assert_eq!(text.parse::<SubjectAltName>().unwrap().to_string(), text);
     }
     for text in [
         "",
@@ -132,6 +132,6 @@ fn names_of_certificates() {
         "a b",
         "a@b",
     ] {
-        assert!(text.parse::<San>().is_err(), "{text:?}");
+        assert!(text.parse::<SubjectAltName>().is_err(), "{text:?}");
     }
 }

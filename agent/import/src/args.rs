@@ -3,88 +3,88 @@
 
 use std::path::Path;
 
-use machine_config::checks::{is_owned, without_spaces};
-use machine_config::syntax::Path as Place;
-use machine_config::{Fault, Program};
+use machine_config::checks::{is_managed_flag, normalized_list_value};
+use machine_config::syntax::DocumentPath;
+use machine_config::{ComponentKind, ValueError};
 use serde_json::json;
 
-use super::account::Account;
 use super::files;
-use super::input::{Item, Section};
-use super::ranges;
-use super::volumes::{self, INSTEAD};
+use super::input::{InputSection, InputValue};
+use super::state::ImportState;
+use super::subnets;
+use super::volumes::{self, MISSING_HOST_PATH_HINT};
 
 /// One command line argument from the input.
-pub(super) struct Written {
+pub(super) struct InputArg {
     pub(super) name: String,
     pub(super) value: String,
     /// The input value that the argument was read from, with its position.
-    pub(super) item: Item,
+    pub(super) item: InputValue,
 }
 
 /// Reads `extraArgs`, which is a mapping up to kubeadm v1beta3 and a list of names and values since
 /// v1beta4.
-pub(super) fn read(item: Option<Item>, account: &mut Account) -> Vec<Written> {
+pub(super) fn read_args(item: Option<InputValue>, state: &mut ImportState) -> Vec<InputArg> {
     let Some(item) = item else { return Vec::new() };
-    if !matches!(item.node.body, machine_config::syntax::Body::List(_)) {
-        let fields = account.fields(item);
+    if !matches!(item.node.body, machine_config::syntax::YamlValue::List(_)) {
+        let fields = state.fields(item);
         let mut written = Vec::new();
         for (name, item) in fields {
             // Talos uses a list of values for an argument that is repeated.
-            let several =
-                account.many && matches!(item.node.body, machine_config::syntax::Body::List(_));
+            let several = state.is_talos
+                && matches!(item.node.body, machine_config::syntax::YamlValue::List(_));
             let items = if several {
-                account.entries(Some(item))
+                state.entries(Some(item))
             } else {
                 vec![item]
             };
             for item in items {
-                if let Some(value) = value(&item, account) {
+                if let Some(value) = value(&item, state) {
                     let name = name.clone();
-                    written.push(Written { name, value, item });
+                    written.push(InputArg { name, value, item });
                 }
             }
         }
         return written;
     }
     let mut written = Vec::new();
-    for entry in account.entries(Some(item)) {
+    for entry in state.entries(Some(item)) {
         let part = |name: &str| {
             entry
                 .node
                 .get(name)
-                .and_then(machine_config::syntax::Node::text)
+                .and_then(machine_config::syntax::YamlNode::text)
         };
         let (Some(name), Some(value)) = (part("name"), part("value")) else {
-            match unnamed(&entry) {
+            match read_shorthand_arg(&entry) {
                 Ok(found) => {
                     let what = "has no name and value fields, so its content is imported as the argument's name and value";
                     let shape = "- {name: authorization-mode, value: \"Node,RBAC\"}";
-                    account.note(&entry.origin, what, shape);
+                    state.note(&entry.origin, what, shape);
                     written.extend(found);
                 }
-                Err(fault) => account.refuse(&entry.origin, fault),
+                Err(fault) => state.reject(&entry.origin, fault),
             }
             continue;
         };
         let (name, value) = (name.to_owned(), value.to_owned());
         let origin = entry.origin.clone();
         let node = entry.node;
-        let whole = Item {
+        let whole = InputValue {
             origin: origin.clone(),
-            node: machine_config::syntax::Node {
+            node: machine_config::syntax::YamlNode {
                 place: node.place,
                 bytes: node.bytes.clone(),
-                body: machine_config::syntax::Body::Scalar {
+                body: machine_config::syntax::YamlValue::Scalar {
                     text: value.clone(),
                     plain: false,
                 },
             },
         };
-        account.section(Some(Item { origin, node }), |_, section| {
+        state.with_section(Some(InputValue { origin, node }), |_, section| {
             let _ = (section.take("name"), section.take("value"));
         });
-        written.push(Written {
+        written.push(InputArg {
             name,
             value,
             item: whole,
@@ -95,34 +95,37 @@ pub(super) fn read(item: Option<Item>, account: &mut Account) -> Vec<Written> {
 
 /// Reads a list entry without `name` and `value` fields: either in the older mapping style (`- v:
 /// "2"`) or in shell style (`- --v=2`).
-fn unnamed(entry: &Item) -> Result<Vec<Written>, Fault> {
+fn read_shorthand_arg(entry: &InputValue) -> Result<Vec<InputArg>, ValueError> {
     let written = |name: &str, value: &str, place| {
-        let node = machine_config::syntax::Node {
+        let node = machine_config::syntax::YamlNode {
             place,
             bytes: 0..0,
-            body: machine_config::syntax::Body::Scalar {
+            body: machine_config::syntax::YamlValue::Scalar {
                 text: value.to_owned(),
                 plain: false,
             },
         };
-        Written {
+        InputArg {
             name: name.to_owned(),
             value: value.to_owned(),
-            item: Item {
+            item: InputValue {
                 origin: entry.origin.clone(),
                 node,
             },
         }
     };
-    let fault = || Fault::new("is not a valid command line argument").hint("set the name and value fields of the argument");
+    let fault = || {
+        ValueError::new("is not a valid command line argument")
+            .hint("set the name and value fields of the argument")
+    };
     match &entry.node.body {
-        machine_config::syntax::Body::Map(fields) if !fields.is_empty() => {
+        machine_config::syntax::YamlValue::Map(fields) if !fields.is_empty() => {
             let each = fields.iter().map(|(key, value)| {
                 let name = key
                     .text
                     .as_deref()
                     .filter(|name| !matches!(*name, "name" | "value"));
-                let text = value.text().filter(|_| !value.is_nothing());
+                let text = value.text().filter(|_| !value.is_null());
                 let (Some(name), Some(text)) = (name, text) else {
                     return Err(fault());
                 };
@@ -130,90 +133,99 @@ fn unnamed(entry: &Item) -> Result<Vec<Written>, Fault> {
             });
             each.collect()
         }
-        machine_config::syntax::Body::Scalar { text, .. } => {
-            let said = text.trim_start_matches("--").split_once('=');
-            let (name, value) = said.ok_or_else(fault)?;
+        machine_config::syntax::YamlValue::Scalar { text, .. } => {
+            let pair = text.trim_start_matches("--").split_once('=');
+            let (name, value) = pair.ok_or_else(fault)?;
             Ok(vec![written(name, value, entry.node.place)])
         }
         _ => Err(fault()),
     }
 }
 
-fn value(item: &Item, account: &mut Account) -> Option<String> {
-    if item.node.is_nothing() {
-        let fault = Fault::new("the argument has no value");
-        account.refuse(&item.origin, fault.hint("write \"\" for an empty value"));
+fn value(item: &InputValue, state: &mut ImportState) -> Option<String> {
+    if item.node.is_null() {
+        let fault = ValueError::new("the argument has no value");
+        state.reject(&item.origin, fault.hint("write \"\" for an empty value"));
         return None;
     }
-    account.text(item)
+    state.text(item)
 }
 
 /// Adds the arguments to the draft, except for those that machines already set to the same value.
-pub(super) fn carry(args: Vec<Written>, same: &[(&str, &str)], to: &Place, account: &mut Account) {
-    for Written { name, value, item } in args {
-        let bare = without_spaces(&name, &value);
+pub(super) fn import_args(
+    args: Vec<InputArg>,
+    defaults: &[(&str, &str)],
+    to: &DocumentPath,
+    state: &mut ImportState,
+) {
+    for InputArg { name, value, item } in args {
+        let bare = normalized_list_value(&name, &value);
         if bare.is_some() {
             let what = "is imported without the spaces around commas, because the component would treat a space as part of a name";
-            account.note(&item.origin, what, "no action is needed");
+            state.note(&item.origin, what, "no action is needed");
         }
         let value = bare.unwrap_or(value);
-        if !same.contains(&(name.as_str(), value.as_str())) {
+        if !defaults.contains(&(name.as_str(), value.as_str())) {
             let arg = json!({ "name": name, "value": value });
-            account.draft.try_add(to.clone(), arg, item.origin);
+            state.draft.add_if_valid(to.clone(), arg, item.origin);
         }
     }
 }
 
 /// Imports the `extraArgs`, `extraVolumes` and `extraEnvs` of one control plane component.
-pub(super) fn component(
-    section: &mut Section,
-    program: Program,
-    same: &[(&str, &str)],
-    to: &Place,
-    account: &mut Account,
+pub(super) fn import_component(
+    section: &mut InputSection,
+    component: ComponentKind,
+    defaults: &[(&str, &str)],
+    to: &DocumentPath,
+    state: &mut ImportState,
 ) {
-    let mut args = read(section.take("extraArgs"), account);
-    args.retain(|arg| !ranges::argument(program, arg, account));
-    files::drop_given(&mut args, program, account);
-    let written = args.iter().filter(|arg| files::is_written(&arg.name));
+    let mut args = read_args(section.take("extraArgs"), state);
+    args.retain(|arg| !subnets::absorb_subnet_arg(component, arg, state));
+    files::drop_inline_file_args(&mut args, component, state);
+    let written = args.iter().filter(|arg| files::is_output_path(&arg.name));
     let written: Vec<_> = written.map(|arg| arg.value.clone()).collect();
     // kubeadm has no `extraVolumes` for etcd.
-    let mounted = (program != Program::Etcd).then(|| section.take("extraVolumes"));
-    let mut volumes = volumes::read(mounted.flatten(), &written, account);
-    args.retain(|arg| !files::brought(arg, &mut volumes.kept, to, account));
+    let mounted = (component != ComponentKind::Etcd).then(|| section.take("extraVolumes"));
+    let mut volumes = volumes::read_volumes(mounted.flatten(), &written, state);
+    args.retain(|arg| !files::embed_provided_file(arg, &mut volumes.kept, to, state));
     // Skip arguments that refer to a missing file, because the component would not start.
-    let mut left = Vec::new();
+    let mut skipped = Vec::new();
     args.retain(|arg| {
-        let given = same.contains(&(arg.name.as_str(), arg.value.as_str()));
+        let given = defaults.contains(&(arg.name.as_str(), arg.value.as_str()));
         let inside = |path: &String| Path::new(&arg.value).starts_with(path);
-        let lost = !files::is_written(&arg.name) && volumes.lost.iter().any(inside);
+        let lost = !files::is_output_path(&arg.name) && volumes.skipped_mounts.iter().any(inside);
         // Arguments that the agent sets are rejected later for that reason, whatever their path.
         let reads = !given
-            && !is_owned(program, &arg.name)
-            && (lost || files::lacks(program, arg, &volumes.kept));
+            && !is_managed_flag(component, &arg.name)
+            && (lost || files::reads_missing_file(component, arg, &volumes.kept));
         if reads {
             // A path under `/usr` is a directory that the component writes to.
             let instead = if Path::new(&arg.value).starts_with("/usr") {
-                INSTEAD.to_owned()
+                MISSING_HOST_PATH_HINT.to_owned()
             } else {
                 format!(
                     "pass --file {}=FILE to import the file's content, or remove the argument",
                     arg.value
                 )
             };
-            account.leave(&arg.item.origin, "refers to a file that exists only on the original machine", instead);
-            left.push((arg.name.clone(), arg.value.clone()));
+            state.skip(
+                &arg.item.origin,
+                "refers to a file that exists only on the original machine",
+                instead,
+            );
+            skipped.push((arg.name.clone(), arg.value.clone()));
         }
         !reads
     });
-    volumes.drop_unread(&left, &args, account);
-    let names: Vec<_> = left.into_iter().map(|(name, _)| name).collect();
-    files::drop_readers(&mut args, &names, account);
-    carry(args, same, &to.key("extraArgs"), account);
+    volumes.drop_unused(&skipped, &args, state);
+    let names: Vec<_> = skipped.into_iter().map(|(name, _)| name).collect();
+    files::drop_values_needing_file(&mut args, &names, state);
+    import_args(args, defaults, &to.key("extraArgs"), state);
     for (volume, origin) in volumes.kept {
-        account
+        state
             .draft
-            .try_add(to.key("extraVolumes"), volume, origin);
+            .add_if_valid(to.key("extraVolumes"), volume, origin);
     }
     let environment = section.take("extraEnvs");
     let proxies = environment.as_ref().is_some_and(|item| {
@@ -226,7 +238,7 @@ pub(super) fn component(
             .into_iter()
             .any(|name| name.to_ascii_uppercase().ends_with("_PROXY"))
     });
-    account.leave_unless(
+    state.skip_unless_default(
         environment,
         &[],
         "environment variables for individual components are not supported",

@@ -1,47 +1,51 @@
 //! Imports kubeadm's `ClusterConfiguration`.
 
-use machine_config::Program;
-use machine_config::checks::is_start_timeout;
+use machine_config::ComponentKind;
+use machine_config::checks::is_valid_start_timeout;
 
-use super::Words;
-use super::account::Account;
+use super::ImportOptions;
 use super::args;
-use super::draft::at;
+use super::draft::field_path;
 use super::etcd;
-use super::input::{Item, Origin, Section};
-use super::ranges;
+use super::input::{InputSection, InputValue, ValueOrigin};
+use super::state::ImportState;
+use super::subnets;
 
 /// The cluster name that kubeadm uses if none is configured.
-const UNNAMED: &str = "kubernetes";
+const DEFAULT_CLUSTER_NAME: &str = "kubernetes";
 /// The registries that kubeadm pulls images from by default.
 const DEFAULT_REGISTRIES: [&str; 2] = ["k8s.gcr.io", "registry.k8s.io"];
 
 /// API server arguments that machines already set to these values, and that need no import.
-const API_SERVER: &[(&str, &str)] = &[
+const API_SERVER_DEFAULT_ARGS: &[(&str, &str)] = &[
     ("secure-port", "6443"),
     ("bind-address", "0.0.0.0"),
     ("client-ca-file", "/etc/kubernetes/pki/ca.crt"),
     ("tls-cert-file", "/etc/kubernetes/pki/apiserver.crt"),
     ("tls-private-key-file", "/etc/kubernetes/pki/apiserver.key"),
 ];
-const CONTROLLER_MANAGER: &[(&str, &str)] = &[("secure-port", "10257")];
-const SCHEDULER: &[(&str, &str)] = &[("secure-port", "10259")];
+const CONTROLLER_MANAGER_DEFAULT_ARGS: &[(&str, &str)] = &[("secure-port", "10257")];
+const SCHEDULER_DEFAULT_ARGS: &[(&str, &str)] = &[("secure-port", "10259")];
 
-pub(super) fn configuration(item: Option<Item>, words: &Words, account: &mut Account) {
-    if let Some(endpoint) = &words.endpoint {
-        account.endpoint = Some((endpoint.clone(), Origin::Flag("--endpoint")));
+pub(super) fn import_cluster_config(
+    item: Option<InputValue>,
+    options: &ImportOptions,
+    state: &mut ImportState,
+) {
+    if let Some(endpoint) = &options.endpoint {
+        state.endpoint = Some((endpoint.clone(), ValueOrigin::Flag("--endpoint")));
     }
-    let mut named = item.is_none() && words.like.is_some();
-    account.section(item, |account, section| {
-        named = basics(section, words, account);
-        networking(section, words, account);
-        components(section, account);
+    let mut named = item.is_none() && options.existing_config.is_some();
+    state.with_section(item, |state, section| {
+        named = import_basics(section, options, state);
+        import_networking(section, options, state);
+        import_components(section, state);
         let part = section.take("etcd");
-        account.section(part, |account, section| etcd::carry(section, account));
-        addons(section, account);
-        certificates(section, account);
-        gates(section.take("featureGates"), account);
-        account.leave_unless(
+        state.with_section(part, |state, section| etcd::import_etcd(section, state));
+        import_addons(section, state);
+        skip_certificate_settings(section, state);
+        skip_kubeadm_feature_gates(section.take("featureGates"), state);
+        state.skip_unless_default(
             section.take("useHyperKubeImage"),
             &["false"],
             "the hyperkube image no longer exists",
@@ -51,63 +55,71 @@ pub(super) fn configuration(item: Option<Item>, words: &Words, account: &mut Acc
     // If the input has no `ClusterConfiguration`, the command line options have not been applied
     // yet.
     let fallbacks = [
-        ("name", &words.name, "--name"),
+        ("name", &options.name, "--name"),
         (
             "kubernetesVersion",
-            &words.kubernetes_version,
+            &options.kubernetes_version,
             "--kubernetes-version",
         ),
-        ("image", &words.image, "--image"),
+        ("image", &options.image, "--image"),
     ];
-    for (field, word, flag) in fallbacks {
+    for (field, option, flag) in fallbacks {
         let path = ["cluster", field];
-        if let Some(word) = word
-            && account.draft.text(&path).is_none()
+        if let Some(option) = option
+            && state.draft.text(&path).is_none()
         {
-            account
+            state
                 .draft
-                .set(at(&path), word.as_str(), Origin::Flag(flag));
+                .set(field_path(&path), option.as_str(), ValueOrigin::Flag(flag));
         }
     }
-    if !named && words.name.is_none() {
-        let origin = Origin::Nowhere("ClusterConfiguration.clusterName");
-        account.draft.set(at(&["cluster", "name"]), UNNAMED, origin);
+    if !named && options.name.is_none() {
+        let origin = ValueOrigin::Implicit("ClusterConfiguration.clusterName");
+        state.draft.set(
+            field_path(&["cluster", "name"]),
+            DEFAULT_CLUSTER_NAME,
+            origin,
+        );
     }
 }
 
 /// Imports the cluster name, Kubernetes version, endpoint and image repository. Returns whether the
 /// input has a cluster name.
-fn basics(section: &mut Section, words: &Words, account: &mut Account) -> bool {
+fn import_basics(
+    section: &mut InputSection,
+    options: &ImportOptions,
+    state: &mut ImportState,
+) -> bool {
     let name = section.take("clusterName");
-    let named = name.as_ref().and_then(Item::text);
+    let named = name.as_ref().and_then(InputValue::text);
     let named = named.is_some_and(|name| !name.is_empty());
-    let path = at(&["cluster", "name"]);
-    account.carry_unless(name, path, words.name.as_deref(), "--name");
-    version(section.take("kubernetesVersion"), words, account);
+    let path = field_path(&["cluster", "name"]);
+    state.copy_unless_overridden(name, path, options.name.as_deref(), "--name");
+    import_version(section.take("kubernetesVersion"), options, state);
     if let Some(item) = section.take("controlPlaneEndpoint") {
-        let text = account.text(&item).filter(|text| !text.is_empty());
-        endpoint(text, item.origin, account);
+        let text = state.text(&item).filter(|text| !text.is_empty());
+        set_endpoint(text, item.origin, state);
     }
-    image(section.take("imageRepository"), words, account);
+    import_image_repository(section.take("imageRepository"), options, state);
     named
 }
 
 /// Sets the control plane endpoint if none is set yet. Otherwise, reports a differing endpoint as
 /// skipped.
-pub(super) fn endpoint(text: Option<String>, origin: Origin, account: &mut Account) {
+pub(super) fn set_endpoint(text: Option<String>, origin: ValueOrigin, state: &mut ImportState) {
     let Some(text) = text else { return };
     let whole = |text: &str| {
         let endpoint = text.parse::<machine_config::Endpoint>();
         endpoint.map_or_else(|_| text.to_owned(), |endpoint| endpoint.to_string())
     };
-    match &account.endpoint {
-        None => account.endpoint = Some((text, origin)),
-        Some((said, _)) if whole(said) == whole(&text) => {}
-        Some((_, Origin::Flag(flag))) => {
+    match &state.endpoint {
+        None => state.endpoint = Some((text, origin)),
+        Some((existing, _)) if whole(existing) == whole(&text) => {}
+        Some((_, ValueOrigin::Flag(flag))) => {
             let flag = *flag;
-            account.give_way(&origin, flag);
+            state.skip_overridden(&origin, flag);
         }
-        Some(_) => account.leave(
+        Some(_) => state.skip(
             &origin,
             "differs from the cluster's controlPlaneEndpoint, which machines use to reach the Kubernetes API",
             "use the same endpoint in both places, or pass --endpoint",
@@ -116,9 +128,9 @@ pub(super) fn endpoint(text: Option<String>, origin: Origin, account: &mut Accou
 }
 
 /// Imports `kubernetesVersion`. Like kubeadm, accepts a version without the leading `v`.
-fn version(item: Option<Item>, words: &Words, account: &mut Account) {
-    let path = at(&["cluster", "kubernetesVersion"]);
-    let bare = |item: &Item| {
+fn import_version(item: Option<InputValue>, options: &ImportOptions, state: &mut ImportState) {
+    let path = field_path(&["cluster", "kubernetesVersion"]);
+    let bare = |item: &InputValue| {
         let text = item.text().filter(|text| !text.is_empty())?;
         let digit = text.starts_with(|c: char| c.is_ascii_digit());
         Some(if digit {
@@ -128,109 +140,138 @@ fn version(item: Option<Item>, words: &Words, account: &mut Account) {
         })
     };
     let written = item.as_ref().and_then(bare);
-    account.minor = written.as_deref().and_then(minor);
-    match (&words.kubernetes_version, written, item) {
-        (Some(word), written, item) => {
+    state.minor = written.as_deref().and_then(parse_minor);
+    match (&options.kubernetes_version, written, item) {
+        (Some(option), written, item) => {
             let flag = "--kubernetes-version";
             if let Some(item) = item
-                && written.is_some_and(|written| written != *word)
+                && written.is_some_and(|written| written != *option)
             {
-                account.give_way(&item.origin, flag);
+                state.skip_overridden(&item.origin, flag);
             }
-            account.draft.set(path, word.as_str(), Origin::Flag(flag));
+            state
+                .draft
+                .set(path, option.as_str(), ValueOrigin::Flag(flag));
         }
-        (None, Some(written), Some(item)) => account.draft.set(path, written, item.origin),
-        (None, None, Some(item)) => drop(account.text(&item)),
+        (None, Some(written), Some(item)) => state.draft.set(path, written, item.origin),
+        (None, None, Some(item)) => drop(state.text(&item)),
         (None, _, None) => {}
     }
 }
 
 /// Extracts the minor version, even from unsupported versions and labels such as `v1.18.0` and
 /// `stable-1.21`.
-fn minor(version: &str) -> Option<u16> {
+fn parse_minor(version: &str) -> Option<u16> {
     let number = version.trim_start_matches(|c: char| !c.is_ascii_digit());
     let rest = number.strip_prefix("1.")?;
     rest.split('.').next()?.parse().ok()
 }
 
-fn image(item: Option<Item>, words: &Words, account: &mut Account) {
+fn import_image_repository(
+    item: Option<InputValue>,
+    options: &ImportOptions,
+    state: &mut ImportState,
+) {
     let default = item
         .as_ref()
-        .and_then(Item::text)
+        .and_then(InputValue::text)
         .is_some_and(|text| DEFAULT_REGISTRIES.contains(&text.trim_end_matches('/')));
     match item {
-        Some(item) if default && words.image.is_none() => account.leave(
+        Some(item) if default && options.image.is_none() => state.skip(
             &item.origin,
             "is kubeadm's default registry; machines run the Kubernetes components from their OS image instead",
             "pass --image to pull the components from a registry",
         ),
         item => {
-            let path = at(&["cluster", "image"]);
-            account.carry_unless(item, path, words.image.as_deref(), "--image");
+            let path = field_path(&["cluster", "image"]);
+            state.copy_unless_overridden(item, path, options.image.as_deref(), "--image");
         }
     }
 }
 
-fn networking(section: &mut Section, words: &Words, account: &mut Account) {
+fn import_networking(section: &mut InputSection, options: &ImportOptions, state: &mut ImportState) {
     let networking = section.take("networking");
-    account.section(networking, |account, section| {
+    state.with_section(networking, |state, section| {
         for name in ["podSubnet", "serviceSubnet"] {
-            let to = at(&["cluster", "networking", name]);
+            let to = field_path(&["cluster", "networking", name]);
             let item = section.take(name);
-            if name == "podSubnet" && words.pod_subnet.is_some() {
-                account.carry(item, to)
+            if name == "podSubnet" && options.pod_subnet.is_some() {
+                state.copy_string(item, to)
             } else {
-                ranges::carry(item, to, account)
+                subnets::import_subnet(item, to, state)
             }
         }
-        let domain = at(&["cluster", "networking", "dnsDomain"]);
-        account.carry(section.take("dnsDomain"), domain);
+        let domain = field_path(&["cluster", "networking", "dnsDomain"]);
+        state.copy_string(section.take("dnsDomain"), domain);
     });
 }
 
-fn components(section: &mut Section, account: &mut Account) {
+fn import_components(section: &mut InputSection, state: &mut ImportState) {
     let api_server = section.take("apiServer");
-    account.section(api_server, |account, section| {
-        let to = at(&["cluster", "apiServer"]);
-        args::component(section, Program::ApiServer, API_SERVER, &to, account);
-        account.carry_list(section.take("certSANs"), &to.key("certSANs"));
-        start_timeout(section.take("timeoutForControlPlane"), account);
+    state.with_section(api_server, |state, section| {
+        let to = field_path(&["cluster", "apiServer"]);
+        args::import_component(
+            section,
+            ComponentKind::ApiServer,
+            API_SERVER_DEFAULT_ARGS,
+            &to,
+            state,
+        );
+        state.copy_list(section.take("certSANs"), &to.key("certSANs"));
+        import_start_timeout(section.take("timeoutForControlPlane"), state);
     });
-    for (name, program, same) in [
+    for (name, program, defaults) in [
         (
             "controllerManager",
-            Program::ControllerManager,
-            CONTROLLER_MANAGER,
+            ComponentKind::ControllerManager,
+            CONTROLLER_MANAGER_DEFAULT_ARGS,
         ),
-        ("scheduler", Program::Scheduler, SCHEDULER),
+        (
+            "scheduler",
+            ComponentKind::Scheduler,
+            SCHEDULER_DEFAULT_ARGS,
+        ),
     ] {
         let component = section.take(name);
-        account.section(component, |account, section| {
-            args::component(section, program, same, &at(&["cluster", name]), account);
+        state.with_section(component, |state, section| {
+            args::import_component(
+                section,
+                program,
+                defaults,
+                &field_path(&["cluster", name]),
+                state,
+            );
         });
     }
 }
 
 /// Imports the API server's startup timeout, from either the older or the newer kubeadm field.
-pub(super) fn start_timeout(item: Option<Item>, account: &mut Account) {
+pub(super) fn import_start_timeout(item: Option<InputValue>, state: &mut ImportState) {
     let Some(item) = item.filter(|item| !item.is_empty()) else {
         return;
     };
-    let path = at(&["cluster", "apiServer", "timeoutForControlPlane"]);
-    match account.text(&item) {
-        Some(text) if text.is_empty() || is_start_timeout(&text) => {
+    let path = field_path(&["cluster", "apiServer", "timeoutForControlPlane"]);
+    match state.text(&item) {
+        Some(text) if text.is_empty() || is_valid_start_timeout(&text) => {
             let keys = ["cluster", "apiServer", "timeoutForControlPlane"];
-            let other = account.draft.text(&keys).is_some_and(|said| said != text);
-            if let Some(before) = account
+            let other = state
+                .draft
+                .text(&keys)
+                .is_some_and(|existing| existing != text);
+            if let Some(before) = state
                 .draft
                 .origin(&keys)
                 .filter(|_| other && !text.is_empty())
             {
-                account.leave(&before, "is overridden by the value in timeouts", "remove this setting");
+                state.skip(
+                    &before,
+                    "is overridden by the value in timeouts",
+                    "remove this setting",
+                );
             }
-            account.carry(Some(item), path);
+            state.copy_string(Some(item), path);
         }
-        Some(_) => account.leave(
+        Some(_) => state.skip(
             &item.origin,
             "the API server's startup timeout must be a duration between 1m and 1h",
             "set a valid duration in cluster.apiServer.timeoutForControlPlane",
@@ -241,72 +282,77 @@ pub(super) fn start_timeout(item: Option<Item>, account: &mut Account) {
 
 /// Reports a component's `imageRepository` and `imageTag` as skipped. A repository that equals
 /// `cluster.image` is not reported.
-pub(super) fn images(section: &mut Section, why: &str, instead: &str, account: &mut Account) {
-    let all = account.draft.text(&["cluster", "image"]);
+pub(super) fn skip_image_overrides(
+    section: &mut InputSection,
+    why: &str,
+    instead: &str,
+    state: &mut ImportState,
+) {
+    let all = state.draft.text(&["cluster", "image"]);
     let all = all.unwrap_or_default().to_owned();
-    account.leave_unless(
+    state.skip_unless_default(
         section.take("imageRepository"),
         &[all.as_str()],
         why,
         instead,
     );
-    account.leave_unless(section.take("imageTag"), &[], why, instead);
+    state.skip_unless_default(section.take("imageTag"), &[], why, instead);
 }
 
-fn addons(section: &mut Section, account: &mut Account) {
+fn import_addons(section: &mut InputSection, state: &mut ImportState) {
     let dns = section.take("dns");
-    account.section(dns, |account, section| {
-        account.leave_unless(
+    state.with_section(dns, |state, section| {
+        state.skip_unless_default(
             section.take("type"),
             &["CoreDNS"],
             "CoreDNS is the only supported cluster DNS",
             "remove this setting",
         );
-        images(
+        skip_image_overrides(
             section,
             "CoreDNS always comes from the OS image, or from the registry in cluster.image",
             "to install your own DNS server, set cluster.dns.enabled: false",
-            account,
+            state,
         );
-        disabled(section.take("disabled"), "dns", account);
+        import_disabled_addon(section.take("disabled"), "dns", state);
     });
     let proxy = section.take("proxy");
-    account.section(proxy, |account, section| {
-        disabled(section.take("disabled"), "proxy", account);
+    state.with_section(proxy, |state, section| {
+        import_disabled_addon(section.take("disabled"), "proxy", state);
     });
 }
 
 /// Disables an add-on in the draft if the kubeadm config sets `disabled: true`.
-fn disabled(item: Option<Item>, addon: &str, account: &mut Account) {
+fn import_disabled_addon(item: Option<InputValue>, addon: &str, state: &mut ImportState) {
     let Some(item) = item.filter(|item| !item.is_empty()) else {
         return;
     };
-    if account.flag(&item) == Some(true) {
-        let enabled = at(&["cluster", addon, "enabled"]);
-        account.draft.set(enabled, false, item.origin);
+    if state.boolean(&item) == Some(true) {
+        let enabled = field_path(&["cluster", addon, "enabled"]);
+        state.draft.set(enabled, false, item.origin);
     }
 }
 
-fn certificates(section: &mut Section, account: &mut Account) {
-    account.leave_unless(
+fn skip_certificate_settings(section: &mut InputSection, state: &mut ImportState) {
+    state.skip_unless_default(
         section.take("certificatesDir"),
         &["/etc/kubernetes/pki"],
         "the agent manages certificates, always in /etc/kubernetes/pki",
         "remove this setting",
     );
-    account.leave_unless(
+    state.skip_unless_default(
         section.take("encryptionAlgorithm"),
         &["ECDSA-P256"],
         "certificate keys are always ECDSA P-256",
         "remove this setting",
     );
-    for (name, same) in [
+    for (name, defaults) in [
         ("certificateValidityPeriod", ["8760h0m0s", "8760h"]),
         ("caCertificateValidityPeriod", ["87600h0m0s", "87600h"]),
     ] {
-        account.leave_unless(
+        state.skip_unless_default(
             section.take(name),
-            &same,
+            &defaults,
             "certificates are always valid for one year and are renewed automatically; CAs are valid for ten years",
             "remove this setting",
         );
@@ -314,23 +360,32 @@ fn certificates(section: &mut Section, account: &mut Account) {
 }
 
 /// Reports kubeadm's own feature gates as skipped, unless they match how machines behave.
-fn gates(item: Option<Item>, account: &mut Account) {
+fn skip_kubeadm_feature_gates(item: Option<InputValue>, state: &mut ImportState) {
     let Some(item) = item else { return };
-    let pods = account
+    let pods = state
         .draft
         .text(&["cluster", "networking", "podSubnet"])
         .unwrap_or_default();
     let dual = if pods.contains(',') { "true" } else { "false" };
-    for (name, gate) in account.fields(item) {
-        let same = match name.as_str() {
+    for (name, gate) in state.fields(item) {
+        let defaults = match name.as_str() {
             "IPv6DualStack" => dual,
             "CoreDNS" | "PublicKeysECDSA" => "true",
             _ => "",
         };
         let instead = match name.as_str() {
-            "IPv6DualStack" => "for dual-stack, set an IPv4 and an IPv6 range in podSubnet and serviceSubnet",
-            _ => "if the gate is meant for a Kubernetes component, add it to feature-gates in extraArgs",
+            "IPv6DualStack" => {
+                "for dual-stack, set an IPv4 and an IPv6 range in podSubnet and serviceSubnet"
+            }
+            _ => {
+                "if the gate is meant for a Kubernetes component, add it to feature-gates in extraArgs"
+            }
         };
-        account.leave_unless(Some(gate), &[same], "is a feature gate of kubeadm itself, which machines do not use", instead);
+        state.skip_unless_default(
+            Some(gate),
+            &[defaults],
+            "is a feature gate of kubeadm itself, which machines do not use",
+            instead,
+        );
     }
 }

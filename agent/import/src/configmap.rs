@@ -1,40 +1,44 @@
 //! Extracts kubeadm documents from a cluster's ConfigMaps, as printed by `kubectl get -o yaml`.
 
-use machine_config::syntax::{Body, Key, Node};
+use machine_config::syntax::{YamlKey, YamlNode, YamlValue};
 
-use super::Source;
-use super::account::Account;
+use super::InputFile;
 use super::documents;
-use super::input::Origin;
+use super::input::ValueOrigin;
+use super::state::ImportState;
 
 /// The ConfigMap keys that contain a kubeadm, kubelet or kube-proxy document.
-const KEYS: [&str; 4] = [
+const DOCUMENT_KEYS: [&str; 4] = [
     "ClusterConfiguration",
     "ClusterStatus",
     "kubelet",
     "config.conf",
 ];
-const KUBECONFIG: &str = "kubeconfig.conf";
+const KUBECONFIG_KEY: &str = "kubeconfig.conf";
 
 /// Returns the documents inside a ConfigMap or a `List` of ConfigMaps, each with the file name to
 /// show in findings. Any other node is returned unchanged.
-pub(super) fn open(source: &Source, node: Node, account: &mut Account) -> Vec<(String, Node)> {
-    let text = |key| node.get(key).and_then(Node::text);
+pub(super) fn extract_documents(
+    source: &InputFile,
+    node: YamlNode,
+    state: &mut ImportState,
+) -> Vec<(String, YamlNode)> {
+    let text = |key| node.get(key).and_then(YamlNode::text);
     let items = match (text("apiVersion"), text("kind")) {
         (Some("v1"), Some("List")) => node.get("items").map(|items| items.entries().to_vec()),
-        (Some("v1"), Some("ConfigMap")) => return data(source, node, account),
+        (Some("v1"), Some("ConfigMap")) => return data(source, node, state),
         _ => None,
     };
     let Some(items) = items else {
         return vec![(source.name.clone(), node)];
     };
     let items = items.into_iter();
-    items.flat_map(|item| data(source, item, account)).collect()
+    items.flat_map(|item| data(source, item, state)).collect()
 }
 
-fn data(source: &Source, node: Node, account: &mut Account) -> Vec<(String, Node)> {
+fn data(source: &InputFile, node: YamlNode, state: &mut ImportState) -> Vec<(String, YamlNode)> {
     let entries = match node.get("data").map(|data| &data.body) {
-        Some(Body::Map(entries)) => entries.as_slice(),
+        Some(YamlValue::Map(entries)) => entries.as_slice(),
         _ => &[],
     };
     let named = |key: &str| {
@@ -42,36 +46,42 @@ fn data(source: &Source, node: Node, account: &mut Account) -> Vec<(String, Node
             .iter()
             .any(|(found, _)| found.text.as_deref() == Some(key))
     };
-    if !KEYS.iter().any(|key| named(key)) {
+    if !DOCUMENT_KEYS.iter().any(|key| named(key)) {
         return vec![(source.name.clone(), node)];
     }
     let mut found = Vec::new();
     for (key, value) in entries {
         let name = key.text.as_deref().unwrap_or_default();
-        if KEYS.contains(&name) {
-            let (file, text) = placed(source, key, value);
-            let nodes = documents::parse(&text, &file, account);
+        if DOCUMENT_KEYS.contains(&name) {
+            let (file, text) = embedded_text(source, key, value);
+            let nodes = documents::parse(&text, &file, state);
             found.extend(nodes.into_iter().map(|node| (file.clone(), node)));
             continue;
         }
         let (why, instead) = match name {
-            KUBECONFIG => ("machines generate their own kubeconfig files", "no action is needed"),
-            _ => ("is not a kubeadm document", "remove this key from the ConfigMap"),
+            KUBECONFIG_KEY => (
+                "machines generate their own kubeconfig files",
+                "no action is needed",
+            ),
+            _ => (
+                "is not a kubeadm document",
+                "remove this key from the ConfigMap",
+            ),
         };
-        let origin = Origin::Written {
+        let origin = ValueOrigin::File {
             file: source.name.clone(),
             kind: "ConfigMap",
-            path: super::draft::at(&["data", name]),
+            path: super::draft::field_path(&["data", name]),
             place: key.place,
         };
-        account.leave(&origin, why, instead);
+        state.skip(&origin, why, instead);
     }
     found
 }
 
 /// Returns a file name and the embedded text, padded so that lines and columns in findings match
 /// the enclosing file.
-fn placed(source: &Source, key: &Key, value: &Node) -> (String, String) {
+fn embedded_text(source: &InputFile, key: &YamlKey, value: &YamlNode) -> (String, String) {
     let text = value.text().unwrap_or_default();
     let whole = std::str::from_utf8(&source.bytes).unwrap_or_default();
     let above = key.place.line;

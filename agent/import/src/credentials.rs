@@ -3,24 +3,24 @@
 
 use std::collections::BTreeMap;
 
-use machine_config::checks::{is_pair, registry_host};
-use machine_config::{ClusterSecrets, RegistryClient, User};
+use machine_config::checks::{check_registry_host, is_pem_certificate_and_key};
+use machine_config::{ClusterSecrets, RegistryCredentials, UserCredentials};
 use machine_pki::Secret;
 use percent_encoding::percent_decode_str;
 
-use super::draft::Draft;
+use super::draft::ConfigDraft;
 
 /// Docker Hub's hostnames. Image names use `docker.io` instead.
-const HUB: [&str; 2] = ["registry-1.docker.io", "index.docker.io"];
+const DOCKER_HUB_HOSTS: [&str; 2] = ["registry-1.docker.io", "index.docker.io"];
 
 /// The proxy and registry credentials that were found in the imported files.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub struct Credentials {
-    proxy: Option<User>,
-    registries: BTreeMap<String, RegistryClient>,
+pub struct ImportedCredentials {
+    proxy: Option<UserCredentials>,
+    registries: BTreeMap<String, RegistryCredentials>,
 }
 
-impl Credentials {
+impl ImportedCredentials {
     /// Adds the credentials that `secrets` does not have yet. Returns the names of the fields that
     /// changed.
     pub fn add_to(&self, secrets: &mut ClusterSecrets) -> Vec<&'static str> {
@@ -42,7 +42,7 @@ impl Credentials {
 
     /// Stores the credentials of a proxy URL, and returns the URL without them. Returns that URL as
     /// `Err` if the credentials are invalid or differ from those stored earlier.
-    pub(super) fn proxy(&mut self, url: &str) -> Result<String, String> {
+    pub(super) fn extract_proxy_user(&mut self, url: &str) -> Result<String, String> {
         let Some((scheme, rest)) = url.split_once("://") else {
             return Ok(url.to_owned());
         };
@@ -62,7 +62,7 @@ impl Credentials {
             return Err(bare);
         };
         let password = Secret::new(password);
-        let user = User { username, password };
+        let user = UserCredentials { username, password };
         let other = self.proxy.as_ref().is_some_and(|known| *known != user);
         if other || user.username.is_empty() || user.username.contains(':') {
             return Err(bare);
@@ -73,23 +73,23 @@ impl Credentials {
 
     /// Stores the credentials for a registry. Returns `false` if the host is invalid, or if the
     /// certificate and key do not match.
-    pub(super) fn registry(
+    pub(super) fn add_registry(
         &mut self,
         host: &str,
-        user: Option<User>,
+        user: Option<UserCredentials>,
         certificate: Option<(String, Secret)>,
     ) -> bool {
-        let host = if HUB.contains(&host) {
+        let host = if DOCKER_HUB_HOSTS.contains(&host) {
             "docker.io"
         } else {
             host
         };
-        let paired = |pair: &(String, Secret)| is_pair(&pair.0, pair.1.expose());
-        if registry_host(host).is_err() || !certificate.as_ref().is_none_or(paired) {
+        let paired = |pair: &(String, Secret)| is_pem_certificate_and_key(&pair.0, pair.1.expose());
+        if check_registry_host(host).is_err() || !certificate.as_ref().is_none_or(paired) {
             return false;
         }
         let client = self.registries.entry(host.to_owned());
-        let client = client.or_insert(RegistryClient {
+        let client = client.or_insert(RegistryCredentials {
             user: None,
             certificate: None,
         });
@@ -100,12 +100,12 @@ impl Credentials {
 
     /// Copies a mirror's credentials to the registry that it mirrors. Machines look up credentials
     /// by the registry in the image name.
-    pub(super) fn behind_mirrors(&mut self, draft: &Draft) {
+    pub(super) fn apply_mirror_credentials(&mut self, draft: &ConfigDraft) {
         let mut more = Vec::new();
         for (host, url) in draft.mirrors() {
             let mirror = url.split_once("://").map_or(url, |(_, rest)| rest);
             let mirror = mirror.split('/').next().unwrap_or_default();
-            let known = self.registries.contains_key(host) || registry_host(host).is_err();
+            let known = self.registries.contains_key(host) || check_registry_host(host).is_err();
             if let Some(client) = self.registries.get(mirror).filter(|_| !known) {
                 more.push((host.to_owned(), client.clone()));
             }
@@ -114,14 +114,22 @@ impl Credentials {
     }
 }
 
-impl Draft {
+impl ConfigDraft {
     /// Returns a (registry host, mirror URL) pair for each mirror in the draft.
     fn mirrors(&self) -> impl Iterator<Item = (&str, &str)> {
         self.0.iter().filter_map(|entry| {
-            let [_, _, part, machine_config::syntax::Step::Key(host), _] = entry.at.steps() else {
+            let [
+                _,
+                _,
+                part,
+                machine_config::syntax::DocumentPathSegment::Key(host),
+                _,
+            ] = entry.path.segments()
+            else {
                 return None;
             };
-            let mirrors = *part == machine_config::syntax::Step::Key("registryMirrors".to_owned());
+            let mirrors = *part
+                == machine_config::syntax::DocumentPathSegment::Key("registryMirrors".to_owned());
             let url = entry.value.as_str().filter(|_| mirrors)?;
             Some((host.as_str(), url))
         })
@@ -130,19 +138,22 @@ impl Draft {
 
 /// Builds credentials from a separate username and password, or from the base64 `username:password`
 /// form of HTTP Basic authentication.
-pub(super) fn user(
+pub(super) fn parse_user_credentials(
     username: Option<String>,
     password: Option<String>,
-    both: Option<&str>,
-) -> Option<User> {
-    let both = both.and_then(|both| data_encoding::BASE64.decode(both.as_bytes()).ok());
-    let both = both.and_then(|both| String::from_utf8(both).ok());
-    let both = both.as_deref().and_then(|both| both.split_once(':'));
-    let (username, password) = match (username, password, both) {
+    basic_auth: Option<&str>,
+) -> Option<UserCredentials> {
+    let basic_auth =
+        basic_auth.and_then(|basic_auth| data_encoding::BASE64.decode(basic_auth.as_bytes()).ok());
+    let basic_auth = basic_auth.and_then(|basic_auth| String::from_utf8(basic_auth).ok());
+    let basic_auth = basic_auth
+        .as_deref()
+        .and_then(|basic_auth| basic_auth.split_once(':'));
+    let (username, password) = match (username, password, basic_auth) {
         (Some(username), Some(password), _) => (username, password),
         (_, _, Some((username, password))) => (username.to_owned(), password.to_owned()),
         _ => return None,
     };
     let password = Secret::new(password);
-    (!username.is_empty()).then_some(User { username, password })
+    (!username.is_empty()).then_some(UserCredentials { username, password })
 }

@@ -2,47 +2,49 @@
 //! occurs only once.
 
 use machine_config::foreign_files::ForeignKind;
-use machine_config::syntax::{self, Body, Node, Path, Place, nearest, quote};
-use machine_config::{Fault, Problem, foreign_files};
+use machine_config::syntax::{
+    self, DocumentPath, SourcePosition, YamlNode, YamlValue, closest_match, quote,
+};
+use machine_config::{Problem, ValueError, foreign_files};
 
-use super::account::Account;
-use super::draft::at;
+use super::draft::field_path;
 use super::finding::Finding;
-use super::input::{Item, Origin};
-use super::{Source, configmap, doubled, programs};
+use super::input::{InputValue, ValueOrigin};
+use super::state::ImportState;
+use super::{InputFile, component_files, configmap, duplicate_keys};
 
-pub(super) const INIT: &str = "InitConfiguration";
-pub(super) const CLUSTER: &str = "ClusterConfiguration";
-pub(super) const JOIN: &str = "JoinConfiguration";
-pub(super) const KUBELET: &str = "KubeletConfiguration";
-pub(super) const PROXY: &str = "KubeProxyConfiguration";
-const STATUS: &str = "ClusterStatus";
-const RESET: &str = "ResetConfiguration";
-const UPGRADE: &str = "UpgradeConfiguration";
+pub(super) const INIT_KIND: &str = "InitConfiguration";
+pub(super) const CLUSTER_KIND: &str = "ClusterConfiguration";
+pub(super) const JOIN_KIND: &str = "JoinConfiguration";
+pub(super) const KUBELET_KIND: &str = "KubeletConfiguration";
+pub(super) const PROXY_KIND: &str = "KubeProxyConfiguration";
+const STATUS_KIND: &str = "ClusterStatus";
+const RESET_KIND: &str = "ResetConfiguration";
+const UPGRADE_KIND: &str = "UpgradeConfiguration";
 
-const KUBEADM: &str = "kubeadm.k8s.io/";
+const KUBEADM_API_PREFIX: &str = "kubeadm.k8s.io/";
 const KUBEADM_VERSIONS: [&str; 4] = ["v1beta1", "v1beta2", "v1beta3", "v1beta4"];
 
 /// All known document kinds, with their `apiVersion` if it is not in kubeadm's API group.
 const KINDS: [(&str, Option<&str>); 8] = [
-    (INIT, None),
-    (CLUSTER, None),
-    (JOIN, None),
-    (STATUS, None),
-    (RESET, None),
-    (UPGRADE, None),
-    (KUBELET, Some("kubelet.config.k8s.io/v1beta1")),
-    (PROXY, Some("kubeproxy.config.k8s.io/v1alpha1")),
+    (INIT_KIND, None),
+    (CLUSTER_KIND, None),
+    (JOIN_KIND, None),
+    (STATUS_KIND, None),
+    (RESET_KIND, None),
+    (UPGRADE_KIND, None),
+    (KUBELET_KIND, Some("kubelet.config.k8s.io/v1beta1")),
+    (PROXY_KIND, Some("kubeproxy.config.k8s.io/v1alpha1")),
 ];
 
 /// Returns the message and hint for a document kind that is recognized but not imported.
-pub(super) fn of_no_use(kind: &str) -> (&'static str, &'static str) {
+pub(super) fn skip_reason(kind: &str) -> (&'static str, &'static str) {
     match kind {
-        STATUS => (
+        STATUS_KIND => (
             "is kubeadm's record of a running cluster, not configuration",
             "no action is needed: etcd members are discovered automatically",
         ),
-        programs::ENCRYPTION => (
+        component_files::ENCRYPTION_KIND => (
             "Kubernetes Secrets are encrypted with the key in ClusterSecrets instead",
             "no action is needed",
         ),
@@ -56,59 +58,65 @@ pub(super) fn of_no_use(kind: &str) -> (&'static str, &'static str) {
 /// The kubeadm documents of all input files by kind, and the errors for any other Kubernetes
 /// objects in those files.
 #[derive(Default)]
-pub(super) struct Documents(Vec<(&'static str, Item)>, Vec<(Origin, Fault)>);
+pub(super) struct KubeadmDocuments(
+    Vec<(&'static str, InputValue)>,
+    Vec<(ValueOrigin, ValueError)>,
+);
 
-impl Documents {
+impl KubeadmDocuments {
     pub(super) fn has(&self, kind: &str) -> bool {
         self.0.iter().any(|(found, _)| *found == kind)
     }
 
-    pub(super) fn take(&mut self, kind: &str) -> Option<Item> {
+    pub(super) fn take(&mut self, kind: &str) -> Option<InputValue> {
         let index = self.0.iter().position(|(found, _)| *found == kind)?;
         Some(self.0.remove(index).1)
     }
 
-    fn put(&mut self, kind: &'static str, node: Node, file: &str, account: &mut Account) {
-        let origin = written(file, kind, Path::root(), node.place);
+    fn put(&mut self, kind: &'static str, node: YamlNode, file: &str, state: &mut ImportState) {
+        let origin = file_origin(file, kind, DocumentPath::root(), node.place);
         if let Some((_, first)) = self.0.iter().find(|(found, _)| *found == kind) {
-            let message = format!("duplicate document; the first one is at {}", first.origin.spot());
+            let message = format!(
+                "duplicate document; the first one is at {}",
+                first.origin.location()
+            );
             let hint = "keep only one document of this kind: each run imports one machine";
-            account.refuse(&origin, Fault::new(message).hint(hint));
+            state.reject(&origin, ValueError::new(message).hint(hint));
         } else {
-            self.0.push((kind, Item { origin, node }));
+            self.0.push((kind, InputValue { origin, node }));
         }
     }
 
     /// Returns the documents that have not been taken.
-    pub(super) fn rest(self) -> Vec<(&'static str, Item)> {
+    pub(super) fn into_remaining(self) -> Vec<(&'static str, InputValue)> {
         self.0
     }
 }
 
 /// Parses all input files. Records an error for each document that cannot be imported.
-pub(super) fn read(sources: &[Source], account: &mut Account) -> Documents {
-    let mut documents = Documents::default();
+pub(super) fn read_documents(sources: &[InputFile], state: &mut ImportState) -> KubeadmDocuments {
+    let mut documents = KubeadmDocuments::default();
     for source in sources {
-        for node in parsed(source, account) {
-            for (file, node) in configmap::open(source, node, account) {
-                sort(node, &file, &mut documents, account);
+        for node in parse_file(source, state) {
+            for (file, node) in configmap::extract_documents(source, node, state) {
+                classify_document(node, &file, &mut documents, state);
             }
         }
     }
     // kubeadm ignores other Kubernetes objects next to its own documents.
     for (origin, fault) in std::mem::take(&mut documents.1) {
         if documents.0.is_empty() {
-            account.refuse(&origin, fault)
+            state.reject(&origin, fault)
         } else {
-            account.leave(&origin, &fault.message, fault.hint.unwrap_or_default())
+            state.skip(&origin, &fault.message, fault.hint.unwrap_or_default())
         }
     }
-    if documents.0.is_empty() && account.problems.is_empty() {
-        let origin = Origin::Nowhere("");
+    if documents.0.is_empty() && state.problems.is_empty() {
+        let origin = ValueOrigin::Implicit("");
         let hint = "provide a document such as apiVersion: kubeadm.k8s.io/v1beta4, kind: ClusterConfiguration";
-        account.refuse(
+        state.reject(
             &origin,
-            Fault::new("the input contains no kubeadm document").hint(hint),
+            ValueError::new("the input contains no kubeadm document").hint(hint),
         );
     }
     documents
@@ -116,16 +124,16 @@ pub(super) fn read(sources: &[Source], account: &mut Account) -> Documents {
 
 /// Returns all documents of a Talos input file, and unwraps the output of `talosctl get
 /// machineconfig`.
-pub(super) fn roots(source: &Source, account: &mut Account) -> Vec<Item> {
+pub(super) fn read_talos_documents(source: &InputFile, state: &mut ImportState) -> Vec<InputValue> {
     let mut roots = Vec::new();
-    for node in parsed(source, account) {
-        match running(&node) {
-            Some(spec) => roots.extend(inside(source, spec, account)),
+    for node in parse_file(source, state) {
+        match talos_resource_spec(&node) {
+            Some(spec) => roots.extend(parse_spec(source, spec, state)),
             None => roots.push(node),
         }
     }
-    let item = |node: Node| Item {
-        origin: written(&source.name, "", Path::root(), node.place),
+    let item = |node: YamlNode| InputValue {
+        origin: file_origin(&source.name, "", DocumentPath::root(), node.place),
         node,
     };
     roots.into_iter().map(item).collect()
@@ -133,63 +141,72 @@ pub(super) fn roots(source: &Source, account: &mut Account) -> Vec<Item> {
 
 /// Returns the `spec` of a resource printed by `talosctl get machineconfig -o yaml`, or `None` for
 /// other documents.
-fn running(node: &Node) -> Option<&Node> {
+fn talos_resource_spec(node: &YamlNode) -> Option<&YamlNode> {
     let kind = node.get("metadata")?.get("type")?.text()?;
     let spec = node
         .get("spec")
         .filter(|_| kind.starts_with("MachineConfig"));
-    spec.filter(|spec| !spec.is_nothing())
+    spec.filter(|spec| !spec.is_null())
 }
 
 /// Parses the documents inside `spec`, with line numbers that refer to the enclosing file.
-fn inside(source: &Source, spec: &Node, account: &mut Account) -> Vec<Node> {
+fn parse_spec(source: &InputFile, spec: &YamlNode, state: &mut ImportState) -> Vec<YamlNode> {
     let Some(text) = spec.text() else {
         return vec![spec.clone()];
     };
-    let mut nodes = parse(text, &format!("{} spec", source.name), account);
+    let mut nodes = parse(text, &format!("{} spec", source.name), state);
     // The embedded text starts on the line of the `spec` value.
     nodes
         .iter_mut()
-        .for_each(|node| node.lower(spec.place.line - 1));
+        .for_each(|node| node.shift_lines(spec.place.line - 1));
     nodes
 }
 
-fn parsed(source: &Source, account: &mut Account) -> Vec<Node> {
-    match machine_config::syntax::text(&source.bytes) {
-        Ok(text) => parse(text, &source.name, account),
+fn parse_file(source: &InputFile, state: &mut ImportState) -> Vec<YamlNode> {
+    match machine_config::syntax::checked_text(&source.bytes) {
+        Ok(text) => parse(text, &source.name, state),
         Err(refused) => {
-            tell(refused, &source.name, account);
+            record_problems(refused, &source.name, state);
             Vec::new()
         }
     }
 }
 
 /// Parses YAML text into documents. Records syntax errors and handles duplicate keys.
-pub(super) fn parse(text: &str, file: &str, account: &mut Account) -> Vec<Node> {
+pub(super) fn parse(text: &str, file: &str, state: &mut ImportState) -> Vec<YamlNode> {
     let mut problems = Vec::new();
     let mut roots = syntax::parse_resolved(text, &mut problems);
-    tell(problems, file, account);
-    roots.retain(|node| !node.is_nothing());
+    record_problems(problems, file, state);
+    roots.retain(|node| !node.is_null());
     for node in &mut roots {
-        if account.many {
-            doubled::refuse(node, file, &Path::root(), account)
+        if state.is_talos {
+            duplicate_keys::reject_duplicates(node, file, &DocumentPath::root(), state)
         } else {
-            doubled::last_counts(node, file, &Path::root(), account)
+            duplicate_keys::keep_last_duplicate(node, file, &DocumentPath::root(), state)
         }
     }
     roots
 }
 
-fn tell(problems: impl IntoIterator<Item = Problem>, file: &str, account: &mut Account) {
+fn record_problems(
+    problems: impl IntoIterator<Item = Problem>,
+    file: &str,
+    state: &mut ImportState,
+) {
     let finding = |problem| Finding {
         file: file.to_owned(),
         problem,
     };
-    account.problems.extend(problems.into_iter().map(finding));
+    state.problems.extend(problems.into_iter().map(finding));
 }
 
-pub(super) fn written(file: &str, kind: &'static str, path: Path, place: Place) -> Origin {
-    Origin::Written {
+pub(super) fn file_origin(
+    file: &str,
+    kind: &'static str,
+    path: DocumentPath,
+    place: SourcePosition,
+) -> ValueOrigin {
+    ValueOrigin::File {
         file: file.to_owned(),
         kind,
         path,
@@ -198,31 +215,36 @@ pub(super) fn written(file: &str, kind: &'static str, path: Path, place: Place) 
 }
 
 /// Stores a document under its kind, or records why it cannot be imported.
-fn sort(mut node: Node, file: &str, documents: &mut Documents, account: &mut Account) {
-    if let Some(kind) = programs::kind(&node) {
-        return documents.put(kind, node, file, account);
+fn classify_document(
+    mut node: YamlNode,
+    file: &str,
+    documents: &mut KubeadmDocuments,
+    state: &mut ImportState,
+) {
+    if let Some(kind) = component_files::component_file_kind(&node) {
+        return documents.put(kind, node, file, state);
     }
-    let whole = written(file, "", Path::root(), node.place);
+    let whole = file_origin(file, "", DocumentPath::root(), node.place);
     // The code below has more specific errors for the configs of kubeadm and Kubernetes.
     if let Some((kind, mut fault)) = foreign_files::identify(&node)
         && kind != ForeignKind::KubernetesConfig
     {
-        if holds_kubeadms(&node) {
+        if embeds_kubeadm_config(&node) {
             fault.hint =
                 Some("save the kubeadm config from the cloud-init write_files entry as a file, and import that file".to_owned());
         }
         return if kind == ForeignKind::KubernetesObject {
             documents.1.push((whole, fault))
         } else {
-            account.refuse(&whole, fault)
+            state.reject(&whole, fault)
         };
     }
-    let Body::Map(entries) = &mut node.body else {
+    let YamlValue::Map(entries) = &mut node.body else {
         let message = format!(
             "a YAML document must be a mapping, but this one is {}",
-            node.describe()
+            node.describe_type()
         );
-        return account.refuse(&whole, Fault::new(message));
+        return state.reject(&whole, ValueError::new(message));
     };
     let mut word = |name: &'static str| {
         let index = entries
@@ -230,103 +252,114 @@ fn sort(mut node: Node, file: &str, documents: &mut Documents, account: &mut Acc
             .position(|(key, _)| key.text.as_deref() == Some(name))?;
         let (key, value) = entries.remove(index);
         let text = value.text().unwrap_or_default().to_owned();
-        Some((text, written(file, "", at(&[name]), key.place)))
+        Some((text, file_origin(file, "", field_path(&[name]), key.place)))
     };
     let version = word("apiVersion").unwrap_or_else(|| (String::new(), whole.clone()));
     let kind = word("kind").unwrap_or_else(|| (String::new(), whole.clone()));
     // `KubeletConfiguration` has no `v1`, but files with that version are common.
     let mut read_as = version.0.as_str();
-    if kind.0 == KUBELET && read_as == "kubelet.config.k8s.io/v1" {
+    if kind.0 == KUBELET_KIND && read_as == "kubelet.config.k8s.io/v1" {
         read_as = "kubelet.config.k8s.io/v1beta1";
         let why = "kubelet has no such API version; the document is read as v1beta1";
-        account.leave(&version.1, why, format!("change apiVersion to {read_as}"));
+        state.skip(&version.1, why, format!("change apiVersion to {read_as}"));
     }
-    if let Some(right) = read_over(read_as, &kind.0) {
+    if let Some(right) = corrected_api_version(read_as, &kind.0) {
         let why = format!(
             "is kubeadm's API version, and kubeadm ignores a {} that uses it",
             kind.0
         );
-        return account.leave(&version.1, &why, format!("change apiVersion to {right}"));
+        return state.skip(&version.1, &why, format!("change apiVersion to {right}"));
     }
-    match known(read_as, &kind.0) {
-        Ok(kind) => documents.put(kind, node, file, account),
-        Err((of_version, fault)) => {
-            let origin = if of_version { &version.1 } else { &kind.1 };
-            account.refuse(origin, fault);
+    match check_kind(read_as, &kind.0) {
+        Ok(kind) => documents.put(kind, node, file, state),
+        Err((is_version_error, fault)) => {
+            let origin = if is_version_error {
+                &version.1
+            } else {
+                &kind.1
+            };
+            state.reject(origin, fault);
         }
     }
 }
 
 /// Whether a cloud-init config has a kubeadm document in `write_files`.
-fn holds_kubeadms(node: &Node) -> bool {
-    let files = node.get("write_files").map(Node::entries);
+fn embeds_kubeadm_config(node: &YamlNode) -> bool {
+    let files = node.get("write_files").map(YamlNode::entries);
     let mut texts = files.into_iter().flatten();
     texts.any(|file| {
-        let text = file.get("content").and_then(Node::text);
-        text.is_some_and(|text| text.contains(KUBEADM))
+        let text = file.get("content").and_then(YamlNode::text);
+        text.is_some_and(|text| text.contains(KUBEADM_API_PREFIX))
     })
 }
 
 /// Returns the correct `apiVersion` for a kubelet or kube-proxy document that wrongly uses
 /// kubeadm's.
-fn read_over(version: &str, kind: &str) -> Option<&'static str> {
-    let number = version.strip_prefix(KUBEADM)?;
+fn corrected_api_version(version: &str, kind: &str) -> Option<&'static str> {
+    let number = version.strip_prefix(KUBEADM_API_PREFIX)?;
     let found = KINDS.iter().find(|(name, _)| *name == kind);
     let right = found.and_then(|(_, version)| *version);
     right.filter(|_| KUBEADM_VERSIONS.contains(&number))
 }
 
 /// Returns the error for an input document that is already in machined's format.
-pub(super) fn own() -> Fault {
-    let fault = Fault::new("is already a machined config and needs no import");
+pub(super) fn already_imported_error() -> ValueError {
+    let fault = ValueError::new("is already a machined config and needs no import");
     fault.hint("pass the file to machinectl validate or apply-config")
 }
 
 /// Returns the known kind, or an error and whether that error concerns `apiVersion` instead of
 /// `kind`.
-fn known(version: &str, kind: &str) -> Result<&'static str, (bool, Fault)> {
+fn check_kind(version: &str, kind: &str) -> Result<&'static str, (bool, ValueError)> {
     let found = KINDS.iter().find(|(name, _)| *name == kind);
     if version.is_empty() {
         let hint = match found {
             Some((_, Some(version))) => (*version).to_owned(),
-            _ => format!("the supported versions are {KUBEADM}v1beta1 to v1beta4"),
+            _ => format!("the supported versions are {KUBEADM_API_PREFIX}v1beta1 to v1beta4"),
         };
-        return Err((true, Fault::new("the document has no apiVersion").hint(hint)));
+        return Err((
+            true,
+            ValueError::new("the document has no apiVersion").hint(hint),
+        ));
     }
     if version == machine_config::syntax::API_VERSION {
-        return Err((true, own()));
+        return Err((true, already_imported_error()));
     }
-    let kubeadms = version.strip_prefix(KUBEADM);
-    if let Some(number) = kubeadms
+    let kubeadm_version = version.strip_prefix(KUBEADM_API_PREFIX);
+    if let Some(number) = kubeadm_version
         && !KUBEADM_VERSIONS.contains(&number)
     {
-        let fault = Fault::new(format!("unsupported apiVersion {}", quote(version)));
-        let hint = "v1beta1 to v1beta4 are supported; convert older files with kubeadm config migrate";
+        let fault = ValueError::new(format!("unsupported apiVersion {}", quote(version)));
+        let hint =
+            "v1beta1 to v1beta4 are supported; convert older files with kubeadm config migrate";
         return Err((true, fault.hint(hint)));
     }
     let Some((kind, wanted)) = found else {
         let kinds = || KINDS.iter().map(|(name, _)| *name);
         let fault = match kind {
-            "" => Fault::new("the document has no kind"),
-            kind => Fault::new(format!("unknown document kind {}", quote(kind))),
+            "" => ValueError::new("the document has no kind"),
+            kind => ValueError::new(format!("unknown document kind {}", quote(kind))),
         };
-        let hint = match nearest(kind, kinds()) {
-            Some(near) => format!("did you mean {near}?"),
-            None => format!("set kind to one of {}", kinds().collect::<Vec<_>>().join(", ")),
+        let hint = match closest_match(kind, kinds()) {
+            Some(suggestion) => format!("did you mean {suggestion}?"),
+            None => format!(
+                "set kind to one of {}",
+                kinds().collect::<Vec<_>>().join(", ")
+            ),
         };
         return Err((false, fault.hint(hint)));
     };
     let right = match wanted {
         Some(wanted) => *wanted == version,
-        None => kubeadms.is_some(),
+        None => kubeadm_version.is_some(),
     };
     if right {
         return Ok(kind);
     }
     let hint = match wanted {
         Some(wanted) => format!("{kind} requires apiVersion {wanted}"),
-        None => format!("{kind} requires apiVersion {KUBEADM}v1beta1 to v1beta4"),
+        None => format!("{kind} requires apiVersion {KUBEADM_API_PREFIX}v1beta1 to v1beta4"),
     };
-    let fault = Fault::new(format!("unsupported apiVersion {}", quote(version)));
+    let fault = ValueError::new(format!("unsupported apiVersion {}", quote(version)));
     Err((true, fault.hint(hint)))
 }

@@ -2,17 +2,17 @@
 
 use std::path::Path;
 
-use machine_config::checks::{is_owned, is_there, reads_missing};
-use machine_config::syntax::Path as Place;
-use machine_config::{PROGRAM_FILES, Program};
+use machine_config::checks::{exists_on_machine, is_managed_flag, refers_to_missing_file};
+use machine_config::syntax::DocumentPath;
+use machine_config::{COMPONENT_FILES_DIR, ComponentKind};
 use serde_json::{Value, json};
 
-use super::account::Account;
-use super::args::Written;
-use super::input::Origin;
+use super::args::InputArg;
+use super::input::ValueOrigin;
+use super::state::ImportState;
 
 /// Argument values that require a config file, as (argument, values, argument that names the file).
-const READERS: [(&str, &[&str], &str); 3] = [
+const VALUES_NEEDING_FILE: [(&str, &[&str], &str); 3] = [
     (
         "authorization-mode",
         &["Webhook"],
@@ -31,7 +31,7 @@ const READERS: [(&str, &[&str], &str); 3] = [
 ];
 
 /// Arguments whose file content has a dedicated config field, as (argument, field).
-const FIELDS: [(&str, &str); 6] = [
+const FILE_ARG_FIELDS: [(&str, &str); 6] = [
     ("admission-control-config-file", "admissionConfiguration"),
     ("audit-policy-file", "auditPolicy"),
     ("authentication-config", "authenticationConfiguration"),
@@ -42,74 +42,86 @@ const FIELDS: [(&str, &str); 6] = [
 
 /// Embeds the file that `arg` refers to in the config, if it was given with `--file`, and returns
 /// whether it did. Removes a volume that mounted only that file.
-pub(super) fn brought(
-    arg: &Written,
-    volumes: &mut Vec<(Value, Origin)>,
-    to: &Place,
-    account: &mut Account,
+pub(super) fn embed_provided_file(
+    arg: &InputArg,
+    volumes: &mut Vec<(Value, ValueOrigin)>,
+    to: &DocumentPath,
+    state: &mut ImportState,
 ) -> bool {
-    let text = account.files.get(&arg.value).cloned();
-    let Some(text) = text.filter(|_| !is_written(&arg.name)) else {
+    let text = state.files.get(&arg.value).cloned();
+    let Some(text) = text.filter(|_| !is_output_path(&arg.name)) else {
         return false;
     };
-    account.used.insert(arg.value.clone());
+    state.used_files.insert(arg.value.clone());
     volumes.retain(|(volume, _)| volume["mountPath"] != arg.value.as_str());
     let origin = arg.item.origin.clone();
-    if let Some((_, field)) = FIELDS.iter().find(|(name, _)| *name == arg.name) {
-        account.draft.set(to.key(field), text, origin);
+    if let Some((_, field)) = FILE_ARG_FIELDS.iter().find(|(name, _)| *name == arg.name) {
+        state.draft.set(to.key(field), text, origin);
         return true;
     }
     let name = arg.value.rsplit('/').next().unwrap_or_default();
-    account
+    state
         .draft
         .set(to.key("files").key(name), text, origin.clone());
-    let value = format!("{PROGRAM_FILES}/{name}");
+    let value = format!("{COMPONENT_FILES_DIR}/{name}");
     let arg = json!({ "name": arg.name, "value": value });
-    account.draft.try_add(to.key("extraArgs"), arg, origin);
+    state.draft.add_if_valid(to.key("extraArgs"), arg, origin);
     true
 }
 
 /// Whether the argument names a path that the component writes to. Such a path does not need to
 /// exist or be imported.
-pub(super) fn is_written(name: &str) -> bool {
-    !reads_missing(name, "/-", |_| false)
+pub(super) fn is_output_path(name: &str) -> bool {
+    !refers_to_missing_file(name, "/-", |_| false)
 }
 
 /// Removes arguments that refer to a file whose content is already a document of the input.
-pub(super) fn drop_given(args: &mut Vec<Written>, program: Program, account: &mut Account) {
+pub(super) fn drop_inline_file_args(
+    args: &mut Vec<InputArg>,
+    component: ComponentKind,
+    state: &mut ImportState,
+) {
     args.retain(|arg| {
-        let given = account.given.iter();
-        let mut given = given.filter(|(of, flag, _)| *of == program && *flag == arg.name);
+        let given = state.inline_files.iter();
+        let mut given = given.filter(|(of, flag, _)| *of == component && *flag == arg.name);
         let Some((.., kind)) = given.next() else {
             return true;
         };
         let why = format!("refers to a file, but the {kind} document in the input is used instead");
-        account.leave(&arg.item.origin, &why, "no action is needed");
+        state.skip(&arg.item.origin, &why, "no action is needed");
         false
     });
 }
 
 /// Reports files that were given with `--file` but that no argument reads.
-pub(super) fn unused(account: &mut Account) {
-    let all = account.files.keys();
+pub(super) fn report_unused_files(state: &mut ImportState) {
+    let all = state.files.keys();
     let unused: Vec<_> = all
-        .filter(|path| !account.used.contains(*path))
+        .filter(|path| !state.used_files.contains(*path))
         .cloned()
         .collect();
     for path in unused {
         let why = format!("no argument in the input reads the file {path}");
-        account.leave(&Origin::Flag("--file"), &why, "remove this --file option");
+        state.skip(
+            &ValueOrigin::Flag("--file"),
+            &why,
+            "remove this --file option",
+        );
     }
 }
 
 /// Whether an argument makes the component read a file that will not exist on the machine.
-pub(super) fn lacks(program: Program, arg: &Written, volumes: &[(Value, Origin)]) -> bool {
+pub(super) fn reads_missing_file(
+    component: ComponentKind,
+    arg: &InputArg,
+    volumes: &[(Value, ValueOrigin)],
+) -> bool {
     // Arguments that the agent sets are rejected later for that reason, whatever their path.
-    if is_owned(program, &arg.name) {
+    if is_managed_flag(component, &arg.name) {
         return false;
     }
-    reads_missing(&arg.name, &arg.value, |path| {
-        let inside = |(volume, _): &&(Value, Origin)| {
+    refers_to_missing_file(&arg.name, &arg.value, |path| {
+        let inside = |(volume, _): &&(Value, ValueOrigin)| {
             let mounted = volume["mountPath"].as_str();
             mounted.is_some_and(|mounted| path.starts_with(mounted))
         };
@@ -119,20 +131,24 @@ pub(super) fn lacks(program: Program, arg: &Written, volumes: &[(Value, Origin)]
                 ["hostPath", "mountPath"].map(|name| volume[name].as_str().unwrap_or_default());
             Path::new(from).join(path.strip_prefix(to).unwrap_or(Path::new("")))
         });
-        mounted.map_or_else(|| is_there(path), |path| is_there(&path))
+        mounted.map_or_else(|| exists_on_machine(path), |path| exists_on_machine(&path))
     })
 }
 
 /// Removes argument values that depend on a skipped file argument. The component would not start
 /// without the file.
-pub(super) fn drop_readers(args: &mut Vec<Written>, left: &[String], account: &mut Account) {
-    for (name, readers, file) in READERS {
-        if !left.iter().any(|left| left == file) {
+pub(super) fn drop_values_needing_file(
+    args: &mut Vec<InputArg>,
+    skipped: &[String],
+    state: &mut ImportState,
+) {
+    for (name, readers, file) in VALUES_NEEDING_FILE {
+        if !skipped.iter().any(|skipped| skipped == file) {
             continue;
         }
         args.retain_mut(|arg| {
-            let words = arg.value.split(',').map(str::trim);
-            let (reading, rest): (Vec<_>, Vec<_>) = words.partition(|word| readers.contains(word));
+            let values = arg.value.split(',').map(str::trim);
+            let (reading, rest): (Vec<_>, Vec<_>) = values.partition(|word| readers.contains(word));
             if arg.name != name || reading.is_empty() {
                 return true;
             }
@@ -140,7 +156,7 @@ pub(super) fn drop_readers(args: &mut Vec<Written>, left: &[String], account: &m
                 "{} needs the file given by --{file}, which was not imported",
                 reading.join(",")
             );
-            account.leave(
+            state.skip(
                 &arg.item.origin,
                 &why,
                 "configure this feature again, with a file under /var",

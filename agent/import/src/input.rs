@@ -1,33 +1,35 @@
 //! Input values with their origin. The importer takes them out of their documents one by one, so
 //! that it can report the rest.
 
-use machine_config::syntax::{Body, Key, Node, Path, Place, nearest};
-use machine_config::{Fault, Problem};
+use machine_config::syntax::{
+    DocumentPath, SourcePosition, YamlKey, YamlNode, YamlValue, closest_match,
+};
+use machine_config::{Problem, ValueError};
 
-use super::account::Account;
 use super::finding::Finding;
-use super::misplaced::belongs;
+use super::misplaced::correct_parent;
+use super::state::ImportState;
 
 /// Where an imported value came from, for use in findings.
 #[derive(Debug, Clone)]
-pub(super) enum Origin {
+pub(super) enum ValueOrigin {
     /// A position in an input file.
-    Written {
+    File {
         file: String,
         kind: &'static str,
-        path: Path,
-        place: Place,
+        path: DocumentPath,
+        place: SourcePosition,
     },
     /// The command line option with this name.
     Flag(&'static str),
     /// A default or derived value that is not in the input. The string is shown in place of a path.
-    Nowhere(&'static str),
+    Implicit(&'static str),
 }
 
-impl Origin {
-    pub(super) fn finding(&self, fault: Fault) -> Finding {
+impl ValueOrigin {
+    pub(super) fn finding(&self, fault: ValueError) -> Finding {
         let (file, path, place) = match self {
-            Self::Written {
+            Self::File {
                 file,
                 kind,
                 path,
@@ -40,8 +42,8 @@ impl Origin {
                 }
                 (file.clone(), shown + &below, *place)
             }
-            Self::Flag(name) | Self::Nowhere(name) => {
-                let place = Place { line: 0, column: 0 };
+            Self::Flag(name) | Self::Implicit(name) => {
+                let place = SourcePosition { line: 0, column: 0 };
                 (String::new(), (*name).to_owned(), place)
             }
         };
@@ -56,11 +58,11 @@ impl Origin {
         Finding { file, problem }
     }
 
-    fn below(&self, step: impl FnOnce(&Path) -> Path, at: Place) -> Self {
+    fn child(&self, step: impl FnOnce(&DocumentPath) -> DocumentPath, at: SourcePosition) -> Self {
         match self {
-            Self::Written {
+            Self::File {
                 file, kind, path, ..
-            } => Self::Written {
+            } => Self::File {
                 file: file.clone(),
                 kind,
                 path: step(path),
@@ -71,136 +73,136 @@ impl Origin {
     }
 
     /// Returns the origin of another path and position in the same document.
-    pub(super) fn elsewhere(&self, path: &Path, at: Place) -> Self {
-        self.below(|_| path.clone(), at)
+    pub(super) fn with_path(&self, path: &DocumentPath, at: SourcePosition) -> Self {
+        self.child(|_| path.clone(), at)
     }
 
     /// Returns `file:line`, for a message that refers to this origin from another position.
-    pub(super) fn spot(&self) -> String {
+    pub(super) fn location(&self) -> String {
         match self {
-            Self::Written { file, place, .. } => {
-                let (_, line) = super::talos::patches::unmarked(place.line);
+            Self::File { file, place, .. } => {
+                let (_, line) = super::talos::patches::decode_line(place.line);
                 format!("{file}:{line}")
             }
-            Self::Flag(name) | Self::Nowhere(name) => (*name).to_owned(),
+            Self::Flag(name) | Self::Implicit(name) => (*name).to_owned(),
         }
     }
 }
 
 /// An input value that has not been imported or skipped yet, with its origin.
 #[derive(Debug)]
-pub(super) struct Item {
-    pub(super) origin: Origin,
-    pub(super) node: Node,
+pub(super) struct InputValue {
+    pub(super) origin: ValueOrigin,
+    pub(super) node: YamlNode,
 }
 
-impl Item {
+impl InputValue {
     /// Whether the value is null, an empty list, or a mapping that contains only such values.
     pub(super) fn is_empty(&self) -> bool {
-        says_nothing(&self.node)
+        is_empty_node(&self.node)
     }
 
     /// Returns a copy whose findings show `kind` as the document kind.
-    pub(super) fn of(&self, kind: &'static str) -> Item {
+    pub(super) fn with_kind(&self, kind: &'static str) -> InputValue {
         let mut origin = self.origin.clone();
-        if let Origin::Written { kind: shown, .. } = &mut origin {
+        if let ValueOrigin::File { kind: shown, .. } = &mut origin {
             *shown = kind;
         }
         let node = self.node.clone();
-        Item { origin, node }
+        InputValue { origin, node }
     }
 
     /// Returns the text of a non-null scalar.
     pub(super) fn text(&self) -> Option<&str> {
-        self.node.text().filter(|_| !self.node.is_nothing())
+        self.node.text().filter(|_| !self.node.is_null())
     }
 
     /// Splits a mapping into its fields. Returns the value unchanged as `Err` if it is not a
     /// mapping.
-    pub(super) fn into_fields(self) -> Result<Vec<(String, Item)>, Box<Item>> {
-        let Body::Map(entries) = self.node.body else {
+    pub(super) fn into_fields(self) -> Result<Vec<(String, InputValue)>, Box<InputValue>> {
+        let YamlValue::Map(entries) = self.node.body else {
             return Err(Box::new(self));
         };
         let origin = self.origin;
-        let field = |(key, node): (Key, Node)| {
+        let field = |(key, node): (YamlKey, YamlNode)| {
             let name = key.text?;
-            let origin = origin.below(|path| path.key(&name), key.place);
-            Some((name, Item { origin, node }))
+            let origin = origin.child(|path| path.key(&name), key.place);
+            Some((name, InputValue { origin, node }))
         };
         Ok(entries.into_iter().filter_map(field).collect())
     }
 
     /// Splits a list into its entries. Returns the value unchanged as `Err` if it is not a list.
-    pub(super) fn into_entries(self) -> Result<Vec<Item>, Box<Item>> {
-        let Body::List(entries) = self.node.body else {
+    pub(super) fn into_entries(self) -> Result<Vec<InputValue>, Box<InputValue>> {
+        let YamlValue::List(entries) = self.node.body else {
             return Err(Box::new(self));
         };
         let origin = self.origin;
-        let entry = |(index, node): (usize, Node)| Item {
-            origin: origin.below(|path| path.index(index), node.place),
+        let entry = |(index, node): (usize, YamlNode)| InputValue {
+            origin: origin.child(|path| path.index(index), node.place),
             node,
         };
         Ok(entries.into_iter().enumerate().map(entry).collect())
     }
 }
 
-pub(super) fn says_nothing(node: &Node) -> bool {
+pub(super) fn is_empty_node(node: &YamlNode) -> bool {
     match &node.body {
-        Body::Map(entries) => entries.iter().all(|(_, node)| says_nothing(node)),
-        Body::List(entries) => entries.is_empty(),
-        _ => node.is_nothing(),
+        YamlValue::Map(entries) => entries.iter().all(|(_, node)| is_empty_node(node)),
+        YamlValue::List(entries) => entries.is_empty(),
+        _ => node.is_null(),
     }
 }
 
 /// An input mapping whose fields the importer takes one by one. Fields that are never taken are
 /// reported as skipped.
-pub(super) struct Section {
-    fields: Vec<(String, Item)>,
-    asked: Vec<&'static str>,
+pub(super) struct InputSection {
+    fields: Vec<(String, InputValue)>,
+    known_fields: Vec<&'static str>,
 }
 
-impl Section {
-    pub(super) fn new(fields: Vec<(String, Item)>) -> Self {
+impl InputSection {
+    pub(super) fn new(fields: Vec<(String, InputValue)>) -> Self {
         Self {
             fields,
-            asked: Vec::new(),
+            known_fields: Vec::new(),
         }
     }
 
     /// Removes and returns a field. Returns `None` if the field is missing or null.
-    pub(super) fn take(&mut self, name: &'static str) -> Option<Item> {
-        self.asked.push(name);
+    pub(super) fn take(&mut self, name: &'static str) -> Option<InputValue> {
+        self.known_fields.push(name);
         let index = self.fields.iter().position(|(field, _)| field == name)?;
         let (_, item) = self.fields.remove(index);
-        (!item.node.is_nothing()).then_some(item)
+        (!item.node.is_null()).then_some(item)
     }
 
     /// Returns the origin of a field without taking it.
-    pub(super) fn origin(&self, name: &str) -> Option<Origin> {
+    pub(super) fn origin(&self, name: &str) -> Option<ValueOrigin> {
         let field = self.fields.iter().find(|(field, _)| field == name);
         field.map(|(_, item)| item.origin.clone())
     }
 
     /// Reports every non-empty field that was not taken as skipped.
-    pub(super) fn close(self, account: &mut Account) {
+    pub(super) fn report_unknown_fields(self, state: &mut ImportState) {
         for (name, item) in self.fields.into_iter().filter(|(_, item)| !item.is_empty()) {
-            if let Some((owner, instead)) = belongs(&item.origin, &name) {
+            if let Some((owner, instead)) = correct_parent(&item.origin, &name) {
                 let why = format!("is a field of {owner}, and kubeadm ignores it at this position");
-                account.leave(&item.origin, &why, instead);
+                state.skip(&item.origin, &why, instead);
                 continue;
             }
             // Stop computing suggestions after many findings: they are expensive and would not be
             // read.
-            let near = if account.is_long() {
+            let suggestion = if state.has_many_skipped() {
                 None
             } else {
-                nearest(&name, self.asked.iter().copied())
+                closest_match(&name, self.known_fields.iter().copied())
             };
-            let instead = match near {
-                Some(near) => format!("did you mean {near}?"),
+            let instead = match suggestion {
+                Some(suggestion) => format!("did you mean {suggestion}?"),
                 None => "the importer does not know this field; set the equivalent MachineConfig field manually".to_owned(),
             };
-            account.leave(&item.origin, account.unknown, instead);
+            state.skip(&item.origin, state.unknown_field_message, instead);
         }
     }
 }

@@ -2,21 +2,21 @@
 
 use std::net::IpAddr;
 
-use machine_config::checks::{is_there, unknown_to_kubelet};
-use machine_config::syntax::{Body, Node, Path, older};
-use machine_config::{Fault, KubernetesVersion, Program, TaintEffect};
+use machine_config::checks::{exists_on_machine, unknown_kubelet_field};
+use machine_config::syntax::{DocumentPath, YamlNode, YamlValue, parse_yaml11_scalar};
+use machine_config::{ComponentKind, KubernetesVersion, TaintEffect, ValueError};
 use serde_json::{Map, Value, json};
 
-use super::account::Account;
-use super::args::{self, Written};
-use super::draft::at;
+use super::args::{self, InputArg};
+use super::draft::field_path;
 use super::files;
-use super::input::Item;
-use super::{resolvers, taints};
+use super::input::InputValue;
+use super::state::ImportState;
+use super::{cluster_dns, taints};
 
 /// `KubeletConfiguration` fields that machines already set to these values, and that need no
 /// import.
-const SAME: &[(&str, &str)] = &[
+const KUBELET_DEFAULT_FIELDS: &[(&str, &str)] = &[
     ("authentication.anonymous.enabled", "false"),
     ("authentication.webhook.enabled", "true"),
     (
@@ -41,15 +41,16 @@ const SAME: &[(&str, &str)] = &[
 ];
 
 /// Fields that refer to a file without which kubelet or its pods cannot start.
-const READ: &[&str] = &["resolvConf", "tlsCertFile", "tlsPrivateKeyFile"];
+const REQUIRED_FILE_FIELDS: &[&str] = &["resolvConf", "tlsCertFile", "tlsPrivateKeyFile"];
 
-const OLD_FILE: &str = "refers to a file that exists only on the original machine";
+const MISSING_FILE_MESSAGE: &str = "refers to a file that exists only on the original machine";
 
 /// Fields for which the agent's default differs from kubelet's default.
-const CHOSEN: &[&str] = &["shutdownGracePeriod", "shutdownGracePeriodCriticalPods"];
+const FIELDS_WITH_AGENT_DEFAULT: &[&str] =
+    &["shutdownGracePeriod", "shutdownGracePeriodCriticalPods"];
 
 /// kubelet arguments that match what machines already use, and that need no import.
-const SAME_ARGS: &[(&str, &str)] = &[
+const KUBELET_DEFAULT_ARGS: &[(&str, &str)] = &[
     ("cgroup-driver", "systemd"),
     ("config", "/var/lib/kubelet/config.yaml"),
     ("container-runtime", "remote"),
@@ -72,146 +73,155 @@ const SAME_ARGS: &[(&str, &str)] = &[
     ("rotate-certificates", "true"),
 ];
 
-pub(super) fn configuration(item: Option<Item>, account: &mut Account) {
+pub(super) fn import_kubelet_config(item: Option<InputValue>, state: &mut ImportState) {
     let Some(item) = item else { return };
-    let to = at(&["machine", "kubelet", "extraConfig"]);
-    let domain = account.draft.text(&["cluster", "networking", "dnsDomain"]);
+    let to = field_path(&["machine", "kubelet", "extraConfig"]);
+    let domain = state.draft.text(&["cluster", "networking", "dnsDomain"]);
     let domain = domain.unwrap_or("cluster.local").to_owned();
-    for (name, field) in account.fields(item) {
+    for (name, field) in state.fields(item) {
         if name == "registerWithTaints" {
-            taints::carry(Some(field), None, account);
+            taints::import_taints(Some(field), None, state);
             continue;
         }
-        if let Some(fault) = unknown_to_kubelet(&name) {
-            account.leave_for(&field, fault);
+        if let Some(fault) = unknown_kubelet_field(&name) {
+            state.skip_invalid(&field, fault);
             continue;
         }
         match name.as_str() {
-            "clusterDNS" => resolvers::carry(field, &to.key(&name), account),
+            "clusterDNS" => cluster_dns::import_cluster_dns(field, &to.key(&name), state),
             "clusterDomain" if field.text() == Some(&domain) => {}
-            _ => carry(&name, field, &to.key(&name), account),
+            _ => import_field(&name, field, &to.key(&name), state),
         }
     }
 }
 
 /// Imports a field recursively, one scalar or list at a time, so that an invalid value is skipped
 /// without its siblings.
-fn carry(shown: &str, item: Item, to: &Path, account: &mut Account) {
-    if matches!(item.node.body, Body::Map(_)) {
-        for (name, field) in account.fields(item) {
-            carry(&format!("{shown}.{name}"), field, &to.key(&name), account);
+fn import_field(field_name: &str, item: InputValue, to: &DocumentPath, state: &mut ImportState) {
+    if matches!(item.node.body, YamlValue::Map(_)) {
+        for (name, field) in state.fields(item) {
+            import_field(
+                &format!("{field_name}.{name}"),
+                field,
+                &to.key(&name),
+                state,
+            );
         }
         return;
     }
     let text = item.node.text();
-    let same = text.is_some_and(|text| SAME.contains(&(shown, text)));
-    if same || item.node.is_nothing() {
+    let same = text.is_some_and(|text| KUBELET_DEFAULT_FIELDS.contains(&(field_name, text)));
+    if same || item.node.is_null() {
         return;
     }
-    if shown == "resolvConf" && text == Some("/etc/resolv.conf") {
+    if field_name == "resolvConf" && text == Some("/etc/resolv.conf") {
         let instead = "no action is needed: that file lists the same DNS servers";
-        return account.leave(
+        return state.skip(
             &item.origin,
             "is replaced by the machine's /run/systemd/resolve/resolv.conf",
             instead,
         );
     }
     let lacks = |path: &str| {
-        READ.contains(&shown) && !path.is_empty() && !is_there(std::path::Path::new(path))
-            || shown == "volumePluginDir" && path.starts_with("/usr/")
+        REQUIRED_FILE_FIELDS.contains(&field_name)
+            && !path.is_empty()
+            && !exists_on_machine(std::path::Path::new(path))
+            || field_name == "volumePluginDir" && path.starts_with("/usr/")
     };
     if text.is_some_and(lacks) {
-        account.leave(&item.origin, OLD_FILE, "remove this setting");
+        state.skip(&item.origin, MISSING_FILE_MESSAGE, "remove this setting");
         return;
     }
-    if is_unset(shown, &item.node) {
-        let version = account.draft.text(&["cluster", "kubernetesVersion"]);
+    if is_unset(field_name, &item.node) {
+        let version = state.draft.text(&["cluster", "kubernetesVersion"]);
         let version = version.and_then(|text| text.parse::<KubernetesVersion>().ok());
         // Before Kubernetes 1.21, the agent does not set these fields either.
-        if CHOSEN.contains(&shown) && version.is_none_or(|version| version.at_least(21)) {
-            account.leave(
+        if FIELDS_WITH_AGENT_DEFAULT.contains(&field_name)
+            && version.is_none_or(|version| version.at_least(21))
+        {
+            state.skip(
                 &item.origin,
                 "counts as unset for kubelet, so pods get the agent's default grace period at shutdown",
-                format!("set {shown} in machine.kubelet.extraConfig to use a different period"),
+                format!("set {field_name} in machine.kubelet.extraConfig to use a different period"),
             );
         }
         return;
     }
-    pass_on(item, to, account);
+    copy_raw_value(item, to, state);
 }
 
 /// Copies an input value of any type to the config field `to`. The value is skipped if it fails
 /// validation.
-pub(super) fn pass_on(item: Item, to: &Path, account: &mut Account) {
-    match value(&item.node) {
-        Some(value) => account.draft.try_set(to.clone(), value, item.origin),
+pub(super) fn copy_raw_value(item: InputValue, to: &DocumentPath, state: &mut ImportState) {
+    match to_json(&item.node) {
+        Some(value) => state.draft.set_if_valid(to.clone(), value, item.origin),
         None => {
-            let fault = Fault::new("contains a number that cannot be represented in JSON");
-            account.refuse(&item.origin, fault.hint("put the value in quotes"));
+            let fault = ValueError::new("contains a number that cannot be represented in JSON");
+            state.reject(&item.origin, fault.hint("put the value in quotes"));
         }
     }
 }
 
 /// Whether kubelet treats the value as unset. kubeadm prints unset fields as `""`, `0` or `0s`.
-fn is_unset(shown: &str, node: &Node) -> bool {
+fn is_unset(field_name: &str, node: &YamlNode) -> bool {
     match &node.body {
         // An empty `resolvConf` is meaningful: kubelet then reads no file.
-        _ if shown == "resolvConf" => false,
-        Body::Scalar { text, .. } if shown.starts_with("logging.") => {
+        _ if field_name == "resolvConf" => false,
+        YamlValue::Scalar { text, .. } if field_name.starts_with("logging.") => {
             matches!(text.as_str(), "" | "0" | "0s")
         }
-        Body::Scalar { text, .. } => matches!(text.as_str(), "" | "0s"),
+        YamlValue::Scalar { text, .. } => matches!(text.as_str(), "" | "0s"),
         _ => false,
     }
 }
 
 /// Converts a YAML node to JSON. Returns `None` if the node contains a value that JSON cannot
 /// represent.
-fn value(node: &Node) -> Option<Value> {
+fn to_json(node: &YamlNode) -> Option<Value> {
     match &node.body {
-        Body::Scalar { text, plain: true } => older(text),
-        Body::Scalar { text, .. } => Some(Value::String(text.clone())),
-        Body::List(entries) => {
-            let values = entries.iter().map(value);
+        YamlValue::Scalar { text, plain: true } => parse_yaml11_scalar(text),
+        YamlValue::Scalar { text, .. } => Some(Value::String(text.clone())),
+        YamlValue::List(entries) => {
+            let values = entries.iter().map(to_json);
             values.collect::<Option<Vec<_>>>().map(Value::Array)
         }
-        Body::Map(entries) => {
+        YamlValue::Map(entries) => {
             let mut fields = Map::new();
             for (key, child) in entries {
                 let name = key.text.clone().unwrap_or_default();
-                fields.insert(name, value(child)?);
+                fields.insert(name, to_json(child)?);
             }
             Some(Value::Object(fields))
         }
-        Body::Refused => None,
+        YamlValue::Unsupported => None,
     }
 }
 
 /// Imports kubelet's command line arguments. Some of them become dedicated config fields.
-pub(super) fn arguments(item: Option<Item>, account: &mut Account) {
+pub(super) fn import_kubelet_args(item: Option<InputValue>, state: &mut ImportState) {
     let mut rest = Vec::new();
-    for mut arg in args::read(item, account) {
+    for mut arg in args::read_args(item, state) {
         let taken = match arg.name.as_str() {
-            "node-ip" => node_ip(&arg, account),
-            "cluster-dns" => resolvers::argument(&mut arg, account),
-            "node-labels" => labels(&arg, account),
-            "register-with-taints" => taints(&arg, account),
-            "hostname-override" => hostname(&arg, account),
+            "node-ip" => import_node_ip(&arg, state),
+            "cluster-dns" => cluster_dns::filter_cluster_dns_arg(&mut arg, state),
+            "node-labels" => import_node_labels(&arg, state),
+            "register-with-taints" => import_taints_arg(&arg, state),
+            "hostname-override" => import_hostname_override(&arg, state),
             "pod-infra-container-image" => {
-                let path = at(&["machine", "containerd", "sandboxImage"]);
+                let path = field_path(&["machine", "containerd", "sandboxImage"]);
                 let origin = arg.item.origin.clone();
-                account.draft.set(path, arg.value.as_str(), origin);
+                state.draft.set(path, arg.value.as_str(), origin);
                 true
             }
             // The signer of kubelet serving certificates checks the config field, not the flag.
             "rotate-server-certificates" if arg.value == "true" => {
                 let path = ["machine", "kubelet", "extraConfig", "serverTLSBootstrap"];
                 let origin = arg.item.origin.clone();
-                account.draft.set(at(&path), true, origin);
+                state.draft.set(field_path(&path), true, origin);
                 true
             }
             "cluster-domain" => {
-                let domain = account.draft.text(&["cluster", "networking", "dnsDomain"]);
+                let domain = state.draft.text(&["cluster", "networking", "dnsDomain"]);
                 arg.value == domain.unwrap_or("cluster.local")
             }
             _ => false,
@@ -220,24 +230,29 @@ pub(super) fn arguments(item: Option<Item>, account: &mut Account) {
             rest.push(arg);
         }
     }
-    let given = |arg: &Written| SAME_ARGS.contains(&(arg.name.as_str(), arg.value.as_str()));
-    let mut left = Vec::new();
+    let given =
+        |arg: &InputArg| KUBELET_DEFAULT_ARGS.contains(&(arg.name.as_str(), arg.value.as_str()));
+    let mut skipped = Vec::new();
     rest.retain(|arg| {
-        let lacks = !given(arg) && files::lacks(Program::Kubelet, arg, &[]);
+        let lacks = !given(arg) && files::reads_missing_file(ComponentKind::Kubelet, arg, &[]);
         if lacks {
-            account.leave(&arg.item.origin, OLD_FILE, "remove this argument");
-            left.push(arg.name.clone());
+            state.skip(
+                &arg.item.origin,
+                MISSING_FILE_MESSAGE,
+                "remove this argument",
+            );
+            skipped.push(arg.name.clone());
         }
         !lacks
     });
-    files::drop_readers(&mut rest, &left, account);
-    let to = at(&["machine", "kubelet", "extraArgs"]);
-    args::carry(rest, SAME_ARGS, &to, account);
+    files::drop_values_needing_file(&mut rest, &skipped, state);
+    let to = field_path(&["machine", "kubelet", "extraArgs"]);
+    args::import_args(rest, KUBELET_DEFAULT_ARGS, &to, state);
 }
 
 /// Imports `--node-ip`, which is one address or one for each IP family. Returns `false` if the
 /// value cannot be parsed.
-fn node_ip(arg: &Written, account: &mut Account) -> bool {
+fn import_node_ip(arg: &InputArg, state: &mut ImportState) -> bool {
     let ips = arg
         .value
         .split(',')
@@ -248,17 +263,19 @@ fn node_ip(arg: &Written, account: &mut Account) -> bool {
     let origin = &arg.item.origin;
     for (index, ip) in ips.iter().enumerate() {
         if ip.is_unspecified() {
-            account.leave(
+            state.skip(
                 origin,
                 "is an unspecified address; the machine detects its node address automatically",
                 "if the machine has several addresses, select one with machine.nodeAddress.subnets",
             );
         } else if index == 0 {
-            let path = at(&["machine", "kubelet", "nodeIP"]);
-            account.draft.set(path, ip.to_string(), origin.clone());
+            let path = field_path(&["machine", "kubelet", "nodeIP"]);
+            state.draft.set(path, ip.to_string(), origin.clone());
         } else {
-            let why = format!("{ip} is not imported: the node address of the second IP family is detected automatically");
-            account.leave(
+            let why = format!(
+                "{ip} is not imported: the node address of the second IP family is detected automatically"
+            );
+            state.skip(
                 origin,
                 &why,
                 "if the machine has several addresses, select one with machine.nodeAddress.subnets",
@@ -268,13 +285,13 @@ fn node_ip(arg: &Written, account: &mut Account) -> bool {
     true
 }
 
-fn labels(arg: &Written, account: &mut Account) -> bool {
-    let to = at(&["machine", "kubelet", "nodeLabels"]);
+fn import_node_labels(arg: &InputArg, state: &mut ImportState) -> bool {
+    let to = field_path(&["machine", "kubelet", "nodeLabels"]);
     for label in arg.value.split(',').map(str::trim) {
         let (key, value) = label.split_once('=').unwrap_or((label, ""));
         if !key.is_empty() {
             let origin = arg.item.origin.clone();
-            account.draft.try_set(to.key(key), value, origin);
+            state.draft.set_if_valid(to.key(key), value, origin);
         }
     }
     true
@@ -282,7 +299,7 @@ fn labels(arg: &Written, account: &mut Account) -> bool {
 
 /// Imports `--register-with-taints`, a comma-separated list of `key=value:Effect` or `key:Effect`.
 /// Returns `false` if the value cannot be parsed.
-fn taints(arg: &Written, account: &mut Account) -> bool {
+fn import_taints_arg(arg: &InputArg, state: &mut ImportState) -> bool {
     let read = |text: &str| {
         let (mark, effect) = text.trim().rsplit_once(':')?;
         let (key, value) = mark.split_once('=').unwrap_or((mark, ""));
@@ -298,19 +315,21 @@ fn taints(arg: &Written, account: &mut Account) -> bool {
         return false;
     };
     for taint in taints {
-        let to = at(&["machine", "kubelet", "taints"]);
-        account.draft.add(to, taint, arg.item.origin.clone());
+        let to = field_path(&["machine", "kubelet", "taints"]);
+        state.draft.add(to, taint, arg.item.origin.clone());
     }
     true
 }
 
-fn hostname(arg: &Written, account: &mut Account) -> bool {
+fn import_hostname_override(arg: &InputArg, state: &mut ImportState) -> bool {
     let path = ["machine", "hostname"];
-    match account.draft.text(&path) {
+    match state.draft.text(&path) {
         Some(name) => name == arg.value,
         None => {
             let origin = arg.item.origin.clone();
-            account.draft.set(at(&path), arg.value.as_str(), origin);
+            state
+                .draft
+                .set(field_path(&path), arg.value.as_str(), origin);
             true
         }
     }

@@ -8,52 +8,52 @@
 //! Invariant: no input value is lost silently. Each value is imported, matches what machines do by
 //! default, or is reported as a [`Finding`] with its position, the reason and an alternative.
 
-mod account;
 mod args;
 mod cluster;
+mod cluster_dns;
+mod component_files;
 mod configmap;
 mod credentials;
 mod documents;
-mod doubled;
 mod draft;
+mod duplicate_keys;
 mod etcd;
+mod existing_config;
 mod files;
 mod finding;
 mod init_or_join;
 mod input;
 mod kubelet;
-mod like;
-mod lists;
+mod list_args;
 mod misplaced;
 mod node;
-mod programs;
 mod proxy;
-mod ranges;
-mod resolvers;
+mod state;
+mod subnets;
 mod suggestions;
 mod taints;
 mod talos;
 mod validation;
 mod volumes;
 
-pub use credentials::Credentials;
+pub use credentials::ImportedCredentials;
 pub use finding::Finding;
-pub use suggestions::cluster_name;
-pub use talos::talos;
+pub use suggestions::to_valid_cluster_name;
+pub use talos::import_talos;
 pub use validation::KUBEADM_FLAGS;
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-use machine_config::{Endpoint, Fault, Role};
+use machine_config::{Endpoint, Role, ValueError};
 use machine_pki::Secret;
 
-use account::Account;
-use input::Origin;
+use input::ValueOrigin;
+use state::ImportState;
 
 /// One input file of an import.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Source {
+pub struct InputFile {
     /// The file name to show in findings.
     pub name: String,
     /// The file's content.
@@ -63,7 +63,7 @@ pub struct Source {
 /// Command line options and cluster facts that complete or override the values in the imported
 /// files.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Words {
+pub struct ImportOptions {
     /// The cluster ID, which is derived from the cluster's secrets.
     pub cluster_id: String,
     /// The cluster name from `--name`.
@@ -89,29 +89,29 @@ pub struct Words {
     pub files: BTreeMap<String, String>,
     /// The file name and config of an existing machine in the cluster. It supplies the cluster-wide
     /// settings that the input lacks. If it is set, a new machine joins that cluster.
-    pub like: Option<(String, Secret)>,
+    pub existing_config: Option<(String, Secret)>,
     /// The machine's current role, if the import replaces an existing config of this machine.
-    pub was: Option<Role>,
+    pub current_role: Option<Role>,
 }
 
 /// The result of a successful import.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Imported {
-    /// The generated `MachineConfig` document, which [`machine_config::read`] accepts.
+pub struct ImportedConfig {
+    /// The generated `MachineConfig` document, which [`machine_config::read_documents`] accepts.
     pub config: String,
     /// The input values that were not imported, in input order.
-    pub left: Vec<Finding>,
+    pub skipped: Vec<Finding>,
     /// Notes about values that were imported in a form that the user may not expect.
     pub notes: Vec<Finding>,
     /// The machine's cluster and role, and whether it bootstraps or joins the cluster.
-    pub membership: Membership,
+    pub membership: ClusterMembership,
     /// The credentials found in the input, which belong in the cluster secrets.
-    pub credentials: Credentials,
+    pub credentials: ImportedCredentials,
 }
 
 /// The facts from the input that determine which cluster secrets the imported config needs.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Membership {
+pub struct ClusterMembership {
     /// The cluster's name, converted to a valid name if necessary.
     pub cluster: Option<String>,
     /// The machine's role, if known.
@@ -125,13 +125,13 @@ pub struct Membership {
 /// The reasons why an import produced no config.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("cannot import the config: {} problems", .problems.len())]
-pub struct Refused {
+pub struct ImportError {
     /// All problems, in input order. Never empty.
     pub problems: Vec<Finding>,
     /// The machine's cluster and role, as far as the input specifies them.
-    pub membership: Membership,
+    pub membership: ClusterMembership,
     /// A suggested pod subnet that overlaps no address in the input.
-    pub pod_subnet: String,
+    pub suggested_pod_subnet: String,
 }
 
 /// Converts kubeadm config documents into the `MachineConfig` of one machine.
@@ -140,83 +140,91 @@ pub struct Refused {
 ///
 /// Returns all problems in the input, and all required values that neither the input nor the
 /// options specify.
-pub fn kubeadm(sources: &[Source], words: &Words) -> Result<Imported, Refused> {
-    let mut account = Account::default();
-    account.unknown = "is not a known kubeadm field";
-    account.files.clone_from(&words.files);
-    let mut found = documents::read(sources, &mut account);
-    if !account.problems.is_empty() {
-        return Err(account.refused());
+pub fn import_kubeadm(
+    sources: &[InputFile],
+    options: &ImportOptions,
+) -> Result<ImportedConfig, ImportError> {
+    let mut state = ImportState::default();
+    state.unknown_field_message = "is not a known kubeadm field";
+    state.files.clone_from(&options.files);
+    let mut parsed = documents::read_documents(sources, &mut state);
+    if !state.problems.is_empty() {
+        return Err(state.into_error());
     }
-    programs::files(&mut found, &mut account);
-    let had_cluster = found.has(documents::CLUSTER);
-    cluster::configuration(found.take(documents::CLUSTER), words, &mut account);
-    let like = words.like.as_ref().filter(|_| !had_cluster);
-    if let Some((name, config)) = like {
-        like::cluster(name, config, &mut account);
-        account.leave(
-            &Origin::Nowhere(documents::CLUSTER),
-            &format!("is missing from the input, so the cluster-wide settings are copied from {name}"),
+    component_files::import_component_files(&mut parsed, &mut state);
+    let had_cluster = parsed.has(documents::CLUSTER_KIND);
+    cluster::import_cluster_config(parsed.take(documents::CLUSTER_KIND), options, &mut state);
+    let existing = options.existing_config.as_ref().filter(|_| !had_cluster);
+    if let Some((name, config)) = existing {
+        existing_config::copy_cluster_section(name, config, &mut state);
+        state.skip(
+            &ValueOrigin::Implicit(documents::CLUSTER_KIND),
+            &format!(
+                "is missing from the input, so the cluster-wide settings are copied from {name}"
+            ),
             "add a ClusterConfiguration to use different settings",
         );
     }
-    let others = words.like.as_ref().map(|(_, config)| config);
+    let existing_config = options.existing_config.as_ref().map(|(_, config)| config);
     // Do not copy the endpoint when a machine is imported again: it may be that machine's old
     // address.
-    if let Some(config) = others.filter(|_| words.was.is_none()) {
-        like::endpoint(config, &mut account);
+    if let Some(config) = existing_config.filter(|_| options.current_role.is_none()) {
+        existing_config::copy_endpoint(config, &mut state);
     }
-    let init = found.take(documents::INIT);
-    let join = found.take(documents::JOIN);
-    account.joins = node::machine(init, join, words, had_cluster, &mut account);
-    if let Some(config) = others.filter(|_| account.joins || words.was.is_none()) {
-        like::first(config, &mut account);
+    let init = parsed.take(documents::INIT_KIND);
+    let join = parsed.take(documents::JOIN_KIND);
+    state.joins = node::import_machine(init, join, options, had_cluster, &mut state);
+    if let Some(config) = existing_config.filter(|_| state.joins || options.current_role.is_none())
+    {
+        existing_config::copy_init_settings(config, &mut state);
     }
-    if account.joins && !found.has(documents::KUBELET) {
-        account.leave(
-            &Origin::Nowhere(documents::KUBELET),
+    if state.joins && !parsed.has(documents::KUBELET_KIND) {
+        state.skip(
+            &ValueOrigin::Implicit(documents::KUBELET_KIND),
             "is missing from the input, so kubelet keeps its defaults; kubeadm join would read this document from the cluster",
             "add the KubeletConfiguration from the ConfigMap kubelet-config in kube-system (kubelet-config-1.x before 1.24)",
         );
     }
-    kubelet::configuration(found.take(documents::KUBELET), &mut account);
-    proxy::configuration(found.take(documents::PROXY), &mut account);
-    ranges::families(&mut account);
-    for (kind, item) in found.rest() {
-        let (why, instead) = documents::of_no_use(kind);
-        account.leave(&item.origin, why, instead);
+    kubelet::import_kubelet_config(parsed.take(documents::KUBELET_KIND), &mut state);
+    proxy::import_proxy_config(parsed.take(documents::PROXY_KIND), &mut state);
+    subnets::default_pod_subnets(&mut state);
+    for (kind, item) in parsed.into_remaining() {
+        let (why, instead) = documents::skip_reason(kind);
+        state.skip(&item.origin, why, instead);
     }
-    if !had_cluster && like.is_none() {
-        account.leave(
-            &Origin::Nowhere(documents::CLUSTER),
+    if !had_cluster && existing.is_none() {
+        state.skip(
+            &ValueOrigin::Implicit(documents::CLUSTER_KIND),
             "is missing from the input, so the cluster-wide settings keep their defaults",
             "add the ClusterConfiguration from the ConfigMap kubeadm-config in kube-system",
         );
     }
-    said(words, &mut account);
-    files::unused(&mut account);
-    account.settle(&validation::KUBEADM)
+    apply_options(options, &mut state);
+    files::report_unused_files(&mut state);
+    state.finish(&validation::KUBEADM_REQUIREMENTS)
 }
 
 /// Adds the cluster ID, the networking options from the command line and the control plane endpoint
 /// to the draft.
-fn said(words: &Words, account: &mut Account) {
-    use draft::at;
-    let id = Origin::Nowhere("the cluster ID");
-    account
-        .draft
-        .set(at(&["cluster", "id"]), words.cluster_id.as_str(), id);
-    let services = account
+fn apply_options(options: &ImportOptions, state: &mut ImportState) {
+    use draft::field_path;
+    let id = ValueOrigin::Implicit("the cluster ID");
+    state.draft.set(
+        field_path(&["cluster", "id"]),
+        options.cluster_id.as_str(),
+        id,
+    );
+    let services = state
         .draft
         .text(&["cluster", "networking", "serviceSubnet"]);
-    let pods = words.pod_subnet.as_ref().map(|word| match services {
-        Some(services) => ranges::completed(word, services),
-        None => word.clone(),
+    let pods = options.pod_subnet.as_ref().map(|option| match services {
+        Some(services) => subnets::complete_pod_subnets(option, services),
+        None => option.clone(),
     });
     let fields: [(&[&str], _, _); 3] = [
         (
             &["cluster", "networkAddon", "type"],
-            &words.network_addon,
+            &options.network_addon,
             "--network-addon",
         ),
         (
@@ -226,35 +234,35 @@ fn said(words: &Words, account: &mut Account) {
         ),
         (
             &["cluster", "virtualIP", "address"],
-            &words.virtual_ip,
+            &options.virtual_ip,
             "--virtual-ip",
         ),
     ];
-    for (path, word, flag) in fields {
-        if let Some(word) = word {
-            if let Some(origin @ Origin::Written { .. }) = account.draft.origin(path)
-                && account.draft.text(path) != Some(word)
+    for (path, option, flag) in fields {
+        if let Some(option) = option {
+            if let Some(origin @ ValueOrigin::File { .. }) = state.draft.origin(path)
+                && state.draft.text(path) != Some(option)
             {
-                account.give_way(&origin, flag);
+                state.skip_overridden(&origin, flag);
             }
-            account
+            state
                 .draft
-                .set(at(path), word.as_str(), Origin::Flag(flag));
+                .set(field_path(path), option.as_str(), ValueOrigin::Flag(flag));
         }
     }
-    if let Some((endpoint, origin)) = account.endpoint.take() {
+    if let Some((endpoint, origin)) = state.endpoint.take() {
         // Like kubeadm, use the default Kubernetes API port if none is given.
         let whole = endpoint.parse::<Endpoint>();
-        let own = account.draft.text(&["machine", "kubelet", "nodeIP"]);
+        let own = state.draft.text(&["machine", "kubelet", "nodeIP"]);
         if let Ok(endpoint) = &whole
-            && (own == Some(endpoint.host()) || leads_back(endpoint))
+            && (own == Some(endpoint.host()) || is_loopback_endpoint(endpoint))
             && endpoint.port() != Endpoint::DEFAULT_PORT
         {
-            let fault = Fault::new(format!(
+            let fault = ValueError::new(format!(
                 "the endpoint {endpoint} points to this machine's own API server, which always listens on port {}",
                 Endpoint::DEFAULT_PORT
             ));
-            let hint = if leads_back(endpoint) {
+            let hint = if is_loopback_endpoint(endpoint) {
                 "pass --endpoint with the address of a control plane or its load balancer"
                     .to_owned()
             } else {
@@ -263,17 +271,17 @@ fn said(words: &Words, account: &mut Account) {
                     endpoint.host()
                 )
             };
-            account.refuse(&origin, fault.hint(hint));
+            state.reject(&origin, fault.hint(hint));
         }
         let whole = whole.map_or(endpoint, |endpoint| endpoint.to_string());
-        let path = at(&["cluster", "controlPlaneEndpoint"]);
-        account.draft.set(path, whole, origin);
+        let path = field_path(&["cluster", "controlPlaneEndpoint"]);
+        state.draft.set(path, whole, origin);
     }
 }
 
 /// Whether the endpoint is a loopback address or `localhost`. A local proxy that listened there on
 /// the kubeadm machines is not imported.
-fn leads_back(endpoint: &Endpoint) -> bool {
+fn is_loopback_endpoint(endpoint: &Endpoint) -> bool {
     let address = endpoint.host().parse::<IpAddr>();
     address.map_or(endpoint.host() == "localhost", |address| {
         address.is_loopback()

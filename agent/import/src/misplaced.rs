@@ -1,12 +1,12 @@
 //! Recognizes kubeadm fields that are in the wrong document or at the wrong indentation level.
 
-use super::documents::{CLUSTER, INIT, JOIN};
-use super::input::Origin;
+use super::documents::{CLUSTER_KIND, INIT_KIND, JOIN_KIND};
+use super::input::ValueOrigin;
 
 /// The top-level fields of each kubeadm document kind.
-const TOP: [(&str, &[&str]); 3] = [
+const TOP_LEVEL_FIELDS: [(&str, &[&str]); 3] = [
     (
-        CLUSTER,
+        CLUSTER_KIND,
         &[
             "apiServer",
             "clusterName",
@@ -23,7 +23,7 @@ const TOP: [(&str, &[&str]); 3] = [
         ],
     ),
     (
-        INIT,
+        INIT_KIND,
         &[
             "bootstrapTokens",
             "localAPIEndpoint",
@@ -32,11 +32,11 @@ const TOP: [(&str, &[&str]); 3] = [
             "skipPhases",
         ],
     ),
-    (JOIN, &["controlPlane", "discovery"]),
+    (JOIN_KIND, &["controlPlane", "discovery"]),
 ];
 
 /// Nested fields, by parent. They end up at the top level if their indentation is missing.
-const BELOW: [(&str, &[&str]); 4] = [
+const NESTED_FIELDS: [(&str, &[&str]); 4] = [
     ("apiServer", &["certSANs", "timeoutForControlPlane"]),
     ("localAPIEndpoint", &["advertiseAddress", "bindPort"]),
     ("networking", &["dnsDomain", "podSubnet", "serviceSubnet"]),
@@ -54,17 +54,22 @@ const BELOW: [(&str, &[&str]); 4] = [
 
 /// For a misplaced top-level field, returns the document kind or parent field that it belongs to,
 /// and a hint.
-pub(super) fn belongs(origin: &Origin, name: &str) -> Option<(&'static str, &'static str)> {
-    let Origin::Written { kind, path, .. } = origin else {
+pub(super) fn correct_parent(
+    origin: &ValueOrigin,
+    name: &str,
+) -> Option<(&'static str, &'static str)> {
+    let ValueOrigin::File { kind, path, .. } = origin else {
         return None;
     };
-    if path.steps().len() != 1 || !TOP.iter().any(|(known, _)| known == kind) {
+    if path.segments().len() != 1 || !TOP_LEVEL_FIELDS.iter().any(|(known, _)| known == kind) {
         return None;
     }
     let owner = |table: &[(&'static str, &[&str])]| {
         let found = table.iter().find(|(_, fields)| fields.contains(&name));
         found.map(|(owner, _)| *owner)
     };
-    let document = owner(&TOP).map(|owner| (owner, "move the field to that document"));
-    document.or_else(|| owner(&BELOW).map(|owner| (owner, "indent the field under that parent")))
+    let document = owner(&TOP_LEVEL_FIELDS).map(|owner| (owner, "move the field to that document"));
+    document.or_else(|| {
+        owner(&NESTED_FIELDS).map(|owner| (owner, "indent the field under that parent"))
+    })
 }

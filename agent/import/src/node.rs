@@ -1,16 +1,16 @@
 //! Imports the per-machine settings of kubeadm's `InitConfiguration` and `JoinConfiguration`.
 
-use machine_config::{Fault, Role};
+use machine_config::{Role, ValueError};
 
-use super::Words;
-use super::account::Account;
-use super::draft::at;
+use super::ImportOptions;
+use super::draft::field_path;
 use super::init_or_join::{self, InitOrJoin};
-use super::input::{Item, Origin, Section};
+use super::input::{InputSection, InputValue, ValueOrigin};
+use super::state::ImportState;
 use super::{cluster, kubelet, taints};
 
 /// The accepted spellings of containerd's socket path.
-const CONTAINERD: &[&str] = &[
+const CONTAINERD_SOCKETS: &[&str] = &[
     "unix:///run/containerd/containerd.sock",
     "unix:///var/run/containerd/containerd.sock",
     "/run/containerd/containerd.sock",
@@ -18,7 +18,7 @@ const CONTAINERD: &[&str] = &[
 ];
 
 /// kubeadm's default timeouts, by field name.
-const TIMEOUTS: [(&str, &str); 7] = [
+const DEFAULT_TIMEOUTS: [(&str, &str); 7] = [
     ("controlPlaneComponentHealthCheck", "4m0s"),
     ("discovery", "5m0s"),
     ("etcdAPICall", "2m0s"),
@@ -28,92 +28,100 @@ const TIMEOUTS: [(&str, &str); 7] = [
     ("upgradeManifests", "5m0s"),
 ];
 
-const NO_TOKEN: &str = "is not needed: a machine joins with only its config and secrets";
-const NO_UPLOAD: &str = "is not needed: CA keys are in ClusterSecrets and are never uploaded to the cluster";
+const NO_TOKEN_MESSAGE: &str = "is not needed: a machine joins with only its config and secrets";
+const NO_UPLOAD_MESSAGE: &str =
+    "is not needed: CA keys are in ClusterSecrets and are never uploaded to the cluster";
 
 /// Imports the machine's role, hostname and node settings. Returns whether the machine joins an
 /// existing cluster.
-pub(super) fn machine(
-    init: Option<Item>,
-    join: Option<Item>,
-    words: &Words,
+pub(super) fn import_machine(
+    init: Option<InputValue>,
+    join: Option<InputValue>,
+    options: &ImportOptions,
     has_cluster: bool,
-    account: &mut Account,
+    state: &mut ImportState,
 ) -> bool {
     let InitOrJoin { init, join, joins } =
-        init_or_join::of(init, join, words, has_cluster, account);
-    let anothers = init
+        init_or_join::select_document(init, join, options, has_cluster, state);
+    let is_other_machine = init
         .as_ref()
-        .is_some_and(|init| init_or_join::is_anothers(init, words));
+        .is_some_and(|init| init_or_join::is_for_other_machine(init, options));
     let role = match (&init, &join) {
         (Some(init), _) => Some((Role::ControlPlane, init.origin.clone())),
-        (None, Some(join)) if init_or_join::controls(join) => {
+        (None, Some(join)) if init_or_join::is_control_plane_join(join) => {
             Some((Role::ControlPlane, join.origin.clone()))
         }
         (None, Some(join)) => Some((Role::Worker, join.origin.clone())),
         (None, None) => None,
     };
-    if let (Some(word), Some((role, origin))) = (words.role, &role)
-        && word != *role
+    if let (Some(option), Some((role, origin))) = (options.role, &role)
+        && option != *role
     {
-        let fault = Fault::new(format!("is for a machine with the role {role}, but --role is {word}"));
-        account.refuse(origin, fault.hint("remove either the option or the document"));
+        let fault = ValueError::new(format!(
+            "is for a machine with the role {role}, but --role is {option}"
+        ));
+        state.reject(
+            origin,
+            fault.hint("remove either the option or the document"),
+        );
     }
-    let word = words.role.map(|word| (word, Origin::Flag("--role")));
-    let role = word.or(role);
+    let option = options
+        .role
+        .map(|option| (option, ValueOrigin::Flag("--role")));
+    let role = option.or(role);
     if let Some((role, origin)) = &role {
-        let path = at(&["machine", "role"]);
-        account.draft.set(path, role.as_str(), origin.clone());
+        let path = field_path(&["machine", "role"]);
+        state.draft.set(path, role.as_str(), origin.clone());
     }
     let role = role.map(|(role, _)| role);
-    if let Some(hostname) = &words.hostname {
-        let flag = Origin::Flag("--hostname");
-        let path = at(&["machine", "hostname"]);
-        account.draft.set(path, hostname.as_str(), flag);
+    if let Some(hostname) = &options.hostname {
+        let flag = ValueOrigin::Flag("--hostname");
+        let path = field_path(&["machine", "hostname"]);
+        state.draft.set(path, hostname.as_str(), flag);
     }
-    account.section(init, |account, section| {
-        shared(section, role, words, account);
+    state.with_section(init, |state, section| {
+        import_common_fields(section, role, options, state);
         let local = section.take("localAPIEndpoint");
-        local_endpoint(local, true, account);
+        import_local_endpoint(local, true, state);
         // kubeadm advertises the API server at the node's address.
         let node = ["machine", "kubelet", "nodeIP"];
-        if account.endpoint.is_none()
-            && let Some(origin) = account.draft.origin(&node)
+        if state.endpoint.is_none()
+            && let Some(origin) = state.draft.origin(&node)
         {
-            let text = account.draft.text(&node).map(str::to_owned);
-            cluster::endpoint(text, origin, account);
+            let text = state.draft.text(&node).map(str::to_owned);
+            cluster::set_endpoint(text, origin, state);
         }
-        if anothers && let Some(origin) = account.draft.take(&node) {
+        if is_other_machine && let Some(origin) = state.draft.take(&node) {
             let why = "is the address of the cluster's first machine, not of the imported machine";
-            account.leave(
+            state.skip(
                 &origin,
                 why,
                 "if the imported machine has several addresses, select one with machine.kubelet.nodeIP",
             );
         }
-        for token in account.entries(section.take("bootstrapTokens")) {
-            account.leave(
+        for token in state.entries(section.take("bootstrapTokens")) {
+            state.skip(
                 &token.origin,
-                NO_TOKEN,
+                NO_TOKEN_MESSAGE,
                 "machines use the bootstrapToken in ClusterSecrets",
             );
         }
         let key = section.take("certificateKey");
-        account.leave_unless(key, &[], NO_UPLOAD, "remove this setting");
+        state.skip_unless_default(key, &[], NO_UPLOAD_MESSAGE, "remove this setting");
     });
-    account.section(join, |account, section| {
-        shared(section, role, words, account);
-        let controls = section.take("controlPlane");
-        account.section(controls, |account, section| {
-            local_endpoint(section.take("localAPIEndpoint"), false, account);
+    state.with_section(join, |state, section| {
+        import_common_fields(section, role, options, state);
+        let control_plane = section.take("controlPlane");
+        state.with_section(control_plane, |state, section| {
+            import_local_endpoint(section.take("localAPIEndpoint"), false, state);
             let key = section.take("certificateKey");
-            account.leave_unless(key, &[], NO_UPLOAD, "remove this setting");
+            state.skip_unless_default(key, &[], NO_UPLOAD_MESSAGE, "remove this setting");
         });
         let discovery = section.take("discovery");
-        account.section(discovery, |account, section| {
-            self::discovery(section, account)
+        state.with_section(discovery, |state, section| {
+            self::import_discovery(section, state)
         });
-        account.leave_unless(
+        state.skip_unless_default(
             section.take("caCertPath"),
             &["/etc/kubernetes/pki/ca.crt"],
             "the cluster's CA certificate comes from ClusterSecrets",
@@ -124,7 +132,7 @@ pub(super) fn machine(
 }
 
 /// Returns the add-ons that a kubeadm phase installs, by their key under `cluster`.
-pub(super) fn addons(phase: Option<&str>) -> &'static [&'static str] {
+pub(super) fn addons_of_phase(phase: Option<&str>) -> &'static [&'static str] {
     match phase {
         Some("addon") => &["dns", "proxy"],
         Some("addon/coredns") => &["dns"],
@@ -135,15 +143,15 @@ pub(super) fn addons(phase: Option<&str>) -> &'static [&'static str] {
 
 /// Imports `skipPhases`. Skipping an add-on phase disables that add-on, and other phases have no
 /// equivalent.
-fn phases(item: Option<Item>, account: &mut Account) {
-    for phase in account.entries(item) {
-        let addons = addons(phase.text());
+fn import_skip_phases(item: Option<InputValue>, state: &mut ImportState) {
+    for phase in state.entries(item) {
+        let addons = addons_of_phase(phase.text());
         for addon in addons {
-            let enabled = at(&["cluster", addon, "enabled"]);
-            account.draft.set(enabled, false, phase.origin.clone());
+            let enabled = field_path(&["cluster", addon, "enabled"]);
+            state.draft.set(enabled, false, phase.origin.clone());
         }
         if addons.is_empty() {
-            account.leave(
+            state.skip(
                 &phase.origin,
                 "this kubeadm phase cannot be skipped: the agent always applies the whole config",
                 "remove this entry",
@@ -153,36 +161,41 @@ fn phases(item: Option<Item>, account: &mut Account) {
 }
 
 /// Imports the fields that `InitConfiguration` and `JoinConfiguration` have in common.
-fn shared(section: &mut Section, role: Option<Role>, words: &Words, account: &mut Account) {
+fn import_common_fields(
+    section: &mut InputSection,
+    role: Option<Role>,
+    options: &ImportOptions,
+    state: &mut ImportState,
+) {
     let registration = section.take("nodeRegistration");
-    account.section(registration, |account, section| {
-        self::registration(section, role, words, account);
+    state.with_section(registration, |state, section| {
+        self::import_node_registration(section, role, options, state);
     });
-    phases(section.take("skipPhases"), account);
+    import_skip_phases(section.take("skipPhases"), state);
     let patches = section.take("patches");
-    account.section(patches, |account, section| {
-        account.leave_unless(
+    state.with_section(patches, |state, section| {
+        state.skip_unless_default(
             section.take("directory"),
             &[],
             "kubeadm patches are not applied",
             "make the same changes with extraArgs, extraVolumes and machine.kubelet.extraConfig",
         );
     });
-    let rehearsal = section.take("dryRun");
-    account.leave_unless(
-        rehearsal,
+    let dry_run = section.take("dryRun");
+    state.skip_unless_default(
+        dry_run,
         &["false"],
         "a dry run is a command line option, not a config setting",
         "use machinectl apply-config --dry-run",
     );
     let timeouts = section.take("timeouts");
-    account.section(timeouts, |account, section| {
+    state.with_section(timeouts, |state, section| {
         if role != Some(Role::Worker) {
             let start = section.take("controlPlaneComponentHealthCheck");
-            cluster::start_timeout(start, account);
+            cluster::import_start_timeout(start, state);
         }
-        for (name, default) in TIMEOUTS {
-            account.leave_unless(
+        for (name, default) in DEFAULT_TIMEOUTS {
+            state.skip_unless_default(
                 section.take(name),
                 &[default],
                 "is a timeout of the kubeadm command; the agent retries indefinitely",
@@ -192,54 +205,59 @@ fn shared(section: &mut Section, role: Option<Role>, words: &Words, account: &mu
     });
 }
 
-const PLACEHOLDER: &str = "is the placeholder value from kubeadm config print";
+const PLACEHOLDER_MESSAGE: &str = "is the placeholder value from kubeadm config print";
 
-fn registration(section: &mut Section, role: Option<Role>, words: &Words, account: &mut Account) {
-    let hostname = at(&["machine", "hostname"]);
+fn import_node_registration(
+    section: &mut InputSection,
+    role: Option<Role>,
+    options: &ImportOptions,
+    state: &mut ImportState,
+) {
+    let hostname = field_path(&["machine", "hostname"]);
     if let Some(name) = section.take("name") {
-        match &words.hostname {
-            Some(word)
+        match &options.hostname {
+            Some(option)
                 if name
                     .text()
-                    .is_some_and(|name| name != word && !name.is_empty()) =>
+                    .is_some_and(|name| name != option && !name.is_empty()) =>
             {
-                account.give_way(&name.origin, "--hostname");
+                state.skip_overridden(&name.origin, "--hostname");
             }
             Some(_) => {}
             None => {
                 if name.text() == Some("node") {
-                    account.note(
+                    state.note(
                         &name.origin,
-                        PLACEHOLDER,
+                        PLACEHOLDER_MESSAGE,
                         "set the machine's name with --hostname",
                     );
                 }
-                account.carry(Some(name), hostname);
+                state.copy_string(Some(name), hostname);
             }
         }
     }
     let args = section.take("kubeletExtraArgs");
-    kubelet::arguments(args, account);
-    taints::carry(section.take("taints"), role, account);
-    account.leave_unless(
+    kubelet::import_kubelet_args(args, state);
+    taints::import_taints(section.take("taints"), role, state);
+    state.skip_unless_default(
         section.take("criSocket"),
-        CONTAINERD,
+        CONTAINERD_SOCKETS,
         "containerd is the only supported container runtime",
         "remove this setting",
     );
-    account.leave_unless(
+    state.skip_unless_default(
         section.take("ignorePreflightErrors"),
         &[],
         "there are no preflight checks to ignore: the agent waits for missing prerequisites, and machinectl health reports them",
         "remove this setting",
     );
-    account.leave_unless(
+    state.skip_unless_default(
         section.take("imagePullPolicy"),
         &["IfNotPresent"],
         "images are always pulled with the policy IfNotPresent",
         "remove this setting",
     );
-    account.leave_unless(
+    state.skip_unless_default(
         section.take("imagePullSerial"),
         &["true"],
         "kubelet pulls the images; there is no separate pre-pull step",
@@ -249,35 +267,35 @@ fn registration(section: &mut Section, role: Option<Role>, words: &Words, accoun
 
 /// Imports `localAPIEndpoint` as the node's address. On the first machine, it is also the default
 /// for the control plane endpoint.
-fn local_endpoint(item: Option<Item>, first: bool, account: &mut Account) {
-    account.section(item, |account, section| {
+fn import_local_endpoint(item: Option<InputValue>, first: bool, state: &mut ImportState) {
+    state.with_section(item, |state, section| {
         if let Some(address) = section.take("advertiseAddress")
-            && let Some(text) = account.text(&address)
+            && let Some(text) = state.text(&address)
             && !matches!(text.as_str(), "" | "0.0.0.0" | "::")
         {
             if text == "1.2.3.4" {
-                account.note(
+                state.note(
                     &address.origin,
-                    PLACEHOLDER,
+                    PLACEHOLDER_MESSAGE,
                     "replace the placeholder with the machine's address, and import again",
                 );
             }
-            if first && account.endpoint.is_none() {
-                account.endpoint = Some((text.clone(), address.origin.clone()));
+            if first && state.endpoint.is_none() {
+                state.endpoint = Some((text.clone(), address.origin.clone()));
             }
             let node = ["machine", "kubelet", "nodeIP"];
-            let said = account.draft.text(&node).map(str::to_owned);
-            match said {
-                None => account.draft.set(at(&node), text, address.origin),
-                Some(said) if said == text => {}
-                Some(_) => account.leave(
+            let node_ip = state.draft.text(&node).map(str::to_owned);
+            match node_ip {
+                None => state.draft.set(field_path(&node), text, address.origin),
+                Some(node_ip) if node_ip == text => {}
+                Some(_) => state.skip(
                     &address.origin,
                     "differs from kubelet's node-ip; the API server is always advertised at the node's address",
                     "use the same address for advertiseAddress and node-ip",
                 ),
             }
         }
-        account.leave_unless(
+        state.skip_unless_default(
             section.take("bindPort"),
             &["6443"],
             "the API server always listens on port 6443",
@@ -286,18 +304,23 @@ fn local_endpoint(item: Option<Item>, first: bool, account: &mut Account) {
     });
 }
 
-fn discovery(section: &mut Section, account: &mut Account) {
+fn import_discovery(section: &mut InputSection, state: &mut ImportState) {
     let token = section.take("bootstrapToken");
-    account.section(token, |account, section| {
+    state.with_section(token, |state, section| {
         if let Some(item) = section.take("apiServerEndpoint") {
-            let text = account.text(&item).filter(|text| !text.is_empty());
-            cluster::endpoint(text, item.origin, account);
+            let text = state.text(&item).filter(|text| !text.is_empty());
+            cluster::set_endpoint(text, item.origin, state);
         }
         for name in ["token", "caCertHashes"] {
-            account.leave_unless(section.take(name), &[], NO_TOKEN, "remove this setting");
+            state.skip_unless_default(
+                section.take(name),
+                &[],
+                NO_TOKEN_MESSAGE,
+                "remove this setting",
+            );
         }
         let unsafely = section.take("unsafeSkipCAVerification");
-        account.leave_unless(
+        state.skip_unless_default(
             unsafely,
             &["false"],
             "machines always verify the API server against the CA in their secrets",
@@ -305,12 +328,17 @@ fn discovery(section: &mut Section, account: &mut Account) {
         );
     });
     let file = section.take("file");
-    account.section(file, |account, section| {
-        account.leave_unless(section.take("kubeConfigPath"), &[], NO_TOKEN, "remove this setting");
+    state.with_section(file, |state, section| {
+        state.skip_unless_default(
+            section.take("kubeConfigPath"),
+            &[],
+            NO_TOKEN_MESSAGE,
+            "remove this setting",
+        );
     });
     let token = section.take("tlsBootstrapToken");
-    account.leave_unless(token, &[], NO_TOKEN, "remove this setting");
-    account.leave_unless(
+    state.skip_unless_default(token, &[], NO_TOKEN_MESSAGE, "remove this setting");
+    state.skip_unless_default(
         section.take("timeout"),
         &["5m0s", "5m"],
         "is a timeout of the kubeadm command; the agent retries indefinitely",

@@ -1,16 +1,16 @@
 //! Imports a `KubeProxyConfiguration`.
 
-use machine_config::checks::unknown_to_proxy;
-use machine_config::syntax::{Body, Node, Path};
+use machine_config::checks::unknown_proxy_field;
+use machine_config::syntax::{DocumentPath, YamlNode, YamlValue};
 
-use super::account::Account;
-use super::draft::at;
-use super::input::Item;
-use super::kubelet::pass_on;
-use super::ranges;
+use super::draft::field_path;
+use super::input::InputValue;
+use super::kubelet::copy_raw_value;
+use super::state::ImportState;
+use super::subnets;
 
 /// Fields that machines already set to these values, and that need no import.
-const SAME: &[(&str, &str)] = &[
+const PROXY_DEFAULT_FIELDS: &[(&str, &str)] = &[
     ("bindAddress", "0.0.0.0"),
     ("bindAddress", "::"),
     (
@@ -20,7 +20,7 @@ const SAME: &[(&str, &str)] = &[
 ];
 
 /// Fields for which kube-proxy distinguishes `0` or `false` from an unset value.
-const SAYS_ZERO: &[&str] = &[
+const FIELDS_WITH_MEANINGFUL_ZERO: &[&str] = &[
     "conntrack.maxPerCore",
     "conntrack.min",
     "conntrack.tcpCloseWaitTimeout",
@@ -31,23 +31,25 @@ const SAYS_ZERO: &[&str] = &[
     "oomScoreAdj",
 ];
 
-pub(super) fn configuration(item: Option<Item>, account: &mut Account) {
+pub(super) fn import_proxy_config(item: Option<InputValue>, state: &mut ImportState) {
     let Some(item) = item else { return };
-    let pods = account.draft.text(&["cluster", "networking", "podSubnet"]);
+    let pods = state.draft.text(&["cluster", "networking", "podSubnet"]);
     let pods = pods.unwrap_or("10.244.0.0/16").to_owned();
-    let to = at(&["cluster", "proxy"]);
-    for (name, field) in account.fields(item) {
-        if let Some(fault) = unknown_to_proxy(&name) {
-            account.leave_for(&field, fault);
+    let to = field_path(&["cluster", "proxy"]);
+    for (name, field) in state.fields(item) {
+        if let Some(fault) = unknown_proxy_field(&name) {
+            state.skip_invalid(&field, fault);
             continue;
         }
         let to = match name.as_str() {
-            "clusterCIDR" if ranges::pods(&field, account) || field.text() == Some(&pods) => {
+            "clusterCIDR"
+                if subnets::absorb_cluster_cidr(&field, state) || field.text() == Some(&pods) =>
+            {
                 continue;
             }
             "mode" if field.text() == Some("none") => {
                 let why = "none is not a valid kube-proxy mode, and kube-proxy would not start";
-                account.leave(
+                state.skip(
                     &field.origin,
                     why,
                     "to run without kube-proxy, set cluster.proxy.enabled: false",
@@ -57,36 +59,43 @@ pub(super) fn configuration(item: Option<Item>, account: &mut Account) {
             "mode" => to.key("mode"),
             _ => to.key("extraConfig").key(&name),
         };
-        carry(&name, field, &to, account);
+        import_field(&name, field, &to, state);
     }
 }
 
 /// Imports a field recursively, one scalar or list at a time.
-fn carry(shown: &str, item: Item, to: &Path, account: &mut Account) {
-    if matches!(item.node.body, Body::Map(_)) {
-        for (name, field) in account.fields(item) {
-            carry(&format!("{shown}.{name}"), field, &to.key(&name), account);
+fn import_field(field_name: &str, item: InputValue, to: &DocumentPath, state: &mut ImportState) {
+    if matches!(item.node.body, YamlValue::Map(_)) {
+        for (name, field) in state.fields(item) {
+            import_field(
+                &format!("{field_name}.{name}"),
+                field,
+                &to.key(&name),
+                state,
+            );
         }
         return;
     }
     let same = item
         .text()
-        .is_some_and(|text| SAME.contains(&(shown, text)));
-    if same || is_unset(shown, &item.node) {
+        .is_some_and(|text| PROXY_DEFAULT_FIELDS.contains(&(field_name, text)));
+    if same || is_unset(field_name, &item.node) {
         return;
     }
-    pass_on(item, to, account);
+    copy_raw_value(item, to, state);
 }
 
 /// Whether kube-proxy treats the value as unset. kubeadm prints unset fields with their zero value.
-fn is_unset(shown: &str, node: &Node) -> bool {
-    let says_zero = SAYS_ZERO.contains(&shown) || shown.starts_with("featureGates.");
+fn is_unset(field_name: &str, node: &YamlNode) -> bool {
+    let zero_is_meaningful = FIELDS_WITH_MEANINGFUL_ZERO.contains(&field_name)
+        || field_name.starts_with("featureGates.");
     match &node.body {
-        _ if node.is_nothing() => true,
-        Body::Scalar { text, .. } => {
-            text.is_empty() || (!says_zero && matches!(text.as_str(), "0" | "0s" | "false"))
+        _ if node.is_null() => true,
+        YamlValue::Scalar { text, .. } => {
+            text.is_empty()
+                || (!zero_is_meaningful && matches!(text.as_str(), "0" | "0s" | "false"))
         }
-        Body::List(entries) => entries.is_empty(),
+        YamlValue::List(entries) => entries.is_empty(),
         _ => false,
     }
 }

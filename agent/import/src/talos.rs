@@ -5,6 +5,7 @@
 //! `links` combines all settings of each network interface.
 
 mod cluster;
+mod components;
 mod documents;
 mod environment;
 mod expression;
@@ -18,30 +19,31 @@ mod links;
 mod machine;
 mod names;
 mod network;
-mod others;
+mod network_documents;
 pub(crate) mod patches;
-mod programs;
 mod registries;
 mod rules;
 mod sources;
 mod storage;
 mod system;
-mod wires;
+mod unsupported;
 
 use machine_config::KubernetesVersion;
-use machine_config::syntax::{Body, Node, Writer};
+use machine_config::syntax::{YamlNode, YamlValue, YamlWriter};
 
-use super::account::Account;
-use super::draft::at;
-use super::input::{Item, Origin};
-use super::validation::Asked;
-use super::{Imported, Refused, Source, Words, like, said};
-use documents::Parts;
+use super::draft::field_path;
+use super::input::{InputValue, ValueOrigin};
+use super::state::ImportState;
+use super::validation::ImportRequirements;
+use super::{
+    ImportError, ImportOptions, ImportedConfig, InputFile, apply_options, existing_config,
+};
+use documents::CollectedSettings;
 
 /// The fields that a config requires, and how to set them in a Talos config or on the command line.
-const ASKED: Asked = Asked {
+const TALOS_REQUIREMENTS: ImportRequirements = ImportRequirements {
     flags: &["--hostname", "--name", "--endpoint", "--kubernetes-version"],
-    needed: &[
+    required_fields: &[
         (
             "machine.role",
             "the machine's role is not set",
@@ -71,85 +73,88 @@ const ASKED: Asked = Asked {
 ///
 /// Returns all problems in the input, and all required values that neither the input nor the
 /// options specify.
-pub fn talos(sources: &[Source], words: &Words) -> Result<Imported, Refused> {
-    sources::named(imported(sources, words), sources)
+pub fn import_talos(
+    sources: &[InputFile],
+    options: &ImportOptions,
+) -> Result<ImportedConfig, ImportError> {
+    sources::resolve_file_names(convert(sources, options), sources)
 }
 
-fn imported(sources: &[Source], words: &Words) -> Result<Imported, Refused> {
-    let mut account = Account::default();
-    account.unknown = "is not a known Talos field";
-    account.many = true;
-    account.files.clone_from(&words.files);
-    let (config, mut documents, gone) = sources::sorted(sources, &mut account);
-    if !account.problems.is_empty() {
-        return Err(account.refused());
+fn convert(sources: &[InputFile], options: &ImportOptions) -> Result<ImportedConfig, ImportError> {
+    let mut state = ImportState::default();
+    state.unknown_field_message = "is not a known Talos field";
+    state.is_talos = true;
+    state.files.clone_from(&options.files);
+    let (config, mut documents, deletions) = sources::read_and_merge(sources, &mut state);
+    if !state.problems.is_empty() {
+        return Err(state.into_error());
     }
-    if let Some(endpoint) = &words.endpoint {
-        account.endpoint = Some((endpoint.clone(), Origin::Flag("--endpoint")));
+    if let Some(endpoint) = &options.endpoint {
+        state.endpoint = Some((endpoint.clone(), ValueOrigin::Flag("--endpoint")));
     }
-    let mut parts = Parts::default();
+    let mut collected = CollectedSettings::default();
     let mut machine = None;
-    account.section(config, |account, section| {
+    state.with_section(config, |state, section| {
         for name in ["version", "debug", "persist"] {
             let _ = section.take(name);
         }
-        cluster::cluster(section.take("cluster"), words, account);
+        cluster::import_cluster(section.take("cluster"), options, state);
         machine = section.take("machine");
     });
-    documents.first(&mut parts, &mut account);
-    machine::machine(machine, words, &mut parts.links, &mut account);
-    documents::without(gone, &mut parts, &mut account);
-    documents.rest(&mut parts, &mut account);
+    documents.import_early(&mut collected, &mut state);
+    machine::import_machine_section(machine, options, &mut collected.links, &mut state);
+    documents::import_deletions(deletions, &mut collected, &mut state);
+    documents.import_remaining(&mut collected, &mut state);
     // A worker's config lacks some cluster settings. Copy them from another machine's config in the
     // output directory.
-    if let Some((name, config)) = &words.like {
-        like::cluster(name, config, &mut account);
+    if let Some((name, config)) = &options.existing_config {
+        existing_config::copy_cluster_section(name, config, &mut state);
     }
-    flags(words, &mut account);
-    documents::together(parts, words.network_addon.is_some(), &mut account);
-    said(words, &mut account);
-    account.settle(&ASKED)
+    apply_overrides(options, &mut state);
+    documents::import_collected(collected, options.network_addon.is_some(), &mut state);
+    apply_options(options, &mut state);
+    state.finish(&TALOS_REQUIREMENTS)
 }
 
 /// Applies the command line options, which override the input. Defaults the Kubernetes version to
 /// the newest.
-fn flags(words: &Words, account: &mut Account) {
+fn apply_overrides(options: &ImportOptions, state: &mut ImportState) {
     let version = ["cluster", "kubernetesVersion"];
     let fields = [
-        (["machine", "hostname"], &words.hostname, "--hostname"),
-        (["cluster", "name"], &words.name, "--name"),
-        (["cluster", "image"], &words.image, "--image"),
-        (version, &words.kubernetes_version, "--kubernetes-version"),
+        (["machine", "hostname"], &options.hostname, "--hostname"),
+        (["cluster", "name"], &options.name, "--name"),
+        (["cluster", "image"], &options.image, "--image"),
+        (version, &options.kubernetes_version, "--kubernetes-version"),
     ];
-    for (path, word, flag) in fields {
-        let Some(word) = word else { continue };
-        let other = account.draft.text(&path).is_some_and(|text| text != word);
-        if let Some(origin @ Origin::Written { .. }) = account.draft.origin(&path)
+    for (path, option, flag) in fields {
+        let Some(option) = option else { continue };
+        let other = state.draft.text(&path).is_some_and(|text| text != option);
+        if let Some(origin @ ValueOrigin::File { .. }) = state.draft.origin(&path)
             && other
         {
-            account.give_way(&origin, flag);
+            state.skip_overridden(&origin, flag);
         }
-        account
+        state
             .draft
-            .set(at(&path), word.as_str(), Origin::Flag(flag));
+            .set(field_path(&path), option.as_str(), ValueOrigin::Flag(flag));
     }
-    if !account.draft.has(&at(&version)) {
+    if !state.draft.has(&field_path(&version)) {
         let newest = KubernetesVersion::NEWEST.to_string();
-        let nobody = Origin::Nowhere("the Kubernetes version");
-        account.draft.set(at(&version), newest, nobody);
+        let implicit = ValueOrigin::Implicit("the Kubernetes version");
+        state.draft.set(field_path(&version), newest, implicit);
     }
 }
 
 /// Renders a mapping as YAML text. Returns `None` for other values.
-fn text_of(item: &Item) -> Option<String> {
-    matches!(item.node.body, Body::Map(_)).then(|| {
-        let mut out = Writer::empty();
-        out.node(&item.node);
+fn mapping_to_yaml(item: &InputValue) -> Option<String> {
+    matches!(item.node.body, YamlValue::Map(_)).then(|| {
+        let mut out = YamlWriter::empty();
+        out.write_document(&item.node);
         out.finish()
     })
 }
 
 /// Returns the text of a mapping's scalar field, if present.
-fn word<'n>(item: &'n Item, name: &str) -> Option<&'n str> {
-    item.node.get(name).and_then(Node::text)
+fn field_text<'n>(item: &'n InputValue, name: &str) -> Option<&'n str> {
+    item.node.get(name).and_then(YamlNode::text)
 }

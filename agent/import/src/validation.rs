@@ -3,20 +3,20 @@
 
 use std::collections::BTreeSet;
 
-use machine_config::{Fault, KubernetesVersion, Problem};
+use machine_config::{KubernetesVersion, Problem, ValueError};
 use serde_json::Value;
 
-use super::draft::{Draft, Entry, Fate, at};
+use super::draft::{ConfigDraft, DraftEntry, OnInvalid, field_path};
 use super::finding::Finding;
-use super::input::Origin;
-use super::lists;
-use super::ranges::PODS;
+use super::input::ValueOrigin;
+use super::list_args;
+use super::subnets::POD_SUBNET_PATH;
 
 /// The required fields of one input format, and the command line options that can override its
 /// values.
-pub(super) struct Asked {
+pub(super) struct ImportRequirements {
     /// Required config fields that the input may lack, as (config path, error message, hint).
-    pub(super) needed: &'static [(&'static str, &'static str, &'static str)],
+    pub(super) required_fields: &'static [(&'static str, &'static str, &'static str)],
     /// The command line options that override values in the input.
     pub(super) flags: &'static [&'static str],
 }
@@ -32,9 +32,9 @@ pub const KUBEADM_FLAGS: [&str; 6] = [
 ];
 
 /// The required fields and override options of a kubeadm import.
-pub(super) const KUBEADM: Asked = Asked {
+pub(super) const KUBEADM_REQUIREMENTS: ImportRequirements = ImportRequirements {
     flags: &KUBEADM_FLAGS,
-    needed: &[
+    required_fields: &[
         (
             "machine.role",
             "the machine's role is not set",
@@ -59,109 +59,114 @@ pub(super) const KUBEADM: Asked = Asked {
 };
 
 /// How an invalid draft entry is fixed.
-enum Mended {
+enum EntryFix {
     /// The entry is removed.
-    Gone,
+    Remove,
     /// The entry's value is replaced with this one.
-    Changed(Value),
+    Replace(Value),
 }
 
-impl Draft {
+impl ConfigDraft {
     /// Validates the draft repeatedly, and removes invalid optional values until it passes. Returns
     /// the YAML text, or `None` if errors remain. Removed values are added to `skipped`, and errors
     /// to `problems`.
-    pub(super) fn settle(
+    pub(super) fn validate_and_render(
         &mut self,
-        asked: &Asked,
-        left: &mut Vec<Finding>,
+        requirements: &ImportRequirements,
+        skipped: &mut Vec<Finding>,
         problems: &mut Vec<Finding>,
     ) -> Option<String> {
         self.sort();
-        let mut probes = lists::PROBES;
+        let mut probes = list_args::MAX_VALIDATION_PROBES;
         loop {
-            let (document, places) = self.document();
-            let refused = match machine_config::read(document.as_bytes()) {
+            let (document, entry_paths) = self.render();
+            let errors = match machine_config::read(document.as_bytes()) {
                 Ok(_) => return Some(document),
-                Err(refused) => refused,
+                Err(errors) => errors,
             };
-            let mut mended = Vec::new();
+            let mut fixes = Vec::new();
             let mut seen = BTreeSet::new();
             let mut kept = Vec::new();
-            for problem in refused {
-                let found = place_of(&places, &problem.path);
+            for problem in errors {
+                let found = entry_for_path(&entry_paths, &problem.path);
                 let found =
                     found.and_then(|(index, below)| Some((index, self.0.get(index)?, below)));
                 let Some((index, entry, below)) = found else {
-                    kept.push(unsaid(asked, problem));
+                    kept.push(missing_value_finding(requirements, problem));
                     continue;
                 };
-                match self.mend(index, entry, below.as_deref(), &problem, &mut probes) {
-                    Some((how, told)) => {
+                match self.fix_entry(index, entry, below.as_deref(), &problem, &mut probes) {
+                    Some((fix, reported)) => {
                         if seen.insert(index) {
-                            left.extend(told);
-                            mended.push((index, how));
+                            skipped.extend(reported);
+                            fixes.push((index, fix));
                         }
                     }
                     None => {
                         // The pod subnet cannot be changed if it comes from an option or from an
                         // existing cluster.
-                        let moves = !matches!(self.origin(&PODS), Some(Origin::Flag(_)))
-                            && self.origin(&PODS[..2]).is_none();
-                        let fault = with_flag(asked, moves, entry, fault(problem));
-                        let mut told = entry.origin.finding(fault);
+                        let moves =
+                            !matches!(self.origin(&POD_SUBNET_PATH), Some(ValueOrigin::Flag(_)))
+                                && self.origin(&POD_SUBNET_PATH[..2]).is_none();
+                        let fault =
+                            suggest_option(requirements, moves, entry, problem_to_fault(problem));
+                        let mut reported = entry.origin.finding(fault);
                         // The fields of a list entry have the same names in the input.
-                        if entry.adds && entry.value.is_object() && !told.file.is_empty() {
-                            told.problem.path += &below.unwrap_or_default();
+                        if entry.appends && entry.value.is_object() && !reported.file.is_empty() {
+                            reported.problem.path += &below.unwrap_or_default();
                         }
-                        kept.push(told);
+                        kept.push(reported);
                     }
                 }
             }
-            if mended.is_empty() {
+            if fixes.is_empty() {
                 problems.extend(kept);
                 return None;
             }
-            let mut gone = BTreeSet::new();
-            for (index, how) in mended {
-                match (how, self.0.get_mut(index)) {
-                    (Mended::Changed(value), Some(entry)) => entry.value = value,
-                    _ => drop(gone.insert(index)),
+            let mut removed = BTreeSet::new();
+            for (index, fix) in fixes {
+                match (fix, self.0.get_mut(index)) {
+                    (EntryFix::Replace(value), Some(entry)) => entry.value = value,
+                    _ => drop(removed.insert(index)),
                 }
             }
             let mut index = 0;
             self.0.retain(|_| {
                 index += 1;
-                !gone.contains(&(index - 1))
+                !removed.contains(&(index - 1))
             });
         }
     }
 
     /// Returns the fix for an invalid entry and the findings to report, or `None` if the problem
     /// must fail the import.
-    fn mend(
+    fn fix_entry(
         &self,
         index: usize,
-        entry: &Entry,
+        entry: &DraftEntry,
         below: Option<&str>,
         problem: &Problem,
         probes: &mut usize,
-    ) -> Option<(Mended, Vec<Finding>)> {
+    ) -> Option<(EntryFix, Vec<Finding>)> {
         let below = below?;
-        let whole = || vec![entry.origin.finding(fault(problem.clone()))];
-        match entry.fate {
-            Fate::Stays => None,
-            Fate::MayGo if below == ".value" => {
-                let found = lists::without(self, index, probes);
+        let whole = || vec![entry.origin.finding(problem_to_fault(problem.clone()))];
+        match entry.on_invalid {
+            OnInvalid::Fail => None,
+            OnInvalid::Skip if below == ".value" => {
+                let found = list_args::remove_invalid_elements(self, index, probes);
                 Some(found.map_or_else(
-                    || (Mended::Gone, whole()),
-                    |(value, words)| {
-                        let told = words.into_iter().map(|fault| entry.origin.finding(fault));
-                        (value.map_or(Mended::Gone, Mended::Changed), told.collect())
+                    || (EntryFix::Remove, whole()),
+                    |(value, faults)| {
+                        let reported = faults.into_iter().map(|fault| entry.origin.finding(fault));
+                        (
+                            value.map_or(EntryFix::Remove, EntryFix::Replace),
+                            reported.collect(),
+                        )
                     },
                 ))
             }
-            Fate::MayGo => Some((Mended::Gone, whole())),
-            Fate::Without(fields) => {
+            OnInvalid::Skip => Some((EntryFix::Remove, whole())),
+            OnInvalid::SkipFields(fields) => {
                 let inside = |field: &str| {
                     let rest = below.strip_prefix('.');
                     let rest = rest.and_then(|rest| rest.strip_prefix(field));
@@ -172,47 +177,60 @@ impl Draft {
                 let pointer = format!("/{}", field.replace('.', "/"));
                 let (parent, name) = pointer.rsplit_once('/')?;
                 value.pointer_mut(parent)?.as_object_mut()?.remove(name)?;
-                Some((Mended::Changed(value), whole()))
+                Some((EntryFix::Replace(value), whole()))
             }
         }
     }
 }
 
 /// For each config field, the command line option that can fix an invalid value.
-const FLAGS: [(&[&str], &str); 7] = [
+const FIELD_OPTIONS: [(&[&str], &str); 7] = [
     (&["machine", "hostname"], "--hostname"),
     (&["machine", "kubelet", "nodeIP"], "--pod-subnet"),
     (&["cluster", "name"], "--name"),
     (&["cluster", "controlPlaneEndpoint"], "--endpoint"),
     (&["cluster", "kubernetesVersion"], "--kubernetes-version"),
     (&["cluster", "image"], "--image"),
-    (&PODS, "--pod-subnet"),
+    (&POD_SUBNET_PATH, "--pod-subnet"),
 ];
 
 /// Substrings that mark an unfilled template placeholder.
-const PLACEHOLDERS: [&str; 6] = ["${", "$(", "{{", "<", "%", "__"];
+const PLACEHOLDER_MARKERS: [&str; 6] = ["${", "$(", "{{", "<", "%", "__"];
 /// The prefixes of kubeadm version labels, such as `stable-1.21`, that do not name a fixed version.
-const MOVING: [&str; 4] = ["stable", "latest", "ci/", "k8s-"];
+const FLOATING_VERSION_PREFIXES: [&str; 4] = ["stable", "latest", "ci/", "k8s-"];
 
 /// Extends an error's hint with the option that overrides the invalid value, because published
 /// example files are rarely complete. `moves` is whether the pod subnet can still be changed.
-fn with_flag(asked: &Asked, moves: bool, entry: &Entry, fault: Fault) -> Fault {
-    let mut flags = FLAGS.iter().filter(|(_, flag)| asked.flags.contains(flag));
-    let flag = flags.find(|(path, _)| at(path) == entry.at);
+fn suggest_option(
+    requirements: &ImportRequirements,
+    moves: bool,
+    entry: &DraftEntry,
+    fault: ValueError,
+) -> ValueError {
+    let mut flags = FIELD_OPTIONS
+        .iter()
+        .filter(|(_, flag)| requirements.flags.contains(flag));
+    let flag = flags.find(|(path, _)| field_path(path) == entry.path);
     // A different pod subnet helps only if the value conflicts with the pod subnet.
-    let own = entry.at == at(&PODS);
-    let room = moves && !own && fault.conflicts_with_pod_subnet;
+    let own = entry.path == field_path(&POD_SUBNET_PATH);
+    let pod_subnet_can_fix = moves && !own && fault.conflicts_with_pod_subnet;
     let flag = match flag {
-        Some(_) if room => "--pod-subnet",
+        Some(_) if pod_subnet_can_fix => "--pod-subnet",
         Some((_, flag)) if *flag != "--pod-subnet" || own => flag,
-        _ => return unfilled(entry).unwrap_or(fault),
+        _ => return placeholder_error(entry).unwrap_or(fault),
     };
-    let chosen = own && matches!(entry.origin, Origin::Nowhere(_));
-    if !room && !chosen && !matches!(entry.origin, Origin::Written { .. }) {
+    let is_default_subnet = own && matches!(entry.origin, ValueOrigin::Implicit(_));
+    if !pod_subnet_can_fix
+        && !is_default_subnet
+        && !matches!(entry.origin, ValueOrigin::File { .. })
+    {
         return fault;
     }
     let text = entry.value.as_str().unwrap_or_default();
-    let moves = flag == "--kubernetes-version" && MOVING.iter().any(|word| text.starts_with(word));
+    let moves = flag == "--kubernetes-version"
+        && FLOATING_VERSION_PREFIXES
+            .iter()
+            .any(|word| text.starts_with(word));
     let message = if is_placeholder(text) {
         "looks like an unfilled template placeholder".to_owned()
     } else if moves {
@@ -223,22 +241,22 @@ fn with_flag(asked: &Asked, moves: bool, entry: &Entry, fault: Fault) -> Fault {
     let hint = if moves {
         format!("pass {flag} {}", KubernetesVersion::NEWEST)
     } else {
-        or_say(fault.hint, flag)
+        append_option_hint(fault.hint, flag)
     };
-    Fault::new(message).hint(hint)
+    ValueError::new(message).hint(hint)
 }
 
 /// Returns an error if the entry's value contains an unexpanded shell or template variable.
-fn unfilled(entry: &Entry) -> Option<Fault> {
+fn placeholder_error(entry: &DraftEntry) -> Option<ValueError> {
     let text = entry.value.as_str()?;
     let marked = text.contains("${") || text.contains("{{");
     marked.then(|| {
-        Fault::new("looks like an unfilled template placeholder")
+        ValueError::new("looks like an unfilled template placeholder")
             .hint("render the file first, with its template tool or envsubst")
     })
 }
 
-fn or_say(hint: Option<String>, flag: &str) -> String {
+fn append_option_hint(hint: Option<String>, flag: &str) -> String {
     match hint {
         Some(hint) => format!("{hint}; or pass {flag}"),
         None => format!("pass {flag}"),
@@ -246,11 +264,11 @@ fn or_say(hint: Option<String>, flag: &str) -> String {
 }
 
 pub(super) fn is_placeholder(text: &str) -> bool {
-    PLACEHOLDERS.iter().any(|mark| text.contains(mark))
+    PLACEHOLDER_MARKERS.iter().any(|mark| text.contains(mark))
 }
 
-fn fault(problem: Problem) -> Fault {
-    Fault {
+fn problem_to_fault(problem: Problem) -> ValueError {
+    ValueError {
         message: problem.message,
         hint: problem.hint,
         conflicts_with_pod_subnet: problem.conflicts_with_pod_subnet,
@@ -259,17 +277,20 @@ fn fault(problem: Problem) -> Fault {
 
 /// Returns the index of the draft entry that a config path belongs to, and the rest of the path.
 /// The rest is `None` if the path covers several entries.
-pub(super) fn place_of(places: &[(String, usize)], path: &str) -> Option<(usize, Option<String>)> {
+pub(super) fn entry_for_path(
+    entry_paths: &[(String, usize)],
+    path: &str,
+) -> Option<(usize, Option<String>)> {
     let inside = |(place, index): &(String, usize)| {
         let rest = path.strip_prefix(place.as_str())?;
         let whole = rest.is_empty() || rest.starts_with(['.', '[']);
         whole.then(|| (*index, Some(rest.to_owned()), place.len()))
     };
-    let found = places.iter().filter_map(inside);
+    let found = entry_paths.iter().filter_map(inside);
     let found = found.max_by_key(|(.., length)| *length);
     // A problem with a whole mapping or list is reported at its first entry.
     let around = || {
-        let parts = places.iter().find(|(place, _)| {
+        let parts = entry_paths.iter().find(|(place, _)| {
             place
                 .strip_prefix(path)
                 .is_some_and(|rest| rest.starts_with(['.', '[']))
@@ -283,14 +304,19 @@ pub(super) fn place_of(places: &[(String, usize)], path: &str) -> Option<(usize,
 }
 
 /// Converts a problem that matches no draft entry, usually a missing required field, to a finding.
-fn unsaid(asked: &Asked, problem: Problem) -> Finding {
-    let needed = asked.needed.iter().find(|(path, ..)| *path == problem.path);
+fn missing_value_finding(requirements: &ImportRequirements, problem: Problem) -> Finding {
+    let needed = requirements
+        .required_fields
+        .iter()
+        .find(|(path, ..)| *path == problem.path);
     match needed {
-        Some((_, message, hint)) => Origin::Nowhere("").finding(Fault::new(*message).hint(*hint)),
+        Some((_, message, hint)) => {
+            ValueOrigin::Implicit("").finding(ValueError::new(*message).hint(*hint))
+        }
         None => {
-            let pods = problem.path == at(&PODS).to_string();
-            let hint = if pods && asked.flags.contains(&"--pod-subnet") {
-                Some(or_say(problem.hint, "--pod-subnet"))
+            let pods = problem.path == field_path(&POD_SUBNET_PATH).to_string();
+            let hint = if pods && requirements.flags.contains(&"--pod-subnet") {
+                Some(append_option_hint(problem.hint, "--pod-subnet"))
             } else {
                 problem.hint
             };

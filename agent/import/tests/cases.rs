@@ -5,12 +5,12 @@
 mod support;
 
 use machine_config::{MachineConfig, read};
-use machine_import::{Imported, Refused, Words, kubeadm, talos};
-use support::{source, words};
+use machine_import::{ImportError, ImportOptions, ImportedConfig, import_kubeadm, import_talos};
+use support::{input_file, parse_options};
 
 /// Returns kubeadm documents for one control plane, with `more` appended to the
 /// `ClusterConfiguration`.
-fn of_kubeadm(more: &str) -> String {
+fn kubeadm_input(more: &str) -> String {
     format!(
         "apiVersion: kubeadm.k8s.io/v1beta4\nkind: InitConfiguration\nnodeRegistration: {{name: cp1}}\n\
          localAPIEndpoint: {{advertiseAddress: 10.0.0.10}}\n---\n\
@@ -20,98 +20,129 @@ fn of_kubeadm(more: &str) -> String {
 
 /// Returns a Talos config for one control plane, with extra text in its `machine` and `cluster`
 /// sections.
-fn of_talos(machine: &str, cluster: &str) -> String {
+fn talos_input(machine: &str, cluster: &str) -> String {
     format!(
         "machine:\n  type: controlplane\n  network: {{hostname: cp1}}\n{machine}\ncluster:\n  clusterName: home\n  \
          controlPlane: {{endpoint: \"https://10.5.0.11:6443\"}}\n{cluster}\n"
     )
 }
 
-fn said(made: &Imported) -> String {
-    let all = made.left.iter().chain(&made.notes);
+fn format_report(imported: &ImportedConfig) -> String {
+    let all = imported.skipped.iter().chain(&imported.notes);
     all.map(|finding| format!("{finding}\n")).collect()
 }
 
-fn refusal(refused: &Refused) -> String {
-    let each = refused.problems.iter();
+fn format_errors(error: &ImportError) -> String {
+    let each = error.problems.iter();
     each.map(|finding| format!("{finding}\n")).collect()
 }
 
-type Import = fn(&[machine_import::Source], &Words) -> Result<Imported, Refused>;
+type Import =
+    fn(&[machine_import::InputFile], &ImportOptions) -> Result<ImportedConfig, ImportError>;
 
-fn made(import: Import, text: &str) -> (MachineConfig, String, String) {
-    let made = import(&[source("in.yaml", text)], &words(""));
-    let made = made.unwrap_or_else(|refused| panic!("{}\n{text}", refusal(&refused)));
-    let config = read(made.config.as_bytes()).unwrap().config;
-    let said = said(&made);
-    (config, said, made.config)
+fn import_ok(import: Import, text: &str) -> (MachineConfig, String, String) {
+    let imported = import(&[input_file("in.yaml", text)], &parse_options(""));
+    let imported = imported.unwrap_or_else(|error| panic!("{}\n{text}", format_errors(&error)));
+    let config = read(imported.config.as_bytes()).unwrap().config;
+    let report = format_report(&imported);
+    (config, report, imported.config)
 }
 
 /// Imports `text`, and checks that the config contains each fragment of `has` and none of `lacks`,
 /// and that the report contains each fragment of `reported`.
 #[track_caller]
-fn becomes(import: Import, text: &str, has: &[&str], lacks: &[&str], told: &[&str]) {
-    let (_, said, config) = made(import, text);
+fn assert_imports(import: Import, text: &str, has: &[&str], lacks: &[&str], reported: &[&str]) {
+    let (_, report, config) = import_ok(import, text);
     for part in has {
-        assert!(config.contains(part), "the config lacks {part:?}\n{config}\n{said}");
+        assert!(
+            config.contains(part),
+            "the config lacks {part:?}\n{config}\n{report}"
+        );
     }
     for part in lacks {
-        assert!(!config.contains(part), "the config must not contain {part:?}\n{config}\n{said}");
+        assert!(
+            !config.contains(part),
+            "the config must not contain {part:?}\n{config}\n{report}"
+        );
     }
-    for part in told {
-        assert!(said.contains(part), "the report lacks {part:?}\n{said}");
+    for part in reported {
+        assert!(report.contains(part), "the report lacks {part:?}\n{report}");
     }
 }
 
 #[track_caller]
-fn refused(import: Import, text: &str, told: &[&str]) {
-    let Err(refused) = import(&[source("in.yaml", text)], &words("")) else {
+fn assert_rejected(import: Import, text: &str, reported: &[&str]) {
+    let Err(error) = import(&[input_file("in.yaml", text)], &parse_options("")) else {
         panic!("the import succeeded, but must fail:\n{text}");
     };
-    let said = refusal(&refused);
-    for part in told {
-        assert!(said.contains(part), "the errors lack {part:?}\n{said}");
+    let report = format_errors(&error);
+    for part in reported {
+        assert!(report.contains(part), "the errors lack {part:?}\n{report}");
     }
 }
 
 #[test]
-fn pods_ask_only_whom_the_cluster_has_for_names() {
+fn drops_cluster_dns_addresses_that_pods_cannot_reach() {
     let kubelet = |addresses: &str| {
-        of_kubeadm("")
+        kubeadm_input("")
             + &format!(
                 "---\napiVersion: kubelet.config.k8s.io/v1beta1\nkind: KubeletConfiguration\nclusterDNS: [{addresses}]\n"
             )
     };
-    let told = ["10.43.0.10 is not in the service subnet 10.96.0.0/12"];
-    becomes(kubeadm, &kubelet("10.43.0.10"), &[], &["clusterDNS"], &told);
-    becomes(kubeadm, &kubelet("10.96.0.10"), &[], &["clusterDNS"], &[]);
+    let reported = ["10.43.0.10 is not in the service subnet 10.96.0.0/12"];
+    assert_imports(
+        import_kubeadm,
+        &kubelet("10.43.0.10"),
+        &[],
+        &["clusterDNS"],
+        &reported,
+    );
+    assert_imports(
+        import_kubeadm,
+        &kubelet("10.96.0.10"),
+        &[],
+        &["clusterDNS"],
+        &[],
+    );
     for kept in ["169.254.20.10", "10.96.0.53"] {
-        becomes(kubeadm, &kubelet(kept), &["clusterDNS", kept], &[], &[]);
+        assert_imports(
+            import_kubeadm,
+            &kubelet(kept),
+            &["clusterDNS", kept],
+            &[],
+            &[],
+        );
     }
     let dual = "networking: {podSubnet: \"10.244.0.0/16,fd00:1::/56\", serviceSubnet: \"10.96.0.0/16,fd00:2::/112\"}";
     let dual =
         kubelet("10.96.0.10, \"fd00:2::a\"").replace("v1.37.3\n", &format!("v1.37.3\n{dual}\n"));
-    becomes(
-        kubeadm,
+    assert_imports(
+        import_kubeadm,
         &dual,
         &[],
         &["clusterDNS"],
         &["only in the first service subnet"],
     );
     let both = kubelet("169.254.20.10, 10.43.0.10");
-    becomes(kubeadm, &both, &["169.254.20.10"], &["10.43.0.10"], &told);
+    assert_imports(
+        import_kubeadm,
+        &both,
+        &["169.254.20.10"],
+        &["10.43.0.10"],
+        &reported,
+    );
 }
 
 #[test]
-fn arguments_half_moved_to_the_newer_version_are_read() {
+fn imports_extra_args_that_are_only_partly_migrated_to_kubeadm_v1beta4() {
     let more = "apiServer:\n  timeoutForControlPlane: 6m0s\n  extraArgs:\n\
                 \x20   - profiling: \"false\"\n      v: \"2\"\n    - --max-requests-inflight=800\n";
-    let text = of_kubeadm(more).replace(
+    let text = kubeadm_input(more).replace(
         "{name: cp1}",
         "{name: cp1}\ntimeouts: {controlPlaneComponentHealthCheck: 10m0s}",
     );
-    becomes(
-        kubeadm,
+    assert_imports(
+        import_kubeadm,
         &text,
         &[
             "timeoutForControlPlane: \"10m0s\"",
@@ -126,33 +157,36 @@ fn arguments_half_moved_to_the_newer_version_are_read() {
         ],
     );
     let none = "apiServer: {extraArgs: [{name: profiling}]}\n";
-    refused(
-        kubeadm,
-        &of_kubeadm(none),
+    assert_rejected(
+        import_kubeadm,
+        &kubeadm_input(none),
         &["set the name and value fields"],
     );
 }
 
 #[test]
-fn kubeadms_documents_inside_of_others_are_pointed_at() {
+fn kubeadm_config_inside_cloud_init_is_rejected_with_a_hint() {
     let inside = "#cloud-config\nwrite_files:\n  - path: /etc/kubeadm.yaml\n    content: |\n      \
                   apiVersion: kubeadm.k8s.io/v1beta4\n      kind: InitConfiguration\n";
-    refused(
-        kubeadm,
+    assert_rejected(
+        import_kubeadm,
         inside,
-        &["is a cloud-init config", "save the kubeadm config from the cloud-init write_files entry"],
+        &[
+            "is a cloud-init config",
+            "save the kubeadm config from the cloud-init write_files entry",
+        ],
     );
 }
 
 #[test]
-fn a_bad_word_does_not_take_its_list_with_it() {
+fn invalid_entry_in_a_list_flag_is_dropped_and_the_others_are_kept() {
     let args = "apiServer:\n  extraArgs:\n\
                 \x20   - {name: enable-admission-plugins, value: \"NodeRestriction,PodNodeSelector,AlwaysPullImages\"}\n\
                 \x20   - {name: feature-gates, value: \"ImageVolume=true,AdvancedAuditing=true,NoSuchGate=true\"}\n\
                 \x20   - {name: authorization-mode, value: \"RBAC,Webhook\"}\n";
-    becomes(
-        kubeadm,
-        &of_kubeadm(args),
+    assert_imports(
+        import_kubeadm,
+        &kubeadm_input(args),
         &[
             "\"NodeRestriction,PodNodeSelector\"",
             "\"ImageVolume=true\"",
@@ -173,9 +207,9 @@ fn a_bad_word_does_not_take_its_list_with_it() {
 }
 
 #[test]
-fn what_a_program_writes_is_not_brought() {
+fn audit_log_volume_is_imported_as_directory_or_create() {
     let audit = |kind: &str, mount: &str| {
-        of_kubeadm(&format!(
+        kubeadm_input(&format!(
             "apiServer:\n  extraArgs: [{{name: audit-log-path, value: /var/log/audit/audit.log}}]\n  \
              extraVolumes: [{{name: audit, hostPath: {mount}, mountPath: {mount}, pathType: {kind}}}]\n"
         ))
@@ -186,28 +220,28 @@ fn what_a_program_writes_is_not_brought() {
         "hostPath: \"/var/log/audit\"",
         "DirectoryOrCreate",
     ];
-    becomes(
-        kubeadm,
+    assert_imports(
+        import_kubeadm,
         &audit("Directory", "/var/log/audit"),
         &kept,
         &[],
         &["is created if it is missing"],
     );
-    becomes(
-        kubeadm,
+    assert_imports(
+        import_kubeadm,
         &audit("File", "/var/log/audit/audit.log"),
         &kept,
         &[],
         &["is created if it is missing"],
     );
-    let (_, said, _) = made(kubeadm, &audit("Directory", "/var/log/audit"));
-    assert!(!said.contains("--file"), "{said}");
+    let (_, report, _) = import_ok(import_kubeadm, &audit("Directory", "/var/log/audit"));
+    assert!(!report.contains("--file"), "{report}");
 }
 
 #[test]
-fn volumes_that_no_pod_starts_with_are_left() {
+fn conflicting_extra_volumes_are_dropped_or_renamed() {
     let volume = |name: &str, path: &str| {
-        of_kubeadm(&format!(
+        kubeadm_input(&format!(
             "controllerManager:\n  extraVolumes: [{{name: {name}, hostPath: {path}, mountPath: {path}}}]\n"
         ))
     };
@@ -215,8 +249,8 @@ fn volumes_that_no_pod_starts_with_are_left() {
         "/usr/share/ca-certificates",
         "/usr/local/share/ca-certificates",
     ] {
-        becomes(
-            kubeadm,
+        assert_imports(
+            import_kubeadm,
             &volume("own", path),
             &[],
             &["extraVolumes"],
@@ -225,16 +259,16 @@ fn volumes_that_no_pod_starts_with_are_left() {
     }
     for name in ["flexvolume-dir", "ca-certs"] {
         let own = format!("name: own-{name}");
-        becomes(
-            kubeadm,
+        assert_imports(
+            import_kubeadm,
             &volume(name, "/var/lib/mine"),
             &[&own],
             &[],
             &["the agent already has a volume"],
         );
     }
-    becomes(
-        kubeadm,
+    assert_imports(
+        import_kubeadm,
         &volume("ca-certs", "/etc/ssl/certs"),
         &[],
         &["extraVolumes"],
@@ -243,7 +277,7 @@ fn volumes_that_no_pod_starts_with_are_left() {
 }
 
 #[test]
-fn config_maps_are_read_as_kubectl_prints_them() {
+fn imports_kubeadm_config_maps_as_printed_by_kubectl() {
     let cluster = "apiVersion: v1\ndata:\n  ClusterConfiguration: |\n    apiVersion: kubeadm.k8s.io/v1beta4\n    \
                    kind: ClusterConfiguration\n    clusterName: lab\n    kubernetesVersion: v1.37.3\n    \
                    controlPlaneEndpoint: api.example\n    oops: 1\nkind: ConfigMap\nmetadata: {name: kubeadm-config}\n";
@@ -252,15 +286,21 @@ fn config_maps_are_read_as_kubectl_prints_them() {
     let init = "apiVersion: kubeadm.k8s.io/v1beta4\nkind: InitConfiguration\nnodeRegistration: {name: cp1}\n";
     let all = format!("{init}---\n{cluster}---\n{kubelet}");
     let place = "in.yaml:13:5 ClusterConfiguration.oops";
-    becomes(kubeadm, &all, &["name: lab", "maxPods: 50"], &[], &[place]);
+    assert_imports(
+        import_kubeadm,
+        &all,
+        &["name: lab", "maxPods: 50"],
+        &[],
+        &[place],
+    );
     let indented = |text: &str| text.replace('\n', "\n    ");
     let list = format!(
         "{init}---\napiVersion: v1\nkind: List\nitems:\n  - {}\n  - {}\n",
         indented(cluster.trim_end()),
         indented(kubelet.trim_end())
     );
-    becomes(
-        kubeadm,
+    assert_imports(
+        import_kubeadm,
         &list,
         &["name: lab", "maxPods: 50"],
         &[],
@@ -269,14 +309,14 @@ fn config_maps_are_read_as_kubectl_prints_them() {
 }
 
 #[test]
-fn files_of_programs_may_be_documents_of_the_input() {
+fn imports_scheduler_config_and_audit_policy_documents_from_the_input() {
     let args = "scheduler:\n  extraArgs: [{name: config, value: /etc/kubernetes/scheduler.yaml}]\n";
-    let text = of_kubeadm(args)
+    let text = kubeadm_input(args)
         + "---\napiVersion: kubescheduler.config.k8s.io/v1\nkind: KubeSchedulerConfiguration\n\
            profiles: [{schedulerName: mine}]\n---\napiVersion: audit.k8s.io/v1\nkind: Policy\nrules: [{level: Metadata}]\n";
     let has = ["config: |", "schedulerName: mine", "auditPolicy: |"];
-    becomes(
-        kubeadm,
+    assert_imports(
+        import_kubeadm,
         &text,
         &has,
         &["scheduler.yaml"],
@@ -285,30 +325,34 @@ fn files_of_programs_may_be_documents_of_the_input() {
 }
 
 #[test]
-fn a_card_that_nobody_can_name_is_no_machine_without_a_network() {
+fn talos_device_selector_is_converted_or_fails_the_import() {
     let interfaces = |selector: &str, rest: &str| {
-        of_talos("", "").replace(
+        talos_input("", "").replace(
             "network: {hostname: cp1}",
             &format!("network: {{hostname: cp1, interfaces: [{{deviceSelector: {{{selector}}}, {rest}}}]}}"),
         )
     };
     let fixed = "addresses: [10.5.0.11/24], routes: [{gateway: 10.5.0.1}]";
-    refused(
-        talos,
+    assert_rejected(
+        import_talos,
         &interfaces("hardwareAddr: \"00:50:56:*\"", fixed),
-        &["in.yaml:3:", "this NIC selector is not supported", "hardwareAddr"],
+        &[
+            "in.yaml:3:",
+            "this NIC selector is not supported",
+            "hardwareAddr",
+        ],
     );
     let both = "driver: virtio_net, hardwareAddr: \"52:54:00:12:34:56\"";
     let has = ["hardwareAddress: \"52:54:00:12:34:56\"", "10.5.0.11/24"];
-    becomes(
-        talos,
+    assert_imports(
+        import_talos,
         &interfaces(both, fixed),
         &has,
         &["virtio_net"],
         &["deviceSelector.driver"],
     );
-    becomes(
-        talos,
+    assert_imports(
+        import_talos,
         &interfaces("physical: true", "dhcp: true"),
         &["name: \"e*\"", "dhcp: true"],
         &[],
@@ -317,19 +361,19 @@ fn a_card_that_nobody_can_name_is_no_machine_without_a_network() {
 }
 
 #[test]
-fn what_pods_have_of_a_card_costs_no_machine_its_network() {
+fn talos_vlan_without_address_and_extra_vip_do_not_fail_the_import() {
     let network = "  kernel: {}\n".to_owned();
     let interfaces = "interfaces: [{interface: eth0, addresses: [10.5.0.11/24], vlans: [{vlanId: 70, dhcp: false}]}, \
                       {interface: eth1, dhcp: true, vip: {ip: 10.9.0.9}}, {interface: eth2, dhcp: true, vip: {ip: 10.9.0.10}}], \
                       extraHostEntries: [{ip: 10.9.0.10, aliases: [k8s.lan]}]";
-    let text = of_talos(&network, "")
+    let text = talos_input(&network, "")
         .replace(
             "{hostname: cp1}",
             &format!("{{hostname: cp1, {interfaces}}}"),
         )
         .replace("10.5.0.11:6443", "k8s.lan:6443");
-    becomes(
-        talos,
+    assert_imports(
+        import_talos,
         &text,
         &[
             "10.5.0.11/24",
@@ -342,40 +386,41 @@ fn what_pods_have_of_a_card_costs_no_machine_its_network() {
 }
 
 #[test]
-fn a_machine_is_what_its_type_says() {
-    let of = |kind: &str| of_talos("", "").replace("type: controlplane", &format!("type: {kind}"));
-    becomes(
-        talos,
+fn talos_machine_type_is_required_and_sets_the_role() {
+    let of =
+        |kind: &str| talos_input("", "").replace("type: controlplane", &format!("type: {kind}"));
+    assert_imports(
+        import_talos,
         &of("Controlplane"),
         &["role: controlplane"],
         &[],
         &[],
     );
-    refused(
-        talos,
+    assert_rejected(
+        import_talos,
         &of("control-plane"),
         &["use controlplane or worker"],
     );
-    refused(
-        talos,
-        &of_talos("", "").replace("  type: controlplane\n", ""),
+    assert_rejected(
+        import_talos,
+        &talos_input("", "").replace("  type: controlplane\n", ""),
         &["machine.type"],
     );
 }
 
 #[test]
-fn a_url_has_its_own_port() {
-    let text = of_talos("", "").replace("10.5.0.11:6443", "k8s.example.com");
-    becomes(talos, &text, &["k8s.example.com:443"], &[], &["443"]);
+fn talos_endpoint_url_without_a_port_is_imported_with_port_443() {
+    let text = talos_input("", "").replace("10.5.0.11:6443", "k8s.example.com");
+    assert_imports(import_talos, &text, &["k8s.example.com:443"], &[], &["443"]);
 }
 
 #[test]
-fn talos_settings_come_along_or_are_told_of() {
+fn talos_settings_are_either_imported_or_reported() {
     let server = "  apiServer:\n    image: registry.k8s.io/kube-apiserver:v1.37.1\n    \
                   extraVolumes: [{hostPath: /var/log/audit, mountPath: /var/log/audit}]\n    \
                   extraArgs: {service-account-issuer: [\"https://a.lan\", \"https://b.lan\"]}\n";
     let has = ["name: \"var-log-audit\"", "https://a.lan", "https://b.lan"];
-    let (_, _, config) = made(talos, &of_talos("", server));
+    let (_, _, config) = import_ok(import_talos, &talos_input("", server));
     let has: Vec<_> = has
         .iter()
         .map(|part| part.replace("\"var-log-audit\"", "var-log-audit"))
@@ -387,9 +432,9 @@ fn talos_settings_come_along_or_are_told_of() {
                    time: {disabled: true, bootTimeout: 2m}\n  install: {diskSelector: {type: nvme, busPath: x, serial: S1}}\n  \
                    features: {kubePrism: {enabled: true, port: 7445}}\n  nodeAnnotations: {example.com/rack: a}\n  \
                    files: [{op: create, path: /etc/cri/conf.d/20-customization.part, content: x}]\n";
-    becomes(
-        talos,
-        &of_talos(machine, "  externalCloudProvider: {enabled: true}\n"),
+    assert_imports(
+        import_talos,
+        &talos_input(machine, "  externalCloudProvider: {enabled: true}\n"),
         &[
             "10.0.0.0/8",
             "nodeLoadBalancer: true",
@@ -410,29 +455,29 @@ fn talos_settings_come_along_or_are_told_of() {
 }
 
 #[test]
-fn a_worker_of_talos_is_as_its_folder() {
-    let first = of_talos("", "  proxy: {disabled: true}\n").replace(
+fn imported_talos_worker_inherits_the_existing_cluster_settings() {
+    let first = talos_input("", "  proxy: {disabled: true}\n").replace(
         "network: {hostname: cp1}",
         "network: {hostname: cp1, interfaces: [{interface: eth0, dhcp: true, vip: {ip: 10.5.0.11}}]}",
     );
-    let (first, _, text) = made(talos, &first);
-    let words = Words {
-        like: Some(("home/cp1.yaml".to_owned(), machine_pki::Secret::new(text))),
-        ..words("")
+    let (first, _, text) = import_ok(import_talos, &first);
+    let options = ImportOptions {
+        existing_config: Some(("home/cp1.yaml".to_owned(), machine_pki::Secret::new(text))),
+        ..parse_options("")
     };
     let worker = "machine: {type: worker, network: {hostname: w1}}\n\
                   cluster: {controlPlane: {endpoint: \"https://10.5.0.11:6443\"}}\n";
-    let worker = talos(&[source("w1.yaml", worker)], &words);
-    let worker = worker.unwrap_or_else(|refused| panic!("{}", refusal(&refused)));
+    let worker = import_talos(&[input_file("w1.yaml", worker)], &options);
+    let worker = worker.unwrap_or_else(|error| panic!("{}", format_errors(&error)));
     let worker = read(worker.config.as_bytes()).unwrap().config;
-    assert_eq!(machine_config::disagreements(&first, &worker), []);
+    assert_eq!(machine_config::mismatched_settings(&first, &worker), []);
 }
 
 #[test]
-fn a_config_of_our_own_is_not_imported() {
+fn import_rejects_a_file_that_is_already_a_machined_config() {
     let own = "apiVersion: machined/v1\nkind: MachineConfig\nmachine: {role: worker, hostname: w1}\ncluster: {}\n";
-    for import in [talos as Import, kubeadm] {
-        refused(
+    for import in [import_talos as Import, import_kubeadm] {
+        assert_rejected(
             import,
             own,
             &["is already a machined config", "machinectl validate"],

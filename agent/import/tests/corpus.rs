@@ -9,11 +9,11 @@ mod support;
 use std::path::Path;
 
 use machine_config::{Role, read};
-use machine_import::{Imported, Refused, Words, kubeadm, talos};
-use support::{documents, imported, source, words};
+use machine_import::{ImportError, ImportOptions, ImportedConfig, import_kubeadm, import_talos};
+use support::{corpus_files, import_file, input_file, parse_options};
 
 /// Compares `actual` with a golden file, or rewrites the file if `UPDATE` is set.
-fn expect(path: &Path, actual: &str) {
+fn assert_golden(path: &Path, actual: &str) {
     if std::env::var_os("UPDATE").is_some() {
         #[allow(
             clippy::disallowed_methods,
@@ -30,69 +30,79 @@ fn expect(path: &Path, actual: &str) {
 }
 
 /// Formats the skipped settings and the notes as YAML comments.
-fn told(made: &Imported) -> String {
-    let left = made.left.iter().map(|finding| format!("# {finding}\n"));
-    let notes = made.notes.iter().map(|one| format!("# note: {one}\n"));
-    left.chain(notes).collect()
+fn format_report(imported: &ImportedConfig) -> String {
+    let skipped = imported
+        .skipped
+        .iter()
+        .map(|finding| format!("# {finding}\n"));
+    let notes = imported.notes.iter().map(|one| format!("# note: {one}\n"));
+    skipped.chain(notes).collect()
 }
 
-fn listed(refused: &Refused) -> String {
-    let each = refused.problems.iter();
+fn format_errors(errors: &ImportError) -> String {
+    let each = errors.problems.iter();
     each.map(|finding| format!("{finding}\n")).collect()
 }
 
 #[test]
-fn documents_become_these_configs() {
-    for path in documents("accepted") {
-        let imported =
-            imported(&path).unwrap_or_else(|r| panic!("{}\n{}", path.display(), listed(&r)));
+fn kubeadm_examples_import_to_the_expected_configs() {
+    for path in corpus_files("accepted") {
+        let imported = import_file(&path)
+            .unwrap_or_else(|r| panic!("{}\n{}", path.display(), format_errors(&r)));
         read(imported.config.as_bytes()).unwrap_or_else(|p| panic!("{}\n{p}", path.display()));
-        let told = told(&imported);
-        expect(&path.with_extension("imported"), &(imported.config + &told));
+        let report = format_report(&imported);
+        assert_golden(
+            &path.with_extension("imported"),
+            &(imported.config + &report),
+        );
     }
 }
 
 #[test]
-fn talos_configs_become_these() {
-    for path in documents("talos") {
+fn talos_examples_import_to_the_expected_configs() {
+    for path in corpus_files("talos") {
         let text = std::fs::read_to_string(&path).unwrap();
         let name = path.file_name().unwrap().to_string_lossy();
-        let words = Words {
+        let options = ImportOptions {
             name: text.contains("type: worker").then(|| "home".to_owned()),
-            ..words("")
+            ..parse_options("")
         };
-        let made = talos(&[source(&name, &text)], &words);
-        let made = made.unwrap_or_else(|r| panic!("{}\n{}", path.display(), listed(&r)));
-        read(made.config.as_bytes()).unwrap_or_else(|p| panic!("{}\n{p}", path.display()));
-        let left = told(&made);
+        let imported = import_talos(&[input_file(&name, &text)], &options);
+        let imported =
+            imported.unwrap_or_else(|r| panic!("{}\n{}", path.display(), format_errors(&r)));
+        read(imported.config.as_bytes()).unwrap_or_else(|p| panic!("{}\n{p}", path.display()));
+        let skipped = format_report(&imported);
         assert!(
-            !left.contains("c2VjcmV0") && !left.contains("abcdef"),
-            "{left}"
+            !skipped.contains("c2VjcmV0") && !skipped.contains("abcdef"),
+            "{skipped}"
         );
-        expect(&path.with_extension("imported"), &(made.config + &left));
+        assert_golden(
+            &path.with_extension("imported"),
+            &(imported.config + &skipped),
+        );
     }
     let twice = [
-        source("a", "machine: {type: worker, token: a}\n"),
-        source("b", "machine: {type: worker, token: b}\n"),
+        input_file("a", "machine: {type: worker, token: a}\n"),
+        input_file("b", "machine: {type: worker, token: b}\n"),
     ];
-    let refused = listed(&talos(&twice, &words("")).unwrap_err());
-    assert!(refused.contains("import one machine at a time"), "{refused}");
+    let errors = format_errors(&import_talos(&twice, &parse_options("")).unwrap_err());
+    assert!(errors.contains("import one machine at a time"), "{errors}");
 }
 
 #[test]
-fn what_makes_no_sense_is_refused_in_these_words() {
-    for path in documents("refused") {
-        let Err(refused) = imported(&path) else {
+fn invalid_kubeadm_examples_are_rejected_with_the_expected_errors() {
+    for path in corpus_files("refused") {
+        let Err(errors) = import_file(&path) else {
             panic!("{} was accepted, but must be rejected", path.display());
         };
-        expect(&path.with_extension("problems"), &listed(&refused));
+        assert_golden(&path.with_extension("problems"), &format_errors(&errors));
     }
 }
 
 #[test]
-fn no_finding_repeats_a_token() {
-    for path in documents("accepted") {
-        for finding in imported(&path).unwrap().left {
+fn import_report_never_contains_a_bootstrap_token() {
+    for path in corpus_files("accepted") {
+        for finding in import_file(&path).unwrap().skipped {
             let text = finding.to_string();
             assert!(!text.contains("0123456789abcdef"), "{text}");
             assert!(!text.contains("11111111"), "{text}");
@@ -101,37 +111,37 @@ fn no_finding_repeats_a_token() {
 }
 
 #[test]
-fn documents_of_several_files_are_one_input() {
+fn kubeadm_documents_from_several_files_are_imported_together() {
     let init = "apiVersion: kubeadm.k8s.io/v1beta3\nkind: InitConfiguration\n\
                 nodeRegistration: {name: cp1, oops: 1}\n";
     let cluster = "apiVersion: kubeadm.k8s.io/v1beta3\nkind: ClusterConfiguration\n\
                    kubernetesVersion: v1.26.0\ncontrolPlaneEndpoint: api.example\nhm: 2\n";
-    let words = Words {
+    let options = ImportOptions {
         cluster_id: "0123456789abcdef".into(),
-        ..Words::default()
+        ..ImportOptions::default()
     };
-    let sources = [source("a.yaml", init), source("b.yaml", cluster)];
-    let made = kubeadm(&sources, &words).unwrap();
-    let bundle = read(made.config.as_bytes()).unwrap();
+    let sources = [input_file("a.yaml", init), input_file("b.yaml", cluster)];
+    let imported = import_kubeadm(&sources, &options).unwrap();
+    let bundle = read(imported.config.as_bytes()).unwrap();
     assert_eq!(bundle.config.role(), Role::ControlPlane);
     assert_eq!(bundle.config.cluster_id(), "0123456789abcdef");
-    let places: Vec<_> = made
-        .left
+    let places: Vec<_> = imported
+        .skipped
         .iter()
         .map(|f| (f.file.as_str(), f.problem.line))
         .collect();
     assert_eq!(places, [("a.yaml", 3), ("b.yaml", 5)]);
-    let again = [source("a.yaml", cluster), source("b.yaml", cluster)];
-    let refused = listed(&kubeadm(&again, &words).unwrap_err());
+    let again = [input_file("a.yaml", cluster), input_file("b.yaml", cluster)];
+    let errors = format_errors(&import_kubeadm(&again, &options).unwrap_err());
     assert!(
-        refused.starts_with("b.yaml:1:1 ClusterConfiguration: "),
-        "{refused}"
+        errors.starts_with("b.yaml:1:1 ClusterConfiguration: "),
+        "{errors}"
     );
-    assert!(refused.contains("a.yaml:1"), "{refused}");
+    assert!(errors.contains("a.yaml:1"), "{errors}");
 }
 
 #[test]
-fn a_machine_of_a_cluster_that_is_there_joins_it() {
+fn machine_imported_into_an_existing_cluster_uses_the_join_configuration() {
     let both = "apiVersion: kubeadm.k8s.io/v1beta4\nkind: InitConfiguration\n\
                 nodeRegistration: {name: cp1}\n---\n\
                 apiVersion: kubeadm.k8s.io/v1beta4\nkind: JoinConfiguration\n\
@@ -139,8 +149,8 @@ fn a_machine_of_a_cluster_that_is_there_joins_it() {
     let cluster = "---\napiVersion: kubeadm.k8s.io/v1beta4\nkind: ClusterConfiguration\n\
                    clusterName: demo\nkubernetesVersion: v1.36.2\ncontrolPlaneEndpoint: api.example\n\
                    networking: {podSubnet: 10.42.0.0/16}\n";
-    let first = [source("a.yaml", both.to_owned() + cluster)];
-    let first = kubeadm(&first, &words("")).unwrap();
+    let first = [input_file("a.yaml", both.to_owned() + cluster)];
+    let first = import_kubeadm(&first, &parse_options("")).unwrap();
     let config = read(first.config.as_bytes()).unwrap().config;
     assert_eq!(
         (config.hostname().as_str(), first.membership.joins),
@@ -151,23 +161,23 @@ fn a_machine_of_a_cluster_that_is_there_joins_it() {
         "lab/cp1.yaml".to_owned(),
         machine_pki::Secret::new(first.config),
     ));
-    let later = Words {
-        like,
-        ..words("# words: kubernetes_version=v1.37.1")
+    let later = ImportOptions {
+        existing_config: like,
+        ..parse_options("# words: kubernetes_version=v1.37.1")
     };
-    let later = kubeadm(&[source("a.yaml", both)], &later).unwrap();
+    let later = import_kubeadm(&[input_file("a.yaml", both)], &later).unwrap();
     let joined = read(later.config.as_bytes()).unwrap().config;
     assert_eq!(
         (joined.hostname().as_str(), joined.role()),
         ("w1", Role::Worker)
     );
-    assert_eq!(machine_config::disagreements(&config, &joined), []);
+    assert_eq!(machine_config::mismatched_settings(&config, &joined), []);
     assert_eq!(joined.configured_version().to_string(), "v1.37.1");
     assert!(later.membership.joins);
 }
 
 #[test]
-fn files_that_are_brought_come_along() {
+fn files_passed_with_the_file_option_are_embedded_in_the_config() {
     let text = "apiVersion: kubeadm.k8s.io/v1beta4\nkind: ClusterConfiguration\nkubernetesVersion: v1.37.1\n\
                 apiServer:\n  extraArgs:\n\
                 \x20   - {name: audit-policy-file, value: /etc/kubernetes/audit.yaml}\n\
@@ -179,14 +189,14 @@ fn files_that_are_brought_come_along() {
         ("/etc/kubernetes/audit.yaml", policy),
         ("/etc/ssl/own/sso.crt", "a certificate\n"),
     ];
-    let words = Words {
+    let options = ImportOptions {
         files: files
             .map(|(path, text)| (path.to_owned(), text.to_owned()))
             .into(),
-        ..words("# words: hostname=cp1 role=controlplane endpoint=10.0.0.10")
+        ..parse_options("# words: hostname=cp1 role=controlplane endpoint=10.0.0.10")
     };
-    let made = kubeadm(&[source("in.yaml", text)], &words).unwrap();
-    let config = read(made.config.as_bytes()).unwrap().config;
+    let imported = import_kubeadm(&[input_file("in.yaml", text)], &options).unwrap();
+    let config = read(imported.config.as_bytes()).unwrap().config;
     let files = &config.api_server().files;
     assert_eq!(files["audit-policy-file.yaml"], policy);
     assert_eq!(files["sso.crt"], "a certificate\n");
@@ -201,18 +211,19 @@ fn files_that_are_brought_come_along() {
         "{args:?}"
     );
     assert!(
-        made.left
+        imported
+            .skipped
             .iter()
             .all(|one| !one.to_string().contains("audit")),
         "{:?}",
-        made.left
+        imported.skipped
     );
     assert!(config.api_server().extra_volumes.is_empty());
 }
 
 #[test]
-fn too_much_is_refused() {
-    let words = words("");
+fn oversized_or_deeply_nested_kubeadm_input_is_rejected() {
+    let options = parse_options("");
     let many: String = (0..5_000).map(|n| format!("unknown{n}: 1\n")).collect();
     let head = "apiVersion: kubeadm.k8s.io/v1beta3\nkind: ClusterConfiguration\n";
     for text in [
@@ -221,6 +232,6 @@ fn too_much_is_refused() {
         format!("{head}clusterName: {}\n", "x".repeat(2 << 20)),
         format!("{head}networking: {}", "[".repeat(5000)),
     ] {
-        assert!(kubeadm(&[source("in.yaml", &text)], &words).is_err());
+        assert!(import_kubeadm(&[input_file("in.yaml", &text)], &options).is_err());
     }
 }

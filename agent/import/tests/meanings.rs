@@ -4,11 +4,13 @@
 
 mod support;
 
-use machine_import::{Words, kubeadm};
-use support::{lines, machine, made, newest, source};
+use machine_import::{ImportOptions, import_kubeadm};
+use support::{
+    control_plane_input, format_findings, import_ok, input_file, newest_version_options,
+};
 
 #[test]
-fn the_taint_of_the_role_is_the_one_of_its_time() {
+fn legacy_master_taint_becomes_the_default_control_plane_taint() {
     let taint = |effect: &str| {
         format!("taints: [{{key: node-role.kubernetes.io/master, effect: {effect}}}]")
     };
@@ -19,24 +21,30 @@ fn the_taint_of_the_role_is_the_one_of_its_time() {
         "kubernetesVersion: stable-1.21",
         "",
     ] {
-        let (config, told) = made(&machine(&taint("NoSchedule"), version), &newest());
+        let (config, report) = import_ok(
+            &control_plane_input(&taint("NoSchedule"), version),
+            &newest_version_options(),
+        );
         assert!(!config.contains("taints"), "{version}: {config}");
         assert!(!config.contains("allowScheduling"), "{version}: {config}");
         let name = "the default control plane taint, which the machine gets as node-role.kubernetes.io/control-plane";
-        assert!(told.contains(name), "{version}: {told}");
+        assert!(report.contains(name), "{version}: {report}");
     }
     let both = "taints: [{key: node-role.kubernetes.io/master, effect: NoSchedule}, \
                 {key: node-role.kubernetes.io/control-plane, effect: NoSchedule}, {key: mine, effect: NoExecute}]";
-    let (config, _) = made(&machine(both, "kubernetesVersion: v1.24.0"), &newest());
+    let (config, _) = import_ok(
+        &control_plane_input(both, "kubernetesVersion: v1.24.0"),
+        &newest_version_options(),
+    );
     assert!(
         config.contains("mine") && !config.contains("node-role"),
         "{config}"
     );
     // With a newer Kubernetes version or another effect, the taint is deliberate and is kept.
-    let later = machine(&taint("NoSchedule"), "kubernetesVersion: v1.33.1");
-    let softer = machine(&taint("PreferNoSchedule"), "kubernetesVersion: v1.18.0");
+    let later = control_plane_input(&taint("NoSchedule"), "kubernetesVersion: v1.33.1");
+    let softer = control_plane_input(&taint("PreferNoSchedule"), "kubernetesVersion: v1.18.0");
     for text in [later, softer] {
-        let (config, _) = made(&text, &newest());
+        let (config, _) = import_ok(&text, &newest_version_options());
         assert!(
             config.contains("node-role.kubernetes.io/master"),
             "{config}"
@@ -49,24 +57,27 @@ fn the_taint_of_the_role_is_the_one_of_its_time() {
 }
 
 #[test]
-fn names_in_a_list_have_no_spaces() {
+fn spaces_are_removed_from_comma_separated_flag_values() {
     let cluster = "apiServer:\n  extraArgs:\n    authorization-mode: Node, RBAC\n    enable-admission-plugins: >-\n      \
                    NodeRestriction,\n      ResourceQuota\n";
-    let (config, told) = made(&machine("", cluster), &newest());
+    let (config, report) = import_ok(&control_plane_input("", cluster), &newest_version_options());
     for value in ["\"Node,RBAC\"", "\"NodeRestriction,ResourceQuota\""] {
         assert!(config.contains(value), "{config}");
     }
     assert_eq!(
-        told.matches("is imported without the spaces around commas").count(),
+        report
+            .matches("is imported without the spaces around commas")
+            .count(),
         2,
-        "{told}"
+        "{report}"
     );
 }
 
 #[test]
-fn ranges_are_where_somebody_says_them() {
-    let said = |cluster: &str| made(&machine("", cluster), &newest());
-    let (config, told) = said(
+fn pod_and_service_subnets_are_also_taken_from_component_settings() {
+    let import_cluster =
+        |cluster: &str| import_ok(&control_plane_input("", cluster), &newest_version_options());
+    let (config, report) = import_cluster(
         "apiServer: {extraArgs: {service-cluster-ip-range: 10.20.0.0/16}}\n\
          controllerManager: {extraArgs: {cluster-cidr: 10.30.0.0/16, service-cluster-ip-range: 10.20.0.0/16}}",
     );
@@ -75,26 +86,29 @@ fn ranges_are_where_somebody_says_them() {
         config.contains("serviceSubnet: \"10.20.0.0/16\""),
         "{config}"
     );
-    assert!(!told.contains("range") && !told.contains("cidr"), "{told}");
-    let (config, told) = said(
+    assert!(
+        !report.contains("range") && !report.contains("cidr"),
+        "{report}"
+    );
+    let (config, report) = import_cluster(
         "networking: {podSubnet: 10.40.0.0/16}\ncontrollerManager: {extraArgs: {cluster-cidr: 10.30.0.0/16}}",
     );
     assert!(config.contains("podSubnet: \"10.40.0.0/16\""), "{config}");
     assert!(
-        told.contains("--cluster-cidr is managed by the agent"),
-        "{told}"
+        report.contains("--cluster-cidr is managed by the agent"),
+        "{report}"
     );
     let proxy = "---\napiVersion: kubeproxy.config.k8s.io/v1alpha1\nkind: KubeProxyConfiguration\nclusterCIDR: 10.50.0.0/16";
-    let (config, _) = said(proxy);
+    let (config, _) = import_cluster(proxy);
     assert!(config.contains("podSubnet: \"10.50.0.0/16\""), "{config}");
     assert!(!config.contains("clusterCIDR"), "{config}");
     // The default pod subnets have the same IP families as the service subnets.
-    let (config, _) = said("networking: {serviceSubnet: \"fd00:20::/112\"}");
+    let (config, _) = import_cluster("networking: {serviceSubnet: \"fd00:20::/112\"}");
     assert!(
         config.contains("podSubnet: \"fd00:10:244::/56\""),
         "{config}"
     );
-    let (config, _) = said("networking: {serviceSubnet: \"10.96.0.0/16,fd00:20::/112\"}");
+    let (config, _) = import_cluster("networking: {serviceSubnet: \"10.96.0.0/16,fd00:20::/112\"}");
     assert!(
         config.contains("\"10.244.0.0/16,fd00:10:244::/56\""),
         "{config}"
@@ -102,70 +116,75 @@ fn ranges_are_where_somebody_says_them() {
 }
 
 #[test]
-fn a_range_of_the_command_line_goes_before_the_file() {
+fn pod_subnet_option_overrides_the_kubeadm_file() {
     let cluster = "networking: {podSubnet: 10.244.0.0/24}\ncontrollerManager: {extraArgs: {node-cidr-mask-size: \"20\"}}";
-    let text = machine("", cluster);
-    let refused = kubeadm(&[source("in.yaml", &text)], &newest()).unwrap_err();
-    let told = lines(&refused.problems);
+    let text = control_plane_input("", cluster);
+    let error =
+        import_kubeadm(&[input_file("in.yaml", &text)], &newest_version_options()).unwrap_err();
+    let report = format_findings(&error.problems);
     assert!(
-        told.contains("smaller than the /20 that each node gets") && told.contains("pass --pod-subnet"),
-        "{told}"
+        report.contains("smaller than the /20 that each node gets")
+            && report.contains("pass --pod-subnet"),
+        "{report}"
     );
-    let words = Words {
+    let options = ImportOptions {
         pod_subnet: Some("10.244.0.0/16".to_owned()),
-        ..newest()
+        ..newest_version_options()
     };
-    let (config, told) = made(&text, &words);
+    let (config, report) = import_ok(&text, &options);
     assert!(config.contains("podSubnet: \"10.244.0.0/16\""), "{config}");
     assert!(
-        told.contains("networking.podSubnet: is overridden by --pod-subnet"),
-        "{told}"
+        report.contains("networking.podSubnet: is overridden by --pod-subnet"),
+        "{report}"
     );
 }
 
 #[test]
-fn what_a_program_reads_over_is_told() {
+fn unknown_kubelet_and_kube_proxy_fields_are_dropped_and_reported() {
     let rest = "---\napiVersion: kubelet.config.k8s.io/v1beta1\nkind: KubeletConfiguration\nmetadata: {name: config}\n\
                 maxPod: 50\nrunOnce: false\n---\napiVersion: kubeproxy.config.k8s.io/v1alpha1\nkind: KubeProxyConfiguration\n\
                 annotations: {a: b}\nwinkernel: {enableDSR: false}\n";
-    let (config, told) = made(&machine("", rest), &newest());
+    let (config, report) = import_ok(&control_plane_input("", rest), &newest_version_options());
     for part in ["metadata", "maxPod", "annotations"] {
         assert!(!config.contains(part), "{part}: {config}");
         assert!(
-            told.contains(&format!("Configuration.{part}: is not a kube")),
-            "{part}: {told}"
+            report.contains(&format!("Configuration.{part}: is not a kube")),
+            "{part}: {report}"
         );
     }
-    assert!(told.contains("did you mean maxPods?"), "{told}");
+    assert!(report.contains("did you mean maxPods?"), "{report}");
 }
 
 #[test]
-fn a_field_of_another_document_is_told_where_it_belongs() {
-    let text = machine(
+fn field_in_the_wrong_kubeadm_document_is_reported_with_the_right_one() {
+    let text = control_plane_input(
         "",
         "featureGates: {PublicKeysECDSA: true}\nnodeRegistration: {name: x}",
     )
     .replace("\n---", "\ncontrolPlaneEndpoint: other.example\n---");
-    let (config, told) = made(&text, &newest());
+    let (config, report) = import_ok(&text, &newest_version_options());
     assert!(config.contains("api.example:6443"), "{config}");
     let place = "InitConfiguration.controlPlaneEndpoint: is a field of ClusterConfiguration, and kubeadm ignores it at this position (move the field to that document)";
-    assert!(told.contains(place), "{told}");
+    assert!(report.contains(place), "{report}");
     assert!(
-        told.contains("ClusterConfiguration.nodeRegistration: is a field of InitConfiguration"),
-        "{told}"
+        report.contains("ClusterConfiguration.nodeRegistration: is a field of InitConfiguration"),
+        "{report}"
     );
     assert!(
-        !told.contains("ECDSA"),
-        "machines always use ECDSA keys, so the gate must not be reported: {told}"
+        !report.contains("ECDSA"),
+        "machines always use ECDSA keys, so the gate must not be reported: {report}"
     );
 }
 
 #[test]
-fn every_word_of_a_list_that_goes_is_told() {
+fn every_entry_of_a_dropped_list_flag_is_reported() {
     let cluster =
         "apiServer: {extraArgs: {feature-gates: \"TTLAfterFinished=true,RemoveSelfLink=false\"}}";
     let rest = "---\napiVersion: kubelet.config.k8s.io/v1beta1\nkind: KubeletConfiguration\nauthorization: {mode: RBAC}\n";
-    let (config, told) = made(&machine("", &format!("{cluster}\n{rest}")), &newest());
+    let (config, report) = import_ok(
+        &control_plane_input("", &format!("{cluster}\n{rest}")),
+        &newest_version_options(),
+    );
     assert!(
         !config.contains("feature-gates") && !config.contains("authorization"),
         "{config}"
@@ -175,16 +194,19 @@ fn every_word_of_a_list_that_goes_is_told() {
         "gate RemoveSelfLink",
         "authorization.mode: is not a valid kubelet authorization mode",
     ] {
-        assert!(told.contains(part), "{told}");
+        assert!(report.contains(part), "{report}");
     }
-    assert!(!told.contains("the other values in the list are imported"), "{told}");
+    assert!(
+        !report.contains("the other values in the list are imported"),
+        "{report}"
+    );
 }
 
 #[test]
-fn ranges_end_where_their_prefix_does() {
+fn host_bits_are_cleared_from_imported_subnets() {
     let cluster = "networking: {podSubnet: 10.200.0.1/20, serviceSubnet: 10.97.0.0/12}\n\
                    controllerManager: {extraArgs: {cluster-cidr: 10.200.0.1/20}}";
-    let (config, told) = made(&machine("", cluster), &newest());
+    let (config, report) = import_ok(&control_plane_input("", cluster), &newest_version_options());
     for range in [
         "podSubnet: \"10.200.0.0/20\"",
         "serviceSubnet: \"10.96.0.0/12\"",
@@ -192,38 +214,38 @@ fn ranges_end_where_their_prefix_does() {
         assert!(config.contains(range), "{config}");
     }
     assert!(
-        told.contains("networking.podSubnet: is imported as 10.200.0.0/20"),
-        "{told}"
+        report.contains("networking.podSubnet: is imported as 10.200.0.0/20"),
+        "{report}"
     );
-    assert!(!told.contains("cluster-cidr"), "{told}");
+    assert!(!report.contains("cluster-cidr"), "{report}");
     // The octet 010 is ambiguous: it could be octal or decimal.
-    let text = machine("", "networking: {podSubnet: 010.1.0.0/16}");
-    kubeadm(&[source("in.yaml", &text)], &newest()).unwrap_err();
+    let text = control_plane_input("", "networking: {podSubnet: 010.1.0.0/16}");
+    import_kubeadm(&[input_file("in.yaml", &text)], &newest_version_options()).unwrap_err();
 }
 
 #[test]
-fn pods_make_room_for_machines() {
+fn endpoint_inside_the_pod_subnet_suggests_the_pod_subnet_option() {
     let cluster =
         "networking: {podSubnet: 192.168.0.0/16, serviceSubnet: '10.96.0.0/16,fd00:1::/112'}";
-    let text = machine("", cluster).replace("api.example", "192.168.1.10");
-    let by_flag = Words {
+    let text = control_plane_input("", cluster).replace("api.example", "192.168.1.10");
+    let by_flag = ImportOptions {
         endpoint: Some("192.168.1.10".to_owned()),
-        ..newest()
+        ..newest_version_options()
     };
-    for words in [newest(), by_flag] {
-        let refused = kubeadm(&[source("in.yaml", &text)], &words).unwrap_err();
-        let told = lines(&refused.problems);
+    for options in [newest_version_options(), by_flag] {
+        let error = import_kubeadm(&[input_file("in.yaml", &text)], &options).unwrap_err();
+        let report = format_findings(&error.problems);
         assert!(
-            told.contains("or pass --pod-subnet") && !told.contains("pass --endpoint"),
-            "{told}"
+            report.contains("or pass --pod-subnet") && !report.contains("pass --endpoint"),
+            "{report}"
         );
     }
-    let words = Words {
+    let options = ImportOptions {
         pod_subnet: Some("10.244.0.0/16".to_owned()),
-        ..newest()
+        ..newest_version_options()
     };
     // For the IP family that the option omits, pods get the built-in network's default subnet.
-    let (config, _) = made(&text, &words);
+    let (config, _) = import_ok(&text, &options);
     assert!(
         config.contains("podSubnet: \"10.244.0.0/16,fd00:10:244::/56\""),
         "{config}"
@@ -231,21 +253,22 @@ fn pods_make_room_for_machines() {
 }
 
 #[test]
-fn an_etcd_that_anybody_may_ask_is_refused_once() {
+fn external_etcd_without_tls_is_rejected_with_a_single_error() {
     let cluster = "etcd: {external: {endpoints: ['http://10.0.0.1:2379', 'http://10.0.0.2:2379']}}";
-    let text = machine("", cluster);
-    let refused = kubeadm(&[source("in.yaml", &text)], &newest()).unwrap_err();
-    let told = lines(&refused.problems);
+    let text = control_plane_input("", cluster);
+    let error =
+        import_kubeadm(&[input_file("in.yaml", &text)], &newest_version_options()).unwrap_err();
+    let report = format_findings(&error.problems);
     assert!(
-        told.lines().count() == 1 && told.contains("or remove etcd.external"),
-        "{told}"
+        report.lines().count() == 1 && report.contains("or remove etcd.external"),
+        "{report}"
     );
 }
 
 #[test]
-fn of_a_key_that_is_there_twice_the_last_counts() {
+fn last_value_of_a_duplicate_yaml_key_is_imported() {
     let cluster = "clusterName: first\nnetworking: {podSubnet: 10.1.0.0/16, podSubnet: 10.2.0.0/16}\nclusterName: last";
-    let (config, told) = made(&machine("", cluster), &newest());
+    let (config, report) = import_ok(&control_plane_input("", cluster), &newest_version_options());
     assert!(
         config.contains("name: last") && config.contains("10.2.0.0/16"),
         "{config}"
@@ -254,35 +277,37 @@ fn of_a_key_that_is_there_twice_the_last_counts() {
         !config.contains("first") && !config.contains("10.1.0.0/16"),
         "{config}"
     );
-    let line = "in.yaml:8:1 clusterName: is repeated on line 10, and kubeadm uses only that last value";
-    assert!(told.contains(line), "{told}");
+    let line =
+        "in.yaml:8:1 clusterName: is repeated on line 10, and kubeadm uses only that last value";
+    assert!(report.contains(line), "{report}");
     assert!(
-        told.contains("networking.podSubnet: is repeated on line"),
-        "{told}"
+        report.contains("networking.podSubnet: is repeated on line"),
+        "{report}"
     );
     // Two documents without a `---` between them are read as a single document of the last kind.
-    let text = machine("", "").replace("\n---\n", "\n");
-    let refused = kubeadm(&[source("in.yaml", &text)], &newest()).unwrap_err();
-    assert!(lines(&refused.problems).contains("the machine's hostname is not set"));
+    let text = control_plane_input("", "").replace("\n---\n", "\n");
+    let error =
+        import_kubeadm(&[input_file("in.yaml", &text)], &newest_version_options()).unwrap_err();
+    assert!(format_findings(&error.problems).contains("the machine's hostname is not set"));
 }
 
 #[test]
-fn a_programs_document_with_kubeadms_version_is_read_over() {
+fn kubelet_config_with_the_kubeadm_api_version_is_skipped_and_reported() {
     let kubelet =
         "---\napiVersion: kubeadm.k8s.io/v1beta3\nkind: KubeletConfiguration\nmaxPods: 50";
-    let (config, told) = made(&machine("", kubelet), &newest());
+    let (config, report) = import_ok(&control_plane_input("", kubelet), &newest_version_options());
     assert!(!config.contains("maxPods"), "{config}");
     assert!(
-        told.contains("that uses it (change apiVersion to kubelet.config.k8s.io/v1beta1)"),
-        "{told}"
+        report.contains("that uses it (change apiVersion to kubelet.config.k8s.io/v1beta1)"),
+        "{report}"
     );
 }
 
 #[test]
-fn a_field_without_its_indentation_is_told_where_it_belongs() {
-    let text = machine("", "networking:\npodSubnet: 10.1.0.0/16")
+fn unindented_kubeadm_field_is_reported_with_its_correct_parent() {
+    let text = control_plane_input("", "networking:\npodSubnet: 10.1.0.0/16")
         .replace("\n---", "\nadvertiseAddress: 10.0.0.10\n---");
-    let (config, told) = made(&text, &newest());
+    let (config, report) = import_ok(&text, &newest_version_options());
     assert!(
         !config.contains("10.1.0.0") && !config.contains("10.0.0.10"),
         "{config}"
@@ -291,52 +316,58 @@ fn a_field_without_its_indentation_is_told_where_it_belongs() {
         "ClusterConfiguration.podSubnet: is a field of networking, and kubeadm ignores it at this position (indent the field",
         "InitConfiguration.advertiseAddress: is a field of localAPIEndpoint",
     ] {
-        assert!(told.contains(place), "{told}");
+        assert!(report.contains(place), "{report}");
     }
 }
 
 #[test]
-fn what_a_program_only_reads_is_of_the_old_machine() {
+fn read_only_volumes_of_the_original_machines_files_are_dropped() {
     let volume = |path: &str| {
         format!(
             "scheduler: {{extraVolumes: [{{name: own, hostPath: {path}, mountPath: {path}, readOnly: true}}]}}"
         )
     };
     for path in ["/etc/localtime", "/var/lib/scheduler/ca.crt"] {
-        let (config, told) = made(&machine("", &volume(path)), &newest());
+        let (config, report) = import_ok(
+            &control_plane_input("", &volume(path)),
+            &newest_version_options(),
+        );
         assert!(!config.contains("extraVolumes"), "{config}");
         assert!(
-            told.contains("extraVolumes[0]: mounts a file or directory that exists only on the original machine"),
-            "{told}"
+            report.contains("extraVolumes[0]: mounts a file or directory that exists only on the original machine"),
+            "{report}"
         );
     }
-    let (config, _) = made(&machine("", &volume("/run/own")), &newest());
+    let (config, _) = import_ok(
+        &control_plane_input("", &volume("/run/own")),
+        &newest_version_options(),
+    );
     assert!(config.contains("hostPath: \"/run/own\""), "{config}");
 }
 
 #[test]
-fn images_of_the_same_registry_are_carried_over() {
+fn component_image_repository_is_reported_only_if_it_differs() {
     let cluster = "imageRepository: mirror.example/k8s\ndns: {imageRepository: mirror.example/k8s}\n\
                    etcd: {local: {imageRepository: other.example}}";
-    let (config, told) = made(&machine("", cluster), &newest());
+    let (config, report) = import_ok(&control_plane_input("", cluster), &newest_version_options());
     assert!(config.contains("image: \"mirror.example/k8s\""), "{config}");
-    assert!(!told.contains("dns.imageRepository"), "{told}");
-    assert!(told.contains("etcd.local.imageRepository"), "{told}");
+    assert!(!report.contains("dns.imageRepository"), "{report}");
+    assert!(report.contains("etcd.local.imageRepository"), "{report}");
 }
 
 #[test]
-fn no_proxy_is_no_mode_of_it() {
+fn kube_proxy_mode_none_is_dropped_with_a_hint_to_disable_the_proxy() {
     let proxy = "---\napiVersion: kubeproxy.config.k8s.io/v1alpha1\nkind: KubeProxyConfiguration\nmode: none";
-    let (config, told) = made(&machine("", proxy), &newest());
+    let (config, report) = import_ok(&control_plane_input("", proxy), &newest_version_options());
     assert!(!config.contains("proxy"), "{config}");
-    assert!(told.contains("cluster.proxy.enabled: false"), "{told}");
+    assert!(report.contains("cluster.proxy.enabled: false"), "{report}");
 }
 
 #[test]
-fn what_is_wrong_with_a_word_is_told_of_that_word() {
+fn each_invalid_admission_plugin_is_reported_with_its_own_reason() {
     let cluster = "apiServer: {extraArgs: {anonymous-auth: 'false', authorization-mode: 'Node,RBAC', \
                    enable-admission-plugins: 'NodeRestriction,PodSecurityPolicy,AlwaysPullImages,Oops'}}";
-    let (config, told) = made(&machine("", cluster), &newest());
+    let (config, report) = import_ok(&control_plane_input("", cluster), &newest_version_options());
     for kept in [
         "anonymous-auth",
         "authorization-mode",
@@ -349,39 +380,45 @@ fn what_is_wrong_with_a_word_is_told_of_that_word() {
         "enable-admission-plugins: AlwaysPullImages prevents",
         "enable-admission-plugins: Oops is not a known admission plugin",
     ] {
-        assert!(told.contains(fault), "{told}");
+        assert!(report.contains(fault), "{report}");
     }
 }
 
 #[test]
-fn what_the_agent_sets_is_asked_of_nobody() {
+fn import_does_not_request_the_file_of_an_agent_managed_flag() {
     let cluster = "apiServer:\n  extraArgs: {encryption-provider-config: /etc/kubernetes/enc/enc.yaml}\n  \
                    extraVolumes: [{name: enc, hostPath: /etc/kubernetes/enc, mountPath: /etc/kubernetes/enc, readOnly: true}]";
-    let (_, told) = made(&machine("", cluster), &newest());
+    let (_, report) = import_ok(&control_plane_input("", cluster), &newest_version_options());
     assert!(
-        told.contains("use encryptionKey in ClusterSecrets"),
-        "{told}"
+        report.contains("use encryptionKey in ClusterSecrets"),
+        "{report}"
     );
-    assert!(!told.contains("--file"), "{told}");
+    assert!(!report.contains("--file"), "{report}");
 }
 
 #[test]
-fn an_issuer_that_is_nobody_is_none() {
+fn empty_oidc_issuer_url_does_not_conflict_with_anonymous_auth_false() {
     let cluster = "apiServer: {extraArgs: {anonymous-auth: \"false\", oidc-issuer-url: \"\"}}";
-    let (_, told) = made(&machine("", cluster), &newest());
-    assert_eq!(told, "", "{told}");
+    let (_, report) = import_ok(&control_plane_input("", cluster), &newest_version_options());
+    assert_eq!(report, "", "{report}");
 }
 
 #[test]
-fn a_folder_goes_with_the_one_file_that_is_read_in_it() {
+fn volume_is_dropped_with_the_only_flag_that_uses_it() {
     let volume = "extraVolumes: [{name: own, hostPath: /etc/own, mountPath: /etc/own}]";
     let cluster = format!(
         "apiServer: {{extraArgs: {{authentication-config: /etc/own/a.yaml}}, {volume}}}\n\
          etcd: {{local: {{{volume}}}}}"
     );
-    let (config, told) = made(&machine("", &cluster), &newest());
+    let (config, report) = import_ok(
+        &control_plane_input("", &cluster),
+        &newest_version_options(),
+    );
     assert!(!config.contains("extraVolumes"), "{config}");
-    assert!(told.contains("only for --authentication-config"), "{told}");
+    assert!(
+        report.contains("only for --authentication-config"),
+        "{report}"
+    );
     // kubeadm has no `extraVolumes` field for etcd.
-    assert!(told.contains("is not a known kubeadm field"), "{told}");
+    assert!(report.contains("is not a known kubeadm field"), "{report}");
 }

@@ -7,10 +7,10 @@ mod support;
 use std::sync::LazyLock;
 
 use machine_config::read;
-use machine_import::{Imported, kubeadm};
+use machine_import::{ImportedConfig, import_kubeadm};
 use proptest::prelude::*;
 use serde_json::{Map, Value};
-use support::{documents, source, words};
+use support::{corpus_files, input_file, parse_options};
 
 /// Fragments of documents, by kind. Each `$` is replaced with a unique word, and each `%` with a
 /// unique number.
@@ -64,10 +64,10 @@ const PARTS: &[(&str, &str)] = &[
 ];
 
 /// Fixed values that are not unique, so finding them in the config would prove nothing.
-const PLAIN: [&str; 3] = ["NoExecute", "File", "v1.33.0"];
+const NON_UNIQUE_VALUES: [&str; 3] = ["NoExecute", "File", "v1.33.0"];
 
 /// Replaces each `$` and `%` with a unique value.
-fn distinct(value: &Value, next: &mut u32) -> Value {
+fn with_unique_values(value: &Value, next: &mut u32) -> Value {
     let mut number = || {
         *next += 1;
         *next
@@ -78,9 +78,13 @@ fn distinct(value: &Value, next: &mut u32) -> Value {
             let text = text.replacen('$', &format!("m{}", number()), 1);
             Value::from(text.replacen('%', &number().to_string(), 1))
         }
-        Value::Array(entries) => entries.iter().map(|e| distinct(e, next)).collect(),
+        Value::Array(entries) => entries
+            .iter()
+            .map(|e| with_unique_values(e, next))
+            .collect(),
         Value::Object(fields) => {
-            let field = |(name, value): (&String, &Value)| (name.clone(), distinct(value, next));
+            let field =
+                |(name, value): (&String, &Value)| (name.clone(), with_unique_values(value, next));
             Value::Object(fields.iter().map(field).collect())
         }
         other => other.clone(),
@@ -102,16 +106,16 @@ fn merge(into: &mut Value, part: Value) {
     }
 }
 
-fn count(value: &Value) -> usize {
+fn count_mappings(value: &Value) -> usize {
     match value {
-        Value::Object(fields) => 1 + fields.values().map(count).sum::<usize>(),
-        Value::Array(entries) => entries.iter().map(count).sum(),
+        Value::Object(fields) => 1 + fields.values().map(count_mappings).sum::<usize>(),
+        Value::Array(entries) => entries.iter().map(count_mappings).sum(),
         _ => 0,
     }
 }
 
 /// Returns the nth mapping of a document, so that an unknown field can be inserted into it.
-fn mapping(value: &mut Value, nth: usize) -> Option<&mut Map<String, Value>> {
+fn nth_mapping(value: &mut Value, nth: usize) -> Option<&mut Map<String, Value>> {
     let mut nth = nth;
     if nth == 0 && value.is_object() {
         return value.as_object_mut();
@@ -125,16 +129,16 @@ fn mapping(value: &mut Value, nth: usize) -> Option<&mut Map<String, Value>> {
         _ => return None,
     };
     for child in children {
-        let inside = count(child);
+        let inside = count_mappings(child);
         if nth < inside {
-            return mapping(child, nth);
+            return nth_mapping(child, nth);
         }
         nth -= inside;
     }
     None
 }
 
-fn stream(chosen: &[bool], unknown: &[(u8, usize)]) -> Vec<(String, Value)> {
+fn build_documents(chosen: &[bool], unknown: &[(u8, usize)]) -> Vec<(String, Value)> {
     let mut next = 100_000;
     let kubeadm = "kubeadm.k8s.io/v1beta4";
     let heads = [
@@ -161,7 +165,7 @@ fn stream(chosen: &[bool], unknown: &[(u8, usize)]) -> Vec<(String, Value)> {
             let parts = PARTS.iter().zip(chosen);
             for ((_, part), _) in parts.filter(|((of, _), chosen)| *of == short && **chosen) {
                 let part: Value = serde_json::from_str(part).unwrap();
-                merge(&mut document, distinct(&part, &mut next));
+                merge(&mut document, with_unique_values(&part, &mut next));
             }
             for (shape, nth) in unknown
                 .iter()
@@ -173,13 +177,13 @@ fn stream(chosen: &[bool], unknown: &[(u8, usize)]) -> Vec<(String, Value)> {
                     _ => r#"{"a":"$","b":{"c":"$"}}"#,
                 };
                 let value: Value = serde_json::from_str(value).unwrap();
-                let value = distinct(&value, &mut next);
-                let all = count(&document);
+                let value = with_unique_values(&value, &mut next);
+                let all = count_mappings(&document);
                 // Skip mappings with free-form keys: no key is unknown there, and only scalar
                 // values are valid.
                 next += 1;
                 let name = format!("odd{next}");
-                if let Some(fields) = mapping(&mut document, nth % all)
+                if let Some(fields) = nth_mapping(&mut document, nth % all)
                     && !fields.contains_key("v")
                     && !fields.contains_key("A")
                     && !fields.contains_key("node-labels")
@@ -197,7 +201,7 @@ fn stream(chosen: &[bool], unknown: &[(u8, usize)]) -> Vec<(String, Value)> {
 
 /// Collects the path of every scalar, and the text that the config must contain if the scalar was
 /// imported.
-fn leaves(value: &Value, path: String, key: &str, found: &mut Vec<(String, String)>) {
+fn collect_leaves(value: &Value, path: String, key: &str, found: &mut Vec<(String, String)>) {
     match value {
         Value::Object(fields) => {
             for (name, value) in fields {
@@ -207,15 +211,15 @@ fn leaves(value: &Value, path: String, key: &str, found: &mut Vec<(String, Strin
                 } else {
                     format!("[{name:?}]")
                 };
-                leaves(value, path.clone() + &step, name, found);
+                collect_leaves(value, path.clone() + &step, name, found);
             }
         }
         Value::Array(entries) => {
             for (index, value) in entries.iter().enumerate() {
-                leaves(value, format!("{path}[{index}]"), key, found);
+                collect_leaves(value, format!("{path}[{index}]"), key, found);
             }
         }
-        Value::String(text) if PLAIN.contains(&text.as_str()) => {}
+        Value::String(text) if NON_UNIQUE_VALUES.contains(&text.as_str()) => {}
         Value::String(text) => {
             // If the value has a unique number, search for that number. Any other value must appear
             // in full.
@@ -233,23 +237,23 @@ fn leaves(value: &Value, path: String, key: &str, found: &mut Vec<(String, Strin
     }
 }
 
-fn lost(documents: &[(String, Value)], imported: &Imported) -> Vec<String> {
+fn lost_paths(documents: &[(String, Value)], imported: &ImportedConfig) -> Vec<String> {
     let mut all = Vec::new();
     for (kind, document) in documents {
         let mut body = document.clone();
         let fields = body.as_object_mut().unwrap();
         fields.shift_remove("apiVersion");
         fields.shift_remove("kind");
-        leaves(&body, kind.clone(), "", &mut all);
+        collect_leaves(&body, kind.clone(), "", &mut all);
     }
-    let told = |leaf: &str| {
-        imported.left.iter().any(|finding| {
+    let is_reported = |leaf: &str| {
+        imported.skipped.iter().any(|finding| {
             let path = finding.problem.path.as_str();
             leaf.strip_prefix(path)
                 .is_some_and(|rest| rest.is_empty() || rest.starts_with(['.', '[']))
         })
     };
-    all.retain(|(path, seen)| !told(path) && !imported.config.contains(seen));
+    all.retain(|(path, seen)| !is_reported(path) && !imported.config.contains(seen));
     all.into_iter().map(|(path, _)| path).collect()
 }
 
@@ -257,19 +261,19 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(150))]
 
     #[test]
-    fn every_value_is_carried_over_or_told_of(
+    fn every_kubeadm_value_is_imported_or_reported(
         chosen in prop::collection::vec(any::<bool>(), PARTS.len()),
         unknown in prop::collection::vec((any::<u8>(), any::<usize>()), 0..6),
     ) {
-        let documents = stream(&chosen, &unknown);
+        let documents = build_documents(&chosen, &unknown);
         let text: String = documents.iter().map(|(_, d)| format!("---\n{d}\n")).collect();
         let named = documents[0].1["nodeRegistration"]["name"].is_string();
         let words = if named {
-words("# words: endpoint=api.example")
+parse_options("# words: endpoint=api.example")
 } else {
-words("# words: endpoint=api.example hostname=cp1")
+parse_options("# words: endpoint=api.example hostname=cp1")
 };
-        let imported = match kubeadm(&[source("in.yaml", &text)], &words) {
+        let imported = match import_kubeadm(&[input_file("in.yaml", &text)], &words) {
             Ok(imported) => imported,
             Err(refused) => {
                 let problems: Vec<_> = refused.problems.iter().map(ToString::to_string).collect();
@@ -277,15 +281,15 @@ words("# words: endpoint=api.example hostname=cp1")
             }
         };
         prop_assert!(read(imported.config.as_bytes()).is_ok());
-        let lost = lost(&documents, &imported);
+        let lost = lost_paths(&documents, &imported);
         prop_assert!(lost.is_empty(), "values neither imported nor reported: {lost:#?}\n{text}\n{}", imported.config);
     }
 }
 
 static CORPUS: LazyLock<Vec<Vec<u8>>> = LazyLock::new(|| {
-    let all = documents("accepted")
+    let all = corpus_files("accepted")
         .into_iter()
-        .chain(documents("refused"));
+        .chain(corpus_files("refused"));
     all.map(|path| std::fs::read(path).unwrap()).collect()
 });
 
@@ -326,7 +330,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(250))]
 
     #[test]
-    fn damaged_documents_are_imported_or_refused(
+    fn corrupted_kubeadm_input_gives_a_valid_config_or_errors(
         which in any::<usize>(),
         damage in prop::collection::vec((any::<u8>(), any::<usize>(), any::<u8>()), 1..5),
     ) {
@@ -334,15 +338,15 @@ proptest! {
         for (kind, at, with) in damage {
             bytes = damaged(&bytes, kind, at, with);
         }
-        match kubeadm(&[source("in.yaml", &bytes)], &words("# words: hostname=cp1 endpoint=a.example")) {
+        match import_kubeadm(&[input_file("in.yaml", &bytes)], &parse_options("# words: hostname=cp1 endpoint=a.example")) {
             Ok(imported) => prop_assert!(read(imported.config.as_bytes()).is_ok()),
             Err(refused) => prop_assert!(!refused.problems.is_empty()),
         }
     }
 
     #[test]
-    fn any_text_is_imported_or_refused(text in "(apiVersion: kubeadm.k8s.io/v1beta4\nkind: ClusterConfiguration\n)?\\PC{0,200}") {
-        let outcome = kubeadm(&[source("in.yaml", &text)], &words(""));
+    fn random_text_is_rejected_without_a_panic(text in "(apiVersion: kubeadm.k8s.io/v1beta4\nkind: ClusterConfiguration\n)?\\PC{0,200}") {
+        let outcome = import_kubeadm(&[input_file("in.yaml", &text)], &parse_options(""));
         prop_assert!(outcome.is_err(), "the import must fail, because the input has no hostname");
     }
 }

@@ -6,12 +6,12 @@ mod support;
 
 use machine_config::generate;
 use machine_config::{read, read_secrets};
-use machine_import::{Credentials, talos};
-use support::{lines, source, words};
+use machine_import::{ImportedCredentials, import_talos};
+use support::{format_findings, input_file, parse_options};
 
 /// Returns a control plane config in the multi-document format of newer Talos releases, followed by
 /// `documents`.
-fn with(documents: &str) -> String {
+fn control_plane_with(documents: &str) -> String {
     format!(
         "version: v1alpha1\nmachine: {{type: controlplane}}\n\
          cluster: {{clusterName: a, controlPlane: {{endpoint: \"https://192.0.2.11:6443\"}}}}\n{}{documents}",
@@ -23,53 +23,62 @@ fn document(kind: &str, fields: &str) -> String {
     format!("---\napiVersion: v1alpha1\nkind: {kind}\n{fields}\n")
 }
 
-type Made = Result<(String, String, Credentials), String>;
+type ImportResult = Result<(String, String, ImportedCredentials), String>;
 
 /// Returns the config, the report and the credentials for the secrets, or the errors if the import
 /// fails.
-fn import(files: &[&str]) -> Made {
+fn import(files: &[&str]) -> ImportResult {
     let names = ["a.yaml", "b.yaml", "c.yaml"];
     let sources: Vec<_> = names
         .iter()
         .zip(files)
-        .map(|(name, text)| source(name, text))
+        .map(|(name, text)| input_file(name, text))
         .collect();
-    let made = talos(&sources, &words("")).map_err(|refused| lines(&refused.problems))?;
-    read(made.config.as_bytes()).unwrap();
-    let told = lines(made.left.iter().chain(&made.notes));
-    Ok((made.config, told, made.credentials))
+    let imported = import_talos(&sources, &parse_options(""))
+        .map_err(|error| format_findings(&error.problems))?;
+    read(imported.config.as_bytes()).unwrap();
+    let report = format_findings(imported.skipped.iter().chain(&imported.notes));
+    Ok((imported.config, report, imported.credentials))
 }
 
 #[track_caller]
-fn becomes(files: &[&str], has: &[&str], lacks: &[&str], says: &[&str]) {
-    let (config, told, _) = import(files).unwrap();
+fn assert_imports(files: &[&str], has: &[&str], lacks: &[&str], reported: &[&str]) {
+    let (config, report, _) = import(files).unwrap();
     for part in has {
-        assert!(config.contains(part), "the config lacks {part:?}\n{config}\n{told}");
+        assert!(
+            config.contains(part),
+            "the config lacks {part:?}\n{config}\n{report}"
+        );
     }
     for part in lacks {
-        assert!(!config.contains(part), "the config must not contain {part:?}\n{config}\n{told}");
+        assert!(
+            !config.contains(part),
+            "the config must not contain {part:?}\n{config}\n{report}"
+        );
     }
-    for part in says {
-        assert!(told.contains(part), "the report lacks {part:?}\n{told}");
+    for part in reported {
+        assert!(report.contains(part), "the report lacks {part:?}\n{report}");
     }
 }
 
 #[track_caller]
-fn refused(files: &[&str], says: &[&str]) {
-    let told = import(files).unwrap_err();
-    for part in says {
-        assert!(told.contains(part), "the errors lack {part:?}\n{told}");
+fn assert_rejected(files: &[&str], reported: &[&str]) {
+    let report = import(files).unwrap_err();
+    for part in reported {
+        assert!(report.contains(part), "the errors lack {part:?}\n{report}");
     }
 }
 
-const FIXED: &str =
+const STATIC_LINK: &str =
     "name: ring0\naddresses: [{address: 192.0.2.11/24}]\nroutes: [{gateway: 192.0.2.1}]";
 
 #[test]
-fn a_card_that_two_conditions_choose_is_not_every_card_of_one() {
+fn nic_selector_with_two_conditions_is_never_widened_to_match_more_nics() {
     let chosen = |name: &str, condition: &str| {
         let alias = format!("name: {name}\nselector: {{match: '{condition}'}}");
-        with(&(document("LinkAliasConfig", &alias) + &document("LinkConfig", FIXED)))
+        control_plane_with(
+            &(document("LinkAliasConfig", &alias) + &document("LinkConfig", STATIC_LINK)),
+        )
     };
     let prefix = r#"mac(link.permanent_addr).startsWith("58:47:ca:")"#;
     let both = format!(r#"link.driver == "igc" && {prefix}"#);
@@ -78,19 +87,19 @@ fn a_card_that_two_conditions_choose_is_not_every_card_of_one() {
         r#"link.driver == "igc" && link.bus_path == "0000:02:00.0""#,
         r#"link.driver == "igc" || link.driver == "e1000""#,
     ] {
-        refused(
+        assert_rejected(
             &[&chosen("ring0", condition)],
             &["whose selector expression is not supported"],
         );
     }
     let whole = r#"link.driver == "igc" && mac(link.permanent_addr) == "58:47:ca:00:00:01""#;
-    becomes(
+    assert_imports(
         &[&chosen("ring0", whole)],
         &["hardwareAddress: \"58:47:ca:00:00:01\""],
         &["igc"],
         &["the condition link.driver is ignored"],
     );
-    becomes(
+    assert_imports(
         &[&chosen("ring0", r#"link.driver == "igc""#)],
         &["driver: igc"],
         &[],
@@ -98,7 +107,7 @@ fn a_card_that_two_conditions_choose_is_not_every_card_of_one() {
     );
     // With a numbered alias, `ring0` is not a NIC's name: it means the first matching NIC in MAC
     // address order.
-    refused(
+    assert_rejected(
         &[&chosen("ring%d", r#"link.driver == "igc""#)],
         &["uses the numbered alias ring%d"],
     );
@@ -107,7 +116,7 @@ fn a_card_that_two_conditions_choose_is_not_every_card_of_one() {
         let interface = format!(
             "{{deviceSelector: {{{selector}}}, addresses: [192.0.2.11/24], routes: [{{gateway: 192.0.2.1}}]}}"
         );
-        with("").replace(
+        control_plane_with("").replace(
             "{type: controlplane}",
             &format!("{{type: controlplane, network: {{interfaces: [{interface}]}}}}"),
         )
@@ -117,22 +126,23 @@ fn a_card_that_two_conditions_choose_is_not_every_card_of_one() {
         "driver: igc, hardwareAddr: \"58:47:ca:*\"",
         "pciID: \"8086:15F3\"",
     ] {
-        refused(
+        assert_rejected(
             &[&selected(selector)],
             &["this NIC selector is not supported"],
         );
     }
     for selector in ["physical: true", "busPath: \"0*\""] {
-        becomes(&[&selected(selector)], &["name: \"e*\""], &[], &[]);
+        assert_imports(&[&selected(selector)], &["name: \"e*\""], &[], &[]);
     }
 }
 
 #[test]
-fn a_card_between_neighbours_costs_no_machine_its_config() {
+fn point_to_point_link_with_an_unsupported_selector_is_skipped() {
     let alias = "name: ring0\nselector: {match: 'link.driver == \"thunderbolt-net\" && link.bus_path == \"1-1.0\"'}";
     let link = "name: ring0\naddresses: [{address: 169.254.255.21/32}]\nroutes: [{destination: 169.254.255.22/32, metric: 2048}]";
-    let text = with(&(document("LinkAliasConfig", alias) + &document("LinkConfig", link)));
-    becomes(
+    let text =
+        control_plane_with(&(document("LinkAliasConfig", alias) + &document("LinkConfig", link)));
+    assert_imports(
         &[&text],
         &[],
         &["169.254", "thunderbolt"],
@@ -141,17 +151,22 @@ fn a_card_between_neighbours_costs_no_machine_its_config() {
 }
 
 #[test]
-fn the_loopback_interface_is_nobodys_to_write() {
+fn loopback_interface_config_is_dropped_and_reported() {
     let link = "name: lo\naddresses: [{address: 169.254.116.108/32}]";
-    let text = with(&document("LinkConfig", link));
-    becomes(&[&text], &[], &["169.254"], &["the loopback interface lo cannot be configured"]);
+    let text = control_plane_with(&document("LinkConfig", link));
+    assert_imports(
+        &[&text],
+        &[],
+        &["169.254"],
+        &["the loopback interface lo cannot be configured"],
+    );
 }
 
 #[test]
-fn what_a_patch_deletes_is_not_made() {
+fn settings_deleted_by_a_patch_are_not_imported() {
     let flannel = document("KubeFlannelCNIConfig", "$patch: delete");
-    becomes(
-        &[&with(&flannel)],
+    assert_imports(
+        &[&control_plane_with(&flannel)],
         &["networkAddon:\n    type: none"],
         &["$patch"],
         &[],
@@ -159,8 +174,8 @@ fn what_a_patch_deletes_is_not_made() {
     let key = "node-role.kubernetes.io/control-plane";
     let taint = format!("taints: {{{key}: {{$patch: delete}}}}");
     let taint = document("KubeNodeConfig", &taint);
-    becomes(
-        &[&with(&taint)],
+    assert_imports(
+        &[&control_plane_with(&taint)],
         &["allowSchedulingOnControlPlanes: true"],
         &["taints"],
         &[],
@@ -169,16 +184,16 @@ fn what_a_patch_deletes_is_not_made() {
         "KubeAdmissionControlConfig",
         "name: PodSecurity\n$patch: delete",
     );
-    becomes(
-        &[&with(&security)],
+    assert_imports(
+        &[&control_plane_with(&security)],
         &[],
         &["PodSecurity", "admission"],
         &["deletes KubeAdmissionControlConfig"],
     );
     let label =
         "labels: {node.kubernetes.io/exclude-from-external-load-balancers: {$patch: delete}}";
-    becomes(
-        &[&with(&document("KubeNodeConfig", label))],
+    assert_imports(
+        &[&control_plane_with(&document("KubeNodeConfig", label))],
         &[],
         &["allowScheduling", "exclude-from"],
         &["control planes always have this label"],
@@ -190,16 +205,16 @@ fn what_a_patch_deletes_is_not_made() {
         "name: PodSecurity\nconfiguration: {apiVersion: pod-security.admission.config.k8s.io/v1, kind: PodSecurityConfiguration}",
     );
     for files in [
-        vec![with(&(there.clone() + &security))],
-        vec![with(&there), security.clone()],
+        vec![control_plane_with(&(there.clone() + &security))],
+        vec![control_plane_with(&there), security.clone()],
     ] {
         let files: Vec<_> = files.iter().map(String::as_str).collect();
-        becomes(&files, &[], &["PodSecurity"], &[]);
+        assert_imports(&files, &[], &["PodSecurity"], &[]);
     }
-    becomes(&[&with(&there)], &["PodSecurity"], &[], &[]);
+    assert_imports(&[&control_plane_with(&there)], &["PodSecurity"], &[], &[]);
     let odd = document("KubeNodeConfig", "labels: {$patch: remove}");
-    refused(
-        &[&with(&odd)],
+    assert_rejected(
+        &[&control_plane_with(&odd)],
         &["unknown $patch directive", "use delete to remove the value"],
     );
 }
@@ -224,7 +239,7 @@ cluster:
 ";
 
 #[test]
-fn a_patch_beside_a_config_is_merged_as_talosctl_does() {
+fn patch_file_is_merged_into_the_config_like_talosctl_does() {
     let patch = "machine:
   install: {diskSelector: {serial: S64GNX0T123456}}
   certSANs: [two.example, one.example]
@@ -251,38 +266,38 @@ cluster:
         "profiling",
     ];
     let lacks = ["swappiness", "eth1", "10.244.0.0", "cp1"];
-    becomes(&[CONFIG, patch], &has, &lacks, &[]);
+    assert_imports(&[CONFIG, patch], &has, &lacks, &[]);
     // The order of the files does not matter.
-    becomes(&[patch, CONFIG], &has, &lacks, &[]);
+    assert_imports(&[patch, CONFIG], &has, &lacks, &[]);
     // An error points to the file and line that contain the invalid value.
     let wrong = "machine:\n  network:\n    nameservers: [nowhere]\n";
-    refused(
+    assert_rejected(
         &[CONFIG, wrong],
         &["b.yaml:3:", "machine.network.nameservers"],
     );
     let unknown = "machine:\n  frobnicate: 1\n";
-    becomes(
+    assert_imports(
         &[CONFIG, unknown],
         &[],
         &[],
         &["b.yaml:2:3 machine.frobnicate"],
     );
-    refused(&[CONFIG, CONFIG], &["import one machine at a time"]);
+    assert_rejected(&[CONFIG, CONFIG], &["import one machine at a time"]);
     let listed = "- {op: replace, path: /machine/network/hostname, value: cp2}\n";
-    refused(
+    assert_rejected(
         &[CONFIG, listed],
         &["b.yaml:1:1", "JSON patch", "talosctl machineconfig patch"],
     );
-    refused(
+    assert_rejected(
         &["machine: {type: worker}\n", "$patch: delete\nmachine: {}\n"],
         &[],
     );
 }
 
 #[test]
-fn a_patch_may_put_itself_in_the_place_of_what_was_there() {
+fn patch_replace_directive_overwrites_mappings_and_lists() {
     let patch = "machine:\n  sysctls: {$patch: replace, vm.max_map_count: \"262144\"}\n  certSANs: [{$patch: replace}, two.example]\n";
-    becomes(
+    assert_imports(
         &[CONFIG, patch],
         &["vm.max_map_count", "two.example"],
         &["somaxconn", "one.example", "$patch"],
@@ -291,10 +306,10 @@ fn a_patch_may_put_itself_in_the_place_of_what_was_there() {
 }
 
 #[test]
-fn bonds_gateways_and_rules_have_their_fields() {
+fn imports_bonds_on_link_gateways_routing_rules_and_vlans() {
     let bond = "name: bond0\nlinks: [eth0, eth1]\nbondMode: 802.3ad\naddresses: [{address: 192.0.2.11/24}]\nroutes: [{gateway: 192.0.2.1}]";
-    becomes(
-        &[&with(&document("BondConfig", bond))],
+    assert_imports(
+        &[&control_plane_with(&document("BondConfig", bond))],
         &["name: eth0", "name: eth1", "802.3ad"],
         &[],
         &[],
@@ -302,15 +317,15 @@ fn bonds_gateways_and_rules_have_their_fields() {
 
     let alone =
         "name: eth0\naddresses: [{address: 192.0.2.11/32}]\nroutes: [{gateway: 198.51.100.1}]";
-    becomes(
-        &[&with(&document("LinkConfig", alone))],
+    assert_imports(
+        &[&control_plane_with(&document("LinkConfig", alone))],
         &["onLink: true"],
         &[],
         &[],
     );
     let by_route = "name: eth0\naddresses: [{address: 192.0.2.11/32}]\nroutes: [{destination: 198.51.100.1/32}, {gateway: 198.51.100.1}]";
-    becomes(
-        &[&with(&document("LinkConfig", by_route))],
+    assert_imports(
+        &[&control_plane_with(&document("LinkConfig", by_route))],
         &["198.51.100.1/32"],
         &["onLink"],
         &[],
@@ -318,13 +333,13 @@ fn bonds_gateways_and_rules_have_their_fields() {
 
     let second = "name: eth1\naddresses: [{address: 198.51.100.23/24}]\nroutes: [{gateway: 198.51.100.1, table: \"100\"}]";
     let rule = |fields: &str| document("RoutingRuleConfig", &format!("name: \"1000\"\n{fields}"));
-    let links =
-        document("LinkConfig", &FIXED.replace("ring0", "eth0")) + &document("LinkConfig", second);
-    let text = with(&(links.clone() + &rule("src: 198.51.100.0/24\ntable: \"100\"")));
-    let (config, told, _) = import(&[&text]).unwrap();
+    let links = document("LinkConfig", &STATIC_LINK.replace("ring0", "eth0"))
+        + &document("LinkConfig", second);
+    let text = control_plane_with(&(links.clone() + &rule("src: 198.51.100.0/24\ntable: \"100\"")));
+    let (config, report, _) = import(&[&text]).unwrap();
     let config = read(config.as_bytes()).unwrap().config;
     let interfaces = &config.network().interfaces;
-    assert!(interfaces[0].rules.is_empty(), "{told}");
+    assert!(interfaces[0].rules.is_empty(), "{report}");
     let rule_made = &interfaces[1].rules[0];
     assert_eq!((rule_made.table, rule_made.priority), (100, Some(1000)));
     for other in [
@@ -332,8 +347,8 @@ fn bonds_gateways_and_rules_have_their_fields() {
         "iifName: eth0\nsrc: 198.51.100.0/24\ntable: \"100\"",
         "table: \"100\"",
     ] {
-        becomes(
-            &[&with(&(links.clone() + &rule(other)))],
+        assert_imports(
+            &[&control_plane_with(&(links.clone() + &rule(other)))],
             &[],
             &["routingRules"],
             &["RoutingRuleConfig.name: "],
@@ -342,37 +357,41 @@ fn bonds_gateways_and_rules_have_their_fields() {
 
     // A VLAN without an address, as used for a secondary pod network, is imported too.
     let vlan = "name: eth0.68\nvlanID: 68\nparent: eth0";
-    let text = with(
-        &(document("LinkConfig", &FIXED.replace("ring0", "eth0")) + &document("VLANConfig", vlan)),
+    let text = control_plane_with(
+        &(document("LinkConfig", &STATIC_LINK.replace("ring0", "eth0"))
+            + &document("VLANConfig", vlan)),
     );
-    becomes(&[&text], &["id: 68"], &[], &[]);
+    assert_imports(&[&text], &["id: 68"], &[], &[]);
 }
 
 #[test]
-fn passwords_go_into_the_secrets_and_not_into_the_config() {
+fn proxy_and_registry_passwords_go_into_the_secrets_not_the_config() {
     let environment = "variables: {https_proxy: 'http://nodes:S3cret%25@proxy.example:8080/', no_proxy: 10.0.0.0/8}";
     let mirror =
         "name: docker.io\nendpoints: [{url: https://harbor.example/v2/hub, overridePath: true}]";
     let auth = "name: harbor.example\nusername: robot\npassword: hidden1";
-    let text = with(
+    let text = control_plane_with(
         &(document("EnvironmentConfig", environment)
             + &document("RegistryMirrorConfig", mirror)
             + &document("RegistryAuthConfig", auth)),
     );
-    let (config, told, credentials) = import(&[&text]).unwrap();
+    let (config, report, credentials) = import(&[&text]).unwrap();
     assert!(
         config.contains("https: \"http://proxy.example:8080/\""),
         "{config}"
     );
     for secret in ["S3cret", "hidden1"] {
         assert!(
-            !config.contains(secret) && !told.contains(secret),
-            "{config}\n{told}"
+            !config.contains(secret) && !report.contains(secret),
+            "{config}\n{report}"
         );
     }
-    assert!(told.contains("under proxy in the ClusterSecrets"), "{told}");
+    assert!(
+        report.contains("under proxy in the ClusterSecrets"),
+        "{report}"
+    );
 
-    let new = generate::secrets(std::time::SystemTime::now()).unwrap();
+    let new = generate::new_secrets(std::time::SystemTime::now()).unwrap();
     let mut secrets = read_secrets(new.expose().as_bytes()).unwrap();
     assert_eq!(credentials.add_to(&mut secrets), ["proxy", "registries"]);
     let text = generate::write_secrets(&secrets);
@@ -394,12 +413,12 @@ fn passwords_go_into_the_secrets_and_not_into_the_config() {
 }
 
 #[test]
-fn a_kubelets_certificate_is_signed_by_the_cluster_where_that_was_asked() {
-    let text = with("").replace(
+fn kubelet_rotate_server_certificates_becomes_server_tls_bootstrap() {
+    let text = control_plane_with("").replace(
         "{type: controlplane}",
         "{type: controlplane, kubelet: {extraArgs: {rotate-server-certificates: true}}}",
     );
-    becomes(
+    assert_imports(
         &[&text],
         &["serverTLSBootstrap: true"],
         &["rotate-server"],
@@ -408,30 +427,30 @@ fn a_kubelets_certificate_is_signed_by_the_cluster_where_that_was_asked() {
 }
 
 #[test]
-fn a_config_is_read_as_a_machine_that_runs_has_it() {
-    let inside = with("").replace('\n', "\n    ");
+fn imports_the_machine_config_resource_of_a_running_talos_node() {
+    let inside = control_plane_with("").replace('\n', "\n    ");
     let printed = format!(
         "node: 192.0.2.11\nmetadata:\n    type: MachineConfigs.config.talos.dev\n    id: v1alpha1\nspec: |\n    {inside}"
     );
-    becomes(&[&printed], &["hostname: cp1"], &[], &[]);
+    assert_imports(&[&printed], &["hostname: cp1"], &[], &[]);
     let wrong = printed.replace("hostname: cp1", "hostname: c_p");
-    refused(&[&wrong], &["a.yaml:12:"]);
+    assert_rejected(&[&wrong], &["a.yaml:12:"]);
 }
 
 #[test]
-fn cards_that_no_interface_names_ask_dhcp_as_before() {
+fn unlisted_nics_use_dhcp_if_no_interface_has_a_default_route() {
     let interfaces = |more: &str| {
         let storage = "{interface: eth1, addresses: [10.9.0.11/24]}";
         let all = format!("{{type: controlplane, network: {{interfaces: [{storage}{more}]}}}}");
-        with("").replace("{type: controlplane}", &all)
+        control_plane_with("").replace("{type: controlplane}", &all)
     };
-    becomes(
+    assert_imports(
         &[&interfaces("")],
         &["name: \"e*\"", "dhcp: true"],
         &[],
         &["use DHCP, as in Talos"],
     );
-    becomes(
+    assert_imports(
         &[&interfaces(", {interface: eth0, dhcp: true}")],
         &["eth0"],
         &["e*"],
@@ -440,7 +459,7 @@ fn cards_that_no_interface_names_ask_dhcp_as_before() {
 }
 
 #[test]
-fn files_of_other_tools_are_named_for_what_they_are() {
+fn error_identifies_templates_scripts_and_files_of_other_tools() {
     for (text, what) in [
         (
             "clusterName: a\ntalosVersion: v1.12.1\nnodes: []\ncluster: {}\n",
@@ -464,69 +483,75 @@ fn files_of_other_tools_are_named_for_what_they_are() {
             "is encrypted with SOPS",
         ),
     ] {
-        refused(&[text], &[what]);
+        assert_rejected(&[text], &[what]);
     }
 }
 
 #[test]
-fn mirror_path_is_used_as_written() {
+fn registry_mirror_override_path_is_preserved() {
     let mirror = |more: &str| {
         let endpoint = "{url: 'https://cache.example.com/dockerhub', overridePath: true}";
         let fields = format!("name: docker.io\nendpoints: [{endpoint}{more}]");
-        with(&document("RegistryMirrorConfig", &fields))
+        control_plane_with(&document("RegistryMirrorConfig", &fields))
     };
-    becomes(&[&mirror("")], &["overridePath: true"], &[], &[]);
+    assert_imports(&[&mirror("")], &["overridePath: true"], &[], &[]);
     let mixed = mirror(", {url: 'https://other.example.com'}");
-    becomes(&[&mixed], &[], &["overridePath"], &["gets /v2 appended"]);
+    assert_imports(&[&mixed], &[], &["overridePath"], &["gets /v2 appended"]);
 }
 
 #[test]
 fn control_plane_without_a_taint_accepts_pods() {
     let labels = "labels: {node-role.kubernetes.io/control-plane: ''}";
     let allowed = ["allowSchedulingOnControlPlanes: true"];
-    let untainted = with(&document("KubeNodeConfig", labels));
-    becomes(
+    let untainted = control_plane_with(&document("KubeNodeConfig", labels));
+    assert_imports(
         &[&untainted],
         &allowed,
         &[],
         &["exclude-from-external-load-balancers"],
     );
     let tainted = untainted + "taints: {node-role.kubernetes.io/control-plane: NoSchedule}\n";
-    becomes(&[&tainted], &[], &allowed, &[]);
+    assert_imports(&[&tainted], &[], &allowed, &[]);
 }
 
 #[test]
-fn patch_version_is_not_pinned() {
+fn imported_kubernetes_version_omits_the_patch_number() {
     let minor = ["kubernetesVersion: v1.37\n"];
-    let pinned = with(&document(
+    let pinned = control_plane_with(&document(
         "KubeletConfig",
         "image: ghcr.io/siderolabs/kubelet:v1.37.2",
     ));
-    becomes(&[&pinned], &minor, &[], &["is imported as v1.37"]);
-    becomes(&[&with("")], &minor, &[], &[]);
+    assert_imports(&[&pinned], &minor, &[], &["is imported as v1.37"]);
+    assert_imports(&[&control_plane_with("")], &minor, &[], &[]);
 }
 
 #[test]
-fn unusable_nic_selector_is_located() {
+fn unsupported_nic_selector_error_names_its_file_and_line() {
     let condition = r#"link.driver == "igc" && mac(link.permanent_addr).startsWith("52:54:")"#;
     let alias = document(
         "LinkAliasConfig",
         &format!("name: ring0\nselector: {{match: '{condition}'}}"),
     );
-    refused(
-        &[&with(&document("LinkConfig", FIXED)), &alias],
+    assert_rejected(
+        &[
+            &control_plane_with(&document("LinkConfig", STATIC_LINK)),
+            &alias,
+        ],
         &["the selector is at b.yaml:5", "link.driver == alone"],
     );
 }
 
 #[test]
-fn gpu_worker_keeps_its_taint_and_is_told_what_is_missing() {
+fn gpu_node_import_keeps_its_taint_and_reports_missing_kernel_modules() {
     let patch = "machine:\n  kernel: {modules: [{name: nvidia_uvm}, {name: nvme_tcp}]}\n  kubelet:\n    extraConfig:\n      \
                  registerWithTaints: [{key: example.com/gpu, value: 'true', effect: NoSchedule}]\n";
     let volume =
         "name: longhorn\nprovisioning: {diskSelector: {match: system_disk}, minSize: 200GiB}";
-    becomes(
-        &[&with(&document("UserVolumeConfig", volume)), patch],
+    assert_imports(
+        &[
+            &control_plane_with(&document("UserVolumeConfig", volume)),
+            patch,
+        ],
         &["taints:", "example.com/gpu", "nvme_tcp"],
         &["nvidia", "registerWithTaints"],
         &[

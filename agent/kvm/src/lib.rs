@@ -16,48 +16,53 @@ use std::time::Duration;
 
 /// How long to wait for a test boot under KVM. With working KVM, a kernel without a disk exits
 /// within a second or two.
-pub const PATIENCE: Duration = Duration::from_secs(20);
+pub const KVM_PROBE_TIMEOUT: Duration = Duration::from_secs(20);
 
-const DEVICE: &str = "/dev/kvm";
+const KVM_DEVICE: &str = "/dev/kvm";
 
 /// A cache file larger than this is ignored. A valid file has a few short lines.
-const LONGEST: u64 = 4096;
+const MAX_CACHE_FILE_BYTES: u64 = 4096;
 
 /// Counts this process's cache writes, to give each a unique temporary file name.
-static WRITERS: AtomicU32 = AtomicU32::new(0);
+static WRITE_COUNTER: AtomicU32 = AtomicU32::new(0);
 
 /// The cache file which records that KVM does not work on this host with a given QEMU binary.
 #[derive(Debug)]
-pub struct Host {
+pub struct KvmProbeCache {
     path: PathBuf,
     /// The expected content of the cache file. It identifies the boot, the device, the QEMU binary
     /// and the user, so a change to any of them invalidates the cache.
-    tried: String,
+    fingerprint: String,
 }
 
-impl Host {
+impl KvmProbeCache {
     /// Returns the cache for the QEMU binary `program`, given by name or path. Returns `None` if
     /// the result cannot be cached on this host.
     #[must_use]
-    pub fn of(program: &str) -> Option<Self> {
+    pub fn for_program(program: &str) -> Option<Self> {
         let boot = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;
-        let program = found(program)?;
+        let program = find_in_path(program)?;
         // The device's ctime also changes when its permissions do.
-        let device = Path::new(DEVICE).metadata().ok()?;
-        Some(Self::at(&cache()?, boot.trim(), &device, &program))
+        let device = Path::new(KVM_DEVICE).metadata().ok()?;
+        Some(Self::in_directory(
+            &cache_dir()?,
+            boot.trim(),
+            &device,
+            &program,
+        ))
     }
 
-    fn at(cache: &Path, boot: &str, device: &Metadata, program: &Path) -> Self {
+    fn in_directory(cache: &Path, boot: &str, device: &Metadata, program: &Path) -> Self {
         let user = Path::new("/proc/self")
             .metadata()
             .map_or(0, |own| own.uid());
-        let of_program = program.metadata().map(|file| (file.len(), file.mtime()));
-        let (length, changed) = of_program.unwrap_or_default();
+        let program_stat = program.metadata().map(|file| (file.len(), file.mtime()));
+        let (length, changed) = program_stat.unwrap_or_default();
         let name = program.display().to_string().replace('/', "-");
         Self {
             path: cache.join(format!("no-kvm{name}")),
-            tried: format!(
-                "{DEVICE} runs no machines\nboot {boot}\ndevice {} {}.{}\nprogram {} {length} {changed}\nuser {user}\n",
+            fingerprint: format!(
+                "{KVM_DEVICE} runs no machines\nboot {boot}\ndevice {} {}.{}\nprogram {} {length} {changed}\nuser {user}\n",
                 device.rdev(),
                 device.ctime(),
                 device.ctime_nsec(),
@@ -68,20 +73,21 @@ impl Host {
 
     /// Whether an earlier test boot has shown that KVM cannot run virtual machines here.
     #[must_use]
-    pub fn runs_none(&self) -> bool {
+    pub fn is_known_broken(&self) -> bool {
         let own = Path::new("/proc/self").metadata().map(|own| own.uid()).ok();
         let file = self.path.symlink_metadata().ok();
-        let ours = file
-            .is_some_and(|file| file.is_file() && file.len() <= LONGEST && Some(file.uid()) == own);
-        ours && std::fs::read(&self.path).is_ok_and(|text| text == self.tried.as_bytes())
+        let ours = file.is_some_and(|file| {
+            file.is_file() && file.len() <= MAX_CACHE_FILE_BYTES && Some(file.uid()) == own
+        });
+        ours && std::fs::read(&self.path).is_ok_and(|text| text == self.fingerprint.as_bytes())
     }
 
     /// Records that the KVM test boot failed. `emulated` is how long the same kernel took to boot
     /// under emulation. KVM is at least five times faster, so a fast emulated boot rules out host
     /// load as the cause; otherwise nothing is recorded. If the write fails, the next run tests
     /// again.
-    pub fn remember(&self, emulated: Duration) {
-        if emulated < PATIENCE * 5 {
+    pub fn record_failure(&self, emulated: Duration) {
+        if emulated < KVM_PROBE_TIMEOUT * 5 {
             let _ = self.write();
         }
     }
@@ -91,17 +97,17 @@ impl Host {
         std::fs::create_dir_all(folder)?;
         // Write atomically, so that readers never see a partial file. Concurrent writers write the
         // same content.
-        let writer = WRITERS.fetch_add(1, Ordering::Relaxed);
+        let writer = WRITE_COUNTER.fetch_add(1, Ordering::Relaxed);
         let mut new = self.path.clone().into_os_string();
         new.push(format!(".{}.{writer}", std::process::id()));
         let mut file = std::fs::File::create(&new)?;
-        file.write_all(self.tried.as_bytes())?;
+        file.write_all(self.fingerprint.as_bytes())?;
         std::fs::rename(&new, &self.path)
     }
 }
 
 /// Returns the user's machined cache directory, which the image build scripts also use.
-fn cache() -> Option<PathBuf> {
+fn cache_dir() -> Option<PathBuf> {
     let folder = |name: &str| {
         std::env::var_os(name)
             .map(PathBuf::from)
@@ -112,7 +118,7 @@ fn cache() -> Option<PathBuf> {
 }
 
 /// Resolves a program name through `PATH` to a canonical file path.
-fn found(program: &str) -> Option<PathBuf> {
+fn find_in_path(program: &str) -> Option<PathBuf> {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let folders = std::env::split_paths(&path);
     // `join` leaves an absolute path unchanged.
@@ -121,46 +127,50 @@ fn found(program: &str) -> Option<PathBuf> {
 }
 
 #[cfg(test)]
-#[allow(clippy::disallowed_methods, reason = "test files need no atomic writes")]
+#[allow(
+    clippy::disallowed_methods,
+    reason = "test files need no atomic writes"
+)]
 mod tests {
     use std::os::unix::fs::symlink;
 
     use super::*;
 
-    const SOON: Duration = Duration::from_secs(9);
+    const FAST_EMULATED_BOOT: Duration = Duration::from_secs(9);
 
-    fn host(cache: &Path, boot: &str) -> Host {
+    fn host(cache: &Path, boot: &str) -> KvmProbeCache {
         // Any device will do.
         let device = Path::new("/dev/null").metadata().unwrap();
-        Host::at(cache, boot, &device, &cache.join("qemu"))
+        KvmProbeCache::in_directory(cache, boot, &device, &cache.join("qemu"))
     }
 
     #[test]
-    fn the_answer_is_good_for_this_boot_program_and_device() {
+    fn cached_kvm_failure_applies_only_to_the_same_boot_qemu_and_device() {
         let folder = tempfile::tempdir().unwrap();
         let cache = folder.path();
         std::fs::write(cache.join("qemu"), "one").unwrap();
-        assert!(!host(cache, "b1").runs_none());
+        assert!(!host(cache, "b1").is_known_broken());
         // A slow emulated boot means that the host was busy, so nothing is cached.
-        host(cache, "b1").remember(Duration::from_secs(150));
-        assert!(!host(cache, "b1").runs_none());
-        host(cache, "b1").remember(SOON);
-        assert!(host(cache, "b1").runs_none());
-        assert!(!host(cache, "b2").runs_none(), "another boot");
+        host(cache, "b1").record_failure(Duration::from_secs(150));
+        assert!(!host(cache, "b1").is_known_broken());
+        host(cache, "b1").record_failure(FAST_EMULATED_BOOT);
+        assert!(host(cache, "b1").is_known_broken());
+        assert!(!host(cache, "b2").is_known_broken(), "another boot");
         let other = Path::new("/dev/zero").metadata().unwrap();
         assert!(
-            !Host::at(cache, "b1", &other, &cache.join("qemu")).runs_none(),
+            !KvmProbeCache::in_directory(cache, "b1", &other, &cache.join("qemu"))
+                .is_known_broken(),
             "another device"
         );
         std::fs::write(cache.join("qemu"), "another").unwrap();
-        assert!(!host(cache, "b1").runs_none(), "another QEMU binary");
+        assert!(!host(cache, "b1").is_known_broken(), "another QEMU binary");
     }
 
     #[test]
-    fn a_damaged_or_foreign_file_is_not_believed() {
+    fn corrupt_or_symlinked_cache_file_is_ignored() {
         let folder = tempfile::tempdir().unwrap();
         let host = host(folder.path(), "b1");
-        host.remember(SOON);
+        host.record_failure(FAST_EMULATED_BOOT);
         let whole = std::fs::read(&host.path).unwrap();
         for wrong in [
             &b""[..],
@@ -168,27 +178,27 @@ mod tests {
             &[whole.as_slice(), b"more"].concat(),
         ] {
             std::fs::write(&host.path, wrong).unwrap();
-            assert!(!host.runs_none());
+            assert!(!host.is_known_broken());
         }
         let elsewhere = folder.path().join("elsewhere");
         std::fs::write(&elsewhere, &whole).unwrap();
         std::fs::remove_file(&host.path).unwrap();
         symlink(&elsewhere, &host.path).unwrap();
-        assert!(!host.runs_none(), "a symlink must be ignored");
-        host.remember(SOON);
-        assert!(host.runs_none());
+        assert!(!host.is_known_broken(), "a symlink must be ignored");
+        host.record_failure(FAST_EMULATED_BOOT);
+        assert!(host.is_known_broken());
     }
 
     #[test]
-    fn several_at_once_leave_one_whole_answer() {
+    fn concurrent_writers_leave_one_complete_cache_file() {
         let folder = tempfile::tempdir().unwrap();
         let cache = folder.path();
         std::thread::scope(|threads| {
             for _ in 0..8 {
-                threads.spawn(|| host(cache, "b1").remember(SOON));
+                threads.spawn(|| host(cache, "b1").record_failure(FAST_EMULATED_BOOT));
             }
         });
-        assert!(host(cache, "b1").runs_none());
+        assert!(host(cache, "b1").is_known_broken());
         assert_eq!(cache.read_dir().unwrap().count(), 1);
     }
 }

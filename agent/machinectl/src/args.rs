@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use clap::{Args, Parser, Subcommand, ValueEnum, ValueHint};
 
-use crate::time::{duration, lifetime, patience};
+use crate::time::{parse_duration, parse_lifetime, parse_timeout};
 
 mod apply;
 mod context;
@@ -24,21 +24,21 @@ mod support;
 mod token;
 mod upgrade;
 
-pub use apply::{ApplyArgs, Mode};
+pub use apply::{ApplyArgs, ApplyModeArg};
 pub use context::{AddContextArgs, ClientRole, ContextCommand};
 pub use etcd::{
-    AlarmsArgs, AlarmsVerb, BackupsArgs, BackupsCommand, EtcdCommand, RecoverArgs, SnapshotArgs,
+    AlarmsAction, AlarmsArgs, BackupsArgs, BackupsCommand, EtcdCommand, RecoverArgs, SnapshotArgs,
 };
 pub use generate::{
-    ConfigArgs as GenConfigArgs, EnrolmentArgs, GenerateCommand, PrometheusArgs, SchemaArgs,
-    SecretsArgs,
+    GenConfigArgs, GenEnrolmentArgs, GenPrometheusArgs, GenSchemaArgs, GenSecretsArgs,
+    GenerateCommand,
 };
-pub use import::{ImportCommand, KubeadmArgs, MachineRole, TalosArgs};
+pub use import::{ImportCommand, ImportKubeadmArgs, ImportTalosArgs, MachineRole};
 pub use install::{InstallArgs, MediaArgs};
 pub use logs::{EventsArgs, LogsArgs};
 pub use power::{DrainArgs, PowerArgs, RebootArgs, ShutdownArgs};
-pub use reset::{ResetArgs, Wiped};
-pub use rollout::{Follow, RolloutCommand, StartRolloutArgs};
+pub use reset::{ResetArgs, WipeTarget};
+pub use rollout::{RolloutCommand, RolloutWaitArgs, StartRolloutArgs};
 pub use rotate::{EncryptionKeyArgs, RotateCommand};
 pub use support::SupportArgs;
 pub use token::{CreateTokenArgs, TokenCommand, TokenUsage};
@@ -58,7 +58,7 @@ pub use upgrade::{RollbackArgs, UpgradeArgs};
 pub struct Cli {
     /// Options that apply to every command.
     #[command(flatten)]
-    pub common: Common,
+    pub common: GlobalArgs,
     /// The subcommand to run.
     #[command(subcommand)]
     pub command: Command,
@@ -66,7 +66,7 @@ pub struct Cli {
 
 /// Options that apply to every command.
 #[derive(Debug, Args)]
-pub struct Common {
+pub struct GlobalArgs {
     /// Use this context instead of the current one.
     #[arg(
         short,
@@ -81,13 +81,13 @@ pub struct Common {
     #[arg(short, long, global = true, value_name = "NODE", value_delimiter = ',')]
     pub node: Vec<String>,
     /// Timeout for each request to a machine.
-    #[arg(long, global = true, value_name = "DURATION", default_value = "30s", value_parser = patience)]
+    #[arg(long, global = true, value_name = "DURATION", default_value = "30s", value_parser = parse_timeout)]
     pub request_timeout: Duration,
 }
 
 /// Output format.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
-pub enum Format {
+pub enum OutputFormat {
     /// Human-readable text.
     #[default]
     Table,
@@ -99,7 +99,7 @@ pub enum Format {
 
 /// The `--output` option of commands that print results.
 #[derive(Clone, Copy, Debug, Args)]
-pub struct Output {
+pub struct OutputArgs {
     /// Output format.
     #[arg(
         short = 'o',
@@ -107,23 +107,23 @@ pub struct Output {
         value_name = "FORMAT",
         default_value = "table"
     )]
-    pub format: Format,
+    pub format: OutputFormat,
 }
 
 /// The `--wait` and `--timeout` options of commands that can wait for their result.
 #[derive(Clone, Copy, Debug, Args)]
-pub struct Wait {
+pub struct WaitArgs {
     /// Wait until the change has taken effect, and print progress to stderr.
     #[arg(long)]
     pub wait: bool,
     /// Maximum time to wait.
-    #[arg(long, value_name = "DURATION", default_value = "15m", value_parser = duration)]
+    #[arg(long, value_name = "DURATION", default_value = "15m", value_parser = parse_duration)]
     pub timeout: Duration,
 }
 
 /// The config files that a command reads.
 #[derive(Debug, Args)]
-pub struct Documents {
+pub struct ConfigFileArgs {
     /// Machine config files. Use `-` for stdin.
     #[arg(required_unless_present = "named", value_name = "FILE", value_hint = ValueHint::FilePath)]
     files: Vec<PathBuf>,
@@ -135,9 +135,9 @@ pub struct Documents {
     pub secrets: Option<PathBuf>,
 }
 
-impl Documents {
+impl ConfigFileArgs {
     /// Returns the config files from both the positional arguments and `--file`.
-    pub fn all(&self) -> Vec<PathBuf> {
+    pub fn all_files(&self) -> Vec<PathBuf> {
         [self.files.as_slice(), &self.named].concat()
     }
 }
@@ -158,10 +158,10 @@ pub enum Command {
     Validate {
         /// The config files to validate.
         #[command(flatten)]
-        documents: Documents,
+        documents: ConfigFileArgs,
         /// Output format.
         #[command(flatten)]
-        output: Output,
+        output: OutputArgs,
     },
     /// Render the files and Kubernetes objects for a config, without contacting a machine.
     Render(RenderArgs),
@@ -169,10 +169,10 @@ pub enum Command {
     Images {
         /// The config files whose images are listed.
         #[command(flatten)]
-        documents: Documents,
+        documents: ConfigFileArgs,
         /// Output format.
         #[command(flatten)]
-        output: Output,
+        output: OutputArgs,
     },
     /// Apply a config to a machine. The first config also enrols the machine.
     ApplyConfig(ApplyArgs),
@@ -195,16 +195,16 @@ pub enum Command {
     Bootstrap {
         /// Whether to wait until the node is Ready.
         #[command(flatten)]
-        wait: Wait,
+        wait: WaitArgs,
     },
     /// Show each machine's status, and any stage that has not settled.
     Status {
         /// Output format.
         #[command(flatten)]
-        output: Output,
+        output: OutputArgs,
         /// Whether to keep showing changes until the machine has settled and its node is Ready.
         #[command(flatten)]
-        wait: Wait,
+        wait: WaitArgs,
     },
     /// Show the actions that a machine's agent plans to take.
     Plan(PlanArgs),
@@ -229,7 +229,7 @@ pub enum Command {
     Health {
         /// Output format.
         #[command(flatten)]
-        output: Output,
+        output: OutputArgs,
     },
     /// Open a live dashboard of stages, conditions, events, logs and etcd.
     Dashboard,
@@ -290,7 +290,7 @@ pub enum Command {
     Version {
         /// Output format.
         #[command(flatten)]
-        output: Output,
+        output: OutputArgs,
     },
 }
 
@@ -299,7 +299,7 @@ pub enum Command {
 pub struct RenderArgs {
     /// The config files to render.
     #[command(flatten)]
-    pub documents: Documents,
+    pub documents: ConfigFileArgs,
     /// Write the files to this directory, with one subdirectory per machine, instead of printing them.
     #[arg(short, long = "output", value_name = "DIR", value_hint = ValueHint::DirPath)]
     pub output: Option<PathBuf>,
@@ -322,13 +322,13 @@ pub enum ConfigCommand {
         generation: u64,
         /// Output format. `table` prints only the config.
         #[command(flatten)]
-        output: Output,
+        output: OutputArgs,
     },
     /// List the config generations that a machine has stored.
     History {
         /// Output format.
         #[command(flatten)]
-        output: Output,
+        output: OutputArgs,
     },
     /// Apply an earlier config again, as a new generation.
     Rollback {
@@ -358,7 +358,7 @@ pub enum ConfigCommand {
 
 /// The part of the last reconcile pass that `plan` shows.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
-pub enum What {
+pub enum PlanView {
     /// The result and the actions of each stage.
     #[default]
     Plan,
@@ -373,10 +373,10 @@ pub enum What {
 pub struct PlanArgs {
     /// Part of the last reconcile pass to show.
     #[arg(long, value_name = "WHAT", default_value = "plan")]
-    pub what: What,
+    pub what: PlanView,
     /// Output format. `table` prints only the pending actions of a plan, and YAML for the other parts.
     #[command(flatten)]
-    pub output: Output,
+    pub output: OutputArgs,
 }
 
 /// Arguments of `machinectl services`.
@@ -388,7 +388,7 @@ pub struct ServicesArgs {
     pub command: Option<ServicesCommand>,
     /// Output format.
     #[command(flatten)]
-    pub output: Output,
+    pub output: OutputArgs,
 }
 
 /// Subcommands of `machinectl services`.
@@ -412,7 +412,7 @@ pub struct KubeconfigArgs {
     #[arg(long, value_name = "URL")]
     pub server: Option<String>,
     /// Validity of the client certificate. Defaults to one year.
-    #[arg(long, value_name = "DURATION", value_parser = lifetime)]
+    #[arg(long, value_name = "DURATION", value_parser = parse_lifetime)]
     pub lifetime: Option<Duration>,
     /// Overwrite another cluster's entries that have the same name.
     #[arg(long)]

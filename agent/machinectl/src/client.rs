@@ -27,15 +27,15 @@ use crate::context::Context;
 use crate::explain;
 use crate::failure::Failure;
 use crate::target::Target;
-use crate::tls::{self, Names};
-use crate::tls_error::{Noted, Notes};
+use crate::tls::{self, AcceptedNames};
+use crate::tls_error::{ConnectionDiagnostics, ErrorRecordingStream};
 
 /// The maximum size of a metrics response. etcd's metrics are a few hundred KiB.
-const LARGEST_TEXT: usize = 8 << 20;
+const MAX_METRICS_BYTES: usize = 8 << 20;
 
 /// The timeouts for connecting to a machine and for API calls.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Limits {
+pub struct ClientTimeouts {
     /// The timeout for the TCP connection and the TLS handshake together.
     pub connect: Duration,
     /// The timeout for one API call, or for the first message of a stream.
@@ -44,14 +44,14 @@ pub struct Limits {
 
 /// An open TLS connection to one machine's API.
 #[derive(Debug)]
-pub struct Link {
+pub struct ApiConnection {
     target: Target,
     channel: Channel,
     /// The parsed fields of the machine's server certificate.
     pub peer: Option<CertificateFacts>,
     exporter: [u8; 32],
-    notes: Arc<Notes>,
-    limits: Limits,
+    notes: Arc<ConnectionDiagnostics>,
+    timeouts: ClientTimeouts,
 }
 
 /// Connects with the context's client certificate, and verifies the machine's certificate against
@@ -59,23 +59,30 @@ pub struct Link {
 pub async fn connect(
     target: &Target,
     context: &Context,
-    names: Names,
-    limits: Limits,
-) -> Result<Link, Failure> {
-    explain::own_certificate(context)?;
-    open(target, tls::with_authority(context, names)?, limits).await
+    names: AcceptedNames,
+    timeouts: ClientTimeouts,
+) -> Result<ApiConnection, Failure> {
+    explain::check_client_certificate(context)?;
+    open(target, tls::mutual_tls_config(context, names)?, timeouts).await
 }
 
 /// Connects without verifying the machine's certificate, for enrolment by code. See the `enrol`
 /// module.
-pub async fn connect_unproven(target: &Target, limits: Limits) -> Result<Link, Failure> {
-    open(target, tls::with_code()?, limits).await
+pub async fn connect_unverified(
+    target: &Target,
+    timeouts: ClientTimeouts,
+) -> Result<ApiConnection, Failure> {
+    open(target, tls::unverified_tls_config()?, timeouts).await
 }
 
-async fn open(target: &Target, config: ClientConfig, limits: Limits) -> Result<Link, Failure> {
-    match tokio::time::timeout(limits.connect, handshake(target, config)).await {
-        Ok(stream) => wrap(target, stream?, limits).await,
-        Err(_) => Err(explain::no_answer(target, limits.connect)),
+async fn open(
+    target: &Target,
+    config: ClientConfig,
+    timeouts: ClientTimeouts,
+) -> Result<ApiConnection, Failure> {
+    match tokio::time::timeout(timeouts.connect, handshake(target, config)).await {
+        Ok(stream) => into_connection(target, stream?, timeouts).await,
+        Err(_) => Err(explain::connect_timeout(target, timeouts.connect)),
     }
 }
 
@@ -84,7 +91,7 @@ async fn open(target: &Target, config: ClientConfig, limits: Limits) -> Result<L
 /// The kernel sends three ARP requests a second apart, then fails every connection that is waiting
 /// for that address. A connection may have joined a lookup that another process started before the
 /// machine was up; only the retry gets a lookup of its own.
-async fn reach(target: &Target) -> io::Result<TcpStream> {
+async fn connect_tcp(target: &Target) -> io::Result<TcpStream> {
     let address = (target.host.as_str(), target.port);
     match TcpStream::connect(address).await {
         Err(error) if error.kind() == io::ErrorKind::HostUnreachable => {
@@ -95,42 +102,53 @@ async fn reach(target: &Target) -> io::Result<TcpStream> {
 }
 
 async fn handshake(target: &Target, config: ClientConfig) -> Result<TlsStream<TcpStream>, Failure> {
-    let tcp = reach(target)
+    let tcp = connect_tcp(target)
         .await
-        .map_err(|error| explain::tcp(target, &error))?;
+        .map_err(|error| explain::tcp_error(target, &error))?;
     // A call is one small packet, so Nagle's algorithm would only add latency.
     tcp.set_nodelay(true)
-        .map_err(|error| explain::tcp(target, &error))?;
-    let name = ServerName::try_from(target.server_name().to_owned())
-        .map_err(|_| Failure::usage(format!("{} is not a valid TLS server name", target.server_name())))?;
+        .map_err(|error| explain::tcp_error(target, &error))?;
+    let name = ServerName::try_from(target.server_name().to_owned()).map_err(|_| {
+        Failure::usage(format!(
+            "{} is not a valid TLS server name",
+            target.server_name()
+        ))
+    })?;
     TlsConnector::from(Arc::new(config))
         .connect(name, tcp)
         .await
-        .map_err(|error| explain::handshake(target, &error))
+        .map_err(|error| explain::handshake_error(target, &error))
 }
 
-async fn wrap(
+async fn into_connection(
     target: &Target,
     stream: TlsStream<TcpStream>,
-    limits: Limits,
-) -> Result<Link, Failure> {
+    timeouts: ClientTimeouts,
+) -> Result<ApiConnection, Failure> {
     let (_, session) = stream.get_ref();
     let exporter = session
         .export_keying_material([0_u8; 32], tls::EXPORTER_LABEL, None)
-        .map_err(|error| Failure::failed(format!("{target}: cannot export keying material from the TLS session: {error}")))?;
+        .map_err(|error| {
+            Failure::failed(format!(
+                "{target}: cannot export keying material from the TLS session: {error}"
+            ))
+        })?;
     let peer = session
         .peer_certificates()
         .and_then(|chain| chain.first())
-        .and_then(|leaf| machine_pki::inspect(&explain::pem(leaf)).ok());
-    let notes = Arc::new(Notes::default());
-    let once = Mutex::new(Some(TokioIo::new(Noted::new(stream, notes.clone()))));
+        .and_then(|leaf| machine_pki::inspect_certificate(&explain::der_to_pem(leaf)).ok());
+    let notes = Arc::new(ConnectionDiagnostics::default());
+    let once = Mutex::new(Some(TokioIo::new(ErrorRecordingStream::new(
+        stream,
+        notes.clone(),
+    ))));
     let connector = tower::service_fn(move |_: http::Uri| {
         let stream = once.lock().ok().and_then(|mut once| once.take());
         async move { stream.ok_or_else(|| io::Error::from(io::ErrorKind::NotConnected)) }
     });
     let channel = Endpoint::from_static("http://machine")
         .user_agent(concat!("machinectl/", env!("CARGO_PKG_VERSION")))
-        .map_err(|error| explain::transport(target, &error, &notes))?
+        .map_err(|error| explain::transport_error(target, &error, &notes))?
         // Without keepalives, a call would wait forever on a connection that the network has
         // silently dropped.
         .http2_keep_alive_interval(Duration::from_secs(10))
@@ -138,18 +156,18 @@ async fn wrap(
         .keep_alive_while_idle(true)
         .connect_with_connector(connector)
         .await
-        .map_err(|error| explain::transport(target, &error, &notes))?;
-    Ok(Link {
+        .map_err(|error| explain::transport_error(target, &error, &notes))?;
+    Ok(ApiConnection {
         target: target.clone(),
         channel,
         peer,
         exporter,
         notes,
-        limits,
+        timeouts,
     })
 }
 
-impl Link {
+impl ApiConnection {
     /// Returns the name and address of the connected machine.
     pub fn target(&self) -> &Target {
         &self.target
@@ -157,40 +175,40 @@ impl Link {
 
     /// Returns the keying material exported from this TLS session, which binds an enrolment proof
     /// to the connection.
-    pub fn exporter(&self) -> &[u8; 32] {
+    pub fn tls_exporter(&self) -> &[u8; 32] {
         &self.exporter
     }
 
     /// Whether the machine's certificate shows that it is waiting for its first config.
     pub fn awaits_enrolment(&self) -> bool {
-        self.peer_is("machined:enrolment")
+        self.peer_has_organization("machined:enrolment")
     }
 
     /// Whether the machine's certificate shows that it has a config.
     pub fn is_configured(&self) -> bool {
-        self.peer_is("machined:node")
+        self.peer_has_organization("machined:node")
     }
 
-    fn peer_is(&self, organization: &str) -> bool {
+    fn peer_has_organization(&self, organization: &str) -> bool {
         self.peer
             .as_ref()
             .is_some_and(|peer| peer.organizations.iter().any(|o| o == organization))
     }
 
     /// Returns a gRPC client for the main API, which a configured machine serves.
-    pub fn machine(&self) -> MachineServiceClient<Channel> {
+    pub fn machine_client(&self) -> MachineServiceClient<Channel> {
         MachineServiceClient::new(self.channel.clone())
             .max_decoding_message_size(MESSAGE_LIMIT)
             .max_encoding_message_size(MESSAGE_LIMIT)
     }
 
     /// Returns a gRPC client for the cluster's rollout service.
-    pub fn rollouts(&self) -> RolloutServiceClient<Channel> {
+    pub fn rollout_client(&self) -> RolloutServiceClient<Channel> {
         RolloutServiceClient::new(self.channel.clone())
     }
 
     /// Returns a gRPC client for the enrolment service, which a machine without a config serves.
-    pub fn enrolment(&self) -> EnrolmentServiceClient<Channel> {
+    pub fn enrolment_client(&self) -> EnrolmentServiceClient<Channel> {
         EnrolmentServiceClient::new(self.channel.clone())
             .max_decoding_message_size(MESSAGE_LIMIT)
             .max_encoding_message_size(MESSAGE_LIMIT)
@@ -199,46 +217,54 @@ impl Link {
     /// Awaits a gRPC response with the call timeout. `operation` names the call in error messages.
     pub async fn call<T>(
         &self,
-        verb: &str,
-        answer: impl Future<Output = Result<tonic::Response<T>, tonic::Status>>,
+        operation: &str,
+        response: impl Future<Output = Result<tonic::Response<T>, tonic::Status>>,
     ) -> Result<T, Failure> {
-        let answer = async {
-            let answer = answer.await.map_err(|status| self.told(verb, &status))?;
-            Ok(answer.into_inner())
+        let response = async {
+            let response = response
+                .await
+                .map_err(|status| self.explain_status(operation, &status))?;
+            Ok(response.into_inner())
         };
-        self.in_time(verb, answer).await
+        self.with_call_timeout(operation, response).await
     }
 
     /// Runs `work`, which may consist of several API calls, within a single call timeout.
-    pub async fn in_time<T>(
+    pub async fn with_call_timeout<T>(
         &self,
-        verb: &str,
+        operation: &str,
         work: impl Future<Output = Result<T, Failure>>,
     ) -> Result<T, Failure> {
-        match tokio::time::timeout(self.limits.call, work).await {
+        match tokio::time::timeout(self.timeouts.call, work).await {
             Ok(result) => result,
-            Err(_) => Err(explain::call_too_long(&self.target, verb, self.limits.call)),
+            Err(_) => Err(explain::call_timeout(
+                &self.target,
+                operation,
+                self.timeouts.call,
+            )),
         }
     }
 
     /// Fetches `path` from the machine with a plain HTTP GET and returns the body. Used for
     /// metrics.
-    pub async fn text(&self, path: &str) -> Result<String, Failure> {
+    pub async fn http_get(&self, path: &str) -> Result<String, Failure> {
         let target = self.target.label();
         let failed = |why: String| Failure::failed(format!("{target}: cannot fetch {path}: {why}"));
         let request = http::Request::get(format!("http://machine{path}"))
             .body(tonic::body::Body::empty())
             .map_err(|error| failed(error.to_string()))?;
-        let asked = async {
-            let answer = self.channel.clone().oneshot(request).await;
-            let answer =
-                answer.map_err(|error| explain::transport(&self.target, &error, &self.notes))?;
+        let fetch = async {
+            let response = self.channel.clone().oneshot(request).await;
+            let response = response
+                .map_err(|error| explain::transport_error(&self.target, &error, &self.notes))?;
             // An agent that does not know the path treats the request as a gRPC call.
-            if answer.headers().contains_key("grpc-status") {
-                return Err(failed("the machine's agent does not serve this path".to_owned()));
+            if response.headers().contains_key("grpc-status") {
+                return Err(failed(
+                    "the machine's agent does not serve this path".to_owned(),
+                ));
             }
-            let status = answer.status();
-            let body = Limited::new(answer.into_body(), LARGEST_TEXT)
+            let status = response.status();
+            let body = Limited::new(response.into_body(), MAX_METRICS_BYTES)
                 .collect()
                 .await;
             let body = body.map_err(|error| failed(error.to_string()))?.to_bytes();
@@ -249,11 +275,11 @@ impl Link {
                 Err(failed(format!("{status}: {}", text.trim())))
             }
         };
-        self.in_time(path, asked).await
+        self.with_call_timeout(path, fetch).await
     }
 
     /// Converts the gRPC status of a failed call into an error for the user.
-    pub fn told(&self, verb: &str, status: &tonic::Status) -> Failure {
-        explain::status(&self.target, verb, status, &self.notes)
+    pub fn explain_status(&self, operation: &str, status: &tonic::Status) -> Failure {
+        explain::grpc_error(&self.target, operation, status, &self.notes)
     }
 }

@@ -31,9 +31,9 @@ mod upgrade;
 mod validate;
 mod version;
 
-pub(crate) use bootstrap::has_begun;
-pub(crate) use etcd::care::mebibytes;
-pub(crate) use rollout::shown::{latest as latest_rollout, line as rollout_line};
+pub(crate) use bootstrap::is_bootstrapped;
+pub(crate) use etcd::maintenance::format_mebibytes;
+pub(crate) use rollout::display::{newest_rollout as latest_rollout, summary_line as rollout_line};
 
 use crate::args::{Cli, Command};
 use crate::dashboard;
@@ -76,8 +76,8 @@ pub async fn run(cli: Cli) -> Result<(), Failure> {
         Command::Cancel { order } => power::cancel(common, order.unwrap_or_default()).await,
         Command::Context(command) => context::run(common, command),
         Command::Cluster(command) => crate::cluster::run(common, command).await,
-        Command::Completions { shell } => completions::script(shell),
-        Command::Man { folder } => completions::man(&folder),
+        Command::Completions { shell } => completions::print_completions(shell),
+        Command::Man { folder } => completions::write_man_pages(&folder),
         Command::Version { output } => version::run(common, output).await,
     }
 }

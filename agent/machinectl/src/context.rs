@@ -7,8 +7,8 @@ use machine_pki::Secret;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::failure::Failure;
-use crate::files::{self, Access};
-use crate::target::Node;
+use crate::files::{self, FileAccess};
+use crate::target::ContextNode;
 
 /// The `apiVersion` of the contexts file format.
 const API_VERSION: &str = "machinectl/v1";
@@ -21,7 +21,7 @@ pub struct Context {
     pub name: String,
     /// The names and addresses of the cluster's machines.
     #[serde(default)]
-    pub nodes: Vec<Node>,
+    pub nodes: Vec<ContextNode>,
     /// The machine CA certificate in PEM format.
     pub ca: String,
     /// The client certificate in PEM format.
@@ -42,7 +42,7 @@ fn hide<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Secret, D::Error> 
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Written {
+struct ContextsFile {
     #[serde(rename = "apiVersion")]
     api_version: String,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -67,33 +67,35 @@ pub fn default_path() -> Result<PathBuf, Failure> {
     if let Some(path) = std::env::var_os("MACHINECTL_CONFIG").filter(|path| !path.is_empty()) {
         return Ok(path.into());
     }
-    Ok(user_folder("XDG_CONFIG_HOME", ".config")?.join("machinectl/config.yaml"))
+    Ok(xdg_dir("XDG_CONFIG_HOME", ".config")?.join("machinectl/config.yaml"))
 }
 
 /// Returns an XDG base directory: the absolute path in the environment variable, or else
 /// `below_home` in the home directory.
-pub fn user_folder(variable: &str, below_home: &str) -> Result<PathBuf, Failure> {
+pub fn xdg_dir(variable: &str, below_home: &str) -> Result<PathBuf, Failure> {
     match std::env::var_os(variable)
         .map(PathBuf::from)
         .filter(|path| path.is_absolute())
     {
         Some(folder) => Ok(folder),
-        None => Ok(home()?.join(below_home)),
+        None => Ok(home_dir()?.join(below_home)),
     }
 }
 
 /// Returns the user's home directory from `HOME`.
-pub fn home() -> Result<PathBuf, Failure> {
+pub fn home_dir() -> Result<PathBuf, Failure> {
     let home = std::env::var_os("HOME")
         .map(PathBuf::from)
         .filter(|path| path.is_absolute());
-    home.ok_or_else(|| Failure::usage("cannot find the home directory: HOME is not set to an absolute path"))
+    home.ok_or_else(|| {
+        Failure::usage("cannot find the home directory: HOME is not set to an absolute path")
+    })
 }
 
 impl Contexts {
     /// Locks and reads the contexts file for an update. Other writers wait until the returned value
     /// is dropped, so that no change is lost.
-    pub fn load_to_change(path: &Path) -> Result<Self, Failure> {
+    pub fn load_for_update(path: &Path) -> Result<Self, Failure> {
         let lock = files::lock(&path.with_extension("lock"))?;
         let mut contexts = Self::load(path)?;
         contexts.lock = Some(lock);
@@ -103,8 +105,8 @@ impl Contexts {
     /// Reads the contexts file. A missing file is treated as empty.
     pub fn load(path: &Path) -> Result<Self, Failure> {
         let path = path.to_owned();
-        let seen = path.symlink_metadata();
-        if seen.is_err_and(|e| e.kind() == std::io::ErrorKind::NotFound) {
+        let metadata = path.symlink_metadata();
+        if metadata.is_err_and(|e| e.kind() == std::io::ErrorKind::NotFound) {
             return Ok(Self {
                 path,
                 lock: None,
@@ -112,41 +114,45 @@ impl Contexts {
                 contexts: Vec::new(),
             });
         }
-        warn_of_readers(&path);
+        warn_if_readable_by_others(&path);
         let text = files::read_text(&path)?;
         // Leave source snippets out of errors, because the lines around a typo may contain a
         // private key.
         let options = serde_saphyr::options! { with_snippet: false };
-        let written: Written =
+        let file: ContextsFile =
             serde_saphyr::from_str_with_options(&text, options).map_err(|error| {
-                Failure::usage(format!("cannot parse the contexts file {}: {error}", path.display()))
-                    .next("fix the file, or point MACHINECTL_CONFIG at another contexts file")
+                Failure::usage(format!(
+                    "cannot parse the contexts file {}: {error}",
+                    path.display()
+                ))
+                .with_next_step("fix the file, or point MACHINECTL_CONFIG at another contexts file")
             })?;
-        if written.api_version != API_VERSION {
+        if file.api_version != API_VERSION {
             return Err(Failure::usage(format!(
                 "the contexts file {} has apiVersion {}, but this machinectl supports only {API_VERSION}",
                 path.display(),
-                written.api_version
+                file.api_version
             )));
         }
         Ok(Self {
             path,
             lock: None,
-            current: written.current,
-            contexts: written.contexts,
+            current: file.current,
+            contexts: file.contexts,
         })
     }
 
     /// Saves the contexts file, readable only by its owner.
     pub fn save(&self) -> Result<(), Failure> {
-        let written = Written {
+        let file = ContextsFile {
             api_version: API_VERSION.into(),
             current: self.current.clone(),
             contexts: self.contexts.clone(),
         };
-        let text = serde_saphyr::to_string(&written)
-            .map_err(|error| Failure::failed(format!("cannot serialize the contexts file: {error}")))?;
-        files::write(&self.path, text.as_bytes(), Access::Owner)
+        let text = serde_saphyr::to_string(&file).map_err(|error| {
+            Failure::failed(format!("cannot serialize the contexts file: {error}"))
+        })?;
+        files::write(&self.path, text.as_bytes(), FileAccess::Owner)
     }
 
     /// Returns the path of the contexts file.
@@ -166,17 +172,17 @@ impl Contexts {
 
     /// Returns the requested context. If none is requested, returns the current context, or else
     /// the only context.
-    pub fn choose(&self, asked: Option<&str>) -> Result<&Context, Failure> {
-        let Some(name) = asked.or(self.current()) else {
+    pub fn select(&self, requested: Option<&str>) -> Result<&Context, Failure> {
+        let Some(name) = requested.or(self.current()) else {
             return match self.contexts.as_slice() {
                 [only] => Ok(only),
                 [] => Err(
-                    Failure::usage(format!("no context is defined in {}", self.path.display())).next(
+                    Failure::usage(format!("no context is defined in {}", self.path.display())).with_next_step(
                         "create a cluster with machinectl gen config …, or add an existing one with machinectl context add",
                     ),
                 ),
                 _ => Err(Failure::usage("several contexts exist, but none is set as the current context")
-                    .next("machinectl context use NAME")),
+                    .with_next_step("machinectl context use NAME")),
             };
         };
         self.find(name).ok_or_else(|| {
@@ -221,7 +227,7 @@ impl Contexts {
                     "context {} already exists and belongs to another cluster",
                     context.name
                 ))
-                .next("choose another name, or pass --force to replace the context"));
+                .with_next_step("choose another name, or pass --force to replace the context"));
             }
             None => self.contexts.push(context),
         }
@@ -230,14 +236,14 @@ impl Contexts {
 
     /// Sets the current context. Fails if no context has this name.
     pub fn make_current(&mut self, name: &str) -> Result<(), Failure> {
-        self.choose(Some(name))?;
+        self.select(Some(name))?;
         self.current = Some(name.to_owned());
         Ok(())
     }
 
     /// Removes the named context. If it was the current context, no context is current afterwards.
     pub fn remove(&mut self, name: &str) -> Result<(), Failure> {
-        self.choose(Some(name))?;
+        self.select(Some(name))?;
         self.contexts.retain(|context| context.name != name);
         if self.current() == Some(name) {
             self.current = None;
@@ -247,15 +253,15 @@ impl Contexts {
 }
 
 /// Prints a warning if a file that contains a private key is accessible to other users.
-pub fn warn_of_readers(path: &Path) {
+pub fn warn_if_readable_by_others(path: &Path) {
     use std::os::unix::fs::PermissionsExt;
-    let open = path.metadata().is_ok_and(|meta| {
+    let exposed = path.metadata().is_ok_and(|meta| {
         meta.is_file() && meta.len() > 0 && meta.permissions().mode() & 0o077 != 0
     });
-    if open {
-        let close = crate::command!("chmod 600 {}", path.display());
+    if exposed {
+        let chmod = crate::command!("chmod 600 {}", path.display());
         crate::tell!(
-            "warning: {} contains a private key and other users can read it; restrict it with: {close}",
+            "warning: {} contains a private key and other users can read it; restrict it with: {chmod}",
             path.display()
         );
     }
@@ -268,7 +274,7 @@ mod tests {
     fn context(name: &str, ca: &str) -> Context {
         Context {
             name: name.into(),
-            nodes: vec![Node {
+            nodes: vec![ContextNode {
                 name: "cp1".into(),
                 address: "10.0.0.1:50000".into(),
             }],
@@ -280,7 +286,7 @@ mod tests {
         }
     }
 
-    fn holding(contexts: Vec<Context>) -> Contexts {
+    fn contexts_with(contexts: Vec<Context>) -> Contexts {
         Contexts {
             path: "x".into(),
             lock: None,
@@ -290,7 +296,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_saved_is_loaded() {
+    fn contexts_survive_save_and_load_and_debug_output_hides_keys() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("deep/config.yaml");
         let mut contexts = Contexts::load(&path).unwrap();
@@ -303,8 +309,8 @@ mod tests {
     }
 
     #[test]
-    fn another_cluster_of_the_same_name_is_kept() {
-        let mut contexts = holding(vec![context("demo", "one")]);
+    fn context_of_another_cluster_is_replaced_only_with_force() {
+        let mut contexts = contexts_with(vec![context("demo", "one")]);
         contexts.add(context("demo", "one\n"), false).unwrap();
         assert!(contexts.add(context("demo", "two"), false).is_err());
         contexts.add(context("demo", "two"), true).unwrap();
@@ -312,8 +318,8 @@ mod tests {
     }
 
     #[test]
-    fn nodes_outlive_a_new_certificate() {
-        let mut contexts = holding(vec![context("demo", "one")]);
+    fn node_list_is_kept_when_the_client_certificate_is_renewed() {
+        let mut contexts = contexts_with(vec![context("demo", "one")]);
         let mut renewed = context("demo", "one");
         renewed.nodes.clear();
         contexts.add(renewed.clone(), true).unwrap();
@@ -324,13 +330,13 @@ mod tests {
     }
 
     #[test]
-    fn changes_at_once_are_all_kept() {
+    fn concurrent_context_changes_are_all_saved() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("deep/config.yaml");
         let add = |name: String| {
             let path = path.clone();
             std::thread::spawn(move || {
-                let mut contexts = Contexts::load_to_change(&path).unwrap();
+                let mut contexts = Contexts::load_for_update(&path).unwrap();
                 contexts.add(context(&name, "ca"), false).unwrap();
                 contexts.save().unwrap();
             })
@@ -341,26 +347,26 @@ mod tests {
     }
 
     #[test]
-    fn the_only_context_needs_no_choice_and_several_do() {
-        let mut contexts = holding(Vec::new());
+    fn single_context_is_the_default_but_several_require_a_choice() {
+        let mut contexts = contexts_with(Vec::new());
         assert!(
             contexts
-                .choose(None)
+                .select(None)
                 .unwrap_err()
                 .message
                 .contains("no context")
         );
         contexts.add(context("one", "1"), false).unwrap();
-        assert_eq!(contexts.choose(None).unwrap().name, "one");
+        assert_eq!(contexts.select(None).unwrap().name, "one");
         contexts.add(context("two", "2"), false).unwrap();
-        assert!(contexts.choose(None).is_err());
+        assert!(contexts.select(None).is_err());
         contexts.make_current("two").unwrap();
-        assert_eq!(contexts.choose(None).unwrap().name, "two");
+        assert_eq!(contexts.select(None).unwrap().name, "two");
         contexts.remove("two").unwrap();
-        assert_eq!(contexts.choose(None).unwrap().name, "one");
+        assert_eq!(contexts.select(None).unwrap().name, "one");
         assert!(
             contexts
-                .choose(Some("three"))
+                .select(Some("three"))
                 .unwrap_err()
                 .message
                 .contains("available: one")
@@ -368,13 +374,13 @@ mod tests {
     }
 
     #[test]
-    fn a_broken_file_is_named_and_none_of_its_keys_printed() {
+    fn invalid_contexts_file_error_names_the_file_but_leaks_no_values() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("config.yaml");
         files::write(
             &path,
             "apiVersion: machinectl/v1\ncontexts:\n- name: a\n  kee: hunter2\n".as_bytes(),
-            Access::Owner,
+            FileAccess::Owner,
         )
         .unwrap();
         let failure = Contexts::load(&path).unwrap_err();
@@ -383,7 +389,7 @@ mod tests {
         files::write(
             &path,
             "apiVersion: machinectl/v9\n".as_bytes(),
-            Access::Owner,
+            FileAccess::Owner,
         )
         .unwrap();
         assert!(

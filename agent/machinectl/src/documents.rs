@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
-use machine_config::{Bundle, ClusterSecrets, Problem, Problems, generate};
+use machine_config::{ClusterSecrets, ConfigBundle, Problem, Problems, generate};
 use machine_pki::Secret;
 
 use crate::failure::Failure;
@@ -11,16 +11,16 @@ use crate::files;
 
 /// A validated machine config file: the YAML to send to the machine, and its parsed form.
 #[derive(Debug)]
-pub struct Document {
+pub struct ConfigDocument {
     /// The file that the config was read from.
     pub path: PathBuf,
     /// The YAML stream that is sent to the machine, including any secrets.
     pub stream: Secret,
     /// The parsed config and secrets.
-    pub bundle: Bundle,
+    pub bundle: ConfigBundle,
 }
 
-impl Document {
+impl ConfigDocument {
     /// Returns the hostname of the machine that this config is for.
     pub fn hostname(&self) -> String {
         self.bundle.config.hostname().to_string()
@@ -30,9 +30,9 @@ impl Document {
 /// The content of a valid input file: a machine config, cluster secrets, or a seed's network
 /// config.
 #[derive(Debug)]
-pub enum Found {
+pub enum ParsedFile {
     /// A machine config, with or without secrets.
-    Machine(Box<Document>),
+    Machine(Box<ConfigDocument>),
     /// A file that contains only a cluster's secrets.
     Secrets(PathBuf),
     /// The `network-config` of a NoCloud seed.
@@ -41,7 +41,7 @@ pub enum Found {
 
 /// An input file that is unreadable or invalid, with its problems.
 #[derive(Debug)]
-pub struct Refusal {
+pub struct InvalidFile {
     /// The path of the unreadable or invalid file.
     pub path: PathBuf,
     /// The error to show to the user, which lists all problems.
@@ -55,41 +55,52 @@ pub struct Refusal {
 ///
 /// Files that contain only cluster secrets are skipped, because a glob over a config directory
 /// matches them too.
-pub fn read(paths: &[PathBuf], secrets: Option<&Path>) -> Result<Vec<Document>, Failure> {
-    let (mut documents, mut apart, mut refused) = (Vec::new(), Vec::new(), Vec::new());
-    for found in each(paths, secrets)? {
+pub fn read_configs(
+    paths: &[PathBuf],
+    secrets: Option<&Path>,
+) -> Result<Vec<ConfigDocument>, Failure> {
+    let (mut documents, mut secrets_files, mut refused) = (Vec::new(), Vec::new(), Vec::new());
+    for found in parse_files(paths, secrets)? {
         match found {
-            Ok(Found::Machine(document)) => documents.push(*document),
-            Ok(Found::Secrets(path)) => apart.push(path),
-            Ok(Found::SeedNetwork(path)) => {
+            Ok(ParsedFile::Machine(document)) => documents.push(*document),
+            Ok(ParsedFile::Secrets(path)) => secrets_files.push(path),
+            Ok(ParsedFile::SeedNetwork(path)) => {
                 let message = format!(
                     "{}: this is a seed's network-config, not a machine config",
                     path.display()
                 );
                 return Err(Failure::refused(message)
-                    .next("put the file on the NoCloud seed, beside user-data"));
+                    .with_next_step("put the file on the NoCloud seed, beside user-data"));
             }
             Err(refusal) => refused.push(refusal),
         }
     }
-    if let (true, true, Some(path)) = (documents.is_empty(), refused.is_empty(), apart.first()) {
+    if let (true, true, Some(path)) = (
+        documents.is_empty(),
+        refused.is_empty(),
+        secrets_files.first(),
+    ) {
         let message = format!(
             "{} contains only cluster secrets, not a machine config",
             path.display()
         );
-        return Err(Failure::refused(message).next("specify machine config files, such as cp1.yaml"));
+        return Err(Failure::refused(message)
+            .with_next_step("specify machine config files, such as cp1.yaml"));
     }
     if !refused.is_empty() {
-        return Err(together(refused));
+        return Err(combine_failures(refused));
     }
-    for path in apart {
-        crate::tell!("note: skipping {}, which is not a machine config", path.display());
+    for path in secrets_files {
+        crate::tell!(
+            "note: skipping {}, which is not a machine config",
+            path.display()
+        );
     }
     Ok(documents)
 }
 
 /// Replaces each directory in `paths` with the YAML files that it contains.
-pub fn of_folders(paths: Vec<PathBuf>) -> Result<Vec<PathBuf>, Failure> {
+pub fn expand_directories(paths: Vec<PathBuf>) -> Result<Vec<PathBuf>, Failure> {
     let mut all = Vec::new();
     for path in paths {
         if !path.is_dir() {
@@ -97,7 +108,11 @@ pub fn of_folders(paths: Vec<PathBuf>) -> Result<Vec<PathBuf>, Failure> {
             continue;
         }
         let unread = |error: std::io::Error| {
-            Failure::usage(format!("cannot read {}: {}", path.display(), files::plain(&error)))
+            Failure::usage(format!(
+                "cannot read {}: {}",
+                path.display(),
+                files::describe_io_error(&error)
+            ))
         };
         let entries = std::fs::read_dir(&path).map_err(unread)?;
         let mut found: Vec<_> = entries.flatten().map(|entry| entry.path()).collect();
@@ -108,7 +123,9 @@ pub fn of_folders(paths: Vec<PathBuf>) -> Result<Vec<PathBuf>, Failure> {
         if found.is_empty() {
             return Err(
                 Failure::usage(format!("{} contains no YAML files", path.display()))
-                    .next("specify a machine config file, or the directory that `gen config` wrote"),
+                    .with_next_step(
+                        "specify a machine config file, or the directory that `gen config` wrote",
+                    ),
             );
         }
         found.sort();
@@ -118,54 +135,56 @@ pub fn of_folders(paths: Vec<PathBuf>) -> Result<Vec<PathBuf>, Failure> {
 }
 
 /// Combines the errors of several invalid files into one failure.
-pub fn together(refused: Vec<Refusal>) -> Failure {
-    let told: Vec<_> = refused
+pub fn combine_failures(refused: Vec<InvalidFile>) -> Failure {
+    let messages: Vec<_> = refused
         .iter()
-        .map(|one| one.failure.message.clone())
+        .map(|invalid| invalid.failure.message.clone())
         .collect();
-    let message = told.join("\n");
+    let message = messages.join("\n");
     // An unreadable file keeps its own exit code, which differs from that of an invalid config.
-    let unread = refused.into_iter().find(|one| one.problems.is_empty());
+    let unread = refused
+        .into_iter()
+        .find(|invalid| invalid.problems.is_empty());
     match unread {
-        Some(one) => Failure {
+        Some(invalid) => Failure {
             message,
-            ..one.failure
+            ..invalid.failure
         },
         None => Failure::refused(message),
     }
 }
 
 /// Parses each file, adding the secrets from `secrets` if given, and returns one result per file.
-pub fn each(
+pub fn parse_files(
     paths: &[PathBuf],
     secrets: Option<&Path>,
-) -> Result<Vec<Result<Found, Refusal>>, Failure> {
+) -> Result<Vec<Result<ParsedFile, InvalidFile>>, Failure> {
     let secrets = secrets.map(|path| files::read(path).map(|bytes| (path, bytes)));
     let secrets = secrets.transpose()?;
     let secrets = secrets
         .as_ref()
         .map(|(path, bytes)| (*path, bytes.as_slice()));
-    Ok(paths.iter().map(|path| one(path, secrets)).collect())
+    Ok(paths.iter().map(|path| parse_file(path, secrets)).collect())
 }
 
-fn one(path: &Path, secrets: Option<(&Path, &[u8])>) -> Result<Found, Refusal> {
-    let refusal = |failure, problems| Refusal {
+fn parse_file(path: &Path, secrets: Option<(&Path, &[u8])>) -> Result<ParsedFile, InvalidFile> {
+    let refusal = |failure, problems| InvalidFile {
         path: path.to_owned(),
         failure,
         problems,
     };
     let own = files::read(path).map_err(|failure| refusal(failure, Vec::new()))?;
-    let listed = |problems: Problems| places(&[(path, 0)], &problems);
+    let locate = |problems: Problems| locate_problems(&[(path, 0)], &problems);
     if machine_config::is_seed_network(&own) {
-        return match machine_config::read_seed_network(&own).map_err(listed) {
-            Ok(_) => Ok(Found::SeedNetwork(path.to_owned())),
-            Err(problems) => Err(refusal(told(path, &problems), problems)),
+        return match machine_config::read_seed_network(&own).map_err(locate) {
+            Ok(_) => Ok(ParsedFile::SeedNetwork(path.to_owned())),
+            Err(problems) => Err(refusal(problems_to_failure(path, &problems), problems)),
         };
     }
-    if machine_config::holds_secrets_alone(&own) {
-        return match machine_config::read_secrets(&own).map_err(listed) {
-            Ok(_) => Ok(Found::Secrets(path.to_owned())),
-            Err(problems) => Err(refusal(told(path, &problems), problems)),
+    if machine_config::has_only_secrets(&own) {
+        return match machine_config::read_secrets(&own).map_err(locate) {
+            Ok(_) => Ok(ParsedFile::Secrets(path.to_owned())),
+            Err(problems) => Err(refusal(problems_to_failure(path, &problems), problems)),
         };
     }
     let own = match machine_config::without_redacted_secrets(&own) {
@@ -183,16 +202,16 @@ fn one(path: &Path, secrets: Option<(&Path, &[u8])>) -> Result<Found, Refusal> {
     let lines = own.split(|byte| *byte == b'\n').count() - usize::from(own.ends_with(b"\n"));
     // If the config itself is invalid, parse it alone. Its problems would otherwise be buried under
     // errors about cluster secrets that this machine may not hold.
-    let wrong = |secrets: &[u8]| {
+    let only_config_invalid = |secrets: &[u8]| {
         machine_config::read(&own).is_err() && machine_config::read_secrets(secrets).is_ok()
     };
-    let bytes = match secrets.and_then(|(_, secrets)| with_part(&own, secrets)) {
+    let bytes = match secrets.and_then(|(_, secrets)| with_role_secrets(&own, secrets)) {
         Some(stream) => stream,
-        None if secrets.is_some_and(|(_, secrets)| wrong(secrets)) => own,
-        None => with_secrets(own, secrets.map(|(_, bytes)| bytes)),
+        None if secrets.is_some_and(|(_, secrets)| only_config_invalid(secrets)) => own,
+        None => append_secrets(own, secrets.map(|(_, bytes)| bytes)),
     };
     let problems = match machine_config::read(&bytes) {
-        Ok(Bundle { secrets: None, .. }) if secrets.is_some() => {
+        Ok(ConfigBundle { secrets: None, .. }) if secrets.is_some() => {
             let named = secrets.map_or(path, |(named, _)| named);
             vec![(
                 named.to_owned(),
@@ -208,7 +227,7 @@ fn one(path: &Path, secrets: Option<(&Path, &[u8])>) -> Result<Found, Refusal> {
         }
         Ok(bundle) => match String::from_utf8(bytes) {
             Ok(text) => {
-                return Ok(Found::Machine(Box::new(Document {
+                return Ok(ParsedFile::Machine(Box::new(ConfigDocument {
                     path: path.to_owned(),
                     stream: Secret::new(text),
                     bundle,
@@ -221,20 +240,20 @@ fn one(path: &Path, secrets: Option<(&Path, &[u8])>) -> Result<Found, Refusal> {
         },
         Err(problems) => match secrets {
             Some((secrets, bytes)) => {
-                let ruled = usize::from(!bytes.starts_with(b"---"));
-                places(&[(path, 0), (secrets, lines + ruled)], &problems)
+                let separator_lines = usize::from(!bytes.starts_with(b"---"));
+                locate_problems(&[(path, 0), (secrets, lines + separator_lines)], &problems)
             }
-            None => places(&[(path, 0)], &problems),
+            None => locate_problems(&[(path, 0)], &problems),
         },
     };
-    Err(refusal(told(path, &problems), problems))
+    Err(refusal(problems_to_failure(path, &problems), problems))
 }
 
 /// Reads and validates a cluster secrets file.
 pub fn read_secrets(path: &Path) -> Result<ClusterSecrets, Failure> {
-    crate::context::warn_of_readers(path);
-    let own = "specify the cluster's secrets file, which `gen config` writes next to the configs: --secrets FOLDER/secrets.yaml";
-    let bytes = files::read(path).map_err(|failure| failure.next(own))?;
+    crate::context::warn_if_readable_by_others(path);
+    let hint = "specify the cluster's secrets file, which `gen config` writes next to the configs: --secrets FOLDER/secrets.yaml";
+    let bytes = files::read(path).map_err(|failure| failure.with_next_step(hint))?;
     machine_config::read_secrets(&bytes).map_err(|problems| match machine_config::read(&bytes) {
         // A machine config holds at most the secrets that this one machine needs.
         Ok(bundle) => Failure::refused(format!(
@@ -242,26 +261,26 @@ pub fn read_secrets(path: &Path) -> Result<ClusterSecrets, Failure> {
             path.display(),
             bundle.config.hostname()
         ))
-        .next(own),
-        Err(_) => told(path, &places(&[(path, 0)], &problems)),
+        .with_next_step(hint),
+        Err(_) => problems_to_failure(path, &locate_problems(&[(path, 0)], &problems)),
     })
 }
 
 /// Returns the config combined with the subset of the cluster secrets that its machine may hold.
 /// Returns `None` for a control plane, a config that already has secrets, or secrets that are not a
 /// whole cluster's.
-fn with_part(own: &[u8], secrets: &[u8]) -> Option<Vec<u8>> {
+fn with_role_secrets(own: &[u8], secrets: &[u8]) -> Option<Vec<u8>> {
     let bundle = machine_config::read(own).ok()?;
     if bundle.secrets.is_some() || bundle.config.role().is_control_plane() {
         return None;
     }
     let all = machine_config::read_secrets(secrets).ok()?;
     let config = String::from_utf8(own.to_vec()).ok()?;
-    let made = generate::with_secrets(config, &all, SystemTime::now()).ok()?;
-    Some(made.stream().expose().as_bytes().to_vec())
+    let combined = generate::attach_secrets(config, &all, SystemTime::now()).ok()?;
+    Some(combined.to_yaml_stream().expose().as_bytes().to_vec())
 }
 
-fn with_secrets(mut stream: Vec<u8>, secrets: Option<&[u8]>) -> Vec<u8> {
+fn append_secrets(mut stream: Vec<u8>, secrets: Option<&[u8]>) -> Vec<u8> {
     if let Some(secrets) = secrets {
         if !stream.ends_with(b"\n") {
             stream.push(b'\n');
@@ -276,7 +295,7 @@ fn with_secrets(mut stream: Vec<u8>, secrets: Option<&[u8]>) -> Vec<u8> {
 
 /// Maps each problem in a concatenated stream back to its source file and line. `files` lists each
 /// file with the number of lines that precede it in the stream.
-fn places(files: &[(&Path, usize)], problems: &Problems) -> Vec<(PathBuf, Problem)> {
+fn locate_problems(files: &[(&Path, usize)], problems: &Problems) -> Vec<(PathBuf, Problem)> {
     let first = files.first().map_or(Path::new(""), |(path, _)| path);
     let each = problems.iter().map(|problem| {
         let of = files
@@ -292,7 +311,7 @@ fn places(files: &[(&Path, usize)], problems: &Problems) -> Vec<(PathBuf, Proble
 }
 
 /// Builds a failure that lists one problem per line, as `file:line:column path: message (hint)`.
-fn told(path: &Path, problems: &[(PathBuf, Problem)]) -> Failure {
+fn problems_to_failure(path: &Path, problems: &[(PathBuf, Problem)]) -> Failure {
     let mut text = match problems.len() {
         1 => format!("{}: 1 problem", path.display()),
         count => format!("{}: {count} problems", path.display()),

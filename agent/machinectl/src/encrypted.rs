@@ -9,54 +9,72 @@ use age::{Decryptor, IdentityFile};
 use crate::failure::Failure;
 
 /// The first bytes of every `age` file.
-const BEGINNING: &[u8] = b"age-encryption.org/";
+const AGE_MAGIC: &[u8] = b"age-encryption.org/";
 
 /// Returns the file unchanged if it is not encrypted, or else an unnamed temporary file with the
 /// decrypted content.
-pub fn plain(mut file: File, path: &Path, identity: Option<&Path>) -> Result<File, Failure> {
+pub fn decrypt_if_needed(
+    mut file: File,
+    path: &Path,
+    identity: Option<&Path>,
+) -> Result<File, Failure> {
     let failed = |e: std::io::Error| Failure::usage(format!("cannot read {}: {e}", path.display()));
-    let mut begins = Vec::new();
-    let head = file.by_ref().take(BEGINNING.len() as u64);
+    let mut magic = Vec::new();
+    let head = file.by_ref().take(AGE_MAGIC.len() as u64);
     BufReader::new(head)
-        .read_to_end(&mut begins)
+        .read_to_end(&mut magic)
         .map_err(failed)?;
     file.rewind().map_err(failed)?;
-    if begins != BEGINNING {
+    if magic != AGE_MAGIC {
         return Ok(file);
     }
     let Some(identity) = identity else {
         return Err(
-            Failure::usage(format!("{} is encrypted with age", path.display())).next(
+            Failure::usage(format!("{} is encrypted with age", path.display())).with_next_step(
                 "pass --identity FILE with the private key of one of the backup's recipients",
             ),
         );
     };
-    let unfit = |why: String| Failure::usage(format!("cannot read the identity file {}: {why}", identity.display()));
-    let keys = File::open(identity).map_err(|e| unfit(e.to_string()))?;
-    let keys = IdentityFile::from_buffer(BufReader::new(keys)).map_err(|e| unfit(e.to_string()))?;
-    let keys = keys.into_identities().map_err(|e| unfit(e.to_string()))?;
-    let undone = |why: String| {
+    let identity_failure = |why: String| {
+        Failure::usage(format!(
+            "cannot read the identity file {}: {why}",
+            identity.display()
+        ))
+    };
+    let keys = File::open(identity).map_err(|e| identity_failure(e.to_string()))?;
+    let keys = IdentityFile::from_buffer(BufReader::new(keys))
+        .map_err(|e| identity_failure(e.to_string()))?;
+    let keys = keys
+        .into_identities()
+        .map_err(|e| identity_failure(e.to_string()))?;
+    let decrypt_failure = |why: String| {
         let why = why.split_whitespace().collect::<Vec<_>>().join(" ");
-        Failure::usage(format!("cannot decrypt {}: {why}", path.display())).next(format!(
+        Failure::usage(format!("cannot decrypt {}: {why}", path.display())).with_next_step(format!(
             "{} must contain the private key of one of the backup's recipients",
             identity.display()
         ))
     };
     let encrypted = Decryptor::new_buffered(BufReader::new(file));
-    let encrypted = encrypted.map_err(|e| undone(e.to_string()))?;
+    let encrypted = encrypted.map_err(|e| decrypt_failure(e.to_string()))?;
     let keys = keys.iter().map(|key| &**key as &dyn age::Identity);
-    let mut data = encrypted.decrypt(keys).map_err(|e| undone(e.to_string()))?;
+    let mut data = encrypted
+        .decrypt(keys)
+        .map_err(|e| decrypt_failure(e.to_string()))?;
     // The temporary file is unnamed, so no plain text is left behind even if this process is
     // killed.
-    let kept = |e: std::io::Error| Failure::failed(format!("cannot decrypt {}: {e}", path.display()));
-    let mut out = tempfile::tempfile().map_err(kept)?;
-    std::io::copy(&mut data, &mut out).map_err(kept)?;
-    out.rewind().map_err(kept)?;
+    let output_failure =
+        |e: std::io::Error| Failure::failed(format!("cannot decrypt {}: {e}", path.display()));
+    let mut out = tempfile::tempfile().map_err(output_failure)?;
+    std::io::copy(&mut data, &mut out).map_err(output_failure)?;
+    out.rewind().map_err(output_failure)?;
     Ok(out)
 }
 
 #[cfg(test)]
-#[allow(clippy::disallowed_methods, reason = "test files need no atomic writes")]
+#[allow(
+    clippy::disallowed_methods,
+    reason = "test files need no atomic writes"
+)]
 mod tests {
     use std::io::Write;
 
@@ -69,7 +87,7 @@ mod tests {
     }
 
     #[test]
-    fn who_has_the_key_reads_it_and_others_hear_what_is_missing() {
+    fn encrypted_backup_needs_the_right_identity_and_errors_explain_why() {
         let folder = tempfile::tempdir().unwrap();
         let path = |name: &str| folder.path().join(name);
         let key = age::pq::Identity::generate();
@@ -91,7 +109,7 @@ mod tests {
 
         let read = |name: &str, key: Option<&str>| {
             let key = key.map(path);
-            plain(File::open(path(name)).unwrap(), &path(name), key.as_deref())
+            decrypt_if_needed(File::open(path(name)).unwrap(), &path(name), key.as_deref())
         };
         assert_eq!(text(read("a", None).unwrap()), "as it is");
         assert_eq!(text(read("short", Some("none")).unwrap()), "age");

@@ -3,33 +3,34 @@
 //! console.
 
 use jiff::Timestamp;
-use machine_pki::code::{EnrolmentCode, Side};
+use machine_pki::code::{EnrolmentCode, ProofSender};
 use machined_proto::v1::{EnrolRequest, ProveRequest};
 
-use crate::client::{self, Limits, Link};
-use crate::failure::{Failure, Kind};
+use crate::client::{self, ApiConnection, ClientTimeouts};
+use crate::failure::{Failure, FailureKind};
 use crate::target::Target;
 
 /// Parses an enrollment code. Its checksum catches typos before the machine is contacted, which
 /// matters because a machine allows only a few attempts.
-pub fn code(text: &str) -> Result<EnrolmentCode, Failure> {
+pub fn parse_code(text: &str) -> Result<EnrolmentCode, Failure> {
     EnrolmentCode::parse(text).map_err(|error| {
-        Failure::usage(format!("invalid enrollment code: {error}"))
-            .next("type the code exactly as the machine's console shows it: XXXXX-XXXXX-XXXXX-XXXXX")
+        Failure::usage(format!("invalid enrollment code: {error}")).with_next_step(
+            "type the code exactly as the machine's console shows it: XXXXX-XXXXX-XXXXX-XXXXX",
+        )
     })
 }
 
 /// Sends a machine its first config, authenticating with the enrollment code from its console.
 /// Returns the config generation.
-pub async fn by_code(
+pub async fn enrol_with_code(
     target: &Target,
     code: &EnrolmentCode,
     document: &[u8],
     dry_run: bool,
-    limits: Limits,
+    limits: ClientTimeouts,
 ) -> Result<u64, Failure> {
-    let link = proven(target, code, limits).await?;
-    send(&link, document, dry_run).await
+    let link = connect_with_code(target, code, limits).await?;
+    send_config(&link, document, dry_run).await
 }
 
 /// Opens a connection on which both sides have proved that they know the enrollment code. All later
@@ -37,28 +38,33 @@ pub async fn by_code(
 ///
 /// Both proofs are bound to the connection's TLS exporter. A man in the middle has two connections
 /// with different exporters, so it can neither forge nor relay a proof.
-pub async fn proven(
+pub async fn connect_with_code(
     target: &Target,
     code: &EnrolmentCode,
-    limits: Limits,
-) -> Result<Link, Failure> {
-    let link = client::connect_unproven(target, limits).await?;
+    limits: ClientTimeouts,
+) -> Result<ApiConnection, Failure> {
+    let link = client::connect_unverified(target, limits).await?;
     // The peer is not authenticated yet, so its certificate is used only to give a clearer error
     // than the machine's refusal.
     if link.is_configured() {
         return Err(Failure::failed(format!("{target} already has a config"))
-            .next("omit --code to replace the machine's config"));
+            .with_next_step("omit --code to replace the machine's config"));
     }
-    let proof = code.proof(Side::Client, link.exporter()).to_vec();
+    let proof = code
+        .proof(ProofSender::Client, link.tls_exporter())
+        .to_vec();
     let answer = link
-        .call("prove", link.enrolment().prove(ProveRequest { proof }))
+        .call(
+            "prove",
+            link.enrolment_client().prove(ProveRequest { proof }),
+        )
         .await;
-    let answer = answer.map_err(|failure| code_refused(target, failure))?;
-    if !code.verify(Side::Machine, link.exporter(), &answer.proof) {
+    let answer = answer.map_err(|failure| explain_rejected_code(target, failure))?;
+    if !code.verify(ProofSender::Machine, link.tls_exporter(), &answer.proof) {
         return Err(Failure::not_permitted(format!(
             "{target} could not prove that it knows the enrollment code; the config was not sent"
         ))
-        .next(
+        .with_next_step(
             "this is not the machine whose console showed the code, or a man in the middle is \
              impersonating it: check the address and the network before you continue",
         ));
@@ -68,29 +74,33 @@ pub async fn proven(
 
 /// Sends the first config to a machine that received an enrollment bundle before boot. Both sides'
 /// certificates were verified when `link` was opened.
-pub async fn by_credential(link: &Link, document: &[u8], dry_run: bool) -> Result<u64, Failure> {
-    send(link, document, dry_run).await
+pub async fn enrol_with_certificate(
+    link: &ApiConnection,
+    document: &[u8],
+    dry_run: bool,
+) -> Result<u64, Failure> {
+    send_config(link, document, dry_run).await
 }
 
-async fn send(link: &Link, document: &[u8], dry_run: bool) -> Result<u64, Failure> {
+async fn send_config(link: &ApiConnection, document: &[u8], dry_run: bool) -> Result<u64, Failure> {
     let request = EnrolRequest {
         document: document.to_vec(),
         dry_run,
         sent_ms: Timestamp::now().as_millisecond(),
     };
     Ok(link
-        .call("enrol", link.enrolment().enrol(request))
+        .call("enrol", link.enrolment_client().enrol(request))
         .await?
         .generation)
 }
 
-fn code_refused(target: &Target, failure: Failure) -> Failure {
+fn explain_rejected_code(target: &Target, failure: Failure) -> Failure {
     match failure.kind {
-        Kind::NotPermitted => Failure::not_permitted(format!(
+        FailureKind::NotPermitted => Failure::not_permitted(format!(
             "{target} rejected the enrollment code; the config was not sent\n  {}",
             failure.message
         ))
-        .next(
+        .with_next_step(
             "check that this is the newest code on this machine's console; a code works only \
              once. If the code is correct, a man in the middle may be impersonating the machine",
         ),

@@ -17,18 +17,18 @@ use crate::identity;
 use crate::target::Target;
 use crate::time;
 use crate::tls;
-use crate::tls_error::Notes;
+use crate::tls_error::ConnectionDiagnostics;
 
 /// Encodes a DER certificate as PEM, for `machine_pki::inspect`.
-pub fn pem(der: &CertificateDer<'_>) -> String {
+pub fn der_to_pem(der: &CertificateDer<'_>) -> String {
     let body = data_encoding::BASE64.encode(der);
     format!("-----BEGIN CERTIFICATE-----\n{body}\n-----END CERTIFICATE-----\n")
 }
 
 /// Fails if the context's client certificate is unusable or expired. The machine would otherwise
 /// reject it later with an obscure TLS error.
-pub fn own_certificate(context: &Context) -> Result<(), Failure> {
-    let facts = machine_pki::inspect(&context.certificate).map_err(|error| {
+pub fn check_client_certificate(context: &Context) -> Result<(), Failure> {
+    let facts = machine_pki::inspect_certificate(&context.certificate).map_err(|error| {
         Failure::usage(format!(
             "context {}: invalid client certificate: {error}",
             context.name
@@ -39,44 +39,44 @@ pub fn own_certificate(context: &Context) -> Result<(), Failure> {
         .map_or(0, |now| now.as_secs());
     let now = i64::try_from(now).unwrap_or(i64::MAX);
     if now < facts.not_before {
-        let when = time::shown(facts.not_before.saturating_mul(1000));
+        let when = time::format_timestamp(facts.not_before.saturating_mul(1000));
         return Err(Failure::not_permitted(format!(
             "context {}: the client certificate for {} is not valid until {when}",
             context.name, facts.common_name
         ))
-        .next("this computer's clock is probably behind; correct it"));
+        .with_next_step("this computer's clock is probably behind; correct it"));
     }
     if now > facts.not_after {
-        let when = time::shown(facts.not_after.saturating_mul(1000));
+        let when = time::format_timestamp(facts.not_after.saturating_mul(1000));
         return Err(Failure::not_permitted(format!(
             "context {}: the client certificate for {} expired on {when}",
             context.name, facts.common_name
         ))
-        .next(identity::renewal(context, &facts)));
+        .with_next_step(identity::renewal_hint(context, &facts)));
     }
     Ok(())
 }
 
 /// Returns the failure for a connection attempt that timed out.
-pub fn no_answer(target: &Target, waited: Duration) -> Failure {
+pub fn connect_timeout(target: &Target, waited: Duration) -> Failure {
     Failure::unreachable(format!(
         "{target} did not respond within {}",
-        time::span(waited)
+        time::format_duration(waited)
     ))
-    .next("check that the machine is on, that the address is correct, and that no firewall blocks the port")
+    .with_next_step("check that the machine is on, that the address is correct, and that no firewall blocks the port")
 }
 
 /// Returns the failure for an API call that timed out.
-pub fn call_too_long(target: &Target, verb: &str, waited: Duration) -> Failure {
+pub fn call_timeout(target: &Target, verb: &str, waited: Duration) -> Failure {
     Failure::unreachable(format!(
         "{target}: {verb}: no response within {}",
-        time::span(waited)
+        time::format_duration(waited)
     ))
-    .next("the machine may be busy; allow more time with --request-timeout")
+    .with_next_step("the machine may be busy; allow more time with --request-timeout")
 }
 
 /// Explains an error from opening a TCP connection to a machine.
-pub fn tcp(target: &Target, error: &io::Error) -> Failure {
+pub fn tcp_error(target: &Target, error: &io::Error) -> Failure {
     use io::ErrorKind as E;
     let (what, next) = match error.kind() {
         E::ConnectionRefused => (
@@ -99,30 +99,35 @@ pub fn tcp(target: &Target, error: &io::Error) -> Failure {
         _ => {
             return Failure::unreachable(format!(
                 "{target}: cannot connect: {}",
-                crate::files::plain(error)
+                crate::files::describe_io_error(error)
             ));
         }
     };
     let failure = Failure::unreachable(format!("{target}: {what}"));
     match next {
-        Some(next) => failure.next(next),
+        Some(next) => failure.with_next_step(next),
         None => failure,
     }
 }
 
 /// Explains an error from the TLS handshake with a machine.
-pub fn handshake(target: &Target, error: &io::Error) -> Failure {
+pub fn handshake_error(target: &Target, error: &io::Error) -> Failure {
     match error
         .get_ref()
         .and_then(|inner| inner.downcast_ref::<rustls::Error>())
     {
         Some(tls) => tls_error(target, tls),
         None => match error.kind() {
-            io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset => {
-                Failure::unreachable(format!("{target}: the connection was closed during the TLS handshake"))
-                    .next("the machine may still be booting; also check that this is the machine API port")
-            }
-            _ => Failure::unreachable(format!("{target}: {}", crate::files::plain(error))),
+            io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset => Failure::unreachable(
+                format!("{target}: the connection was closed during the TLS handshake"),
+            )
+            .with_next_step(
+                "the machine may still be booting; also check that this is the machine API port",
+            ),
+            _ => Failure::unreachable(format!(
+                "{target}: {}",
+                crate::files::describe_io_error(error)
+            )),
         },
     }
 }
@@ -135,7 +140,7 @@ fn tls_error(target: &Target, error: &rustls::Error) -> Failure {
             Failure::not_permitted(format!(
                 "{target}: the machine's certificate was not issued by this context's machine CA"
             ))
-            .next(
+            .with_next_step(
                 "either the machine belongs to another cluster (check --context and the address), \
                  or it is in maintenance mode and shows an enrollment code on its console: \
                  apply-config --code CODE",
@@ -143,32 +148,32 @@ fn tls_error(target: &Target, error: &rustls::Error) -> Failure {
         }
         E::InvalidCertificate(C::Expired | C::ExpiredContext { .. }) => {
             Failure::not_permitted(format!("{target}: the machine's certificate has expired"))
-                .next("check the clocks of this computer and the machine. Machines renew their \
+                .with_next_step("check the clocks of this computer and the machine. Machines renew their \
                  certificates automatically, but a worker must reach a control plane on port \
                  50000 to get its certificate signed")
         }
         E::InvalidCertificate(C::NotValidYet | C::NotValidYetContext { .. }) => {
             Failure::not_permitted(format!("{target}: the machine's certificate is not valid yet"))
-                .next("compare the clocks of this computer and the machine: one of them is wrong")
+                .with_next_step("compare the clocks of this computer and the machine: one of them is wrong")
         }
         E::InvalidCertificate(C::NotValidForName | C::NotValidForNameContext { .. }) => {
             Failure::not_permitted(format!(
                 "{target}: the machine belongs to this cluster, but its certificate is not valid for the name {}",
                 target.server_name()
             ))
-            .next("use the hostname from the machine's config: -n HOSTNAME=ADDRESS")
+            .with_next_step("use the hostname from the machine's config: -n HOSTNAME=ADDRESS")
         }
         E::AlertReceived(alert) => alert_received(target, *alert),
         E::InvalidMessage(_) | E::InappropriateHandshakeMessage { .. } => {
             Failure::unreachable(format!("{target}: the server on that port does not use TLS"))
-                .next("check that this is the machine API port, which is 50000 unless it is forwarded")
+                .with_next_step("check that this is the machine API port, which is 50000 unless it is forwarded")
         }
         E::NoApplicationProtocol => {
             Failure::unreachable(format!("{target}: the server on that port is not a machine API"))
         }
-        E::General(why) if why == tls::ON_MEDIUM => {
+        E::General(why) if why == tls::INSTALLER_CERT_ERROR => {
             Failure::failed(format!("{target}: the machine booted from an installer image and has no config yet"))
-                .next(command!(
+                .with_next_step(command!(
                     "machinectl install -n {} -f FILE",
                     format!("{}={}", target.label(), target.address())
                 ))
@@ -183,7 +188,7 @@ fn alert_received(target: &Target, alert: AlertDescription) -> Failure {
         A::CertificateExpired => Failure::not_permitted(format!(
             "{target}: according to the machine's clock, your client certificate has expired or is not valid yet"
         ))
-        .next(
+        .with_next_step(
             "the certificate is valid according to this computer's clock, so one of the two \
              clocks is wrong; if the machine has detected that, its console shows the condition \
              clock-wrong",
@@ -197,7 +202,7 @@ fn alert_received(target: &Target, alert: AlertDescription) -> Failure {
         | A::UnsupportedCertificate => Failure::not_permitted(format!(
             "{target}: the machine rejected your client certificate"
         ))
-        .next("check that --context is the right one for this machine: machinectl context list"),
+        .with_next_step("check that --context is the right one for this machine: machinectl context list"),
         A::ProtocolVersion => Failure::unreachable(format!(
             "{target}: the server on that port does not support TLS 1.3"
         )),
@@ -212,43 +217,57 @@ fn alert_received(target: &Target, alert: AlertDescription) -> Failure {
 }
 
 /// Explains a lost connection, using the TLS error that the stream recorded, if any.
-fn broken(target: &Target, doing: &str, notes: &Notes) -> Failure {
-    if let Some(tls) = notes.tls() {
+fn connection_lost(
+    target: &Target,
+    operation: &str,
+    diagnostics: &ConnectionDiagnostics,
+) -> Failure {
+    if let Some(tls) = diagnostics.tls_error() {
         return tls_error(target, tls);
     }
-    if !notes.heard() {
+    if !diagnostics.has_received_data() {
         // In TLS 1.3 the client completes its handshake before the server checks the client
         // certificate, so a rejection looks like an early close.
         return Failure::not_permitted(format!(
             "{target}: the machine closed the connection before responding, which usually means that it rejected your client certificate"
         ))
-        .next("check that --context is the right one for this machine: machinectl context list");
+        .with_next_step("check that --context is the right one for this machine: machinectl context list");
     }
-    Failure::unreachable(format!("{target}: {doing}: the connection was lost"))
-        .next("the machine or its agent may be restarting; check again with: machinectl status")
+    Failure::unreachable(format!("{target}: {operation}: the connection was lost")).with_next_step(
+        "the machine or its agent may be restarting; check again with: machinectl status",
+    )
 }
 
 /// Explains a failure to set up HTTP/2 on a TLS connection.
-pub fn transport(target: &Target, _error: &tonic::transport::Error, notes: &Notes) -> Failure {
-    broken(target, "HTTP/2 setup", notes)
+pub fn transport_error(
+    target: &Target,
+    _error: &tonic::transport::Error,
+    diagnostics: &ConnectionDiagnostics,
+) -> Failure {
+    connection_lost(target, "HTTP/2 setup", diagnostics)
 }
 
 /// Explains the error status of a gRPC call.
-pub fn status(target: &Target, verb: &str, status: &tonic::Status, notes: &Notes) -> Failure {
+pub fn grpc_error(
+    target: &Target,
+    verb: &str,
+    status: &tonic::Status,
+    diagnostics: &ConnectionDiagnostics,
+) -> Failure {
     // A status with a source error was produced by the local transport, not by the machine.
     if status.source().is_some() {
-        return broken(target, verb, notes);
+        return connection_lost(target, verb, diagnostics);
     }
     let label = target.label();
-    let said = status.message();
-    if let Some(problems) = problems(status) {
+    let message = status.message();
+    if let Some(problems) = format_config_problems(status) {
         let failure = Failure::refused(format!("{label}: {problems}"));
         // The config was validated locally before it was sent, so `InvalidArgument` indicates a
         // version mismatch. Conflicts with the machine's state use a different code.
         return match status.code() {
             Code::InvalidArgument => {
                 let version = command!("machinectl version -n {}", label);
-                failure.next(format!(
+                failure.with_next_step(format!(
                     "this machinectl accepts the config, so {label} runs a different version of \
                      machined that does not support all of it: remove the unsupported settings \
                      for that machine, or upgrade it to an image with machined {} or later \
@@ -260,28 +279,28 @@ pub fn status(target: &Target, verb: &str, status: &tonic::Status, notes: &Notes
         };
     }
     match status.code() {
-        Code::InvalidArgument => Failure::refused(format!("{label}: {verb}: {said}")),
+        Code::InvalidArgument => Failure::refused(format!("{label}: {verb}: {message}")),
         Code::PermissionDenied | Code::Unauthenticated => {
-            Failure::not_permitted(format!("{label}: {verb} is not permitted: {said}"))
+            Failure::not_permitted(format!("{label}: {verb} is not permitted: {message}"))
         }
-        Code::Unimplemented => Failure { unimplemented: true, ..Failure::failed(format!("{label}: the machine does not support {verb}")).next(
+        Code::Unimplemented => Failure { unimplemented: true, ..Failure::failed(format!("{label}: the machine does not support {verb}")).with_next_step(
             "either the machine is in maintenance mode with no config yet (send one with apply-config), or it runs an older agent",
         ) },
         Code::Unavailable | Code::DeadlineExceeded => {
-            Failure::unreachable(format!("{label}: {verb}: {said}"))
+            Failure::unreachable(format!("{label}: {verb}: {message}"))
         }
-        Code::ResourceExhausted => Failure::failed(format!("{label}: {verb}: {said}"))
-            .next("wait and try again; machinectl health shows whether a disk or other resource is full"),
-        _ if said.is_empty() => {
+        Code::ResourceExhausted => Failure::failed(format!("{label}: {verb}: {message}"))
+            .with_next_step("wait and try again; machinectl health shows whether a disk or other resource is full"),
+        _ if message.is_empty() => {
             Failure::failed(format!("{label}: {verb}: {}", status.code().description()))
         }
-        _ => Failure::failed(format!("{label}: {verb}: {said}")),
+        _ => Failure::failed(format!("{label}: {verb}: {message}")),
     }
 }
 
 /// Formats the problems of a rejected config, one per line. Returns `None` if the status lists no
 /// problems.
-fn problems(status: &tonic::Status) -> Option<String> {
+fn format_config_problems(status: &tonic::Status) -> Option<String> {
     let all = machined_proto::v1::Problems::decode(status.details())
         .ok()?
         .problems;

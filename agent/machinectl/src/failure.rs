@@ -7,7 +7,7 @@ use std::process::ExitCode;
 /// The category of a failure, whose value is the stable exit code. Code 0 is success, and the
 /// argument parser also uses code 2.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Kind {
+pub enum FailureKind {
     /// The operation was attempted and failed.
     Failed = 1,
     /// The command line or the contexts file is invalid.
@@ -24,7 +24,7 @@ pub enum Kind {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Failure {
     /// The failure's category, which determines the exit code.
-    pub kind: Kind,
+    pub kind: FailureKind,
     /// The error message, which names the operation and the object.
     pub message: String,
     /// A suggested next step for the user.
@@ -36,7 +36,7 @@ pub struct Failure {
 
 impl Failure {
     /// Creates a failure without a suggested next step.
-    pub fn new(kind: Kind, message: impl Into<String>) -> Self {
+    pub fn new(kind: FailureKind, message: impl Into<String>) -> Self {
         Self {
             kind,
             message: message.into(),
@@ -47,32 +47,32 @@ impl Failure {
 
     /// Creates a failure for an operation that was attempted and failed (exit code 1).
     pub fn failed(message: impl Into<String>) -> Self {
-        Self::new(Kind::Failed, message)
+        Self::new(FailureKind::Failed, message)
     }
 
     /// Creates a failure for an invalid command line or contexts file (exit code 2).
     pub fn usage(message: impl Into<String>) -> Self {
-        Self::new(Kind::Usage, message)
+        Self::new(FailureKind::Usage, message)
     }
 
     /// Creates a failure for a config or request that was rejected as invalid (exit code 3).
     pub fn refused(message: impl Into<String>) -> Self {
-        Self::new(Kind::Refused, message)
+        Self::new(FailureKind::Refused, message)
     }
 
     /// Creates a failure for a machine that was unreachable or timed out (exit code 4).
     pub fn unreachable(message: impl Into<String>) -> Self {
-        Self::new(Kind::Unreachable, message)
+        Self::new(FailureKind::Unreachable, message)
     }
 
     /// Creates a failure for an authentication or authorization error (exit code 5).
     pub fn not_permitted(message: impl Into<String>) -> Self {
-        Self::new(Kind::NotPermitted, message)
+        Self::new(FailureKind::NotPermitted, message)
     }
 
     /// Adds a suggested next step, which is printed below the message.
     #[must_use]
-    pub fn next(mut self, step: impl Into<String>) -> Self {
+    pub fn with_next_step(mut self, step: impl Into<String>) -> Self {
         self.next = Some(step.into());
         self
     }
@@ -97,16 +97,16 @@ impl std::error::Error for Failure {}
 
 /// Summarizes the failures of several machines as one failure, with their common kind or `Failed`
 /// if the kinds differ. Returns `None` if there are no failures.
-pub fn of_many(failures: &[Kind], asked: usize) -> Option<Failure> {
+pub fn summarize_failures(failures: &[FailureKind], total: usize) -> Option<Failure> {
     let first = *failures.first()?;
     let kind = if failures.iter().all(|kind| *kind == first) {
         first
     } else {
-        Kind::Failed
+        FailureKind::Failed
     };
     Some(Failure::new(
         kind,
-        format!("{} of {asked} nodes failed", failures.len()),
+        format!("{} of {total} nodes failed", failures.len()),
     ))
 }
 
@@ -115,22 +115,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_mixture_of_kinds_is_a_plain_failure() {
-        let kind = |kinds: &[Kind]| of_many(kinds, 3).map(|failure| failure.kind);
+    fn different_failure_kinds_combine_into_a_generic_failure() {
+        let kind = |kinds: &[FailureKind]| summarize_failures(kinds, 3).map(|failure| failure.kind);
         assert_eq!(kind(&[]), None);
         assert_eq!(
-            kind(&[Kind::Unreachable, Kind::Unreachable]),
-            Some(Kind::Unreachable)
+            kind(&[FailureKind::Unreachable, FailureKind::Unreachable]),
+            Some(FailureKind::Unreachable)
         );
         assert_eq!(
-            kind(&[Kind::Unreachable, Kind::Refused]),
-            Some(Kind::Failed)
+            kind(&[FailureKind::Unreachable, FailureKind::Refused]),
+            Some(FailureKind::Failed)
         );
     }
 
     #[test]
-    fn the_next_step_has_its_own_line() {
-        let failure = Failure::usage("no context").next("machinectl context add");
+    fn next_step_is_printed_on_its_own_line() {
+        let failure = Failure::usage("no context").with_next_step("machinectl context add");
         assert_eq!(
             failure.to_string(),
             "no context\n  next: machinectl context add"

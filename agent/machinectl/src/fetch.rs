@@ -12,21 +12,27 @@ use crate::failure::Failure;
 use crate::files;
 
 /// The optional prefix of a digest given on the command line.
-const KIND: &str = "sha256:";
+const DIGEST_PREFIX: &str = "sha256:";
 
 /// Validates a SHA-256 digest and returns it as lowercase hex without the `sha256:` prefix.
-pub fn checked(text: &str) -> Result<String, Failure> {
-    let digits = text.strip_prefix(KIND).unwrap_or(text).to_ascii_lowercase();
+pub fn parse_digest(text: &str) -> Result<String, Failure> {
+    let digits = text
+        .strip_prefix(DIGEST_PREFIX)
+        .unwrap_or(text)
+        .to_ascii_lowercase();
     if digits.len() == 64 && digits.bytes().all(|byte| byte.is_ascii_hexdigit()) {
         Ok(digits)
     } else {
-        Err(Failure::usage(format!("`{text}` is not a valid SHA-256 digest"))
-            .next("write sha256: followed by the 64 hexadecimal digits that sha256sum prints"))
+        Err(
+            Failure::usage(format!("`{text}` is not a valid SHA-256 digest")).with_next_step(
+                "write sha256: followed by the 64 hexadecimal digits that sha256sum prints",
+            ),
+        )
     }
 }
 
 /// Downloads a URL into `folder` and returns the path of the file.
-pub fn fetched(url: &str, folder: &Path) -> Result<PathBuf, Failure> {
+pub fn download(url: &str, folder: &Path) -> Result<PathBuf, Failure> {
     crate::tell!("downloading {url}");
     let file = folder.join("file");
     let mut curl = Command::new("curl");
@@ -38,20 +44,23 @@ pub fn fetched(url: &str, folder: &Path) -> Result<PathBuf, Failure> {
         curl.args(["--silent", "--show-error"])
     };
     curl.args(["--speed-limit", "1000", "--speed-time", "60", "--output"]);
-    ran(curl.arg(&file).arg("--").arg(url), "curl")?;
+    run_command(curl.arg(&file).arg("--").arg(url), "curl")?;
     Ok(file)
 }
 
 /// Runs an external command. If it fails, the last line of its standard error becomes the failure
 /// message.
-pub fn ran(command: &mut Command, name: &str) -> Result<(), Failure> {
+pub fn run_command(command: &mut Command, name: &str) -> Result<(), Failure> {
     let output = command.output().map_err(|error| {
-        Failure::failed(format!("cannot run {name}: {}", files::plain(&error)))
-            .next(format!("install {name}"))
+        Failure::failed(format!(
+            "cannot run {name}: {}",
+            files::describe_io_error(&error)
+        ))
+        .with_next_step(format!("install {name}"))
     })?;
-    let complaint = String::from_utf8_lossy(&output.stderr);
+    let errors = String::from_utf8_lossy(&output.stderr);
     // Most programs prefix errors with their own name, so avoid repeating it.
-    let last = complaint.lines().last().unwrap_or_default();
+    let last = errors.lines().last().unwrap_or_default();
     let why = match last.strip_prefix(&format!("{name}: ")).unwrap_or(last) {
         "" => output.status.to_string(),
         why => why.to_owned(),
@@ -64,15 +73,20 @@ pub fn ran(command: &mut Command, name: &str) -> Result<(), Failure> {
 }
 
 /// Returns the SHA-256 digest of a file in hex.
-pub fn digest_of(path: &Path) -> Result<String, Failure> {
-    let read =
-        |error| Failure::failed(format!("cannot read {}: {}", path.display(), files::plain(&error)));
+pub fn file_sha256(path: &Path) -> Result<String, Failure> {
+    let read = |error| {
+        Failure::failed(format!(
+            "cannot read {}: {}",
+            path.display(),
+            files::describe_io_error(&error)
+        ))
+    };
     let mut file = File::open(path).map_err(read)?;
-    let (mut hash, mut piece) = (Sha256::new(), vec![0; 1 << 20]);
+    let (mut hash, mut chunk) = (Sha256::new(), vec![0; 1 << 20]);
     loop {
-        match file.read(&mut piece).map_err(read)? {
+        match file.read(&mut chunk).map_err(read)? {
             0 => return Ok(HEXLOWER.encode(&hash.finalize())),
-            length => hash.update(&piece[..length]),
+            length => hash.update(&chunk[..length]),
         }
     }
 }

@@ -14,7 +14,7 @@ use crate::failure::Failure;
 
 /// The permissions for a new file or directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Access {
+pub enum FileAccess {
     /// Accessible only to the owner, for files that contain secrets.
     Owner,
     /// Readable by all users.
@@ -24,130 +24,147 @@ pub enum Access {
 /// Reads a file, or standard input for `-`, up to one byte more than the config size limit.
 pub fn read(path: &Path) -> Result<Vec<u8>, Failure> {
     // One byte over the machine's limit is enough to report that the file is too large.
-    let most = u64::try_from(machined_proto::DOCUMENT_LIMIT).unwrap_or(u64::MAX) + 1;
-    up_to(most, path)
+    let limit = u64::try_from(machined_proto::DOCUMENT_LIMIT).unwrap_or(u64::MAX) + 1;
+    read_limited(limit, path)
 }
 
-fn up_to(most: u64, path: &Path) -> Result<Vec<u8>, Failure> {
+fn read_limited(limit: u64, path: &Path) -> Result<Vec<u8>, Failure> {
     let mut bytes = Vec::new();
     let outcome = if path == Path::new("-") {
-        std::io::stdin().lock().take(most).read_to_end(&mut bytes)
+        std::io::stdin().lock().take(limit).read_to_end(&mut bytes)
     } else {
-        File::open(path).and_then(|file| file.take(most).read_to_end(&mut bytes))
+        File::open(path).and_then(|file| file.take(limit).read_to_end(&mut bytes))
     };
-    outcome
-        .map_err(|error| Failure::usage(format!("cannot read {}: {}", path.display(), plain(&error))))?;
-    Ok(machine_config::decoded(bytes))
+    outcome.map_err(|error| {
+        Failure::usage(format!(
+            "cannot read {}: {}",
+            path.display(),
+            describe_io_error(&error)
+        ))
+    })?;
+    Ok(machine_config::decode_to_utf8(bytes))
 }
 
 /// The size limit for text files, which is larger than any file that the CLI reads and rewrites.
-const LARGEST: u64 = 16 * 1024 * 1024;
+const MAX_TEXT_FILE_BYTES: u64 = 16 * 1024 * 1024;
 
 /// Reads a whole file as UTF-8 text. A file over 16 MiB is rejected rather than truncated, because
 /// writing it back would lose data.
 pub fn read_text(path: &Path) -> Result<String, Failure> {
-    let bytes = up_to(LARGEST + 1, path)?;
-    if bytes.len() as u64 > LARGEST {
-        let why = format!("cannot read {}: the file is larger than 16 MiB", path.display());
+    let bytes = read_limited(MAX_TEXT_FILE_BYTES + 1, path)?;
+    if bytes.len() as u64 > MAX_TEXT_FILE_BYTES {
+        let why = format!(
+            "cannot read {}: the file is larger than 16 MiB",
+            path.display()
+        );
         return Err(Failure::usage(why));
     }
-    String::from_utf8(bytes)
-        .map_err(|_| Failure::usage(format!("cannot read {}: the file is not valid UTF-8", path.display())))
+    String::from_utf8(bytes).map_err(|_| {
+        Failure::usage(format!(
+            "cannot read {}: the file is not valid UTF-8",
+            path.display()
+        ))
+    })
 }
 
 /// Returns the path to write to, following symlinks so that they are preserved. Fails if the path
 /// is a directory, device, pipe or dangling symlink.
-fn place(path: &Path) -> Result<PathBuf, Failure> {
-    let Ok(seen) = path.symlink_metadata() else {
+fn resolve_write_path(path: &Path) -> Result<PathBuf, Failure> {
+    let Ok(metadata) = path.symlink_metadata() else {
         return Ok(path.to_owned());
     };
-    let told = |why: &str| {
+    let fail = |why: &str| {
         let message = format!("cannot write {}: {why}", path.display());
-        Err(Failure::usage(message).next("choose another file name"))
+        Err(Failure::usage(message).with_next_step("choose another file name"))
     };
-    let place = if seen.is_symlink() {
+    let place = if metadata.is_symlink() {
         std::fs::canonicalize(path)
     } else {
         Ok(path.to_owned())
     };
     match place {
         Ok(place) if place.is_file() => Ok(place),
-        Ok(place) if place.is_dir() => told("the path is a directory"),
-        Ok(_) => told("the path is not a regular file"),
-        Err(_) => told("the path is a dangling symlink"),
+        Ok(place) if place.is_dir() => fail("the path is a directory"),
+        Ok(_) => fail("the path is not a regular file"),
+        Err(_) => fail("the path is a dangling symlink"),
     }
 }
 
 /// Writes a file atomically and durably: temporary file, fsync, rename, then fsync of the
 /// directory.
-pub fn write(path: &Path, content: &[u8], access: Access) -> Result<(), Failure> {
+pub fn write(path: &Path, content: &[u8], access: FileAccess) -> Result<(), Failure> {
     let mode = match access {
-        Access::Owner => 0o600,
-        Access::Everyone => 0o644,
+        FileAccess::Owner => 0o600,
+        FileAccess::Everyone => 0o644,
     };
-    let told = |error: std::io::Error| unwritten(path, &error);
+    let fail = |error: std::io::Error| write_error(path, &error);
     if let Some(parent) = path
         .parent()
         .filter(|parent| !parent.as_os_str().is_empty())
     {
-        folder(parent, access)?;
+        create_dirs(parent, access)?;
     }
     // Do not preserve the old mode, because a world-readable file would stay world-readable.
     let mut file = OpenOptions::new()
         .preserve_mode(false)
         .mode(mode)
-        .open(place(path)?)
-        .map_err(told)?;
-    file.write_all(content).map_err(told)?;
-    file.commit().map_err(told)
+        .open(resolve_write_path(path)?)
+        .map_err(fail)?;
+    file.write_all(content).map_err(fail)?;
+    file.commit().map_err(fail)
 }
 
 /// Writes a file atomically. Fails if the file already exists, unless `force` is set.
-pub fn write_new(path: &Path, content: &[u8], access: Access, force: bool) -> Result<(), Failure> {
-    absent(path, force)?;
+pub fn write_new(
+    path: &Path,
+    content: &[u8],
+    access: FileAccess,
+    force: bool,
+) -> Result<(), Failure> {
+    ensure_absent(path, force)?;
     write(path, content, access)
 }
 
 /// A file that is written incrementally and appears at its path only after [`AtomicFile::commit`].
 /// Until then it is unnamed if the file system supports that, so nothing is left behind if the
 /// process is killed.
-pub struct NewFile {
+pub struct AtomicFile {
     path: PathBuf,
     file: atomic_write_file::AtomicWriteFile,
 }
 
-impl NewFile {
+impl AtomicFile {
     /// Starts a new file that only its owner can read. Fails if the path already exists, unless
     /// `force` is set.
     pub fn open(path: &Path, force: bool) -> Result<Self, Failure> {
-        absent(path, force)?;
+        ensure_absent(path, force)?;
         let mut options = OpenOptions::new();
         let options = options.preserve_mode(false).mode(0o600);
-        let file = options.open(place(path)?);
+        let file = options.open(resolve_write_path(path)?);
         let path = path.to_owned();
         match file {
             Ok(file) => Ok(Self { path, file }),
-            Err(error) => Err(unwritten(&path, &error)),
+            Err(error) => Err(write_error(&path, &error)),
         }
     }
 
     /// Appends bytes to the file.
     pub fn write(&mut self, bytes: &[u8]) -> Result<(), Failure> {
         let written = self.file.write_all(bytes);
-        written.map_err(|error| unwritten(&self.path, &error))
+        written.map_err(|error| write_error(&self.path, &error))
     }
 
     /// Makes the file visible at its path: fsync, rename, then fsync of the directory.
-    pub fn keep(self) -> Result<(), Failure> {
-        let kept = self.file.commit();
-        kept.map_err(|error| unwritten(&self.path, &error))
+    pub fn commit(self) -> Result<(), Failure> {
+        let committed = self.file.commit();
+        committed.map_err(|error| write_error(&self.path, &error))
     }
 }
 
 /// Saves an existing file as `<path>.oldN` if it is about to be replaced with different content,
 /// and prints the backup's name.
-pub fn set_aside(path: &Path, new: &[u8]) -> Result<(), Failure> {
-    let Ok(place) = place(path) else {
+pub fn back_up_if_changed(path: &Path, new: &[u8]) -> Result<(), Failure> {
+    let Ok(place) = resolve_write_path(path) else {
         return Ok(());
     };
     let old = std::fs::read(&place).unwrap_or_default();
@@ -166,74 +183,87 @@ pub fn set_aside(path: &Path, new: &[u8]) -> Result<(), Failure> {
             Err(error) if error.kind() == std::io::ErrorKind::AlreadyExists => {}
             // The file system may not support hard links, so copy the file instead.
             Err(_) => {
-                write(Path::new(&name), &old, Access::Owner)?;
+                write(Path::new(&name), &old, FileAccess::Owner)?;
                 crate::tell!("saved the previous file as {}", Path::new(&name).display());
                 return Ok(());
             }
         }
     }
-    Err(
-        Failure::usage(format!("cannot back up {}: it already has 999 backups", path.display()))
-            .next("delete the file's .oldN backups"),
-    )
+    Err(Failure::usage(format!(
+        "cannot back up {}: it already has 999 backups",
+        path.display()
+    ))
+    .with_next_step("delete the file's .oldN backups"))
 }
 
-fn unwritten(path: &Path, error: &std::io::Error) -> Failure {
-    Failure::failed(format!("cannot write {}: {}", path.display(), plain(error)))
+fn write_error(path: &Path, error: &std::io::Error) -> Failure {
+    Failure::failed(format!(
+        "cannot write {}: {}",
+        path.display(),
+        describe_io_error(error)
+    ))
 }
 
-fn absent(path: &Path, force: bool) -> Result<(), Failure> {
+fn ensure_absent(path: &Path, force: bool) -> Result<(), Failure> {
     if !force && path.symlink_metadata().is_ok() {
         Err(Failure::usage(format!("{} already exists", path.display()))
-            .next("choose another name, or pass --force to replace the file"))
+            .with_next_step("choose another name, or pass --force to replace the file"))
     } else {
         Ok(())
     }
 }
 
 /// How long to wait for a file lock. Another process's update of a small file never takes longer.
-const LOCKED: Duration = Duration::from_secs(10);
+const LOCK_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Takes an exclusive file lock, which is released when the returned file is dropped or the process
 /// exits.
 pub fn lock(path: &Path) -> Result<File, Failure> {
-    let told = |why: String| Failure::failed(format!("cannot lock {}: {why}", path.display()));
-    if let Some(above) = path.parent() {
-        folder(above, Access::Owner)?;
+    let fail = |why: String| Failure::failed(format!("cannot lock {}: {why}", path.display()));
+    if let Some(parent) = path.parent() {
+        create_dirs(parent, FileAccess::Owner)?;
     }
     let mut options = std::fs::OpenOptions::new();
     options.create(true).truncate(false).write(true).mode(0o600);
-    let file = options.open(path).map_err(|error| told(plain(&error)))?;
-    let began = Instant::now();
+    let file = options
+        .open(path)
+        .map_err(|error| fail(describe_io_error(&error)))?;
+    let started = Instant::now();
     // Poll, because the kernel's blocking lock has no timeout.
     loop {
         match file.try_lock() {
             Ok(()) => return Ok(file),
-            Err(TryLockError::WouldBlock) if began.elapsed() < LOCKED => {
+            Err(TryLockError::WouldBlock) if started.elapsed() < LOCK_TIMEOUT => {
                 std::thread::sleep(Duration::from_millis(20));
             }
             Err(TryLockError::WouldBlock) => {
-                let seconds = LOCKED.as_secs();
-                return Err(told(format!("another machinectl process has held the lock for {seconds} s")));
+                let seconds = LOCK_TIMEOUT.as_secs();
+                return Err(fail(format!(
+                    "another machinectl process has held the lock for {seconds} s"
+                )));
             }
-            Err(TryLockError::Error(error)) => return Err(told(plain(&error))),
+            Err(TryLockError::Error(error)) => return Err(fail(describe_io_error(&error))),
         }
     }
 }
 
 /// Creates a directory and its missing parents, with the permissions given by `access`.
-pub fn folder(path: &Path, access: Access) -> Result<(), Failure> {
+pub fn create_dirs(path: &Path, access: FileAccess) -> Result<(), Failure> {
     use std::os::unix::fs::DirBuilderExt;
     let mode = match access {
-        Access::Owner => 0o700,
-        Access::Everyone => 0o755,
+        FileAccess::Owner => 0o700,
+        FileAccess::Everyone => 0o755,
     };
     std::fs::DirBuilder::new()
         .recursive(true)
         .mode(mode)
         .create(path)
         .map_err(|error| {
-            Failure::failed(format!("cannot create directory {}: {}", path.display(), plain(&error)))
+            Failure::failed(format!(
+                "cannot create directory {}: {}",
+                path.display(),
+                describe_io_error(&error)
+            ))
         })
 }
 
@@ -244,20 +274,23 @@ pub fn print(text: &str) -> Result<(), Failure> {
         .write_all(printable(text).as_bytes())
         .and_then(|()| out.flush())
     {
-        Err(error) if error.kind() != std::io::ErrorKind::BrokenPipe => Err(Failure::failed(
-            format!("cannot write to standard output: {}", plain(&error)),
-        )),
+        Err(error) if error.kind() != std::io::ErrorKind::BrokenPipe => {
+            Err(Failure::failed(format!(
+                "cannot write to standard output: {}",
+                describe_io_error(&error)
+            )))
+        }
         _ => Ok(()),
     }
 }
 
 /// Prints a message for the user to standard error. Write errors are ignored, so that a closed pipe
 /// or full disk does not abort the command.
-pub fn tell(text: std::fmt::Arguments<'_>) {
+pub fn print_to_stderr(text: std::fmt::Arguments<'_>) {
     let _ = writeln!(
         std::io::stderr(),
         "{}",
-        printable(&crate::name::told(text.to_string()))
+        printable(&crate::name::adapt_commands(text.to_string()))
     );
 }
 
@@ -279,11 +312,11 @@ fn printable(text: &str) -> String {
 /// [`files::print_to_stderr`](crate::files::print_to_stderr).
 #[macro_export]
 macro_rules! tell {
-    ($($text:tt)*) => { $crate::files::tell(format_args!($($text)*)) };
+    ($($text:tt)*) => { $crate::files::print_to_stderr(format_args!($($text)*)) };
 }
 
 /// Formats an I/O error as a short lowercase message without the OS error number.
-pub fn plain(error: &std::io::Error) -> String {
+pub fn describe_io_error(error: &std::io::Error) -> String {
     use std::io::ErrorKind as E;
     match error.kind() {
         E::NotFound => "no such file or directory".into(),
@@ -306,18 +339,22 @@ mod tests {
     use std::os::unix::fs::PermissionsExt;
 
     fn mode(path: &Path) -> u32 {
-        path.metadata().expect("the file exists").permissions().mode() & 0o777
+        path.metadata()
+            .expect("the file exists")
+            .permissions()
+            .mode()
+            & 0o777
     }
 
     #[test]
-    fn a_secret_is_the_owners_even_where_an_open_file_was() {
+    fn secret_file_is_owner_only_even_if_it_replaces_a_public_file() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("new/secrets.yaml");
-        write(&path, b"a", Access::Owner).unwrap();
+        write(&path, b"a", FileAccess::Owner).unwrap();
         assert_eq!(mode(&path), 0o600);
         assert_eq!(mode(path.parent().unwrap()), 0o700);
         std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o666)).unwrap();
-        write(&path, b"b", Access::Owner).unwrap();
+        write(&path, b"b", FileAccess::Owner).unwrap();
         assert_eq!(
             (mode(&path), std::fs::read(&path).unwrap()),
             (0o600, b"b".to_vec())
@@ -328,21 +365,21 @@ mod tests {
     fn an_existing_file_is_kept_unless_forced() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("secrets.yaml");
-        write_new(&path, b"first", Access::Owner, false).unwrap();
-        let failure = write_new(&path, b"second", Access::Owner, false).unwrap_err();
+        write_new(&path, b"first", FileAccess::Owner, false).unwrap();
+        let failure = write_new(&path, b"second", FileAccess::Owner, false).unwrap_err();
         assert!(failure.message.contains("already exists"), "{failure}");
         assert_eq!(std::fs::read(&path).unwrap(), b"first");
-        write_new(&path, b"second", Access::Owner, true).unwrap();
+        write_new(&path, b"second", FileAccess::Owner, true).unwrap();
         assert_eq!(std::fs::read(&path).unwrap(), b"second");
     }
 
     #[test]
-    fn links_stay_and_what_is_no_file_is_not_made_one() {
+    fn write_follows_symlinks_and_refuses_non_regular_files() {
         let dir = tempfile::tempdir().unwrap();
         let (file, link) = (dir.path().join("mine"), dir.path().join("link"));
-        write(&file, b"old", Access::Owner).unwrap();
+        write(&file, b"old", FileAccess::Owner).unwrap();
         std::os::unix::fs::symlink("mine", &link).unwrap();
-        write(&link, b"new", Access::Owner).unwrap();
+        write(&link, b"new", FileAccess::Owner).unwrap();
         assert!(link.symlink_metadata().unwrap().is_symlink());
         assert_eq!(std::fs::read(&file).unwrap(), b"new");
         let nowhere = dir.path().join("nowhere");
@@ -356,25 +393,25 @@ mod tests {
             (&nowhere, "a dangling symlink"),
             (dir.path(), "a directory"),
         ] {
-            let refused = write_new(path, b"new", Access::Owner, true).unwrap_err();
+            let refused = write_new(path, b"new", FileAccess::Owner, true).unwrap_err();
             assert!(refused.message.contains(why), "{refused}");
-            assert!(NewFile::open(path, true).is_err());
+            assert!(AtomicFile::open(path, true).is_err());
         }
     }
 
     #[test]
-    fn what_would_be_cut_off_is_not_read() {
+    fn file_over_the_size_limit_is_rejected_rather_than_truncated() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("large");
         let file = File::create(&path).unwrap();
-        file.set_len(LARGEST).unwrap();
-        assert_eq!(read_text(&path).unwrap().len() as u64, LARGEST);
-        file.set_len(LARGEST + 1).unwrap();
+        file.set_len(MAX_TEXT_FILE_BYTES).unwrap();
+        assert_eq!(read_text(&path).unwrap().len() as u64, MAX_TEXT_FILE_BYTES);
+        file.set_len(MAX_TEXT_FILE_BYTES + 1).unwrap();
         assert!(read_text(&path).unwrap_err().message.contains("16 MiB"));
     }
 
     #[test]
-    fn a_missing_file_is_named() {
+    fn missing_file_error_includes_the_path() {
         let failure = read(Path::new("/nowhere/at/all.yaml")).unwrap_err();
         assert_eq!(
             failure.message,

@@ -4,15 +4,15 @@
 use futures_util::StreamExt;
 use serde_json::{Value, json};
 
-use crate::failure::{Failure, of_many};
+use crate::failure::{Failure, summarize_failures};
 use crate::target::Target;
 
 /// How many machines are contacted concurrently.
-pub const AT_ONCE: usize = 16;
+pub const MAX_CONCURRENT_MACHINES: usize = 16;
 
 /// The result of an operation on one machine.
 #[derive(Debug)]
-pub struct Outcome<T> {
+pub struct MachineOutcome<T> {
     /// The machine that the operation ran on.
     pub target: Target,
     /// The operation's value, or its failure.
@@ -20,73 +20,79 @@ pub struct Outcome<T> {
 }
 
 /// Runs `work` on all targets concurrently, and returns the outcomes in the order of `targets`.
-pub async fn ask<T, F>(targets: Vec<Target>, work: impl Fn(Target) -> F) -> Vec<Outcome<T>>
+pub async fn run_concurrently<T, F>(
+    targets: Vec<Target>,
+    work: impl Fn(Target) -> F,
+) -> Vec<MachineOutcome<T>>
 where
     F: Future<Output = Result<T, Failure>>,
 {
-    let asked = targets.into_iter().map(|target| {
+    let pending = targets.into_iter().map(|target| {
         let answer = work(target.clone());
         async move {
-            Outcome {
+            MachineOutcome {
                 target,
                 result: answer.await,
             }
         }
     });
-    futures_util::stream::iter(asked)
-        .buffered(AT_ONCE)
+    futures_util::stream::iter(pending)
+        .buffered(MAX_CONCURRENT_MACHINES)
         .collect()
         .await
 }
 
 /// The results of running an operation on machines one at a time, stopping at the first failure.
 #[derive(Debug)]
-pub struct OneByOne<T> {
+pub struct SequentialOutcomes<T> {
     /// The outcomes of the machines that were started. Only the last one can be a failure.
-    pub outcomes: Vec<Outcome<T>>,
+    pub outcomes: Vec<MachineOutcome<T>>,
     /// The machines that were not started because an earlier machine failed.
-    pub left: Vec<Target>,
+    pub not_started: Vec<Target>,
 }
 
 /// Runs `work` on one target at a time, and stops at the first failure.
-pub async fn one_by_one<T, F>(targets: Vec<Target>, work: impl Fn(Target) -> F) -> OneByOne<T>
+pub async fn run_sequentially<T, F>(
+    targets: Vec<Target>,
+    work: impl Fn(Target) -> F,
+) -> SequentialOutcomes<T>
 where
     F: Future<Output = Result<T, Failure>>,
 {
     let mut outcomes = Vec::new();
-    let mut left = targets.into_iter();
-    for target in left.by_ref() {
+    let mut remaining = targets.into_iter();
+    for target in remaining.by_ref() {
         let result = work(target.clone()).await;
         let failed = result.is_err();
-        outcomes.push(Outcome { target, result });
+        outcomes.push(MachineOutcome { target, result });
         if failed {
             break;
         }
     }
-    OneByOne {
+    SequentialOutcomes {
         outcomes,
-        left: left.collect(),
+        not_started: remaining.collect(),
     }
 }
 
-impl<T> OneByOne<T> {
+impl<T> SequentialOutcomes<T> {
     /// Returns the failure that stopped the run, if any, extended with the machines that were not
     /// started and the hint for resuming.
-    pub fn conclude(mut self, go_on: Option<String>) -> Result<(), Failure> {
+    pub fn into_result(mut self, resume_hint: Option<String>) -> Result<(), Failure> {
         let Some(Err(failure)) = self.outcomes.pop().map(|last| last.result) else {
             return Ok(());
         };
-        let left: Vec<_> = self.left.iter().map(Target::label).collect();
+        let remaining: Vec<_> = self.not_started.iter().map(Target::label).collect();
         let mut message = failure.message.clone();
-        if !left.is_empty() {
+        if !remaining.is_empty() {
             if let Some(next) = &failure.next {
                 message.push_str(&format!("\n  next: {next}"));
             }
-            message.push_str(&format!("\nmachines not started: {}", left.join(", ")));
+            message.push_str(&format!("\nmachines not started: {}", remaining.join(", ")));
         }
-        let next = match (left.is_empty(), failure.next) {
+        let next = match (remaining.is_empty(), failure.next) {
             (true, Some(next)) => Some(next),
-            _ => go_on,
+            _ => resume_hint,
         };
         Err(Failure {
             kind: failure.kind,
@@ -99,9 +105,9 @@ impl<T> OneByOne<T> {
 
 /// Prints each machine's failure to standard error and returns a summary failure, which sets the
 /// exit code. With a single machine, returns its failure unchanged.
-pub fn conclude<T>(mut outcomes: Vec<Outcome<T>>) -> Result<(), Failure> {
-    let asked = outcomes.len();
-    if asked == 1 {
+pub fn report_failures<T>(mut outcomes: Vec<MachineOutcome<T>>) -> Result<(), Failure> {
+    let total = outcomes.len();
+    if total == 1 {
         return outcomes.remove(0).result.map(drop);
     }
     let mut kinds = Vec::new();
@@ -111,16 +117,16 @@ pub fn conclude<T>(mut outcomes: Vec<Outcome<T>>) -> Result<(), Failure> {
             crate::tell!("error: {failure}");
         }
     }
-    of_many(&kinds, asked).map_or(Ok(()), Err)
+    summarize_failures(&kinds, total).map_or(Ok(()), Err)
 }
 
 /// Converts the outcomes to a JSON list with one entry per machine, using `to_json` for successful
 /// results.
-pub fn as_value<T>(outcomes: &[Outcome<T>], shape: impl Fn(&T) -> Value) -> Value {
+pub fn outcomes_to_json<T>(outcomes: &[MachineOutcome<T>], to_json: impl Fn(&T) -> Value) -> Value {
     let entries = outcomes.iter().map(|outcome| {
         let node = outcome.target.label();
         match &outcome.result {
-            Ok(result) => json!({ "node": node, "result": shape(result) }),
+            Ok(result) => json!({ "node": node, "result": to_json(result) }),
             Err(failure) => json!({
                 "node": node,
                 "error": {
@@ -135,7 +141,7 @@ pub fn as_value<T>(outcomes: &[Outcome<T>], shape: impl Fn(&T) -> Value) -> Valu
 }
 
 /// Iterates over the successful results, each with its machine's name.
-pub fn good<T>(outcomes: &[Outcome<T>]) -> impl Iterator<Item = (&str, &T)> {
+pub fn successes<T>(outcomes: &[MachineOutcome<T>]) -> impl Iterator<Item = (&str, &T)> {
     outcomes.iter().filter_map(|outcome| {
         outcome
             .result
@@ -148,58 +154,65 @@ pub fn good<T>(outcomes: &[Outcome<T>]) -> impl Iterator<Item = (&str, &T)> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::failure::Kind;
+    use crate::failure::FailureKind;
 
     #[tokio::test]
-    async fn one_after_the_other_ends_with_the_first_that_fails() {
+    async fn sequential_run_stops_at_the_first_failed_machine() {
         let names = |names: &[&str]| -> Vec<Target> {
             names.iter().map(|name| name.parse().unwrap()).collect()
         };
-        let work = |target: Target| async move {
-            match target.label() {
-                "b" => Err(Failure::unreachable("b is unreachable").next("check its console")),
-                _ => Ok(()),
-            }
-        };
-        let done = one_by_one(names(&["a", "b", "c", "d"]), work).await;
+        let work =
+            |target: Target| async move {
+                match target.label() {
+                    "b" => Err(Failure::unreachable("b is unreachable")
+                        .with_next_step("check its console")),
+                    _ => Ok(()),
+                }
+            };
+        let done = run_sequentially(names(&["a", "b", "c", "d"]), work).await;
         assert_eq!(done.outcomes.len(), 2);
-        let failure = done.conclude(Some("run the command again".to_owned())).unwrap_err();
-        assert_eq!(failure.kind, Kind::Unreachable);
+        let failure = done
+            .into_result(Some("run the command again".to_owned()))
+            .unwrap_err();
+        assert_eq!(failure.kind, FailureKind::Unreachable);
         assert_eq!(
             failure.message,
             "b is unreachable\n  next: check its console\nmachines not started: c, d"
         );
         assert_eq!(failure.next.as_deref(), Some("run the command again"));
         // If no machines remain, the failed machine's own next step is used.
-        let done = one_by_one(names(&["a", "b"]), work).await;
-        let failure = done.conclude(None).unwrap_err();
+        let done = run_sequentially(names(&["a", "b"]), work).await;
+        let failure = done.into_result(None).unwrap_err();
         assert_eq!(failure.message, "b is unreachable");
         assert_eq!(failure.next.as_deref(), Some("check its console"));
         assert!(
-            one_by_one(names(&["a", "c"]), work)
+            run_sequentially(names(&["a", "c"]), work)
                 .await
-                .conclude(None)
+                .into_result(None)
                 .is_ok()
         );
     }
 
     #[tokio::test]
-    async fn results_keep_the_order_and_one_failure_hides_no_result() {
+    async fn parallel_results_keep_their_order_and_survive_one_failure() {
         let targets: Vec<Target> = ["a", "b", "c"]
             .iter()
             .map(|name| name.parse().unwrap())
             .collect();
-        let outcomes = ask(targets, |target| async move {
+        let outcomes = run_concurrently(targets, |target| async move {
             match target.label() {
                 "b" => Err(Failure::unreachable("b is unreachable")),
                 name => Ok(name.to_owned()),
             }
         })
         .await;
-        let value = as_value(&outcomes, |name| json!(name));
+        let value = outcomes_to_json(&outcomes, |name| json!(name));
         assert_eq!(value[0]["result"], "a");
         assert_eq!(value[1]["error"]["code"], 4);
-        assert_eq!(good(&outcomes).count(), 2);
-        assert_eq!(conclude(outcomes).unwrap_err().kind, Kind::Unreachable);
+        assert_eq!(successes(&outcomes).count(), 2);
+        assert_eq!(
+            report_failures(outcomes).unwrap_err().kind,
+            FailureKind::Unreachable
+        );
     }
 }

@@ -6,14 +6,14 @@ use clap::error::{ContextKind, ContextValue, ErrorKind};
 use machine_config::Endpoint;
 
 use crate::failure::Failure;
-use crate::output::word;
+use crate::output::shell_quote;
 
-const SHELL: &str = "machines have no shell or SSH: inspect them with machinectl status, logs and services, or run your own tools with kubectl debug node/NAME";
+const NO_SHELL_HINT: &str = "machines have no shell or SSH: inspect them with machinectl status, logs and services, or run your own tools with kubectl debug node/NAME";
 
 #[rustfmt::skip]
-const COMMANDS: &[(&[&str], &str)] = &[
+const COMMAND_HINTS: &[(&[&str], &str)] = &[
     (&["apply", "create"], "machinectl apply-config -n NODE -f FILE"),
-    (&["cat", "containers", "copy", "cp", "exec", "inspect", "list", "ls", "memory", "mounts", "netstat", "pcap", "processes", "ps", "read", "shell", "ssh", "stats", "usage"], SHELL),
+    (&["cat", "containers", "copy", "cp", "exec", "inspect", "list", "ls", "memory", "mounts", "netstat", "pcap", "processes", "ps", "read", "shell", "ssh", "stats", "usage"], NO_SHELL_HINT),
     (&["certs", "renew"], "certificates are renewed automatically; use machinectl rotate to replace keys"),
     (&["convert", "migrate"], "machinectl import"),
     (&["delete", "drain", "cordon", "uncordon"], "manage nodes with kubectl; machinectl reboot and shutdown drain the node automatically"),
@@ -40,7 +40,7 @@ const COMMANDS: &[(&[&str], &str)] = &[
 /// Each entry is a command, a flag that `talosctl` has for that command, and the machinectl
 /// equivalent.
 #[rustfmt::skip]
-const FLAGS: &[(&str, &str, &str)] = &[
+const TALOSCTL_FLAG_HINTS: &[(&str, &str, &str)] = &[
     ("upgrade", "--image", "a release is a signed file, not a container image: machinectl upgrade FILE"),
     ("reset", "--graceful", "a reset drains the node and removes it from etcd by default; --force skips both"),
     ("reset", "--user-disks-to-wipe", "--disk SERIAL wipes another disk; --dry-run lists the disks with their serial numbers"),
@@ -53,19 +53,22 @@ fn talosctl_flag(error: &clap::Error, words: &[String]) -> Option<Failure> {
     let Some(ContextValue::String(typed)) = error.get(ContextKind::InvalidArg) else {
         return None;
     };
-    let (command, flag, next) = FLAGS
+    let (command, flag, next) = TALOSCTL_FLAG_HINTS
         .iter()
         .find(|(command, flag, _)| typed == flag && words.iter().any(|word| word == command))?;
-    Some(Failure::usage(format!("{command} has no option {flag}")).next(*next))
+    Some(Failure::usage(format!("{command} has no option {flag}")).with_next_step(*next))
 }
 
 /// Returns a failure that names the machinectl equivalent, if an argument error was caused by
 /// another tool's command or flag.
 #[must_use]
-pub fn known(error: &clap::Error, mut words: impl Iterator<Item = String>) -> Option<Failure> {
+pub fn suggest_equivalent(
+    error: &clap::Error,
+    mut words: impl Iterator<Item = String>,
+) -> Option<Failure> {
     if error.kind() == ErrorKind::UnknownArgument {
         let words: Vec<_> = words.collect();
-        return talosctl_flag(error, &words).or_else(|| gen_config(&words));
+        return talosctl_flag(error, &words).or_else(|| talosctl_gen_config(&words));
     }
     if error.kind() != ErrorKind::InvalidSubcommand {
         return None;
@@ -77,15 +80,15 @@ pub fn known(error: &clap::Error, mut words: impl Iterator<Item = String>) -> Op
     if words.find(|word| !word.starts_with('-')).as_ref() != Some(typed) {
         return None;
     }
-    let (_, next) = COMMANDS
+    let (_, next) = COMMAND_HINTS
         .iter()
         .find(|(names, _)| names.contains(&typed.as_str()))?;
-    Some(Failure::usage(format!("unknown command {typed}")).next(*next))
+    Some(Failure::usage(format!("unknown command {typed}")).with_next_step(*next))
 }
 
 /// Recognizes talosctl's syntax `gen config NAME https://HOST:PORT` and suggests the equivalent
 /// command.
-fn gen_config(words: &[String]) -> Option<Failure> {
+fn talosctl_gen_config(words: &[String]) -> Option<Failure> {
     let [make, config, name, url, rest @ ..] = words else {
         return None;
     };
@@ -100,10 +103,10 @@ fn gen_config(words: &[String]) -> Option<Failure> {
         endpoint,
         endpoint.host()
     );
-    let rest = rest.iter().map(|text| format!(" {}", word(text)));
+    let rest = rest.iter().map(|text| format!(" {}", shell_quote(text)));
     Some(
         Failure::usage("gen config takes the cluster name and endpoint as flags, and needs the machines' names")
-            .next(next + &rest.collect::<String>()),
+            .with_next_step(next + &rest.collect::<String>()),
     )
 }
 
@@ -114,14 +117,14 @@ mod tests {
     use super::*;
     use crate::args::Cli;
 
-    fn said(line: &str) -> Option<String> {
+    fn hint_for(line: &str) -> Option<String> {
         let words = || line.split(' ').map(str::to_owned);
         let error = Cli::try_parse_from(words()).err()?;
-        known(&error, words().skip(1)).map(|failure| failure.to_string())
+        suggest_equivalent(&error, words().skip(1)).map(|failure| failure.to_string())
     }
 
     #[test]
-    fn talosctls_upgrade_and_reset_point_to_the_equivalent() {
+    fn talosctl_upgrade_and_reset_syntax_gets_a_hint_to_the_equivalent() {
         for (line, hint) in [
             ("upgrade-k8s --to 1.37.3", "rollout start --kubernetes"),
             (
@@ -131,27 +134,32 @@ mod tests {
             ("reset --graceful=false", "--force"),
             ("reset --user-disks-to-wipe /dev/sdb", "--disk SERIAL"),
         ] {
-            let answer = said(&format!("machinectl {line}")).unwrap();
+            let answer = hint_for(&format!("machinectl {line}")).unwrap();
             assert!(answer.contains(hint), "{line}: {answer}");
         }
     }
 
     #[test]
-    fn commands_of_elsewhere_are_answered_and_ours_are_none_of_them() {
-        let reset = said("machinectl wipe disk sda").unwrap();
+    fn other_tools_commands_get_valid_hints_and_shadow_no_real_command() {
+        let reset = hint_for("machinectl wipe disk sda").unwrap();
         assert!(reset.contains("machinectl reset"), "{reset}");
-        assert!(said("machinectl ssh cp1").unwrap().contains("no shell or SSH"));
-        let talosctls = said("machinectl gen config lab https://192.0.2.3:6443/ -o out").unwrap();
+        assert!(
+            hint_for("machinectl ssh cp1")
+                .unwrap()
+                .contains("no shell or SSH")
+        );
+        let talosctls =
+            hint_for("machinectl gen config lab https://192.0.2.3:6443/ -o out").unwrap();
         assert!(
             talosctls.contains(
                 "--name lab --endpoint 192.0.2.3:6443 --control-planes cp1=192.0.2.3 -o out"
             ),
             "{talosctls}"
         );
-        assert_eq!(said("machinectl cluster show"), None);
-        assert_eq!(said("machinectl frobnicate"), None);
+        assert_eq!(hint_for("machinectl cluster show"), None);
+        assert_eq!(hint_for("machinectl frobnicate"), None);
         let ours = Cli::command();
-        for (names, next) in COMMANDS {
+        for (names, next) in COMMAND_HINTS {
             for name in *names {
                 assert!(ours.find_subcommand(name).is_none(), "{name}");
             }

@@ -6,24 +6,26 @@ use std::net::IpAddr;
 use std::time::{Duration, SystemTime};
 
 use machine_config::ClusterSecrets;
-use machine_pki::{Authority, AuthorityKind, CertificateFacts, LeafRequest, Secret, Usage};
+use machine_pki::{
+    CaKind, CertificateAuthority, CertificateFacts, LeafCertificateSpec, Secret, TlsUsage,
+};
 
 use crate::args::ClientRole;
 use crate::command;
 use crate::context::Context;
 use crate::failure::Failure;
-use crate::output::word;
-use crate::target::Node;
+use crate::output::shell_quote;
+use crate::target::ContextNode;
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
 
 /// The certificate name shared by all machines that boot from one installer image and wait for a
 /// config. It ends in `.invalid`, so no real host has it.
-pub const ANY_MACHINE: &str = "any-machine.machined.invalid";
+pub const UNCONFIGURED_MACHINE_NAME: &str = "any-machine.machined.invalid";
 
 /// The user, role and lifetime for a new client certificate.
 #[derive(Clone, Debug)]
-pub struct Client {
+pub struct ClientCertSpec {
     /// The user name, which appears in the audit log.
     pub user: String,
     /// The role, which determines the API calls that the client may make.
@@ -32,7 +34,7 @@ pub struct Client {
     pub lifetime: Duration,
 }
 
-impl Client {
+impl ClientCertSpec {
     /// Returns the default spec: an admin certificate that is valid for a year and named after
     /// `$USER`.
     pub fn admin() -> Self {
@@ -47,67 +49,77 @@ impl Client {
 
 /// Returns the hint for renewing a context's client certificate. Non-admins are told to ask an
 /// admin, because only admins should have the cluster's secrets.
-pub fn renewal(context: &Context, facts: &CertificateFacts) -> String {
+pub fn renewal_hint(context: &Context, facts: &CertificateFacts) -> String {
     let add = command!(
         "machinectl context add {} --secrets secrets.yaml",
         context.name
     );
-    match ClientRole::of(&facts.organizations) {
-        Some(ClientRole::Admin) => format!("issue a new client certificate from the cluster's secrets: {add}"),
+    match ClientRole::from_organizations(&facts.organizations) {
+        Some(ClientRole::Admin) => {
+            format!("issue a new client certificate from the cluster's secrets: {add}")
+        }
         role => {
-            let role = role.unwrap_or(ClientRole::Reader).word();
-            let add = format!("{add} --role {role} --user {}", word(&facts.common_name));
-            format!("ask whoever has the cluster's secrets to issue a new client certificate with: {add}")
+            let role = role.unwrap_or(ClientRole::Reader).as_str();
+            let add = format!(
+                "{add} --role {role} --user {}",
+                shell_quote(&facts.common_name)
+            );
+            format!(
+                "ask whoever has the cluster's secrets to issue a new client certificate with: {add}"
+            )
         }
     }
 }
 
 /// Whether a certificate expires within the last tenth of its lifetime, capped at 30 days. `now` is
 /// in seconds since the epoch.
-pub fn ends_soon(facts: &CertificateFacts, now: i64) -> bool {
-    let lives = facts.not_after.saturating_sub(facts.not_before);
+pub fn expires_soon(facts: &CertificateFacts, now: i64) -> bool {
+    let lifetime = facts.not_after.saturating_sub(facts.not_before);
     let month = 30 * 24 * 3600;
-    facts.not_after.saturating_sub(now) <= month.min(lives / 10)
+    facts.not_after.saturating_sub(now) <= month.min(lifetime / 10)
 }
 
-fn authority(secrets: &ClusterSecrets) -> Result<Authority, Failure> {
-    secrets.authority(AuthorityKind::Machine).ok_or_else(|| {
+fn machine_ca(secrets: &ClusterSecrets) -> Result<CertificateAuthority, Failure> {
+    secrets.signing_ca(CaKind::Machine).ok_or_else(|| {
         Failure::refused("the secrets do not include the machine CA's private key; they may be a worker's secrets")
-            .next("use the cluster's full secrets file")
+            .with_next_step("use the cluster's full secrets file")
     })
 }
 
 /// Creates a context with a newly issued client certificate.
 pub fn new_context(
     name: &str,
-    nodes: Vec<Node>,
+    nodes: Vec<ContextNode>,
     secrets: &ClusterSecrets,
-    client: &Client,
+    client: &ClientCertSpec,
 ) -> Result<Context, Failure> {
-    let authority = authority(secrets)?;
-    let request = LeafRequest {
+    let ca = machine_ca(secrets)?;
+    let request = LeafCertificateSpec {
         common_name: client.user.clone(),
         organizations: vec![client.role.organization()],
-        usage: Usage::Client,
+        usage: TlsUsage::Client,
         dns: BTreeSet::new(),
         ips: BTreeSet::new(),
         lifetime: client.lifetime,
     };
-    let issued = authority
+    let issued = ca
         .issue(&request, SystemTime::now())
         .map_err(|error| Failure::failed(format!("cannot issue a client certificate: {error}")))?;
     Ok(Context {
         name: name.to_owned(),
         nodes,
-        ca: authority.certificate_pem().to_owned(),
+        ca: ca.certificate_pem().to_owned(),
         certificate: issued.certificate_pem,
         key: issued.key,
     })
 }
 
 /// Issues the enrollment bundle that is shared by all machines that boot from one installer image.
-pub fn medium_bundle(secrets: &ClusterSecrets, lifetime: Duration) -> Result<Secret, Failure> {
-    enrolment_bundle(secrets, ANY_MACHINE, &[], lifetime)
+pub fn installer_enrolment_bundle(
+    secrets: &ClusterSecrets,
+    lifetime: Duration,
+) -> Result<Secret, Failure> {
+    enrolment_bundle(secrets, UNCONFIGURED_MACHINE_NAME, &[], lifetime)
 }
 
 /// Issues the PEM bundle that a machine authenticates with on first boot: its certificate, the
@@ -119,24 +131,24 @@ pub fn enrolment_bundle(
     ips: &[IpAddr],
     lifetime: Duration,
 ) -> Result<Secret, Failure> {
-    let authority = authority(secrets)?;
-    let request = LeafRequest {
+    let ca = machine_ca(secrets)?;
+    let request = LeafCertificateSpec {
         common_name: name.to_owned(),
         organizations: vec!["machined:enrolment".into()],
-        usage: Usage::Server,
+        usage: TlsUsage::Server,
         dns: BTreeSet::from([name.to_owned()]),
         ips: ips.iter().copied().collect(),
         lifetime,
     };
-    let issued = authority
-        .issue(&request, SystemTime::now())
-        .map_err(|error| {
-            Failure::failed(format!("cannot issue the enrollment bundle for {name}: {error}"))
-        })?;
+    let issued = ca.issue(&request, SystemTime::now()).map_err(|error| {
+        Failure::failed(format!(
+            "cannot issue the enrollment bundle for {name}: {error}"
+        ))
+    })?;
     let mut bundle = String::new();
     for part in [
         &issued.certificate_pem,
-        authority.certificate_pem(),
+        ca.certificate_pem(),
         issued.key.expose(),
     ] {
         bundle.push_str(part.trim_end());
@@ -149,37 +161,38 @@ pub fn enrolment_bundle(
 mod tests {
     use super::*;
 
-    fn holding(role: ClientRole, days: u32) -> (Context, CertificateFacts) {
-        let text = machine_config::generate::secrets(SystemTime::now()).unwrap();
+    fn context_with_certificate(role: ClientRole, days: u32) -> (Context, CertificateFacts) {
+        let text = machine_config::generate::new_secrets(SystemTime::now()).unwrap();
         let secrets = machine_config::read_secrets(text.expose().as_bytes()).unwrap();
-        let client = Client {
+        let client = ClientCertSpec {
             user: "kim".to_owned(),
             role,
             lifetime: DAY * days,
         };
         let context = new_context("demo", Vec::new(), &secrets, &client).unwrap();
-        let facts = machine_pki::inspect(&context.certificate).unwrap();
+        let facts = machine_pki::inspect_certificate(&context.certificate).unwrap();
         (context, facts)
     }
 
     #[test]
-    fn an_end_is_near_by_how_long_a_certificate_lives() {
+    fn expiry_warning_period_scales_with_the_certificate_lifetime() {
         for (days, early, late) in [(365, 31, 29), (30, 4, 2), (1, 1, 0)] {
-            let (_, facts) = holding(ClientRole::Reader, days);
-            let left = |days: i64| ends_soon(&facts, facts.not_after - days * 24 * 3600);
+            let (_, facts) = context_with_certificate(ClientRole::Reader, days);
+            let left = |days: i64| expires_soon(&facts, facts.not_after - days * 24 * 3600);
             assert_eq!((left(early), left(late)), (false, true), "{days} days");
         }
     }
 
     #[test]
-    fn who_has_no_secrets_is_not_told_to_use_them() {
-        let (context, facts) = holding(ClientRole::Reader, 30);
-        let told = renewal(&context, &facts);
+    fn renewal_hint_tells_non_admins_to_ask_for_a_new_certificate() {
+        let (context, facts) = context_with_certificate(ClientRole::Reader, 30);
+        let hint = renewal_hint(&context, &facts);
         assert!(
-            told.starts_with("ask whoever has the cluster's secrets") && told.ends_with("--role reader --user kim"),
-            "{told}"
+            hint.starts_with("ask whoever has the cluster's secrets")
+                && hint.ends_with("--role reader --user kim"),
+            "{hint}"
         );
-        let (context, facts) = holding(ClientRole::Admin, 365);
-        assert!(renewal(&context, &facts).starts_with("issue a new client certificate from the cluster's secrets: machinectl context add demo --secrets"));
+        let (context, facts) = context_with_certificate(ClientRole::Admin, 365);
+        assert!(renewal_hint(&context, &facts).starts_with("issue a new client certificate from the cluster's secrets: machinectl context add demo --secrets"));
     }
 }

@@ -10,7 +10,7 @@ use crate::target::Target;
 
 /// Options for merging a fetched kubeconfig into an existing file.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Merge<'a> {
+pub struct MergeOptions<'a> {
     /// An API server URL to use instead of the one in the fetched kubeconfig.
     pub server: Option<&'a str>,
     /// Whether to replace entries of the same name that belong to another cluster.
@@ -21,7 +21,7 @@ pub struct Merge<'a> {
 
 /// The result of merging two kubeconfigs.
 #[derive(Debug)]
-pub struct Merged {
+pub struct MergedKubeconfig {
     /// The complete merged kubeconfig as YAML.
     pub text: String,
     /// The name of the context that was added.
@@ -30,23 +30,30 @@ pub struct Merged {
 
 /// Returns the kubeconfig that a machine issued. For a local test cluster, rewrites the server
 /// address so that this computer can reach the API server.
-pub fn fetched(target: &Target, made: KubeconfigResponse) -> Result<String, Failure> {
-    let text = String::from_utf8(made.kubeconfig)
-        .map_err(|_| Failure::failed(format!("{target}: the returned kubeconfig is not valid UTF-8")))?;
-    let Some(server) = cluster::kubernetes_api(target) else {
+pub fn from_response(target: &Target, response: KubeconfigResponse) -> Result<String, Failure> {
+    let text = String::from_utf8(response.kubeconfig).map_err(|_| {
+        Failure::failed(format!(
+            "{target}: the returned kubeconfig is not valid UTF-8"
+        ))
+    })?;
+    let Some(server) = cluster::forwarded_api_url(target) else {
         return Ok(text);
     };
-    let how = Merge {
+    let options = MergeOptions {
         server: Some(&server),
-        ..Merge::default()
+        ..MergeOptions::default()
     };
-    Ok(merge("", &text, how)?.text)
+    Ok(merge("", &text, options)?.text)
 }
 
 const LISTS: [&str; 3] = ["clusters", "users", "contexts"];
 
 /// Merges the `fetched` kubeconfig into `existing`, which may be empty.
-pub fn merge(existing: &str, fetched: &str, how: Merge<'_>) -> Result<Merged, Failure> {
+pub fn merge(
+    existing: &str,
+    fetched: &str,
+    options: MergeOptions<'_>,
+) -> Result<MergedKubeconfig, Failure> {
     let mut file = parse(existing, "it")?;
     let mut new = parse(fetched, "the kubeconfig from the machine")?;
     let context = new
@@ -59,29 +66,29 @@ pub fn merge(existing: &str, fetched: &str, how: Merge<'_>) -> Result<Merged, Fa
             "the machine's kubeconfig has no current context",
         ));
     }
-    if let Some(server) = how.server {
-        redirect(&mut new, server)?;
+    if let Some(server) = options.server {
+        override_server(&mut new, server)?;
     }
-    if !how.force {
+    if !options.force {
         refuse_other_cluster(&file, &new)?;
     }
     for list in LISTS {
         for item in entries(&new, list) {
-            put(&mut file, list, item)?;
+            upsert_entry(&mut file, list, item)?;
         }
     }
     let has_current = file
         .get("current-context")
         .and_then(Value::as_str)
         .is_some_and(|name| !name.is_empty());
-    if !(how.keep_current && has_current) {
+    if !(options.keep_current && has_current) {
         file.insert("current-context".into(), json!(context));
     }
     file.entry("apiVersion").or_insert(json!("v1"));
     file.entry("kind").or_insert(json!("Config"));
     let text = serde_saphyr::to_string(&Value::Object(file))
         .map_err(|error| Failure::failed(format!("cannot serialize the kubeconfig: {error}")))?;
-    Ok(Merged { text, context })
+    Ok(MergedKubeconfig { text, context })
 }
 
 fn parse(text: &str, what: &str) -> Result<Map<String, Value>, Failure> {
@@ -112,7 +119,7 @@ fn entry<'a>(file: &'a Map<String, Value>, list: &str, name: &str) -> Option<&'a
         .find(|item| item["name"] == name)
 }
 
-fn put(file: &mut Map<String, Value>, list: &str, item: Value) -> Result<(), Failure> {
+fn upsert_entry(file: &mut Map<String, Value>, list: &str, item: Value) -> Result<(), Failure> {
     let slot = file.entry(list).or_insert_with(|| json!([]));
     if slot.is_null() {
         *slot = json!([]);
@@ -129,7 +136,7 @@ fn put(file: &mut Map<String, Value>, list: &str, item: Value) -> Result<(), Fai
 
 /// Points every cluster at `server`. The new address is usually a tunnel that the server's
 /// certificate does not list, so `tls-server-name` keeps the original host.
-fn redirect(file: &mut Map<String, Value>, server: &str) -> Result<(), Failure> {
+fn override_server(file: &mut Map<String, Value>, server: &str) -> Result<(), Failure> {
     if !server.starts_with("https://") {
         return Err(Failure::usage(format!(
             "--server {server} must start with https://"
@@ -172,25 +179,27 @@ fn refuse_other_cluster(
                 .map(|entry| entry["cluster"]["certificate-authority-data"].clone())
         };
         if cluster(file, existing) != cluster(new, &context) {
-            return Err(different(name));
+            return Err(name_conflict(name));
         }
     }
-    for theirs in entries(new, "clusters") {
-        let name = theirs["name"].as_str().unwrap_or_default();
+    for new_cluster in entries(new, "clusters") {
+        let name = new_cluster["name"].as_str().unwrap_or_default();
         let Some(existing) = entry(file, "clusters", name) else {
             continue;
         };
         let ca = "certificate-authority-data";
-        if existing["cluster"][ca] != theirs["cluster"][ca] {
-            return Err(different(name));
+        if existing["cluster"][ca] != new_cluster["cluster"][ca] {
+            return Err(name_conflict(name));
         }
     }
     Ok(())
 }
 
-fn different(name: &str) -> Failure {
-    Failure::usage(format!("the kubeconfig already has an entry named {name} that belongs to another cluster"))
-        .next("pass --force to replace the entry, or -o FILE to write a separate file")
+fn name_conflict(name: &str) -> Failure {
+    Failure::usage(format!(
+        "the kubeconfig already has an entry named {name} that belongs to another cluster"
+    ))
+    .with_next_step("pass --force to replace the entry, or -o FILE to write a separate file")
 }
 
 #[cfg(test)]

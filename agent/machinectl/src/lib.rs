@@ -4,7 +4,7 @@
 //! library, so that tests can use it.
 //!
 //! `println!` and `eprintln!` panic on a closed pipe, so they are forbidden; use [`tell!`] and
-//! [`files::print`].
+//! [`files::print_rendered`].
 #![deny(clippy::print_stdout, clippy::print_stderr)]
 
 pub mod args;
@@ -28,12 +28,12 @@ pub mod kubeconfig;
 pub mod name;
 pub mod output;
 pub mod session;
-pub mod slips;
 mod streams;
 pub mod target;
 mod time;
 mod tls;
 mod tls_error;
+pub mod typos;
 pub mod wait;
 
 pub use commands::run;

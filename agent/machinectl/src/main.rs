@@ -4,18 +4,20 @@
 use std::process::ExitCode;
 
 use machinectl::args::examples;
-use machinectl::failure::{Failure, Kind};
-use machinectl::{foreign_commands, name, session, slips};
+use machinectl::failure::{Failure, FailureKind};
+use machinectl::{foreign_commands, name, session, typos};
 
 fn main() -> ExitCode {
-    let cli = match examples::parsed(std::env::args_os()) {
+    let cli = match examples::parse_command_line(std::env::args_os()) {
         Ok(cli) => cli,
         Err(error) => {
-            let words = words();
-            let known = foreign_commands::known(&error, words.iter().skip(1).cloned());
-            let known = known.or_else(|| slips::known(&error, &words, session::is_node));
+            let arguments = command_line();
+            let known =
+                foreign_commands::suggest_equivalent(&error, arguments.iter().skip(1).cloned());
+            let known = known
+                .or_else(|| typos::suggest_correction(&error, &arguments, session::is_known_node));
             let Some(failure) = known else { error.exit() };
-            return ended(&failure);
+            return report_failure(&failure);
         }
     };
     let runtime = tokio::runtime::Builder::new_current_thread()
@@ -23,28 +25,35 @@ fn main() -> ExitCode {
         .build();
     let outcome = match runtime {
         Ok(runtime) => runtime.block_on(machinectl::run(cli)),
-        Err(error) => Err(Failure::failed(format!("cannot start the async runtime: {error}"))),
+        Err(error) => Err(Failure::failed(format!(
+            "cannot start the async runtime: {error}"
+        ))),
     };
     match outcome {
         Ok(()) => ExitCode::SUCCESS,
-        Err(failure) => match slips::signs(&words()).filter(|_| failure.kind == Kind::Usage) {
-            Some(slip) => ended(&Failure {
-                next: slip.next,
+        Err(failure) => match typos::check_typographic_chars(&command_line())
+            .filter(|_| failure.kind == FailureKind::Usage)
+        {
+            Some(hint) => report_failure(&Failure {
+                next: hint.next,
                 ..failure
             }),
-            None => ended(&failure),
+            None => report_failure(&failure),
         },
     }
 }
 
 /// Returns the command-line arguments, starting with the program name.
-fn words() -> Vec<String> {
+fn command_line() -> Vec<String> {
     let typed = std::env::args_os().skip(1);
     let typed = typed.map(|word| word.to_string_lossy().into_owned());
-    [name::own().to_owned()].into_iter().chain(typed).collect()
+    [name::program_name().to_owned()]
+        .into_iter()
+        .chain(typed)
+        .collect()
 }
 
-fn ended(failure: &Failure) -> ExitCode {
+fn report_failure(failure: &Failure) -> ExitCode {
     machinectl::tell!("error: {failure}");
     failure.exit_code()
 }

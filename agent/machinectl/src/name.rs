@@ -6,15 +6,15 @@
 use std::path::Path;
 use std::sync::OnceLock;
 
-use crate::output::word;
+use crate::output::shell_quote;
 
 /// The program name that documentation and messages are written with.
-pub const COMMON: &str = "machinectl";
+pub const DEFAULT_PROGRAM_NAME: &str = "machinectl";
 
-const OTHER: &str = "machinedctl";
+const PACKAGED_PROGRAM_NAME: &str = "machinedctl";
 
 /// The commands that contact a context's machines, and therefore need `--context`.
-const SPEAKING: &[&str] = &[
+const CONTEXT_COMMANDS: &[&str] = &[
     "apply-config",
     "bootstrap",
     "cancel",
@@ -43,53 +43,53 @@ const SPEAKING: &[&str] = &[
 ];
 
 /// The context that was explicitly selected for this invocation.
-static CONTEXT: OnceLock<String> = OnceLock::new();
+static SELECTED_CONTEXT: OnceLock<String> = OnceLock::new();
 
 /// Returns the name that this program was started with: `machinectl` or `machinedctl`.
-pub fn own() -> &'static str {
+pub fn program_name() -> &'static str {
     static NAME: OnceLock<&'static str> = OnceLock::new();
     NAME.get_or_init(|| {
         let first = std::env::args_os().next().unwrap_or_default();
         match Path::new(&first).file_name() {
-            Some(name) if name == OTHER => OTHER,
-            _ => COMMON,
+            Some(name) if name == PACKAGED_PROGRAM_NAME => PACKAGED_PROGRAM_NAME,
+            _ => DEFAULT_PROGRAM_NAME,
         }
     })
 }
 
 /// Records the explicitly selected context, so that suggested commands include it and target the
 /// same cluster.
-pub fn remember(context: &str) {
-    let _ = CONTEXT.set(context.to_owned());
+pub fn set_selected_context(context: &str) {
+    let _ = SELECTED_CONTEXT.set(context.to_owned());
 }
 
 /// Whether a command contacts the machines of a context.
-pub fn speaks(command: &str) -> bool {
-    SPEAKING.contains(&command)
+pub fn uses_context(command: &str) -> bool {
+    CONTEXT_COMMANDS.contains(&command)
 }
 
 /// Rewrites each `machinectl` command in a message with the actual program name and the selected
 /// context.
-pub fn told(text: String) -> String {
-    match (own(), CONTEXT.get()) {
-        (COMMON, None) => text,
-        (name, context) => begun(&text, name, context.map(String::as_str)),
+pub fn adapt_commands(text: String) -> String {
+    match (program_name(), SELECTED_CONTEXT.get()) {
+        (DEFAULT_PROGRAM_NAME, None) => text,
+        (name, context) => rewrite_commands(&text, name, context.map(String::as_str)),
     }
 }
 
-fn begun(text: &str, name: &str, context: Option<&str>) -> String {
+fn rewrite_commands(text: &str, name: &str, context: Option<&str>) -> String {
     let mut parts = text.split("machinectl ");
-    let mut told = parts.next().unwrap_or_default().to_owned();
+    let mut rewritten = parts.next().unwrap_or_default().to_owned();
     for rest in parts {
-        told.push_str(&format!("{name} "));
+        rewritten.push_str(&format!("{name} "));
         let end = rest.find(|c: char| !c.is_ascii_lowercase() && c != '-');
-        let speaks = speaks(&rest[..end.unwrap_or(rest.len())]);
-        if let Some(context) = context.filter(|_| speaks) {
-            told.push_str(&format!("-c {} ", word(context)));
+        let needs_context = uses_context(&rest[..end.unwrap_or(rest.len())]);
+        if let Some(context) = context.filter(|_| needs_context) {
+            rewritten.push_str(&format!("-c {} ", shell_quote(context)));
         }
-        told.push_str(rest);
+        rewritten.push_str(rest);
     }
-    told
+    rewritten
 }
 
 #[cfg(test)]
@@ -99,20 +99,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn commands_go_on_with_the_context_that_was_named() {
+    fn suggested_commands_use_the_binary_name_and_selected_context() {
         let text =
             "next: machinectl events -n cp1, or machinectl cluster list; this machinectl knows it";
-        assert_eq!(begun(text, COMMON, None), text);
+        assert_eq!(rewrite_commands(text, DEFAULT_PROGRAM_NAME, None), text);
         assert_eq!(
-            begun(text, OTHER, Some("my lab")),
+            rewrite_commands(text, PACKAGED_PROGRAM_NAME, Some("my lab")),
             "next: machinedctl -c 'my lab' events -n cp1, or machinedctl cluster list; this machinedctl knows it"
         );
         for command in ["reboot", "rollback", "upgrade"] {
-            let told = begun(&format!("machinectl {command} -n cp2"), COMMON, Some("lab"));
-            assert_eq!(told, format!("machinectl -c lab {command} -n cp2"));
+            let rewritten = rewrite_commands(
+                &format!("machinectl {command} -n cp2"),
+                DEFAULT_PROGRAM_NAME,
+                Some("lab"),
+            );
+            assert_eq!(rewritten, format!("machinectl -c lab {command} -n cp2"));
         }
         let ours = crate::args::Cli::command();
-        for name in SPEAKING {
+        for name in CONTEXT_COMMANDS {
             assert!(ours.find_subcommand(name).is_some(), "{name}");
         }
     }

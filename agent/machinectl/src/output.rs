@@ -3,29 +3,29 @@
 use comfy_table::{ContentArrangement, Table, TableStyle};
 use serde_json::Value;
 
-use crate::args::Format;
+use crate::args::OutputFormat;
 use crate::failure::Failure;
 use crate::files;
 
 /// Formats a borderless table that wraps to the terminal's width.
-pub fn table(header: &[&str], rows: impl IntoIterator<Item = Vec<String>>) -> String {
-    arranged(ContentArrangement::Dynamic, header, rows)
+pub fn format_table(header: &[&str], rows: impl IntoIterator<Item = Vec<String>>) -> String {
+    render_table(ContentArrangement::Dynamic, header, rows)
 }
 
 /// Formats a borderless table without wrapping, for output to a file.
-pub fn wide_table(header: &[&str], rows: impl IntoIterator<Item = Vec<String>>) -> String {
-    arranged(ContentArrangement::Disabled, header, rows)
+pub fn format_wide_table(header: &[&str], rows: impl IntoIterator<Item = Vec<String>>) -> String {
+    render_table(ContentArrangement::Disabled, header, rows)
 }
 
-fn arranged(
-    how: ContentArrangement,
+fn render_table(
+    arrangement: ContentArrangement,
     header: &[&str],
     rows: impl IntoIterator<Item = Vec<String>>,
 ) -> String {
     let mut table = Table::new();
     table
         .load_style(TableStyle::new())
-        .set_content_arrangement(how);
+        .set_content_arrangement(arrangement);
     table.set_header(header.iter().map(|name| (*name).to_owned()));
     for row in rows {
         table.add_row(row);
@@ -46,12 +46,12 @@ fn arranged(
 #[macro_export]
 macro_rules! command {
     ($text:literal $(, $value:expr)+ $(,)?) => {
-        format!($text $(, $crate::output::word(&$value.to_string()))+)
+        format!($text $(, $crate::output::shell_quote(&$value.to_string()))+)
     };
 }
 
 /// Quotes text, if necessary, so that a shell treats it as a single word.
-pub fn word(text: &str) -> String {
+pub fn shell_quote(text: &str) -> String {
     let plain = |c: char| c.is_alphanumeric() || "-_./:,=@%+".contains(c);
     // zsh expands a word that starts with `=` to the path of a program.
     if !text.is_empty() && !text.starts_with('=') && text.chars().all(plain) {
@@ -63,46 +63,51 @@ pub fn word(text: &str) -> String {
 
 /// Returns the cause and the next step of a problem. Some agents also append the next step to the
 /// message; it is split off and returned only once.
-pub fn cause_and_next(message: &str, next: &str) -> (String, String) {
-    let Some((cause, own)) = message.split_once("next: ") else {
+pub fn split_cause_and_next_step(message: &str, next: &str) -> (String, String) {
+    let Some((cause, embedded_next)) = message.split_once("next: ") else {
         return (message.to_owned(), next.to_owned());
     };
     let cause = cause.trim_end_matches(|c: char| c == ';' || c.is_whitespace());
-    let next = if next.is_empty() || own.contains(next) {
-        own.to_owned()
+    let next = if next.is_empty() || embedded_next.contains(next) {
+        embedded_next.to_owned()
     } else {
-        format!("{own}; {next}")
+        format!("{embedded_next}; {next}")
     };
     (cause.to_owned(), next)
 }
 
-/// Serializes a value as JSON or YAML. `Format::Table` produces YAML, because tables are built
+/// Serializes a value as JSON or YAML. `OutputFormat::Table` produces YAML, because tables are built
 /// separately.
-pub fn encode(value: &Value, format: Format) -> Result<String, Failure> {
-    let told = |error: String| Failure::failed(format!("cannot serialize the result: {error}"));
+pub fn encode(value: &Value, format: OutputFormat) -> Result<String, Failure> {
+    let to_failure =
+        |error: String| Failure::failed(format!("cannot serialize the result: {error}"));
     match format {
-        Format::Json => {
-            let mut text =
-                serde_json::to_string_pretty(value).map_err(|error| told(error.to_string()))?;
+        OutputFormat::Json => {
+            let mut text = serde_json::to_string_pretty(value)
+                .map_err(|error| to_failure(error.to_string()))?;
             text.push('\n');
             Ok(text)
         }
-        Format::Yaml | Format::Table => {
-            serde_saphyr::to_string(value).map_err(|error| told(error.to_string()))
+        OutputFormat::Yaml | OutputFormat::Table => {
+            serde_saphyr::to_string(value).map_err(|error| to_failure(error.to_string()))
         }
     }
 }
 
 /// Prints `value` as JSON or YAML, or prints the text returned by `table` for table output.
-pub fn show(format: Format, value: &Value, table: impl FnOnce() -> String) -> Result<(), Failure> {
+pub fn print_result(
+    format: OutputFormat,
+    value: &Value,
+    table: impl FnOnce() -> String,
+) -> Result<(), Failure> {
     match format {
-        Format::Table => files::print(&table()),
-        Format::Json | Format::Yaml => files::print(&encode(value, format)?),
+        OutputFormat::Table => files::print(&table()),
+        OutputFormat::Json | OutputFormat::Yaml => files::print(&encode(value, format)?),
     }
 }
 
 /// Formats a boolean as `yes` or `no` for a table cell.
-pub fn yes(value: bool) -> String {
+pub fn yes_or_no(value: bool) -> String {
     if value { "yes".into() } else { "no".into() }
 }
 
@@ -114,7 +119,7 @@ mod tests {
 
     #[test]
     fn a_table_has_no_frame_and_no_trailing_space() {
-        let text = table(&["NODE", "READY"], [vec!["cp1".into(), "yes".into()]]);
+        let text = format_table(&["NODE", "READY"], [vec!["cp1".into(), "yes".into()]]);
         assert_eq!(text, "NODE  READY\ncp1   yes\n");
     }
 
@@ -122,7 +127,7 @@ mod tests {
         #![proptest_config(ProptestConfig::with_cases(64))]
 
         #[test]
-        fn a_shell_reads_every_value_back_as_one_word(
+        fn quoted_values_survive_shell_parsing_as_single_arguments(
             texts in proptest::collection::vec("[^\\x00]{0,12}|[ '\"$`\\\\~*#&;|<>(){}!\n\t-]{1,8}|/home/ann/[a-zäß ]{1,9}", 3)
         ) {
             let command = crate::command!("set -- {} {} {}; printf '%s\\0' \"$@\"", texts[0], texts[1], texts[2]);
@@ -133,24 +138,28 @@ mod tests {
     }
 
     #[test]
-    fn words_that_need_no_quotes_have_none() {
+    fn shell_arguments_are_quoted_only_when_necessary() {
         for plain in [
             "cp1=[fd00::1]:50000",
             "cp1=192.0.2.7:50000,w1",
             "/home/ann/demo/cp1.yaml",
         ] {
-            assert_eq!(word(plain).contains('\''), plain.contains('['), "{plain}");
+            assert_eq!(
+                shell_quote(plain).contains('\''),
+                plain.contains('['),
+                "{plain}"
+            );
         }
         assert_eq!(
-            (word(""), word("my cluster")),
+            (shell_quote(""), shell_quote("my cluster")),
             ("''".to_owned(), "'my cluster'".to_owned())
         );
     }
 
     #[test]
-    fn yaml_keeps_words_that_look_like_other_types() {
+    fn yaml_output_preserves_strings_that_look_like_other_types() {
         let value = serde_json::json!({"a": "no", "b": "1", "c": "line\nline\n", "d": "null"});
-        let text = encode(&value, Format::Yaml).unwrap();
+        let text = encode(&value, OutputFormat::Yaml).unwrap();
         assert_eq!(serde_saphyr::from_str::<Value>(&text).unwrap(), value);
     }
 }

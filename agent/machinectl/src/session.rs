@@ -3,22 +3,22 @@
 
 use std::time::Duration;
 
-use crate::args::Common;
-use crate::client::{self, Limits, Link};
+use crate::args::GlobalArgs;
+use crate::client::{self, ApiConnection, ClientTimeouts};
 use crate::command;
 use crate::context::{self, Context, Contexts};
 use crate::failure::Failure;
 use crate::name;
 use crate::output;
-use crate::target::{self, Node, Target};
-use crate::tls::Names;
+use crate::target::{self, ContextNode, Target};
+use crate::tls::AcceptedNames;
 
 /// The default connect timeout. It includes the TLS handshake with a machine that may be emulated
 /// and busy.
-const CONNECT: Duration = Duration::from_secs(15);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// The default timeout of an API call, which `--request-timeout` overrides.
-const CALL: Duration = Duration::from_secs(30);
+const DEFAULT_CALL_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The context, target machines and timeouts of one command invocation.
 #[derive(Debug)]
@@ -26,37 +26,41 @@ pub struct Session {
     /// The selected context, which provides the machine addresses and client credentials.
     pub context: Context,
     /// The timeouts for connecting and for API calls.
-    pub limits: Limits,
-    nodes: Vec<String>,
+    pub limits: ClientTimeouts,
+    node_args: Vec<String>,
 }
 
 /// Returns the timeouts set by the command line. A `--request-timeout` above the default also
 /// extends the connect timeout.
-pub fn limits(common: &Common) -> Limits {
+pub fn timeouts_from_args(common: &GlobalArgs) -> ClientTimeouts {
     let call = common.request_timeout;
-    let connect = if call > CALL { call } else { CONNECT.min(call) };
-    Limits { connect, call }
+    let connect = if call > DEFAULT_CALL_TIMEOUT {
+        call
+    } else {
+        CONNECT_TIMEOUT.min(call)
+    };
+    ClientTimeouts { connect, call }
 }
 
 /// Returns the context name given by `--context` or the environment. An empty value, as scripts
 /// often leave, counts as unset.
-pub fn asked(common: &Common) -> Option<&str> {
+pub fn requested_context(common: &GlobalArgs) -> Option<&str> {
     common.context.as_deref().filter(|name| !name.is_empty())
 }
 
 /// Loads the contexts file from its default path.
-pub fn contexts() -> Result<Contexts, Failure> {
+pub fn load_contexts() -> Result<Contexts, Failure> {
     Contexts::load(&context::default_path()?)
 }
 
 /// Locks and loads the contexts file from its default path, for an update.
-pub fn contexts_to_change() -> Result<Contexts, Failure> {
-    Contexts::load_to_change(&context::default_path()?)
+pub fn load_contexts_for_update() -> Result<Contexts, Failure> {
+    Contexts::load_for_update(&context::default_path()?)
 }
 
 /// Whether any context has a machine with this name.
-pub fn is_node(name: &str) -> bool {
-    let contexts = contexts();
+pub fn is_known_node(name: &str) -> bool {
+    let contexts = load_contexts();
     let all = contexts.iter().flat_map(|contexts| contexts.all());
     all.flat_map(|context| &context.nodes)
         .any(|node| node.name == name)
@@ -64,55 +68,57 @@ pub fn is_node(name: &str) -> bool {
 
 impl Session {
     /// Opens a session for the context that the command line selects.
-    pub fn open(common: &Common) -> Result<Self, Failure> {
-        let context = contexts()?.choose(asked(common))?.clone();
-        if let Some(name) = asked(common) {
-            name::remember(name);
+    pub fn open(common: &GlobalArgs) -> Result<Self, Failure> {
+        let context = load_contexts()?.select(requested_context(common))?.clone();
+        if let Some(name) = requested_context(common) {
+            name::set_selected_context(name);
         }
         Ok(Self {
             context,
-            limits: limits(common),
-            nodes: common.node.clone(),
+            limits: timeouts_from_args(common),
+            node_args: common.node.clone(),
         })
     }
 
     /// Creates a session for a context that is already loaded.
-    pub fn of(context: Context, limits: Limits) -> Self {
+    pub fn from_context(context: Context, limits: ClientTimeouts) -> Self {
         Self {
             context,
             limits,
-            nodes: Vec::new(),
+            node_args: Vec::new(),
         }
     }
 
     /// Returns the machines selected with `-n`, or all of the context's machines if there is no
     /// `-n`.
     pub fn targets(&self) -> Result<Vec<Target>, Failure> {
-        target::choose(&self.nodes, &self.context.nodes)
+        target::resolve_targets(&self.node_args, &self.context.nodes)
     }
 
     /// Returns all of the context's machines, regardless of `-n`.
-    pub fn everyone(&self) -> Vec<Target> {
-        target::choose(&[], &self.context.nodes).unwrap_or_default()
+    pub fn all_targets(&self) -> Vec<Target> {
+        target::resolve_targets(&[], &self.context.nodes).unwrap_or_default()
     }
 
     /// Returns the machines selected with `-n` for a disruptive command, which must not default to
     /// the whole cluster.
     pub fn named_targets(&self, verb: &str) -> Result<Vec<Target>, Failure> {
-        target::choose_named(&self.nodes, &self.context.nodes, verb)
+        target::resolve_named_targets(&self.node_args, &self.context.nodes, verb)
     }
 
     /// Returns the single selected machine, or an error if the selection is not exactly one
     /// machine.
-    pub fn target(&self, verb: &str) -> Result<Target, Failure> {
-        target::choose_one(&self.nodes, &self.context.nodes, verb)
+    pub fn single_target(&self, verb: &str) -> Result<Target, Failure> {
+        target::resolve_single_target(&self.node_args, &self.context.nodes, verb)
     }
 
     /// Returns the `-n` value that selects this machine, for use in suggested commands.
-    pub fn said(&self, target: &Target) -> String {
-        let known = |node: &Node| {
-            let whole = format!("{}={}", node.name, node.address);
-            whole.parse().is_ok_and(|other: Target| other == *target)
+    pub fn node_arg(&self, target: &Target) -> String {
+        let known = |node: &ContextNode| {
+            let node_spec = format!("{}={}", node.name, node.address);
+            node_spec
+                .parse()
+                .is_ok_and(|other: Target| other == *target)
         };
         match &target.name {
             Some(name) if self.context.nodes.iter().any(known) => name.clone(),
@@ -122,41 +128,51 @@ impl Session {
     }
 
     /// Connects to a machine, whose certificate must be valid for the target's name.
-    pub async fn connect(&self, target: &Target) -> Result<Link, Failure> {
-        self.connected(target, Names::Own).await
+    pub async fn connect(&self, target: &Target) -> Result<ApiConnection, Failure> {
+        self.connect_with_names(target, AcceptedNames::TargetOnly)
+            .await
     }
 
     /// Connects to a machine, also accepting the shared certificate of a machine that booted from
     /// an installer image and has no name yet.
-    pub async fn connect_to_waiting(&self, target: &Target) -> Result<Link, Failure> {
-        self.connected(target, Names::OwnOrNone).await
+    pub async fn connect_allow_unconfigured(
+        &self,
+        target: &Target,
+    ) -> Result<ApiConnection, Failure> {
+        self.connect_with_names(target, AcceptedNames::TargetOrInstaller)
+            .await
     }
 
-    async fn connected(&self, target: &Target, names: Names) -> Result<Link, Failure> {
+    async fn connect_with_names(
+        &self,
+        target: &Target,
+        names: AcceptedNames,
+    ) -> Result<ApiConnection, Failure> {
         let connected = client::connect(target, &self.context, names, self.limits).await;
-        connected.map_err(|failure| self.of_stranger(target, failure))
+        connected.map_err(|failure| self.explain_unknown_node(target, failure))
     }
 
     /// Improves a connection failure for a bare name that is not in the context. Such a name is
     /// tried as a host name, but is more likely a mistyped node name.
-    fn of_stranger(&self, target: &Target, failure: Failure) -> Failure {
+    fn explain_unknown_node(&self, target: &Target, failure: Failure) -> Failure {
         let nodes = &self.context.nodes;
         let known = nodes.iter().any(|node| node.name == target.label());
         if known || target.name.is_some() || target.host.contains(['.', ':']) {
             return failure;
         }
-        let (word, context) = (target.label(), &self.context.name);
+        let (node_name, context) = (target.label(), &self.context.name);
         let names: Vec<_> = nodes.iter().map(|node| node.name.as_str()).collect();
-        let has = match names.as_slice() {
+        let known_nodes = match names.as_slice() {
             [] => "the context has no nodes".to_owned(),
             names => format!("known nodes: {}", names.join(", ")),
         };
         let message = format!(
-            "context {context} has no node named {word} ({has}); connecting to it as a host name also failed: {}",
+            "context {context} has no node named {node_name} ({known_nodes}); connecting to it as a host name also failed: {}",
             failure.message
         );
-        let other = contexts().ok().and_then(|contexts| {
-            let other = |context: &&Context| context.nodes.iter().any(|node| node.name == word);
+        let other = load_contexts().ok().and_then(|contexts| {
+            let other =
+                |context: &&Context| context.nodes.iter().any(|node| node.name == node_name);
             contexts
                 .all()
                 .iter()
@@ -166,9 +182,12 @@ impl Session {
         let next = match other {
             Some(other) => format!(
                 "context {other} has a node with that name: --context {}",
-                output::word(&other)
+                output::shell_quote(&other)
             ),
-            None => command!("use one of the context's nodes, or give the machine's address: -n {}=ADDRESS", word),
+            None => command!(
+                "use one of the context's nodes, or give the machine's address: -n {}=ADDRESS",
+                node_name
+            ),
         };
         Failure {
             message,

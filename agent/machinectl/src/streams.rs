@@ -12,7 +12,7 @@ use crate::target::Target;
 
 /// Prints every item of each machine's stream, with the node name if there are several machines. If
 /// one stream fails, the others continue.
-pub(crate) async fn show<T, F>(
+pub(crate) async fn print_streams<T, F>(
     session: &Session,
     targets: Vec<Target>,
     verb: &str,
@@ -24,9 +24,9 @@ where
 {
     let several = targets.len() > 1;
     let (open, line) = (&open, &line);
-    let outcomes = fleet::ask(targets, |target| async move {
+    let outcomes = fleet::run_concurrently(targets, |target| async move {
         let link = session.connect(&target).await?;
-        let mut stream = link.call(verb, open(link.machine())).await?;
+        let mut stream = link.call(verb, open(link.machine_client())).await?;
         let node = several.then(|| target.label());
         loop {
             match stream.message().await {
@@ -36,10 +36,10 @@ where
                     }
                 }
                 Ok(None) => return Ok(()),
-                Err(status) => return Err(link.told(verb, &status)),
+                Err(status) => return Err(link.explain_status(verb, &status)),
             }
         }
     })
     .await;
-    fleet::conclude(outcomes)
+    fleet::report_failures(outcomes)
 }

@@ -24,7 +24,7 @@ pub struct Target {
 /// A machine's name and address as stored in the contexts file.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Node {
+pub struct ContextNode {
     /// The name that selects this machine with `-n`.
     pub name: String,
     /// The machine API address, as `HOST[:PORT]`.
@@ -52,8 +52,8 @@ impl Target {
     }
 
     /// Converts the target to an entry for the contexts file.
-    pub fn as_node(&self) -> Node {
-        Node {
+    pub fn to_context_node(&self) -> ContextNode {
+        ContextNode {
             name: self.label().to_owned(),
             address: self.address(),
         }
@@ -73,14 +73,14 @@ impl FromStr for Target {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let (name, place) = match text.split_once('=') {
-            Some((name, place)) => (Some(name), place),
+        let (name, address) = match text.split_once('=') {
+            Some((name, address)) => (Some(name), address),
             None => (None, text),
         };
         if let Some(name) = name {
             check_host(name, text)?;
         }
-        let (host, port) = split(place).ok_or_else(|| bad(text))?;
+        let (host, port) = split_host_port(address).ok_or_else(|| invalid_target(text))?;
         check_host(host, text)?;
         let port = match port {
             None => machined_proto::PORT,
@@ -98,44 +98,51 @@ impl FromStr for Target {
     }
 }
 
-fn bad(text: &str) -> String {
+fn invalid_target(text: &str) -> String {
     format!("`{text}` is not a valid node: use [NAME=]HOST[:PORT], for example cp1=10.0.2.15")
 }
 
 /// Splits an address into its host and optional port. An IPv6 address needs brackets only if a port
 /// follows.
-fn split(place: &str) -> Option<(&str, Option<&str>)> {
-    if let Some(rest) = place.strip_prefix('[') {
+fn split_host_port(address: &str) -> Option<(&str, Option<&str>)> {
+    if let Some(rest) = address.strip_prefix('[') {
         let (host, rest) = rest.split_once(']')?;
         return match rest.strip_prefix(':') {
             Some(port) => Some((host, Some(port))),
             None => rest.is_empty().then_some((host, None)),
         };
     }
-    if place.parse::<IpAddr>().is_ok() {
-        return Some((place, None));
+    if address.parse::<IpAddr>().is_ok() {
+        return Some((address, None));
     }
-    match place.split_once(':') {
+    match address.split_once(':') {
         Some((host, port)) => Some((host, Some(port))),
-        None => Some((place, None)),
+        None => Some((address, None)),
     }
 }
 
 fn check_host(host: &str, text: &str) -> Result<(), String> {
     let valid = !host.is_empty() && rustls_pki_types::ServerName::try_from(host).is_ok();
-    if valid { Ok(()) } else { Err(bad(text)) }
+    if valid {
+        Ok(())
+    } else {
+        Err(invalid_target(text))
+    }
 }
 
 /// Resolves `-n` values to targets, trying each as a node name in the context and then as an
 /// address. Without any `-n`, returns all of the context's nodes.
-pub fn choose(asked: &[String], known: &[Node]) -> Result<Vec<Target>, Failure> {
+pub fn resolve_targets(
+    node_args: &[String],
+    known: &[ContextNode],
+) -> Result<Vec<Target>, Failure> {
     let mut targets: Vec<Target> = Vec::new();
-    if asked.is_empty() {
+    if node_args.is_empty() {
         for node in known {
             targets.push(from_context(node)?);
         }
     }
-    for text in asked {
+    for text in node_args {
         let target: Target = match known.iter().find(|node| node.name == *text) {
             Some(node) => from_context(node)?,
             None => text.parse().map_err(Failure::usage)?,
@@ -151,42 +158,55 @@ pub fn choose(asked: &[String], known: &[Node]) -> Result<Vec<Target>, Failure> 
     if targets.is_empty() {
         return Err(
             Failure::usage("no target machine: the context has no nodes and -n was not given")
-                .next("pass -n NAME=HOST, or save the node in the context: machinectl context add … -n NAME=HOST"),
+                .with_next_step("pass -n NAME=HOST, or save the node in the context: machinectl context add … -n NAME=HOST"),
         );
     }
     Ok(targets)
 }
 
 /// Resolves exactly one target, for commands that must never run on several machines by accident.
-pub fn choose_one(asked: &[String], known: &[Node], verb: &str) -> Result<Target, Failure> {
-    let mut targets = choose(asked, known)?;
+pub fn resolve_single_target(
+    node_args: &[String],
+    known: &[ContextNode],
+    verb: &str,
+) -> Result<Target, Failure> {
+    let mut targets = resolve_targets(node_args, known)?;
     match targets.pop() {
         Some(target) if targets.is_empty() => Ok(target),
         _ => Err(
             Failure::usage(format!("{verb} works on one node at a time"))
-                .next(format!("machinectl {verb} -n NAME")),
+                .with_next_step(format!("machinectl {verb} -n NAME")),
         ),
     }
 }
 
 /// Resolves the targets of a disruptive command. If the context has several nodes, the targets must
 /// be named with `-n`.
-pub fn choose_named(asked: &[String], known: &[Node], verb: &str) -> Result<Vec<Target>, Failure> {
-    if asked.is_empty() && known.len() > 1 {
-        return Err(
-            Failure::usage(format!("{verb} requires the target nodes to be named with -n"))
-                .next(format!("machinectl {verb} -n NAME [-n NAME]…")),
-        );
+pub fn resolve_named_targets(
+    node_args: &[String],
+    known: &[ContextNode],
+    verb: &str,
+) -> Result<Vec<Target>, Failure> {
+    if node_args.is_empty() && known.len() > 1 {
+        return Err(Failure::usage(format!(
+            "{verb} requires the target nodes to be named with -n"
+        ))
+        .with_next_step(format!("machinectl {verb} -n NAME [-n NAME]…")));
     }
-    choose(asked, known)
+    resolve_targets(node_args, known)
 }
 
-fn from_context(node: &Node) -> Result<Target, Failure> {
-    let told = |error| Failure::usage(format!("invalid address for node {} in the contexts file: {error}", node.name));
-    let place: Target = node.address.parse().map_err(told)?;
+fn from_context(node: &ContextNode) -> Result<Target, Failure> {
+    let to_failure = |error| {
+        Failure::usage(format!(
+            "invalid address for node {} in the contexts file: {error}",
+            node.name
+        ))
+    };
+    let address: Target = node.address.parse().map_err(to_failure)?;
     Ok(Target {
         name: Some(node.name.clone()),
-        ..place
+        ..address
     })
 }
 
@@ -199,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn node_specs() {
+    fn node_argument_is_parsed_into_name_host_and_port() {
         let name = |name: &str| Some(name.to_owned());
         for (text, want) in [
             ("10.0.2.15", (None, "10.0.2.15", 50_000)),
@@ -237,34 +257,50 @@ mod tests {
         let target: Target = "cp1=fd00::1".parse().unwrap();
         assert_eq!(target.address(), "[fd00::1]:50000");
         assert_eq!(
-            target.as_node().address.parse::<Target>().unwrap().host,
+            target
+                .to_context_node()
+                .address
+                .parse::<Target>()
+                .unwrap()
+                .host,
             "fd00::1"
         );
     }
 
     #[test]
-    fn names_from_the_context_come_first() {
+    fn node_names_resolve_from_the_context_before_host_names() {
         let known = [
-            Node {
+            ContextNode {
                 name: "cp1".into(),
                 address: "10.0.0.1".into(),
             },
-            Node {
+            ContextNode {
                 name: "w1".into(),
                 address: "10.0.0.2:5".into(),
             },
         ];
-        let asked = |names: &[&str]| names.iter().map(|n| (*n).to_owned()).collect::<Vec<_>>();
-        assert_eq!(choose(&[], &known).unwrap().len(), 2);
-        assert_eq!(choose(&asked(&["w1"]), &known).unwrap()[0].port, 5);
-        assert_eq!(choose(&asked(&["other"]), &known).unwrap()[0].host, "other");
-        assert!(choose(&asked(&["cp1", "cp1"]), &known).is_err());
-        assert!(choose(&[], &[]).is_err());
-        assert!(choose_one(&[], &known, "bootstrap").is_err());
-        assert!(choose_named(&[], &known, "reboot").is_err());
-        assert_eq!(choose_named(&[], &known[..1], "reboot").unwrap().len(), 1);
+        let node_args = |names: &[&str]| names.iter().map(|n| (*n).to_owned()).collect::<Vec<_>>();
+        assert_eq!(resolve_targets(&[], &known).unwrap().len(), 2);
         assert_eq!(
-            choose_named(&asked(&["cp1", "w1"]), &known, "reboot")
+            resolve_targets(&node_args(&["w1"]), &known).unwrap()[0].port,
+            5
+        );
+        assert_eq!(
+            resolve_targets(&node_args(&["other"]), &known).unwrap()[0].host,
+            "other"
+        );
+        assert!(resolve_targets(&node_args(&["cp1", "cp1"]), &known).is_err());
+        assert!(resolve_targets(&[], &[]).is_err());
+        assert!(resolve_single_target(&[], &known, "bootstrap").is_err());
+        assert!(resolve_named_targets(&[], &known, "reboot").is_err());
+        assert_eq!(
+            resolve_named_targets(&[], &known[..1], "reboot")
+                .unwrap()
+                .len(),
+            1
+        );
+        assert_eq!(
+            resolve_named_targets(&node_args(&["cp1", "w1"]), &known, "reboot")
                 .unwrap()
                 .len(),
             2

@@ -5,10 +5,10 @@ use std::time::Duration;
 use jiff::{SignedDuration, Timestamp};
 
 /// The longest accepted duration (100 years). Anything longer is assumed to be a typo.
-const LONGEST: Duration = Duration::from_secs(100 * 365 * 24 * 3600);
+const MAX_DURATION: Duration = Duration::from_secs(100 * 365 * 24 * 3600);
 
 /// Parses a duration such as `90s`, `5m`, `1h30m` or `7d`, or a bare number of seconds.
-pub fn duration(text: &str) -> Result<Duration, String> {
+pub fn parse_duration(text: &str) -> Result<Duration, String> {
     let read = || -> Option<Duration> {
         if let Ok(seconds) = text.parse::<u64>() {
             return Some(Duration::from_secs(seconds));
@@ -19,13 +19,15 @@ pub fn duration(text: &str) -> Result<Duration, String> {
         let signed: SignedDuration = text.parse().ok()?;
         Duration::try_from(signed).ok()
     };
-    let told = || format!("`{text}` is not a duration such as 90s, 5m or 1h30m");
-    read().filter(|read| *read <= LONGEST).ok_or_else(told)
+    let invalid = || format!("`{text}` is not a duration such as 90s, 5m or 1h30m");
+    read()
+        .filter(|read| *read <= MAX_DURATION)
+        .ok_or_else(invalid)
 }
 
 /// Parses a timeout, which must be longer than zero.
-pub fn patience(text: &str) -> Result<Duration, String> {
-    match duration(text)? {
+pub fn parse_timeout(text: &str) -> Result<Duration, String> {
+    match parse_duration(text)? {
         Duration::ZERO => Err("the timeout must be longer than zero".to_owned()),
         read => Ok(read),
     }
@@ -33,43 +35,45 @@ pub fn patience(text: &str) -> Result<Duration, String> {
 
 /// Parses a certificate lifetime. It must be at least a minute, or the certificate would expire
 /// before it is used.
-pub fn lifetime(text: &str) -> Result<Duration, String> {
-    let read = duration(text)?;
+pub fn parse_lifetime(text: &str) -> Result<Duration, String> {
+    let read = parse_duration(text)?;
     if read < Duration::from_secs(60) {
-        Err(format!("the lifetime `{text}` is shorter than the minimum of one minute"))
+        Err(format!(
+            "the lifetime `{text}` is shorter than the minimum of one minute"
+        ))
     } else {
         Ok(read)
     }
 }
 
 /// Parses an RFC 3339 time, or a duration before `now`, into milliseconds since the epoch.
-pub fn since(text: &str, now: Timestamp) -> Result<i64, String> {
-    if let Ok(moment) = text.parse::<Timestamp>() {
-        return Ok(moment.as_millisecond());
+pub fn parse_since(text: &str, now: Timestamp) -> Result<i64, String> {
+    if let Ok(timestamp) = text.parse::<Timestamp>() {
+        return Ok(timestamp.as_millisecond());
     }
-    let ago = duration(text)
+    let ago = parse_duration(text)
         .map_err(|_| format!("`{text}` is neither a duration such as 10m nor an RFC 3339 time"))?;
     let ago = SignedDuration::try_from(ago).map_err(|_| format!("`{text}` is too long ago"))?;
-    let moment = now
+    let timestamp = now
         .checked_sub(ago)
         .map_err(|_| format!("`{text}` is too long ago"))?;
-    Ok(moment.as_millisecond().max(1))
+    Ok(timestamp.as_millisecond().max(1))
 }
 
 /// Formats milliseconds since the epoch as a UTC time in whole seconds. Returns an empty string for
 /// 0, which means unset.
-pub fn shown(millis: i64) -> String {
+pub fn format_timestamp(millis: i64) -> String {
     if millis == 0 {
         return String::new();
     }
     match Timestamp::from_millisecond(millis) {
-        Ok(moment) => moment.strftime("%Y-%m-%dT%H:%M:%SZ").to_string(),
+        Ok(timestamp) => timestamp.strftime("%Y-%m-%dT%H:%M:%SZ").to_string(),
         Err(_) => "unknown".into(),
     }
 }
 
 /// Formats a duration compactly, such as `42s`, `3m05s` or `1h20m`.
-pub fn span(length: Duration) -> String {
+pub fn format_duration(length: Duration) -> String {
     let seconds = length.as_secs();
     match (seconds / 3600, seconds / 60 % 60, seconds % 60) {
         (0, 0, s) => format!("{s}s"),
@@ -83,7 +87,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn durations() {
+    fn durations_are_parsed_and_invalid_values_rejected() {
         for (text, seconds) in [
             ("90", 90),
             ("90s", 90),
@@ -92,7 +96,11 @@ mod tests {
             ("7d", 604_800),
             ("0", 0),
         ] {
-            assert_eq!(duration(text), Ok(Duration::from_secs(seconds)), "{text}");
+            assert_eq!(
+                parse_duration(text),
+                Ok(Duration::from_secs(seconds)),
+                "{text}"
+            );
         }
         for text in [
             "",
@@ -102,19 +110,25 @@ mod tests {
             "99999999999999999999",
             "9999999999999999d",
         ] {
-            assert!(duration(text).is_err(), "{text}");
+            assert!(parse_duration(text).is_err(), "{text}");
         }
-        assert!(lifetime("0s").is_err() && lifetime("59").is_err());
-        assert_eq!(lifetime("1m"), Ok(Duration::from_secs(60)));
+        assert!(parse_lifetime("0s").is_err() && parse_lifetime("59").is_err());
+        assert_eq!(parse_lifetime("1m"), Ok(Duration::from_secs(60)));
     }
 
     #[test]
-    fn moments() {
+    fn relative_and_absolute_times_are_parsed_and_formatted() {
         let now: Timestamp = "2026-01-01T00:10:00Z".parse().unwrap();
-        assert_eq!(since("10m", now), since("2026-01-01T00:00:00Z", now));
-        assert!(since("yesterday-ish", now).is_err());
-        assert_eq!(shown(now.as_millisecond()), "2026-01-01T00:10:00Z");
-        assert_eq!(shown(0), "");
-        assert_eq!(span(Duration::from_secs(3700)), "1h01m");
+        assert_eq!(
+            parse_since("10m", now),
+            parse_since("2026-01-01T00:00:00Z", now)
+        );
+        assert!(parse_since("yesterday-ish", now).is_err());
+        assert_eq!(
+            format_timestamp(now.as_millisecond()),
+            "2026-01-01T00:10:00Z"
+        );
+        assert_eq!(format_timestamp(0), "");
+        assert_eq!(format_duration(Duration::from_secs(3700)), "1h01m");
     }
 }

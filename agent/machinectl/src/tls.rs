@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use machine_pki::{AnyCertificate, Secret};
+use machine_pki::{AnyCertificateVerifier, Secret};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{Resumption, WebPkiServerVerifier};
 use rustls::crypto::{CryptoProvider, aws_lc_rs};
@@ -13,68 +13,72 @@ use rustls::{ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme
 
 use crate::context::Context;
 use crate::failure::Failure;
-use crate::identity::ANY_MACHINE;
+use crate::identity::UNCONFIGURED_MACHINE_NAME;
 
 /// The TLS exporter label that binds an enrollment code proof to one connection.
 pub const EXPORTER_LABEL: &[u8] = b"EXPORTER-machined-enrolment";
 
 /// Which names are accepted in a machine's server certificate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Names {
+pub enum AcceptedNames {
     /// Only the target's own name.
-    Own,
+    TargetOnly,
     /// Also the shared name of machines that booted from an installer image. Anyone with the image
     /// has that certificate, so it must not be accepted where a configured machine is expected.
-    OwnOrNone,
+    TargetOrInstaller,
 }
 
 /// The TLS error text for a machine that presents an installer image's shared certificate when its
 /// own certificate is required.
-pub const ON_MEDIUM: &str = "the machine booted from an installer image and is waiting for a config";
+pub const INSTALLER_CERT_ERROR: &str =
+    "the machine booted from an installer image and is waiting for a config";
 
 /// Builds a TLS 1.3 config that presents the context's client certificate and verifies the machine
 /// against the machine CA.
-pub fn with_authority(context: &Context, names: Names) -> Result<ClientConfig, Failure> {
-    let told = |what: &str| {
+pub fn mutual_tls_config(context: &Context, names: AcceptedNames) -> Result<ClientConfig, Failure> {
+    let load_failure = |what: &str| {
         Failure::usage(format!("context {}: cannot load {what}", context.name))
-            .next("recreate the context: machinectl context add … --force")
+            .with_next_step("recreate the context: machinectl context add … --force")
     };
     let mut roots = RootCertStore::empty();
-    for certificate in certificates(&context.ca).ok_or_else(|| told("the CA certificate"))? {
+    for certificate in
+        certificates(&context.ca).ok_or_else(|| load_failure("the CA certificate"))?
+    {
         roots
             .add(certificate)
-            .map_err(|_| told("the CA certificate"))?;
+            .map_err(|_| load_failure("the CA certificate"))?;
     }
     let provider = Arc::new(aws_lc_rs::default_provider());
     let verifier = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider.clone())
         .build()
-        .map_err(|_| told("the CA certificate"))?;
-    let chain = certificates(&context.certificate).ok_or_else(|| told("the client certificate"))?;
-    let key = private_key(&context.key).ok_or_else(|| told("the client key"))?;
+        .map_err(|_| load_failure("the CA certificate"))?;
+    let chain =
+        certificates(&context.certificate).ok_or_else(|| load_failure("the client certificate"))?;
+    let key = private_key(&context.key).ok_or_else(|| load_failure("the client key"))?;
     let config = builder(provider)?
         .dangerous()
-        .with_custom_certificate_verifier(Arc::new(OfCluster {
+        .with_custom_certificate_verifier(Arc::new(MachineCaVerifier {
             inner: verifier,
             names,
         }))
         .with_client_auth_cert(chain, key)
-        .map_err(|_| told("the client key, which does not match the client certificate"))?;
-    Ok(finished(config))
+        .map_err(|_| load_failure("the client key, which does not match the client certificate"))?;
+    Ok(finish_config(config))
 }
 
 /// Builds a TLS 1.3 config that accepts any server certificate. The caller must then authenticate
 /// the machine with the enrollment code.
-pub fn with_code() -> Result<ClientConfig, Failure> {
+pub fn unverified_tls_config() -> Result<ClientConfig, Failure> {
     let provider = Arc::new(aws_lc_rs::default_provider());
     let algorithms = provider.signature_verification_algorithms;
     let config = builder(provider)?
         .dangerous()
-        .with_custom_certificate_verifier(Arc::new(AnyCertificate {
+        .with_custom_certificate_verifier(Arc::new(AnyCertificateVerifier {
             algorithms,
             pin: None,
         }))
         .with_no_client_auth();
-    Ok(finished(config))
+    Ok(finish_config(config))
 }
 
 type Builder = rustls::ConfigBuilder<ClientConfig, rustls::WantsVerifier>;
@@ -85,7 +89,7 @@ fn builder(provider: Arc<CryptoProvider>) -> Result<Builder, Failure> {
         .map_err(|error| Failure::failed(format!("cannot configure TLS 1.3: {error}")))
 }
 
-fn finished(mut config: ClientConfig) -> ClientConfig {
+fn finish_config(mut config: ClientConfig) -> ClientConfig {
     config.alpn_protocols = vec![b"h2".to_vec()];
     // Disable resumption: a resumed session would skip the certificate exchange, and commands
     // inspect the machine's certificate.
@@ -105,12 +109,12 @@ fn private_key(key: &Secret) -> Option<PrivateKeyDer<'static>> {
 /// Verifies a machine's certificate against the machine CA. Depending on `names`, also accepts the
 /// shared name of machines that booted from an installer image.
 #[derive(Debug)]
-struct OfCluster {
+struct MachineCaVerifier {
     inner: Arc<WebPkiServerVerifier>,
-    names: Names,
+    names: AcceptedNames,
 }
 
-impl ServerCertVerifier for OfCluster {
+impl ServerCertVerifier for MachineCaVerifier {
     fn verify_server_cert(
         &self,
         end_entity: &CertificateDer<'_>,
@@ -121,20 +125,22 @@ impl ServerCertVerifier for OfCluster {
     ) -> Result<ServerCertVerified, rustls::Error> {
         use rustls::CertificateError::{NotValidForName, NotValidForNameContext};
         use rustls::Error::InvalidCertificate;
-        let judge = |name: &ServerName<'_>| {
+        let verify = |name: &ServerName<'_>| {
             self.inner
                 .verify_server_cert(end_entity, intermediates, name, ocsp_response, now)
         };
-        match judge(server_name) {
+        match verify(server_name) {
             Err(error @ InvalidCertificate(NotValidForName | NotValidForNameContext { .. })) => {
-                let any = ServerName::try_from(ANY_MACHINE);
-                match (any.ok().and_then(|any| judge(&any).ok()), self.names) {
+                let any = ServerName::try_from(UNCONFIGURED_MACHINE_NAME);
+                match (any.ok().and_then(|any| verify(&any).ok()), self.names) {
                     (None, _) => Err(error),
-                    (Some(judged), Names::OwnOrNone) => Ok(judged),
-                    (Some(_), Names::Own) => Err(rustls::Error::General(ON_MEDIUM.to_owned())),
+                    (Some(verified), AcceptedNames::TargetOrInstaller) => Ok(verified),
+                    (Some(_), AcceptedNames::TargetOnly) => {
+                        Err(rustls::Error::General(INSTALLER_CERT_ERROR.to_owned()))
+                    }
                 }
             }
-            judged => judged,
+            verified => verified,
         }
     }
 

@@ -12,48 +12,48 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 /// The first TLS error on a connection, and whether the peer ever sent data.
 #[derive(Debug, Default)]
-pub struct Notes {
-    tls: OnceLock<rustls::Error>,
-    heard: OnceLock<()>,
+pub struct ConnectionDiagnostics {
+    tls_error: OnceLock<rustls::Error>,
+    received_data: OnceLock<()>,
 }
 
-impl Notes {
+impl ConnectionDiagnostics {
     /// Returns the first TLS error on the connection, such as an alert from the machine.
-    pub fn tls(&self) -> Option<&rustls::Error> {
-        self.tls.get()
+    pub fn tls_error(&self) -> Option<&rustls::Error> {
+        self.tls_error.get()
     }
 
     /// Whether the machine sent any data after the handshake.
-    pub fn heard(&self) -> bool {
-        self.heard.get().is_some()
+    pub fn has_received_data(&self) -> bool {
+        self.received_data.get().is_some()
     }
 
-    fn note(&self, error: &io::Error) {
+    fn record_error(&self, error: &io::Error) {
         let inner = error
             .get_ref()
             .and_then(|inner| inner.downcast_ref::<rustls::Error>());
         if let Some(tls) = inner {
             // Keep only the first error, which is the cause of any later ones.
-            let _ = self.tls.set(tls.clone());
+            let _ = self.tls_error.set(tls.clone());
         }
     }
 }
 
 /// A TLS stream that records its errors in a shared [`ConnectionDiagnostics`].
 #[derive(Debug)]
-pub struct Noted<S> {
+pub struct ErrorRecordingStream<S> {
     inner: S,
-    notes: Arc<Notes>,
+    diagnostics: Arc<ConnectionDiagnostics>,
 }
 
-impl<S> Noted<S> {
+impl<S> ErrorRecordingStream<S> {
     /// Wraps `inner` so that its TLS errors are recorded in `diagnostics`.
-    pub fn new(inner: S, notes: Arc<Notes>) -> Self {
-        Self { inner, notes }
+    pub fn new(inner: S, diagnostics: Arc<ConnectionDiagnostics>) -> Self {
+        Self { inner, diagnostics }
     }
 }
 
-impl<S: AsyncRead + Unpin> AsyncRead for Noted<S> {
+impl<S: AsyncRead + Unpin> AsyncRead for ErrorRecordingStream<S> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -62,9 +62,9 @@ impl<S: AsyncRead + Unpin> AsyncRead for Noted<S> {
         let before = buf.filled().len();
         let polled = Pin::new(&mut self.inner).poll_read(cx, buf);
         match &polled {
-            Poll::Ready(Err(error)) => self.notes.note(error),
+            Poll::Ready(Err(error)) => self.diagnostics.record_error(error),
             Poll::Ready(Ok(())) if buf.filled().len() > before => {
-                let _ = self.notes.heard.set(());
+                let _ = self.diagnostics.received_data.set(());
             }
             _ => {}
         }
@@ -72,43 +72,43 @@ impl<S: AsyncRead + Unpin> AsyncRead for Noted<S> {
     }
 }
 
-impl<S: AsyncRead + AsyncWrite + Unpin> Noted<S> {
+impl<S: AsyncRead + AsyncWrite + Unpin> ErrorRecordingStream<S> {
     /// Tries one read after a failed write, because the TLS alert that explains the failure may
     /// still be unread.
-    fn look_for_alert(&mut self, cx: &mut Context<'_>) {
-        let mut space = [0_u8; 64];
-        let mut buf = ReadBuf::new(&mut space);
+    fn read_pending_alert(&mut self, cx: &mut Context<'_>) {
+        let mut buffer = [0_u8; 64];
+        let mut buf = ReadBuf::new(&mut buffer);
         if let Poll::Ready(Err(error)) = Pin::new(&mut self.inner).poll_read(cx, &mut buf) {
-            self.notes.note(&error);
+            self.diagnostics.record_error(&error);
         }
     }
 
-    fn noting<T>(
+    fn record_write_result<T>(
         &mut self,
         cx: &mut Context<'_>,
         polled: Poll<io::Result<T>>,
     ) -> Poll<io::Result<T>> {
         if let Poll::Ready(Err(error)) = &polled {
-            self.notes.note(error);
-            self.look_for_alert(cx);
+            self.diagnostics.record_error(error);
+            self.read_pending_alert(cx);
         }
         polled
     }
 }
 
-impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Noted<S> {
+impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for ErrorRecordingStream<S> {
     fn poll_write(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
         data: &[u8],
     ) -> Poll<io::Result<usize>> {
         let polled = Pin::new(&mut self.inner).poll_write(cx, data);
-        self.noting(cx, polled)
+        self.record_write_result(cx, polled)
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let polled = Pin::new(&mut self.inner).poll_flush(cx);
-        self.noting(cx, polled)
+        self.record_write_result(cx, polled)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {

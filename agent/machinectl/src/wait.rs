@@ -11,11 +11,11 @@ use machine_plan::api_states::StageVerdict;
 use machine_plan::stable_text::WAITING_FOR_BOOTSTRAP;
 use machined_proto::v1::{Condition, Stage, StatusRequest, StatusResponse, VersionRequest};
 
-pub use boots::{gone, rebooted, restarted};
+pub use boots::{until_down_for_reset, until_rebooted, until_rebooted_and_ready};
 pub use progress::Progress;
 
-use crate::client::Link;
-use crate::failure::{Failure, Kind};
+use crate::client::ApiConnection;
+use crate::failure::{Failure, FailureKind};
 use crate::session::Session;
 use crate::target::Target;
 use crate::time;
@@ -25,7 +25,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The machine state to wait for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Goal {
+pub enum WaitGoal {
     /// This config generation or a later one is active and applied, as far as that is possible
     /// before the cluster is bootstrapped.
     Applied(u64),
@@ -35,9 +35,9 @@ pub enum Goal {
 
 /// How a successful wait ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Reached {
+pub enum WaitOutcome {
     /// The goal was reached completely.
-    Goal,
+    Complete,
     /// The goal was reached, except for changes that take effect on the next boot.
     NextBoot,
     /// The machine cannot progress further until the user bootstraps the cluster.
@@ -48,10 +48,10 @@ pub enum Reached {
 pub async fn until(
     session: &Session,
     target: &Target,
-    goal: Goal,
+    goal: WaitGoal,
     timeout: Duration,
-) -> Result<Reached, Failure> {
-    follow(
+) -> Result<WaitOutcome, Failure> {
+    until_with_progress(
         session,
         target,
         goal,
@@ -62,59 +62,60 @@ pub async fn until(
 }
 
 /// Waits like [`until`], but prints progress through the caller's [`Progress`].
-pub async fn follow(
+pub async fn until_with_progress(
     session: &Session,
     target: &Target,
-    goal: Goal,
+    goal: WaitGoal,
     timeout: Duration,
     progress: &mut Progress,
-) -> Result<Reached, Failure> {
+) -> Result<WaitOutcome, Failure> {
     let mut last = None;
-    let watching = watch(session, target, goal, progress, &mut last);
-    match tokio::time::timeout(timeout, watching).await {
-        Ok(ended) => ended,
-        Err(_) => Err(too_long(target, timeout, last)),
+    let polling = poll_until_goal(session, target, goal, progress, &mut last);
+    match tokio::time::timeout(timeout, polling).await {
+        Ok(result) => result,
+        Err(_) => Err(timeout_failure(target, timeout, last)),
     }
 }
 
 /// Returns the ID of the machine's current boot.
-pub async fn boot(link: &Link) -> Result<String, Failure> {
+pub async fn fetch_boot_id(link: &ApiConnection) -> Result<String, Failure> {
     let version = link
-        .call("version", link.machine().version(VersionRequest {}))
+        .call("version", link.machine_client().version(VersionRequest {}))
         .await?;
     Ok(version.boot_id)
 }
 
-async fn watch(
+async fn poll_until_goal(
     session: &Session,
     target: &Target,
-    goal: Goal,
+    goal: WaitGoal,
     progress: &mut Progress,
     last: &mut Option<StatusResponse>,
-) -> Result<Reached, Failure> {
+) -> Result<WaitOutcome, Failure> {
     let mut link = None;
     loop {
         let subject = waiting_for(last.as_ref().filter(|_| link.is_some()));
-        let answer = progress.during(&subject, Box::pin(ask(session, target, &mut link)));
+        let answer =
+            progress.with_reminders(&subject, Box::pin(fetch_status(session, target, &mut link)));
         match answer.await {
             Ok(status) => {
-                progress.tell("connection", "up");
-                progress.status(&status);
-                refused(target, goal, &status)?;
-                if let Some(reached) = reached(goal, &status) {
+                progress.update("connection", "up");
+                progress.update_from_status(&status);
+                ensure_fully_applied(target, goal, &status)?;
+                if let Some(reached) = check_goal(goal, &status) {
                     return Ok(reached);
                 }
-                taken_back(target, goal, last.as_ref(), &status)?;
+                ensure_not_reverted(target, goal, last.as_ref(), &status)?;
                 *last = Some(status);
             }
             // Keep waiting while the machine's API is restarting or not up yet. Certificate errors
             // may be temporary too, because the machine replaces its certificate after enrollment.
             Err(failure) => {
-                if failure.kind == Kind::Usage {
+                if failure.kind == FailureKind::Usage {
                     return Err(failure);
                 }
                 link = None;
-                progress.tell("connection", &failure.message);
+                progress.update("connection", &failure.message);
             }
         }
         tokio::time::sleep(POLL_INTERVAL).await;
@@ -139,101 +140,109 @@ fn waiting_for(status: Option<&StatusResponse>) -> String {
     let stages: Vec<_> = status.stages.iter().filter(pending).map(describe).collect();
     if !stages.is_empty() {
         stages.join(", ")
-    } else if is_node(status) && !status.node_ready {
+    } else if is_kubernetes_node(status) && !status.node_ready {
         "the node to be Ready".to_owned()
     } else {
         "the config to take effect".to_owned()
     }
 }
 
-async fn ask(
+async fn fetch_status(
     session: &Session,
     target: &Target,
-    link: &mut Option<Link>,
+    link: &mut Option<ApiConnection>,
 ) -> Result<StatusResponse, Failure> {
     let open = match link {
         Some(open) => open,
         None => link.insert(session.connect(target).await?),
     };
-    open.call("status", open.machine().status(StatusRequest {}))
+    open.call("status", open.machine_client().status(StatusRequest {}))
         .await
 }
 
 /// Fails if the machine reverted the awaited config, because a config in `try` mode was not
 /// confirmed in time.
-fn taken_back(
+fn ensure_not_reverted(
     target: &Target,
-    goal: Goal,
+    goal: WaitGoal,
     last: Option<&StatusResponse>,
     now: &StatusResponse,
 ) -> Result<(), Failure> {
-    let there = |status: &StatusResponse| matches!(goal, Goal::Applied(wanted) if status.generation >= wanted);
-    if last.is_some_and(there) && !there(now) {
+    let has_generation = |status: &StatusResponse| matches!(goal, WaitGoal::Applied(wanted) if status.generation >= wanted);
+    if last.is_some_and(has_generation) && !has_generation(now) {
         let message = format!(
             "{target}: rolled back to config generation {}: the new config was not confirmed in time",
             now.generation
         );
-        return Err(Failure::refused(message).next("see what the machine was waiting for with: machinectl events"));
+        return Err(Failure::refused(message)
+            .with_next_step("see what the machine was waiting for with: machinectl events"));
     }
     Ok(())
 }
 
 /// The conditions that mean that part of a config could not be applied.
-const REFUSED: [&str; 3] = ["kernel-refused", "settings-refused", "volume-missing"];
+const NOT_APPLIED_CONDITIONS: [&str; 3] = ["kernel-refused", "settings-refused", "volume-missing"];
 
 /// Fails if a component rejected part of the awaited config. This is checked only after the machine
 /// has settled, when every component has tried the config.
-fn refused(target: &Target, goal: Goal, status: &StatusResponse) -> Result<(), Failure> {
-    let Goal::Applied(generation) = goal else {
+fn ensure_fully_applied(
+    target: &Target,
+    goal: WaitGoal,
+    status: &StatusResponse,
+) -> Result<(), Failure> {
+    let WaitGoal::Applied(generation) = goal else {
         return Ok(());
     };
-    let asked = status.settled || needs_bootstrap(status);
-    let counts = |found: &&Condition| asked && REFUSED.contains(&found.name.as_str());
-    let found: Vec<_> = status.conditions.iter().filter(counts).collect();
-    let (false, Some(first)) = (status.generation < generation, found.first()) else {
+    let all_tried = status.settled || needs_bootstrap(status);
+    let is_rejection = |rejected: &&Condition| {
+        all_tried && NOT_APPLIED_CONDITIONS.contains(&rejected.name.as_str())
+    };
+    let rejected: Vec<_> = status.conditions.iter().filter(is_rejection).collect();
+    let (false, Some(first)) = (status.generation < generation, rejected.first()) else {
         return Ok(());
     };
-    let mut message =
-        format!("{target}: config generation {generation} is active, but parts of it could not be applied:");
+    let mut message = format!(
+        "{target}: config generation {generation} is active, but parts of it could not be applied:"
+    );
     for Condition {
         name,
         object,
         message: why,
         ..
-    } in &found
+    } in &rejected
     {
         message.push_str(&format!("\n  {name} {object}: {why}"));
     }
-    Err(Failure::failed(message).next(first.next_step.clone()))
+    Err(Failure::failed(message).with_next_step(first.next_step.clone()))
 }
 
-fn reached(goal: Goal, status: &StatusResponse) -> Option<Reached> {
+fn check_goal(goal: WaitGoal, status: &StatusResponse) -> Option<WaitOutcome> {
     match goal {
-        Goal::Ready => {
-            let ready = status.node_ready || !is_node(status);
-            (status.settled && ready).then_some(Reached::Goal)
+        WaitGoal::Ready => {
+            let ready = status.node_ready || !is_kubernetes_node(status);
+            (status.settled && ready).then_some(WaitOutcome::Complete)
         }
-        Goal::Applied(generation) if status.generation < generation => None,
+        WaitGoal::Applied(generation) if status.generation < generation => None,
         // A config does not count as applied while a component is in a crash loop.
-        Goal::Applied(_) if status.settled => {
-            let loops = status
+        WaitGoal::Applied(_) if status.settled => {
+            let crash_looping = status
                 .conditions
                 .iter()
-                .any(|found| found.name.ends_with("-crash-loop"));
+                .any(|condition| condition.name.ends_with("-crash-loop"));
             let reached = if status.next_boot.is_empty() {
-                Reached::Goal
+                WaitOutcome::Complete
             } else {
-                Reached::NextBoot
+                WaitOutcome::NextBoot
             };
-            (!loops).then_some(reached)
+            (!crash_looping).then_some(reached)
         }
-        Goal::Applied(_) => needs_bootstrap(status).then_some(Reached::NeedsBootstrap),
+        WaitGoal::Applied(_) => needs_bootstrap(status).then_some(WaitOutcome::NeedsBootstrap),
     }
 }
 
 /// Whether the machine's role makes it a Kubernetes node, which is true for every role except
 /// `etcd`.
-pub fn is_node(status: &StatusResponse) -> bool {
+pub fn is_kubernetes_node(status: &StatusResponse) -> bool {
     status.role != Role::Etcd.as_str()
 }
 
@@ -250,18 +259,24 @@ fn needs_bootstrap(status: &StatusResponse) -> bool {
         }
         cause => cause == "needs-bootstrap",
     };
-    let behind = |stage: &Stage| {
+    let settled_or_held = |stage: &Stage| {
         matches!(
             StageVerdict::parse(&stage.verdict),
             Some(StageVerdict::Settled | StageVerdict::Held)
         )
     };
     let stages = &status.stages;
-    stages.iter().any(waits) && stages.iter().all(|stage| behind(stage) || waits(stage))
+    stages.iter().any(waits)
+        && stages
+            .iter()
+            .all(|stage| settled_or_held(stage) || waits(stage))
 }
 
-fn too_long(target: &Target, timeout: Duration, last: Option<StatusResponse>) -> Failure {
-    let mut message = format!("{target}: timed out after {} waiting for the machine", time::span(timeout));
+fn timeout_failure(target: &Target, timeout: Duration, last: Option<StatusResponse>) -> Failure {
+    let mut message = format!(
+        "{target}: timed out after {} waiting for the machine",
+        time::format_duration(timeout)
+    );
     match last {
         None => message.push_str("; the machine never responded"),
         Some(status) => {
@@ -275,18 +290,19 @@ fn too_long(target: &Target, timeout: Duration, last: Option<StatusResponse>) ->
                     stage.name, stage.verdict, stage.message
                 ));
             }
-            if status.settled && is_node(&status) && !status.node_ready {
+            if status.settled && is_kubernetes_node(&status) && !status.node_ready {
                 message.push_str("\n  the node is not Ready");
             }
-            for found in &status.conditions {
+            for condition in &status.conditions {
                 message.push_str(&format!(
                     "\n  {} {}: {}",
-                    found.name, found.object, found.message
+                    condition.name, condition.object, condition.message
                 ));
             }
         }
     }
-    Failure::unreachable(message).next("the machine keeps trying; find the cause with: machinectl health")
+    Failure::unreachable(message)
+        .with_next_step("the machine keeps trying; find the cause with: machinectl health")
 }
 
 #[cfg(test)]
@@ -316,7 +332,7 @@ mod tests {
     }
 
     #[test]
-    fn a_try_that_has_gone_back_is_not_waited_for() {
+    fn wait_fails_when_a_try_mode_config_is_reverted() {
         let target: Target = "cp1=192.0.2.11".parse().unwrap();
         let at = |generation| StatusResponse {
             generation,
@@ -324,7 +340,7 @@ mod tests {
         };
         let ends = |last: Option<u64>, now| {
             let last = last.map(at);
-            taken_back(&target, Goal::Applied(2), last.as_ref(), &at(now)).is_err()
+            ensure_not_reverted(&target, WaitGoal::Applied(2), last.as_ref(), &at(now)).is_err()
         };
         assert!(ends(Some(2), 1));
         // The generation is not active yet, or a newer generation has replaced it.
@@ -332,7 +348,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_program_refuses_is_not_in_effect() {
+    fn wait_fails_when_a_setting_of_the_applied_config_is_rejected() {
         let target: Target = "cp1=192.0.2.11".parse().unwrap();
         let with = |name: &str, settled| StatusResponse {
             generation: 2,
@@ -346,10 +362,11 @@ mod tests {
             }],
             ..Default::default()
         };
-        let ends = |goal, status: &StatusResponse| refused(&target, goal, status).err();
-        for name in REFUSED {
-            let why = ends(Goal::Applied(2), &with(name, true)).unwrap();
-            assert_eq!(why.kind, Kind::Failed);
+        let ends =
+            |goal, status: &StatusResponse| ensure_fully_applied(&target, goal, status).err();
+        for name in NOT_APPLIED_CONDITIONS {
+            let why = ends(WaitGoal::Applied(2), &with(name, true)).unwrap();
+            assert_eq!(why.kind, FailureKind::Failed);
             assert!(
                 why.message
                     .contains(&format!("{name} vm.x: `9` is refused")),
@@ -357,77 +374,96 @@ mod tests {
             );
             assert_eq!(why.next.as_deref(), Some("change it"));
             assert_eq!(
-                ends(Goal::Applied(3), &with(name, true)),
+                ends(WaitGoal::Applied(3), &with(name, true)),
                 None,
                 "the condition belongs to an earlier generation"
             );
-            assert_eq!(ends(Goal::Ready, &with(name, true)), None);
+            assert_eq!(ends(WaitGoal::Ready, &with(name, true)), None);
             // Until the machine has settled, the condition may stem from a setting that has just
             // been corrected.
-            assert_eq!(ends(Goal::Applied(2), &with(name, false)), None);
+            assert_eq!(ends(WaitGoal::Applied(2), &with(name, false)), None);
         }
-        assert_eq!(ends(Goal::Applied(2), &with("backup-failed", true)), None);
+        assert_eq!(
+            ends(WaitGoal::Applied(2), &with("backup-failed", true)),
+            None
+        );
     }
 
     #[test]
-    fn waiting_for_an_applied_config_ends_where_only_bootstrap_is_missing() {
+    fn wait_for_an_applied_config_ends_if_only_bootstrap_is_missing() {
         let waiting = status(&[
             ("settled", ""),
             ("blocked", "waiting for the bootstrap order"),
             ("held", ""),
         ]);
         assert_eq!(
-            reached(Goal::Applied(2), &waiting),
-            Some(Reached::NeedsBootstrap)
+            check_goal(WaitGoal::Applied(2), &waiting),
+            Some(WaitOutcome::NeedsBootstrap)
         );
         // If the agent reports a cause, the message text is ignored.
-        let mut told = waiting.clone();
-        told.stages[1].cause = "needs-bootstrap".into();
-        told.stages[1].message = "in other words".into();
+        let mut with_cause = waiting.clone();
+        with_cause.stages[1].cause = "needs-bootstrap".into();
+        with_cause.stages[1].message = "in other words".into();
         assert_eq!(
-            reached(Goal::Applied(2), &told),
-            Some(Reached::NeedsBootstrap)
+            check_goal(WaitGoal::Applied(2), &with_cause),
+            Some(WaitOutcome::NeedsBootstrap)
         );
         let before = StatusResponse {
             looked_at: 1,
-            ..told.clone()
+            ..with_cause.clone()
         };
-        assert_eq!(reached(Goal::Applied(2), &before), None, "the stages describe generation 1");
-        told.stages[1].cause = "needs-help".into();
-        assert_eq!(reached(Goal::Applied(2), &told), None);
-        assert_eq!(reached(Goal::Applied(3), &waiting), None);
-        assert_eq!(reached(Goal::Ready, &waiting), None);
+        assert_eq!(
+            check_goal(WaitGoal::Applied(2), &before),
+            None,
+            "the stages describe generation 1"
+        );
+        with_cause.stages[1].cause = "needs-help".into();
+        assert_eq!(check_goal(WaitGoal::Applied(2), &with_cause), None);
+        assert_eq!(check_goal(WaitGoal::Applied(3), &waiting), None);
+        assert_eq!(check_goal(WaitGoal::Ready, &waiting), None);
         let busy = status(&[
             ("acting", ""),
             ("blocked", "waiting for the bootstrap order"),
         ]);
-        assert_eq!(reached(Goal::Applied(2), &busy), None);
+        assert_eq!(check_goal(WaitGoal::Applied(2), &busy), None);
         let settled = StatusResponse {
             settled: true,
             ..status(&[("settled", "")])
         };
-        assert_eq!(reached(Goal::Applied(2), &settled), Some(Reached::Goal));
+        assert_eq!(
+            check_goal(WaitGoal::Applied(2), &settled),
+            Some(WaitOutcome::Complete)
+        );
         let later = StatusResponse {
             next_boot: vec!["machine.sysctls: vm.x keeps its value".into()],
             ..settled.clone()
         };
-        assert_eq!(reached(Goal::Applied(2), &later), Some(Reached::NextBoot));
+        assert_eq!(
+            check_goal(WaitGoal::Applied(2), &later),
+            Some(WaitOutcome::NextBoot)
+        );
         let mut looping = settled.clone();
         looping.conditions.push(machined_proto::v1::Condition {
             name: "pod-crash-loop".into(),
             ..Default::default()
         });
-        assert_eq!(reached(Goal::Applied(2), &looping), None);
-        assert_eq!(reached(Goal::Ready, &settled), None);
+        assert_eq!(check_goal(WaitGoal::Applied(2), &looping), None);
+        assert_eq!(check_goal(WaitGoal::Ready, &settled), None);
         let of_etcd = StatusResponse {
             role: "etcd".into(),
             ..settled.clone()
         };
-        assert_eq!(reached(Goal::Ready, &of_etcd), Some(Reached::Goal));
+        assert_eq!(
+            check_goal(WaitGoal::Ready, &of_etcd),
+            Some(WaitOutcome::Complete)
+        );
         let ready = StatusResponse {
             node_ready: true,
             ..settled
         };
-        assert_eq!(reached(Goal::Ready, &ready), Some(Reached::Goal));
+        assert_eq!(
+            check_goal(WaitGoal::Ready, &ready),
+            Some(WaitOutcome::Complete)
+        );
     }
 }

@@ -12,7 +12,7 @@ use tempfile::TempDir;
 
 fn home() -> TempDir {
     let home = tempfile::tempdir().unwrap();
-    good(
+    run_ok(
         &home,
         "gen config --name demo --endpoint 192.0.2.10 --control-planes cp1 --no-context",
     );
@@ -21,17 +21,17 @@ fn home() -> TempDir {
 
 /// Runs machinectl and returns its exit code, standard output and standard error.
 fn run(home: &TempDir, args: &str) -> (i32, String, String) {
-    common::ran(common::at_home(home.path()).args(args.split_whitespace()))
+    common::run_and_capture(common::at_home(home.path()).args(args.split_whitespace()))
 }
 
-fn good(home: &TempDir, args: &str) -> (String, String) {
+fn run_ok(home: &TempDir, args: &str) -> (String, String) {
     let (code, out, err) = run(home, args);
     assert_eq!(code, 0, "{args}: {err}");
     (out, err)
 }
 
 #[test]
-fn a_workers_file_takes_its_part_of_the_clusters_secrets() {
+fn worker_config_gets_only_the_worker_subset_of_the_secrets() {
     let home = home();
     let id = std::fs::read_to_string(home.path().join("demo/cp1.yaml")).unwrap();
     let id = id.lines().find(|line| line.starts_with("  id: ")).unwrap();
@@ -43,11 +43,11 @@ fn a_workers_file_takes_its_part_of_the_clusters_secrets() {
     std::fs::write(home.path().join("w1.yaml"), &worker).unwrap();
     let wrong = worker.replace("http://proxy", "http://u:p@proxy");
     std::fs::write(home.path().join("wrong.yaml"), wrong).unwrap();
-    let words = "validate wrong.yaml --secrets demo/secrets.yaml";
-    let (code, _, told) = run(&home, words);
+    let args_text = "validate wrong.yaml --secrets demo/secrets.yaml";
+    let (code, _, stderr) = run(&home, args_text);
     assert!(
-        code == 3 && told.contains("wrong.yaml: 1 problem"),
-        "{told}"
+        code == 3 && stderr.contains("wrong.yaml: 1 problem"),
+        "{stderr}"
     );
     let secrets = home.path().join("demo/secrets.yaml");
     let text = std::fs::read_to_string(&secrets).unwrap();
@@ -56,20 +56,21 @@ fn a_workers_file_takes_its_part_of_the_clusters_secrets() {
         text + "proxy: {username: nodes, password: 'a%b'}\n",
     )
     .unwrap();
-    let (valid, _) = good(&home, "validate w1.yaml --secrets demo/secrets.yaml");
+    let (valid, _) = run_ok(&home, "validate w1.yaml --secrets demo/secrets.yaml");
     assert!(
         valid.contains("worker w1 of cluster demo") && valid.contains("with secrets"),
         "{valid}"
     );
-    let words = "render w1.yaml --secrets demo/secrets.yaml --node-ip 192.0.2.21 --show-secrets";
-    let (files, _) = good(&home, words);
+    let args_text =
+        "render w1.yaml --secrets demo/secrets.yaml --node-ip 192.0.2.21 --show-secrets";
+    let (files, _) = run_ok(&home, args_text);
     assert!(files.contains("nodes:a%25b@proxy.example"), "{files}");
     let keys = files.matches("BEGIN PRIVATE").count();
     assert!(keys <= 1, "{keys} keys on a worker");
 }
 
 #[test]
-fn files_of_other_tools_are_named() {
+fn validate_recognizes_files_of_other_tools() {
     let home = home();
     for (text, what) in [
         ("#!/bin/bash\napt-get update\n", "is a script"),
@@ -81,30 +82,36 @@ fn files_of_other_tools_are_named() {
             "machine:\n  hostname: {{ name }}\n",
             "is an unrendered template, not valid YAML",
         ),
-        ("clusterName: a\nnodes: []\n", "is a talhelper cluster config"),
+        (
+            "clusterName: a\nnodes: []\n",
+            "is a talhelper cluster config",
+        ),
     ] {
         std::fs::write(home.path().join("file.yaml"), text).unwrap();
-        let (code, _, told) = run(&home, "validate file.yaml");
-        assert!(code == 3 && told.contains(what), "{text}: {told}");
+        let (code, _, stderr) = run(&home, "validate file.yaml");
+        assert!(code == 3 && stderr.contains(what), "{text}: {stderr}");
     }
 }
 
 #[test]
-fn an_endpoint_is_spelled_where_it_is_a_url() {
+fn url_as_endpoint_is_rejected_with_the_host_and_port_to_use() {
     let home = home();
-    let words = "gen config --name a --control-planes cp1 --no-context --endpoint";
+    let args_text = "gen config --name a --control-planes cp1 --no-context --endpoint";
     for (url, right) in [
         ("https://192.0.2.3:6443/", "write 192.0.2.3:6443"),
         ("https://[2001:db8::1]:6443", "write [2001:db8::1]:6443"),
-        ("https://api.example", "write api.example:6443, or use port 443"),
+        (
+            "https://api.example",
+            "write api.example:6443, or use port 443",
+        ),
     ] {
-        let (code, _, told) = run(&home, &format!("{words} {url}"));
-        assert!(code != 0 && told.contains(right), "{url}: {told}");
+        let (code, _, stderr) = run(&home, &format!("{args_text} {url}"));
+        assert!(code != 0 && stderr.contains(right), "{url}: {stderr}");
     }
 }
 
 #[test]
-fn a_config_and_its_patch_become_one_machine_with_its_passwords() {
+fn talos_import_merges_patches_and_moves_passwords_to_the_secrets() {
     let home = home();
     let config = "machine:\n  type: controlplane\n  token: abcdef.0123456789abcdef\n  network: {hostname: cp1}\n  \
                   env: {https_proxy: 'http://u:hidden1@192.0.2.8:8080/'}\n\
@@ -113,10 +120,10 @@ fn a_config_and_its_patch_become_one_machine_with_its_passwords() {
     for (name, text) in [("config.yaml", config), ("patch.yaml", patch)] {
         std::fs::write(home.path().join(name), text).unwrap();
     }
-    let (_, told) = good(&home, "import talos config.yaml patch.yaml -o home");
+    let (_, stderr) = run_ok(&home, "import talos config.yaml patch.yaml -o home");
     assert!(
-        told.contains("wrote home/cp2.yaml") && !told.contains("hidden1"),
-        "{told}"
+        stderr.contains("wrote home/cp2.yaml") && !stderr.contains("hidden1"),
+        "{stderr}"
     );
     let read = |name: &str| std::fs::read_to_string(home.path().join("home").join(name)).unwrap();
     for name in ["cp2.yaml", "secrets.yaml"] {
@@ -128,10 +135,10 @@ fn a_config_and_its_patch_become_one_machine_with_its_passwords() {
         config.replace("hidden1", "hidden2"),
     )
     .unwrap();
-    let (_, told) = good(&home, "import talos other.yaml -o home");
+    let (_, stderr) = run_ok(&home, "import talos other.yaml -o home");
     assert!(
-        !told.contains("hidden") && read("secrets.yaml").contains("hidden1"),
-        "{told}"
+        !stderr.contains("hidden") && read("secrets.yaml").contains("hidden1"),
+        "{stderr}"
     );
     assert!(
         read("cp1.yaml").contains("hidden1"),

@@ -16,10 +16,10 @@ use tempfile::TempDir;
 
 /// Runs machinectl and returns its exit code, standard output and standard error.
 fn run(home: &TempDir, args: &[&str]) -> (i32, String, String) {
-    common::ran(common::at_home(home.path()).args(args))
+    common::run_and_capture(common::at_home(home.path()).args(args))
 }
 
-fn good(home: &TempDir, args: &[&str]) -> String {
+fn run_ok(home: &TempDir, args: &[&str]) -> String {
     let (code, out, err) = run(home, args);
     assert_eq!(code, 0, "{args:?}: {err}");
     out
@@ -33,8 +33,8 @@ fn mode(path: &Path) -> u32 {
     path.metadata().unwrap().permissions().mode() & 0o777
 }
 
-fn demo(home: &TempDir) {
-    good(
+fn generate_demo_cluster(home: &TempDir) {
+    run_ok(
         home,
         &[
             "gen",
@@ -52,7 +52,7 @@ fn demo(home: &TempDir) {
 }
 
 #[test]
-fn nobody_reading_what_is_told_ends_no_work() {
+fn commands_complete_when_stderr_is_not_writable() {
     let home = tempfile::tempdir().unwrap();
     let full = || {
         std::fs::OpenOptions::new()
@@ -93,7 +93,7 @@ fn nobody_reading_what_is_told_ends_no_work() {
 }
 
 #[test]
-fn further_machines_change_nothing_of_who_and_where_one_is() {
+fn adding_machines_keeps_the_client_role_and_current_context() {
     let home = tempfile::tempdir().unwrap();
     let run = |args: &[&str]| {
         let ran = Command::new(env!("CARGO_BIN_EXE_machinectl"))
@@ -161,7 +161,7 @@ fn further_machines_change_nothing_of_who_and_where_one_is() {
 }
 
 #[test]
-fn a_file_that_cannot_be_read_hides_no_other() {
+fn validate_reports_all_files_even_if_one_is_unreadable() {
     let home = tempfile::tempdir().unwrap();
     std::fs::write(home.path().join("bad.yaml"), "a: b\n").unwrap();
     let ran = Command::new(env!("CARGO_BIN_EXE_machinectl"))
@@ -178,9 +178,9 @@ fn a_file_that_cannot_be_read_hides_no_other() {
 }
 
 #[test]
-fn a_cluster_is_made_from_a_few_words_and_is_valid() {
+fn gen_config_writes_valid_private_configs_and_a_context() {
     let home = home();
-    demo(&home);
+    generate_demo_cluster(&home);
     let dir = home.path().join("demo");
     for name in ["cp1.yaml", "w1.yaml", "secrets.yaml"] {
         assert_eq!(mode(&dir.join(name)), 0o600, "{name}");
@@ -189,24 +189,27 @@ fn a_cluster_is_made_from_a_few_words_and_is_valid() {
         mode(&home.path().join(".config/machinectl/config.yaml")),
         0o600
     );
-    let out = good(&home, &["validate", "demo/cp1.yaml", "demo/w1.yaml"]);
+    let out = run_ok(&home, &["validate", "demo/cp1.yaml", "demo/w1.yaml"]);
     assert_eq!(out.lines().count(), 2, "{out}");
     let worker = std::fs::read_to_string(dir.join("w1.yaml")).unwrap();
     let keys = worker.matches("BEGIN PRIVATE KEY").count();
-    assert_eq!(keys, 1, "a worker's config must contain only its own private key");
-    let shown = good(&home, &["context", "show"]);
+    assert_eq!(
+        keys, 1,
+        "a worker's config must contain only its own private key"
+    );
+    let shown = run_ok(&home, &["context", "show"]);
     assert!(
         shown.contains("user: ann") && !shown.contains("PRIVATE"),
         "{shown}"
     );
-    let list = good(&home, &["context", "list"]);
+    let list = run_ok(&home, &["context", "list"]);
     assert!(list.contains("demo") && list.contains("admin"), "{list}");
 }
 
 #[test]
-fn nothing_is_overwritten_by_a_second_run() {
+fn gen_commands_overwrite_nothing_without_force() {
     let home = home();
-    good(&home, &["gen", "secrets"]);
+    run_ok(&home, &["gen", "secrets"]);
     let path = home.path().join("secrets.yaml");
     let before = std::fs::read(&path).unwrap();
     let (code, _, err) = run(&home, &["gen", "secrets"]);
@@ -216,10 +219,10 @@ fn nothing_is_overwritten_by_a_second_run() {
         "{err}"
     );
     assert_eq!(std::fs::read(&path).unwrap(), before);
-    good(&home, &["gen", "secrets", "--force"]);
+    run_ok(&home, &["gen", "secrets", "--force"]);
     assert_ne!(std::fs::read(&path).unwrap(), before);
 
-    demo(&home);
+    generate_demo_cluster(&home);
     let secrets = std::fs::read(home.path().join("demo/secrets.yaml")).unwrap();
     let again = [
         "gen",
@@ -233,7 +236,7 @@ fn nothing_is_overwritten_by_a_second_run() {
     ];
     assert_eq!(run(&home, &again).0, 2);
     let forced: Vec<&str> = again.iter().copied().chain(["--force"]).collect();
-    good(&home, &forced);
+    run_ok(&home, &forced);
     assert_eq!(
         std::fs::read(home.path().join("demo/secrets.yaml")).unwrap(),
         secrets
@@ -241,7 +244,7 @@ fn nothing_is_overwritten_by_a_second_run() {
 }
 
 #[test]
-fn bad_documents_are_refused_with_every_problem_and_its_place() {
+fn invalid_config_is_rejected_with_every_problem_and_its_position() {
     let home = home();
     std::fs::write(home.path().join("bad.yaml"),
         "apiVersion: machined/v1\nkind: MachineConfig\nmachine:\n  rolle: worker\n  hostname: A_b\n")
@@ -267,25 +270,28 @@ fn bad_documents_are_refused_with_every_problem_and_its_place() {
 }
 
 #[test]
-fn missing_files_and_folders_are_named() {
+fn validate_reports_missing_files_and_accepts_directories() {
     let home = home();
     let (code, _, err) = run(&home, &["validate", "nowhere.yaml"]);
     assert_eq!(
         (code, err.as_str()),
-        (2, "error: cannot read nowhere.yaml: no such file or directory\n")
+        (
+            2,
+            "error: cannot read nowhere.yaml: no such file or directory\n"
+        )
     );
     let (code, _, err) = run(&home, &["validate", "."]);
     assert!(code == 2 && err.contains("contains no YAML files"), "{err}");
     // All files in a directory are validated, individually and against each other.
-    demo(&home);
-    let out = good(&home, &["validate", "demo"]);
+    generate_demo_cluster(&home);
+    let out = run_ok(&home, &["validate", "demo"]);
     assert_eq!(out.lines().count(), 3, "{out}");
     assert_eq!(run(&home, &["validate"]).0, 2);
     assert_eq!(run(&home, &["gen", "enrolment", "cp1"]).0, 2);
 }
 
 #[test]
-fn without_a_context_the_way_to_one_is_told() {
+fn missing_context_error_explains_how_to_create_a_context() {
     let home = home();
     for args in [
         &["status"][..],
@@ -312,15 +318,15 @@ fn empty_patches_change_nothing() {
         let line = format!(
             "gen config --name a --endpoint 192.0.2.11 --control-planes cp1=192.0.2.11 -o out{index} --no-context --patch @patch.yaml"
         );
-        good(&home, &line.split(' ').collect::<Vec<_>>());
-        good(&home, &["validate", &format!("out{index}/cp1.yaml")]);
+        run_ok(&home, &line.split(' ').collect::<Vec<_>>());
+        run_ok(&home, &["validate", &format!("out{index}/cp1.yaml")]);
     }
 }
 
 #[test]
-fn a_wrong_address_is_told_in_plain_words() {
+fn refused_connection_and_invalid_port_have_clear_errors() {
     let home = home();
-    demo(&home);
+    generate_demo_cluster(&home);
     let (code, _, err) = run(&home, &["status", "-n", "cp1"]);
     assert_eq!(code, 4, "{err}");
     assert!(err.contains("connection refused"), "{err}");
@@ -335,9 +341,9 @@ fn a_wrong_address_is_told_in_plain_words() {
 }
 
 #[test]
-fn a_node_that_the_context_does_not_know_is_said_so() {
+fn unknown_node_error_lists_known_nodes_and_other_contexts() {
     let home = home();
-    demo(&home);
+    generate_demo_cluster(&home);
     let (code, _, err) = run(&home, &["status", "-n", "localhost:1"]);
     assert_eq!(code, 4, "{err}");
     assert!(
@@ -356,7 +362,7 @@ fn a_node_that_the_context_does_not_know_is_said_so() {
         "localhost=127.0.0.1:1",
         "--keep-current",
     ];
-    good(&home, &add);
+    run_ok(&home, &add);
     let (_, _, err) = run(&home, &["status", "-n", "localhost:1"]);
     assert!(
         err.contains("context other has a node with that name: --context other"),
@@ -365,9 +371,9 @@ fn a_node_that_the_context_does_not_know_is_said_so() {
 }
 
 #[test]
-fn slips_are_answered_with_the_command_that_was_meant() {
+fn mistyped_command_line_gets_a_corrected_suggestion() {
     let home = home();
-    demo(&home);
+    generate_demo_cluster(&home);
     for (typed, meant) in [
         (&["status", "cp1"][..], "machinectl status -n cp1"),
         (
@@ -383,9 +389,9 @@ fn slips_are_answered_with_the_command_that_was_meant() {
 }
 
 #[test]
-fn the_wrong_file_is_not_sent() {
+fn apply_config_rejects_a_config_for_another_machine() {
     let home = home();
-    demo(&home);
+    generate_demo_cluster(&home);
     let (code, _, err) = run(&home, &["apply-config", "-n", "cp1", "-f", "demo/w1.yaml"]);
     assert_eq!(code, 3, "{err}");
     assert!(err.contains("is for machine w1, not for cp1"), "{err}");
@@ -410,9 +416,9 @@ fn the_wrong_file_is_not_sent() {
 }
 
 #[test]
-fn a_mistyped_code_is_found_before_a_machine_is_asked() {
+fn mistyped_enrolment_code_is_rejected_before_connecting() {
     let home = home();
-    demo(&home);
+    generate_demo_cluster(&home);
     let args = [
         "apply-config",
         "-n",
@@ -427,17 +433,17 @@ fn a_mistyped_code_is_found_before_a_machine_is_asked() {
 }
 
 #[test]
-fn rendering_hides_secrets_unless_asked() {
+fn render_redacts_secrets_unless_show_secrets_is_set() {
     let home = home();
-    demo(&home);
+    generate_demo_cluster(&home);
     let args = ["render", "demo/cp1.yaml", "--node-ip", "10.0.2.15"];
-    let out = good(&home, &args);
+    let out = run_ok(&home, &args);
     assert!(
         out.contains("/etc/kubernetes/manifests/kube-apiserver.yaml"),
         "{out}"
     );
     assert!(out.contains("<redacted>") && !out.contains("PRIVATE KEY"));
-    good(
+    run_ok(
         &home,
         &["render", "demo/cp1.yaml", "-o", "out", "--show-secrets"],
     );
@@ -451,9 +457,9 @@ fn rendering_hides_secrets_unless_asked() {
 }
 
 #[test]
-fn rendering_takes_the_address_that_a_config_leaves_no_choice_of() {
+fn render_uses_the_static_address_if_it_is_unambiguous() {
     let home = home();
-    demo(&home);
+    generate_demo_cluster(&home);
     let config = home.path().join("demo/cp1.yaml");
     let text = std::fs::read_to_string(&config).unwrap();
     for (network, known) in [
@@ -477,16 +483,16 @@ fn rendering_takes_the_address_that_a_config_leaves_no_choice_of() {
 }
 
 #[test]
-fn rendering_shows_what_the_cluster_gets_too() {
+fn render_includes_the_kubernetes_objects_with_secrets_redacted() {
     let home = home();
-    demo(&home);
+    generate_demo_cluster(&home);
     let config = home.path().join("demo/cp1.yaml");
     let text = std::fs::read_to_string(&config).unwrap();
     let secret = "cluster:\n  extraManifests:\n    - \"{apiVersion: v1, kind: Secret, metadata: {name: pull}, \
                   stringData: {password: hunter2}}\"\n";
     std::fs::write(&config, text.replacen("cluster:\n", secret, 1)).unwrap();
     let args = ["render", "demo/cp1.yaml", "--node-ip", "10.0.2.15"];
-    let out = good(&home, &args);
+    let out = run_ok(&home, &args);
     let (_, objects) = out.split_once("# cp1: objects in the cluster\n").unwrap();
     assert!(objects.contains("\nkind: DaemonSet\n") && objects.contains("name: coredns"));
     assert!(objects.contains("password: \"<redacted>\"") && !objects.contains("hunter2"));
@@ -503,10 +509,10 @@ fn rendering_shows_what_the_cluster_gets_too() {
 }
 
 #[test]
-fn an_enrolment_bundle_is_leaf_authority_key() {
+fn enrolment_bundle_holds_leaf_certificate_ca_and_key_in_order() {
     let home = home();
-    good(&home, &["gen", "secrets"]);
-    good(&home, &["gen", "enrolment", "cp1", "--ip", "10.0.2.15"]);
+    run_ok(&home, &["gen", "secrets"]);
+    run_ok(&home, &["gen", "enrolment", "cp1", "--ip", "10.0.2.15"]);
     let path = home.path().join("cp1.enrolment");
     assert_eq!(mode(&path), 0o600);
     let text = std::fs::read_to_string(path).unwrap();
@@ -522,7 +528,7 @@ fn an_enrolment_bundle_is_leaf_authority_key() {
             "-----BEGIN PRIVATE KEY-----"
         ]
     );
-    let leaf = machine_pki::inspect(&text).unwrap();
+    let leaf = machine_pki::inspect_certificate(&text).unwrap();
     assert_eq!((leaf.common_name.as_str(), leaf.is_ca), ("cp1", false));
     assert_eq!(leaf.organizations, ["machined:enrolment"]);
     assert_eq!(
@@ -535,8 +541,8 @@ fn an_enrolment_bundle_is_leaf_authority_key() {
 #[test]
 fn contexts_are_added_used_and_removed() {
     let home = home();
-    good(&home, &["gen", "secrets"]);
-    good(
+    run_ok(&home, &["gen", "secrets"]);
+    run_ok(
         &home,
         &[
             "context",
@@ -552,21 +558,21 @@ fn contexts_are_added_used_and_removed() {
             "cp1=10.0.0.1",
         ],
     );
-    good(&home, &["gen", "secrets", "-o", "other.yaml"]);
+    run_ok(&home, &["gen", "secrets", "-o", "other.yaml"]);
     let (code, _, err) = run(&home, &["context", "add", "a", "--secrets", "other.yaml"]);
     assert!(code == 2 && err.contains("another cluster"), "{err}");
-    good(&home, &["context", "add", "b", "--secrets", "other.yaml"]);
-    assert!(good(&home, &["context", "show", "a"]).contains("role: reader"));
-    good(&home, &["context", "use", "a"]);
-    good(&home, &["context", "remove", "a"]);
+    run_ok(&home, &["context", "add", "b", "--secrets", "other.yaml"]);
+    assert!(run_ok(&home, &["context", "show", "a"]).contains("role: reader"));
+    run_ok(&home, &["context", "use", "a"]);
+    run_ok(&home, &["context", "remove", "a"]);
     assert_eq!(run(&home, &["context", "use", "a"]).0, 2);
     assert_eq!(run(&home, &["context", "add", "c"]).0, 2);
 }
 
 #[test]
-fn manuals_completions_schema_and_help_are_made() {
+fn man_pages_completions_and_schema_are_generated() {
     let home = home();
-    good(&home, &["man", "pages"]);
+    run_ok(&home, &["man", "pages"]);
     let page = home.path().join("pages/machinectl-gen-config.1");
     assert!(
         std::fs::read_to_string(page)
@@ -575,23 +581,23 @@ fn manuals_completions_schema_and_help_are_made() {
     );
     for shell in ["bash", "zsh", "fish"] {
         assert!(
-            good(&home, &["completions", shell]).contains("apply-config"),
+            run_ok(&home, &["completions", shell]).contains("apply-config"),
             "{shell}"
         );
     }
-    let schema = good(&home, &["gen", "schema"]);
+    let schema = run_ok(&home, &["gen", "schema"]);
     assert!(
         serde_json::from_str::<serde_json::Value>(&schema)
             .unwrap()
             .is_object()
     );
-    assert!(good(&home, &["version"]).starts_with("machinectl "));
+    assert!(run_ok(&home, &["version"]).starts_with("machinectl "));
     assert_eq!(run(&home, &["no-such-command"]).0, 2);
     assert_eq!(run(&home, &[]).0, 2);
 }
 
 #[test]
-fn local_clusters_need_an_image_and_a_plain_name() {
+fn local_cluster_requires_a_valid_image_and_name() {
     let home = home();
     let (code, _, err) = run(&home, &["cluster", "create"]);
     assert!(code == 2 && err.contains("--image"), "{err}");
@@ -605,12 +611,12 @@ fn local_clusters_need_an_image_and_a_plain_name() {
     let (code, _, err) = run(&home, &["cluster", "destroy", "../x"]);
     assert!(code == 2 && err.contains("invalid cluster name"), "{err}");
     assert_eq!(run(&home, &["cluster", "destroy", "local"]).0, 2);
-    assert_eq!(good(&home, &["cluster", "list", "-o", "json"]), "[]\n");
+    assert_eq!(run_ok(&home, &["cluster", "list", "-o", "json"]), "[]\n");
 }
 
 /// Starts a process that has `argument` on its command line and runs until its standard input is
 /// closed.
-fn sleeping(argument: &Path) -> std::process::Child {
+fn spawn_idle_process(argument: &Path) -> std::process::Child {
     // The shell blocks without starting a child process, which would outlive it.
     let script = "echo begun; read line; true";
     let mut shell = std::process::Command::new("sh")
@@ -621,18 +627,18 @@ fn sleeping(argument: &Path) -> std::process::Child {
         .spawn()
         .unwrap();
     // Wait for output, because `spawn` returns just before the kernel exposes the new command line.
-    let mut said = [0; 5];
-    std::io::Read::read_exact(&mut shell.stdout.take().unwrap(), &mut said).unwrap();
+    let mut greeting = [0; 5];
+    std::io::Read::read_exact(&mut shell.stdout.take().unwrap(), &mut greeting).unwrap();
     shell
 }
 
 #[test]
-fn a_description_that_cannot_be_read_leaves_no_machine_running() {
+fn destroy_stops_machines_even_if_the_state_file_is_corrupt() {
     let home = home();
     let folder = home.path().join(".local/state/machinectl/clusters/local");
     std::fs::create_dir_all(&folder).unwrap();
     std::fs::write(folder.join("cluster.json"), "{\"name\": \"lo").unwrap();
-    let mut ours = sleeping(&folder.join("cp1.pid"));
+    let mut ours = spawn_idle_process(&folder.join("cp1.pid"));
     std::fs::write(folder.join("cp1.pid"), format!("{}\n", ours.id())).unwrap();
     let held = ours.stdin.take();
     let (code, _, err) = run(&home, &["cluster", "list"]);
@@ -646,7 +652,7 @@ fn a_description_that_cannot_be_read_leaves_no_machine_running() {
 }
 
 #[test]
-fn destroy_ends_only_processes_that_belong_to_the_cluster() {
+fn destroy_kills_only_processes_that_belong_to_the_cluster() {
     let home = home();
     let folder = home.path().join(".local/state/machinectl/clusters/local");
     std::fs::create_dir_all(&folder).unwrap();
@@ -659,19 +665,19 @@ fn destroy_ends_only_processes_that_belong_to_the_cluster() {
     std::fs::write(folder.join("cluster.json"), state.to_string()).unwrap();
     // The first process has its pidfile among its arguments, as QEMU does. The second is an
     // unrelated process that reused a stale PID.
-    let mut ours = sleeping(&folder.join("cp1.pid"));
-    let mut stranger = sleeping(Path::new("elsewhere"));
+    let mut ours = spawn_idle_process(&folder.join("cp1.pid"));
+    let mut stranger = spawn_idle_process(Path::new("elsewhere"));
     std::fs::write(folder.join("cp1.pid"), format!("{}\n", ours.id())).unwrap();
     std::fs::write(folder.join("w1.pid"), format!("{}\n", stranger.id())).unwrap();
     // Keep standard input open: `wait` would close it, and the shell would exit.
     let held = (ours.stdin.take(), stranger.stdin.take());
-    let list = good(&home, &["cluster", "list"]);
+    let list = run_ok(&home, &["cluster", "list"]);
     assert!(
         list.contains("running") && list.contains("stopped"),
         "{list}"
     );
     let waiting = std::thread::spawn(move || ours.wait().unwrap());
-    good(&home, &["cluster", "destroy"]);
+    run_ok(&home, &["cluster", "destroy"]);
     assert!(!waiting.join().unwrap().success());
     assert!(
         stranger.try_wait().unwrap().is_none(),
@@ -684,28 +690,31 @@ fn destroy_ends_only_processes_that_belong_to_the_cluster() {
 }
 
 #[test]
-fn a_further_worker_needs_the_clusters_secrets_and_leaves_its_context_whole() {
+fn adding_a_worker_requires_the_secrets_and_keeps_the_context_nodes() {
     let home = home();
-    demo(&home);
-    let before = good(&home, &["context", "show", "demo", "-o", "json"]);
+    generate_demo_cluster(&home);
+    let before = run_ok(&home, &["context", "show", "demo", "-o", "json"]);
     let words = ["gen", "config", "--name", "demo", "--endpoint", "10.0.2.15"];
     let further = |worker: &str, rest: &[&str]| {
         run(&home, &[&words[..], &["--workers", worker], rest].concat())
     };
     let (code, _, err) = further("w9", &["-o", "new"]);
-    assert!(code == 2 && err.contains("needs at least one control plane"), "{err}");
+    assert!(
+        code == 2 && err.contains("needs at least one control plane"),
+        "{err}"
+    );
     let secrets = ["--secrets", "demo/secrets.yaml", "-o"];
-    let kept = std::fs::read(home.path().join("demo/secrets.yaml")).unwrap();
+    let original = std::fs::read(home.path().join("demo/secrets.yaml")).unwrap();
     let (code, _, err) = further("secrets", &[&secrets[..], &["demo", "--force"]].concat());
     assert!(code == 2 && err.contains("secrets.yaml"), "{err}");
     assert_eq!(
-        kept,
+        original,
         std::fs::read(home.path().join("demo/secrets.yaml")).unwrap()
     );
 
     let (code, _, err) = further("w9=10.0.0.9", &[&secrets[..], &["w9"]].concat());
     assert_eq!(code, 0, "{err}");
-    let after = good(&home, &["context", "show", "demo", "-o", "json"]);
+    let after = run_ok(&home, &["context", "show", "demo", "-o", "json"]);
     let nodes = |text: &str| -> Vec<String> {
         let value: serde_json::Value = serde_json::from_str(text).unwrap();
         let nodes = value["nodes"].as_array().unwrap().iter();
@@ -728,12 +737,12 @@ fn a_further_worker_needs_the_clusters_secrets_and_leaves_its_context_whole() {
         "{err}"
     );
     let words = ["validate", "bare.yaml", "--secrets", "demo/secrets.yaml"];
-    let valid = good(&home, &words);
+    let valid = run_ok(&home, &words);
     assert!(
         valid.contains("worker w9") && valid.contains("with secrets"),
         "{valid}"
     );
-    let text = String::from_utf8(kept)
+    let text = String::from_utf8(original)
         .unwrap()
         .replace("\netcdCA:", "\netcdCB:");
     let line = 1 + text.lines().position(|line| line == "etcdCB:").unwrap();
@@ -745,29 +754,28 @@ fn a_further_worker_needs_the_clusters_secrets_and_leaves_its_context_whole() {
 }
 
 #[test]
-fn an_etcd_outside_the_cluster_is_named_and_its_client_is_part_of_the_secrets() {
+fn external_etcd_requires_client_credentials_in_the_secrets() {
     let home = home();
     let now = std::time::SystemTime::now();
-    let authority =
-        machine_pki::Authority::generate(machine_pki::AuthorityKind::Etcd, now).unwrap();
-    let request = machine_pki::LeafRequest {
+    let ca = machine_pki::CertificateAuthority::generate(machine_pki::CaKind::Etcd, now).unwrap();
+    let request = machine_pki::LeafCertificateSpec {
         common_name: "client".to_owned(),
         organizations: Vec::new(),
-        usage: machine_pki::Usage::Client,
+        usage: machine_pki::TlsUsage::Client,
         dns: [].into(),
         ips: [].into(),
         lifetime: std::time::Duration::from_secs(3600),
     };
-    let issued = authority.issue(&request, now).unwrap();
+    let issued = ca.issue(&request, now).unwrap();
     let put = |name: &str, text: &str| std::fs::write(home.path().join(name), text).unwrap();
-    put("ca", authority.certificate_pem());
+    put("ca", ca.certificate_pem());
     put("crt", &issued.certificate_pem);
     put("key", issued.key.expose());
     let secrets = ["--etcd-ca", "ca", "--etcd-certificate", "crt", "--etcd-key"];
     let secrets = |key| [&["gen", "secrets"], &secrets[..], &[key]].concat();
     let (code, _, err) = run(&home, &secrets("crt"));
     assert!(code == 3 && err.contains("externalEtcd.key"), "{err}");
-    good(&home, &secrets("key"));
+    run_ok(&home, &secrets("key"));
     let words = [
         "gen",
         "config",
@@ -780,15 +788,21 @@ fn an_etcd_outside_the_cluster_is_named_and_its_client_is_part_of_the_secrets() 
     let endpoints = "--etcd-endpoints=https://192.0.2.21:2379,https://192.0.2.22:2379";
     let (code, _, err) = run(&home, &[&words[..], &[endpoints]].concat());
     assert_eq!(code, 0, "{err}");
-    assert!(err.contains("warning: an etcd cluster of 2 members"), "{err}");
-    let made = std::fs::read_to_string(home.path().join("demo/cp1.yaml")).unwrap();
-    assert!(made.contains("externalEtcd:") && !made.contains("etcdCA:"));
+    assert!(
+        err.contains("warning: an etcd cluster of 2 members"),
+        "{err}"
+    );
+    let generated = std::fs::read_to_string(home.path().join("demo/cp1.yaml")).unwrap();
+    assert!(generated.contains("externalEtcd:") && !generated.contains("etcdCA:"));
     let (code, out, err) = run(&home, &["validate", "demo/cp1.yaml"]);
     assert!(code == 0 && out.contains("valid"), "{err}");
-    assert!(err.contains("warning: demo/cp1.yaml: an etcd cluster of 2 members"), "{err}");
+    assert!(
+        err.contains("warning: demo/cp1.yaml: an etcd cluster of 2 members"),
+        "{err}"
+    );
 
     // Secrets without external etcd credentials are rejected.
-    good(&home, &["gen", "secrets", "-o", "own.yaml"]);
+    run_ok(&home, &["gen", "secrets", "-o", "own.yaml"]);
     let words = words.map(|word| {
         word.replace("secrets.yaml", "own.yaml")
             .replace("demo", "own")
@@ -810,11 +824,14 @@ fn an_etcd_outside_the_cluster_is_named_and_its_client_is_part_of_the_secrets() 
         even,
     ];
     let (code, _, err) = run(&home, &new);
-    assert!(code == 0 && err.contains("warning: an etcd cluster of 2 members"), "{err}");
+    assert!(
+        code == 0 && err.contains("warning: an etcd cluster of 2 members"),
+        "{err}"
+    );
 }
 
 #[test]
-fn as_what_etcd_runs_is_said_when_configs_are_made() {
+fn gen_config_can_run_etcd_as_a_systemd_unit() {
     let home = tempfile::tempdir().unwrap();
     let with = |name: &str, more: &[&str]| {
         let name = format!("--name={name}");
@@ -828,8 +845,11 @@ fn as_what_etcd_runs_is_said_when_configs_are_made() {
     };
     let (code, _, err) = with("demo", &["--etcd-run-as=unit"]);
     assert_eq!(code, 0, "{err}");
-    let made = std::fs::read_to_string(home.path().join("demo/cp1.yaml")).unwrap();
-    assert!(made.contains("  etcd:\n    runAs: unit\n"), "{made}");
+    let generated = std::fs::read_to_string(home.path().join("demo/cp1.yaml")).unwrap();
+    assert!(
+        generated.contains("  etcd:\n    runAs: unit\n"),
+        "{generated}"
+    );
     let (_, out, err) = run(&home, &["render", "demo/cp1.yaml"]);
     assert!(out.contains("/etc/etcd/etcd.env"), "{out}{err}");
     assert!(!out.contains("manifests/etcd.yaml"), "{out}");
@@ -839,7 +859,7 @@ fn as_what_etcd_runs_is_said_when_configs_are_made() {
 }
 
 #[test]
-fn machines_of_role_etcd_are_named_with_their_addresses() {
+fn gen_config_supports_dedicated_etcd_machines_with_addresses() {
     let home = tempfile::tempdir().unwrap();
     let with = |more: &[&str]| {
         let words = [
@@ -853,12 +873,15 @@ fn machines_of_role_etcd_are_named_with_their_addresses() {
     };
     let nodes = "--etcd-nodes=etcd1=10.0.2.21,etcd2=10.0.2.22";
     let (code, _, err) = with(&["--control-planes=cp1", nodes]);
-    assert!(code == 0 && err.contains("warning: an etcd cluster of 2 members"), "{err}");
+    assert!(
+        code == 0 && err.contains("warning: an etcd cluster of 2 members"),
+        "{err}"
+    );
     let read = |name: &str| std::fs::read_to_string(home.path().join(name)).unwrap();
     let (etcd, cp) = (read("demo/etcd1.yaml"), read("demo/cp1.yaml"));
-    for made in [&etcd, &cp] {
+    for generated in [&etcd, &cp] {
         let members = "  etcd:\n    members:\n      - \"10.0.2.21\"\n      - \"10.0.2.22\"\n";
-        assert!(made.contains(members), "{made}");
+        assert!(generated.contains(members), "{generated}");
     }
     assert!(etcd.contains("role: etcd") && etcd.contains("etcdCA:"));
     assert!(!etcd.contains("kubernetesCA:") && !etcd.contains("bootstrapToken"));
@@ -889,31 +912,31 @@ fn machines_of_role_etcd_are_named_with_their_addresses() {
 }
 
 #[test]
-fn machines_of_a_folder_are_of_one_cluster_and_agree() {
+fn configs_in_a_directory_must_share_secrets_and_cluster_settings() {
     let home = home();
     let words = |text: &str| -> Vec<String> { text.split(' ').map(str::to_owned).collect() };
     let run = |text: &str| {
         let words = words(text);
         run(&home, &words.iter().map(String::as_str).collect::<Vec<_>>())
     };
-    let begin = "gen config --name demo --endpoint api.example --no-context --output demo";
+    let base_command = "gen config --name demo --endpoint api.example --no-context --output demo";
     let (code, _, err) = run(&format!(
-        "{begin} --control-planes cp1 --service-subnet 172.30.0.0/16"
+        "{base_command} --control-planes cp1 --service-subnet 172.30.0.0/16"
     ));
     assert_eq!(code, 0, "{err}");
     let (code, _, err) = run(&format!(
-        "{begin} --workers w1 --service-subnet 172.29.0.0/16"
+        "{base_command} --workers w1 --service-subnet 172.29.0.0/16"
     ));
     assert_eq!(code, 2, "{err}");
     assert!(
         err.contains("cluster.networking.serviceSubnet: 172.30.0.0/16 in the existing config"),
         "{err}"
     );
-    let (code, _, err) = run(&format!("{begin} --workers w1"));
+    let (code, _, err) = run(&format!("{base_command} --workers w1"));
     assert_eq!(code, 0, "{err}");
     // A control plane that is added later lists the existing control planes too, although the
     // command names only the new machine.
-    let grown = begin.replace("--output demo", "--output grown");
+    let grown = base_command.replace("--output demo", "--output grown");
     let (code, _, err) = run(&format!(
         "{grown} --control-planes cp1=10.0.0.1,cp2=10.0.0.2"
     ));
@@ -925,17 +948,19 @@ fn machines_of_a_folder_are_of_one_cluster_and_agree() {
     assert_eq!(config.control_planes().len(), 3, "{last}");
     // The configs may hold the last copy of the cluster's keys, so they must not be replaced.
     let demo = home.path().join("demo");
-    let kept = std::fs::read(demo.join("cp1.yaml")).unwrap();
+    let original = std::fs::read(demo.join("cp1.yaml")).unwrap();
     std::fs::rename(demo.join("secrets.yaml"), home.path().join("safe.yaml")).unwrap();
     for more in ["--control-planes cp1 --force", "--control-planes cp4"] {
-        let (code, _, err) = run(&format!("{begin} --service-subnet 172.30.0.0/16 {more}"));
+        let (code, _, err) = run(&format!(
+            "{base_command} --service-subnet 172.30.0.0/16 {more}"
+        ));
         assert_eq!(code, 2, "{err}");
         assert!(err.contains("belongs to another cluster"), "{err}");
     }
-    assert_eq!(std::fs::read(demo.join("cp1.yaml")).unwrap(), kept);
+    assert_eq!(std::fs::read(demo.join("cp1.yaml")).unwrap(), original);
     assert!(!demo.join("secrets.yaml").exists() && !demo.join("cp4.yaml").exists());
     // A manual edit can still make the configs disagree, which `validate` reports as a warning.
-    let text = String::from_utf8(kept).unwrap();
+    let text = String::from_utf8(original).unwrap();
     let other = text.replace("172.30.0.0/16", "172.31.0.0/16");
     std::fs::write(
         demo.join("cp2.yaml"),
@@ -951,11 +976,11 @@ fn machines_of_a_folder_are_of_one_cluster_and_agree() {
 }
 
 #[test]
-fn machines_have_addresses_of_their_own_and_doubts_are_told() {
+fn gen_config_rejects_address_conflicts_and_warns_of_risky_addresses() {
     let home = home();
-    let begin = "gen config --name demo --no-context --force --control-planes";
+    let base_command = "gen config --name demo --no-context --force --control-planes";
     let three = "cp1=10.0.0.11,cp2=10.0.0.12,cp3=10.0.0.13";
-    for (more, refused, says) in [
+    for (more, refused, expected) in [
         (
             "cp1=10.0.0.11,cp2=10.0.0.11 --endpoint api.example",
             true,
@@ -966,7 +991,11 @@ fn machines_have_addresses_of_their_own_and_doubts_are_told() {
             true,
             "the same address as the virtual IP",
         ),
-        ("cp1=10.0.0.11 --endpoint nowhere/", true, "must be host:port, not a URL"),
+        (
+            "cp1=10.0.0.11 --endpoint nowhere/",
+            true,
+            "must be host:port, not a URL",
+        ),
         (
             "cp1=10.0.0.11 --endpoint api.example --workers w1=10.244.3.3",
             false,
@@ -1009,10 +1038,10 @@ fn machines_have_addresses_of_their_own_and_doubts_are_told() {
             "wrote",
         ),
     ] {
-        let text = format!("{begin} {more}");
+        let text = format!("{base_command} {more}");
         let (code, _, err) = run(&home, &text.split(' ').collect::<Vec<_>>());
         assert!(
-            (code != 0) == refused && err.contains(says),
+            (code != 0) == refused && err.contains(expected),
             "{more}: {code} {err}"
         );
         // Problems have no line numbers, because the user has never seen the generated config.

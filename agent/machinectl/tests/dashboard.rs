@@ -13,12 +13,12 @@ use std::io::{Read, Write};
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
-use fake::{Manner, start};
-use machine_pki::AuthorityKind;
+use fake::{FakeMode, start};
+use machine_pki::CaKind;
 
 /// The escape sequences that enter and leave the terminal's alternate screen.
-const ENTERS: &str = "\u{1b}[?1049h";
-const LEAVES: &str = "\u{1b}[?1049l";
+const ENTER_ALTERNATE_SCREEN: &str = "\u{1b}[?1049h";
+const LEAVE_ALTERNATE_SCREEN: &str = "\u{1b}[?1049l";
 
 const PROGRAM: &str = env!("CARGO_BIN_EXE_machinectl");
 
@@ -34,7 +34,7 @@ fn at_home(program: &str, home: &Path) -> Command {
 }
 
 /// Appends output to `shown` until it contains `text`.
-fn until(shown: &mut String, out: &mut impl Read, text: &str) {
+fn read_until(shown: &mut String, out: &mut impl Read, text: &str) {
     while !shown.contains(text) {
         let mut part = [0; 4096];
         let length = out.read(&mut part).unwrap();
@@ -44,7 +44,7 @@ fn until(shown: &mut String, out: &mut impl Read, text: &str) {
 }
 
 /// Returns the PID of the only child process of `child`.
-fn below(child: &Child) -> String {
+fn only_child_pid(child: &Child) -> String {
     let found = Command::new("pgrep")
         .args(["-P", &child.id().to_string()])
         .output()
@@ -53,17 +53,17 @@ fn below(child: &Child) -> String {
 }
 
 #[test]
-fn the_terminal_is_given_back_after_a_key_and_after_a_signal() {
+fn dashboard_restores_the_terminal_on_quit_and_on_signals() {
     let home = tempfile::tempdir().unwrap();
     let run = |line: &str| {
-        let ran = at_home(PROGRAM, home.path()).args(line.split(' ')).output();
-        assert!(ran.unwrap().status.success(), "{line}");
+        let output = at_home(PROGRAM, home.path()).args(line.split(' ')).output();
+        assert!(output.unwrap().status.success(), "{line}");
     };
     run("gen secrets");
     let secrets = std::fs::read(home.path().join("secrets.yaml")).unwrap();
     let secrets = machine_config::read_secrets(&secrets).unwrap();
-    let authority = secrets.authority(AuthorityKind::Machine).unwrap();
-    let (port, _) = start(&authority, Manner::Configured);
+    let ca = secrets.signing_ca(CaKind::Machine).unwrap();
+    let (port, _) = start(&ca, FakeMode::Configured);
     run(&format!(
         "context add demo --secrets secrets.yaml -n cp1=127.0.0.1:{port}"
     ));
@@ -77,36 +77,36 @@ fn the_terminal_is_given_back_after_a_key_and_after_a_signal() {
             .unwrap();
         let (mut keys, mut out) = (script.stdin.take().unwrap(), script.stdout.take().unwrap());
         let mut shown = String::new();
-        until(&mut shown, &mut out, "controlplane");
-        assert!(shown.contains(ENTERS) && !shown.contains(LEAVES));
+        read_until(&mut shown, &mut out, "controlplane");
+        assert!(shown.contains(ENTER_ALTERNATE_SCREEN) && !shown.contains(LEAVE_ALTERNATE_SCREEN));
         match signal {
             None => keys.write_all(b"q").unwrap(),
             Some(signal) => {
-                let told = Command::new("kill")
-                    .args([signal, &below(&script)])
+                let kill_status = Command::new("kill")
+                    .args([signal, &only_child_pid(&script)])
                     .status();
-                assert!(told.unwrap().success());
+                assert!(kill_status.unwrap().success());
             }
         }
-        until(&mut shown, &mut out, LEAVES);
+        read_until(&mut shown, &mut out, LEAVE_ALTERNATE_SCREEN);
         assert!(script.wait().unwrap().success(), "{signal:?}: {shown}");
     }
 }
 
 #[test]
-fn without_a_terminal_it_names_another_way() {
+fn dashboard_without_a_terminal_suggests_the_status_command() {
     let home = tempfile::tempdir().unwrap();
-    let ran = at_home(PROGRAM, home.path())
+    let output = at_home(PROGRAM, home.path())
         .args(["gen", "config", "--name", "demo", "--endpoint", "192.0.2.1"])
         .args(["--control-planes", "cp1=127.0.0.1:1"])
         .output();
-    assert!(ran.unwrap().status.success());
-    let ran = at_home(PROGRAM, home.path())
+    assert!(output.unwrap().status.success());
+    let output = at_home(PROGRAM, home.path())
         .arg("dashboard")
         .output()
         .unwrap();
-    let err = String::from_utf8(ran.stderr).unwrap();
-    assert_eq!(ran.status.code(), Some(2), "{err}");
+    let err = String::from_utf8(output.stderr).unwrap();
+    assert_eq!(output.status.code(), Some(2), "{err}");
     assert!(
         err.contains("requires an interactive terminal") && err.contains("machinectl status"),
         "{err}"

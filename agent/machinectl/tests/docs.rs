@@ -46,7 +46,7 @@ fn commands(page: &str) -> Vec<String> {
     found
 }
 
-fn refused(command: &str) -> Option<String> {
+fn parse_error(command: &str) -> Option<String> {
     use clap::error::ErrorKind as E;
     // Ignore a shell redirection.
     let words = command.split(" > ").next().unwrap().split_whitespace();
@@ -68,13 +68,13 @@ fn refused(command: &str) -> Option<String> {
 }
 
 #[test]
-fn every_command_in_the_documents_is_one() {
+fn every_machinectl_command_in_the_docs_parses() {
     let mut count = 0;
     let mut wrong = Vec::new();
     for page in pages() {
         for command in commands(&std::fs::read_to_string(&page).unwrap()) {
             count += 1;
-            if let Some(why) = refused(&command) {
+            if let Some(why) = parse_error(&command) {
                 wrong.push(format!("{}: {command}\n{why}", page.display()));
             }
         }
@@ -135,10 +135,10 @@ fn commands_in_messages_are_quoted_for_a_shell() {
 }
 
 #[test]
-fn a_wrong_command_is_refused() {
-    assert!(refused("machinectl status -n cp1").is_none());
+fn docs_check_rejects_unknown_commands_and_flags() {
+    assert!(parse_error("machinectl status -n cp1").is_none());
     for wrong in ["machinectl stats", "machinectl status --no-such-thing"] {
-        assert!(refused(wrong).is_some(), "{wrong}");
+        assert!(parse_error(wrong).is_some(), "{wrong}");
     }
 }
 
@@ -175,7 +175,7 @@ fn broken(page: &Path, link: &str) -> Option<String> {
 }
 
 #[test]
-fn links_between_documents_lead_somewhere() {
+fn links_between_doc_pages_resolve() {
     let mut wrong = Vec::new();
     let folders = [
         "",
@@ -207,7 +207,7 @@ fn links_between_documents_lead_somewhere() {
 }
 
 #[test]
-fn the_manuals_index_has_every_page() {
+fn operations_index_links_to_every_page() {
     let index = std::fs::read_to_string(root().join("docs/operations/README.md")).unwrap();
     for page in pages_in("docs/operations") {
         let name = page.file_name().unwrap().to_str().unwrap();
@@ -219,7 +219,7 @@ fn the_manuals_index_has_every_page() {
 }
 
 #[test]
-fn what_the_readme_gives_as_proof_is_a_test() {
+fn every_test_cited_in_the_readme_exists() {
     let readme = std::fs::read_to_string(root().join("README.md")).unwrap();
     let link = regex::Regex::new(r#"\]\((\S+\.rs) "(\w+)"\)"#).unwrap();
     let proofs: Vec<_> = link.captures_iter(&readme).collect();

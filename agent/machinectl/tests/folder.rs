@@ -13,11 +13,11 @@ use std::path::Path;
 
 /// Runs machinectl in `home` and returns its exit code, standard output and standard error.
 fn run(home: &Path, line: &str) -> (i32, String, String) {
-    common::ran(common::at_home(home).args(line.split_whitespace()))
+    common::run_and_capture(common::at_home(home).args(line.split_whitespace()))
 }
 
 /// Runs machinectl, asserts that it succeeds, and returns its combined output.
-fn good(home: &Path, line: &str) -> String {
+fn run_ok(home: &Path, line: &str) -> String {
     let (code, out, err) = run(home, line);
     assert_eq!(code, 0, "{line}: {err}");
     out + &err
@@ -27,11 +27,11 @@ fn read(home: &Path, name: &str) -> String {
     std::fs::read_to_string(home.join(name)).unwrap()
 }
 
-const FIRST: &str =
+const GEN_FIRST_CONTROL_PLANE: &str =
     "gen config --name demo --virtual-ip 10.0.0.100 --control-planes cp1=10.0.0.11 --no-context";
 
 #[test]
-fn further_machines_are_like_those_that_there_are() {
+fn added_machines_inherit_settings_and_bad_patches_are_reported() {
     let home = tempfile::tempdir().unwrap();
     let home = home.path();
     std::fs::write(
@@ -46,14 +46,17 @@ fn further_machines_are_like_those_that_there_are() {
     )
     .unwrap();
     let more = "--kubernetes-version v1.36.2 --image registry.lan/k8s --patch mirrors.yaml --patch cp1=cp1.net.yaml";
-    let said = good(home, &format!("{FIRST} {more}"));
+    let output = run_ok(home, &format!("{GEN_FIRST_CONTROL_PLANE} {more}"));
     assert!(
-        said.contains("Kubernetes v1.36.2, API at 10.0.0.100:6443"),
-        "{said}"
+        output.contains("Kubernetes v1.36.2, API at 10.0.0.100:6443"),
+        "{output}"
     );
 
-    let said = good(home, "gen config --name demo --workers w1 --no-context");
-    assert!(said.contains("with settings taken from demo/cp1.yaml"), "{said}");
+    let output = run_ok(home, "gen config --name demo --workers w1 --no-context");
+    assert!(
+        output.contains("with settings taken from demo/cp1.yaml"),
+        "{output}"
+    );
     let worker = read(home, "demo/w1.yaml");
     for part in [
         "v1.36.2",
@@ -69,81 +72,87 @@ fn further_machines_are_like_those_that_there_are() {
         "a machine's address must not be copied to other machines"
     );
     assert!(
-        good(home, "validate demo/cp1.yaml demo/w1.yaml")
+        run_ok(home, "validate demo/cp1.yaml demo/w1.yaml")
             .matches("valid")
             .count()
             == 2
     );
 
     std::fs::write(home.join("bad.yaml"), "machine:\n  sysctls: [1]\n").unwrap();
-    let (code, _, said) = run(
+    let (code, _, output) = run(
         home,
         "gen config --name demo --workers w2 --patch w2=bad.yaml",
     );
-    assert_eq!(code, 3, "{said}");
+    assert_eq!(code, 3, "{output}");
     assert!(
-        said.contains("bad.yaml:2:12 machine.sysctls: must be a mapping"),
-        "{said}"
+        output.contains("bad.yaml:2:12 machine.sysctls: must be a mapping"),
+        "{output}"
     );
     std::fs::write(home.join("shared.yaml"), "cluster: {virtualIP: 10.0.2.9}\n").unwrap();
-    let (_, _, said) = run(
+    let (_, _, output) = run(
         home,
         "gen config --name other --endpoint api.lan --control-planes cp1=10.0.2.9 --patch shared.yaml",
     );
-    assert!(said.contains("cp1 has the same address as the virtual IP"), "{said}");
+    assert!(
+        output.contains("cp1 has the same address as the virtual IP"),
+        "{output}"
+    );
     // A problem in a field's short form is also reported at its position in the patch.
     std::fs::write(home.join("short.yaml"), "machine:\n  swap: huge\n").unwrap();
-    let (_, _, said) = run(
+    let (_, _, output) = run(
         home,
         "gen config --name demo --workers w2 --patch short.yaml",
     );
     assert!(
-        said.contains("short.yaml:2:9 machine.swap.size: "),
-        "{said}"
+        output.contains("short.yaml:2:9 machine.swap.size: "),
+        "{output}"
     );
-    let (code, _, said) = run(
+    let (code, _, output) = run(
         home,
         "gen config --name demo --workers w2 --patch w9=bad.yaml",
     );
     assert!(
-        code == 2 && said.contains("w9 is not a role or one of the listed machines"),
-        "{said}"
+        code == 2 && output.contains("w9 is not a role or one of the listed machines"),
+        "{output}"
     );
 }
 
 #[test]
-fn what_is_replaced_is_kept_beside_it() {
+fn force_keeps_a_backup_of_each_replaced_file() {
     let home = tempfile::tempdir().unwrap();
     let home = home.path();
-    good(home, FIRST);
+    run_ok(home, GEN_FIRST_CONTROL_PLANE);
     let edited = read(home, "demo/cp1.yaml").replace(
         "hostname: cp1\n",
         "hostname: cp1\n  kernelModules: [dm_thin_pool]\n",
     );
     std::fs::write(home.join("demo/cp1.yaml"), &edited).unwrap();
-    let (code, _, said) = run(home, FIRST);
+    let (code, _, output) = run(home, GEN_FIRST_CONTROL_PLANE);
     assert!(
-        code == 2 && said.contains("list only the new machines"),
-        "{said}"
+        code == 2 && output.contains("list only the new machines"),
+        "{output}"
     );
-    let said = good(home, &format!("{FIRST} --force"));
-    assert!(said.contains("demo/cp1.yaml.old1"), "{said}");
+    let output = run_ok(home, &format!("{GEN_FIRST_CONTROL_PLANE} --force"));
+    assert!(output.contains("demo/cp1.yaml.old1"), "{output}");
     assert_eq!(read(home, "demo/cp1.yaml.old1"), edited);
 
     let keys = read(home, "demo/secrets.yaml");
-    let (code, _, said) = run(home, "gen secrets -o demo/secrets.yaml --force");
-    assert!(code == 2 && said.contains("the cluster that demo/cp1.yaml belongs to"), "{said}");
+    let (code, _, output) = run(home, "gen secrets -o demo/secrets.yaml --force");
+    assert!(
+        code == 2 && output.contains("the cluster that demo/cp1.yaml belongs to"),
+        "{output}"
+    );
     assert_eq!(read(home, "demo/secrets.yaml"), keys);
     std::fs::write(home.join("alone.yaml"), &keys).unwrap();
-    good(home, "gen secrets -o alone.yaml --force");
+    run_ok(home, "gen secrets -o alone.yaml --force");
     assert_eq!(read(home, "alone.yaml.old1"), keys);
 }
 
 #[test]
-fn all_files_of_a_folder_are_judged_each_by_itself() {
+fn validate_reports_each_file_separately_and_render_skips_secrets() {
     let home = tempfile::tempdir().unwrap();
     let home = home.path();
-    good(home, FIRST);
+    run_ok(home, GEN_FIRST_CONTROL_PLANE);
     std::fs::write(
         home.join("demo/bad.yaml"),
         "version: v1alpha1\nmachine: {}\n",
@@ -169,56 +178,65 @@ fn all_files_of_a_folder_are_judged_each_by_itself() {
     assert_eq!(each[0]["problems"][0]["line"], 1);
     assert_eq!(each[1]["hostname"], "cp1");
     // If all files of a directory are given, only the machine configs are rendered.
-    let said = good(home, "render demo/cp1.yaml demo/secrets.yaml -o out");
-    assert!(said.contains("skipping demo/secrets.yaml, which is not a machine config"), "{said}");
-    let (code, _, said) = run(home, "render demo/secrets.yaml");
-    assert!(code == 3 && said.contains("contains only cluster secrets, not a machine config"), "{said}");
+    let output = run_ok(home, "render demo/cp1.yaml demo/secrets.yaml -o out");
+    assert!(
+        output.contains("skipping demo/secrets.yaml, which is not a machine config"),
+        "{output}"
+    );
+    let (code, _, output) = run(home, "render demo/secrets.yaml");
+    assert!(
+        code == 3 && output.contains("contains only cluster secrets, not a machine config"),
+        "{output}"
+    );
 }
 
 #[test]
-fn a_context_that_changes_is_told() {
+fn gen_config_reports_a_change_of_the_current_context() {
     let home = tempfile::tempdir().unwrap();
     let home = home.path();
     for name in ["prod", "trial"] {
-        let made = good(
+        let gen_output = run_ok(
             home,
             &format!(
                 "gen config --name {name} --endpoint 10.0.0.11 --control-planes cp1=10.0.0.11"
             ),
         );
-        let told = made.contains("the current context is now trial (was prod)");
-        assert_eq!(told, name == "trial", "{made}");
+        let reported = gen_output.contains("the current context is now trial (was prod)");
+        assert_eq!(reported, name == "trial", "{gen_output}");
     }
 }
 
 #[test]
-fn an_import_ends_with_the_whole_command() {
+fn failed_import_suggests_a_complete_command_that_works() {
     let home = tempfile::tempdir().unwrap();
     let home = home.path();
     let text = "apiVersion: kubeadm.k8s.io/v1beta4\nkind: InitConfiguration\n---\n\
                 apiVersion: kubeadm.k8s.io/v1beta4\nkind: ClusterConfiguration\n\
                 kubernetesVersion: stable\ncontrolPlaneEndpoint: 192.168.10.100\n";
     std::fs::write(home.join("in.yaml"), text).unwrap();
-    let (code, _, said) = run(home, "import kubeadm in.yaml -o lab");
+    let (code, _, output) = run(home, "import kubeadm in.yaml -o lab");
     assert_eq!(code, 3);
-    let (_, next) = said.split_once("next: machinectl ").unwrap();
+    let (_, next) = output.split_once("next: machinectl ").unwrap();
     assert!(
         next.starts_with("import kubeadm in.yaml --hostname cp1 --kubernetes-version v1."),
-        "{said}"
+        "{output}"
     );
-    let said = good(home, next.trim());
-    assert!(said.contains("using the built-in pod network"), "{said}");
-    assert!(said.contains("--virtual-ip 192.168.10.100"), "{said}");
+    let output = run_ok(home, next.trim());
+    assert!(
+        output.contains("using the built-in pod network"),
+        "{output}"
+    );
+    assert!(output.contains("--virtual-ip 192.168.10.100"), "{output}");
 }
 
 #[test]
-fn the_key_of_secrets_changes_in_steps_and_nothing_else_does() {
+fn encryption_key_rotates_in_three_resumable_and_revertible_steps() {
     const ROTATE: &str = "rotate encryption-key demo";
     let home = tempfile::tempdir().unwrap();
     let home = home.path();
-    good(
+    run_ok(
         home,
-        &FIRST.replace("cp1=10.0.0.11", "cp1=10.0.0.11,cp2=10.0.0.12"),
+        &GEN_FIRST_CONTROL_PLANE.replace("cp1=10.0.0.11", "cp1=10.0.0.11,cp2=10.0.0.12"),
     );
     let files = ["demo/secrets.yaml", "demo/cp1.yaml", "demo/cp2.yaml"];
     // Returns the encryption key lines, after asserting that all files have the same lines.
@@ -236,48 +254,48 @@ fn the_key_of_secrets_changes_in_steps_and_nothing_else_does() {
     let value = |line: &str| line.split_once(' ').unwrap().1.to_owned();
     let apply = "machinectl apply-config --wait -f demo/cp1.yaml -f demo/cp2.yaml";
 
-    let said = good(home, ROTATE);
-    assert!(said.contains(apply), "{said}");
-    let learns = keys();
-    assert!(learns[0] == first[0] && learns[1].starts_with("nextEncryptionKey: "));
+    let output = run_ok(home, ROTATE);
+    assert!(output.contains(apply), "{output}");
+    let after_step_1 = keys();
+    assert!(after_step_1[0] == first[0] && after_step_1[1].starts_with("nextEncryptionKey: "));
     // Simulate a power cut that prevented one config from being written.
-    let text = read(home, "demo/cp2.yaml").replace(&format!("{}\n", learns[1]), "");
+    let text = read(home, "demo/cp2.yaml").replace(&format!("{}\n", after_step_1[1]), "");
     std::fs::write(home.join("demo/cp2.yaml"), text).unwrap();
-    let said = good(home, ROTATE);
-    assert!(said.contains("wrote demo/cp2.yaml") && !said.contains("wrote demo/cp1.yaml"));
-    assert_eq!(keys(), learns);
+    let output = run_ok(home, ROTATE);
+    assert!(output.contains("wrote demo/cp2.yaml") && !output.contains("wrote demo/cp1.yaml"));
+    assert_eq!(keys(), after_step_1);
 
-    good(home, ROTATE);
-    let uses = keys();
-    assert_eq!(value(&uses[0]), value(&learns[1]));
+    run_ok(home, ROTATE);
+    let after_step_2 = keys();
+    assert_eq!(value(&after_step_2[0]), value(&after_step_1[1]));
     assert_eq!(
-        uses[1],
+        after_step_2[1],
         format!("previousEncryptionKey: {}", value(&first[0]))
     );
-    good(home, &format!("{ROTATE} --back"));
-    assert_eq!(keys(), learns);
-    good(home, ROTATE);
+    run_ok(home, &format!("{ROTATE} --back"));
+    assert_eq!(keys(), after_step_1);
+    run_ok(home, ROTATE);
 
-    let (code, _, said) = run(home, ROTATE);
-    assert!(code == 2 && said.contains("kubectl replace"), "{said}");
-    good(home, &format!("{ROTATE} --rewritten"));
-    assert_eq!(keys(), [uses[0].clone()]);
-    assert!(read(home, "demo/secrets.yaml.old1").contains(&uses[1]));
-    let (code, _, said) = run(home, &format!("{ROTATE} --back"));
-    assert!(code == 2 && said.contains("secrets.yaml.old"), "{said}");
+    let (code, _, output) = run(home, ROTATE);
+    assert!(code == 2 && output.contains("kubectl replace"), "{output}");
+    run_ok(home, &format!("{ROTATE} --rewritten"));
+    assert_eq!(keys(), [after_step_2[0].clone()]);
+    assert!(read(home, "demo/secrets.yaml.old1").contains(&after_step_2[1]));
+    let (code, _, output) = run(home, &format!("{ROTATE} --back"));
+    assert!(code == 2 && output.contains("secrets.yaml.old"), "{output}");
 
     // Restored etcd data needs the old key again.
     let again = format!("{ROTATE} --read-with demo/secrets.yaml.old1");
-    let said = good(home, &again);
+    let output = run_ok(home, &again);
     assert!(
-        said.contains("machinectl apply-config -f demo/cp1.yaml"),
-        "{said}"
+        output.contains("machinectl apply-config -f demo/cp1.yaml"),
+        "{output}"
     );
-    assert_eq!(keys(), uses);
-    let (code, _, said) = run(home, &again);
-    assert!(code == 2 && said.contains("already"), "{said}");
-    good(home, &format!("{ROTATE} --rewritten"));
-    assert_eq!(keys(), [uses[0].clone()]);
+    assert_eq!(keys(), after_step_2);
+    let (code, _, output) = run(home, &again);
+    assert!(code == 2 && output.contains("already"), "{output}");
+    run_ok(home, &format!("{ROTATE} --rewritten"));
+    assert_eq!(keys(), [after_step_2[0].clone()]);
 
     // The secrets are stored only in secrets.yaml, not in the configs.
     for file in &files[1..] {
@@ -286,17 +304,20 @@ fn the_key_of_secrets_changes_in_steps_and_nothing_else_does() {
         assert!(config.contains("kind: MachineConfig"));
         std::fs::write(home.join(file), format!("{config}\n")).unwrap();
     }
-    let said = good(home, ROTATE);
-    let apart = format!("{apply} --secrets demo/secrets.yaml");
+    let output = run_ok(home, ROTATE);
+    let with_secrets = format!("{apply} --secrets demo/secrets.yaml");
     assert!(
-        said.contains(&apart) && !said.contains("wrote demo/cp1"),
-        "{said}"
+        output.contains(&with_secrets) && !output.contains("wrote demo/cp1"),
+        "{output}"
     );
-    let kept = read(home, "demo/secrets.yaml");
-    assert_eq!(kept.matches("ncryptionKey: ").count(), 2);
+    let saved = read(home, "demo/secrets.yaml");
+    assert_eq!(saved.matches("ncryptionKey: ").count(), 2);
 
     std::fs::remove_file(home.join("demo/cp2.yaml")).unwrap();
-    let (code, _, said) = run(home, ROTATE);
-    assert!(code == 2 && said.contains("has 2 control planes"), "{said}");
-    assert_eq!(read(home, "demo/secrets.yaml"), kept);
+    let (code, _, output) = run(home, ROTATE);
+    assert!(
+        code == 2 && output.contains("has 2 control planes"),
+        "{output}"
+    );
+    assert_eq!(read(home, "demo/secrets.yaml"), saved);
 }

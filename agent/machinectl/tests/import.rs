@@ -51,39 +51,45 @@ fn home() -> TempDir {
 /// Runs machinectl with `input` on standard input, and returns its exit code, standard output and
 /// standard error.
 fn run(home: &TempDir, args: &str, input: &str) -> (i32, String, String) {
-    common::ran(
+    common::run_and_capture(
         common::at_home(home.path())
             .args(args.split_whitespace())
             .write_stdin(input),
     )
 }
 
-fn good(home: &TempDir, args: &str) -> (String, String) {
+fn run_ok(home: &TempDir, args: &str) -> (String, String) {
     let (code, out, err) = run(home, args, "");
     assert_eq!(code, 0, "{args}: {err}");
     (out, err)
 }
 
 #[test]
-fn a_control_plane_and_then_a_worker_become_one_cluster() {
+fn imported_control_plane_and_worker_share_one_cluster() {
     let home = home();
-    let (_, told) = good(&home, "import kubeadm init.yaml cluster.yaml");
-    assert!(told.contains("1 setting has no equivalent"), "{told}");
+    let (_, stderr) = run_ok(&home, "import kubeadm init.yaml cluster.yaml");
+    assert!(stderr.contains("1 setting has no equivalent"), "{stderr}");
     let place = "cluster.yaml:9:5 ClusterConfiguration.apiServer.extraArgs.secure-port: ";
-    assert!(told.contains(place), "{told}");
-    assert!(told.contains("wrote lab/cp1.yaml (controlplane)"), "{told}");
-    let next = told.lines().last().unwrap();
+    assert!(stderr.contains(place), "{stderr}");
+    assert!(
+        stderr.contains("wrote lab/cp1.yaml (controlplane)"),
+        "{stderr}"
+    );
+    let next = stderr.lines().last().unwrap();
     let next = next.strip_prefix("next: machinectl ").unwrap();
-    good(&home, &next.replace("ADDRESS", "127.0.0.1"));
+    run_ok(&home, &next.replace("ADDRESS", "127.0.0.1"));
     for file in ["secrets.yaml", "cp1.yaml"] {
         let path = home.path().join("lab").join(file);
         assert_eq!(path.metadata().unwrap().permissions().mode() & 0o777, 0o600);
     }
 
-    let (_, told) = good(&home, "import kubeadm join.yaml cluster.yaml");
-    assert!(told.contains("using the existing secrets in lab/secrets.yaml"), "{told}");
-    assert!(!told.contains("abcdef.0123"), "{told}");
-    let (valid, _) = good(&home, "validate lab/cp1.yaml lab/w1.yaml");
+    let (_, stderr) = run_ok(&home, "import kubeadm join.yaml cluster.yaml");
+    assert!(
+        stderr.contains("using the existing secrets in lab/secrets.yaml"),
+        "{stderr}"
+    );
+    assert!(!stderr.contains("abcdef.0123"), "{stderr}");
+    let (valid, _) = run_ok(&home, "validate lab/cp1.yaml lab/w1.yaml");
     assert!(
         valid.contains("controlplane cp1 of cluster lab, Kubernetes v1.37.3, with secrets"),
         "{valid}"
@@ -104,7 +110,7 @@ fn a_control_plane_and_then_a_worker_become_one_cluster() {
         line.unwrap().to_owned()
     };
     assert_eq!(id(&worker), id(&text("cp1.yaml")));
-    let (rendered, _) = good(&home, "render lab/cp1.yaml --node-ip 10.0.0.11");
+    let (rendered, _) = run_ok(&home, "render lab/cp1.yaml --node-ip 10.0.0.11");
     assert!(rendered.contains("--v=2"), "{rendered}");
 
     let (code, _, err) = run(&home, "import kubeadm init.yaml cluster.yaml", "");
@@ -112,7 +118,7 @@ fn a_control_plane_and_then_a_worker_become_one_cluster() {
         code == 2 && err.contains("lab/cp1.yaml already exists"),
         "{err}"
     );
-    good(&home, "import kubeadm init.yaml cluster.yaml --force");
+    run_ok(&home, "import kubeadm init.yaml cluster.yaml --force");
     assert_eq!(
         id(&worker),
         id(&text("cp1.yaml")),
@@ -121,38 +127,39 @@ fn a_control_plane_and_then_a_worker_become_one_cluster() {
 }
 
 #[test]
-fn another_cluster_of_the_same_name_gets_no_keys_of_the_first() {
+fn import_refuses_another_cluster_with_the_same_name() {
     let home = home();
-    good(&home, "import kubeadm init.yaml cluster.yaml");
+    run_ok(&home, "import kubeadm init.yaml cluster.yaml");
     let other = CLUSTER.replace("10.0.0.10", "10.7.0.10");
     std::fs::write(home.path().join("other.yaml"), other).unwrap();
     let args = "import kubeadm init.yaml other.yaml --hostname cp9";
     let (code, _, err) = run(&home, args, "");
     assert!(
-        code == 2 && err.contains("cluster.controlPlaneEndpoint: 10.0.0.10:6443 in the existing config"),
+        code == 2
+            && err.contains("cluster.controlPlaneEndpoint: 10.0.0.10:6443 in the existing config"),
         "{err}"
     );
     assert!(!home.path().join("lab/cp9.yaml").exists());
 }
 
 #[test]
-fn a_config_alone_is_printed_where_secrets_name_the_cluster() {
+fn import_to_stdout_requires_secrets_but_does_not_print_them() {
     let home = home();
     let (code, _, err) = run(&home, "import kubeadm init.yaml cluster.yaml -o -", "");
     assert!(code == 2 && err.contains("--secrets FILE"), "{err}");
-    good(&home, "gen secrets");
+    run_ok(&home, "gen secrets");
     let both = format!("{INIT}---\n{CLUSTER}");
     let (code, out, err) = run(&home, "import kubeadm - --secrets secrets.yaml -o -", &both);
     assert_eq!(code, 0, "{err}");
     assert!(err.contains("-:14:5 ClusterConfiguration"), "{err}");
     assert!(!out.contains("PRIVATE"), "{out}");
     std::fs::write(home.path().join("cp1.yaml"), out).unwrap();
-    good(&home, "validate cp1.yaml");
-    good(&home, "validate cp1.yaml --secrets secrets.yaml");
+    run_ok(&home, "validate cp1.yaml");
+    run_ok(&home, "validate cp1.yaml --secrets secrets.yaml");
 }
 
 #[test]
-fn what_cannot_be_imported_leaves_nothing_behind() {
+fn failed_import_writes_no_files() {
     let home = home();
     let (code, _, err) = run(&home, "import kubeadm cluster.yaml", "");
     assert!(
@@ -193,7 +200,7 @@ fn what_cannot_be_imported_leaves_nothing_behind() {
 }
 
 #[test]
-fn a_config_made_anew_is_of_the_same_kind_of_machine() {
+fn forced_reimport_keeps_the_role_of_the_machine() {
     let home = home();
     let unnamed =
         |text: &str, name: &str| text.replace(&format!("nodeRegistration:\n  name: {name}\n"), "");
@@ -206,27 +213,28 @@ fn a_config_made_anew_is_of_the_same_kind_of_machine() {
         ("w1", " --force", "worker"),
     ] {
         let args = format!("import kubeadm all.yaml --hostname {name}{more}");
-        let (_, told) = good(&home, &args);
+        let (_, stderr) = run_ok(&home, &args);
         assert!(
-            told.contains(&format!("wrote lab/{name}.yaml ({role})")),
-            "{args}: {told}"
+            stderr.contains(&format!("wrote lab/{name}.yaml ({role})")),
+            "{args}: {stderr}"
         );
     }
 }
 
 /// Runs an import that must fail, and returns the command that the error suggests.
 #[track_caller]
-fn offered(home: &TempDir, args: &str, input: &str) -> String {
-    let (code, _, told) = run(home, args, input);
-    assert_eq!(code, 3, "{args}: {told}");
+fn suggested_command(home: &TempDir, args: &str, input: &str) -> String {
+    let (code, _, stderr) = run(home, args, input);
+    assert_eq!(code, 3, "{args}: {stderr}");
     let next = |line: &str| Some(line.strip_prefix("  next: machinectl ")?.to_owned());
-    told.lines()
+    stderr
+        .lines()
         .find_map(next)
-        .unwrap_or_else(|| panic!("{told}"))
+        .unwrap_or_else(|| panic!("{stderr}"))
 }
 
 #[test]
-fn a_range_that_is_offered_to_pods_is_apart_from_all_others() {
+fn suggested_pod_subnet_overlaps_no_other_range() {
     let home = home();
     let endpoint = "controlPlaneEndpoint: 10.0.0.10";
     let both = "networking: {podSubnet: '10.1.0.0/16,fd00:5::/56', serviceSubnet: '10.1.0.0/16,fd00:6::/112'}";
@@ -255,19 +263,19 @@ fn a_range_that_is_offered_to_pods_is_apart_from_all_others() {
             text
         };
         std::fs::write(home.path().join("wrong.yaml"), text).unwrap();
-        let next = offered(&home, "import kubeadm init.yaml wrong.yaml -o wrong", "");
+        let next = suggested_command(&home, "import kubeadm init.yaml wrong.yaml -o wrong", "");
         assert!(next.contains(&format!(" --pod-subnet {range} ")), "{next}");
-        good(&home, &next);
+        run_ok(&home, &next);
         std::fs::remove_dir_all(home.path().join("wrong")).unwrap();
     }
 }
 
 #[test]
-fn a_cluster_is_offered_the_name_that_is_nearest() {
+fn invalid_cluster_name_gets_the_closest_valid_suggestion() {
     let home = home();
     let name = |written: &str, args: &str| {
         let text = CLUSTER.replace("clusterName: lab", &format!("clusterName: {written}"));
-        let next = offered(&home, &format!("import kubeadm init.yaml - {args}"), &text);
+        let next = suggested_command(&home, &format!("import kubeadm init.yaml - {args}"), &text);
         let (_, name) = next.split_once("--name ").unwrap();
         name.split(' ').next().unwrap().to_owned()
     };
@@ -275,26 +283,26 @@ fn a_cluster_is_offered_the_name_that_is_nearest() {
     assert_eq!(name("K8s.Main", "-o lab"), "k8s-main");
     assert_eq!(name("<yours>", "-o lab"), "lab");
     assert_eq!(name("<yours>", ""), "NAME");
-    good(&home, "import kubeadm init.yaml cluster.yaml -o there");
+    run_ok(&home, "import kubeadm init.yaml cluster.yaml -o there");
     assert_eq!(name("K8s.Main", "-o there"), "lab");
 }
 
 #[test]
-fn whoever_comes_later_finds_the_clusters_folder() {
+fn later_imports_reuse_the_existing_cluster_directory() {
     let home = home();
     let text = CLUSTER.replace("controlPlaneEndpoint: 10.0.0.10\n", "");
     std::fs::write(home.path().join("bare.yaml"), text).unwrap();
     let first = "import kubeadm init.yaml bare.yaml";
-    let next = offered(&home, first, "");
-    good(&home, &next.replace("ADDRESS", "10.0.0.10"));
-    good(&home, &format!("{first} --hostname w1 --role worker"));
-    good(&home, &format!("{first} --hostname cp2"));
-    let (valid, _) = good(&home, "validate lab/cp2.yaml lab/w1.yaml");
+    let next = suggested_command(&home, first, "");
+    run_ok(&home, &next.replace("ADDRESS", "10.0.0.10"));
+    run_ok(&home, &format!("{first} --hostname w1 --role worker"));
+    run_ok(&home, &format!("{first} --hostname cp2"));
+    let (valid, _) = run_ok(&home, "validate lab/cp2.yaml lab/w1.yaml");
     assert!(valid.contains("worker w1 of cluster lab"), "{valid}");
     // The existing cluster's endpoint is also suggested if the file's endpoint is a loopback
     // address.
     let local = CLUSTER.replace("10.0.0.10", "127.0.0.1:5443");
-    let next = offered(&home, "import kubeadm init.yaml - --hostname cp3", &local);
+    let next = suggested_command(&home, "import kubeadm init.yaml - --hostname cp3", &local);
     assert!(next.ends_with("--endpoint 10.0.0.10:6443"), "{next}");
 
     // A control plane's JoinConfiguration is not applied to a worker.
@@ -313,54 +321,60 @@ fn whoever_comes_later_finds_the_clusters_folder() {
         ("cp3.yaml init.yaml bare.yaml", "w4"),
     ] {
         let args = format!("import kubeadm {documents} -o lab --role worker");
-        let next = offered(&home, &args, "");
+        let next = suggested_command(&home, &args, "");
         assert!(next.contains(&format!("--hostname {name}")), "{next}");
-        let (_, told) = good(&home, &next);
+        let (_, stderr) = run_ok(&home, &next);
         assert!(
-            told.contains(
+            stderr.contains(
                 "JoinConfiguration: is for a control plane, but the imported machine is a worker"
             ),
-            "{told}"
+            "{stderr}"
         );
         assert!(
-            told.contains(&format!("wrote lab/{name}.yaml (worker)")),
-            "{told}"
+            stderr.contains(&format!("wrote lab/{name}.yaml (worker)")),
+            "{stderr}"
         );
-        let made = std::fs::read_to_string(home.path().join(format!("lab/{name}.yaml"))).unwrap();
-        assert!(!made.contains("10.0.0.13"), "{made}");
+        let generated =
+            std::fs::read_to_string(home.path().join(format!("lab/{name}.yaml"))).unwrap();
+        assert!(!generated.contains("10.0.0.13"), "{generated}");
     }
     // New secrets must not be generated, because they would create a different cluster.
     std::fs::remove_file(home.path().join("lab/secrets.yaml")).unwrap();
-    let (code, _, told) = run(&home, &format!("{first} --hostname cp4"), "");
+    let (code, _, stderr) = run(&home, &format!("{first} --hostname cp4"), "");
     assert!(
-        code == 2 && told.contains("but no secrets.yaml") && told.contains("--secrets FILE"),
-        "{told}"
+        code == 2 && stderr.contains("but no secrets.yaml") && stderr.contains("--secrets FILE"),
+        "{stderr}"
     );
 }
 
 #[test]
-fn what_is_missing_is_asked_for_in_a_command_that_works() {
+fn suggested_commands_fix_a_missing_hostname_and_an_old_version() {
     let home = home();
-    good(&home, "import kubeadm init.yaml cluster.yaml");
+    run_ok(&home, "import kubeadm init.yaml cluster.yaml");
     let worker = JOIN.replace("nodeRegistration:\n  name: w1\n", "");
     std::fs::write(home.path().join("worker.yaml"), worker).unwrap();
-    let next = offered(&home, "import kubeadm worker.yaml cluster.yaml", "");
+    let next = suggested_command(&home, "import kubeadm worker.yaml cluster.yaml", "");
     assert_eq!(
         next,
         "import kubeadm worker.yaml cluster.yaml --hostname w1"
     );
-    let (_, told) = good(&home, &next);
-    assert!(told.contains("wrote lab/w1.yaml (worker)"), "{told}");
+    let (_, stderr) = run_ok(&home, &next);
+    assert!(stderr.contains("wrote lab/w1.yaml (worker)"), "{stderr}");
 
     let old = CLUSTER
         .replace("v1.37.3", "v1.29.1")
         .replace("10.0.0.10", "127.0.0.1");
     std::fs::write(home.path().join("old.yaml"), old).unwrap();
-    let (_, told) = good(&home, "import kubeadm init.yaml old.yaml -o old");
-    assert!(!told.contains("--virtual-ip"), "{told}");
-    let again = told
-        .lines()
-        .find_map(|line| line.strip_prefix("note: to use a Kubernetes version that the OS images include: machinectl "));
-    let (_, told) = good(&home, again.unwrap());
-    assert!(!told.contains("not in any supported OS image"), "{told}");
+    let (_, stderr) = run_ok(&home, "import kubeadm init.yaml old.yaml -o old");
+    assert!(!stderr.contains("--virtual-ip"), "{stderr}");
+    let again = stderr.lines().find_map(|line| {
+        line.strip_prefix(
+            "note: to use a Kubernetes version that the OS images include: machinectl ",
+        )
+    });
+    let (_, stderr) = run_ok(&home, again.unwrap());
+    assert!(
+        !stderr.contains("not in any supported OS image"),
+        "{stderr}"
+    );
 }

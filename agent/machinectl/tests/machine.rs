@@ -11,18 +11,18 @@ mod fake;
 
 use std::path::Path;
 
-use fake::{Manner, Seen, start, start_as};
+use fake::{FakeMode, FakeState, start, start_as};
 use machine_pki::code::EnrolmentCode;
-use machine_pki::{Authority, AuthorityKind, Secret};
+use machine_pki::{CaKind, CertificateAuthority, Secret};
 use tempfile::TempDir;
 
 /// A home directory with a cluster's configs and context, and the cluster's machine CA.
-struct Desk {
+struct Workstation {
     home: TempDir,
-    authority: Authority,
+    machine_ca: CertificateAuthority,
 }
 
-impl Desk {
+impl Workstation {
     fn new() -> Self {
         let home = tempfile::tempdir().unwrap();
         let args = [
@@ -38,15 +38,15 @@ impl Desk {
         assert_eq!(run(home.path(), &args).0, 0);
         let text = std::fs::read(home.path().join("demo/secrets.yaml")).unwrap();
         let secrets = machine_config::read_secrets(&text).unwrap();
-        let authority = secrets.authority(AuthorityKind::Machine).unwrap();
-        Self { home, authority }
+        let machine_ca = secrets.signing_ca(CaKind::Machine).unwrap();
+        Self { home, machine_ca }
     }
 
     fn run(&self, args: &[&str]) -> (i32, String, String) {
         run(self.home.path(), args)
     }
 
-    fn good(&self, args: &[&str]) -> String {
+    fn run_ok(&self, args: &[&str]) -> String {
         let (code, out, err) = self.run(args);
         assert_eq!(code, 0, "{args:?}: {out}{err}");
         out
@@ -69,62 +69,65 @@ impl Desk {
 }
 
 fn run(home: &Path, args: &[&str]) -> (i32, String, String) {
-    common::ran(common::at_home(home).args(args))
+    common::run_and_capture(common::at_home(home).args(args))
 }
 
-fn documents(seen: &Seen) -> usize {
-    seen.documents.lock().unwrap().len()
+fn received_config_count(state: &FakeState) -> usize {
+    state.documents.lock().unwrap().len()
 }
 
-fn a_code() -> String {
+fn random_code() -> String {
     EnrolmentCode::generate().unwrap().to_string()
 }
 
 #[test]
-fn a_machine_is_enrolled_by_the_code_on_its_console() {
-    let desk = Desk::new();
-    let code = a_code();
+fn machine_is_enrolled_with_its_console_code() {
+    let workstation = Workstation::new();
+    let code = random_code();
     // A machine without a config uses its own CA, which the client does not trust.
-    let (port, seen) = start(&fake::authority(), Manner::Code(code.clone()));
-    let (exit, out, err) = desk.enrol(port, &code.to_lowercase());
+    let (port, state) = start(&fake::generate_ca(), FakeMode::Code(code.clone()));
+    let (exit, out, err) = workstation.enrol(port, &code.to_lowercase());
     assert_eq!(exit, 0, "{err}");
     assert!(out.contains("enrolled"), "{out}");
-    let sent = std::fs::read(desk.home.path().join("demo/cp1.yaml")).unwrap();
-    assert_eq!(*seen.documents.lock().unwrap(), [sent]);
-    assert_eq!(*seen.proofs.lock().unwrap(), 1);
+    let sent = std::fs::read(workstation.home.path().join("demo/cp1.yaml")).unwrap();
+    assert_eq!(*state.documents.lock().unwrap(), [sent]);
+    assert_eq!(*state.proofs.lock().unwrap(), 1);
 }
 
 #[test]
-fn a_machine_that_refuses_the_code_gets_no_config() {
-    let desk = Desk::new();
-    let (port, seen) = start(&fake::authority(), Manner::Code(a_code()));
-    let (exit, _, err) = desk.enrol(port, &a_code());
+fn config_is_not_sent_if_the_machine_rejects_the_code() {
+    let workstation = Workstation::new();
+    let (port, state) = start(&fake::generate_ca(), FakeMode::Code(random_code()));
+    let (exit, _, err) = workstation.enrol(port, &random_code());
     assert_eq!(exit, 5, "{err}");
     assert!(
         err.contains("rejected the enrollment code; the config was not sent"),
         "{err}"
     );
-    assert_eq!(documents(&seen), 0);
+    assert_eq!(received_config_count(&state), 0);
 }
 
 #[test]
-fn an_impostor_gets_no_config() {
-    let desk = Desk::new();
-    let (port, seen) = start(&fake::authority(), Manner::Reflects);
-    let (exit, _, err) = desk.enrol(port, &a_code());
+fn config_is_not_sent_to_an_impostor_that_echoes_the_proof() {
+    let workstation = Workstation::new();
+    let (port, state) = start(&fake::generate_ca(), FakeMode::EchoesProof);
+    let (exit, _, err) = workstation.enrol(port, &random_code());
     assert_eq!(exit, 5, "{err}");
     assert!(
         err.contains("could not prove that it knows the enrollment code"),
         "{err}"
     );
-    assert_eq!((documents(&seen), *seen.proofs.lock().unwrap()), (0, 1));
+    assert_eq!(
+        (received_config_count(&state), *state.proofs.lock().unwrap()),
+        (0, 1)
+    );
 }
 
 #[test]
-fn a_code_for_a_machine_with_a_config_is_explained() {
-    let desk = Desk::new();
-    let (port, _) = start(&desk.authority, Manner::Configured);
-    let (exit, _, err) = desk.enrol(port, &a_code());
+fn enrolment_code_for_a_configured_machine_gives_a_clear_error() {
+    let workstation = Workstation::new();
+    let (port, _) = start(&workstation.machine_ca, FakeMode::Configured);
+    let (exit, _, err) = workstation.enrol(port, &random_code());
     assert!(
         exit == 1 && err.contains("already has a config"),
         "{exit} {err}"
@@ -132,41 +135,44 @@ fn a_code_for_a_machine_with_a_config_is_explained() {
 }
 
 #[test]
-fn a_machine_with_a_bundle_is_enrolled_by_certificates() {
-    let desk = Desk::new();
-    let (port, seen) = start(&desk.authority, Manner::Credential);
+fn machine_with_an_enrolment_bundle_is_enrolled_without_a_code() {
+    let workstation = Workstation::new();
+    let (port, state) = start(&workstation.machine_ca, FakeMode::Credential);
     let node = format!("cp1=127.0.0.1:{port}");
-    let out = desk.good(&["apply-config", "-n", &node, "-f", "demo/cp1.yaml"]);
+    let out = workstation.run_ok(&["apply-config", "-n", &node, "-f", "demo/cp1.yaml"]);
     assert!(out.contains("enrolled"), "{out}");
-    assert_eq!(documents(&seen), 1);
-    let (exit, out, _) = desk.run(&["health", "-n", &node]);
+    assert_eq!(received_config_count(&state), 1);
+    let (exit, out, _) = workstation.run(&["health", "-n", &node]);
     assert!(exit == 1 && out.contains("maintenance"), "{out}");
     // Suggested commands include the context that was selected.
-    let (_, out, _) = desk.run(&["health", "-n", &node, "--context", "demo"]);
+    let (_, out, _) = workstation.run(&["health", "-n", &node, "--context", "demo"]);
     assert!(
         out.contains("next: machinectl -c demo apply-config"),
         "{out}"
     );
-    let (exit, _, err) = desk.run(&["status", "-n", &node]);
+    let (exit, _, err) = workstation.run(&["status", "-n", &node]);
     assert!(exit == 1 && err.contains("maintenance"), "{err}");
 }
 
 #[test]
 fn a_machine_of_another_cluster_is_not_trusted() {
-    let desk = Desk::new();
-    let (port, seen) = start(&fake::authority(), Manner::Configured);
+    let workstation = Workstation::new();
+    let (port, state) = start(&fake::generate_ca(), FakeMode::Configured);
     let node = format!("cp1=127.0.0.1:{port}");
-    let (exit, _, err) = desk.run(&["apply-config", "-n", &node, "-f", "demo/cp1.yaml"]);
+    let (exit, _, err) = workstation.run(&["apply-config", "-n", &node, "-f", "demo/cp1.yaml"]);
     assert_eq!(exit, 5, "{err}");
-    assert!(err.contains("not issued by this context's machine CA"), "{err}");
-    assert_eq!(documents(&seen), 0);
+    assert!(
+        err.contains("not issued by this context's machine CA"),
+        "{err}"
+    );
+    assert_eq!(received_config_count(&state), 0);
 }
 
 #[test]
-fn a_machine_of_another_name_is_not_trusted() {
-    let desk = Desk::new();
-    let (port, _) = start(&desk.authority, Manner::Configured);
-    let (exit, _, err) = desk.run(&["status", "-n", &format!("cp2=127.0.0.1:{port}")]);
+fn machine_with_a_certificate_for_another_name_is_not_trusted() {
+    let workstation = Workstation::new();
+    let (port, _) = start(&workstation.machine_ca, FakeMode::Configured);
+    let (exit, _, err) = workstation.run(&["status", "-n", &format!("cp2=127.0.0.1:{port}")]);
     assert!(
         exit == 5 && err.contains("its certificate is not valid for the name cp2"),
         "{err}"
@@ -174,33 +180,36 @@ fn a_machine_of_another_name_is_not_trusted() {
 }
 
 #[test]
-fn a_client_of_another_cluster_is_told_so() {
-    let desk = Desk::new();
-    let (port, _) = start(&desk.authority, Manner::Configured);
+fn rejected_client_certificate_is_reported_as_the_cause() {
+    let workstation = Workstation::new();
+    let (port, _) = start(&workstation.machine_ca, FakeMode::Configured);
     // This context has the machine's CA but a client certificate from another CA. With TLS 1.3, the
     // client learns of the rejection only after its side of the handshake has finished.
-    let other = Desk::new();
-    let path = desk.home.path().join(".config/machinectl/config.yaml");
+    let other = Workstation::new();
+    let path = workstation
+        .home
+        .path()
+        .join(".config/machinectl/config.yaml");
     let load = |path: &Path| machinectl::context::Contexts::load(path).unwrap();
-    let stranger = load(&other.home.path().join(".config/machinectl/config.yaml"));
+    let other_contexts = load(&other.home.path().join(".config/machinectl/config.yaml"));
     let mut contexts = load(&path);
     let mut mixed = contexts.find("demo").unwrap().clone();
     mixed.name = "mixed".into();
-    mixed.certificate = stranger.find("demo").unwrap().certificate.clone();
-    mixed.key = Secret::new(stranger.find("demo").unwrap().key.expose().to_owned());
+    mixed.certificate = other_contexts.find("demo").unwrap().certificate.clone();
+    mixed.key = Secret::new(other_contexts.find("demo").unwrap().key.expose().to_owned());
     contexts.add(mixed, false).unwrap();
     contexts.save().unwrap();
     let node = format!("cp1=127.0.0.1:{port}");
     for _ in 0..5 {
-        let (exit, _, err) = desk.run(&["status", "-c", "mixed", "-n", &node]);
+        let (exit, _, err) = workstation.run(&["status", "-c", "mixed", "-n", &node]);
         assert_eq!(exit, 5, "{err}");
         assert!(err.contains("client certificate"), "{err}");
     }
 }
 
 #[test]
-fn what_is_no_machine_api_is_told_so() {
-    let desk = Desk::new();
+fn non_tls_server_on_the_api_port_gives_a_clear_error() {
+    let workstation = Workstation::new();
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let port = listener.local_addr().unwrap().port();
     std::thread::spawn(move || {
@@ -208,7 +217,7 @@ fn what_is_no_machine_api_is_told_so() {
             let _ = std::io::Write::write_all(&mut stream.unwrap(), b"SSH-2.0-OpenSSH_9.2\r\n");
         }
     });
-    let (exit, _, err) = desk.run(&["status", "-n", &format!("cp1=127.0.0.1:{port}")]);
+    let (exit, _, err) = workstation.run(&["status", "-n", &format!("cp1=127.0.0.1:{port}")]);
     assert!(
         exit == 4 && err.contains("does not use TLS"),
         "{exit} {err}"
@@ -216,13 +225,13 @@ fn what_is_no_machine_api_is_told_so() {
 }
 
 #[test]
-fn every_command_talks_to_a_configured_machine() {
-    let desk = Desk::new();
-    let (port, seen) = start(&desk.authority, Manner::Configured);
+fn common_commands_work_against_a_configured_machine() {
+    let workstation = Workstation::new();
+    let (port, state) = start(&workstation.machine_ca, FakeMode::Configured);
     let node = format!("cp1=127.0.0.1:{port}");
     let good = |args: &[&str]| {
         let all: Vec<&str> = args.iter().copied().chain(["-n", &node]).collect();
-        desk.good(&all)
+        workstation.run_ok(&all)
     };
     assert!(good(&["status"]).contains("controlplane"));
     assert!(good(&["status", "--wait"]).contains("yes"));
@@ -250,17 +259,17 @@ fn every_command_talks_to_a_configured_machine() {
     assert!(good(&["version"]).contains("9.9.9"));
     let applied = good(&["apply-config", "-f", "demo/cp1.yaml", "--wait"]);
     assert!(applied.contains("config applied"), "{applied}");
-    assert_eq!(documents(&seen), 1);
+    assert_eq!(received_config_count(&state), 1);
 }
 
 #[test]
-fn etcd_is_seen_mended_and_copied() {
-    let desk = Desk::new();
-    let (port, _) = start(&desk.authority, Manner::Configured);
+fn etcd_members_remove_forfeit_and_snapshot_commands_work() {
+    let workstation = Workstation::new();
+    let (port, _) = start(&workstation.machine_ca, FakeMode::Configured);
     let node = format!("cp1=127.0.0.1:{port}");
     let run = |args: &[&str]| {
         let all: Vec<&str> = ["etcd"].iter().chain(args).copied().collect();
-        desk.run(&[&all[..], &["-n", &node]].concat())
+        workstation.run(&[&all[..], &["-n", &node]].concat())
     };
     let (exit, out, _) = run(&["members"]);
     assert!(
@@ -272,7 +281,10 @@ fn etcd_is_seen_mended_and_copied() {
     assert_eq!((exit, &value["members"][0]["leader"]), (0, &true.into()));
     for member in ["cp2", "b"] {
         let (exit, out, _) = run(&["remove", member]);
-        assert!(exit == 0 && out.contains("removed etcd member cp2 (b)"), "{out}");
+        assert!(
+            exit == 0 && out.contains("removed etcd member cp2 (b)"),
+            "{out}"
+        );
     }
     let (exit, _, err) = run(&["remove", "cp1"]);
     assert!(exit == 1 && err.contains("cp1 answers"), "{err}");
@@ -280,7 +292,10 @@ fn etcd_is_seen_mended_and_copied() {
     assert!(exit == 2 && err.contains("cp1 (a), cp2 (b)"), "{err}");
 
     let (exit, out, _) = run(&["forfeit-leadership"]);
-    assert!(exit == 0 && out.contains("cp2 is now the etcd leader"), "{out}");
+    assert!(
+        exit == 0 && out.contains("cp2 is now the etcd leader"),
+        "{out}"
+    );
 
     let (exit, out, _) = run(&["snapshot", "etcd.db"]);
     assert!(exit == 0 && out.contains("4128 bytes"), "{out}");
@@ -291,7 +306,7 @@ fn etcd_is_seen_mended_and_copied() {
         exit == 1 && err.contains("bytes received does not match; the download was discarded"),
         "{err}"
     );
-    let files: Vec<_> = std::fs::read_dir(desk.home.path())
+    let files: Vec<_> = std::fs::read_dir(workstation.home.path())
         .unwrap()
         .flatten()
         .collect();
@@ -303,7 +318,7 @@ fn etcd_is_seen_mended_and_copied() {
         "{names:?}"
     );
     use std::os::unix::fs::PermissionsExt;
-    let mode = desk
+    let mode = workstation
         .home
         .path()
         .join("etcd.db")
@@ -315,13 +330,13 @@ fn etcd_is_seen_mended_and_copied() {
 }
 
 #[test]
-fn tokens_are_printed_once_and_told_nowhere() {
-    let desk = Desk::new();
-    let (port, _) = start(&desk.authority, Manner::Configured);
+fn token_commands_work_and_never_print_the_secret_to_stderr() {
+    let workstation = Workstation::new();
+    let (port, _) = start(&workstation.machine_ca, FakeMode::Configured);
     let node = format!("cp1=127.0.0.1:{port}");
     let run = |args: &[&str]| {
         let all: Vec<&str> = ["token"].iter().chain(args).copied().collect();
-        let (exit, out, err) = desk.run(&[&all[..], &["-n", &node]].concat());
+        let (exit, out, err) = workstation.run(&[&all[..], &["-n", &node]].concat());
         assert!(!err.contains("0123456789"), "{err}");
         (exit, out, err)
     };
@@ -355,7 +370,11 @@ fn tokens_are_printed_once_and_told_nowhere() {
             2,
             "token group 1 must be",
         ),
-        (&["create", "--ttl", "1ms"], 2, "must be at least one second"),
+        (
+            &["create", "--ttl", "1ms"],
+            2,
+            "must be at least one second",
+        ),
         (
             &["create", "--usages", "signing", "--print-join-command"],
             2,
@@ -383,13 +402,13 @@ fn tokens_are_printed_once_and_told_nowhere() {
 }
 
 #[test]
-fn refusals_of_the_machine_have_their_exit_codes() {
-    let desk = Desk::new();
-    let (port, _) = start(&desk.authority, Manner::Configured);
+fn api_errors_map_to_their_exit_codes() {
+    let workstation = Workstation::new();
+    let (port, _) = start(&workstation.machine_ca, FakeMode::Configured);
     let node = format!("cp1=127.0.0.1:{port}");
-    let (exit, _, err) = desk.run(&["services", "restart", "kubelet", "-n", &node]);
+    let (exit, _, err) = workstation.run(&["services", "restart", "kubelet", "-n", &node]);
     assert!(exit == 5 && err.contains("reader may not"), "{err}");
-    let (exit, _, err) = desk.run(&["confirm", "-n", &node]);
+    let (exit, _, err) = workstation.run(&["confirm", "-n", &node]);
     assert!(
         exit == 1 && err.contains("no config is being tried"),
         "{err}"
@@ -403,16 +422,16 @@ fn refusals_of_the_machine_have_their_exit_codes() {
         "--expected-generation",
         "7",
     ];
-    let (exit, _, err) = desk.run(&args);
+    let (exit, _, err) = workstation.run(&args);
     assert!(exit == 1 && err.contains("newest generation is 2"), "{err}");
 }
 
 #[test]
-fn one_machine_that_is_away_hides_no_other() {
-    let desk = Desk::new();
-    let (port, _) = start(&desk.authority, Manner::Configured);
+fn status_shows_reachable_machines_when_another_is_down() {
+    let workstation = Workstation::new();
+    let (port, _) = start(&workstation.machine_ca, FakeMode::Configured);
     let nodes = format!("cp1=127.0.0.1:{port},w1=127.0.0.1:1");
-    let (exit, out, err) = desk.run(&["status", "-n", &nodes]);
+    let (exit, out, err) = workstation.run(&["status", "-n", &nodes]);
     assert!(
         exit == 4 && out.contains("controlplane") && err.contains("refused"),
         "{out}{err}"
@@ -421,28 +440,31 @@ fn one_machine_that_is_away_hides_no_other() {
 }
 
 #[test]
-fn what_a_machine_shows_can_be_given_back_to_it() {
-    let desk = Desk::new();
-    let (port, seen) = start(&desk.authority, Manner::Configured);
+fn redacted_config_can_be_applied_and_is_sent_without_secrets() {
+    let workstation = Workstation::new();
+    let (port, state) = start(&workstation.machine_ca, FakeMode::Configured);
     let node = format!("cp1=127.0.0.1:{port}");
-    let own = std::fs::read(desk.home.path().join("demo/cp1.yaml")).unwrap();
+    let own = std::fs::read(workstation.home.path().join("demo/cp1.yaml")).unwrap();
     let shown = machine_config::read(&own).unwrap().redacted();
     assert!(shown.contains("<redacted>"));
-    std::fs::write(desk.home.path().join("x.yaml"), shown).unwrap();
-    let (exit, _, err) = desk.run(&["apply-config", "-n", &node, "-f", "x.yaml"]);
+    std::fs::write(workstation.home.path().join("x.yaml"), shown).unwrap();
+    let (exit, _, err) = workstation.run(&["apply-config", "-n", &node, "-f", "x.yaml"]);
     assert_eq!(exit, 0, "{err}");
-    assert!(err.contains("the machine keeps its current secrets"), "{err}");
-    let sent = seen.documents.lock().unwrap().pop().unwrap();
+    assert!(
+        err.contains("the machine keeps its current secrets"),
+        "{err}"
+    );
+    let sent = state.documents.lock().unwrap().pop().unwrap();
     let sent = machine_config::read(&sent).unwrap();
     assert_eq!(sent.secrets, None);
     assert_eq!(sent.config.hostname().to_string(), "cp1");
 }
 
 #[test]
-fn a_kubeconfig_is_merged_and_stays_its_owners() {
+fn kubeconfig_is_merged_and_readable_only_by_its_owner() {
     use std::os::unix::fs::PermissionsExt;
-    let desk = Desk::new();
-    let (port, _) = start(&desk.authority, Manner::Configured);
+    let workstation = Workstation::new();
+    let (port, _) = start(&workstation.machine_ca, FakeMode::Configured);
     let node = format!("cp1=127.0.0.1:{port}");
     let args = [
         "kubeconfig",
@@ -451,9 +473,9 @@ fn a_kubeconfig_is_merged_and_stays_its_owners() {
         "--server",
         "https://127.0.0.1:16443",
     ];
-    desk.good(&args);
-    desk.good(&args);
-    let path = desk.home.path().join(".kube/config");
+    workstation.run_ok(&args);
+    workstation.run_ok(&args);
+    let path = workstation.home.path().join(".kube/config");
     assert_eq!(path.metadata().unwrap().permissions().mode() & 0o777, 0o600);
     let text = std::fs::read_to_string(&path).unwrap();
     assert!(
@@ -461,19 +483,20 @@ fn a_kubeconfig_is_merged_and_stays_its_owners() {
         "{text}"
     );
     assert!(
-        desk.good(&["kubeconfig", "-n", &node, "-o", "-"])
+        workstation
+            .run_ok(&["kubeconfig", "-n", &node, "-o", "-"])
             .contains("10.0.2.15:6443")
     );
 }
 
 #[test]
-fn etcd_is_looked_after_and_brought_back() {
-    let desk = Desk::new();
-    let (port, _) = start(&desk.authority, Manner::Configured);
+fn etcd_maintenance_backup_and_recovery_commands_work() {
+    let workstation = Workstation::new();
+    let (port, _) = start(&workstation.machine_ca, FakeMode::Configured);
     let node = format!("cp1=127.0.0.1:{port}");
     let run = |args: &[&str]| {
         let all: Vec<&str> = ["etcd"].iter().chain(args).copied().collect();
-        desk.run(&[&all[..], &["-n", &node]].concat())
+        workstation.run(&[&all[..], &["-n", &node]].concat())
     };
     let (exit, out, _) = run(&["status"]);
     assert!(
@@ -504,7 +527,10 @@ fn etcd_is_looked_after_and_brought_back() {
 
     let (exit, out, _) = run(&["leave"]);
     assert!(
-        exit == 0 && out.contains("(leave-7); the machine stays out of etcd until you run: machinectl etcd join"),
+        exit == 0
+            && out.contains(
+                "(leave-7); the machine stays out of etcd until you run: machinectl etcd join"
+            ),
         "{out}"
     );
     let (exit, out, _) = run(&["leave", "--discard"]);
@@ -514,7 +540,11 @@ fn etcd_is_looked_after_and_brought_back() {
     );
     assert_eq!(run(&["join"]).0, 0);
 
-    assert_eq!(run(&["recover"]).0, 2, "the source of the data must be specified");
+    assert_eq!(
+        run(&["recover"]).0,
+        2,
+        "the source of the data must be specified"
+    );
     let (exit, out, err) = run(&["recover", "--from-data"]);
     assert!(exit == 1 && out.contains("its only member"), "{out}");
     assert!(err.contains("refused: cp2 still answers"), "{err}");
@@ -525,7 +555,10 @@ fn etcd_is_looked_after_and_brought_back() {
     );
     assert_eq!(run(&["snapshot", "etcd.db"]).0, 0);
     let (exit, out, _) = run(&["recover", "--from", "etcd.db", "--dry-run"]);
-    assert!(exit == 0 && out.contains("dry run: nothing was changed"), "{out}");
+    assert!(
+        exit == 0 && out.contains("dry run: nothing was changed"),
+        "{out}"
+    );
     let (exit, out, _) = run(&["recover", "--from", "etcd.db"]);
     assert!(
         exit == 0 && out.contains("recovery requested (recover-true)"),
@@ -552,8 +585,11 @@ fn etcd_is_looked_after_and_brought_back() {
     let (exit, out, _) = run(&["backups", "get", good, "backup.db"]);
     assert!(exit == 0 && out.contains("4128 bytes"), "{out}");
     let (exit, _, err) = run(&["backups", "get", bad, "bad.db"]);
-    assert!(exit == 1 && err.contains("no longer matches its verified checksum"), "{err}");
-    assert!(!desk.home.path().join("bad.db").exists());
+    assert!(
+        exit == 1 && err.contains("no longer matches its verified checksum"),
+        "{err}"
+    );
+    assert!(!workstation.home.path().join("bad.db").exists());
     let (exit, out, err) = run(&["recover", "--from", good]);
     assert!(
         exit == 0 && out.contains("recovery requested (recover-true)"),
@@ -564,46 +600,46 @@ fn etcd_is_looked_after_and_brought_back() {
         exit == 2 && err.contains("machinectl etcd backups"),
         "{err}"
     );
-    let damaged = desk.home.path().join("damaged.db");
+    let damaged = workstation.home.path().join("damaged.db");
     std::fs::write(&damaged, [7; 1000]).unwrap();
     let (exit, _, err) = run(&["recover", "--from", "damaged.db"]);
-    assert!(exit == 2 && err.contains("not a complete etcd snapshot"), "{err}");
+    assert!(
+        exit == 2 && err.contains("not a complete etcd snapshot"),
+        "{err}"
+    );
 }
 
 #[test]
-fn a_cluster_begins_once_and_a_first_config_is_for_good() {
-    let desk = Desk::new();
-    let (own, _) = start(&desk.authority, Manner::Configured);
+fn second_bootstrap_wrong_address_and_try_mode_enrolment_are_refused() {
+    let workstation = Workstation::new();
+    let (own, _) = start(&workstation.machine_ca, FakeMode::Configured);
     let (other, _) = start_as(
-        &desk.authority,
+        &workstation.machine_ca,
         "begun",
-        Manner::Configured,
-        Seen::default(),
+        FakeMode::Configured,
+        FakeState::default(),
     );
     let nodes = format!("cp1=127.0.0.1:{own},begun=127.0.0.1:{other}");
     let secrets = "demo/secrets.yaml";
-    desk.good(&["context", "add", "demo", "--secrets", secrets, "-n", &nodes]);
-    let (exit, _, err) = desk.run(&["bootstrap", "-n", "cp1"]);
+    workstation.run_ok(&["context", "add", "demo", "--secrets", secrets, "-n", &nodes]);
+    let (exit, _, err) = workstation.run(&["bootstrap", "-n", "cp1"]);
     assert!(
         exit == 3 && err.contains("begun has already bootstrapped this cluster"),
         "{exit} {err}"
     );
     // Repeating the bootstrap on the same machine succeeds.
-    desk.good(&["bootstrap", "-n", "begun"]);
+    workstation.run_ok(&["bootstrap", "-n", "begun"]);
 
     let apply = ["apply-config", "-f", "demo/cp1.yaml", "-n"];
     let elsewhere = format!("127.0.0.1:{other}");
-    let (exit, _, err) = desk.run(&[&apply[..], &[&elsewhere]].concat());
+    let (exit, _, err) = workstation.run(&[&apply[..], &[&elsewhere]].concat());
     assert!(
         exit == 3 && err.contains("is for cp1, whose address in the context is"),
         "{exit} {err}"
     );
-    let (port, seen) = start(&desk.authority, Manner::Credential);
+    let (port, state) = start(&workstation.machine_ca, FakeMode::Credential);
     let new = format!("cp1=127.0.0.1:{port}");
-    let (exit, _, err) = desk.run(&[&apply[..], &[&new, "--mode", "try"]].concat());
-    assert!(
-        exit == 2 && err.contains("omit --mode"),
-        "{exit} {err}"
-    );
-    assert_eq!(documents(&seen), 0);
+    let (exit, _, err) = workstation.run(&[&apply[..], &[&new, "--mode", "try"]].concat());
+    assert!(exit == 2 && err.contains("omit --mode"), "{exit} {err}");
+    assert_eq!(received_config_count(&state), 0);
 }

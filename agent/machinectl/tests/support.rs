@@ -14,19 +14,19 @@ use std::io::Read;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
-use fake::{Manner, Seen, start_as};
-use machine_config::{ClusterSecrets, Scrubber};
-use machine_pki::AuthorityKind;
+use fake::{FakeMode, FakeState, start_as};
+use machine_config::{ClusterSecrets, SecretScrubber};
+use machine_pki::CaKind;
 use tempfile::TempDir;
 
 /// A temporary home directory with cluster secrets and a mock kubectl that prints its arguments.
-struct Desk {
+struct Workstation {
     home: TempDir,
     secrets: ClusterSecrets,
 }
 
 /// Registry and proxy credentials, added to the secrets that `gen secrets` generates.
-const USERS: &str = "registries:\n  registry.example:\n    username: ann\n    password: correct-horse\n\
+const CREDENTIALS: &str = "registries:\n  registry.example:\n    username: ann\n    password: correct-horse\n\
                      proxy:\n  username: mill\n  password: battery-staple\n";
 
 /// A mock kubectl that prints its arguments, a token that must be redacted, and the server in its
@@ -36,7 +36,7 @@ const KUBECTL: &str = "#!/bin/sh\necho \"asked $*\"\necho 'token: kubectl-saw-th
 
 /// Writes a local cluster's state file in the format that `cluster create` has used in every
 /// release.
-fn local_cluster(home: &Path, api: u16, kubernetes: u16) {
+fn write_local_cluster_state(home: &Path, api: u16, kubernetes: u16) {
     let folder = home.join(".local/state/machinectl/clusters/local");
     std::fs::create_dir_all(&folder).unwrap();
     let machine = serde_json::json!({
@@ -47,36 +47,39 @@ fn local_cluster(home: &Path, api: u16, kubernetes: u16) {
 }
 
 #[test]
-fn a_local_clusters_api_is_asked_where_this_computer_reaches_it() {
-    let desk = Desk::new();
-    let (port, _) = desk.machine();
-    let home = desk.home.path();
+fn support_and_kubeconfig_use_forwarded_api_port_of_local_cluster() {
+    let workstation = Workstation::new();
+    let (port, _) = workstation.start_machine();
+    let home = workstation.home.path();
     run(
         home,
         &format!("context add local --secrets secrets.yaml -n cp1=127.0.0.1:{port}"),
     );
-    let asked = || {
+    let collect_outputs = || {
         let (code, out, err) = run(home, "support");
         assert_eq!(code, 0, "{err}");
-        let texts = desk.unpacked(Path::new(out.trim()));
+        let texts = workstation.unpack(Path::new(out.trim()));
         std::fs::remove_file(home.join(out.trim())).unwrap();
         let (_, printed, _) = run(home, "kubeconfig -o -");
-        (text(&texts, "cluster/nodes.txt").to_owned(), printed)
+        (
+            file_content(&texts, "cluster/nodes.txt").to_owned(),
+            printed,
+        )
     };
-    for text in <[String; 2]>::from(asked()) {
+    for text in <[String; 2]>::from(collect_outputs()) {
         assert!(
             text.contains("https://10.0.2.15:6443"),
             "a cluster that is not local must use its configured endpoint: {text}"
         );
     }
-    local_cluster(home, port, 16443);
-    for text in <[String; 2]>::from(asked()) {
+    write_local_cluster_state(home, port, 16443);
+    for text in <[String; 2]>::from(collect_outputs()) {
         assert!(text.contains("https://127.0.0.1:16443"), "{text}");
         assert!(!text.contains("server: https://10.0.2.15"), "{text}");
     }
 }
 
-impl Desk {
+impl Workstation {
     fn new() -> Self {
         let home = tempfile::tempdir().unwrap();
         let kubectl = home.path().join("kubectl");
@@ -84,30 +87,31 @@ impl Desk {
         std::fs::set_permissions(&kubectl, std::fs::Permissions::from_mode(0o755)).unwrap();
         run(home.path(), "gen secrets");
         let text = std::fs::read_to_string(home.path().join("secrets.yaml")).unwrap();
-        let secrets = machine_config::read_secrets(format!("{text}\n{USERS}").as_bytes()).unwrap();
+        let secrets =
+            machine_config::read_secrets(format!("{text}\n{CREDENTIALS}").as_bytes()).unwrap();
         Self { home, secrets }
     }
 
     /// Starts a fake machine that logs every cluster secret, both as plain text and in the formats
     /// that programs print.
-    fn machine(&self) -> (u16, Seen) {
-        let seen = Seen::default();
-        let secrets = self.secrets.values().flat_map(|secret| {
+    fn start_machine(&self) -> (u16, FakeState) {
+        let seen = FakeState::default();
+        let secrets = self.secrets.secret_values().flat_map(|secret| {
             let whole = secret.expose();
             let lines = whole.lines().map(|line| format!("read {line}"));
             let named = format!("{{\"password\":\"{}\"}}", whole.replace('\n', "\\n"));
             lines.chain([named]).collect::<Vec<_>>()
         });
-        let mut says: Vec<_> = secrets.collect();
-        says.push("proxy http://mill:battery-staple@proxy.example:3128".to_owned());
-        *seen.says.lock().unwrap() = says;
-        *seen.knows.lock().unwrap() = Scrubber::new([&self.secrets]);
-        let authority = self.secrets.authority(AuthorityKind::Machine).unwrap();
-        start_as(&authority, "cp1", Manner::Configured, seen)
+        let mut log_lines: Vec<_> = secrets.collect();
+        log_lines.push("proxy http://mill:battery-staple@proxy.example:3128".to_owned());
+        *seen.log_lines.lock().unwrap() = log_lines;
+        *seen.scrubber.lock().unwrap() = SecretScrubber::new([&self.secrets]);
+        let ca = self.secrets.signing_ca(CaKind::Machine).unwrap();
+        start_as(&ca, "cp1", FakeMode::Configured, seen)
     }
 
     /// Returns the name and content of each file, in archive order.
-    fn unpacked(&self, path: &Path) -> Vec<(String, String)> {
+    fn unpack(&self, path: &Path) -> Vec<(String, String)> {
         let file = std::fs::File::open(self.home.path().join(path)).unwrap();
         let mut tar = tar::Archive::new(flate2::read::GzDecoder::new(file));
         let texts = tar.entries().unwrap().map(|entry| {
@@ -122,24 +126,26 @@ impl Desk {
 }
 
 fn run(home: &Path, line: &str) -> (i32, String, String) {
-    common::ran(common::at_home(home).args(line.split(' ')))
+    common::run_and_capture(common::at_home(home).args(line.split(' ')))
 }
 
-fn text<'a>(texts: &'a [(String, String)], end: &str) -> &'a str {
-    let found = texts.iter().find(|(name, _)| name.ends_with(end));
+fn file_content<'a>(texts: &'a [(String, String)], suffix: &str) -> &'a str {
+    let found = texts.iter().find(|(name, _)| name.ends_with(suffix));
     let names: Vec<_> = texts.iter().map(|(name, _)| name).collect();
-    &found.unwrap_or_else(|| panic!("no {end} in {names:?}")).1
+    &found
+        .unwrap_or_else(|| panic!("no {suffix} in {names:?}"))
+        .1
 }
 
 /// The fake machine removes secrets only if the request asks for that, as older agents do.
 #[test]
-fn logs_of_an_older_agent_have_no_secrets() {
-    let desk = Desk::new();
-    let (port, _) = desk.machine();
-    let home = desk.home.path();
+fn logs_from_older_agent_are_redacted_unless_raw_is_passed() {
+    let workstation = Workstation::new();
+    let (port, _) = workstation.start_machine();
+    let home = workstation.home.path();
     let add = format!("context add demo --secrets secrets.yaml -n cp1=127.0.0.1:{port}");
     run(home, &add);
-    let secret = desk.secrets.values().next().unwrap().expose();
+    let secret = workstation.secrets.secret_values().next().unwrap().expose();
     let secret = secret.lines().max_by_key(|line| line.len()).unwrap();
     for (command, shown) in [
         ("logs kubelet", false),
@@ -152,17 +158,20 @@ fn logs_of_an_older_agent_have_no_secrets() {
 }
 
 #[test]
-fn an_archive_has_all_that_helps_and_no_secret() {
-    let desk = Desk::new();
-    let (port, _) = desk.machine();
-    let home = desk.home.path();
+fn support_archive_contains_diagnostics_and_no_secrets() {
+    let workstation = Workstation::new();
+    let (port, _) = workstation.start_machine();
+    let home = workstation.home.path();
     let nodes = format!("cp1=127.0.0.1:{port},cp2=127.0.0.1:1");
     run(
         home,
         &format!("context add demo --secrets secrets.yaml -n {nodes}"),
     );
     let (code, out, err) = run(home, "support");
-    assert_eq!(code, 0, "an unreachable machine must not fail the command: {err}");
+    assert_eq!(
+        code, 0,
+        "an unreachable machine must not fail the command: {err}"
+    );
     assert!(
         err.contains("cp2: nothing collected: ") && err.contains("] cp1: "),
         "{err}"
@@ -171,24 +180,24 @@ fn an_archive_has_all_that_helps_and_no_secret() {
     let path = PathBuf::from(out.trim());
     let mode = home.join(&path).metadata().unwrap().permissions().mode();
     assert_eq!(mode & 0o777, 0o600);
-    let texts = desk.unpacked(&path);
+    let texts = workstation.unpack(&path);
     assert!(
         texts[0].0.ends_with("/summary.txt"),
         "the summary must be the first file: {}",
         texts[0].0
     );
     let summary = &texts[0].1;
-    for told in [
+    for expected in [
         "by ann (admin)",
         "cp2: all data: ",
         "connection refused: nothing is listening",
     ] {
-        assert!(summary.contains(told), "no {told:?} in {summary}");
+        assert!(summary.contains(expected), "no {expected:?} in {summary}");
     }
-    assert!(text(&texts, "cp1/logs/kubelet.txt").contains("hello from kubelet"));
-    assert!(text(&texts, "cp1/dmesg.txt").contains("the kernel begins"));
-    assert!(text(&texts, "cp1/configs/generation-2.yaml").contains("generation: 2"));
-    assert!(text(&texts, "cluster/nodes.txt").contains("get nodes"));
+    assert!(file_content(&texts, "cp1/logs/kubelet.txt").contains("hello from kubelet"));
+    assert!(file_content(&texts, "cp1/dmesg.txt").contains("the kernel begins"));
+    assert!(file_content(&texts, "cp1/configs/generation-2.yaml").contains("generation: 2"));
+    assert!(file_content(&texts, "cluster/nodes.txt").contains("get nodes"));
     for name in [
         "status.yaml",
         "version.yaml",
@@ -196,7 +205,10 @@ fn an_archive_has_all_that_helps_and_no_secret() {
         "plan-observed.yaml",
         "etcd.yaml",
     ] {
-        assert!(!text(&texts, &format!("cp1/{name}")).is_empty(), "{name}");
+        assert!(
+            !file_content(&texts, &format!("cp1/{name}")).is_empty(),
+            "{name}"
+        );
     }
 
     let contexts = std::fs::read_to_string(home.join(".config/machinectl/config.yaml")).unwrap();
@@ -204,48 +216,48 @@ fn an_archive_has_all_that_helps_and_no_secret() {
         .lines()
         .map(str::trim)
         .filter(|line| line.len() == 64);
-    let secrets = desk
+    let secrets = workstation
         .secrets
-        .values()
+        .secret_values()
         .flat_map(|secret| secret.expose().lines());
     let secrets = secrets.filter(|line| !line.starts_with("-----"));
-    let mut looked_for = 0;
+    let mut checked = 0;
     for secret in secrets
         .chain(own)
         .chain(["kubectl-saw-this", "client-key-data: aw=="])
     {
-        looked_for += 1;
+        checked += 1;
         // Ten consecutive characters of a secret count as a leak. Check the last ten, because all
         // keys start with the same characters.
         let part = secret.get(secret.len().saturating_sub(10)..).unwrap();
-        let certificates = text(&texts, "summary.txt");
+        let certificates = file_content(&texts, "summary.txt");
         assert!(!certificates.contains(part));
         for (name, text) in &texts {
             assert!(!text.contains(part), "{name} contains {part}");
         }
     }
-    assert!(looked_for > 20, "only {looked_for} secrets were checked");
+    assert!(checked > 20, "only {checked} secrets were checked");
 }
 
 #[test]
-fn who_may_only_look_gets_no_logs_and_no_file_is_replaced() {
-    let desk = Desk::new();
-    let (port, _) = desk.machine();
-    let home = desk.home.path();
+fn support_omits_logs_for_reader_role_and_never_overwrites_a_file() {
+    let workstation = Workstation::new();
+    let (port, _) = workstation.start_machine();
+    let home = workstation.home.path();
     let add =
         format!("context add demo --secrets secrets.yaml --role reader -n cp1=127.0.0.1:{port}");
     run(home, &add);
     let (code, _, err) = run(home, "support -f mine.tar.gz");
     assert_eq!(code, 0, "{err}");
-    let texts = desk.unpacked(Path::new("mine.tar.gz"));
-    assert!(text(&texts, "summary.txt").contains("logs, which require the operator role"));
-    let beyond = |name: &str| {
+    let texts = workstation.unpack(Path::new("mine.tar.gz"));
+    assert!(file_content(&texts, "summary.txt").contains("logs, which require the operator role"));
+    let is_privileged = |name: &str| {
         ["/logs/", "/configs/", "/cluster/", "dmesg"]
             .iter()
             .any(|part| name.contains(part))
     };
-    assert!(!texts.iter().any(|(name, _)| beyond(name)));
-    assert!(text(&texts, "cp1/status.yaml").contains("controlplane"));
+    assert!(!texts.iter().any(|(name, _)| is_privileged(name)));
+    assert!(file_content(&texts, "cp1/status.yaml").contains("controlplane"));
 
     let before = std::fs::read(home.join("mine.tar.gz")).unwrap();
     let (code, _, err) = run(home, "support -f mine.tar.gz");
@@ -257,6 +269,6 @@ fn who_may_only_look_gets_no_logs_and_no_file_is_replaced() {
         code == 4 && err.contains("no machine responded"),
         "{code} {err}"
     );
-    let texts = desk.unpacked(Path::new(out.trim()));
+    let texts = workstation.unpack(Path::new(out.trim()));
     assert_eq!(texts.len(), 1, "the archive must contain only the summary");
 }

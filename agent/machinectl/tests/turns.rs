@@ -14,22 +14,22 @@ mod fake;
 use std::path::Path;
 use std::sync::{Arc, Mutex};
 
-use fake::{Manner, Mood, Seen, start_as};
-use machine_pki::AuthorityKind;
+use fake::{FakeBehavior, FakeMode, FakeState, start_as};
+use machine_pki::CaKind;
 use machined_proto::v1::SystemVersions;
 use serde_json::json;
 use tempfile::TempDir;
 
 /// A workstation with a context for a cluster of fake machines named `w1`, `w2`, and so on.
-struct Desk {
+struct Workstation {
     home: TempDir,
     nodes: Vec<String>,
     /// The actions that the fake machines performed, in order.
-    done: Arc<Mutex<Vec<String>>>,
+    actions: Arc<Mutex<Vec<String>>>,
 }
 
-impl Desk {
-    fn new(moods: &[Mood]) -> Self {
+impl Workstation {
+    fn new(moods: &[FakeBehavior]) -> Self {
         let home = tempfile::tempdir().unwrap();
         let names: Vec<_> = (1..=moods.len()).map(|n| format!("w{n}")).collect();
         let workers = names.join(",");
@@ -39,23 +39,27 @@ impl Desk {
         assert_eq!(exit, 0, "{err}");
         let text = std::fs::read(home.path().join("demo/secrets.yaml")).unwrap();
         let secrets = machine_config::read_secrets(&text).unwrap();
-        let authority = secrets.authority(AuthorityKind::Machine).unwrap();
+        let ca = secrets.signing_ca(CaKind::Machine).unwrap();
         let done = Arc::<Mutex<Vec<String>>>::default();
-        let machine = |(name, mood): (&String, &Mood)| {
-            let seen = Seen {
+        let machine = |(name, mood): (&String, &FakeBehavior)| {
+            let seen = FakeState {
                 done: Arc::clone(&done),
-                mood: *mood,
+                behavior: *mood,
                 system: Arc::new(Mutex::new(SystemVersions {
                     running: "1.1.0".into(),
                     ..Default::default()
                 })),
-                ..Seen::default()
+                ..FakeState::default()
             };
-            let (port, _) = start_as(&authority, name, Manner::Configured, seen);
+            let (port, _) = start_as(&ca, name, FakeMode::Configured, seen);
             format!("{name}=127.0.0.1:{port}")
         };
         let nodes = names.iter().zip(moods).map(machine).collect();
-        Self { home, nodes, done }
+        Self {
+            home,
+            nodes,
+            actions: done,
+        }
     }
 
     /// Runs machinectl with all machines listed in `-n`, in order.
@@ -64,13 +68,13 @@ impl Desk {
         run(self.home.path(), &[args, &["-n", &nodes]].concat())
     }
 
-    fn done(&self) -> Vec<String> {
-        self.done.lock().unwrap().clone()
+    fn actions(&self) -> Vec<String> {
+        self.actions.lock().unwrap().clone()
     }
 }
 
 fn run(home: &Path, args: &[&str]) -> (i32, String, String) {
-    common::ran(common::at_home(home).args(args))
+    common::run_and_capture(common::at_home(home).args(args))
 }
 
 /// Splits a table into rows of cells, without the header.
@@ -86,12 +90,12 @@ fn rows(table: &str) -> Vec<Vec<&str>> {
 }
 
 #[test]
-fn each_is_well_again_before_the_next_reboots() {
-    let desk = Desk::new(&[Mood::Well; 3]);
-    let (exit, out, err) = desk.run(&["reboot"]);
+fn reboot_waits_for_each_machine_to_be_healthy_before_the_next() {
+    let workstation = Workstation::new(&[FakeBehavior::Healthy; 3]);
+    let (exit, out, err) = workstation.run(&["reboot"]);
     assert_eq!(exit, 0, "{out}{err}");
     assert_eq!(
-        desk.done(),
+        workstation.actions(),
         [
             "w1 reboot",
             "w1 well",
@@ -111,58 +115,69 @@ fn each_is_well_again_before_the_next_reboots() {
 }
 
 #[test]
-fn the_first_that_refuses_ends_it_and_is_told_with_how_to_go_on() {
-    let desk = Desk::new(&[Mood::Well, Mood::Refuses, Mood::Well]);
-    let (exit, out, err) = desk.run(&["reboot", "--drain-timeout", "5s"]);
+fn reboot_stops_at_first_refusal_and_prints_command_to_continue() {
+    let workstation = Workstation::new(&[
+        FakeBehavior::Healthy,
+        FakeBehavior::Refuses,
+        FakeBehavior::Healthy,
+    ]);
+    let (exit, out, err) = workstation.run(&["reboot", "--drain-timeout", "5s"]);
     assert_eq!(exit, 1, "{out}{err}");
-    assert_eq!(desk.done(), ["w1 reboot", "w1 well"]);
+    assert_eq!(workstation.actions(), ["w1 reboot", "w1 well"]);
     let rows = rows(&out);
     assert_eq!(rows[1][..2], ["w2", "not rebooted"], "{out}");
     assert!(rows[1][2].contains("etcd would lose its quorum"), "{out}");
     assert_eq!(rows[2], ["w3", "not started"], "{out}");
     let next = format!(
         "machines not started: w3\n  next: when the machine is healthy, continue with: machinectl reboot -n {},{} --drain-timeout 5s",
-        desk.nodes[1], desk.nodes[2]
+        workstation.nodes[1], workstation.nodes[2]
     );
     assert!(err.contains(&next), "{err}");
     // With --force, all machines reboot at once and machinectl does not wait for them.
-    desk.done.lock().unwrap().clear();
-    let (exit, out, err) = desk.run(&["reboot", "--force"]);
+    workstation.actions.lock().unwrap().clear();
+    let (exit, out, err) = workstation.run(&["reboot", "--force"]);
     assert_eq!(exit, 0, "{out}{err}");
-    let mut done = desk.done();
+    let mut done = workstation.actions();
     done.sort();
     assert_eq!(done, ["w1 reboot", "w2 reboot", "w3 reboot"]);
     assert!(out.contains("reboots"), "{out}");
 }
 
 #[test]
-fn one_that_does_not_come_back_is_not_rebooted_again() {
-    let desk = Desk::new(&[Mood::Sick, Mood::Well]);
-    let (exit, out, err) = desk.run(&["reboot", "--timeout", "3s"]);
+fn suggested_reboot_command_omits_machine_that_rebooted_but_is_unhealthy() {
+    let workstation = Workstation::new(&[FakeBehavior::Unhealthy, FakeBehavior::Healthy]);
+    let (exit, out, err) = workstation.run(&["reboot", "--timeout", "3s"]);
     assert_eq!(exit, 4, "{out}{err}");
-    assert_eq!(desk.done(), ["w1 reboot"]);
+    assert_eq!(workstation.actions(), ["w1 reboot"]);
     assert_eq!(rows(&out)[0][..2], ["w1", "not healthy"], "{out}");
-    let next = format!("continue with: machinectl reboot -n {}\n", desk.nodes[1]);
+    let next = format!(
+        "continue with: machinectl reboot -n {}\n",
+        workstation.nodes[1]
+    );
     assert!(err.contains(&next), "{err}");
 }
 
 #[test]
-fn one_machine_is_waited_for_where_it_is_said() {
-    let desk = Desk::new(&[Mood::Well]);
-    let (exit, out, _) = desk.run(&["reboot"]);
+fn reboot_of_single_machine_waits_only_with_wait_flag() {
+    let workstation = Workstation::new(&[FakeBehavior::Healthy]);
+    let (exit, out, _) = workstation.run(&["reboot"]);
     assert_eq!((exit, out.as_str()), (0, "w1: reboots\n"));
-    assert_eq!(desk.done(), ["w1 reboot"]);
-    let (exit, out, err) = desk.run(&["reboot", "--wait"]);
+    assert_eq!(workstation.actions(), ["w1 reboot"]);
+    let (exit, out, err) = workstation.run(&["reboot", "--wait"]);
     assert_eq!(exit, 0, "{out}{err}");
-    assert_eq!(desk.done(), ["w1 reboot", "w1 well"]);
+    assert_eq!(workstation.actions(), ["w1 reboot", "w1 well"]);
 }
 
 #[test]
-fn all_are_asked_to_shut_down_and_who_refuses_is_told() {
-    let desk = Desk::new(&[Mood::Well, Mood::Refuses, Mood::Well]);
-    let (exit, out, err) = desk.run(&["shutdown"]);
+fn shutdown_is_sent_to_all_machines_and_reports_refusals() {
+    let workstation = Workstation::new(&[
+        FakeBehavior::Healthy,
+        FakeBehavior::Refuses,
+        FakeBehavior::Healthy,
+    ]);
+    let (exit, out, err) = workstation.run(&["shutdown"]);
     assert_eq!(exit, 1, "{out}{err}");
-    let mut done = desk.done();
+    let mut done = workstation.actions();
     done.sort();
     assert_eq!(done, ["w1 shutdown", "w3 shutdown"]);
     let rows = rows(&out);
@@ -173,13 +188,17 @@ fn all_are_asked_to_shut_down_and_who_refuses_is_told() {
 }
 
 #[test]
-fn a_config_is_in_effect_on_one_before_the_next_has_it() {
+fn apply_config_with_wait_updates_machines_one_at_a_time() {
     let files = ["-f", "demo/w1.yaml", "demo/w2.yaml", "demo/w3.yaml"];
-    let desk = Desk::new(&[Mood::Well, Mood::Sick, Mood::Well]);
+    let workstation = Workstation::new(&[
+        FakeBehavior::Healthy,
+        FakeBehavior::Unhealthy,
+        FakeBehavior::Healthy,
+    ]);
     let args = [&["apply-config", "--wait", "--timeout", "3s"][..], &files].concat();
-    let (exit, out, err) = desk.run(&args);
+    let (exit, out, err) = workstation.run(&args);
     assert_eq!(exit, 4, "{out}{err}");
-    assert_eq!(desk.done(), ["w1 apply", "w1 well", "w2 apply"]);
+    assert_eq!(workstation.actions(), ["w1 apply", "w1 well", "w2 apply"]);
     let rows = rows(&out);
     assert_eq!(rows[0], ["w1", "2", "yes", "config applied"]);
     assert_eq!(rows[1], ["w2", "-", "-", "failed"]);
@@ -187,11 +206,11 @@ fn a_config_is_in_effect_on_one_before_the_next_has_it() {
     assert!(err.contains("machines not started: w3"), "{err}");
     assert!(err.contains("the same command again"), "{err}");
     // With --at-once, or without --wait, all machines get their config at the same time.
-    for more in [&["--wait", "--timeout", "3s", "--at-once"][..], &[]] {
-        desk.done.lock().unwrap().clear();
-        let args = [&["apply-config"][..], &files, more].concat();
-        desk.run(&args);
-        let done = desk.done();
+    for extra_flags in [&["--wait", "--timeout", "3s", "--at-once"][..], &[]] {
+        workstation.actions.lock().unwrap().clear();
+        let args = [&["apply-config"][..], &files, extra_flags].concat();
+        workstation.run(&args);
+        let done = workstation.actions();
         for name in ["w1", "w2", "w3"] {
             assert!(done.contains(&format!("{name} apply")), "{done:?}");
         }
@@ -199,24 +218,27 @@ fn a_config_is_in_effect_on_one_before_the_next_has_it() {
 }
 
 #[test]
-fn a_key_that_one_cannot_read_with_is_used_by_none() {
-    for (second, expected) in [(Mood::Refuses, 1), (Mood::Well, 0)] {
-        let desk = Desk::new(&[Mood::Well, second]);
-        let made = "gen config --name keys --endpoint 10.0.0.9 --control-planes w1=10.0.0.1,w2=10.0.0.2 --no-context";
+fn new_encryption_key_is_applied_nowhere_if_one_control_plane_refuses() {
+    for (second, expected) in [(FakeBehavior::Refuses, 1), (FakeBehavior::Healthy, 0)] {
+        let workstation = Workstation::new(&[FakeBehavior::Healthy, second]);
+        let gen_config = "gen config --name keys --endpoint 10.0.0.9 --control-planes w1=10.0.0.1,w2=10.0.0.2 --no-context";
         for line in [
-            made,
+            gen_config,
             "rotate encryption-key keys",
             "rotate encryption-key keys",
         ] {
-            let (exit, _, err) = run(desk.home.path(), &line.split(' ').collect::<Vec<_>>());
+            let (exit, _, err) = run(
+                workstation.home.path(),
+                &line.split(' ').collect::<Vec<_>>(),
+            );
             assert_eq!(exit, 0, "{err}");
         }
         let files = ["-f", "keys/w1.yaml", "keys/w2.yaml"];
         let args = [&["apply-config", "--wait", "--timeout", "3s"][..], &files].concat();
-        let (exit, out, err) = desk.run(&args);
+        let (exit, out, err) = workstation.run(&args);
         assert_eq!(exit, expected, "{out}{err}");
-        let applied = desk
-            .done()
+        let applied = workstation
+            .actions()
             .iter()
             .filter(|done| done.ends_with("apply"))
             .count();
@@ -230,9 +252,9 @@ fn a_key_that_one_cannot_read_with_is_used_by_none() {
 }
 
 #[test]
-fn a_machine_that_a_disruption_budget_holds_is_not_waited_for() {
-    let desk = Desk::new(&[Mood::Held, Mood::Well]);
-    let (exit, out, err) = desk.run(&["reboot"]);
+fn reboot_fails_without_waiting_when_disruption_budget_blocks_drain() {
+    let workstation = Workstation::new(&[FakeBehavior::DrainBlocked, FakeBehavior::Healthy]);
+    let (exit, out, err) = workstation.run(&["reboot"]);
     assert_eq!(exit, 1, "{out}{err}");
     assert!(
         out.contains("default/web") && !out.contains("another day"),
@@ -244,23 +266,23 @@ fn a_machine_that_a_disruption_budget_holds_is_not_waited_for() {
 
 #[test]
 fn dry_runs_name_the_pods_that_lose_data_and_change_nothing() {
-    let desk = Desk::new(&[Mood::Well]);
-    release(desk.home.path());
+    let workstation = Workstation::new(&[FakeBehavior::Healthy]);
+    write_release_file(workstation.home.path());
     for command in [&["reboot"][..], &["shutdown"], &["upgrade", "new release"]] {
-        let (exit, out, err) = desk.run(&[command, &["--dry-run"]].concat());
+        let (exit, out, err) = workstation.run(&[command, &["--dry-run"]].concat());
         assert_eq!(exit, 0, "{out}{err}");
         let warning = "w1: warning: pods that lose their emptyDir data: default/cache";
         assert!((out + &err).contains(warning), "{command:?}: {err}");
     }
-    assert_eq!(desk.done(), [""; 0]);
+    assert_eq!(workstation.actions(), [""; 0]);
 }
 
 #[test]
 fn control_characters_from_machines_and_files_do_not_reach_the_terminal() {
-    let desk = Desk::new(&[Mood::Well]);
-    let (_, out, _) = desk.run(&["reboot", "--dry-run"]);
+    let workstation = Workstation::new(&[FakeBehavior::Healthy]);
+    let (_, out, _) = workstation.run(&["reboot", "--dry-run"]);
     assert!(out.contains("default/web\u{fffd}[2J\u{fffd}x\n"), "{out:?}");
-    let (_, _, err) = desk.run(&["upgrade", "missing\u{1b}[2J"]);
+    let (_, _, err) = workstation.run(&["upgrade", "missing\u{1b}[2J"]);
     assert!(
         err.contains("missing") && !err.contains('\u{1b}'),
         "{err:?}"
@@ -269,9 +291,9 @@ fn control_characters_from_machines_and_files_do_not_reach_the_terminal() {
 
 #[test]
 fn a_drain_timeout_that_overrides_budgets_prints_a_warning() {
-    let desk = Desk::new(&[Mood::Well]);
+    let workstation = Workstation::new(&[FakeBehavior::Healthy]);
     let warns = |flags: &[&str]| {
-        let (_, _, err) = desk.run(&[&["reboot", "--dry-run"], flags].concat());
+        let (_, _, err) = workstation.run(&[&["reboot", "--dry-run"], flags].concat());
         err.contains("is a hard limit")
     };
     assert!(warns(&["--drain-timeout=90s"]));
@@ -279,7 +301,7 @@ fn a_drain_timeout_that_overrides_budgets_prints_a_warning() {
 }
 
 /// Writes a release file for version 1.2.0 whose parts total seven bytes.
-fn release(home: &Path) {
+fn write_release_file(home: &Path) {
     let (zeros, id) = ("00".repeat(32), "8484680c-9521-48c6-9c11-b0720656f69e");
     let manifest = json!({
         "format": 1, "product": "machined", "architecture": "x86-64", "version": "1.2.0", "kubernetes": "v1.37.3", "etcd": "v3.7.4",
@@ -305,17 +327,20 @@ fn release(home: &Path) {
 }
 
 #[test]
-fn a_release_is_everywhere_before_the_first_machine_restarts_with_it() {
-    let desk = Desk::new(&[Mood::Well; 2]);
-    release(desk.home.path());
-    let (exit, out, err) = desk.run(&["upgrade", "new release", "--dry-run"]);
+fn upgrade_stages_release_on_all_machines_before_the_first_reboot() {
+    let workstation = Workstation::new(&[FakeBehavior::Healthy; 2]);
+    write_release_file(workstation.home.path());
+    let (exit, out, err) = workstation.run(&["upgrade", "new release", "--dry-run"]);
     assert_eq!(exit, 0, "{out}{err}");
-    assert_eq!(rows(&out), [["w1", "would be upgraded"], ["w2", "would be upgraded"]]);
-    assert_eq!(desk.done(), Vec::<String>::new());
+    assert_eq!(
+        rows(&out),
+        [["w1", "would be upgraded"], ["w2", "would be upgraded"]]
+    );
+    assert_eq!(workstation.actions(), Vec::<String>::new());
 
-    let (exit, out, err) = desk.run(&["upgrade", "new release"]);
+    let (exit, out, err) = workstation.run(&["upgrade", "new release"]);
     assert_eq!(exit, 0, "{out}{err}");
-    let mut done = desk.done();
+    let mut done = workstation.actions();
     done.retain(|what| !what.ends_with("well"));
     done[..2].sort();
     assert_eq!(
@@ -330,15 +355,16 @@ fn a_release_is_everywhere_before_the_first_machine_restarts_with_it() {
     for (row, name) in rows(&out).iter().zip(["w1", "w2"]) {
         assert_eq!(row[..2], [name, "upgraded"], "{out}");
     }
-    let (exit, out, _) = desk.run(&["upgrade", "new release"]);
+    let (exit, out, _) = workstation.run(&["upgrade", "new release"]);
     assert_eq!(
         (exit, out.as_str()),
         (0, "all selected machines already run version 1.2.0\n")
     );
-    let (exit, out, err) = desk.run(&["rollback"]);
+    let (exit, out, err) = workstation.run(&["rollback"]);
     assert_eq!(exit, 0, "{out}{err}");
     assert_eq!(
-        desk.done()
+        workstation
+            .actions()
             .iter()
             .filter(|done| done.ends_with("starts 1.1.0"))
             .count(),
@@ -349,25 +375,30 @@ fn a_release_is_everywhere_before_the_first_machine_restarts_with_it() {
 #[test]
 fn rollback_never_boots_a_version_that_is_only_staged_or_was_just_left() {
     // w2 fails the upgrade, so w3 has 1.2.0 only staged.
-    let desk = Desk::new(&[Mood::Well, Mood::GoesBack, Mood::Well]);
-    release(desk.home.path());
-    assert_eq!(desk.run(&["upgrade", "new release"]).0, 1);
+    let workstation = Workstation::new(&[
+        FakeBehavior::Healthy,
+        FakeBehavior::RollsBack,
+        FakeBehavior::Healthy,
+    ]);
+    write_release_file(workstation.home.path());
+    assert_eq!(workstation.run(&["upgrade", "new release"]).0, 1);
     let starts = || {
-        desk.done()
+        workstation
+            .actions()
             .into_iter()
             .filter(|done| done.contains("starts"))
             .collect::<Vec<_>>()
     };
     let before = starts().len();
 
-    let (exit, out, err) = desk.run(&["rollback", "--dry-run"]);
+    let (exit, out, err) = workstation.run(&["rollback", "--dry-run"]);
     assert_eq!(
         (exit, rows(&out)),
         (0, vec![vec!["w1", "1.2.0", "1.1.0"]]),
         "{err}"
     );
     assert_eq!(starts().len(), before);
-    let (exit, out, err) = desk.run(&["rollback"]);
+    let (exit, out, err) = workstation.run(&["rollback"]);
     assert!(
         exit == 0 && out.contains("rolled back  healthy on version 1.1.0"),
         "{out}{err}"
@@ -376,7 +407,7 @@ fn rollback_never_boots_a_version_that_is_only_staged_or_was_just_left() {
         err.contains("skipping w2: version 1.2.0 failed") && err.contains("skipping w3"),
         "{err}"
     );
-    let (exit, _, err) = desk.run(&["rollback"]);
+    let (exit, _, err) = workstation.run(&["rollback"]);
     assert!(
         exit == 3 && err.contains("no version to roll back to"),
         "{err}"
@@ -385,12 +416,16 @@ fn rollback_never_boots_a_version_that_is_only_staged_or_was_just_left() {
 }
 
 #[test]
-fn the_first_machine_that_comes_back_old_ends_an_upgrade() {
-    let desk = Desk::new(&[Mood::GoesBack, Mood::Well]);
-    release(desk.home.path());
-    let (exit, out, err) = desk.run(&["upgrade", "new release", "--drain-timeout", "5s"]);
+fn upgrade_stops_at_first_machine_that_rolls_back() {
+    let workstation = Workstation::new(&[FakeBehavior::RollsBack, FakeBehavior::Healthy]);
+    write_release_file(workstation.home.path());
+    let (exit, out, err) = workstation.run(&["upgrade", "new release", "--drain-timeout", "5s"]);
     assert_eq!(exit, 1, "{out}{err}");
-    assert!(!desk.done().contains(&"w2 starts 1.2.0".to_owned()));
+    assert!(
+        !workstation
+            .actions()
+            .contains(&"w2 starts 1.2.0".to_owned())
+    );
     assert!(
         rows(&out)[0][2].contains("rolled back to version 1.1.0: kubelet.service does not run"),
         "{out}"
@@ -398,30 +433,31 @@ fn the_first_machine_that_comes_back_old_ends_an_upgrade() {
     assert_eq!(rows(&out)[1], ["w2", "not started"], "{out}");
     let next = format!(
         "continue with: machinectl upgrade 'new release' -n {} --drain-timeout 5s",
-        desk.nodes[1]
+        workstation.nodes[1]
     );
     assert!(err.contains(&next), "{err}");
 }
 
 #[test]
-fn all_that_speaks_against_a_release_is_told_before_anything_is_sent() {
-    let desk = Desk::new(&[Mood::Well, Mood::Refuses]);
-    release(desk.home.path());
-    for more in [&[][..], &["--dry-run"]] {
-        let (exit, out, err) = desk.run(&[&["upgrade", "new release"], more].concat());
+fn upgrade_reports_all_preflight_failures_before_sending_the_release() {
+    let workstation = Workstation::new(&[FakeBehavior::Healthy, FakeBehavior::Refuses]);
+    write_release_file(workstation.home.path());
+    for extra_flags in [&[][..], &["--dry-run"]] {
+        let (exit, out, err) =
+            workstation.run(&[&["upgrade", "new release"], extra_flags].concat());
         assert_eq!(exit, 3, "{out}{err}");
         assert!(
             err.contains("w2: its disk is full\n  w2: it is old"),
             "{err}"
         );
     }
-    assert_eq!(desk.done(), Vec::<String>::new());
+    assert_eq!(workstation.actions(), Vec::<String>::new());
 }
 
 #[test]
-fn nothing_is_reset_before_all_were_asked_and_a_person_has_agreed() {
-    let desk = Desk::new(&[Mood::Well, Mood::Refuses]);
-    for (words, code, said) in [
+fn reset_requires_passing_checks_on_all_machines_and_user_confirmation() {
+    let workstation = Workstation::new(&[FakeBehavior::Healthy, FakeBehavior::Refuses]);
+    for (flags, code, expected) in [
         (&["--yes"][..], 1, "the last member\n  no such disk"),
         (&["--force"], 2, "--yes"),
         (
@@ -431,33 +467,33 @@ fn nothing_is_reset_before_all_were_asked_and_a_person_has_agreed() {
         ),
         (&["--force", "--yes", "--wipe", "etcd"], 2, "etcd leave"),
     ] {
-        let (exit, out, err) = desk.run(&[&["reset"], words].concat());
+        let (exit, out, err) = workstation.run(&[&["reset"], flags].concat());
         assert!(
-            exit == code && format!("{out}{err}").contains(said),
-            "{words:?}: {exit} {out}{err}"
+            exit == code && format!("{out}{err}").contains(expected),
+            "{flags:?}: {exit} {out}{err}"
         );
-        assert_eq!(desk.done(), [""; 0]);
+        assert_eq!(workstation.actions(), [""; 0]);
     }
     assert_eq!(
-        run(desk.home.path(), &["reset", "--yes"]).0,
+        run(workstation.home.path(), &["reset", "--yes"]).0,
         2,
         "reset must fail when no machine is named"
     );
-    let (exit, out, err) = desk.run(&["reset", "--force", "--yes", "--disk", "S1"]);
+    let (exit, out, err) = workstation.run(&["reset", "--force", "--yes", "--disk", "S1"]);
     assert_eq!(exit, 0, "{out}{err}");
     assert_eq!(
-        desk.done(),
+        workstation.actions(),
         ["w1 reset Etcd [\"S1\"]", "w2 reset Etcd [\"S1\"]"]
     );
 }
 
 #[test]
-fn a_reset_that_is_called_off_ends_those_behind_it() {
-    let desk = Desk::new(&[Mood::Held, Mood::Well]);
-    let (exit, _, err) = desk.run(&["reset", "--yes", "--wipe", "state"]);
+fn canceled_reset_leaves_remaining_machines_untouched() {
+    let workstation = Workstation::new(&[FakeBehavior::DrainBlocked, FakeBehavior::Healthy]);
+    let (exit, _, err) = workstation.run(&["reset", "--yes", "--wipe", "state"]);
     assert!(
         exit == 1 && err.contains("called off") && err.contains("machines not started: w2"),
         "{err}"
     );
-    assert_eq!(desk.done(), ["w1 reset State []"]);
+    assert_eq!(workstation.actions(), ["w1 reset State []"]);
 }

@@ -6,82 +6,85 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
-use machine_node::conditions::{Condition, Kind, Source};
-use machine_node::host::clock::{last_synchronized_ms, synchronized};
+use machine_node::conditions::{Condition, ConditionKind, ConditionSource};
+use machine_node::host::clock::{is_synchronized, last_synchronized_ms};
 use machine_node::host::journal::Journal;
 use machine_node::host::systemd::Systemd;
 use machine_node::host::{devices, image};
-use machine_node::kube::kubelet::CertificateRequests;
+use machine_node::kube::kubelet::CertificateRequestTracker;
 use machine_node::ledger::Ledger;
-use machine_node::node::orders::Orders;
+use machine_node::node::operations::OperationStore;
 use machine_node::paths;
-use machine_node::paths::{LEAVING, NOTES};
+use machine_node::paths::{LEAVING_MARKER, NOTES_DIR};
 use machine_node::provision::reset::not_wiped;
-use machine_node::upgrade::rollout::Kept;
+use machine_node::upgrade::rollout::ReleaseCache;
 use machine_node::upgrade::trial;
-use machine_node::{Node, Tell, boot, files};
+use machine_node::{EventSink, Node, boot, files};
 use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 
-use crate::api::{self, Audit, Ended, Parts};
-use crate::clock::{self, Raised};
-use crate::fallback::Fallback;
-use crate::identity::Identity;
+use crate::api::{self, ApiContext, AuditLog, MaintenanceOutcome};
+use crate::clock::{self, ClockAdjustment};
+use crate::fallback::SettingsFallback;
+use crate::identity::ServerIdentity;
 use crate::maintenance;
-use crate::minors::Minors;
+use crate::minors::MinorVersionTracker;
 use crate::network_trial;
 use crate::node_control::NodeControl;
 use crate::reconcile::Reconciler;
-use crate::rollout::Rollouts;
-use crate::status::Board;
+use crate::rollout::RolloutController;
+use crate::status::StatusBoard;
 use crate::triggers;
-use crate::wake::Wake;
-use crate::watch::Watch;
+use crate::wake::WakeSignal;
+use crate::watch::ConditionMonitor;
 use crate::watchdog::Watchdog;
 
 /// The delay before retrying a startup step that is blocked from outside, such as by a port in use
 /// or an unreadable partition.
-const RETRY: Duration = Duration::from_secs(2);
+const STARTUP_RETRY_DELAY: Duration = Duration::from_secs(2);
 
 /// How long to wait for udev to load drivers, and for them to bind, before reporting devices
 /// without a driver.
-const DRIVERS_LOAD: Duration = Duration::from_secs(30);
+const DRIVER_LOAD_DELAY: Duration = Duration::from_secs(30);
 
 /// How long to wait for the network, DNS and the first NTP sync before reporting an unsynchronized
 /// clock.
-const TIME_TOLD: Duration = Duration::from_secs(600);
+const NTP_SYNC_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Runs the agent until it receives SIGTERM or SIGINT.
 pub async fn run() -> anyhow::Result<()> {
-    let board = Arc::new(Board::with_console(boot::console));
+    let board = Arc::new(StatusBoard::with_console(boot::write_to_consoles));
     let stop = stop_on_signal()?;
     let watchdog = Watchdog::default();
     tokio::spawn(watchdog.clone().feed());
-    let opened = patiently(
+    let opened = retry_until_stopped(
         &board,
         &stop,
-        Source::Boot,
-        Kind::StateUnreadable,
+        ConditionSource::Boot,
+        ConditionKind::StateUnreadable,
         "ledger",
-        async || Ledger::open(Path::new(paths::LEDGER), boot::clock()),
+        async || Ledger::open(Path::new(paths::LEDGER_DIR), boot::clock()),
     );
     let Some(ledger) = opened.await else {
         return Ok(());
     };
-    let ledger = Arc::new(ledger.on_image(image::own()));
-    let mut raised = raise_clock(&ledger, last_synchronized_ms());
-    let audit = Audit::new(Path::new(paths::AUDIT_LOG), Arc::clone(&board));
+    let ledger = Arc::new(ledger.with_image(image::running_image()));
+    let mut clock_adjustment = advance_clock(&ledger, last_synchronized_ms());
+    let audit = AuditLog::new(Path::new(paths::AUDIT_LOG), Arc::clone(&board));
 
-    tokio::spawn(undriven(Arc::clone(&board)));
-    tokio::spawn(untimed(Arc::clone(&board), synchronized));
+    tokio::spawn(report_missing_drivers(Arc::clone(&board)));
+    tokio::spawn(report_missing_time_sync(
+        Arc::clone(&board),
+        is_synchronized,
+    ));
     let mut listener = None;
     if ledger.current().is_none() {
-        damaged(&ledger, &board);
+        report_damaged_ledger(&ledger, &board);
         let Some(socket) = listen(&board, &stop).await else {
             return Ok(());
         };
-        ready("maintenance mode: waiting for a config");
+        notify_ready("maintenance mode: waiting for a config");
         let ended = Box::pin(maintenance::run(
             Arc::clone(&socket),
             Arc::clone(&ledger),
@@ -92,14 +95,14 @@ pub async fn run() -> anyhow::Result<()> {
         .await?;
         listener = Some(socket);
         match ended {
-            Ended::Stopped => return Ok(()),
-            Ended::Enrolled { generation } => {
-                raised = raise_clock(&ledger, None).or(raised);
-                boot::console(&format!(
+            MaintenanceOutcome::Stopped => return Ok(()),
+            MaintenanceOutcome::Enrolled { generation } => {
+                clock_adjustment = advance_clock(&ledger, None).or(clock_adjustment);
+                boot::write_to_consoles(&format!(
                     "machined: config accepted as generation {generation}"
                 ));
-                board.set_conditions(Source::Boot, Vec::new());
-                board.emit(
+                board.set_conditions(ConditionSource::Boot, Vec::new());
+                board.emit_event(
                     "config",
                     format!("generation {generation}"),
                     "config accepted during enrolment",
@@ -108,63 +111,69 @@ pub async fn run() -> anyhow::Result<()> {
         }
     }
 
-    let begun = Begun {
+    let startup = StartupState {
         ledger,
         board,
         audit,
         watchdog,
-        raised,
+        clock_adjustment,
         listener,
     };
-    Box::pin(configured(begun, stop)).await
+    Box::pin(run_configured(startup, stop)).await
 }
 
 /// The state that is set up before the machine has a config, and handed on to the configured agent.
-struct Begun {
+struct StartupState {
     ledger: Arc<Ledger>,
-    board: Arc<Board>,
-    audit: Audit,
+    board: Arc<StatusBoard>,
+    audit: AuditLog,
     watchdog: Watchdog,
-    raised: Option<Raised>,
+    clock_adjustment: Option<ClockAdjustment>,
     /// The API socket that maintenance mode opened, if the agent started in maintenance mode.
     listener: Option<Arc<TcpListener>>,
 }
 
 /// Runs the reconciler, the machine API and the background watchers until `stop` is cancelled.
-async fn configured(begun: Begun, stop: CancellationToken) -> anyhow::Result<()> {
-    let Begun {
+async fn run_configured(startup: StartupState, stop: CancellationToken) -> anyhow::Result<()> {
+    let StartupState {
         ledger,
         board,
         audit,
         watchdog,
-        raised,
+        clock_adjustment,
         listener,
-    } = begun;
+    } = startup;
     let entry = ledger
         .current()
         .context("the ledger has no active config, although a config was just accepted")?;
-    let asked = Arc::<CertificateRequests>::default();
-    let identity = Identity::new(
+    let certificate_requests = Arc::<CertificateRequestTracker>::default();
+    let identity = ServerIdentity::new(
         &entry,
-        Path::new(paths::IDENTITY),
-        Arc::clone(&asked),
+        Path::new(paths::IDENTITY_FILE),
+        Arc::clone(&certificate_requests),
         Arc::clone(&board),
     )?;
-    let front = Arc::clone(&identity.front);
-    let of_this_boot = trial::failed().into_iter().chain(not_wiped::condition());
-    board.set_conditions(Source::Boot, of_this_boot.collect());
-    if let Some(version) = trial::kept_unchecked() {
+    let server_tls = Arc::clone(&identity.server_tls);
+    let boot_conditions = trial::upgrade_failed_condition()
+        .into_iter()
+        .chain(not_wiped::not_wiped_condition());
+    board.set_conditions(ConditionSource::Boot, boot_conditions.collect());
+    if let Some(version) = trial::version_kept_unchecked() {
         let message = "the new OS version was kept without health checks, because the boot loader could not count the boot attempt; check that the boot partition is writable";
-        board.emit("upgrade", format!("version {version}"), message);
+        board.emit_event("upgrade", format!("version {version}"), message);
     }
-    let wake = Wake::default();
+    let wake = WakeSignal::default();
     let systemd = Systemd::default();
-    let orders = orders(Path::new(paths::LEDGER), Arc::clone(&board), wake.clone());
+    let operations = load_operations(
+        Path::new(paths::LEDGER_DIR),
+        Arc::clone(&board),
+        wake.clone(),
+    );
     let node = Arc::new(Node::new(
         systemd.clone(),
         Arc::clone(&ledger),
-        asked,
-        Arc::clone(&orders),
+        certificate_requests,
+        Arc::clone(&operations),
     ));
     let control = NodeControl {
         node: Arc::clone(&node),
@@ -174,17 +183,17 @@ async fn configured(begun: Begun, stop: CancellationToken) -> anyhow::Result<()>
         wake: wake.clone(),
     };
     let journal = Journal::default();
-    let rollouts = Rollouts::new(
+    let rollouts = RolloutController::new(
         Arc::clone(&ledger),
         Arc::clone(&board),
-        Kept::new(Path::new(paths::ROLLOUT_RELEASE)),
+        ReleaseCache::new(Path::new(paths::ROLLOUT_RELEASE)),
     );
-    let parts = Parts {
+    let api_context = ApiContext {
         ledger: Arc::clone(&ledger),
         board: Arc::clone(&board),
         wake: wake.clone(),
         control: Arc::new(control),
-        orders,
+        operations,
         rollouts: rollouts.clone(),
         audit,
         journal: journal.clone(),
@@ -195,14 +204,14 @@ async fn configured(begun: Begun, stop: CancellationToken) -> anyhow::Result<()>
         board: Arc::clone(&board),
         wake: wake.clone(),
         watchdog,
-        watch: Watch::new(journal, raised),
-        fallback: Fallback::new(
+        watch: ConditionMonitor::new(journal, clock_adjustment),
+        fallback: SettingsFallback::new(
             Arc::clone(&ledger),
             ledger.image().map(|image| image.kubernetes),
         ),
-        minors: Minors::default(),
+        minors: MinorVersionTracker::default(),
     };
-    ready("configured");
+    notify_ready("configured");
     let serve = async {
         // The reconciler keeps running while the API port is unavailable.
         let socket = match listener {
@@ -210,50 +219,54 @@ async fn configured(begun: Begun, stop: CancellationToken) -> anyhow::Result<()>
             None => listen(&board, &stop).await,
         };
         let Some(socket) = socket else { return Ok(()) };
-        boot::console(&format!(
+        boot::write_to_consoles(&format!(
             "machined: {} is serving the machine API with config generation {}",
             entry.bundle.config.hostname(),
             entry.generation.number
         ));
-        api::serve(socket, front, parts, stop.clone()).await
+        api::serve(socket, server_tls, api_context, stop.clone()).await
     };
     // Only the API server returns on `stop`. Any task that returns earlier has failed.
     tokio::select! {
         served = serve => served?,
         () = reconciler.run() => {}
-        () = triggers::watch_serving(Arc::clone(&node), Arc::clone(&ledger), wake.clone()) => {}
+        () = triggers::watch_kubelet_serving_csrs(Arc::clone(&node), Arc::clone(&ledger), wake.clone()) => {}
         () = triggers::watch_nodes(node, Arc::clone(&ledger), wake.clone()) => {}
-        () = identity.keep(Arc::clone(&ledger), Arc::clone(&board), wake.clone()) => {}
-        () = rollouts.follow() => {}
-        () = triggers::poll(wake.clone()) => {}
-        () = network_trial::watch(Arc::clone(&ledger), Arc::clone(&board), wake.clone()) => {}
+        () = identity.run_renewal_loop(Arc::clone(&ledger), Arc::clone(&board), wake.clone()) => {}
+        () = rollouts.run() => {}
+        () = triggers::poll_host_state(wake.clone()) => {}
+        () = network_trial::verify_network_changes(Arc::clone(&ledger), Arc::clone(&board), wake.clone()) => {}
         () = triggers::watch_units(systemd, wake) => {}
     }
     Ok(())
 }
 
-fn orders(ledger: &Path, board: Arc<Board>, wake: Wake) -> Arc<Orders> {
-    let tell: Tell = Arc::new(move |object, what| {
-        board.emit("order", object, what);
+fn load_operations(
+    ledger: &Path,
+    board: Arc<StatusBoard>,
+    wake: WakeSignal,
+) -> Arc<OperationStore> {
+    let notify: EventSink = Arc::new(move |object, what| {
+        board.emit_event("order", object, what);
         wake.wake();
     });
-    let orders = Orders::new(Path::new(NOTES), ledger, tell);
-    if !orders.in_progress() {
+    let operations = OperationStore::new(Path::new(NOTES_DIR), ledger, notify);
+    if !operations.in_progress() {
         // Remove a marker left by an operation that could not be stored. If this fails, the watcher
         // that acts on the marker reports it.
-        let _ = files::forget_note(Path::new(LEAVING));
+        let _ = files::remove_note(Path::new(LEAVING_MARKER));
     }
-    orders
+    operations
 }
 
-async fn listen(board: &Board, stop: &CancellationToken) -> Option<Arc<TcpListener>> {
+async fn listen(board: &StatusBoard, stop: &CancellationToken) -> Option<Arc<TcpListener>> {
     let object = format!("port {}", machined_proto::PORT);
     let bind = async || api::bind(machined_proto::PORT).await;
-    patiently(
+    retry_until_stopped(
         board,
         stop,
-        Source::Listener,
-        Kind::PortInUse,
+        ConditionSource::Listener,
+        ConditionKind::PortInUse,
         &object,
         bind,
     )
@@ -262,11 +275,11 @@ async fn listen(board: &Board, stop: &CancellationToken) -> Option<Arc<TcpListen
 
 /// Retries `attempt` until it succeeds or `stop` is cancelled, and reports each failure as a
 /// condition. Exiting instead would only cause a restart loop that hides the cause.
-async fn patiently<T, E: std::error::Error>(
-    board: &Board,
+async fn retry_until_stopped<T, E: std::error::Error>(
+    board: &StatusBoard,
     stop: &CancellationToken,
-    source: Source,
-    kind: Kind,
+    source: ConditionSource,
+    kind: ConditionKind,
     object: &str,
     mut attempt: impl AsyncFnMut() -> Result<T, E>,
 ) -> Option<T> {
@@ -280,30 +293,32 @@ async fn patiently<T, E: std::error::Error>(
                 return Some(done);
             }
             Err(error) => {
-                let why = machine_node::error::chain(&error);
+                let why = machine_node::error::format_error_chain(&error);
                 board.set_conditions(source, vec![Condition::new(kind, object, why)]);
                 if !failed {
-                    ready(kind.word());
+                    notify_ready(kind.identifier());
                 }
                 failed = true;
             }
         }
         tokio::select! {
-            () = tokio::time::sleep(RETRY) => {}
+            () = tokio::time::sleep(STARTUP_RETRY_DELAY) => {}
             () = stop.cancelled() => return None,
         }
     }
 }
 
 // Must run before any certificate is signed or verified, because both depend on the date.
-fn raise_clock(ledger: &Ledger, synchronized_ms: Option<i64>) -> Option<Raised> {
-    match clock::raise(ledger.get(0).ok().as_deref(), synchronized_ms) {
-        Ok(raised) => {
-            if let Some(Raised { from_ms, to_ms }) = raised {
-                let (from, to) = (clock::day(from_ms), clock::day(to_ms));
-                tracing::warn!("the system clock read {from}; advanced it to {to}, the latest time recorded on this machine");
+fn advance_clock(ledger: &Ledger, synchronized_ms: Option<i64>) -> Option<ClockAdjustment> {
+    match clock::advance_if_behind(ledger.get(0).ok().as_deref(), synchronized_ms) {
+        Ok(clock_adjustment) => {
+            if let Some(ClockAdjustment { from_ms, to_ms }) = clock_adjustment {
+                let (from, to) = (clock::format_date(from_ms), clock::format_date(to_ms));
+                tracing::warn!(
+                    "the system clock read {from}; advanced it to {to}, the latest time recorded on this machine"
+                );
             }
-            raised
+            clock_adjustment
         }
         // The next reconcile pass reports the wrong clock as a condition.
         Err(error) => {
@@ -315,8 +330,8 @@ fn raise_clock(ledger: &Ledger, synchronized_ms: Option<i64>) -> Option<Raised> 
 
 // Sets a condition if the ledger has config generations but none is readable, so that the operator
 // does not mistake the machine for a new one (docs/decisions/0004).
-fn damaged(ledger: &Ledger, board: &Board) {
-    let unreadable = ledger.unreadable();
+fn report_damaged_ledger(ledger: &Ledger, board: &StatusBoard) {
+    let unreadable = ledger.unreadable_files();
     let Some(first) = unreadable.first() else {
         return;
     };
@@ -324,29 +339,30 @@ fn damaged(ledger: &Ledger, board: &Board) {
         "this machine was configured, but none of its {} stored config generations is usable: {first}",
         unreadable.len()
     );
-    let condition = Condition::new(Kind::StateUnreadable, "ledger", message).next(
+    let condition = Condition::new(ConditionKind::StateUnreadable, "ledger", message).with_next_step(
         "boot the OS version that stored the configs, or enrol this machine again with the same config; the damaged files are kept",
     );
-    board.set_conditions(Source::Boot, vec![condition]);
+    board.set_conditions(ConditionSource::Boot, vec![condition]);
 }
 
 /// Reports, once after startup, the NICs and storage adapters that have no driver.
-async fn undriven(board: Arc<Board>) {
-    tokio::time::sleep(DRIVERS_LOAD).await;
-    for (place, what) in devices::without_driver(Path::new(devices::PCI)) {
-        let why = format!("no driver is bound to {what}: the OS image lacks its driver or its firmware");
-        boot::console(&format!("machined: {place}: {why}"));
-        board.emit("hardware", place, why);
+async fn report_missing_drivers(board: Arc<StatusBoard>) {
+    tokio::time::sleep(DRIVER_LOAD_DELAY).await;
+    for (address, what) in devices::find_without_driver(Path::new(devices::PCI_DEVICES_DIR)) {
+        let why =
+            format!("no driver is bound to {what}: the OS image lacks its driver or its firmware");
+        boot::write_to_consoles(&format!("machined: {address}: {why}"));
+        board.emit_event("hardware", address, why);
     }
 }
 
 /// Reports once if the clock has not been synchronized. There is no default NTP server, so this
 /// happens if neither DHCP nor the config specifies one.
-async fn untimed(board: Arc<Board>, told: fn() -> bool) {
-    tokio::time::sleep(TIME_TOLD).await;
-    if !told() {
+async fn report_missing_time_sync(board: Arc<StatusBoard>, is_synchronized: fn() -> bool) {
+    tokio::time::sleep(NTP_SYNC_TIMEOUT).await;
+    if !is_synchronized() {
         let why = "the clock has not been synchronized with an NTP server since boot: set machine.network.timeServers";
-        board.emit("hardware", "clock", why);
+        board.emit_event("hardware", "clock", why);
     }
 }
 
@@ -368,7 +384,7 @@ fn stop_on_signal() -> anyhow::Result<CancellationToken> {
 }
 
 // The error is ignored, because there is no notification socket outside systemd.
-fn ready(status: &str) {
+fn notify_ready(status: &str) {
     let states = [
         sd_notify::NotifyState::Ready,
         sd_notify::NotifyState::Status(status),
@@ -381,30 +397,34 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_clock_that_nobody_sets_is_named_once() {
-        for (told, events) in [(false, 1), (true, 0)] {
-            let board = Arc::new(Board::default());
-            untimed(Arc::clone(&board), if told { || true } else { || false }).await;
-            assert_eq!(board.events_from(0).0.len(), events, "{told}");
+    async fn missing_time_sync_is_reported_once() {
+        for (is_synchronized, events) in [(false, 1), (true, 0)] {
+            let board = Arc::new(StatusBoard::default());
+            report_missing_time_sync(
+                Arc::clone(&board),
+                if is_synchronized { || true } else { || false },
+            )
+            .await;
+            assert_eq!(board.events_from(0).0.len(), events, "{is_synchronized}");
         }
     }
 
     #[tokio::test]
-    async fn a_port_in_use_is_named_and_taken_when_it_is_free() {
+    async fn busy_port_is_reported_and_bound_once_it_is_free() {
         let holder = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let address = holder.local_addr().unwrap();
-        let (board, stop) = (Board::default(), CancellationToken::new());
+        let (board, stop) = (StatusBoard::default(), CancellationToken::new());
         let mut holder = Some(holder);
         let bind = async || {
             let bound = TcpListener::bind(address).await;
             // The port is free on the second attempt.
             if holder.take().is_none() {
-                assert_eq!(board.conditions()[0].kind, Kind::PortInUse);
+                assert_eq!(board.conditions()[0].kind, ConditionKind::PortInUse);
             }
             bound
         };
-        let (source, kind) = (Source::Listener, Kind::PortInUse);
-        let bound = patiently(&board, &stop, source, kind, "port 1", bind).await;
+        let (source, kind) = (ConditionSource::Listener, ConditionKind::PortInUse);
+        let bound = retry_until_stopped(&board, &stop, source, kind, "port 1", bind).await;
         assert!(bound.is_some());
         assert_eq!(board.conditions(), []);
         let (events, _) = board.events_from(0);
@@ -412,7 +432,7 @@ mod tests {
 
         stop.cancel();
         let never = async || Err::<(), _>(std::io::Error::from(std::io::ErrorKind::AddrInUse));
-        let ended = patiently(&board, &stop, source, kind, "port 1", never).await;
+        let ended = retry_until_stopped(&board, &stop, source, kind, "port 1", never).await;
         assert!(ended.is_none(), "cancellation must end the retries");
     }
 }

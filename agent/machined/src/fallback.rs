@@ -7,31 +7,33 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use machine_config::{KubernetesVersion, MachineConfig, Program};
+use machine_config::{ComponentKind, KubernetesVersion, MachineConfig};
 use machine_node::boot::boot_id;
-use machine_node::conditions::{Condition, Kind};
-use machine_node::ledger::{Entry, Extras, Ledger, Ran, RefusedSettings};
-use machine_plan::judge::{Evidence, Terms, Verdict};
-use machine_plan::observed::{Observed, Probe};
+use machine_node::conditions::{Condition, ConditionKind};
+use machine_node::ledger::{
+    ConfigEntry, ExtraSettingsHistory, Ledger, RefusedSettings, WorkingSettings,
+};
+use machine_plan::observed::{ObservedState, Probe};
 use machine_plan::stages::Stage;
+use machine_plan::trial_rules::{TrialEvidence, TrialResult, TrialTimeouts};
 
 use crate::status::{StageStatus, StageVerdict};
-use crate::watch::Looping;
+use crate::watch::CrashingComponent;
 
 /// Tracks which extra settings each component has run with successfully, and which made it crash.
-pub struct Fallback {
+pub struct SettingsFallback {
     ledger: Arc<Ledger>,
-    image: Option<KubernetesVersion>,
-    kept: Extras,
-    up: BTreeMap<Program, Up>,
+    kubernetes_version: Option<KubernetesVersion>,
+    record: ExtraSettingsHistory,
+    uptimes: BTreeMap<ComponentKind, Uptime>,
     /// The components whose settings were just replaced, but which still count as crash-looping
     /// because of earlier crashes.
-    changed: BTreeSet<Program>,
+    changed: BTreeSet<ComponentKind>,
 }
 
 /// A period in which a component has been healthy and has not restarted.
 #[derive(PartialEq)]
-struct Up {
+struct Uptime {
     generation: u64,
     restarts: u32,
     since: Instant,
@@ -39,51 +41,53 @@ struct Up {
 
 /// The components that crash with the active config's extra settings, each with the config
 /// generation whose settings it uses instead.
-pub type Refusing = Vec<(Program, Option<u64>)>;
+pub type FallbackComponents = Vec<(ComponentKind, Option<u64>)>;
 
-impl Fallback {
+impl SettingsFallback {
     /// Loads the stored fallback state. `kubernetes_version` is the version in the running OS
     /// image.
-    pub fn new(ledger: Arc<Ledger>, image: Option<KubernetesVersion>) -> Self {
-        let kept = ledger.extras();
+    pub fn new(ledger: Arc<Ledger>, kubernetes_version: Option<KubernetesVersion>) -> Self {
+        let stored = ledger.extra_settings_history();
         Self {
-            kept: kept.unwrap_or_else(|| before_it_was_kept(&ledger, image)),
+            record: stored.unwrap_or_else(|| create_initial_record(&ledger, kubernetes_version)),
             ledger,
-            image,
-            up: BTreeMap::new(),
+            kubernetes_version,
+            uptimes: BTreeMap::new(),
             changed: BTreeSet::new(),
         }
     }
 
     /// Returns the components that do not use the extra settings of `generation`, because they
     /// crashed with them.
-    pub fn refusing(&self, generation: u64) -> Refusing {
-        let refuses = |program: &Program| {
-            let refused = self.kept.refused.get(program.name());
+    pub fn components_in_fallback(&self, generation: u64) -> FallbackComponents {
+        let refuses = |component: &ComponentKind| {
+            let refused = self.record.refused.get(component.name());
             refused.is_some_and(|refused| refused.generation == generation)
         };
-        let refusing = Program::ALL.into_iter().filter(refuses);
-        let instead = |program| self.instead(program, generation);
-        let instead = |program| instead(program).map(|entry| entry.generation.number);
-        refusing
-            .map(|program| (program, instead(program)))
+        let in_fallback = ComponentKind::ALL.into_iter().filter(refuses);
+        let instead = |component| self.fallback_generation(component, generation);
+        let instead = |component| instead(component).map(|entry| entry.generation.number);
+        in_fallback
+            .map(|component| (component, instead(component)))
             .collect()
     }
 
     /// Returns the config to apply: the active config, with any extra settings that crashed a
     /// component replaced by their fallback.
-    pub fn config(&self, entry: &Entry) -> MachineConfig {
-        let refusing = self.refusing(entry.generation.number).into_iter();
+    pub fn effective_config(&self, entry: &ConfigEntry) -> MachineConfig {
+        let in_fallback = self
+            .components_in_fallback(entry.generation.number)
+            .into_iter();
         let config = entry.bundle.config.clone();
-        refusing.fold(config, |config, (program, _)| {
-            self.without(config, program, entry.generation.number)
+        in_fallback.fold(config, |config, (component, _)| {
+            self.with_fallback_settings(config, component, entry.generation.number)
         })
     }
 
     /// Returns a condition for each component that is running with fallback settings.
-    pub fn conditions(&self, entry: &Entry) -> Vec<Condition> {
+    pub fn conditions(&self, entry: &ConfigEntry) -> Vec<Condition> {
         let number = entry.generation.number;
-        let condition = |(program, instead): (Program, Option<u64>)| {
+        let condition = |(component, instead): (ComponentKind, Option<u64>)| {
             let instead = match instead {
                 Some(ran) => format!("with the extra settings of generation {ran}"),
                 None => "without extra settings".to_owned(),
@@ -93,45 +97,54 @@ impl Fallback {
             );
             let next = format!(
                 "correct the extra settings in {} and apply the config to try again",
-                program.section()
+                component.config_section()
             );
-            let condition = Condition::new(Kind::SettingsRefused, program.name(), message);
-            let log = self.kept.refused[program.name()].log.clone();
-            Condition { log, ..condition }.next(next)
+            let condition =
+                Condition::new(ConditionKind::SettingsRefused, component.name(), message);
+            let log = self.record.refused[component.name()].log.clone();
+            Condition { log, ..condition }.with_next_step(next)
         };
-        self.refusing(number).into_iter().map(condition).collect()
+        self.components_in_fallback(number)
+            .into_iter()
+            .map(condition)
+            .collect()
     }
 
     /// Returns the time until the next component has been up long enough for its settings to count
     /// as working.
-    pub fn pause(&self, now: Instant) -> Option<Duration> {
-        let waits = self.up.iter();
-        let waits = waits.filter(|(program, up)| !self.has_run(**program, up.generation));
-        let left = |up: &Up| Terms::SETTINGS.left(&Evidence::Works, now.duration_since(up.since));
+    pub fn next_check_in(&self, now: Instant) -> Option<Duration> {
+        let waits = self.uptimes.iter();
+        let waits =
+            waits.filter(|(component, up)| !self.settings_have_worked(**component, up.generation));
+        let left = |up: &Uptime| {
+            TrialTimeouts::COMPONENT_SETTINGS
+                .time_remaining(&TrialEvidence::Passing, now.duration_since(up.since))
+        };
         waits.map(|(_, up)| left(up)).min()
     }
 
     /// Updates the state from a reconcile pass. Returns whether the effective config has changed.
-    pub fn note(
+    pub fn update(
         &mut self,
-        entry: &Entry,
-        loops: &[Looping],
-        observed: &Observed,
+        entry: &ConfigEntry,
+        loops: &[CrashingComponent],
+        observed: &ObservedState,
         stages: &[StageStatus],
         now: Instant,
     ) -> bool {
         let generation = entry.generation.number;
-        let (before, refusing) = (self.kept.clone(), self.refusing(generation));
-        for program in Program::ALL {
+        let (before, in_fallback) = (self.record.clone(), self.components_in_fallback(generation));
+        for component in ComponentKind::ALL {
             // The API server crashes while etcd is unreachable, whatever its settings are.
-            if program == Program::ApiServer && !etcd_answers(observed) {
-                self.up.remove(&program);
+            if component == ComponentKind::ApiServer && !is_etcd_reachable(observed) {
+                self.uptimes.remove(&component);
                 continue;
             }
             // Likewise, kubelet crashes while containerd is down.
-            let looping = |program: Program| {
-                let is =
-                    move |one: &&Looping| one.name.trim_end_matches(".service") == program.name();
+            let looping = |component: ComponentKind| {
+                let is = move |one: &&CrashingComponent| {
+                    one.name.trim_end_matches(".service") == component.name()
+                };
                 loops.iter().find(is)
             };
             let runtime = observed
@@ -139,147 +152,183 @@ impl Fallback {
                 .units
                 .get("containerd.service")
                 .and_then(Probe::seen);
-            let away = runtime.is_some_and(|unit| unit.active_state != "active");
-            if program == Program::Kubelet && (away || looping(Program::Containerd).is_some()) {
-                self.up.remove(&program);
+            let runtime_down = runtime.is_some_and(|unit| unit.active_state != "active");
+            if component == ComponentKind::Kubelet
+                && (runtime_down || looping(ComponentKind::Containerd).is_some())
+            {
+                self.uptimes.remove(&component);
                 continue;
             }
-            if let Some(running) = looping(program) {
-                self.up.remove(&program);
-                let verdict =
-                    Terms::SETTINGS.judge(&Evidence::Fails(running.name.clone()), Duration::ZERO);
-                if matches!(verdict, Some(Verdict::Sick(_))) && !self.changed.contains(&program) {
-                    self.ends(program, entry, running);
+            if let Some(crash_loop) = looping(component) {
+                self.uptimes.remove(&component);
+                let verdict = TrialTimeouts::COMPONENT_SETTINGS.evaluate(
+                    &TrialEvidence::Failing(crash_loop.name.clone()),
+                    Duration::ZERO,
+                );
+                if matches!(verdict, Some(TrialResult::Unhealthy(_)))
+                    && !self.changed.contains(&component)
+                {
+                    self.handle_crash_loop(component, entry, crash_loop);
                 }
                 continue;
             }
-            self.changed.remove(&program);
-            let refuses = refusing.iter().any(|(one, _)| *one == program);
-            let restarts = restarts(program, observed, stages).filter(|_| !refuses);
+            self.changed.remove(&component);
+            let refuses = in_fallback.iter().any(|(one, _)| *one == component);
+            let restarts = restarts_if_healthy(component, observed, stages).filter(|_| !refuses);
             let Some(restarts) = restarts else {
-                self.up.remove(&program);
+                self.uptimes.remove(&component);
                 continue;
             };
-            let same = |up: &&Up| (up.generation, up.restarts) == (generation, restarts);
+            let same = |up: &&Uptime| (up.generation, up.restarts) == (generation, restarts);
             let since = self
-                .up
-                .get(&program)
+                .uptimes
+                .get(&component)
                 .filter(same)
                 .map_or(now, |up| up.since);
-            let up = Up {
+            let up = Uptime {
                 generation,
                 restarts,
                 since,
             };
-            self.up.insert(program, up);
-            let verdict = Terms::SETTINGS.judge(&Evidence::Works, now.duration_since(since));
-            if verdict == Some(Verdict::Well) && !self.has_run(program, generation) {
-                let ran = Ran::on(generation, self.image);
-                self.kept.ran.insert(program.name().to_owned(), ran);
+            self.uptimes.insert(component, up);
+            let verdict = TrialTimeouts::COMPONENT_SETTINGS
+                .evaluate(&TrialEvidence::Passing, now.duration_since(since));
+            if verdict == Some(TrialResult::Healthy)
+                && !self.settings_have_worked(component, generation)
+            {
+                let ran = WorkingSettings::new(generation, self.kubernetes_version);
+                self.record.ran.insert(component.name().to_owned(), ran);
             }
         }
-        if self.kept != before {
-            keep(&self.ledger, &self.kept);
+        if self.record != before {
+            store_record(&self.ledger, &self.record);
         }
-        self.refusing(generation) != refusing
+        self.components_in_fallback(generation) != in_fallback
     }
 
     /// Handles a component that is in a crash loop, by falling back to other settings if there are
     /// any.
-    fn ends(&mut self, program: Program, entry: &Entry, running: &Looping) {
+    fn handle_crash_loop(
+        &mut self,
+        component: ComponentKind,
+        entry: &ConfigEntry,
+        crash_loop: &CrashingComponent,
+    ) {
         let generation = entry.generation.number;
-        let name = program.name();
-        let refused = self.kept.refused.get(name);
+        let name = component.name();
+        let refused = self.record.refused.get(name);
         if refused.is_some_and(|refused| refused.generation == generation) {
             // The fallback settings crash too. If they have only worked on another Kubernetes
             // version, run without extra settings.
-            let image = self.image.map(|image| image.to_string());
+            let kubernetes_version = self
+                .kubernetes_version
+                .map(|kubernetes_version| kubernetes_version.to_string());
             if self
-                .kept
+                .record
                 .ran
                 .get(name)
-                .is_some_and(|ran| ran.kubernetes != image)
+                .is_some_and(|ran| ran.kubernetes != kubernetes_version)
             {
-                self.kept.ran.remove(name);
-                self.changed.insert(program);
+                self.record.ran.remove(name);
+                self.changed.insert(component);
             }
             return;
         }
         let own = &entry.bundle.config;
-        if !self.has_run(program, generation)
-            && self.without(own.clone(), program, generation) != *own
+        if !self.settings_have_worked(component, generation)
+            && self.with_fallback_settings(own.clone(), component, generation) != *own
         {
-            let log = running.log.clone();
+            let log = crash_loop.log.clone();
             let refused = RefusedSettings { generation, log };
-            self.kept.refused.insert(name.to_owned(), refused);
-            self.changed.insert(program);
+            self.record.refused.insert(name.to_owned(), refused);
+            self.changed.insert(component);
         }
     }
 
-    fn has_run(&self, program: Program, generation: u64) -> bool {
-        self.kept.ran.get(program.name()) == Some(&Ran::on(generation, self.image))
+    fn settings_have_worked(&self, component: ComponentKind, generation: u64) -> bool {
+        self.record.ran.get(component.name())
+            == Some(&WorkingSettings::new(generation, self.kubernetes_version))
     }
 
     /// Returns the last config generation, other than `generation`, whose settings worked for the
     /// component.
-    fn instead(&self, program: Program, generation: u64) -> Option<Arc<Entry>> {
-        let ran = self.kept.ran.get(program.name())?.generation;
+    fn fallback_generation(
+        &self,
+        component: ComponentKind,
+        generation: u64,
+    ) -> Option<Arc<ConfigEntry>> {
+        let ran = self.record.ran.get(component.name())?.generation;
         self.ledger.get(ran).ok().filter(|_| ran != generation)
     }
 
-    fn without(&self, config: MachineConfig, program: Program, generation: u64) -> MachineConfig {
-        let instead = self.instead(program, generation);
-        config.with_extras_of(program, instead.as_ref().map(|entry| &entry.bundle.config))
+    fn with_fallback_settings(
+        &self,
+        config: MachineConfig,
+        component: ComponentKind,
+        generation: u64,
+    ) -> MachineConfig {
+        let instead = self.fallback_generation(component, generation);
+        config.with_extra_settings_from(
+            component,
+            instead.as_ref().map(|entry| &entry.bundle.config),
+        )
     }
 }
 
 /// Creates and stores the first record. If the active config is from an earlier boot, an older
 /// release already ran with it, so its settings count as working. On a new machine the record is
 /// empty, and storing it keeps a power cut from making untested settings count as working.
-fn before_it_was_kept(ledger: &Ledger, image: Option<KubernetesVersion>) -> Extras {
-    let mut extras = Extras::default();
+fn create_initial_record(
+    ledger: &Ledger,
+    kubernetes_version: Option<KubernetesVersion>,
+) -> ExtraSettingsHistory {
+    let mut extras = ExtraSettingsHistory::default();
     let current = ledger.current().map(|entry| entry.generation.clone());
     if let Some(generation) = current.filter(|one| one.boot_id != boot_id()) {
-        let ran = Ran::on(generation.number, image);
-        let all = Program::ALL.map(|program| (program.name().to_owned(), ran.clone()));
+        let ran = WorkingSettings::new(generation.number, kubernetes_version);
+        let all = ComponentKind::ALL.map(|component| (component.name().to_owned(), ran.clone()));
         extras.ran = all.into();
     }
-    keep(ledger, &extras);
+    store_record(ledger, &extras);
     extras
 }
 
-fn keep(ledger: &Ledger, extras: &Extras) {
-    if let Err(error) = ledger.keep_extras(extras) {
+fn store_record(ledger: &Ledger, extras: &ExtraSettingsHistory) {
+    if let Err(error) = ledger.store_extra_settings_history(extras) {
         tracing::warn!("cannot store which extra settings work for each component: {error}");
     }
 }
 
-fn etcd_answers(observed: &Observed) -> bool {
+fn is_etcd_reachable(observed: &ObservedState) -> bool {
     observed.etcd.health == Probe::Seen(()) || observed.etcd.members.seen().is_some()
 }
 
 /// Returns the component's restart count, or `None` if the component is not healthy.
-fn restarts(program: Program, observed: &Observed, stages: &[StageStatus]) -> Option<u32> {
+fn restarts_if_healthy(
+    component: ComponentKind,
+    observed: &ObservedState,
+    stages: &[StageStatus],
+) -> Option<u32> {
     let node_ready = observed.kube.node.seen().is_some_and(|node| node.ready);
-    let (stage, works) = match program {
-        Program::Containerd => (Stage::Runtime, node_ready),
-        Program::Kubelet => (Stage::Kubelet, node_ready),
-        Program::Etcd => (Stage::Etcd, observed.etcd.health == Probe::Seen(())),
-        Program::ApiServer => (Stage::Api, observed.kube.api_server == Probe::Seen(())),
-        Program::ControllerManager | Program::Scheduler => (
+    let (stage, healthy) = match component {
+        ComponentKind::Containerd => (Stage::Runtime, node_ready),
+        ComponentKind::Kubelet => (Stage::Kubelet, node_ready),
+        ComponentKind::Etcd => (Stage::Etcd, observed.etcd.health == Probe::Seen(())),
+        ComponentKind::ApiServer => (Stage::Api, observed.kube.api_server == Probe::Seen(())),
+        ComponentKind::ControllerManager | ComponentKind::Scheduler => (
             Stage::Controllers,
             observed.kube.api_server == Probe::Seen(()),
         ),
     };
     let settled = |status: &StageStatus| {
-        status.name == stage.word() && status.verdict == StageVerdict::Settled
+        status.name == stage.as_str() && status.verdict == StageVerdict::Settled
     };
-    if !works || !stages.iter().any(settled) {
+    if !healthy || !stages.iter().any(settled) {
         return None;
     }
-    let unit = format!("{program}.service");
+    let unit = format!("{component}.service");
     let unit = observed.host.units.get(&unit).and_then(Probe::seen);
-    let pod = observed.kube.static_pods.get(program.name());
+    let pod = observed.kube.static_pods.get(component.name());
     unit.map(|unit| unit.restarts).or(pod.copied())
 }
 

@@ -49,25 +49,27 @@ fn main() -> ExitCode {
             return ExitCode::from(2);
         }
     };
-    log();
+    init_logging();
     if rustls::crypto::aws_lc_rs::default_provider()
         .install_default()
         .is_err()
     {
-        tracing::error!("cannot install the TLS crypto provider: another provider is already installed");
+        tracing::error!(
+            "cannot install the TLS crypto provider: another provider is already installed"
+        );
         return ExitCode::FAILURE;
     }
     match command.run() {
         Ok(()) => ExitCode::SUCCESS,
         Err(e) => {
             tracing::error!("{e:#}");
-            boot::console(&format!("machined: {e:#}"));
+            boot::write_to_consoles(&format!("machined: {e:#}"));
             ExitCode::FAILURE
         }
     }
 }
 
-fn log() {
+fn init_logging() {
     let level = tracing_subscriber::filter::LevelFilter::INFO;
     match tracing_journald::layer() {
         Ok(journal) => tracing_subscriber::registry()

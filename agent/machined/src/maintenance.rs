@@ -10,72 +10,80 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use anyhow::Context;
-use machine_config::medium::Medium;
+use machine_config::installer_data::InstallerData;
 use machine_node::ledger::Ledger;
 use machine_node::network::interfaces;
-use machine_node::provision::install::{Installer, medium};
+use machine_node::provision::install::{Installer, installer_image};
 use machine_node::provision::sources;
-use machine_node::{Tell, boot};
+use machine_node::{EventSink, boot};
 use machine_pki::Secret;
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
-use crate::api::{self, Anchor, Audit, Ended};
+use crate::api::{self, AuditLog, MaintenanceOutcome, TrustAnchor};
 use crate::clock;
-use crate::status::Board;
+use crate::status::StatusBoard;
 
 /// How often the config sources are checked. A drive may appear late or be plugged in.
-const LOOK: Duration = Duration::from_secs(5);
+const SOURCE_POLL_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Runs maintenance mode until the machine has a config or `stop` is canceled.
 pub async fn run(
     socket: Arc<TcpListener>,
     ledger: Arc<Ledger>,
-    audit: Audit,
-    board: Arc<Board>,
+    audit: AuditLog,
+    board: Arc<StatusBoard>,
     stop: CancellationToken,
-) -> anyhow::Result<Ended> {
-    let folder = Path::new(medium::FOLDER);
-    let told = Arc::clone(&board);
-    let tell: Tell = Arc::new(move |object, what| {
-        told.emit("install", object, what);
+) -> anyhow::Result<MaintenanceOutcome> {
+    let dir = Path::new(installer_image::INSTALLER_IMAGE_DIR);
+    let previous = Arc::clone(&board);
+    let report: EventSink = Arc::new(move |object, what| {
+        previous.emit_event("install", object, what);
     });
-    let installer = medium::source(folder).map(|source| Installer::new(source, tell));
-    let operators = medium::operators(folder);
-    let operators = operators.unwrap_or_else(|error| {
-        boot::console(&format!("machined: {error:#}"));
+    let installer =
+        installer_image::install_source(dir).map(|source| Installer::new(source, report));
+    let settings = installer_image::read_operator_settings(dir);
+    let settings = settings.unwrap_or_else(|error| {
+        boot::write_to_consoles(&format!("machined: {error:#}"));
         Default::default()
     });
-    let shown = Shown::default();
-    let anchor = anchor(operators.enrolment.as_ref(), &shown)?;
+    let shown_code = DisplayedCode::default();
+    let anchor = choose_trust_anchor(settings.enrolment.as_ref(), &shown_code)?;
     tokio::select! {
-        ended = wait(socket, anchor, (ledger, audit, board), (installer, operators), stop) => ended,
-        never = announce(shown) => match never {},
+        ended = wait_for_config(socket, anchor, (ledger, audit, board), (installer, settings), stop) => ended,
+        never = announce_addresses(shown_code) => match never {},
     }
 }
 
-async fn wait(
+async fn wait_for_config(
     socket: Arc<TcpListener>,
-    anchor: Anchor,
-    (ledger, audit, board): (Arc<Ledger>, Audit, Arc<Board>),
-    (installer, operators): (Option<Arc<Installer>>, Medium),
+    anchor: TrustAnchor,
+    (ledger, audit, board): (Arc<Ledger>, AuditLog, Arc<StatusBoard>),
+    (installer, settings): (Option<Arc<Installer>>, InstallerData),
     stop: CancellationToken,
-) -> anyhow::Result<Ended> {
-    let anchored = matches!(anchor, Anchor::Credential(_));
+) -> anyhow::Result<MaintenanceOutcome> {
+    let has_enrolment = matches!(anchor, TrustAnchor::Credential(_));
     if let Some(installer) = installer {
         tokio::spawn(unattended::run(
             Arc::clone(&installer),
-            operators,
-            anchored,
+            settings,
+            has_enrolment,
             Arc::clone(&board),
         ));
-        return Ok(
-            api::maintain(socket, anchor, ledger, audit, board, Some(installer), stop).await?,
-        );
+        return Ok(api::serve_enrolment(
+            socket,
+            anchor,
+            ledger,
+            audit,
+            board,
+            Some(installer),
+            stop,
+        )
+        .await?);
     }
-    let given = given(Arc::clone(&ledger), anchored, Arc::clone(&board));
+    let given = config_from_sources(Arc::clone(&ledger), has_enrolment, Arc::clone(&board));
     let done = stop.child_token();
-    let enrolled = api::maintain(socket, anchor, ledger, audit, board, None, done.clone());
+    let enrolled = api::serve_enrolment(socket, anchor, ledger, audit, board, None, done.clone());
     let (mut given, mut enrolled) = (pin!(given), pin!(enrolled));
     tokio::select! {
         ended = &mut enrolled => Ok(ended?),
@@ -84,137 +92,160 @@ async fn wait(
             // config.
             done.cancel();
             enrolled.await?;
-            Ok(Ended::Enrolled { generation })
+            Ok(MaintenanceOutcome::Enrolled { generation })
         }
     }
 }
 
 /// Polls the config sources, stores the first config that appears, and returns its generation.
-async fn given(ledger: Arc<Ledger>, anchored: bool, board: Arc<Board>) -> u64 {
+async fn config_from_sources(
+    ledger: Arc<Ledger>,
+    has_enrolment: bool,
+    board: Arc<StatusBoard>,
+) -> u64 {
     // The ledger has configs that cannot be read, and a source's config may be older than those.
-    if ledger.newest() > 0 {
+    if ledger.newest_generation() > 0 {
         return std::future::pending().await;
     }
-    let tell = |why: &str| {
-        boot::console(&format!("machined: cannot load the initial config: {why}"));
-        board.emit("config", "source", why);
+    let report = |why: &str| {
+        boot::write_to_consoles(&format!("machined: cannot load the initial config: {why}"));
+        board.emit_event("config", "source", why);
     };
-    asked(async || take(&ledger, anchored).await, tell).await
+    poll_until_configured(
+        async || load_from_sources(&ledger, has_enrolment).await,
+        report,
+    )
+    .await
 }
 
 /// Calls `take` until it returns a generation. A repeated error is reported only once, so that the
 /// enrolment code stays on the screen.
-async fn asked(
+async fn poll_until_configured(
     mut take: impl AsyncFnMut() -> anyhow::Result<Option<u64>>,
-    tell: impl Fn(&str),
+    report: impl Fn(&str),
 ) -> u64 {
-    let mut told = String::new();
+    let mut previous = String::new();
     loop {
         let pause = match take().await {
             Ok(Some(generation)) => return generation,
-            Ok(None) => LOOK,
+            Ok(None) => SOURCE_POLL_INTERVAL,
             Err(error) => {
-                let seconds = sources::RETRY.as_secs();
+                let seconds = sources::SOURCE_RETRY_DELAY.as_secs();
                 let why = format!("{error:#}; retrying every {seconds} s");
-                if why != told {
-                    tell(&why);
-                    told = why;
+                if why != previous {
+                    report(&why);
+                    previous = why;
                 }
-                sources::RETRY
+                sources::SOURCE_RETRY_DELAY
             }
         };
         tokio::time::sleep(pause).await;
     }
 }
 
-async fn take(ledger: &Arc<Ledger>, anchored: bool) -> anyhow::Result<Option<u64>> {
-    let Some(found) = sources::first(&Medium::default(), anchored).await? else {
+async fn load_from_sources(
+    ledger: &Arc<Ledger>,
+    has_enrolment: bool,
+) -> anyhow::Result<Option<u64>> {
+    let Some(found) =
+        sources::find_initial_config(&InstallerData::default(), has_enrolment).await?
+    else {
         return Ok(None);
     };
-    let accepted = api::first_config(found).await?;
+    let accepted = api::validate_discovered_config(found).await?;
     let ledger = Arc::clone(ledger);
-    let kept = tokio::task::spawn_blocking(move || ledger.accept(accepted)).await?;
-    Ok(Some(kept?))
+    let stored = tokio::task::spawn_blocking(move || ledger.accept(accepted)).await?;
+    Ok(Some(stored?))
 }
 
 /// Chooses how the first client is authenticated: with an enrolment bundle from the installer image
 /// or a systemd credential, or else with a code on the console.
-fn anchor(of_medium: Option<&Secret>, shown: &Shown) -> anyhow::Result<Anchor> {
-    let given = match of_medium {
-        Some(bundle) => Some((bundle.clone(), "the installer image's enrolment bundle".to_owned())),
-        None => sources::credential("machined.enrolment")?,
+fn choose_trust_anchor(
+    embedded_bundle: Option<&Secret>,
+    shown_code: &DisplayedCode,
+) -> anyhow::Result<TrustAnchor> {
+    let given = match embedded_bundle {
+        Some(bundle) => Some((
+            bundle.clone(),
+            "the installer image's enrolment bundle".to_owned(),
+        )),
+        None => sources::read_credential("machined.enrolment")?,
     };
-    let Some((bundle, whose)) = given else {
-        return Ok(by_code(shown));
+    let Some((bundle, description)) = given else {
+        return Ok(console_code_anchor(shown_code));
     };
-    let anchor = Anchor::from_bundle(&bundle).with_context(|| format!("cannot use {whose}"))?;
-    if let Anchor::Credential(own) = &anchor {
-        let certificates = own
-            .client_authority_pem
-            .iter()
-            .chain([&own.certificate_pem]);
-        match clock::raise_for(certificates.map(String::as_str)) {
+    let anchor =
+        TrustAnchor::from_bundle(&bundle).with_context(|| format!("cannot use {description}"))?;
+    if let TrustAnchor::Credential(own) = &anchor {
+        let certificates = own.client_ca_pem.iter().chain([&own.certificate_pem]);
+        match clock::advance_for_certificates(certificates.map(String::as_str)) {
             Ok(None) => {}
-            Ok(Some(raised)) => tracing::warn!(
-                "advanced the clock from {} to {}, the creation time of {whose}",
-                clock::day(raised.from_ms),
-                clock::day(raised.to_ms)
+            Ok(Some(adjustment)) => tracing::warn!(
+                "advanced the clock from {} to {}, the creation time of {description}",
+                clock::format_date(adjustment.from_ms),
+                clock::format_date(adjustment.to_ms)
             ),
             // A client that connects will detect that the clock is wrong.
             Err(why) => tracing::warn!("{why}"),
         }
     }
-    boot::console(&boot::maintenance_banner(
+    boot::write_to_consoles(&boot::maintenance_banner(
         &interfaces::addresses(),
-        command(),
+        config_command(),
         None,
     ));
     Ok(anchor)
 }
 
-fn by_code(shown: &Shown) -> Anchor {
-    let shown = Arc::clone(shown);
+fn console_code_anchor(shown_code: &DisplayedCode) -> TrustAnchor {
+    let shown_code = Arc::clone(shown_code);
     let show = move |code: &machine_pki::code::EnrolmentCode| {
         let code = Secret::new(code.to_string());
-        let text =
-            boot::maintenance_banner(&interfaces::addresses(), command(), Some(code.expose()));
-        *shown.lock().unwrap_or_else(PoisonError::into_inner) = Some(code);
-        boot::console(&text);
+        let text = boot::maintenance_banner(
+            &interfaces::addresses(),
+            config_command(),
+            Some(code.expose()),
+        );
+        *shown_code.lock().unwrap_or_else(PoisonError::into_inner) = Some(code);
+        boot::write_to_consoles(&text);
     };
-    Anchor::Code {
+    TrustAnchor::Code {
         show: Box::new(show),
     }
 }
 
 /// The enrolment code that is shown on the console, if any.
-type Shown = Arc<Mutex<Option<Secret>>>;
+type DisplayedCode = Arc<Mutex<Option<Secret>>>;
 
 /// How often the machine's addresses are checked. It is short because someone at the console may be
 /// waiting for an address.
-const ADDRESSES: Duration = Duration::from_secs(2);
+const ADDRESS_POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Prints the banner again whenever the machine's addresses change. The network often comes up
 /// after the agent.
-async fn announce(shown: Shown) -> Infallible {
-    let mut told = interfaces::addresses();
+async fn announce_addresses(shown_code: DisplayedCode) -> Infallible {
+    let mut previous = interfaces::addresses();
     loop {
-        tokio::time::sleep(ADDRESSES).await;
+        tokio::time::sleep(ADDRESS_POLL_INTERVAL).await;
         let now = interfaces::addresses();
-        if now != told && !now.is_empty() {
-            let code = shown.lock().unwrap_or_else(PoisonError::into_inner).clone();
-            boot::console(&boot::maintenance_banner(
+        if now != previous && !now.is_empty() {
+            let code = shown_code
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner)
+                .clone();
+            boot::write_to_consoles(&boot::maintenance_banner(
                 &now,
-                command(),
+                config_command(),
                 code.as_ref().map(Secret::expose),
             ));
         }
-        told = now;
+        previous = now;
     }
 }
 
 /// Returns the `machinectl` subcommand that sends this machine its first config.
-fn command() -> &'static str {
-    if Path::new(medium::FOLDER).is_dir() {
+fn config_command() -> &'static str {
+    if Path::new(installer_image::INSTALLER_IMAGE_DIR).is_dir() {
         "install"
     } else {
         "apply-config"
@@ -228,8 +259,8 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_source_that_comes_late_is_found_and_what_is_wrong_is_told_once() {
-        let mut looks = vec![
+    async fn late_config_source_is_found_and_each_error_is_reported_once() {
+        let mut poll_results = vec![
             Ok(Some(1)),
             Err("no user-data"),
             Err("cloud-init's"),
@@ -237,12 +268,20 @@ mod tests {
             Ok(None),
             Ok(None),
         ];
-        let told = RefCell::new(Vec::new());
-        let take = async || looks.pop().unwrap_or(Ok(None)).map_err(anyhow::Error::msg);
-        let tell = |why: &str| told.borrow_mut().push(why.to_owned());
-        assert_eq!(asked(take, tell).await, 1);
-        let told = told.into_inner();
-        assert_eq!(told.len(), 2, "{told:?}");
-        assert!(told[0].starts_with("cloud-init's; retrying every"), "{told:?}");
+        let reported = RefCell::new(Vec::new());
+        let take = async || {
+            poll_results
+                .pop()
+                .unwrap_or(Ok(None))
+                .map_err(anyhow::Error::msg)
+        };
+        let report = |why: &str| reported.borrow_mut().push(why.to_owned());
+        assert_eq!(poll_until_configured(take, report).await, 1);
+        let reported = reported.into_inner();
+        assert_eq!(reported.len(), 2, "{reported:?}");
+        assert!(
+            reported[0].starts_with("cloud-init's; retrying every"),
+            "{reported:?}"
+        );
     }
 }

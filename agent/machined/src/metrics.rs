@@ -3,9 +3,9 @@
 
 use std::collections::BTreeMap;
 
-use machine_node::host::pressure::Pressure;
+use machine_node::host::pressure::ResourcePressure;
 use machine_plan::observed::Probe;
-use machine_plan::rollout::{Rollout, State};
+use machine_plan::rollout::{MachineUpgradeState, Rollout};
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric, text};
 use prometheus_client::metrics::MetricType;
@@ -13,10 +13,11 @@ use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::registry::Registry;
 
-use crate::status::Board;
+use crate::status::StatusBoard;
 
 /// The HTTP content type of the metrics: OpenMetrics text.
-pub const FORMAT: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
+pub const OPENMETRICS_CONTENT_TYPE: &str =
+    "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
 type Labels = Vec<(&'static str, String)>;
 
@@ -26,7 +27,7 @@ struct Metric {
     name: &'static str,
     help: &'static str,
     /// Whether the metric is a counter rather than a gauge.
-    counts: bool,
+    is_counter: bool,
     samples: Vec<(Labels, f64)>,
 }
 
@@ -36,7 +37,7 @@ struct Metrics(Vec<Metric>);
 impl Collector for Metrics {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), std::fmt::Error> {
         for metric in &self.0 {
-            let kind = if metric.counts {
+            let kind = if metric.is_counter {
                 MetricType::Counter
             } else {
                 MetricType::Gauge
@@ -44,7 +45,7 @@ impl Collector for Metrics {
             let mut family = encoder.encode_descriptor(metric.name, metric.help, None, kind)?;
             for (labels, value) in &metric.samples {
                 let sample = family.encode_family(labels)?;
-                if metric.counts {
+                if metric.is_counter {
                     ConstCounter::new(*value).encode(sample)?
                 } else {
                     ConstGauge::new(*value).encode(sample)?
@@ -57,16 +58,16 @@ impl Collector for Metrics {
 
 /// Renders all metrics in the OpenMetrics text format. `pressure` is the kernel's pressure stall
 /// information (PSI).
-pub fn text(board: &Board, pressure: &[Pressure]) -> String {
-    let mut all = of_status(board);
-    all.extend(of_look(board));
+pub fn render(board: &StatusBoard, pressure: &[ResourcePressure]) -> String {
+    let mut all = status_metrics(board);
+    all.extend(observation_metrics(board));
     all.extend(
         board
             .rollout()
             .iter()
-            .flat_map(|rollout| of_rollout(rollout)),
+            .flat_map(|rollout| rollout_metrics(rollout)),
     );
-    all.extend(of_pressure(pressure));
+    all.extend(pressure_metrics(pressure));
     let mut registry = Registry::default();
     registry.register_collector(Box::new(Metrics(all)));
     let mut text = String::new();
@@ -78,23 +79,23 @@ fn gauge(name: &'static str, help: &'static str, samples: Vec<(Labels, f64)>) ->
     Metric {
         name,
         help,
-        counts: false,
+        is_counter: false,
         samples,
     }
 }
 
 fn counter(name: &'static str, help: &'static str, samples: Vec<(Labels, f64)>) -> Metric {
     Metric {
-        counts: true,
+        is_counter: true,
         ..gauge(name, help, samples)
     }
 }
 
-fn one(value: f64) -> Vec<(Labels, f64)> {
+fn unlabeled(value: f64) -> Vec<(Labels, f64)> {
     vec![(Vec::new(), value)]
 }
 
-fn of_status(board: &Board) -> Vec<Metric> {
+fn status_metrics(board: &StatusBoard) -> Vec<Metric> {
     let status = board.status();
     let stages = status.stages.iter().map(|stage| {
         let labels = vec![
@@ -107,18 +108,18 @@ fn of_status(board: &Board) -> Vec<Metric> {
     let conditions = board.conditions();
     let conditions = conditions.iter().map(|condition| {
         let labels = vec![
-            ("condition", condition.kind.word().to_owned()),
+            ("condition", condition.kind.identifier().to_owned()),
             ("object", condition.object.clone()),
         ];
         (labels, seconds(condition.since_ms))
     });
-    let outcomes = board.outcomes().into_iter();
+    let outcomes = board.pass_outcome_counts().into_iter();
     let outcomes = outcomes.map(|(word, count)| {
         let labels = vec![("outcome", word.to_owned())];
         (labels, number(count))
     });
     let version = vec![("version", env!("CARGO_PKG_VERSION").to_owned())];
-    let events = board.counted().into_iter();
+    let events = board.event_counts().into_iter();
     let events = events.map(|(kind, count)| (vec![("kind", kind.to_owned())], number(count)));
     vec![
         gauge(
@@ -129,17 +130,17 @@ fn of_status(board: &Board) -> Vec<Metric> {
         gauge(
             "machined_generation",
             "Generation number of the active config.",
-            one(number(status.generation)),
+            unlabeled(number(status.generation)),
         ),
         gauge(
             "machined_settled",
             "Whether the machine matches its config.",
-            one(yes(status.settled)),
+            unlabeled(bool_value(status.settled)),
         ),
         gauge(
             "machined_node_ready",
             "Whether the machine's Kubernetes Node is Ready.",
-            one(yes(status.node_ready)),
+            unlabeled(bool_value(status.node_ready)),
         ),
         gauge(
             "machined_stage",
@@ -154,7 +155,7 @@ fn of_status(board: &Board) -> Vec<Metric> {
         counter(
             "machined_looks",
             "Reconcile passes since the agent started.",
-            one(number(status.looks)),
+            unlabeled(number(status.passes)),
         ),
         counter(
             "machined_look_outcomes",
@@ -169,8 +170,8 @@ fn of_status(board: &Board) -> Vec<Metric> {
     ]
 }
 
-fn of_look(board: &Board) -> Vec<Metric> {
-    let Some(last) = board.intermediates() else {
+fn observation_metrics(board: &StatusBoard) -> Vec<Metric> {
+    let Some(last) = board.last_pass() else {
         return Vec::new();
     };
     let observed = &last.observed;
@@ -182,7 +183,10 @@ fn of_look(board: &Board) -> Vec<Metric> {
         .filter_map(|(name, seen)| Some((name, seen.seen()?)));
     let (mut active, mut restarts) = (Vec::new(), Vec::new());
     for (name, unit) in units {
-        active.push((named("unit", name), yes(unit.active_state == "active")));
+        active.push((
+            named("unit", name),
+            bool_value(unit.active_state == "active"),
+        ));
         restarts.push((named("unit", name), f64::from(unit.restarts)));
     }
     let pods = observed.kube.static_pods.iter();
@@ -192,39 +196,39 @@ fn of_look(board: &Board) -> Vec<Metric> {
         .leaves
         .iter()
         .filter_map(|(name, seen)| Some((name, seen.seen()?)));
-    let ends = leaves.map(|(name, leaf)| {
+    let expiry_times = leaves.map(|(name, leaf)| {
         (
             named("certificate", name),
             seconds(leaf.facts.not_after * 1000),
         )
     });
     let (mut size, mut free) = (Vec::new(), Vec::new());
-    for (place, room) in &observed.host.file_systems {
-        if let Probe::Seen(room) = room {
-            size.push((named("mount", place), number(room.bytes)));
-            free.push((named("mount", place), number(room.free_bytes)));
+    for (mount, usage) in &observed.host.file_systems {
+        if let Probe::Seen(usage) = usage {
+            size.push((named("mount", mount), number(usage.bytes)));
+            free.push((named("mount", mount), number(usage.free_bytes)));
         }
     }
     let mut members: BTreeMap<(bool, bool), u32> = BTreeMap::new();
     for member in observed.etcd.members.seen().into_iter().flatten() {
         *members
-            .entry((!member.learner, member.answers()))
+            .entry((!member.learner, member.is_responding()))
             .or_default() += 1;
     }
     // If there is no backup yet, report the time 0, so that alerts on the backup's age fire too.
-    let copied = match (
+    let last_backup = match (
         &observed.etcd.backups.record,
         last.desired.etcd.backup_interval,
     ) {
         (Probe::Unreadable(_), _) | (_, None) => Vec::new(),
-        (Probe::Absent, _) => one(0.0),
+        (Probe::Absent, _) => unlabeled(0.0),
         (Probe::Seen(seen), _) => {
             let last = seen.record.last.as_ref();
-            one(seconds(last.map_or(0, |last| last.taken * 1000)))
+            unlabeled(seconds(last.map_or(0, |last| last.taken * 1000)))
         }
     };
     let interval = last.desired.etcd.backup_interval;
-    let interval = interval.map_or_else(Vec::new, |interval| one(interval.as_secs_f64()));
+    let interval = interval.map_or_else(Vec::new, |interval| unlabeled(interval.as_secs_f64()));
     let members = members.into_iter().map(|((votes, answers), count)| {
         let word = |is: bool| if is { "yes" } else { "no" }.to_owned();
         (
@@ -232,7 +236,7 @@ fn of_look(board: &Board) -> Vec<Metric> {
             f64::from(count),
         )
     });
-    let orders = [
+    let operations = [
         (
             "bootstrap",
             observed.orders.bootstrap_ordered && !observed.orders.bootstrap_done,
@@ -243,14 +247,18 @@ fn of_look(board: &Board) -> Vec<Metric> {
         ),
         ("power", observed.orders.going_down),
     ];
-    let orders = orders.map(|(name, open)| (named("order", name), yes(open)));
+    let operations = operations.map(|(name, open)| (named("order", name), bool_value(open)));
     vec![
         gauge(
             "machined_order_open",
             "Whether a bootstrap, etcd or power operation is in progress.",
-            orders.to_vec(),
+            operations.to_vec(),
         ),
-        gauge("machined_unit_active", "Whether a systemd unit is active.", active),
+        gauge(
+            "machined_unit_active",
+            "Whether a systemd unit is active.",
+            active,
+        ),
         counter(
             "machined_unit_restarts",
             "Number of times that systemd has restarted a unit.",
@@ -264,7 +272,7 @@ fn of_look(board: &Board) -> Vec<Metric> {
         gauge(
             "machined_certificate_end_seconds",
             "Unix time at which a certificate expires.",
-            ends.collect(),
+            expiry_times.collect(),
         ),
         gauge(
             "machined_file_system_size_bytes",
@@ -284,7 +292,7 @@ fn of_look(board: &Board) -> Vec<Metric> {
         gauge(
             "machined_etcd_backup_taken_seconds",
             "Unix time of the cluster's last verified etcd backup.",
-            copied,
+            last_backup,
         ),
         gauge(
             "machined_etcd_backup_interval_seconds",
@@ -294,21 +302,21 @@ fn of_look(board: &Board) -> Vec<Metric> {
         gauge(
             "machined_virtual_ip",
             "Whether the machine holds the virtual IP.",
-            one(yes(observed.host.holds_virtual_ip)),
+            unlabeled(bool_value(observed.host.holds_virtual_ip)),
         ),
     ]
 }
 
-fn of_rollout(rollout: &Rollout) -> [Metric; 2] {
+fn rollout_metrics(rollout: &Rollout) -> [Metric; 2] {
     let labels = vec![
         ("version", rollout.version.to_string()),
         ("state", rollout.phase.as_str().to_owned()),
     ];
-    let machines = State::WORDS.map(|word| {
+    let machines = MachineUpgradeState::NAMES.map(|word| {
         let count = rollout
             .machines
             .iter()
-            .filter(|one| one.state.word() == word)
+            .filter(|one| one.state.as_str() == word)
             .count();
         (vec![("state", word.to_owned())], number(count as u64))
     });
@@ -326,9 +334,10 @@ fn of_rollout(rollout: &Rollout) -> [Metric; 2] {
     ]
 }
 
-fn of_pressure(pressure: &[Pressure]) -> [Metric; 2] {
-    let samples = |seconds: fn(&Pressure) -> f64| {
-        let sample = |one: &Pressure| (vec![("resource", one.resource.to_owned())], seconds(one));
+fn pressure_metrics(pressure: &[ResourcePressure]) -> [Metric; 2] {
+    let samples = |seconds: fn(&ResourcePressure) -> f64| {
+        let sample =
+            |one: &ResourcePressure| (vec![("resource", one.resource.to_owned())], seconds(one));
         pressure.iter().map(sample).collect()
     };
     [
@@ -345,7 +354,7 @@ fn of_pressure(pressure: &[Pressure]) -> [Metric; 2] {
     ]
 }
 
-fn yes(is: bool) -> f64 {
+fn bool_value(is: bool) -> f64 {
     f64::from(u8::from(is))
 }
 
@@ -361,19 +370,19 @@ fn seconds(milliseconds: i64) -> f64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use machine_node::conditions::{Condition, Kind, Source};
+    use machine_node::conditions::{Condition, ConditionKind, ConditionSource};
 
     #[test]
-    fn what_is_wrong_is_a_word_and_a_time() {
-        let board = Board::default();
-        let odd = Condition::new(Kind::DiskFull, "/var \"x\"\n", "1 MiB left");
-        board.set_conditions(Source::Look, vec![odd]);
-        let waited = Pressure {
+    fn conditions_are_exported_by_kind_and_start_time_without_the_message() {
+        let board = StatusBoard::default();
+        let odd = Condition::new(ConditionKind::DiskFull, "/var \"x\"\n", "1 MiB left");
+        board.set_conditions(ConditionSource::Reconciler, vec![odd]);
+        let waited = ResourcePressure {
             resource: "io",
             waiting: 2.5,
             stalled: 1.0,
         };
-        let text = text(&board, &[waited]);
+        let text = render(&board, &[waited]);
         let line = text
             .lines()
             .find(|line| line.starts_with("machined_condition_since_seconds{"));
@@ -390,17 +399,20 @@ mod tests {
         let waited = "machined_pressure_waiting_seconds_total{resource=\"io\"} 2.5";
         assert!(text.contains(waited), "{text}");
         assert!(text.ends_with("# EOF\n"));
-        assert!(!text.contains("messages must not be used as labels"), "sentences are no labels");
+        assert!(
+            !text.contains("messages must not be used as labels"),
+            "sentences are no labels"
+        );
     }
 
     #[test]
-    fn a_rollout_is_a_word_and_its_machines_are_counted() {
-        let board = Board::default();
-        assert!(!text(&board, &[]).contains("machined_rollout"));
+    fn rollout_state_and_machine_counts_are_exported() {
+        let board = StatusBoard::default();
+        assert!(!render(&board, &[]).contains("machined_rollout"));
         board.set_rollout(
-            Rollout::read(include_str!("../../plan/src/rollout/tests/format-1.json")).ok(),
+            Rollout::from_json(include_str!("../../plan/src/rollout/tests/format-1.json")).ok(),
         );
-        let text = text(&board, &[]);
+        let text = render(&board, &[]);
         assert!(
             text.contains("machined_rollout{version=\"1.2.0\",state=\"stopped\"} 1"),
             "{text}"
@@ -412,7 +424,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_drawn_and_told_of_is_measured() {
+    fn every_metric_in_the_dashboard_alerts_and_docs_exists() {
         let source = include_str!("metrics.rs");
         for user in [
             include_str!("../../machinectl/dist/dashboard.json"),

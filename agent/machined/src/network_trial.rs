@@ -8,41 +8,45 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use machine_node::boot;
-use machine_node::ledger::{Ledger, Witnesses};
+use machine_node::ledger::{Ledger, RespondingPeers};
 use machine_node::network::reachability;
-use machine_plan::judge::{Evidence, Terms, Verdict};
+use machine_plan::trial_rules::{TrialEvidence, TrialResult, TrialTimeouts};
 
-use crate::status::Board;
-use crate::wake::Wake;
+use crate::status::StatusBoard;
+use crate::wake::WakeSignal;
 
 /// How often to check the ledger for a network change that has yet to be verified. A check takes
 /// microseconds.
-const LOOK: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Verifies each network change, and confirms or reverts its config. Never returns.
-pub async fn watch(ledger: Arc<Ledger>, board: Arc<Board>, wake: Wake) {
+pub async fn verify_network_changes(
+    ledger: Arc<Ledger>,
+    board: Arc<StatusBoard>,
+    wake: WakeSignal,
+) {
     let mut since: Option<(u64, Instant)> = None;
     loop {
-        tokio::time::sleep(LOOK).await;
-        let Some((number, before)) = ledger.unproven() else {
+        tokio::time::sleep(POLL_INTERVAL).await;
+        let Some((number, before)) = ledger.pending_network_trial() else {
             since = None;
             continue;
         };
-        let began = match since {
-            Some((same, began)) if same == number => began,
+        let started = match since {
+            Some((same, started)) if same == number => started,
             _ => since.insert((number, Instant::now())).1,
         };
 
         // Wait before probing: a reply over the old network would refresh the kernel's cached state
         // for that network.
-        if !Terms::NETWORK
-            .left(&Evidence::Works, began.elapsed())
+        if !TrialTimeouts::NETWORK
+            .time_remaining(&TrialEvidence::Passing, started.elapsed())
             .is_zero()
         {
             continue;
         }
-        let now = reachability::witnesses(&ledger).await;
-        if judge(&ledger, &board, number, before, now, began.elapsed()) {
+        let now = reachability::probe_peers(&ledger).await;
+        if confirm_or_revert(&ledger, &board, number, before, now, started.elapsed()) {
             wake.wake();
         }
     }
@@ -50,33 +54,34 @@ pub async fn watch(ledger: Arc<Ledger>, board: Arc<Board>, wake: Wake) {
 
 /// Confirms or reverts the config generation once the trial has a result. Returns whether the
 /// generation was reverted.
-fn judge(
+fn confirm_or_revert(
     ledger: &Ledger,
-    board: &Board,
+    board: &StatusBoard,
     number: u64,
-    before: Witnesses,
-    now: Witnesses,
-    passed: Duration,
+    before: RespondingPeers,
+    now: RespondingPeers,
+    elapsed: Duration,
 ) -> bool {
     let object = format!("generation {number}");
-    let missing = match Terms::NETWORK.judge(&now.evidence(before), passed) {
+    let missing = match TrialTimeouts::NETWORK.evaluate(&now.compare_with(before), elapsed) {
         None => return false,
-        Some(Verdict::Sick(why) | Verdict::CannotTell(why)) => why,
-        Some(Verdict::Well) => {
-            let proven = "network change confirmed: the peers and gateways that responded before the change still respond";
+        Some(TrialResult::Unhealthy(why) | TrialResult::Inconclusive(why)) => why,
+        Some(TrialResult::Healthy) => {
+            let message = "network change confirmed: the peers and gateways that responded before the change still respond";
             match ledger.confirm(Some(number)) {
-                Ok(_) => drop(board.emit("config", object, proven)),
+                Ok(_) => drop(board.emit_event("config", object, message)),
                 Err(error) => tracing::warn!("cannot confirm config {object}: {error}"),
             }
             return false;
         }
     };
-    match ledger.take_back(number) {
-        Ok(back) => {
-            let why =
-                format!("{missing} after the network change: reverted to config generation {back}");
-            boot::console(&format!("machined: {object}: {why}"));
-            board.emit("config", object, why);
+    match ledger.revert(number) {
+        Ok(previous) => {
+            let why = format!(
+                "{missing} after the network change: reverted to config generation {previous}"
+            );
+            boot::write_to_consoles(&format!("machined: {object}: {why}"));
+            board.emit_event("config", object, why);
             true
         }
         Err(error) => {
@@ -89,46 +94,51 @@ fn judge(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use machine_node::ledger::Acceptance;
+    use machine_node::ledger::ConfigSubmission;
     use machine_node::testing::cluster::{cluster, configured};
 
-    const PATIENCE: Duration = Duration::from_secs(240);
+    const TRIAL_TIMEOUT: Duration = Duration::from_secs(240);
 
-    const BOTH: Witnesses = Witnesses {
+    const GATEWAY_AND_PEER: RespondingPeers = RespondingPeers {
         ipv4: true,
         ipv6: false,
         control_plane: true,
     };
 
-    fn changed(ledger: &Ledger, comment: &str, heard: Witnesses) -> u64 {
+    fn accept_network_change(ledger: &Ledger, comment: &str, responders: RespondingPeers) -> u64 {
         let text = format!("{}# {comment}\n", cluster().control_plane);
         let bundle = machine_config::read(text.as_bytes()).unwrap();
-        let accepted = Acceptance::new(text, bundle, "tester".to_owned());
-        ledger.accept_if(accepted, heard).unwrap()
+        let accepted = ConfigSubmission::new(text, bundle, "tester".to_owned());
+        ledger
+            .accept_with_network_trial(accepted, responders)
+            .unwrap()
     }
 
     #[test]
-    fn a_network_that_cuts_the_machine_off_goes_back_and_one_that_does_not_is_kept() {
+    fn network_change_is_reverted_only_if_it_cuts_the_machine_off() {
         let directory = tempfile::tempdir().unwrap();
         let ledger = configured(directory.path());
-        let board = Board::default();
+        let board = StatusBoard::default();
         let judge = |now, passed| {
-            let (number, before) = ledger.unproven().unwrap();
-            judge(&ledger, &board, number, before, now, passed)
+            let (number, before) = ledger.pending_network_trial().unwrap();
+            confirm_or_revert(&ledger, &board, number, before, now, passed)
         };
-        let in_force = || ledger.current().unwrap().generation.number;
+        let active_generation = || ledger.current().unwrap().generation.number;
 
-        changed(&ledger, "good", BOTH);
-        let alone = Witnesses {
+        accept_network_change(&ledger, "good", GATEWAY_AND_PEER);
+        let gateway_only = RespondingPeers {
             control_plane: false,
-            ..BOTH
+            ..GATEWAY_AND_PEER
         };
-        assert!(!judge(alone, Duration::from_secs(60)), "the trial has not timed out yet");
-        assert!(!judge(BOTH, PATIENCE) && in_force() == 2);
-        assert_eq!(ledger.unproven(), None);
+        assert!(
+            !judge(gateway_only, Duration::from_secs(60)),
+            "the trial has not timed out yet"
+        );
+        assert!(!judge(GATEWAY_AND_PEER, TRIAL_TIMEOUT) && active_generation() == 2);
+        assert_eq!(ledger.pending_network_trial(), None);
 
-        changed(&ledger, "bad", BOTH);
-        assert!(judge(alone, PATIENCE) && in_force() == 2);
+        accept_network_change(&ledger, "bad", GATEWAY_AND_PEER);
+        assert!(judge(gateway_only, TRIAL_TIMEOUT) && active_generation() == 2);
         let (events, _) = board.events_from(0);
         let last = &events.last().unwrap().message;
         assert!(
@@ -137,22 +147,30 @@ mod tests {
             "{last}"
         );
 
-        changed(&ledger, "no peer or gateway responded", Witnesses::default());
-        assert_eq!(ledger.unproven(), None, "no trial is possible without a peer or gateway to check");
-        changed(&ledger, "confirmed manually", BOTH);
+        accept_network_change(
+            &ledger,
+            "no peer or gateway responded",
+            RespondingPeers::default(),
+        );
+        assert_eq!(
+            ledger.pending_network_trial(),
+            None,
+            "no trial is possible without a peer or gateway to check"
+        );
+        accept_network_change(&ledger, "confirmed manually", GATEWAY_AND_PEER);
         assert_eq!(ledger.confirm(None).unwrap(), 5);
-        assert_eq!(ledger.unproven(), None);
+        assert_eq!(ledger.pending_network_trial(), None);
     }
 
     #[test]
-    fn it_is_asked_for_after_a_power_cut_too() {
+    fn unconfirmed_network_change_can_be_reverted_after_a_power_cut() {
         let directory = tempfile::tempdir().unwrap();
         let ledger = configured(directory.path());
-        changed(&ledger, "new", BOTH);
+        accept_network_change(&ledger, "new", GATEWAY_AND_PEER);
         drop(ledger);
         let again = machine_node::testing::cluster::ledger(directory.path());
-        assert_eq!(again.unproven(), Some((2, BOTH)));
-        assert_eq!(again.take_back(2).unwrap(), 1);
+        assert_eq!(again.pending_network_trial(), Some((2, GATEWAY_AND_PEER)));
+        assert_eq!(again.revert(2).unwrap(), 1);
         let again = machine_node::testing::cluster::ledger(directory.path());
         assert_eq!(again.current().unwrap().generation.number, 1);
     }

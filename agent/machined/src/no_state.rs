@@ -5,100 +5,112 @@
 
 use std::time::Duration;
 
-use machine_node::conditions::{Condition, Kind};
+use machine_node::conditions::{Condition, ConditionKind};
 use machine_node::host::journal::Journal;
 use machine_node::host::systemd::Systemd;
 use machine_node::{NodeError, boot};
 
 /// The required mount points, each with its systemd mount unit.
-const MOUNTS: [(&str, &str); 2] = [
+const REQUIRED_MOUNTS: [(&str, &str); 2] = [
     ("/var", "var.mount"),
     ("/var/lib/etcd", "var-lib-etcd.mount"),
 ];
 
 /// The units that bind-mount directories from /var. They must start before
 /// [`VAR_DIRECTORIES_UNIT`], which creates files in /opt.
-const HOST_FOLDERS: [&str; 4] = ["home.mount", "mnt.mount", "opt.mount", "srv.mount"];
+const HOST_BIND_MOUNT_UNITS: [&str; 4] = ["home.mount", "mnt.mount", "opt.mount", "srv.mount"];
 
 /// The unit that creates the directories in /var that other components expect. It must run again,
 /// because /var was missing at boot.
-const PLACES: &str = "machined-places.service";
+const VAR_DIRECTORIES_UNIT: &str = "machined-places.service";
 
 /// The systemd target that starts everything that was blocked by the missing mount, including the
 /// agent and the network.
-const REST: &str = "multi-user.target";
+const MULTI_USER_TARGET: &str = "multi-user.target";
 
 /// The delay between attempts to mount the partitions.
-const MOUNT_RETRY: Duration = Duration::from_secs(20);
+const MOUNT_RETRY_DELAY: Duration = Duration::from_secs(20);
 
 /// How many of the mount unit's last journal lines to quote. They include the reason why the mount
 /// failed.
-const LINES: usize = 5;
+const QUOTED_LOG_LINES: usize = 5;
 
 /// Retries the mounts until they succeed and the agent has been started.
 pub async fn run() -> anyhow::Result<()> {
     let mounts = std::fs::read_to_string("/proc/self/mounts").unwrap_or_default();
-    let (place, unit) = absent(&mounts);
-    let condition = missing(place, Journal::default().last(unit).await);
-    boot::console(&condition.appears());
-    tracing::error!("{}: {}", condition.kind.word(), condition.message);
+    let (mount_point, unit) = first_missing_mount(&mounts);
+    let condition = mount_failure_condition(mount_point, Journal::default().last_lines(unit).await);
+    boot::write_to_consoles(&condition.raised_message());
+    tracing::error!("{}: {}", condition.kind.identifier(), condition.message);
     let systemd = Systemd::default();
     loop {
-        match again(&systemd).await {
+        match mount_and_resume_boot(&systemd).await {
             Ok(()) => break,
-            Err(error) => tracing::info!("cannot mount the partitions and resume the boot yet: {error}"),
+            Err(error) => {
+                tracing::info!("cannot mount the partitions and resume the boot yet: {error}")
+            }
         }
-        tokio::time::sleep(MOUNT_RETRY).await;
+        tokio::time::sleep(MOUNT_RETRY_DELAY).await;
     }
-    boot::console(&condition.goes());
+    boot::write_to_consoles(&condition.resolved_message());
     Ok(())
 }
 
-async fn again(systemd: &Systemd) -> Result<(), NodeError> {
-    for unit in MOUNTS.map(|(_, unit)| unit).into_iter().chain(HOST_FOLDERS) {
+async fn mount_and_resume_boot(systemd: &Systemd) -> Result<(), NodeError> {
+    for unit in REQUIRED_MOUNTS
+        .map(|(_, unit)| unit)
+        .into_iter()
+        .chain(HOST_BIND_MOUNT_UNITS)
+    {
         systemd.start(unit).await?;
     }
-    systemd.restart(PLACES).await?;
-    systemd.start(REST).await
+    systemd.restart(VAR_DIRECTORIES_UNIT).await?;
+    systemd.start(MULTI_USER_TARGET).await
 }
 
-fn absent(mounts: &str) -> (&'static str, &'static str) {
-    let mounted = |place: &str| {
+fn first_missing_mount(mounts: &str) -> (&'static str, &'static str) {
+    let mounted = |mount_point: &str| {
         mounts
             .lines()
-            .any(|line| line.split(' ').nth(1) == Some(place))
+            .any(|line| line.split(' ').nth(1) == Some(mount_point))
     };
-    let absent = MOUNTS.into_iter().find(|(place, _)| !mounted(place));
-    absent.unwrap_or(MOUNTS[0])
+    let absent = REQUIRED_MOUNTS
+        .into_iter()
+        .find(|(mount_point, _)| !mounted(mount_point));
+    absent.unwrap_or(REQUIRED_MOUNTS[0])
 }
 
-fn missing(place: &str, log: Vec<String>) -> Condition {
+fn mount_failure_condition(mount_point: &str, log: Vec<String>) -> Condition {
     let message = "the partition cannot be mounted, so the agent does not start";
-    let step = "attach the disk that the machine was installed on; if the file system is damaged beyond repair, wipe the partition, reboot and enrol the machine again";
-    let skip = log.len().saturating_sub(LINES);
+    let next_step = "attach the disk that the machine was installed on; if the file system is damaged beyond repair, wipe the partition, reboot and enrol the machine again";
+    let skip = log.len().saturating_sub(QUOTED_LOG_LINES);
     let log = log.iter().skip(skip);
     Condition {
         log: log
-            .map(|line| machine_node::host::journal::clipped(line, 200))
+            .map(|line| machine_node::host::journal::truncate_to_line(line, 200))
             .collect(),
-        ..Condition::new(Kind::StateUnreadable, place, message).next(step)
+        ..Condition::new(ConditionKind::StateUnreadable, mount_point, message)
+            .with_next_step(next_step)
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{absent, missing};
+    use super::{first_missing_mount, mount_failure_condition};
 
     #[test]
-    fn the_console_has_the_word_the_place_and_the_mounts_last_words() {
+    fn console_shows_the_condition_mount_point_and_last_log_lines() {
         let log = (0..9).map(|n| format!("line {n}")).collect();
-        let told = missing("/var", log).appears();
-        assert_eq!(absent("tmpfs / tmpfs\n").0, "/var");
-        assert_eq!(absent("/dev/a / x\n/dev/b /var ext4\n").0, "/var/lib/etcd");
-        assert!(told.starts_with("machined: state-unreadable /var: the partition cannot"));
+        let console_text = mount_failure_condition("/var", log).raised_message();
+        assert_eq!(first_missing_mount("tmpfs / tmpfs\n").0, "/var");
+        assert_eq!(
+            first_missing_mount("/dev/a / x\n/dev/b /var ext4\n").0,
+            "/var/lib/etcd"
+        );
+        assert!(console_text.starts_with("machined: state-unreadable /var: the partition cannot"));
         assert!(
-            told.ends_with("| line 8") && !told.contains("line 3"),
-            "{told}"
+            console_text.ends_with("| line 8") && !console_text.contains("line 3"),
+            "{console_text}"
         );
     }
 }

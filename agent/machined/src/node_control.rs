@@ -1,7 +1,7 @@
 //! Implements the actions that the machine API performs directly on the machine, without going
 //! through the reconciler.
 
-mod begin;
+mod bootstrap;
 mod data;
 mod etcd;
 mod members;
@@ -18,18 +18,18 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use machine_node::host::systemd::Systemd;
 use machine_node::ledger::Ledger;
-use machine_plan::desired::ETCD;
+use machine_plan::desired::ETCD_UNIT;
 use machine_plan::observed::Probe;
 
 use crate::api::ServiceState;
-use crate::api::control::Units;
-use crate::status::Board;
-use crate::wake::Wake;
+use crate::api::control::ServiceControl;
+use crate::status::StatusBoard;
+use crate::wake::WakeSignal;
 
 /// The systemd units that the API lists and can restart.
-const SERVICES: [&str; 13] = [
+const MANAGED_SERVICES: [&str; 13] = [
     "containerd.service",
-    ETCD,
+    ETCD_UNIT,
     "haproxy.service",
     "keepalived.service",
     "kubelet.service",
@@ -44,7 +44,7 @@ const SERVICES: [&str; 13] = [
 ];
 
 /// The managed units that run only on Kubernetes nodes, not on machines with role `etcd`.
-const OF_NODES: [&str; 4] = [
+const KUBERNETES_SERVICES: [&str; 4] = [
     "containerd.service",
     "haproxy.service",
     "keepalived.service",
@@ -61,14 +61,14 @@ pub struct NodeControl {
     /// Persistent store for configs, operations and etcd membership.
     pub ledger: Arc<Ledger>,
     /// Provides the observations of the last reconcile pass.
-    pub board: Arc<Board>,
+    pub board: Arc<StatusBoard>,
     /// Wakes the reconciler after an action has changed the machine.
-    pub wake: Wake,
+    pub wake: WakeSignal,
 }
 
 impl NodeControl {
-    async fn state(&self, name: &str) -> Result<ServiceState, String> {
-        match self.systemd.unit(name).await {
+    async fn service_state(&self, name: &str) -> Result<ServiceState, String> {
+        match self.systemd.unit_state(name).await {
             Probe::Seen(unit) => Ok(ServiceState {
                 name: name.to_owned(),
                 active_state: unit.active_state,
@@ -85,10 +85,10 @@ impl NodeControl {
     }
 }
 
-impl Units for NodeControl {
-    fn services(&self) -> BoxFuture<'_, Result<Vec<ServiceState>, String>> {
+impl ServiceControl for NodeControl {
+    fn list_services(&self) -> BoxFuture<'_, Result<Vec<ServiceState>, String>> {
         async {
-            let states = SERVICES.iter().map(|name| self.state(name));
+            let states = MANAGED_SERVICES.iter().map(|name| self.service_state(name));
             futures_util::future::join_all(states)
                 .await
                 .into_iter()
@@ -98,26 +98,26 @@ impl Units for NodeControl {
     }
 
     fn has_unit(&self, name: String) -> BoxFuture<'_, bool> {
-        async move { self.systemd.unit(&name).await != Probe::Absent }.boxed()
+        async move { self.systemd.unit_state(&name).await != Probe::Absent }.boxed()
     }
 
-    fn restart(&self, service: String) -> BoxFuture<'_, Result<(), String>> {
+    fn restart_service(&self, service: String) -> BoxFuture<'_, Result<(), String>> {
         async move {
-            if !SERVICES.contains(&service.as_str()) {
-                let known = SERVICES.join(", ");
+            if !MANAGED_SERVICES.contains(&service.as_str()) {
+                let known = MANAGED_SERVICES.join(", ");
                 return Err(format!(
                     "cannot restart {service}: the managed services are {known}"
                 ));
             }
             let entry = self.ledger.current();
-            let node = entry.is_none_or(|entry| entry.bundle.config.role().has_node());
-            if !node && OF_NODES.contains(&service.as_str()) {
+            let node = entry.is_none_or(|entry| entry.bundle.config.role().is_kubernetes_node());
+            if !node && KUBERNETES_SERVICES.contains(&service.as_str()) {
                 return Err(format!(
                     "cannot restart {service}: a machine with role etcd runs no Kubernetes components"
                 ));
             }
-            if service == ETCD {
-                self.may_restart_etcd().await?;
+            if service == ETCD_UNIT {
+                self.check_etcd_restart_allowed().await?;
             }
             let done = self
                 .systemd

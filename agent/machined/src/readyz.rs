@@ -9,63 +9,64 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::Context;
-use machine_node::kube::{Connector, Error, KubeClient};
-use machine_node::paths::LEAVING;
-use machine_plan::render::{PKI, READYZ, UNREADY_FILE};
+use machine_node::kube::{ApiServerConnector, KubeClient, KubeError};
+use machine_node::paths::LEAVING_MARKER;
+use machine_plan::render::{PKI_DIR, READYZ_ENV_FILE, UNREADY_FILE};
 use tokio::time::{Instant, timeout};
 
 /// The settings of the readiness check. They are reread from the unit's environment file, because
 /// keepalived applies changes without a restart.
 #[derive(Debug, PartialEq, Eq)]
-struct Wish {
+struct ReadyzOptions {
     server: SocketAddr,
     interval: Duration,
-    patience: Duration,
+    timeout: Duration,
 }
 
 /// Checks kube-apiserver's readiness in a loop. If this process is stopped, keepalived stops too.
 pub async fn run() -> anyhow::Result<()> {
-    let mut wish = Wish::read()?;
-    let mut told = None;
+    let mut options = ReadyzOptions::read()?;
+    let mut reported = None;
     let mut client = None;
-    let mut pace = Pace::new(wish.patience);
-    let mut blip = Blip::default();
-    let mut told_systemd = false;
+    let mut latency = LatencyEstimate::new(options.timeout);
+    let mut debounce = ReadinessDebounce::default();
+    let mut notified_systemd = false;
     loop {
-        if let Ok(new) = Wish::read()
-            && new != wish
+        if let Ok(new) = ReadyzOptions::read()
+            && new != options
         {
-            (client, pace) = (None, Pace::new(new.patience));
-            wish = new;
+            (client, latency) = (None, LatencyEstimate::new(new.timeout));
+            options = new;
         }
         // The short hang timeout applies only to a server that was just ready.
-        let doubt = match told {
-            Some(true) => pace.doubt(&wish),
-            _ => wish.patience,
+        let hang_timeout = match reported {
+            Some(true) => latency.hang_timeout(&options),
+            _ => options.timeout,
         };
-        let ready = !Path::new(LEAVING).exists() && {
-            let said = ready(&wish, &mut client, &mut pace, doubt).await;
-            blip.ready(said, told == Some(true), &wish)
+        let ready = !Path::new(LEAVING_MARKER).exists() && {
+            let readiness =
+                probe_readiness(&options, &mut client, &mut latency, hang_timeout).await;
+            debounce.is_ready(readiness, reported == Some(true), &options)
         };
-        if told != Some(ready) {
-            tell(ready).with_context(|| format!("cannot write {UNREADY_FILE}"))?;
+        if reported != Some(ready) {
+            write_readiness_file(ready).with_context(|| format!("cannot write {UNREADY_FILE}"))?;
             let state = if ready { "ready" } else { "not ready" };
-            tracing::info!("the API server at {} is {state}", wish.server);
-            told = Some(ready);
+            tracing::info!("the API server at {} is {state}", options.server);
+            reported = Some(ready);
         }
         let mut states = vec![sd_notify::NotifyState::Watchdog];
-        if !std::mem::replace(&mut told_systemd, true) {
+        if !std::mem::replace(&mut notified_systemd, true) {
             states.push(sd_notify::NotifyState::Ready);
         }
         // The error is ignored, because there is no notification socket outside systemd.
         let _ = sd_notify::notify(&states);
-        tokio::time::sleep(wish.interval).await;
+        tokio::time::sleep(options.interval).await;
     }
 }
 
 // The file is written in place, because keepalived reacts when it is closed. It is on a tmpfs, so a
 // power cut leaves nothing behind.
-fn tell(ready: bool) -> std::io::Result<()> {
+fn write_readiness_file(ready: bool) -> std::io::Result<()> {
     let mut file = std::fs::File::create(UNREADY_FILE)?;
     file.write_all(if ready { b"0" } else { b"1" })
 }
@@ -76,11 +77,11 @@ enum Readiness {
     Ready,
     /// The server forbids anonymous requests (HTTP 403). This may be permanent, or the server has
     /// just started and denies everything until it has loaded its RBAC rules.
-    Refuses,
+    Forbidden,
     /// The server responds that it is not ready.
     Unready,
     /// The server does not respond.
-    Nothing,
+    Unreachable,
 }
 
 /// Delays a change of the reported readiness, and holds the time at which the pending change was
@@ -91,59 +92,59 @@ enum Readiness {
 /// ready (about 0.1 s after a handover). Moving the virtual IP then would break all its
 /// connections, and no other server would be any better.
 #[derive(Debug, Default)]
-struct Blip(Option<Instant>);
+struct ReadinessDebounce(Option<Instant>);
 
-impl Blip {
+impl ReadinessDebounce {
     /// For how many check intervals a ready server must report "not ready" before it counts: 0.5 s
     /// at an interval of 100 ms.
-    const QUESTIONS: u32 = 5;
+    const UNREADY_CHECKS: u32 = 5;
 
     /// A server that forbids anonymous requests for this long is assumed to have loaded its RBAC
     /// rules, and counts as ready.
-    const RULES: Duration = Duration::from_secs(30);
+    const RBAC_LOAD_TIMEOUT: Duration = Duration::from_secs(30);
 
     /// Whether the API server counts as ready.
-    fn ready(&mut self, said: Readiness, was: bool, wish: &Wish) -> bool {
-        match said {
-            Readiness::Unready if was => {
+    fn is_ready(&mut self, readiness: Readiness, was_ready: bool, options: &ReadyzOptions) -> bool {
+        match readiness {
+            Readiness::Unready if was_ready => {
                 let since = self.0.get_or_insert_with(Instant::now);
-                return since.elapsed() < wish.interval * Self::QUESTIONS;
+                return since.elapsed() < options.interval * Self::UNREADY_CHECKS;
             }
-            Readiness::Refuses if !was => {
+            Readiness::Forbidden if !was_ready => {
                 let since = self.0.get_or_insert_with(Instant::now);
-                return since.elapsed() >= Self::RULES;
+                return since.elapsed() >= Self::RBAC_LOAD_TIMEOUT;
             }
             _ => self.0 = None,
         }
-        matches!(said, Readiness::Ready | Readiness::Refuses)
+        matches!(readiness, Readiness::Ready | Readiness::Forbidden)
     }
 }
 
 /// A decaying maximum of kube-apiserver's recent response times. It scales the hang timeout, so
 /// that an emulated or busy machine gets more time.
-struct Pace(Duration);
+struct LatencyEstimate(Duration);
 
-impl Pace {
+impl LatencyEstimate {
     /// A request that takes this many times the recent maximum response time is suspected of
     /// hanging.
-    const TIMES: u32 = 8;
+    const HANG_LATENCY_FACTOR: u32 = 8;
 
     /// With each response, the recorded maximum response time decays by one part in this many.
-    const FADES: u32 = 16;
+    const DECAY_DIVISOR: u32 = 16;
 
     /// Starts with the slowest estimate that `check_timeout` allows, until response times have been
     /// measured.
-    fn new(patience: Duration) -> Self {
-        Self(patience / Self::TIMES)
+    fn new(check_timeout: Duration) -> Self {
+        Self(check_timeout / Self::HANG_LATENCY_FACTOR)
     }
 
-    fn took(&mut self, answer: Duration) {
-        self.0 = answer.max(self.0 - self.0 / Self::FADES);
+    fn record(&mut self, response_time: Duration) {
+        self.0 = response_time.max(self.0 - self.0 / Self::DECAY_DIVISOR);
     }
 
     /// Returns how long to wait for `/readyz` before checking whether the server responds at all.
-    fn doubt(&self, wish: &Wish) -> Duration {
-        (self.0 * Self::TIMES).clamp(wish.interval * 2, wish.patience)
+    fn hang_timeout(&self, options: &ReadyzOptions) -> Duration {
+        (self.0 * Self::HANG_LATENCY_FACTOR).clamp(options.interval * 2, options.timeout)
     }
 }
 
@@ -151,70 +152,70 @@ impl Pace {
 ///
 /// `/readyz` also checks etcd and may be slow. After `hang_timeout`, a liveness request is sent
 /// too. If that also takes longer than `hang_timeout`, the server counts as unreachable.
-async fn ready(
-    wish: &Wish,
-    kept: &mut Option<KubeClient>,
-    pace: &mut Pace,
-    doubt: Duration,
+async fn probe_readiness(
+    options: &ReadyzOptions,
+    cached_client: &mut Option<KubeClient>,
+    latency: &mut LatencyEstimate,
+    hang_timeout: Duration,
 ) -> Readiness {
-    if kept.is_none() {
-        *kept = client(wish.server);
+    if cached_client.is_none() {
+        *cached_client = client(options.server);
     }
-    let Some(client) = kept.clone() else {
-        return Readiness::Nothing;
+    let Some(client) = cached_client.clone() else {
+        return Readiness::Unreachable;
     };
-    let begun = Instant::now();
-    let asked = client.check("/readyz");
-    tokio::pin!(asked);
-    let answer = match timeout(doubt, &mut asked).await {
+    let started = Instant::now();
+    let request = client.check("/readyz");
+    tokio::pin!(request);
+    let answer = match timeout(hang_timeout, &mut request).await {
         Ok(answer) => Some(answer),
-        Err(_) if doubt < wish.patience && lives(&client, doubt).await => {
-            let left = wish.patience.saturating_sub(begun.elapsed());
-            timeout(left, asked).await.ok()
+        Err(_) if hang_timeout < options.timeout && is_responsive(&client, hang_timeout).await => {
+            let left = options.timeout.saturating_sub(started.elapsed());
+            timeout(left, request).await.ok()
         }
         Err(_) => None,
     };
     // A refused connection fails fast, which says nothing about the server's response time.
-    if matches!(answer, Some(Ok(()) | Err(Error::Refused { .. }))) {
-        pace.took(begun.elapsed());
+    if matches!(answer, Some(Ok(()) | Err(KubeError::Refused { .. }))) {
+        latency.record(started.elapsed());
     }
     match answer {
         Some(Ok(())) => Readiness::Ready,
         // 401 means that the server is serving, but not to anonymous clients. The connection to an
         // unready server is kept, because repeated TLS handshakes would slow down its startup.
-        Some(Err(Error::Refused { code: 401, .. })) => Readiness::Ready,
-        Some(Err(Error::Refused { code: 403, .. })) => Readiness::Refuses,
-        Some(Err(Error::Refused { .. })) => Readiness::Unready,
+        Some(Err(KubeError::Refused { code: 401, .. })) => Readiness::Ready,
+        Some(Err(KubeError::Refused { code: 403, .. })) => Readiness::Forbidden,
+        Some(Err(KubeError::Refused { .. })) => Readiness::Unready,
         _ => {
             // Reconnect next time, because the CA may have changed.
-            *kept = None;
-            Readiness::Nothing
+            *cached_client = None;
+            Readiness::Unreachable
         }
     }
 }
 
 /// Whether kube-apiserver responds at all, with any status. `/version` is open to anonymous clients
 /// and does not depend on etcd.
-async fn lives(client: &KubeClient, within: Duration) -> bool {
-    let asked = timeout(within, client.check("/version")).await;
-    matches!(asked, Ok(Ok(()) | Err(Error::Refused { .. })))
+async fn is_responsive(client: &KubeClient, within: Duration) -> bool {
+    let request = timeout(within, client.check("/version")).await;
+    matches!(request, Ok(Ok(()) | Err(KubeError::Refused { .. })))
 }
 
 fn client(server: SocketAddr) -> Option<KubeClient> {
-    let authority = std::fs::read_to_string(format!("{PKI}/ca.crt")).ok()?;
+    let ca_pem = std::fs::read_to_string(format!("{PKI_DIR}/ca.crt")).ok()?;
     let host = server.ip().to_string();
-    let connector = Connector::new(&host, server.port(), &authority, None);
+    let connector = ApiServerConnector::new(&host, server.port(), &ca_pem, None);
     connector.ok().map(KubeClient::new)
 }
 
-impl Wish {
+impl ReadyzOptions {
     fn read() -> anyhow::Result<Self> {
-        let file = std::fs::read_to_string(READYZ).unwrap_or_default();
-        Self::said(&file)
+        let file = std::fs::read_to_string(READYZ_ENV_FILE).unwrap_or_default();
+        Self::parse(&file)
     }
 
-    fn said(file: &str) -> anyhow::Result<Self> {
-        let said = |name: &str| {
+    fn parse(file: &str) -> anyhow::Result<Self> {
+        let setting = |name: &str| {
             let mut lines = file.lines().filter_map(|line| line.split_once('='));
             let value = lines.find(|(key, _)| *key == name);
             let value = value.map(|(_, value)| value.trim_matches('"').to_owned());
@@ -222,19 +223,19 @@ impl Wish {
             value.with_context(|| format!("environment variable {name} is not set"))
         };
         let milliseconds = |name: &str| -> anyhow::Result<Duration> {
-            let text = said(name)?;
-            let number = text
-                .parse()
-                .with_context(|| format!("environment variable {name} is {text:?}, which is not a number"))?;
+            let text = setting(name)?;
+            let number = text.parse().with_context(|| {
+                format!("environment variable {name} is {text:?}, which is not a number")
+            })?;
             Ok(Duration::from_millis(number))
         };
-        let server = said("READYZ_SERVER")?;
+        let server = setting("READYZ_SERVER")?;
         Ok(Self {
             server: server
                 .parse()
                 .with_context(|| format!("READYZ_SERVER is {server:?}, not address:port"))?,
             interval: milliseconds("READYZ_INTERVAL_MILLISECONDS")?,
-            patience: milliseconds("READYZ_PATIENCE_MILLISECONDS")?,
+            timeout: milliseconds("READYZ_PATIENCE_MILLISECONDS")?,
         })
     }
 }

@@ -8,28 +8,28 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use futures_util::future::join_all;
 use machine_config::{ClusterSecrets, ImageVersions};
-use machine_node::conditions::{Condition, Kind, Source};
+use machine_node::conditions::{Condition, ConditionKind, ConditionSource};
 use machine_node::etcd::backup;
-use machine_node::ledger::{Entry, Ledger};
+use machine_node::ledger::{ConfigEntry, Ledger};
 use machine_node::storage::volumes;
 use machine_node::{Node, NodeError};
 use machine_plan::action::Action;
-use machine_plan::desired::Desired;
+use machine_plan::desired::DesiredState;
 use machine_plan::facts::HostFacts;
 use machine_plan::membership::Membership;
-use machine_plan::observed::Observed;
-use machine_plan::render::{Earlier, TOKEN_LIFETIME};
+use machine_plan::observed::ObservedState;
+use machine_plan::render::{EarlierConfig, TOKEN_LIFETIME};
 use machine_plan::stable_text::with_next_step;
 use machine_plan::stages::{Stage, plan};
-use machine_plan::verdict::{Plan, Verdict};
+use machine_plan::verdict::{ReconcilePlan, Verdict};
 
-use crate::fallback::{Fallback, Refusing};
-use crate::minors::Minors;
-use crate::status::{Board, Intermediates, StageStatus, StageVerdict, Status};
-use crate::wake::Wake;
-use crate::watch::Watch;
+use crate::fallback::{FallbackComponents, SettingsFallback};
+use crate::minors::MinorVersionTracker;
+use crate::status::{MachineStatus, ReconcilePass, StageStatus, StageVerdict, StatusBoard};
+use crate::wake::WakeSignal;
+use crate::watch::ConditionMonitor;
 use crate::watchdog::Watchdog;
-use pace::{SETTLED, processor, settled_for, waiting};
+use pace::{SETTLED_PAUSE, process_cpu_time, settled_pause, unsettled_pause};
 
 /// The reconcile loop, which makes the machine match its config.
 pub struct Reconciler {
@@ -38,24 +38,24 @@ pub struct Reconciler {
     /// Persistent store for configs and operations.
     pub ledger: Arc<Ledger>,
     /// Receives the status, conditions and events of each reconcile pass.
-    pub board: Arc<Board>,
+    pub board: Arc<StatusBoard>,
     /// Ends the pause between passes early.
-    pub wake: Wake,
+    pub wake: WakeSignal,
     /// Receives a heartbeat on every pass, so that a hung loop is detected.
     pub watchdog: Watchdog,
     /// Detects problems, such as crash loops, and reports them as conditions.
-    pub watch: Watch,
+    pub watch: ConditionMonitor,
     /// Reverts extra settings that make a component crash.
-    pub fallback: Fallback,
+    pub fallback: SettingsFallback,
     /// Pins the machine's Kubernetes and etcd minor versions.
-    pub minors: Minors,
+    pub minors: MinorVersionTracker,
 }
 
 /// Everything that the desired state is rendered from.
 #[derive(PartialEq)]
 struct DesiredInputs {
     generation: u64,
-    refusing: Refusing,
+    in_fallback: FallbackComponents,
     versions: Option<ImageVersions>,
     facts: HostFacts,
     token_expires: Option<SystemTime>,
@@ -69,7 +69,7 @@ struct History {
     /// Passes since the last change. The pause between passes grows with it.
     idle_passes: usize,
     stages: Vec<StageStatus>,
-    desired: Option<(DesiredInputs, Arc<Desired>)>,
+    desired: Option<(DesiredInputs, Arc<DesiredState>)>,
 }
 
 struct StageOutcome {
@@ -83,27 +83,35 @@ impl Reconciler {
     pub async fn run(mut self) {
         let mut history = History::default();
         loop {
-            self.watchdog.sign();
-            self.sweep();
-            if let Err(error) = self.minors.follow_data(&self.ledger, &self.board).await {
+            self.watchdog.heartbeat();
+            self.revert_expired_tries();
+            if let Err(error) = self
+                .minors
+                .adopt_etcd_data_versions(&self.ledger, &self.board)
+                .await
+            {
                 // A reconcile pass would start the wrong versions on the data.
                 let message = format!("cannot store the minor versions of the etcd data: {error}");
-                self.wait_with(Kind::StateUnwritable, &message).await;
+                self.report_and_pause(ConditionKind::StateUnwritable, &message)
+                    .await;
                 continue;
             }
             let Some(entry) = self.ledger.current() else {
-                self.rest(SETTLED).await;
+                self.sleep_or_wake(SETTLED_PAUSE).await;
                 continue;
             };
             history.passes += 1;
             let Some(secrets) = &entry.bundle.secrets else {
                 // Enrolment and apply refuse a config without secrets, but a ledger written by hand may hold one.
-                self.wait_with(Kind::SecretsMissing, "the active config has no secrets")
-                    .await;
+                self.report_and_pause(
+                    ConditionKind::SecretsMissing,
+                    "the active config has no secrets",
+                )
+                .await;
                 continue;
             };
             if let Some(pause) = Box::pin(self.pass(&entry, secrets, &mut history)).await
-                && self.rest(pause).await
+                && self.sleep_or_wake(pause).await
             {
                 history.idle_passes = 0;
             }
@@ -111,25 +119,28 @@ impl Reconciler {
     }
 
     /// Reports a problem of the ledger that prevents a reconcile pass, and pauses.
-    async fn wait_with(&self, kind: Kind, message: &str) {
+    async fn report_and_pause(&self, kind: ConditionKind, message: &str) {
         let condition = Condition::new(kind, "ledger", message);
-        self.board.set_conditions(Source::Look, vec![condition]);
-        self.rest(SETTLED).await;
+        self.board
+            .set_conditions(ConditionSource::Reconciler, vec![condition]);
+        self.sleep_or_wake(SETTLED_PAUSE).await;
     }
 
     /// Observes, plans and acts once. Returns the pause before the next pass, or `None` if the next pass must start at once.
     async fn pass(
         &mut self,
-        entry: &Entry,
+        entry: &ConfigEntry,
         secrets: &ClusterSecrets,
         history: &mut History,
     ) -> Option<Duration> {
-        let (started, processor_before) = (Instant::now(), processor());
-        let (plan, observed, desired) = self.look(entry, secrets, &mut history.desired).await;
-        let cpu_time = processor().saturating_sub(processor_before);
+        let (started, cpu_before) = (Instant::now(), process_cpu_time());
+        let (plan, observed, desired) = self
+            .observe_and_plan(entry, secrets, &mut history.desired)
+            .await;
+        let cpu_time = process_cpu_time().saturating_sub(cpu_before);
         let wall_time = started.elapsed();
         // The actions for a config in try mode may outlast the try. They are cancelled then, and the next pass sees how far they got.
-        let outcomes = within(
+        let outcomes = with_optional_timeout(
             self.try_time_left(),
             self.act(entry, &plan, &history.stages),
         )
@@ -137,14 +148,14 @@ impl Reconciler {
         let changed = outcomes.iter().any(|outcome| outcome.changed);
         let failed = outcomes.iter().any(|outcome| outcome.failure.is_some());
         // systemd refuses jobs during a shutdown. That is not a fault to report.
-        if failed && self.node.goes_down().await {
-            tokio::time::sleep(SETTLED).await;
+        if failed && self.node.is_shutting_down().await {
+            tokio::time::sleep(SETTLED_PAUSE).await;
             return None;
         }
-        let stages = stages(&plan, &outcomes);
-        self.tell(&history.stages, &stages);
-        let settled = plan.settled().then(|| settled_for(&observed));
-        let pass = Intermediates {
+        let stages = stage_statuses(&plan, &outcomes);
+        self.emit_stage_changes(&history.stages, &stages);
+        let settled = plan.is_settled().then(|| settled_pause(&observed));
+        let pass = ReconcilePass {
             observed,
             desired,
             plan,
@@ -160,7 +171,8 @@ impl Reconciler {
         if inputs_changed || (changed && !failed) {
             return None;
         }
-        let pause = settled.unwrap_or_else(|| waiting(history.idle_passes, wall_time, cpu_time));
+        let pause =
+            settled.unwrap_or_else(|| unsettled_pause(history.idle_passes, wall_time, cpu_time));
         history.idle_passes = if settled.is_some() {
             0
         } else {
@@ -168,8 +180,8 @@ impl Reconciler {
         };
         let limits = [
             self.try_time_left(),
-            self.watch.pause(&self.board.conditions()),
-            self.fallback.pause(Instant::now()),
+            self.watch.max_pause(&self.board.conditions()),
+            self.fallback.next_check_in(Instant::now()),
         ];
         Some(limits.into_iter().flatten().fold(pause, Duration::min))
     }
@@ -177,21 +189,23 @@ impl Reconciler {
     /// Updates the conditions, the fallback settings and the stored minor versions. Returns whether the desired state has changed as a result.
     async fn check_health(
         &mut self,
-        entry: &Entry,
-        pass: &Intermediates,
+        entry: &ConfigEntry,
+        pass: &ReconcilePass,
         stages: &[StageStatus],
     ) -> bool {
         let mut known = self.fallback.conditions(entry);
-        known.extend(volumes::conditions(entry.bundle.config.volumes()));
-        known.extend(backup::conditions(&pass.observed.etcd.backups));
+        known.extend(volumes::missing_volume_conditions(
+            entry.bundle.config.volumes(),
+        ));
+        known.extend(backup::backup_conditions(&pass.observed.etcd.backups));
         let loops = self
             .watch
-            .tell(&self.board, &self.ledger, entry, pass, stages, known)
+            .update_conditions(&self.board, &self.ledger, entry, pass, stages, known)
             .await;
         let fell_back = self
             .fallback
-            .note(entry, &loops, &pass.observed, stages, Instant::now());
-        self.minors.note(&self.ledger, &self.board, entry, pass) || fell_back
+            .update(entry, &loops, &pass.observed, stages, Instant::now());
+        self.minors.update(&self.ledger, &self.board, entry, pass) || fell_back
     }
 
     /// The time until an unconfirmed config in try mode is reverted.
@@ -201,68 +215,68 @@ impl Reconciler {
     }
 
     /// Sleeps for `pause` or until the reconciler is woken. Returns whether it was woken.
-    async fn rest(&self, pause: Duration) -> bool {
+    async fn sleep_or_wake(&self, pause: Duration) -> bool {
         tokio::select! {
             () = tokio::time::sleep(pause) => false,
-            () = self.wake.woken() => true,
+            () = self.wake.wait_for_wake() => true,
         }
     }
 
-    async fn look(
+    async fn observe_and_plan(
         &self,
-        entry: &Entry,
+        entry: &ConfigEntry,
         secrets: &ClusterSecrets,
-        known: &mut Option<(DesiredInputs, Arc<Desired>)>,
-    ) -> (Plan, Observed, Arc<Desired>) {
+        known: &mut Option<(DesiredInputs, Arc<DesiredState>)>,
+    ) -> (ReconcilePlan, ObservedState, Arc<DesiredState>) {
         let now = unix_seconds();
         let facts = self.node.facts(entry);
-        let desired = self.desired(entry, secrets, &facts, known);
+        let desired = self.desired_state(entry, secrets, &facts, known);
         let observed = Box::pin(self.node.observe(entry, &desired, &facts)).await;
         (plan(&desired, &observed, now), observed, desired)
     }
 
     // The same config and facts yield the same desired state, so it is cached. Rendering it on
     // every pass would cost more than the rest of the pass.
-    fn desired(
+    fn desired_state(
         &self,
-        entry: &Entry,
+        entry: &ConfigEntry,
         secrets: &ClusterSecrets,
         facts: &HostFacts,
-        known: &mut Option<(DesiredInputs, Arc<Desired>)>,
-    ) -> Arc<Desired> {
+        known: &mut Option<(DesiredInputs, Arc<DesiredState>)>,
+    ) -> Arc<DesiredState> {
         // An unreadable membership record is reported by the observation, and etcd is not started
         // without it.
-        let joined = self.ledger.membership().ok().flatten();
+        let membership = self.ledger.membership().ok().flatten();
         let number = entry.generation.number;
         let from = DesiredInputs {
             generation: number,
-            refusing: self.fallback.refusing(number),
+            in_fallback: self.fallback.components_in_fallback(number),
             versions: entry.bundle.config.image_versions(),
             facts: facts.clone(),
             token_expires: self.token_expires(),
-            membership: joined,
+            membership,
         };
         if let Some((known, desired)) = known
             && *known == from
         {
             return Arc::clone(desired);
         }
-        let desired = Desired::new(
-            &self.fallback.config(entry),
+        let desired = DesiredState::new(
+            &self.fallback.effective_config(entry),
             secrets,
             facts,
             from.token_expires,
             from.membership.as_ref(),
         );
-        let earlier = self.ledger.earlier();
-        let earlier = earlier.iter().filter(|one| one.takes_objects_back);
+        let earlier = self.ledger.previous_generations();
+        let earlier = earlier.iter().filter(|one| one.prunes_objects);
         let earlier: Vec<_> = earlier
-            .map(|one| Earlier {
+            .map(|one| EarlierConfig {
                 config: &one.entry.bundle.config,
                 until_ms: one.until_ms,
             })
             .collect();
-        let desired = Arc::new(desired.after(&earlier));
+        let desired = Arc::new(desired.with_earlier_configs(&earlier));
         *known = Some((from, Arc::clone(&desired)));
         desired
     }
@@ -270,14 +284,20 @@ impl Reconciler {
     // The lifetime is counted from the bootstrap request, so that restarting the agent or rebooting
     // never extends it.
     fn token_expires(&self) -> Option<SystemTime> {
-        let order = self.ledger.bootstrap_order().ok().flatten()?;
-        let ordered = UNIX_EPOCH + Duration::from_millis(u64::try_from(order.ordered_ms).ok()?);
-        Some(ordered + TOKEN_LIFETIME).filter(|end| *end > SystemTime::now())
+        let request = self.ledger.bootstrap_operation().ok().flatten()?;
+        let requested_at =
+            UNIX_EPOCH + Duration::from_millis(u64::try_from(request.ordered_ms).ok()?);
+        Some(requested_at + TOKEN_LIFETIME).filter(|end| *end > SystemTime::now())
     }
 
     // Stages with actions run concurrently: they are independent, because a stage is held until its
     // dependencies are settled. Within a stage, actions run in order.
-    async fn act(&self, entry: &Entry, plan: &Plan, before: &[StageStatus]) -> Vec<StageOutcome> {
+    async fn act(
+        &self,
+        entry: &ConfigEntry,
+        plan: &ReconcilePlan,
+        before: &[StageStatus],
+    ) -> Vec<StageOutcome> {
         let acting = plan
             .stages
             .iter()
@@ -290,7 +310,7 @@ impl Reconciler {
 
     async fn act_stage(
         &self,
-        entry: &Entry,
+        entry: &ConfigEntry,
         stage: Stage,
         actions: &[Action],
         before: &[StageStatus],
@@ -300,18 +320,21 @@ impl Reconciler {
             if let Err(e) = self.node.execute(entry, action).await {
                 // A user cancelled the operation after it was planned. The loop has already been
                 // woken.
-                if let NodeError::CalledOff = e {
+                if let NodeError::Canceled = e {
                     break;
                 }
                 let failure = e.to_string();
                 // Emit no event if the stage failed with the same error in the previous pass.
-                let same = |s: &StageStatus| s.name == stage.word() && s.message == failure;
+                let same = |s: &StageStatus| s.name == stage.as_str() && s.message == failure;
                 if !before
                     .iter()
                     .any(|s| same(s) && s.verdict == StageVerdict::Failed)
                 {
-                    self.board
-                        .emit("action", action.object(), format!("{action}: {failure}"));
+                    self.board.emit_event(
+                        "action",
+                        action.object(),
+                        format!("{action}: {failure}"),
+                    );
                 }
                 return StageOutcome {
                     stage,
@@ -319,12 +342,12 @@ impl Reconciler {
                     failure: Some(e),
                 };
             }
-            if action.repeats() {
+            if action.repeats_every_pass() {
                 continue;
             }
             changed = true;
             self.board
-                .emit("action", action.object(), action.to_string());
+                .emit_event("action", action.object(), action.to_string());
         }
         StageOutcome {
             stage,
@@ -333,43 +356,47 @@ impl Reconciler {
         }
     }
 
-    fn sweep(&self) {
-        match self.ledger.sweep() {
-            Ok(over) => {
-                for number in over {
-                    let back = self.ledger.current().map_or(0, |e| e.generation.number);
-                    let message = format!("the config was not confirmed in time: reverted to generation {back}");
+    fn revert_expired_tries(&self) {
+        match self.ledger.mark_expired_tries() {
+            Ok(expired) => {
+                for number in expired {
+                    let previous = self.ledger.current().map_or(0, |e| e.generation.number);
+                    let message = format!(
+                        "the config was not confirmed in time: reverted to generation {previous}"
+                    );
                     self.board
-                        .emit("config", format!("generation {number}"), message);
+                        .emit_event("config", format!("generation {number}"), message);
                 }
             }
             // The ledger records the write failure itself, and the reconcile pass reports it.
-            Err(error) => tracing::warn!("cannot mark an unconfirmed config as reverted in the ledger: {error}"),
+            Err(error) => tracing::warn!(
+                "cannot mark an unconfirmed config as reverted in the ledger: {error}"
+            ),
         }
     }
 
-    fn tell(&self, before: &[StageStatus], now: &[StageStatus]) {
+    fn emit_stage_changes(&self, before: &[StageStatus], now: &[StageStatus]) {
         for stage in now {
             if !before.contains(stage) && stage.verdict != StageVerdict::Acting {
                 let message = match stage.message.as_str() {
                     "" => stage.verdict.as_str().to_owned(),
                     why => format!("{}: {why}", stage.verdict.as_str()),
                 };
-                self.board.emit("stage", stage.name, message);
+                self.board.emit_event("stage", stage.name, message);
             }
         }
     }
 
     fn publish(
         &self,
-        entry: &Entry,
-        intermediates: Intermediates,
+        entry: &ConfigEntry,
+        intermediates: ReconcilePass,
         stages: &[StageStatus],
-        looks: u64,
+        passes: u64,
     ) {
-        let status = Status {
+        let status = MachineStatus {
             generation: entry.generation.number,
-            settled: intermediates.plan.settled(),
+            settled: intermediates.plan.is_settled(),
             stages: stages.to_vec(),
             node_ready: intermediates
                 .observed
@@ -377,21 +404,24 @@ impl Reconciler {
                 .node
                 .seen()
                 .is_some_and(|node| node.ready),
-            looks,
+            passes,
         };
         self.board.publish(status, intermediates);
     }
 }
 
 /// Awaits `work`, with a timeout if `time` is set. Returns `None` on timeout.
-async fn within<T>(time: Option<Duration>, work: impl Future<Output = T>) -> Option<T> {
+async fn with_optional_timeout<T>(
+    time: Option<Duration>,
+    work: impl Future<Output = T>,
+) -> Option<T> {
     match time {
         Some(time) => tokio::time::timeout(time, work).await.ok(),
         None => Some(work.await),
     }
 }
 
-fn stages(plan: &Plan, outcomes: &[StageOutcome]) -> Vec<StageStatus> {
+fn stage_statuses(plan: &ReconcilePlan, outcomes: &[StageOutcome]) -> Vec<StageStatus> {
     let one = |(stage, verdict): &(Stage, Verdict)| {
         let failed = outcomes
             .iter()
@@ -400,7 +430,7 @@ fn stages(plan: &Plan, outcomes: &[StageOutcome]) -> Vec<StageStatus> {
         let (cause, next_step) = match verdict {
             Verdict::Blocked {
                 cause, next_step, ..
-            } if failed.is_none() => (cause.word(), next_step.clone().unwrap_or_default()),
+            } if failed.is_none() => (cause.as_str(), next_step.clone().unwrap_or_default()),
             _ => ("", String::new()),
         };
         let (verdict, message) = match (verdict, failed) {
@@ -416,10 +446,13 @@ fn stages(plan: &Plan, outcomes: &[StageOutcome]) -> Vec<StageStatus> {
             (Verdict::Blocked { reason, .. }, _) => {
                 (StageVerdict::Blocked, with_next_step(reason, &next_step))
             }
-            (Verdict::Held { by }, _) => (StageVerdict::Held, format!("waiting for stage {}", by.word())),
+            (Verdict::Held { by }, _) => (
+                StageVerdict::Held,
+                format!("waiting for stage {}", by.as_str()),
+            ),
         };
         StageStatus {
-            name: stage.word(),
+            name: stage.as_str(),
             verdict,
             message,
             cause,
@@ -445,14 +478,17 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_try_that_acts_for_long_ends_in_time() {
-        let began = tokio::time::Instant::now();
+    async fn long_running_action_is_cut_off_at_the_deadline() {
+        let started = tokio::time::Instant::now();
         let work = || async {
             tokio::time::sleep(Duration::from_secs(1200)).await;
             1
         };
-        assert_eq!(within(Some(Duration::from_secs(20)), work()).await, None);
-        assert_eq!(began.elapsed().as_secs(), 20);
-        assert_eq!(within(None, work()).await, Some(1));
+        assert_eq!(
+            with_optional_timeout(Some(Duration::from_secs(20)), work()).await,
+            None
+        );
+        assert_eq!(started.elapsed().as_secs(), 20);
+        assert_eq!(with_optional_timeout(None, work()).await, Some(1));
     }
 }

@@ -5,7 +5,7 @@
 //! one, only through the machine API.
 
 mod lead;
-pub mod orders;
+pub mod requests;
 mod trust;
 
 use std::sync::Arc;
@@ -13,35 +13,35 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use machine_config::Role;
-use machine_node::kube::{Kube, KubeClient};
-use machine_node::ledger::{Entry, Ledger};
-use machine_node::upgrade::rollout::record::{self, RecordError, Stored};
-use machine_node::upgrade::rollout::{Changing, Kept, Machines};
-use machine_plan::rollout::{Follower, Phase, Rollout};
+use machine_node::kube::{KubeApi, KubeClient};
+use machine_node::ledger::{ConfigEntry, Ledger};
+use machine_node::upgrade::rollout::record::{self, RecordError, StoredRollout};
+use machine_node::upgrade::rollout::{ReleaseCache, ReleaseCacheWriter, RolloutClient};
+use machine_plan::rollout::{LeaderMonitor, Rollout, RolloutPhase};
 use tokio::task::JoinSet;
 
-use crate::status::Board;
-use crate::wake::Wake;
-use lead::Term;
+use crate::status::StatusBoard;
+use crate::wake::WakeSignal;
+use lead::LeaderTerm;
 use trust::RecordVerifier;
 
 /// How often to poll the rollout record while machines are being upgraded.
-const BUSY: Duration = Duration::from_secs(5);
+const ACTIVE_POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// How often to poll the rollout record while the rollout is open but waiting.
-const OPEN: Duration = Duration::from_secs(15);
+const WAITING_POLL_INTERVAL: Duration = Duration::from_secs(15);
 /// How often to poll the rollout record while no rollout is open.
-const NONE: Duration = Duration::from_secs(30);
+const IDLE_POLL_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Starts, controls and drives rollouts. Shared by the API handlers and the task that watches the
 /// rollout record.
 #[derive(Clone)]
-pub struct Rollouts {
+pub struct RolloutController {
     ledger: Arc<Ledger>,
-    board: Arc<Board>,
-    kube: Arc<Kube>,
+    board: Arc<StatusBoard>,
+    kube: Arc<KubeApi>,
     /// This control plane's cached copy of the rollout's release.
-    pub kept: Kept,
-    wake: Wake,
+    pub release_cache: ReleaseCache,
+    wake: WakeSignal,
     /// Whether the last rollout record that was read is being ignored, because it has no valid
     /// seal.
     untrusted: Arc<AtomicBool>,
@@ -50,135 +50,142 @@ pub struct Rollouts {
 /// The in-memory state of the task that watches the rollout record. None of it has to survive a
 /// restart.
 #[derive(Default)]
-struct Memory {
-    follower: Follower,
+struct RolloutTaskState {
+    follower: LeaderMonitor,
     verifier: RecordVerifier,
-    term: Option<Term>,
+    term: Option<LeaderTerm>,
     fetching: JoinSet<Result<(), String>>,
     /// The error of the last attempt to fetch the release from another control plane.
-    unfetched: Option<String>,
+    fetch_error: Option<String>,
 }
 
-impl Rollouts {
+impl RolloutController {
     /// Creates the controller without contacting the cluster.
-    pub fn new(ledger: Arc<Ledger>, board: Arc<Board>, kept: Kept) -> Self {
+    pub fn new(ledger: Arc<Ledger>, board: Arc<StatusBoard>, release_cache: ReleaseCache) -> Self {
         Self {
             ledger,
             board,
             kube: Arc::default(),
-            kept,
-            wake: Wake::default(),
+            release_cache,
+            wake: WakeSignal::default(),
             untrusted: Arc::default(),
         }
     }
 
     /// Polls the rollout record, and leads the rollout when necessary. Does nothing on a worker.
     /// Never returns.
-    pub async fn follow(self) {
-        let (began, mut memory, mut told) = (Instant::now(), Memory::default(), String::new());
+    pub async fn run(self) {
+        let (started, mut state, mut last_failure) =
+            (Instant::now(), RolloutTaskState::default(), String::new());
         loop {
             if let Some(entry) = self
                 .ledger
                 .current()
                 .filter(|entry| entry.bundle.config.role().is_control_plane())
             {
-                let failure = Box::pin(self.look(&entry, &mut memory, began.elapsed()))
+                let failure = Box::pin(self.reconcile(&entry, &mut state, started.elapsed()))
                     .await
                     .err()
                     .unwrap_or_default();
                 // Log failures only during a known rollout. Otherwise the cause is a missing API
                 // server, which the stages already report.
-                if failure != told
+                if failure != last_failure
                     && !failure.is_empty()
-                    && self.board.rollout().is_some_and(|last| last.is_open())
+                    && self.board.rollout().is_some_and(|last| last.needs_leader())
                 {
-                    self.board.emit("upgrade", "rollout", &failure);
+                    self.board.emit_event("upgrade", "rollout", &failure);
                 }
-                told = failure;
+                last_failure = failure;
             }
-            let pause = match self.board.rollout().filter(|last| last.is_open()) {
-                Some(open) if open.phase == Phase::Running || open.away().next().is_some() => BUSY,
-                Some(_) => OPEN,
-                None => NONE,
+            let pause = match self.board.rollout().filter(|last| last.needs_leader()) {
+                Some(open)
+                    if open.phase == RolloutPhase::Running
+                        || open.unavailable_machines().next().is_some() =>
+                {
+                    ACTIVE_POLL_INTERVAL
+                }
+                Some(_) => WAITING_POLL_INTERVAL,
+                None => IDLE_POLL_INTERVAL,
             };
-            let _ = tokio::time::timeout(pause, self.wake.woken()).await;
+            let _ = tokio::time::timeout(pause, self.wake.wait_for_wake()).await;
         }
     }
 
-    fn client(&self, entry: &Entry) -> Result<KubeClient, String> {
-        self.kube.client(&machine_node::kube::access::access(entry))
+    fn client(&self, entry: &ConfigEntry) -> Result<KubeClient, String> {
+        self.kube
+            .client(&machine_node::kube::access::cluster_access(entry))
     }
 
     /// Returns the rollout for status output.
-    fn shown(&self, stored: Stored) -> Rollout {
+    fn for_display(&self, stored: StoredRollout) -> Rollout {
         let untrusted = !stored.sealed && self.untrusted.load(Ordering::Relaxed);
-        if untrusted && stored.rollout.is_open() {
-            trust::held(stored.rollout)
+        if untrusted && stored.rollout.needs_leader() {
+            trust::mark_untrusted(stored.rollout)
         } else {
             stored.rollout
         }
     }
 
-    async fn look(
+    async fn reconcile(
         &self,
-        entry: &Arc<Entry>,
-        memory: &mut Memory,
+        entry: &Arc<ConfigEntry>,
+        state: &mut RolloutTaskState,
         now: Duration,
     ) -> Result<(), String> {
         let (client, name) = (self.client(entry)?, entry.bundle.config.hostname().as_str());
         // Lock the cache before reading the record, because a new rollout stores its release before
         // it writes its record.
-        let changing = self.kept.change();
+        let cache_guard = self.release_cache.try_lock();
         let stored = record::read(&client).await.map_err(|e| e.to_string())?;
-        let trusted = memory
+        let trusted = state
             .verifier
-            .trusts(entry, &client, stored.as_ref())
+            .is_trusted(entry, &client, stored.as_ref())
             .await?;
         self.untrusted.store(!trusted, Ordering::Relaxed);
         self.board
-            .set_rollout(stored.clone().map(|stored| self.shown(stored)));
+            .set_rollout(stored.clone().map(|stored| self.for_display(stored)));
         if !trusted {
-            memory.term = None;
-            return Err(trust::UNTRUSTED.to_owned());
+            state.term = None;
+            return Err(trust::UNTRUSTED_RECORD_MESSAGE.to_owned());
         }
         let needed = stored
             .as_ref()
             .map(|stored| &stored.rollout)
-            .filter(|rollout| !rollout.phase.is_over() && rollout.has_release());
-        self.keep_release(entry, memory, needed, changing);
+            .filter(|rollout| !rollout.phase.has_ended() && rollout.has_release());
+        self.sync_release_cache(entry, state, needed, cache_guard);
 
-        let Some(Stored {
+        let Some(StoredRollout {
             mut rollout,
             revision,
             ..
-        }) = stored.filter(|stored| stored.rollout.is_open())
+        }) = stored.filter(|stored| stored.rollout.needs_leader())
         else {
-            memory.term = None;
+            state.term = None;
             return Ok(());
         };
-        let term = memory.term.take().filter(|term| term.is_for(&rollout));
+        let term = state.term.take().filter(|term| term.is_for(&rollout));
         let written = if rollout.leader == name {
-            let term = memory
+            let term = state
                 .term
-                .insert(term.unwrap_or_else(|| Term::new(&rollout)));
-            term.look(
+                .insert(term.unwrap_or_else(|| LeaderTerm::new(&rollout)));
+            term.run_pass(
                 self,
                 &client,
-                &Machines::new(entry)?,
+                &RolloutClient::new(entry)?,
                 &rollout,
                 &revision,
-                memory.unfetched.as_deref(),
+                state.fetch_error.as_deref(),
             )
             .await
-        } else if memory.follower.takes_over(&revision, now) {
-            let gone = std::mem::replace(&mut rollout.leader, name.to_owned());
+        } else if state.follower.should_take_over(&revision, now) {
+            let old_leader = std::mem::replace(&mut rollout.leader, name.to_owned());
             record::write(&client, &rollout, Some(&revision))
                 .await
                 .inspect(|()| {
-                    self.board.emit(
+                    self.board.emit_event(
                         "upgrade",
                         "rollout",
-                        format!("{name} took over as rollout leader, because {gone} stopped responding"),
+                        format!("{name} took over as rollout leader, because {old_leader} stopped responding"),
                     );
                     self.wake.wake();
                 })
@@ -193,26 +200,30 @@ impl Rollouts {
     }
 
     /// Fetches the release in the background while a rollout needs it, and deletes it afterwards.
-    fn keep_release(
+    fn sync_release_cache(
         &self,
-        entry: &Arc<Entry>,
-        memory: &mut Memory,
+        entry: &Arc<ConfigEntry>,
+        state: &mut RolloutTaskState,
         needed: Option<&Rollout>,
-        changing: Option<Changing>,
+        cache_guard: Option<ReleaseCacheWriter>,
     ) {
-        if let Some(Ok(fetched)) = memory.fetching.try_join_next() {
-            memory.unfetched = fetched.err();
+        if let Some(Ok(fetched)) = state.fetching.try_join_next() {
+            state.fetch_error = fetched.err();
         }
-        match (needed, changing) {
-            (Some(rollout), Some(changing)) if self.kept.open(&rollout.digest).is_none() => {
-                memory
-                    .fetching
-                    .spawn(fetch(Arc::clone(entry), rollout.clone(), changing));
+        match (needed, cache_guard) {
+            (Some(rollout), Some(cache_guard))
+                if self.release_cache.open(&rollout.digest).is_none() =>
+            {
+                state.fetching.spawn(fetch_release(
+                    Arc::clone(entry),
+                    rollout.clone(),
+                    cache_guard,
+                ));
             }
             (Some(_), _) => {}
-            (None, changing) => {
-                memory.fetching.abort_all();
-                if let Some(Err(error)) = changing.map(|changing| changing.forget()) {
+            (None, cache_guard) => {
+                state.fetching.abort_all();
+                if let Some(Err(error)) = cache_guard.map(|cache_guard| cache_guard.clear()) {
                     tracing::warn!("cannot remove the cached release of the last rollout: {error}");
                 }
             }
@@ -221,24 +232,34 @@ impl Rollouts {
 }
 
 /// Downloads the rollout's release from the first other control plane that has it.
-async fn fetch(entry: Arc<Entry>, rollout: Rollout, changing: Changing) -> Result<(), String> {
+async fn fetch_release(
+    entry: Arc<ConfigEntry>,
+    rollout: Rollout,
+    cache_guard: ReleaseCacheWriter,
+) -> Result<(), String> {
     let (machines, own) = (
-        Machines::new(&entry)?,
+        RolloutClient::new(&entry)?,
         entry.bundle.config.hostname().as_str(),
     );
-    let mut whys = Vec::new();
+    let mut errors = Vec::new();
     for other in rollout
         .machines
         .iter()
         .filter(|one| one.role == Role::ControlPlane && one.name != own)
     {
-        match machines.fetch(other, &rollout.digest, &changing).await {
+        match machines
+            .fetch_release(other, &rollout.digest, &cache_guard)
+            .await
+        {
             Ok(()) => return Ok(()),
-            Err(why) => whys.push(format!("; cannot fetch the release from {}: {why}", other.name)),
+            Err(why) => errors.push(format!(
+                "; cannot fetch the release from {}: {why}",
+                other.name
+            )),
         }
     }
     Err(format!(
         "run machinectl rollout start with the same file to upload the release again{}",
-        whys.concat()
+        errors.concat()
     ))
 }

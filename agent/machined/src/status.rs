@@ -4,17 +4,17 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use machine_node::conditions::{Condition, Source};
+use machine_node::conditions::{Condition, ConditionSource};
 use machine_node::time::now_ms;
 pub use machine_plan::api_states::StageVerdict;
-use machine_plan::desired::Desired;
-use machine_plan::observed::Observed;
+use machine_plan::desired::DesiredState;
+use machine_plan::observed::ObservedState;
 use machine_plan::rollout::Rollout;
-use machine_plan::verdict::Plan;
+use machine_plan::verdict::ReconcilePlan;
 use tokio::sync::{broadcast, watch};
 
 /// How many recent events are kept for clients to replay.
-const KEPT: usize = 512;
+const EVENT_BUFFER_SIZE: usize = 512;
 
 /// The status of one reconcile stage, as the API reports it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -37,7 +37,7 @@ pub struct StageStatus {
 
 /// The machine's status as of the last reconcile pass.
 #[derive(Debug, Clone, Default)]
-pub struct Status {
+pub struct MachineStatus {
     /// The generation of the active config, or 0 in maintenance mode.
     pub generation: u64,
     /// Whether every stage is settled.
@@ -47,12 +47,12 @@ pub struct Status {
     /// Whether the machine's Kubernetes Node is Ready.
     pub node_ready: bool,
     /// The number of reconcile passes since the agent started.
-    pub looks: u64,
+    pub passes: u64,
 }
 
-impl Status {
+impl MachineStatus {
     /// Returns the worst verdict of any stage.
-    fn outcome(&self) -> &'static str {
+    fn worst_verdict(&self) -> &'static str {
         let verdicts = self.stages.iter().map(|stage| stage.verdict);
         verdicts.max().unwrap_or_default().as_str()
     }
@@ -61,13 +61,13 @@ impl Status {
 /// The observed state, desired state and plan of one reconcile pass. Secrets are redacted when
 /// these are displayed.
 #[derive(Debug)]
-pub struct Intermediates {
+pub struct ReconcilePass {
     /// The state in which the pass found the machine.
-    pub observed: Observed,
+    pub observed: ObservedState,
     /// The state that the config requires.
-    pub desired: Arc<Desired>,
+    pub desired: Arc<DesiredState>,
     /// The planner's verdict for each stage.
-    pub plan: Plan,
+    pub plan: ReconcilePlan,
 }
 
 /// An entry in the machine's event log.
@@ -87,41 +87,41 @@ pub struct Event {
 
 /// Shared in-memory store for the machine's status, conditions and events. The agent's tasks
 /// publish to it, and the API reads from it.
-pub struct Board {
-    status: watch::Sender<Status>,
+pub struct StatusBoard {
+    status: watch::Sender<MachineStatus>,
     outcomes: Mutex<BTreeMap<&'static str, u64>>,
-    intermediates: Mutex<Option<Arc<Intermediates>>>,
+    last_pass: Mutex<Option<Arc<ReconcilePass>>>,
     rollout: Mutex<Option<Arc<Rollout>>>,
-    ring: Mutex<Ring>,
+    ring: Mutex<EventBuffer>,
     live: broadcast::Sender<Event>,
-    conditions: Mutex<BTreeMap<Source, Vec<Condition>>>,
+    conditions: Mutex<BTreeMap<ConditionSource, Vec<Condition>>>,
     console: fn(&str),
 }
 
 #[derive(Default)]
-struct Ring {
+struct EventBuffer {
     events: VecDeque<Event>,
     last: u64,
     /// The number of events of each kind since the agent started.
     counts: BTreeMap<&'static str, u64>,
 }
 
-impl Default for Board {
+impl Default for StatusBoard {
     fn default() -> Self {
         Self {
-            status: watch::Sender::new(Status::default()),
+            status: watch::Sender::new(MachineStatus::default()),
             outcomes: Mutex::default(),
-            intermediates: Mutex::default(),
+            last_pass: Mutex::default(),
             rollout: Mutex::default(),
             ring: Mutex::default(),
-            live: broadcast::Sender::new(KEPT),
+            live: broadcast::Sender::new(EVENT_BUFFER_SIZE),
             conditions: Mutex::default(),
             console: |_| {},
         }
     }
 }
 
-impl Board {
+impl StatusBoard {
     /// Creates a board that also prints new and resolved conditions on the machine's console.
     pub fn with_console(console: fn(&str)) -> Self {
         Self {
@@ -137,60 +137,62 @@ impl Board {
 
     /// Replaces the conditions that `source` reports. Each new or resolved condition produces one
     /// event and one console line; a change of the message alone produces neither.
-    pub fn set_conditions(&self, source: Source, mut found: Vec<Condition>) {
+    pub fn set_conditions(&self, source: ConditionSource, mut found: Vec<Condition>) {
         let mut all = lock(&self.conditions);
         let before = all.remove(&source).unwrap_or_default();
-        let had = |c: &Condition| before.iter().find(|old| old.same(c));
+        let previous = |c: &Condition| before.iter().find(|old| old.is_same_problem(c));
         for condition in &mut found {
-            if let Some(old) = had(condition) {
+            if let Some(old) = previous(condition) {
                 condition.since_ms = old.since_ms;
                 continue;
             }
             condition.since_ms = now_ms();
-            (self.console)(&condition.appears());
-            let (word, message) = (condition.kind.word(), &condition.message);
-            self.emit("condition", &condition.object, format!("{word}: {message}"));
+            (self.console)(&condition.raised_message());
+            let (word, message) = (condition.kind.identifier(), &condition.message);
+            self.emit_event("condition", &condition.object, format!("{word}: {message}"));
         }
         for old in before
             .iter()
-            .filter(|old| !found.iter().any(|c| c.same(old)))
+            .filter(|old| !found.iter().any(|c| c.is_same_problem(old)))
         {
-            (self.console)(&old.goes());
-            self.emit(
+            (self.console)(&old.resolved_message());
+            self.emit_event(
                 "condition",
                 &old.object,
-                format!("{}: resolved", old.kind.word()),
+                format!("{}: resolved", old.kind.identifier()),
             );
         }
         all.insert(source, found);
     }
 
     /// Returns the number of events of each kind since the agent started.
-    pub fn counted(&self) -> BTreeMap<&'static str, u64> {
+    pub fn event_counts(&self) -> BTreeMap<&'static str, u64> {
         lock(&self.ring).counts.clone()
     }
 
     /// Returns the status from the last reconcile pass.
-    pub fn status(&self) -> Status {
+    pub fn status(&self) -> MachineStatus {
         self.status.borrow().clone()
     }
 
     /// Returns the number of reconcile passes since the agent started, grouped by the worst stage
     /// verdict of each pass.
-    pub fn outcomes(&self) -> BTreeMap<&'static str, u64> {
+    pub fn pass_outcome_counts(&self) -> BTreeMap<&'static str, u64> {
         lock(&self.outcomes).clone()
     }
 
     /// Publishes the result of a reconcile pass.
-    pub fn publish(&self, status: Status, intermediates: Intermediates) {
-        *lock(&self.outcomes).entry(status.outcome()).or_default() += 1;
-        *lock(&self.intermediates) = Some(Arc::new(intermediates));
+    pub fn publish(&self, status: MachineStatus, intermediates: ReconcilePass) {
+        *lock(&self.outcomes)
+            .entry(status.worst_verdict())
+            .or_default() += 1;
+        *lock(&self.last_pass) = Some(Arc::new(intermediates));
         self.status.send_replace(status);
     }
 
     /// Returns the data of the last reconcile pass, or `None` before the first pass.
-    pub fn intermediates(&self) -> Option<Arc<Intermediates>> {
-        lock(&self.intermediates).clone()
+    pub fn last_pass(&self) -> Option<Arc<ReconcilePass>> {
+        lock(&self.last_pass).clone()
     }
 
     /// Returns the cluster's most recent rollout, as last read by this control plane.
@@ -204,7 +206,7 @@ impl Board {
     }
 
     /// Records an event and returns its number.
-    pub fn emit(
+    pub fn emit_event(
         &self,
         kind: &'static str,
         object: impl Into<String>,
@@ -214,7 +216,7 @@ impl Board {
         ring.last += 1;
         *ring.counts.entry(kind).or_default() += 1;
         let (object, message) = (object.into(), message.into());
-        tracing::info!(kind, object, "{}", logged(kind, &object, &message));
+        tracing::info!(kind, object, "{}", log_line(kind, &object, &message));
         let event = Event {
             number: ring.last,
             time_ms: now_ms(),
@@ -223,7 +225,7 @@ impl Board {
             message,
         };
         ring.events.push_back(event.clone());
-        if ring.events.len() > KEPT {
+        if ring.events.len() > EVENT_BUFFER_SIZE {
             ring.events.pop_front();
         }
         // Having no subscribers is fine. The event is sent under the lock, so that a subscriber
@@ -236,24 +238,24 @@ impl Board {
     /// events.
     pub fn events_from(&self, number: u64) -> (Vec<Event>, broadcast::Receiver<Event>) {
         let ring = lock(&self.ring);
-        let kept = ring
+        let buffered = ring
             .events
             .iter()
             .filter(|e| e.number >= number)
             .cloned()
             .collect();
-        (kept, self.live.subscribe())
+        (buffered, self.live.subscribe())
     }
 
     /// Returns the sequence number of the newest event.
-    pub fn last_event(&self) -> u64 {
+    pub fn last_event_number(&self) -> u64 {
         lock(&self.ring).last
     }
 }
 
 /// Formats an event as a log line that names its object, because log viewers do not show structured
 /// fields.
-fn logged(kind: &str, object: &str, message: &str) -> String {
+fn log_line(kind: &str, object: &str, message: &str) -> String {
     match kind {
         "stage" => format!("stage {object}: {message}"),
         _ if message.contains(object) => message.to_owned(),
@@ -270,7 +272,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_line_of_the_log_says_what_it_is_about() {
+    fn event_log_line_names_its_object_once() {
         for (kind, object, message, line) in [
             ("stage", "etcd", "settled", "stage etcd: settled"),
             (
@@ -298,7 +300,7 @@ mod tests {
                 "restart kubelet.service",
             ),
         ] {
-            assert_eq!(logged(kind, object, message), line);
+            assert_eq!(log_line(kind, object, message), line);
         }
     }
 }

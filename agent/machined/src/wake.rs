@@ -6,16 +6,16 @@ use tokio::sync::Notify;
 
 /// A handle for waking the reconciler. Several wake-ups before a pass count as one.
 #[derive(Clone, Default)]
-pub struct Wake(Arc<Notify>);
+pub struct WakeSignal(Arc<Notify>);
 
-impl Wake {
+impl WakeSignal {
     /// Requests a reconcile pass as soon as possible.
     pub fn wake(&self) {
         self.0.notify_one();
     }
 
     /// Waits until [`Self::wake`] is called.
-    pub async fn woken(&self) {
+    pub async fn wait_for_wake(&self) {
         self.0.notified().await;
     }
 }

@@ -2,9 +2,9 @@
 //! between reconcile passes, such as restart counts.
 
 mod crashes;
+mod detect;
 mod devices;
 mod kernel;
-mod look;
 mod quote;
 #[cfg(test)]
 mod tests;
@@ -12,122 +12,127 @@ mod tests;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use machine_node::conditions::{Condition, Source};
+use machine_node::conditions::{Condition, ConditionSource};
 use machine_node::host::journal::Journal;
-use machine_node::host::{has_module, has_parameter};
+use machine_node::host::{has_sysctl, is_module_loaded};
 use machine_node::kube::pods;
-use machine_node::ledger::{Entry, Ledger};
+use machine_node::ledger::{ConfigEntry, Ledger};
 use machine_node::storage::host_paths::HostPathCheck;
 use machine_node::time::now_ms;
-use machine_plan::desired::Desired;
-use machine_plan::observed::{Observed, Probe};
-use machine_plan::render::CONTROLLERS;
+use machine_plan::desired::DesiredState;
+use machine_plan::observed::{ObservedState, Probe};
+use machine_plan::render::LEADER_ELECTED_COMPONENTS;
 
-use crate::clock::{self, Accepted, Raised};
-use crate::status::{Board, Intermediates, StageStatus};
-use crashes::{Crashes, RestartCount};
-use kernel::{KernelRefusal, MODULES, SYSCTL, UnitLog, refused};
-use look::{ETCD_SILENCE, Look, of};
-pub use look::{Looping, short_of};
-use quote::quoted;
+use crate::clock::{self, ClockAdjustment, ConfigTimestamps};
+use crate::status::{ReconcilePass, StageStatus, StatusBoard};
+use crashes::{CrashLoopDetector, RestartCount};
+use detect::{ConditionInputs, ETCD_DOWN_GRACE_PERIOD, detect_conditions};
+pub use detect::{CrashingComponent, low_space_message};
+use kernel::{MODULES_LOAD_UNIT, RejectedKernelSetting, SYSCTL_UNIT, UnitLog, rejected_settings};
+use quote::crash_excerpt;
 
 /// A crash-looping unit has recovered once it stays up for this long. systemd restarts a unit after
 /// one second.
-const UNIT_CALM: Duration = Duration::from_secs(60);
+const UNIT_RECOVERY_TIME: Duration = Duration::from_secs(60);
 
 /// A crash-looping static pod has recovered once it stays up for this long. kubelet's restart
 /// backoff is up to five minutes.
-const POD_CALM: Duration = Duration::from_secs(330);
+const POD_RECOVERY_TIME: Duration = Duration::from_secs(330);
 
 /// The maximum pause between reconcile passes while a condition is active, so that the condition is
 /// cleared soon after the problem ends.
-const WRONG: Duration = Duration::from_secs(10);
+const CONDITION_RECHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 /// How long the excerpt of a crashing unit's log is cached.
-const QUOTE: Duration = Duration::from_secs(30);
+const LOG_EXCERPT_TTL: Duration = Duration::from_secs(30);
 
 /// Detects problems such as crash loops across reconcile passes, and reports them as conditions.
-pub struct Watch {
+pub struct ConditionMonitor {
     journal: Journal,
-    raised: Option<Raised>,
-    begun: Instant,
-    crashes: Crashes,
-    quotes: BTreeMap<String, (Instant, Vec<String>)>,
-    ends: BTreeMap<String, String>,
-    etcd_silent: Option<Instant>,
-    endpoint_silent: bool,
+    clock_adjustment: Option<ClockAdjustment>,
+    started: Instant,
+    crashes: CrashLoopDetector,
+    log_excerpts: BTreeMap<String, (Instant, Vec<String>)>,
+    last_exits: BTreeMap<String, String>,
+    etcd_down_since: Option<Instant>,
+    endpoint_unreachable: bool,
     host_paths: HostPathCheck,
 }
 
-impl Watch {
+impl ConditionMonitor {
     /// Creates the monitor. `clock_adjustment` is the change that the agent made to the clock at
     /// startup, if any.
-    pub fn new(journal: Journal, raised: Option<Raised>) -> Self {
+    pub fn new(journal: Journal, clock_adjustment: Option<ClockAdjustment>) -> Self {
         Self {
             journal,
-            raised,
-            begun: Instant::now(),
-            crashes: Crashes::default(),
-            quotes: BTreeMap::new(),
-            ends: BTreeMap::new(),
-            etcd_silent: None,
-            endpoint_silent: false,
+            clock_adjustment,
+            started: Instant::now(),
+            crashes: CrashLoopDetector::default(),
+            log_excerpts: BTreeMap::new(),
+            last_exits: BTreeMap::new(),
+            etcd_down_since: None,
+            endpoint_unreachable: false,
             host_paths: HostPathCheck::default(),
         }
     }
 
     /// Publishes the conditions found in a reconcile pass, together with the `known` ones. Returns
     /// the units and static pods that are in a crash loop.
-    pub async fn tell(
+    pub async fn update_conditions(
         &mut self,
-        board: &Board,
+        board: &StatusBoard,
         ledger: &Ledger,
-        entry: &Entry,
-        pass: &Intermediates,
+        entry: &ConfigEntry,
+        pass: &ReconcilePass,
         stages: &[StageStatus],
         known: Vec<Condition>,
-    ) -> Vec<Looping> {
-        let Intermediates {
+    ) -> Vec<CrashingComponent> {
+        let ReconcilePass {
             desired, observed, ..
         } = pass;
-        self.endpoint_silent = observed.kube.endpoint_silence.is_some();
-        let loops = self.loops(desired, observed).await;
-        let refused = self.refused(entry, observed).await;
-        let (unreadable, unwritable) = (ledger.unreadable(), ledger.unwritable());
-        let look = Look {
+        self.endpoint_unreachable = observed.kube.endpoint_silence.is_some();
+        let loops = self.find_crash_loops(desired, observed).await;
+        let refused = self.rejected_kernel_settings(entry, observed).await;
+        let (unreadable, unwritable) = (ledger.unreadable_files(), ledger.check_write_failure());
+        let inputs = ConditionInputs {
             observed,
             stages,
             unreadable: &unreadable,
             unwritable: unwritable.as_ref(),
-            loops: &loops,
-            etcd_silent: self.etcd_silent(desired, observed),
-            clock: &self.clock(ledger, entry),
-            misfit: ledger.misfit(&entry.bundle.config),
+            crash_loops: &loops,
+            etcd_downtime: self.etcd_downtime(desired, observed),
+            clock: &self.clock_evidence(ledger, entry),
+            version_mismatch: ledger.version_mismatch(&entry.bundle.config),
             config: &entry.bundle.config,
             endpoint: &entry.bundle.config.control_plane_endpoint().to_string(),
-            refused: &refused,
-            before: &board.conditions(),
+            rejected_settings: &refused,
+            previous_conditions: &board.conditions(),
         };
-        let mut found = of(&look);
+        let mut found = detect_conditions(&inputs);
         found.extend(known);
         found.extend(self.host_paths.conditions());
-        board.set_conditions(Source::Look, found);
+        board.set_conditions(ConditionSource::Reconciler, found);
         loops
     }
 
     /// Returns the longest that the reconciler may pause before the conditions must be checked
     /// again, if there is a limit.
-    pub fn pause(&self, conditions: &[Condition]) -> Option<Duration> {
-        let waits = self.etcd_silent.map(|since| {
-            let left = ETCD_SILENCE.saturating_sub(since.elapsed());
+    pub fn max_pause(&self, conditions: &[Condition]) -> Option<Duration> {
+        let etcd_deadline = self.etcd_down_since.map(|since| {
+            let left = ETCD_DOWN_GRACE_PERIOD.saturating_sub(since.elapsed());
             left + Duration::from_millis(100)
         });
-        let wrong = (self.endpoint_silent || !conditions.is_empty()).then_some(WRONG);
-        waits.into_iter().chain(wrong).min()
+        let recheck = (self.endpoint_unreachable || !conditions.is_empty())
+            .then_some(CONDITION_RECHECK_INTERVAL);
+        etcd_deadline.into_iter().chain(recheck).min()
     }
 
-    async fn loops(&mut self, desired: &Desired, observed: &Observed) -> Vec<Looping> {
-        let now = self.begun.elapsed();
+    async fn find_crash_loops(
+        &mut self,
+        desired: &DesiredState,
+        observed: &ObservedState,
+    ) -> Vec<CrashingComponent> {
+        let now = self.started.elapsed();
         let (mut loops, mut pods) = (Vec::new(), Vec::new());
         for (name, probe) in &observed.host.units {
             let Probe::Seen(unit) = probe else { continue };
@@ -135,26 +140,26 @@ impl Watch {
             // the last failure.
             if unit.result != "success" {
                 let end = format!("{} (status {})", unit.result, unit.exit_status);
-                self.ends.insert(name.clone(), end);
+                self.last_exits.insert(name.clone(), end);
             }
             let seen = RestartCount {
                 restarts: unit.restarts,
                 up: unit.active_state == "active",
-                calm: UNIT_CALM,
+                recovery_time: UNIT_RECOVERY_TIME,
             };
-            if let Some(running) = self.crashes.note(name, seen, now) {
-                let quote = self.quote(name).await;
-                let end = self.ends.get(name).cloned();
-                loops.push(Looping {
+            if let Some(crash_loop) = self.crashes.record(name, seen, now) {
+                let excerpt = self.log_excerpt(name).await;
+                let end = self.last_exits.get(name).cloned();
+                loops.push(CrashingComponent {
                     name: name.clone(),
-                    restarts: running.restarts,
-                    end: Some(end.unwrap_or_else(|| "unknown".to_owned())),
-                    log: quote,
+                    restarts: crash_loop.restarts,
+                    last_exit: Some(end.unwrap_or_else(|| "unknown".to_owned())),
+                    log: excerpt,
                 });
             } else {
-                self.quotes.remove(name);
+                self.log_excerpts.remove(name);
                 if unit.restarts == 0 {
-                    self.ends.remove(name);
+                    self.last_exits.remove(name);
                 }
             }
         }
@@ -162,7 +167,7 @@ impl Watch {
             // The controllers crash whenever the API server is down. That is reported as the API
             // server's problem.
             if observed.kube.api_server != Probe::Seen(())
-                && CONTROLLERS.iter().any(|(own, _)| own == name)
+                && LEADER_ELECTED_COMPONENTS.iter().any(|(own, _)| own == name)
             {
                 self.crashes.forget(name);
                 continue;
@@ -170,53 +175,66 @@ impl Watch {
             let seen = RestartCount {
                 restarts: *restarts,
                 up: true,
-                calm: POD_CALM,
+                recovery_time: POD_RECOVERY_TIME,
             };
-            if let Some(running) = self.crashes.note(name, seen, now) {
-                pods.push((name, running));
+            if let Some(crash_loop) = self.crashes.record(name, seen, now) {
+                pods.push((name, crash_loop));
             }
         }
-        for (name, running) in pods {
-            let log = pods::last_lines(desired.pod_logs(), name, &desired.hostname);
-            loops.push(Looping {
+        for (name, crash_loop) in pods {
+            let log = pods::last_log_lines(desired.pod_logs_dir(), name, &desired.hostname);
+            loops.push(CrashingComponent {
                 name: name.clone(),
-                restarts: running.restarts,
-                end: None,
-                log: quoted(&log),
+                restarts: crash_loop.restarts,
+                last_exit: None,
+                log: crash_excerpt(&log),
             });
         }
         loops
     }
 
     // A unit's result counts only once the unit has run with the current config.
-    async fn refused(&self, entry: &Entry, observed: &Observed) -> Vec<KernelRefusal> {
-        let told = |unit| {
+    async fn rejected_kernel_settings(
+        &self,
+        entry: &ConfigEntry,
+        observed: &ObservedState,
+    ) -> Vec<RejectedKernelSetting> {
+        let configured = |unit| {
             let seen = observed.host.units.get(unit).and_then(Probe::seen);
             seen.filter(|seen| seen.inputs.is_some())
         };
-        let (Some(sysctl), Some(modules)) = (told(SYSCTL), told(MODULES)) else {
+        let (Some(sysctl), Some(modules)) =
+            (configured(SYSCTL_UNIT), configured(MODULES_LOAD_UNIT))
+        else {
             return Vec::new();
         };
         let config = &entry.bundle.config;
-        let loaded = config.kernel_modules().iter().all(|name| has_module(name));
-        let sysctl = self.said(SYSCTL, sysctl.exit_status != 0, true).await;
-        let modules = self.said(MODULES, modules.exit_status != 0, loaded).await;
-        let mut found = refused(config, &sysctl, &modules, has_parameter);
-        let mut of_devices = <[UnitLog; 4]>::default();
-        for (unit, log) in devices::UNITS.into_iter().zip(&mut of_devices) {
-            if let Some(seen) = told(unit) {
-                *log = self.said(unit, seen.exit_status != 0, true).await;
+        let loaded = config
+            .kernel_modules()
+            .iter()
+            .all(|name| is_module_loaded(name));
+        let sysctl = self
+            .unit_log(SYSCTL_UNIT, sysctl.exit_status != 0, true)
+            .await;
+        let modules = self
+            .unit_log(MODULES_LOAD_UNIT, modules.exit_status != 0, loaded)
+            .await;
+        let mut found = rejected_settings(config, &sysctl, &modules, has_sysctl);
+        let mut device_logs = <[UnitLog; 4]>::default();
+        for (unit, log) in devices::HARDWARE_UNITS.into_iter().zip(&mut device_logs) {
+            if let Some(seen) = configured(unit) {
+                *log = self.unit_log(unit, seen.exit_status != 0, true).await;
             }
         }
-        found.extend(devices::refused(config, &of_devices));
+        found.extend(devices::rejected_hardware_settings(config, &device_logs));
         found
     }
 
     // Reading the journal spawns a process, so it is read only if the unit failed or a setting is
     // missing.
-    async fn said(&self, unit: &str, failed: bool, complete: bool) -> UnitLog {
+    async fn unit_log(&self, unit: &str, failed: bool, complete: bool) -> UnitLog {
         let log = if failed || !complete {
-            self.journal.last(unit).await
+            self.journal.last_lines(unit).await
         } else {
             Vec::new()
         };
@@ -225,48 +243,61 @@ impl Watch {
 
     // Reading the journal spawns a process, and a crash loop logs much the same lines each time, so
     // the excerpt is cached.
-    async fn quote(&mut self, unit: &str) -> Vec<String> {
-        let fresh =
-            |(at, quote): &&(Instant, Vec<String>)| at.elapsed() < QUOTE && !quote.is_empty();
-        if let Some((_, quote)) = self.quotes.get(unit).filter(fresh) {
-            return quote.clone();
+    async fn log_excerpt(&mut self, unit: &str) -> Vec<String> {
+        let fresh = |(at, excerpt): &&(Instant, Vec<String>)| {
+            at.elapsed() < LOG_EXCERPT_TTL && !excerpt.is_empty()
+        };
+        if let Some((_, excerpt)) = self.log_excerpts.get(unit).filter(fresh) {
+            return excerpt.clone();
         }
-        let quote = quoted(&self.journal.last(unit).await);
-        let kept = (Instant::now(), quote.clone());
-        self.quotes.insert(unit.to_owned(), kept);
-        quote
+        let excerpt = crash_excerpt(&self.journal.last_lines(unit).await);
+        let cached = (Instant::now(), excerpt.clone());
+        self.log_excerpts.insert(unit.to_owned(), cached);
+        excerpt
     }
 
     // Returns how long etcd has been down. For a static pod, this counts only while kubelet is
     // running; otherwise the problem is kubelet's.
-    fn etcd_silent(&mut self, desired: &Desired, observed: &Observed) -> Option<Duration> {
+    fn etcd_downtime(
+        &mut self,
+        desired: &DesiredState,
+        observed: &ObservedState,
+    ) -> Option<Duration> {
         let unit = observed
             .host
             .units
             .get("kubelet.service")
             .and_then(Probe::seen);
         let kubelet = unit.is_some_and(|unit| unit.active_state == "active");
-        let told = desired.etcd.start.as_ref().is_some_and(|file| {
+        let configured = desired.etcd.start.as_ref().is_some_and(|file| {
             let seen = observed.host.files.get(&file.path);
             matches!(seen, Some(Probe::Seen(_)))
         });
-        let should = told && (desired.etcd.is_unit || kubelet);
-        if !should || observed.etcd.health == Probe::Seen(()) {
-            self.etcd_silent = None;
+        let should_run = configured && (desired.etcd.is_unit || kubelet);
+        if !should_run || observed.etcd.health == Probe::Seen(()) {
+            self.etcd_down_since = None;
             return None;
         }
-        Some(self.etcd_silent.get_or_insert_with(Instant::now).elapsed())
+        Some(
+            self.etcd_down_since
+                .get_or_insert_with(Instant::now)
+                .elapsed(),
+        )
     }
 
-    fn clock(&self, ledger: &Ledger, entry: &Entry) -> clock::View {
+    fn clock_evidence(&self, ledger: &Ledger, entry: &ConfigEntry) -> clock::ClockEvidence {
         let secrets = entry.bundle.secrets.as_ref();
-        let authority = secrets.and_then(|s| machine_pki::inspect(&s.machine_ca.certificate).ok());
-        clock::View {
+        let ca =
+            secrets.and_then(|s| machine_pki::inspect_certificate(&s.machine_ca.certificate).ok());
+        clock::ClockEvidence {
             now_ms: now_ms(),
-            newest: ledger.get(0).ok().map(|e| Accepted::of(&e.generation)),
-            authority: authority.map(|facts| (facts.not_before, facts.not_after)),
-            raised: self.raised,
-            synchronized: machine_node::host::clock::synchronized(),
+            newest_config: ledger
+                .get(0)
+                .ok()
+                .map(|e| ConfigTimestamps::from_generation(&e.generation)),
+            ca_validity: ca.map(|facts| (facts.not_before, facts.not_after)),
+            adjustment: self.clock_adjustment,
+            synchronized: machine_node::host::clock::is_synchronized(),
         }
     }
 }

@@ -5,7 +5,7 @@
 
 /// The highest allowed `systemd-analyze security` score of each unit, out of 10. A new unit, or one
 /// that is sandboxed less, fails the test until it is listed here with a reason.
-const BOUNDS: [(&str, f32); 30] = [
+const MAX_EXPOSURE: [(&str, f32); 30] = [
     // These units start containers, or populate the storage that containers use.
     ("containerd.service", 9.4),
     ("kubelet.service", 9.4),
@@ -43,13 +43,16 @@ const BOUNDS: [(&str, f32); 30] = [
 ];
 
 #[test]
-fn the_threat_model_has_a_reason_for_each_capability_of_the_agent() {
+fn threat_model_lists_every_capability_of_the_agent() {
     let named = |text: &'static str| -> std::collections::BTreeSet<_> {
         let words = text.split(['`', ' ', '=', '\n']);
         words.filter(|word| word.starts_with("CAP_")).collect()
     };
     let given = named(include_str!("../dist/machined.service"));
-    assert!(!given.is_empty(), "a unit that lists no capabilities has all of them");
+    assert!(
+        !given.is_empty(),
+        "a unit that lists no capabilities has all of them"
+    );
     assert_eq!(named(include_str!("../../../docs/threat-model.md")), given);
 }
 
@@ -60,31 +63,40 @@ mod exposure {
         use std::path::Path;
         use std::process::Command;
 
-        use super::super::BOUNDS;
+        use super::super::MAX_EXPOSURE;
 
         #[test]
-        fn no_unit_may_more_than_is_said_here() {
+        fn no_unit_exceeds_its_allowed_exposure_score() {
             let agent = Path::new(env!("CARGO_MANIFEST_DIR"));
             let folders = ["dist", "../../image/tree/usr/lib/systemd/system"];
             let folders = folders.map(|folder| agent.join(folder));
-            let there = folders
+            let unit_files = folders
                 .iter()
                 .flat_map(|folder| std::fs::read_dir(folder).unwrap());
-            let there = there.map(|file| file.unwrap().file_name().into_string().unwrap());
-            let there: BTreeSet<_> = there.filter(|name| name.ends_with(".service")).collect();
-            let known: BTreeSet<_> = BOUNDS.iter().map(|(name, _)| (*name).to_owned()).collect();
-            assert_eq!(there, known);
-            for (name, most) in BOUNDS {
+            let unit_files =
+                unit_files.map(|file| file.unwrap().file_name().into_string().unwrap());
+            let unit_files: BTreeSet<_> = unit_files
+                .filter(|name| name.ends_with(".service"))
+                .collect();
+            let known: BTreeSet<_> = MAX_EXPOSURE
+                .iter()
+                .map(|(name, _)| (*name).to_owned())
+                .collect();
+            assert_eq!(unit_files, known);
+            for (name, max_score) in MAX_EXPOSURE {
                 let mut command = Command::new("systemd-analyze");
                 command.args(["security", "--offline=true", "--no-pager"]);
                 let mut files = folders.iter().map(|folder| folder.join(name));
                 let file = files.find(|file| file.exists()).unwrap();
-                let said = command.arg(file).output().unwrap();
-                let text = String::from_utf8_lossy(&said.stdout);
+                let output = command.arg(file).output().unwrap();
+                let text = String::from_utf8_lossy(&output.stdout);
                 let level = text.rsplit_once("Overall exposure level for ").unwrap().1;
                 let level = level.split_whitespace().nth(1).unwrap();
                 let level: f32 = level.parse().unwrap();
-                assert!(level <= most, "{name}: exposure is {level}, but the maximum is {most}\n{text}");
+                assert!(
+                    level <= max_score,
+                    "{name}: exposure is {level}, but the maximum is {max_score}\n{text}"
+                );
             }
         }
     }

@@ -10,7 +10,7 @@ use crate::time::now_ms;
 
 /// A point in time as the ledger records it: the boot ID, the time since boot and the wall clock.
 #[derive(Debug, Clone)]
-pub struct Now {
+pub struct ClockReading {
     /// The random ID that the kernel assigned to this boot.
     pub boot_id: String,
     /// Milliseconds since boot (`CLOCK_BOOTTIME`).
@@ -27,14 +27,14 @@ pub fn boot_id() -> String {
 
 /// Returns systemd's invocation ID, which changes each time the agent starts. Falls back to the
 /// boot ID outside systemd.
-pub fn run_id() -> String {
+pub fn invocation_id() -> String {
     std::env::var("INVOCATION_ID").unwrap_or_else(|_| boot_id())
 }
 
 /// Returns the clock function from which the ledger reads the current time.
-pub fn clock() -> impl Fn() -> Now + Send + Sync + 'static {
+pub fn clock() -> impl Fn() -> ClockReading + Send + Sync + 'static {
     let boot_id = boot_id();
-    move || Now {
+    move || ClockReading {
         boot_id: boot_id.clone(),
         boottime_ms: boottime_ms(),
         wall_ms: now_ms(),
@@ -58,7 +58,7 @@ fn boottime_ms() -> u64 {
 
 /// Writes `text` to every active console, because a server can have both a screen and a serial port
 /// and either may be in use. Logs the text instead if no console can be written.
-pub fn console(text: &str) {
+pub fn write_to_consoles(text: &str) {
     let active = std::fs::read_to_string("/sys/class/tty/console/active").unwrap_or_default();
     let mut names: Vec<&str> = active.split_whitespace().collect();
     // The last active console is the device behind `/dev/console`, so open it by that name.
@@ -81,23 +81,23 @@ pub fn console(text: &str) {
 /// Returns the console banner for a machine that has no config yet. `command` is the `machinectl`
 /// subcommand that the banner tells the user to run.
 pub fn maintenance_banner(addresses: &[IpAddr], command: &str, code: Option<&str>) -> String {
-    let at: Vec<_> = addresses
+    let endpoints: Vec<_> = addresses
         .iter()
         .map(|ip| std::net::SocketAddr::new(*ip, machined_proto::PORT).to_string())
         .collect();
-    let at = if at.is_empty() {
+    let endpoints = if endpoints.is_empty() {
         "no address yet".to_owned()
     } else {
-        at.join(", ")
+        endpoints.join(", ")
     };
     match code {
         Some(code) => format!(
-            "machined: maintenance, waiting for a config at {at}\n\
+            "machined: maintenance, waiting for a config at {endpoints}\n\
              machined: enrolment code {code}\n\
              machined: machinectl {command} -n ADDRESS -f FILE --code {code}"
         ),
         None => format!(
-            "machined: maintenance, waiting for a config at {at}\n\
+            "machined: maintenance, waiting for a config at {endpoints}\n\
              machined: enrolment by the trust anchor given before boot"
         ),
     }

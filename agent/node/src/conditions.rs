@@ -4,14 +4,14 @@
 //! The identifiers are a public interface. docs/operations/conditions.md lists each one with its
 //! meaning and remedy, and a test checks that the page matches this list.
 
-use crate::host::journal::clipped;
+use crate::host::journal::truncate_to_line;
 
 /// The maximum length of a condition's message on the console, in characters.
-const CONSOLE: usize = 300;
+const MAX_CONSOLE_MESSAGE_CHARS: usize = 300;
 
 /// The kinds of problem that a machine can report as a condition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Kind {
+pub enum ConditionKind {
     /// A file system is full or nearly full.
     DiskFull,
     /// A file system is read-only because the kernel found it damaged.
@@ -29,7 +29,7 @@ pub enum Kind {
     /// The machine API cannot listen on its port.
     PortInUse,
     /// The agent cannot reach systemd over D-Bus.
-    BusAway,
+    BusUnavailable,
     /// The local etcd member should be serving but is not.
     EtcdDown,
     /// The etcd database has reached its quota or is close to it.
@@ -37,7 +37,7 @@ pub enum Kind {
     /// The disk that holds etcd's data is too slow for etcd.
     EtcdSlow,
     /// No API server of the cluster responds at the control plane endpoint.
-    EndpointSilent,
+    EndpointUnreachable,
     /// The active config was applied without its secrets.
     SecretsMissing,
     /// Kubernetes Secrets are encrypted with a key that the config does not have.
@@ -67,7 +67,7 @@ pub enum Kind {
     StageFailed,
 }
 
-impl Kind {
+impl ConditionKind {
     /// Every kind of condition, for the test that checks the documentation.
     #[cfg(test)]
     pub const ALL: [Self; 26] = [
@@ -79,11 +79,11 @@ impl Kind {
         Self::UnitCrashLoop,
         Self::PodCrashLoop,
         Self::PortInUse,
-        Self::BusAway,
+        Self::BusUnavailable,
         Self::EtcdDown,
         Self::EtcdFull,
         Self::EtcdSlow,
-        Self::EndpointSilent,
+        Self::EndpointUnreachable,
         Self::SecretsMissing,
         Self::SecretsLocked,
         Self::AuditUnwritable,
@@ -101,7 +101,7 @@ impl Kind {
 
     /// Returns the condition's stable identifier, such as `disk-full`. An identifier never changes
     /// after it has been released.
-    pub const fn word(self) -> &'static str {
+    pub const fn identifier(self) -> &'static str {
         match self {
             Self::DiskFull => "disk-full",
             Self::DiskReadOnly => "disk-read-only",
@@ -111,11 +111,11 @@ impl Kind {
             Self::UnitCrashLoop => "unit-crash-loop",
             Self::PodCrashLoop => "pod-crash-loop",
             Self::PortInUse => "port-in-use",
-            Self::BusAway => "bus-away",
+            Self::BusUnavailable => "bus-away",
             Self::EtcdDown => "etcd-down",
             Self::EtcdFull => "etcd-full",
             Self::EtcdSlow => "etcd-slow",
-            Self::EndpointSilent => "endpoint-silent",
+            Self::EndpointUnreachable => "endpoint-silent",
             Self::SecretsMissing => "secrets-missing",
             Self::SecretsLocked => "secrets-locked",
             Self::AuditUnwritable => "audit-unwritable",
@@ -134,21 +134,29 @@ impl Kind {
 
     /// Returns the default remedy for this kind of condition. [`Condition::with_next_step`]
     /// replaces it with a more specific one.
-    pub const fn next_step(self) -> &'static str {
+    pub const fn default_next_step(self) -> &'static str {
         match self {
             Self::DiskFull => {
                 "free up disk space: delete the pods that fill the disk, or enlarge it; for etcd's disk, run machinectl etcd defrag"
             }
-            Self::DiskReadOnly => "the disk is damaged: check machinectl dmesg, then replace the disk",
-            Self::StateUnreadable => "apply the config again; the damaged state files are not deleted",
-            Self::StateUnwritable => "see machinectl dmesg: the disk that holds the state partition may be failing",
+            Self::DiskReadOnly => {
+                "the disk is damaged: check machinectl dmesg, then replace the disk"
+            }
+            Self::StateUnreadable => {
+                "apply the config again; the damaged state files are not deleted"
+            }
+            Self::StateUnwritable => {
+                "see machinectl dmesg: the disk that holds the state partition may be failing"
+            }
             Self::ClockWrong => {
                 "set the hardware clock, or configure time servers in machine.network.timeServers"
             }
             Self::UnitCrashLoop => "see machinectl logs UNIT; a config change restarts the unit",
             Self::PodCrashLoop => "see machinectl logs kubelet; a config change restarts the pod",
-            Self::PortInUse => "stop the process that uses the port; the agent retries automatically",
-            Self::BusAway => {
+            Self::PortInUse => {
+                "stop the process that uses the port; the agent retries automatically"
+            }
+            Self::BusUnavailable => {
                 "wait for the agent to reconnect to systemd; if the problem persists, power-cycle the machine"
             }
             Self::EtcdDown => "see machinectl logs kubelet; etcd's data is in /var/lib/etcd",
@@ -158,7 +166,7 @@ impl Kind {
             Self::EtcdSlow => {
                 "give etcd a dedicated disk: add a volume at /var/lib/etcd to machine.volumes"
             }
-            Self::EndpointSilent => {
+            Self::EndpointUnreachable => {
                 "check which host has the endpoint's address; if the cluster moved, correct cluster.controlPlaneEndpoint on every machine"
             }
             Self::SecretsMissing => "apply the config again, together with its secrets",
@@ -167,7 +175,9 @@ impl Kind {
                  secrets file that was in use when etcd's data was written; then apply the \
                  configs"
             }
-            Self::AuditUnwritable => "make the audit log writable; until then, API calls that change the machine fail",
+            Self::AuditUnwritable => {
+                "make the audit log writable; until then, API calls that change the machine fail"
+            }
             Self::FirewallNotLoaded => {
                 "the previous firewall rules remain active; see machinectl logs machined-firewall.service"
             }
@@ -180,8 +190,12 @@ impl Kind {
             Self::VolumeMissing => {
                 "correct machine.volumes or fix the disk; then run machinectl services restart machined-volumes"
             }
-            Self::SettingsRefused => "correct the component's extra settings and apply the config to try them again",
-            Self::BackupFailed => "the backup is retried automatically; see machinectl logs machined-etcd-backup",
+            Self::SettingsRefused => {
+                "correct the component's extra settings and apply the config to try them again"
+            }
+            Self::BackupFailed => {
+                "the backup is retried automatically; see machinectl logs machined-etcd-backup"
+            }
             Self::UpgradeFailed => {
                 "the previous OS version is running; see machinectl logs --boot=-1, and upgrade to a different version"
             }
@@ -191,7 +205,9 @@ impl Kind {
             Self::HostPathInMemory => {
                 "copy the data out, and move the host path below /var, /opt, /mnt, /srv or /home; or mount it read-only"
             }
-            Self::StageFailed => "the failed action is retried automatically; see machinectl events",
+            Self::StageFailed => {
+                "the failed action is retried automatically; see machinectl events"
+            }
         }
     }
 }
@@ -199,7 +215,7 @@ impl Kind {
 /// The part of the agent that reported a condition. Each source reports all of its conditions at
 /// once, so a condition that is missing from its latest report is resolved.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Source {
+pub enum ConditionSource {
     /// The daemon's startup code, before the reconcile loop runs.
     Boot,
     /// The machine API's listening socket.
@@ -209,13 +225,13 @@ pub enum Source {
     /// The writer of the audit log.
     Audit,
     /// The latest reconcile pass.
-    Look,
+    Reconciler,
 }
 
 /// A current problem on the machine, with the affected object and a suggested remedy.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Condition {
-    pub kind: Kind,
+    pub kind: ConditionKind,
     /// The affected object, such as a unit or a file system.
     pub object: String,
     /// A description of the observed problem.
@@ -231,35 +247,35 @@ pub struct Condition {
 
 impl Condition {
     /// Creates a condition with the default remedy for its kind.
-    pub fn new(kind: Kind, object: impl Into<String>, message: impl Into<String>) -> Self {
+    pub fn new(kind: ConditionKind, object: impl Into<String>, message: impl Into<String>) -> Self {
         Self {
             kind,
             object: object.into(),
             message: message.into(),
-            next_step: kind.next_step().to_owned(),
+            next_step: kind.default_next_step().to_owned(),
             log: Vec::new(),
             since_ms: 0,
         }
     }
 
     /// Replaces the default remedy with a more specific one.
-    pub fn next(self, step: impl Into<String>) -> Self {
+    pub fn with_next_step(self, step: impl Into<String>) -> Self {
         let next_step = step.into();
         Self { next_step, ..self }
     }
 
     /// Whether both conditions have the same kind and object, even if their messages differ.
-    pub fn same(&self, other: &Self) -> bool {
+    pub fn is_same_problem(&self, other: &Self) -> bool {
         self.kind == other.kind && self.object == other.object
     }
 
     /// Returns the text that is printed on the console when the condition appears.
-    pub fn appears(&self) -> String {
+    pub fn raised_message(&self) -> String {
         let mut text = format!(
             "machined: {} {}: {}\nmachined:   next: {}",
-            self.kind.word(),
+            self.kind.identifier(),
             self.object,
-            clipped(&self.message, CONSOLE),
+            truncate_to_line(&self.message, MAX_CONSOLE_MESSAGE_CHARS),
             self.next_step
         );
         for line in &self.log {
@@ -269,8 +285,12 @@ impl Condition {
     }
 
     /// Returns the text that is printed on the console when the condition is resolved.
-    pub fn goes(&self) -> String {
-        format!("machined: {} {} is resolved", self.kind.word(), self.object)
+    pub fn resolved_message(&self) -> String {
+        format!(
+            "machined: {} {} is resolved",
+            self.kind.identifier(),
+            self.object
+        )
     }
 }
 
@@ -281,8 +301,11 @@ mod tests {
     const DOCUMENT: &str = include_str!("../../../docs/operations/conditions.md");
 
     #[test]
-    fn every_word_is_stable_in_shape_and_documented() {
-        let mut words: Vec<_> = Kind::ALL.iter().map(|kind| kind.word()).collect();
+    fn every_condition_name_is_unique_kebab_case_and_documented() {
+        let mut words: Vec<_> = ConditionKind::ALL
+            .iter()
+            .map(|kind| kind.identifier())
+            .collect();
         for word in &words {
             assert!(word.bytes().all(|b| b.is_ascii_lowercase() || b == b'-'));
             assert!(DOCUMENT.contains(&format!("| `{word}` |")), "{word}");
@@ -290,6 +313,6 @@ mod tests {
         assert_eq!(DOCUMENT.matches("\n| `").count(), words.len());
         words.sort_unstable();
         words.dedup();
-        assert_eq!(words.len(), Kind::ALL.len());
+        assert_eq!(words.len(), ConditionKind::ALL.len());
     }
 }

@@ -7,7 +7,7 @@
 pub(crate) mod disk;
 mod machine;
 mod minors;
-mod orders;
+mod operations;
 mod page;
 mod real;
 mod scenes;
@@ -16,12 +16,12 @@ mod trials;
 use machine_plan::action::Action;
 
 use crate::host::systemd::tests::bench::Bench;
-use page::Cell::{self, Green, Rule};
-use page::{API, CLUSTER, ELECTION, LEASE, NOBODY, ONE_STEP, Row, TURN};
+use page::Cell::{self, Rule, Tested};
+use page::{API, ELECTION, LEASE, LOCK, MEMBERSHIP, NOT_PLANNED, ONE_STEP, Row};
 
 /// The cells that a test has covered: killed before, during and after the effect, then power cut
 /// before, during and after it.
-pub(crate) type Proven = [bool; 6];
+pub(crate) type TestedCells = [bool; 6];
 
 macro_rules! effects {
     ($($kind:ident: $row:expr,)+) => {
@@ -39,48 +39,48 @@ macro_rules! effects {
 }
 
 effects! {
-    WriteFile: played("the kubelet's config file", &scenes::write_file(), None),
-    RemoveFile: played("registry settings from an earlier config", &scenes::remove_file(), None),
-    SetHostname: played("the kernel's hostname", &scenes::set_hostname(), None),
+    WriteFile: scenario_row("the kubelet's config file", &scenes::write_file(), None),
+    RemoveFile: scenario_row("registry settings from an earlier config", &scenes::remove_file(), None),
+    SetHostname: scenario_row("the kernel's hostname", &scenes::set_hostname(), None),
     RemoveLink: Row::new("a bond from an earlier config", [Rule(page::LINK); 6], page::LINKS),
-    IssueLeaf: played("a key and its certificate", &scenes::issue_leaf(), None),
-    ReloadManager: Row::new("systemd", [Rule(NOBODY); 6], page::RELOADS),
-    RestartUnit: played("containerd.service", &scenes::restart_unit(), Some("restart_unit")),
-    ReloadUnit: played("systemd-networkd.service", &scenes::reload_unit(), Some("reload_unit")),
-    StartUnit: played("containerd.service, which has failed", &scenes::start_unit(), Some("start_unit")),
-    StopUnit: played("keepalived.service from an earlier config", &scenes::stop_unit(), Some("stop_unit")),
-    KeepControlPlanes: played("the control plane list in the ledger", &scenes::keep_control_planes(), None),
-    ApplyObjects: Row::new("all objects of a new cluster", [Green; 6], page::OBJECTS),
-    MarkNode: Row::new("labels and taints", asked_of(API), page::NODES),
-    UntaintNode: Row::new("a node whose CoreDNS responds", asked_of(API), page::NODES),
-    AssignPodCidrs: Row::new("the first nodes", under(LEASE, API), page::NODES),
-    SetRoutes: played("routes to the pods of two nodes", &scenes::set_routes(), None),
-    DrainNode: Row::new("a node before its CPUs are reassigned", [Rule(page::LEAVE); 6], page::DRAINS),
-    UncordonNode: Row::new("a node whose reboot did not happen", asked_of(API), page::NODES),
-    ApproveServing: Row::new("a CSR for the node's own names", asked_of(API), page::SERVING),
+    IssueLeaf: scenario_row("a key and its certificate", &scenes::issue_leaf(), None),
+    ReloadManager: Row::new("systemd", [Rule(NOT_PLANNED); 6], page::RELOADS),
+    RestartUnit: scenario_row("containerd.service", &scenes::restart_unit(), Some("restart_unit")),
+    ReloadUnit: scenario_row("systemd-networkd.service", &scenes::reload_unit(), Some("reload_unit")),
+    StartUnit: scenario_row("containerd.service, which has failed", &scenes::start_unit(), Some("start_unit")),
+    StopUnit: scenario_row("keepalived.service from an earlier config", &scenes::stop_unit(), Some("stop_unit")),
+    KeepControlPlanes: scenario_row("the control plane list in the ledger", &scenes::keep_control_planes(), None),
+    ApplyObjects: Row::new("all objects of a new cluster", [Tested; 6], page::OBJECTS),
+    MarkNode: Row::new("labels and taints", single_request(API), page::NODES),
+    UntaintNode: Row::new("a node whose CoreDNS responds", single_request(API), page::NODES),
+    AssignPodCidrs: Row::new("the first nodes", multiple_requests(LEASE, API), page::NODES),
+    SetRoutes: scenario_row("routes to the pods of two nodes", &scenes::set_routes(), None),
+    DrainNode: Row::new("a node before its CPUs are reassigned", [Rule(page::DRAIN_REPEATS); 6], page::DRAINS),
+    UncordonNode: Row::new("a node whose reboot did not happen", single_request(API), page::NODES),
+    ApproveServing: Row::new("a CSR for the node's own names", single_request(API), page::SERVING),
     TellServing: Row::new("a CSR for another node's name", [Rule(page::MEMORY); 6], page::SERVING),
-    JoinEtcd: Row::new("the second member", [Green; 6], page::MEMBERS),
-    KeepMembership: played("the membership record in the ledger", &scenes::keep_membership(), None),
-    PromoteMember: Row::new("the second member", asked_of(CLUSTER), page::MEMBERS),
-    UpdateMember: Row::new("one of two members", asked_of(CLUSTER), page::MEMBERS),
-    BackUpEtcd: Row::new("a backup with its test restore", [Rule(page::WHOLE); 6], page::BACKUPS),
-    ForfeitLeadership: Row::new("the leader of three members", asked_of(ELECTION), page::LEADER),
-    RemoveMember: Row::new("a member that no machine has recorded", asked_of(CLUSTER), page::MEMBERS),
-    AcquireLock: Row::new("one of two members", asked_of(TURN), page::MEMBERS),
-    ReleaseLock: Row::new("one of two members", asked_of(TURN), page::MEMBERS),
-    DisarmAlarm: Row::new("an alarm of a former member", asked_of(CLUSTER), page::MEMBERS),
-    DefragmentEtcd: Row::new("a member whose database is full", asked_of(CLUSTER), page::MEMBERS),
-    LeaveEtcd: Row::new("one of two members", [Green, Green, Green, Rule(CLUSTER), Rule(CLUSTER), Rule(CLUSTER)], page::MEMBERS),
-    RestoreEtcd: played("a restore from a snapshot", &scenes::restore_etcd(), None),
-    PlaceEtcd: played("restored data while older data exists", &scenes::place_etcd(), None),
-    SetEtcdAside: played("data during a discard operation", &scenes::set_etcd_aside(), None),
-    FinishEtcdOrder: played("a recovery operation", &scenes::finish_etcd_order(), None),
-    FinishBootstrap: played("the bootstrap record in the ledger", &scenes::finish_bootstrap(), None),
-    ReleaseVirtualIp: Row::new("a control plane that shuts down", [Rule(page::ORDER); 6], page::GOING_DOWN),
-    EvictPods: Row::new("one drain pass", [Rule(page::ORDER); 6], page::DRAINS),
-    StopPods: Row::new("the controllers and the API server", [Rule(page::ORDER); 6], page::GOING_DOWN),
-    GoDown: Row::new("each kind of operation", [Rule(page::ORDER); 6], page::GOING_DOWN),
-    CallOff: Row::new("each kind of operation", [Rule(page::ORDER); 6], page::GOING_DOWN),
+    JoinEtcd: Row::new("the second member", [Tested; 6], page::MEMBERS),
+    KeepMembership: scenario_row("the membership record in the ledger", &scenes::keep_membership(), None),
+    PromoteMember: Row::new("the second member", single_request(MEMBERSHIP), page::MEMBERS),
+    UpdateMember: Row::new("one of two members", single_request(MEMBERSHIP), page::MEMBERS),
+    BackUpEtcd: Row::new("a backup with its test restore", [Rule(page::ALL_OR_NOTHING); 6], page::BACKUPS),
+    ForfeitLeadership: Row::new("the leader of three members", single_request(ELECTION), page::LEADER),
+    RemoveMember: Row::new("a member that no machine has recorded", single_request(MEMBERSHIP), page::MEMBERS),
+    AcquireLock: Row::new("one of two members", single_request(LOCK), page::MEMBERS),
+    ReleaseLock: Row::new("one of two members", single_request(LOCK), page::MEMBERS),
+    DisarmAlarm: Row::new("an alarm of a former member", single_request(MEMBERSHIP), page::MEMBERS),
+    DefragmentEtcd: Row::new("a member whose database is full", single_request(MEMBERSHIP), page::MEMBERS),
+    LeaveEtcd: Row::new("one of two members", [Tested, Tested, Tested, Rule(MEMBERSHIP), Rule(MEMBERSHIP), Rule(MEMBERSHIP)], page::MEMBERS),
+    RestoreEtcd: scenario_row("a restore from a snapshot", &scenes::restore_etcd(), None),
+    PlaceEtcd: scenario_row("restored data while older data exists", &scenes::place_etcd(), None),
+    SetEtcdAside: scenario_row("data during a discard operation", &scenes::set_etcd_aside(), None),
+    FinishEtcdOrder: scenario_row("a recovery operation", &scenes::finish_etcd_order(), None),
+    FinishBootstrap: scenario_row("the bootstrap record in the ledger", &scenes::finish_bootstrap(), None),
+    ReleaseVirtualIp: Row::new("a control plane that shuts down", [Rule(page::OPERATION); 6], page::GOING_DOWN),
+    EvictPods: Row::new("one drain pass", [Rule(page::OPERATION); 6], page::DRAINS),
+    StopPods: Row::new("the controllers and the API server", [Rule(page::OPERATION); 6], page::GOING_DOWN),
+    GoDown: Row::new("each kind of operation", [Rule(page::OPERATION); 6], page::GOING_DOWN),
+    CallOff: Row::new("each kind of operation", [Rule(page::OPERATION); 6], page::GOING_DOWN),
 }
 
 macro_rules! scripted {
@@ -116,28 +116,39 @@ scripted! {
     finish_bootstrap,
 }
 
-fn try_scripted(scene: scenes::Scene) {
-    machine::alone(Bench::scripted, async move |bench| {
-        bench.on_start(scenes::restores);
-        proven(scene.kind, trials::run(&scene, &bench).await);
+fn try_scripted(scene: scenes::Scenario) {
+    machine::run_isolated(Bench::scripted, async move |bench| {
+        bench.on_start(scenes::mock_restore_unit);
+        assert_tested_cells(scene.kind, trials::run(&scene, &bench).await);
     });
 }
 
 /// Asserts that the cells a test has covered are exactly those that the effect's row marks as
 /// tested.
-pub(crate) fn proven(kind: &str, cells: Proven) {
+pub(crate) fn assert_tested_cells(kind: &str, cells: TestedCells) {
     let rows = rows();
     let (_, row) = rows.iter().find(|(name, _)| *name == kind).unwrap();
-    let green = row.cells.map(|cell| matches!(cell, Green));
-    assert_eq!(green, cells, "the tested cells of {kind} differ from its row in the matrix");
+    let tested = row.cells.map(|cell| matches!(cell, Tested));
+    assert_eq!(
+        tested, cells,
+        "the tested cells of {kind} differ from its row in the matrix"
+    );
 }
 
 /// Returns a row that a scenario tests against the scripted systemd. `real` names the test against
 /// real systemd, for effects on units.
-fn played(object: &'static str, scene: &scenes::Scene, real: Option<&'static str>) -> Row {
-    let during = if scene.steps { Green } else { Rule(ONE_STEP) };
-    let cells = [Green, during, Green, Green, during, Green];
-    let name = SCRIPTED.iter().find(|(_, kind)| *kind == scene.kind);
+fn scenario_row(
+    object: &'static str,
+    scenario: &scenes::Scenario,
+    real: Option<&'static str>,
+) -> Row {
+    let during = if scenario.has_steps {
+        Tested
+    } else {
+        Rule(ONE_STEP)
+    };
+    let cells = [Tested, during, Tested, Tested, during, Tested];
+    let name = SCRIPTED.iter().find(|(_, kind)| *kind == scenario.kind);
     let mut tests = vec![page::scripted(name.unwrap().0)];
     tests.extend(real.map(page::real));
     Row {
@@ -149,15 +160,18 @@ fn played(object: &'static str, scene: &scenes::Scene, real: Option<&'static str
 
 /// Like `single_request`, for an effect that needs several requests. The rule `during` covers a
 /// crash between them.
-const fn under(way: &'static page::Why, whom: &'static page::Why) -> [Cell; 6] {
-    let [before, _, after, ..] = asked_of(whom);
-    let rule = Rule(whom);
-    [before, Rule(way), after, rule, rule, rule]
+const fn multiple_requests(
+    during: &'static page::Argument,
+    power_cut: &'static page::Argument,
+) -> [Cell; 6] {
+    let [before, _, after, ..] = single_request(power_cut);
+    let rule = Rule(power_cut);
+    [before, Rule(during), after, rule, rule, rule]
 }
 
 /// Returns the cells of an effect that is a single request and stores nothing on this machine. The
 /// rule `power_cut` covers power cuts.
-const fn asked_of(whom: &'static page::Why) -> [Cell; 6] {
-    let rule = Rule(whom);
-    [Green, Rule(ONE_STEP), Green, rule, rule, rule]
+const fn single_request(power_cut: &'static page::Argument) -> [Cell; 6] {
+    let rule = Rule(power_cut);
+    [Tested, Rule(ONE_STEP), Tested, rule, rule, rule]
 }

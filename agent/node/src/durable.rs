@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 macro_rules! step {
     ($step:ident($($part:expr),+)) => {
         #[cfg(test)]
-        steps::take(steps::Step::$step($($part.into()),+))?;
+        steps::before_step(steps::Step::$step($($part.into()),+))?;
     };
 }
 
@@ -22,7 +22,7 @@ macro_rules! step {
 /// and fsyncs the directory. The temporary file has `mode` before any data is written.
 pub fn replace(path: &Path, bytes: &[u8], mode: u32) -> io::Result<()> {
     let directory = path.parent().ok_or(ErrorKind::InvalidInput)?;
-    let temporary = beside(path)?;
+    let temporary = temporary_path(path)?;
     let written = write_new(&temporary, bytes, mode).and_then(|()| {
         rename(&temporary, path)?;
         sync(directory)
@@ -41,11 +41,11 @@ pub fn sync(directory: &Path) -> io::Result<()> {
 }
 
 /// Fsyncs a directory and everything below it.
-pub fn sync_all(directory: &Path) -> io::Result<()> {
+pub fn sync_tree(directory: &Path) -> io::Result<()> {
     for entry in std::fs::read_dir(directory)? {
         let entry = entry?;
         if entry.file_type()?.is_dir() {
-            sync_all(&entry.path())?
+            sync_tree(&entry.path())?
         } else {
             sync(&entry.path())?
         }
@@ -83,7 +83,7 @@ pub fn remove_all(directory: &Path) -> io::Result<()> {
 
 /// Creates a directory with exactly `mode`, and syncs its parent.
 pub fn make_directory(directory: &Path, mode: u32) -> io::Result<()> {
-    make(directory, mode)?;
+    create_and_sync_directory(directory, mode)?;
     // The umask may have cleared some permission bits.
     std::fs::set_permissions(directory, Permissions::from_mode(mode))
 }
@@ -95,23 +95,23 @@ pub fn make_directories(directory: &Path) -> io::Result<()> {
         return Ok(());
     }
     make_directories(directory.parent().ok_or(ErrorKind::InvalidInput)?)?;
-    match make(directory, 0o755) {
+    match create_and_sync_directory(directory, 0o755) {
         Err(e) if e.kind() == ErrorKind::AlreadyExists => Ok(()),
         made => made,
     }
 }
 
-fn make(directory: &Path, mode: u32) -> io::Result<()> {
+fn create_and_sync_directory(directory: &Path, mode: u32) -> io::Result<()> {
     let above = directory.parent().ok_or(ErrorKind::InvalidInput)?;
-    step!(Make(directory, mode));
+    step!(CreateDirectory(directory, mode));
     DirBuilder::new().mode(mode).create(directory)?;
     sync(above)
 }
 
 /// Creates or replaces a symbolic link atomically.
-pub fn link(path: &Path, target: &Path) -> io::Result<()> {
+pub fn replace_symlink(path: &Path, target: &Path) -> io::Result<()> {
     let directory = path.parent().ok_or(ErrorKind::InvalidInput)?;
-    let temporary = beside(path)?;
+    let temporary = temporary_path(path)?;
     let _ = remove(&temporary);
     step!(Link(temporary.as_path(), target));
     std::os::unix::fs::symlink(target, &temporary)?;
@@ -121,7 +121,7 @@ pub fn link(path: &Path, target: &Path) -> io::Result<()> {
 
 // The name is fixed so that the next attempt overwrites a file left by a crash and such files never
 // accumulate. This is safe because there is only one writer.
-fn beside(path: &Path) -> io::Result<PathBuf> {
+fn temporary_path(path: &Path) -> io::Result<PathBuf> {
     let name = path.file_name().ok_or(ErrorKind::InvalidInput)?;
     let mut temporary = std::ffi::OsString::from(".");
     temporary.push(name);
@@ -151,7 +151,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_mode_is_the_one_asked_for_whatever_the_umask() {
+    fn replace_sets_requested_file_mode_regardless_of_umask() {
         let before = nix::sys::stat::umask(nix::sys::stat::Mode::from_bits_truncate(0o077));
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("file");

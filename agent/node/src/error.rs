@@ -66,16 +66,13 @@ pub enum NodeError {
     },
     /// The kernel did not remove a network interface.
     #[error("cannot remove the interface {name}: {why}")]
-    Link {
-        name: String,
-        why: String,
-    },
+    Link { name: String, why: String },
     /// The action was planned for an operation that has since been canceled.
     #[error("the operation was canceled")]
-    CalledOff,
+    Canceled,
     /// A machine operation, such as a reboot or a reset, could not be completed.
     #[error("{0}")]
-    Order(String),
+    Operation(String),
     /// The ledger could not be written.
     #[error(transparent)]
     Ledger(#[from] LedgerError),
@@ -102,7 +99,7 @@ impl NodeError {
 }
 
 /// Formats an error and its causes as one line, separated by colons.
-pub fn chain(error: &dyn std::error::Error) -> String {
+pub fn format_error_chain(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
     let mut cause = error.source();
     while let Some(inner) = cause {

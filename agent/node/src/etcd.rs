@@ -16,129 +16,139 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::stream::{BoxStream, FuturesUnordered};
-use machine_plan::desired::Desired;
+use machine_plan::desired::DesiredState;
 use machine_plan::observed::Probe;
 use machine_plan::render::ETCD_CLIENT_PORT;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 /// A streamed etcd snapshot. Each item is a chunk of the file and the number of bytes that remain.
-pub type Snapshot = BoxStream<'static, Result<(Vec<u8>, u64), String>>;
+pub type SnapshotStream = BoxStream<'static, Result<(Vec<u8>, u64), String>>;
 
 /// The loopback addresses on which the local etcd member can be reached, regardless of the node's
 /// IP address.
-pub const LOOPBACK: [std::net::IpAddr; 2] = [
+pub const LOOPBACK_ADDRESSES: [std::net::IpAddr; 2] = [
     std::net::IpAddr::V4(std::net::Ipv4Addr::LOCALHOST),
     std::net::IpAddr::V6(std::net::Ipv6Addr::LOCALHOST),
 ];
 
 /// The port of etcd's health and metrics endpoints. It listens on loopback only.
-const PORT: u16 = 2381;
+const METRICS_PORT: u16 = 2381;
 
 /// How long to wait for a response or a connection.
-const ANSWER: Duration = Duration::from_secs(5);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The maximum number of bytes that are read from a health response.
-const LENGTH: u64 = 4096;
+const MAX_HEALTH_BYTES: u64 = 4096;
 
 /// The maximum number of bytes that are read from a metrics response, which is typically about 200
 /// KB.
-const METRICS: u64 = 4 << 20;
+const MAX_METRICS_BYTES: u64 = 4 << 20;
 
 /// Checks the health of the local etcd member. Returns `Absent` if nothing listens on the port or
 /// if no member should run here.
-pub async fn health(desired: &Desired, node_ip: IpAddr) -> Probe<()> {
+pub async fn local_member_health(desired: &DesiredState, node_ip: IpAddr) -> Probe<()> {
     if desired.etcd.start.is_none() {
         return Probe::Absent;
     }
-    ask(loopback(node_ip)).await
+    check_health(health_address(node_ip)).await
 }
 
 /// Checks whether any of the dedicated etcd machines accepts a TCP connection. A control plane uses
 /// this check before it has bootstrapped; actual requests are left to its API server.
-pub async fn listens(members: &[IpAddr]) -> Probe<()> {
-    let mut asked: FuturesUnordered<_> = members
+pub async fn probe_any_member(members: &[IpAddr]) -> Probe<()> {
+    let mut connections: FuturesUnordered<_> = members
         .iter()
         .map(|ip| TcpStream::connect((*ip, ETCD_CLIENT_PORT)))
         .collect();
     let any = async {
-        while let Some(answer) = asked.next().await {
-            if answer.is_ok() {
+        while let Some(response) = connections.next().await {
+            if response.is_ok() {
                 return Probe::Seen(());
             }
         }
         Probe::Absent
     };
-    let any = tokio::time::timeout(ANSWER, any).await;
+    let any = tokio::time::timeout(RESPONSE_TIMEOUT, any).await;
     any.unwrap_or(Probe::Absent)
 }
 
 /// Returns the address of the local member's health endpoint, in the address family of `node_ip`.
-pub fn loopback(node_ip: IpAddr) -> SocketAddr {
+pub fn health_address(node_ip: IpAddr) -> SocketAddr {
     let ip = match node_ip {
         IpAddr::V4(_) => Ipv4Addr::LOCALHOST.into(),
         IpAddr::V6(_) => Ipv6Addr::LOCALHOST.into(),
     };
-    SocketAddr::new(ip, PORT)
+    SocketAddr::new(ip, METRICS_PORT)
 }
 
 /// Sends one request to etcd's `/health` endpoint at `address`.
-pub async fn ask(address: SocketAddr) -> Probe<()> {
+pub async fn check_health(address: SocketAddr) -> Probe<()> {
     http_check(address, "/health").await
 }
 
 /// Requests a plain HTTP health endpoint. `Absent` means that nothing listens on the port.
 pub(crate) async fn http_check(address: SocketAddr, path: &str) -> Probe<()> {
-    match tokio::time::timeout(ANSWER, get(&[address], path, LENGTH)).await {
-        Ok(Ok(answer)) => understood(&answer),
+    match tokio::time::timeout(
+        RESPONSE_TIMEOUT,
+        http_get(&[address], path, MAX_HEALTH_BYTES),
+    )
+    .await
+    {
+        Ok(Ok(response)) => parse_health_response(&response),
         Ok(Err(e)) if e.kind() == ErrorKind::ConnectionRefused => Probe::Absent,
         Ok(Err(e)) => Probe::Unreadable(e.to_string()),
-        Err(_) => Probe::Unreadable(late()),
+        Err(_) => Probe::Unreadable(timeout_message()),
     }
 }
 
 /// Fetches the local etcd member's metrics in Prometheus text format. Returns an empty string if
 /// nothing listens on the port.
-pub async fn metrics() -> Result<String, String> {
-    let at = [
+pub async fn fetch_metrics() -> Result<String, String> {
+    let addresses = [
         IpAddr::V4(Ipv4Addr::LOCALHOST),
         IpAddr::V6(Ipv6Addr::LOCALHOST),
     ];
-    let at = at.map(|ip| SocketAddr::new(ip, PORT));
-    let answer = match tokio::time::timeout(ANSWER, get(&at, "/metrics", METRICS)).await {
+    let addresses = addresses.map(|ip| SocketAddr::new(ip, METRICS_PORT));
+    let response = match tokio::time::timeout(
+        RESPONSE_TIMEOUT,
+        http_get(&addresses, "/metrics", MAX_METRICS_BYTES),
+    )
+    .await
+    {
         Ok(Err(e)) if e.kind() == ErrorKind::ConnectionRefused => return Ok(String::new()),
-        Ok(answer) => answer.map_err(|e| e.to_string())?,
-        Err(_) => return Err(late()),
+        Ok(response) => response.map_err(|e| e.to_string())?,
+        Err(_) => return Err(timeout_message()),
     };
-    match answer.split_once("\r\n\r\n") {
+    match response.split_once("\r\n\r\n") {
         Some((head, body)) if head.split(' ').nth(1) == Some("200") => Ok(body.to_owned()),
-        _ => Err(crate::host::journal::clipped(&answer, 300)),
+        _ => Err(crate::host::journal::truncate_to_line(&response, 300)),
     }
 }
 
 /// Sends a GET request to the first address that accepts a connection. Returns up to `max_bytes` of
 /// the response, including its headers.
-async fn get(at: &[SocketAddr], path: &str, most: u64) -> std::io::Result<String> {
-    let mut stream = TcpStream::connect(at).await?;
+async fn http_get(addresses: &[SocketAddr], path: &str, max_bytes: u64) -> std::io::Result<String> {
+    let mut stream = TcpStream::connect(addresses).await?;
     let request = format!("GET {path} HTTP/1.0\r\nHost: localhost\r\n\r\n");
     stream.write_all(request.as_bytes()).await?;
-    let mut answer = Vec::new();
-    stream.take(most).read_to_end(&mut answer).await?;
-    Ok(String::from_utf8_lossy(&answer).into_owned())
+    let mut response = Vec::new();
+    stream.take(max_bytes).read_to_end(&mut response).await?;
+    Ok(String::from_utf8_lossy(&response).into_owned())
 }
 
-fn late() -> String {
-    format!("no response within {} s", ANSWER.as_secs())
+fn timeout_message() -> String {
+    format!("no response within {} s", RESPONSE_TIMEOUT.as_secs())
 }
 
-fn understood(answer: &str) -> Probe<()> {
-    let (head, body) = answer.split_once("\r\n\r\n").unwrap_or((answer, ""));
+fn parse_health_response(response: &str) -> Probe<()> {
+    let (head, body) = response.split_once("\r\n\r\n").unwrap_or((response, ""));
     let first = head.lines().next().unwrap_or_default();
     if first.split(' ').nth(1) == Some("200") {
         return Probe::Seen(());
     }
-    let told = [first, body.trim()].join(" ");
-    Probe::Unreadable(crate::host::journal::clipped(&told, 300))
+    let summary = [first, body.trim()].join(" ");
+    Probe::Unreadable(crate::host::journal::truncate_to_line(&summary, 300))
 }
 
 #[cfg(test)]
@@ -148,33 +158,34 @@ mod tests {
     use super::*;
 
     #[test]
-    fn health_is_a_200() {
-        let seen = understood("HTTP/1.0 200 OK\r\nA: b\r\n\r\n{\"health\":\"true\"}");
+    fn only_http_200_counts_as_healthy() {
+        let seen = parse_health_response("HTTP/1.0 200 OK\r\nA: b\r\n\r\n{\"health\":\"true\"}");
         assert_eq!(seen, Probe::Seen(()));
-        let sick = understood("HTTP/1.0 503 Service Unavailable\r\n\r\n{\"health\":\"false\"}");
-        let Probe::Unreadable(why) = sick else {
-            panic!("{sick:?}")
+        let unhealthy =
+            parse_health_response("HTTP/1.0 503 Service Unavailable\r\n\r\n{\"health\":\"false\"}");
+        let Probe::Unreadable(why) = unhealthy else {
+            panic!("{unhealthy:?}")
         };
         assert!(why.contains("503") && why.contains("false"), "{why}");
-        assert!(matches!(understood(""), Probe::Unreadable(_)));
+        assert!(matches!(parse_health_response(""), Probe::Unreadable(_)));
     }
 
     #[tokio::test]
-    async fn a_member_that_nobody_reaches_is_not_there() {
-        assert_eq!(listens(&[]).await, Probe::Absent);
+    async fn member_is_absent_unless_its_client_port_is_open() {
+        assert_eq!(probe_any_member(&[]).await, Probe::Absent);
         // Nothing else listens on etcd's client port at this loopback address.
         let free = "127.99.98.97".parse().unwrap();
-        assert_eq!(listens(&[free]).await, Probe::Absent);
+        assert_eq!(probe_any_member(&[free]).await, Probe::Absent);
         let at = (free, ETCD_CLIENT_PORT);
-        let _door = std::net::TcpListener::bind(at).unwrap();
-        assert_eq!(listens(&[free]).await, Probe::Seen(()));
+        let _listener = std::net::TcpListener::bind(at).unwrap();
+        assert_eq!(probe_any_member(&[free]).await, Probe::Seen(()));
     }
 
     #[tokio::test]
-    async fn nobody_there_is_absent() {
+    async fn health_probe_reports_absent_when_connection_is_refused() {
         let free = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let address = free.local_addr().unwrap();
         drop(free);
-        assert_eq!(ask(address).await, Probe::Absent);
+        assert_eq!(check_health(address).await, Probe::Absent);
     }
 }

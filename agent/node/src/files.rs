@@ -8,33 +8,33 @@ use std::path::Path;
 use machine_pki::Secret;
 use machine_plan::digest::digest;
 use machine_plan::files::RenderedFile;
-use machine_plan::observed::{FileSeen, Probe};
-use machine_plan::render::{ETCD_DATA, HOSTS_MARKER};
+use machine_plan::observed::{ObservedFile, Probe};
+use machine_plan::render::{ETCD_DATA_DIR, HOSTS_MARKER};
 
 use super::NodeError;
 use crate::durable;
 
 /// The directory of etcd's write-ahead log, which etcd creates once it has a member identity. Other
 /// files in its data directory can exist earlier.
-const ETCD_LOG: &str = "member/wal";
+const ETCD_WAL_DIR: &str = "member/wal";
 
 /// Reads a file's digest and permission bits.
-pub fn look(path: &str) -> Probe<FileSeen> {
-    let read = || -> std::io::Result<FileSeen> {
+pub fn observe_file(path: &str) -> Probe<ObservedFile> {
+    let read = || -> std::io::Result<ObservedFile> {
         let mode = std::fs::metadata(path)?.permissions().mode() & 0o7777;
-        Ok(FileSeen {
+        Ok(ObservedFile {
             digest: digest(&std::fs::read(path)?),
             mode,
         })
     };
-    probe(read())
+    to_probe(read())
 }
 
 /// Expands a path pattern with at most one `*`, which matches within one path component. The
 /// returned paths do not necessarily exist.
-pub fn of_shape(shape: &str) -> Vec<String> {
-    let Some((before, after)) = shape.split_once('*') else {
-        return vec![shape.to_owned()];
+pub fn expand_pattern(pattern: &str) -> Vec<String> {
+    let Some((before, after)) = pattern.split_once('*') else {
+        return vec![pattern.to_owned()];
     };
     let (folder, first) = before.rsplit_once('/').unwrap_or_default();
     // Treat a missing or unreadable directory as containing none of the agent's files.
@@ -62,7 +62,7 @@ pub fn belongs_to_addon(path: &str) -> bool {
 }
 
 /// Reads at most 1 MiB of a file that add-ons edit too.
-pub fn shared_text(path: &str) -> Option<Secret> {
+pub fn read_shared_file(path: &str) -> Option<Secret> {
     let mut text = String::new();
     let file = std::fs::File::open(path).ok()?;
     file.take(1 << 20).read_to_string(&mut text).ok()?;
@@ -72,17 +72,17 @@ pub fn shared_text(path: &str) -> Option<Secret> {
 /// Checks whether an etcd member has ever started on this machine, by looking for its write-ahead
 /// log.
 pub fn has_etcd_member() -> Probe<()> {
-    has_begun(Path::new(ETCD_DATA))
+    has_etcd_data(Path::new(ETCD_DATA_DIR))
 }
 
 /// Checks an etcd data directory for a write-ahead log. An empty read-only directory is
 /// `Unreadable` and not `Absent`, because the disk with the data may be missing.
-pub fn has_begun(data: &Path) -> Probe<()> {
+pub fn has_etcd_data(data: &Path) -> Probe<()> {
     let read_only = || {
-        let facts = rustix::fs::statvfs(data);
-        facts.is_ok_and(|facts| facts.f_flag.contains(rustix::fs::StatVfsMountFlags::RDONLY))
+        let stats = rustix::fs::statvfs(data);
+        stats.is_ok_and(|stats| stats.f_flag.contains(rustix::fs::StatVfsMountFlags::RDONLY))
     };
-    match has_log(&data.join(ETCD_LOG)) {
+    match has_wal_file(&data.join(ETCD_WAL_DIR)) {
         Probe::Absent if read_only() => Probe::Unreadable(format!(
             "{} is empty and read-only: its disk may be missing",
             data.display()
@@ -92,7 +92,7 @@ pub fn has_begun(data: &Path) -> Probe<()> {
 }
 
 /// Checks whether a directory contains an etcd write-ahead log file.
-pub fn has_log(folder: &Path) -> Probe<()> {
+pub fn has_wal_file(folder: &Path) -> Probe<()> {
     let is_log = |entry: std::fs::DirEntry| entry.path().extension().is_some_and(|e| e == "wal");
     let found = std::fs::read_dir(folder).and_then(|entries| {
         for entry in entries {
@@ -102,7 +102,7 @@ pub fn has_log(folder: &Path) -> Probe<()> {
         }
         Err(ErrorKind::NotFound.into())
     });
-    probe(found)
+    to_probe(found)
 }
 
 /// Writes a rendered file atomically and creates its directories with mode 0755. The immediate
@@ -132,7 +132,7 @@ pub fn remove(path: &str) -> Result<(), NodeError> {
 
 /// Reads a note, a small file in `/run` that records something done in this boot. Returns `None` if
 /// it was not written.
-pub fn note(path: &Path) -> Option<String> {
+pub fn read_note(path: &Path) -> Option<String> {
     std::fs::read_to_string(path).ok()
 }
 
@@ -150,12 +150,12 @@ pub fn set_note(path: &Path, text: &str) -> Result<(), NodeError> {
 }
 
 /// Empties a note, so that it still exists but no longer matches any expected content.
-pub fn doubt_note(path: &Path) -> Result<(), NodeError> {
+pub fn invalidate_note(path: &Path) -> Result<(), NodeError> {
     set_note(path, "")
 }
 
 /// Removes a note, as if it had never been written.
-pub fn forget_note(path: &Path) -> Result<(), NodeError> {
+pub fn remove_note(path: &Path) -> Result<(), NodeError> {
     remove(&path.display().to_string())
 }
 
@@ -163,8 +163,8 @@ pub(super) fn make_parent(path: &Path, file_mode: u32) -> std::io::Result<()> {
     let directory = path.parent().ok_or(ErrorKind::InvalidInput)?;
     let mode = if file_mode & 0o077 == 0 { 0o700 } else { 0o755 };
     // Only the immediate parent may be private, because pods read `/etc/kubernetes`.
-    if let Some(above) = directory.parent() {
-        durable::make_directories(above)?;
+    if let Some(parent) = directory.parent() {
+        durable::make_directories(parent)?;
     }
     match durable::make_directory(directory, mode) {
         Err(e) if e.kind() == ErrorKind::AlreadyExists => Ok(()),
@@ -172,7 +172,7 @@ pub(super) fn make_parent(path: &Path, file_mode: u32) -> std::io::Result<()> {
     }
 }
 
-fn probe<T>(result: std::io::Result<T>) -> Probe<T> {
+fn to_probe<T>(result: std::io::Result<T>) -> Probe<T> {
     match result {
         Ok(value) => Probe::Seen(value),
         Err(e) if e.kind() == ErrorKind::NotFound => Probe::Absent,
@@ -186,7 +186,7 @@ mod tests {
     use crate::testing::Scratch;
 
     #[test]
-    fn a_shape_finds_what_may_be_ours_and_nothing_else() {
+    fn path_pattern_expands_to_matching_files_only() {
         let scratch = Scratch::new();
         let root = scratch.path().display().to_string();
         for name in ["10-ours-0.network", "10-ours-a.network", "20-x.network"] {
@@ -194,7 +194,7 @@ mod tests {
         }
         std::fs::create_dir(scratch.path().join("registry.example")).unwrap();
         let found = |shape: &str| {
-            let mut found = of_shape(&format!("{root}/{shape}"));
+            let mut found = expand_pattern(&format!("{root}/{shape}"));
             found.sort();
             let prefix = format!("{root}/");
             let short = found.iter().map(|path| path.replacen(&prefix, "", 1));

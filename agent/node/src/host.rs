@@ -16,12 +16,12 @@ pub mod systemd;
 use std::path::Path;
 
 /// Whether the kernel has a sysctl at this path below `/proc/sys`.
-pub fn has_parameter(path: &str) -> bool {
+pub fn has_sysctl(path: &str) -> bool {
     Path::new("/proc/sys").join(path).exists()
 }
 
 /// Whether a kernel module is loaded. Some built-in modules are not detected.
-pub fn has_module(name: &str) -> bool {
+pub fn is_module_loaded(name: &str) -> bool {
     let name = name.replace('-', "_");
     Path::new("/sys/module").join(name).exists()
 }

@@ -2,9 +2,11 @@
 
 pub mod access;
 mod applied;
+mod applied_record;
 mod client;
 mod connector;
 pub(crate) mod cordon;
+mod desired;
 mod dns;
 pub(crate) mod drain;
 pub mod endpoint;
@@ -13,17 +15,15 @@ mod kubeconfig;
 pub mod kubelet;
 pub mod kubelet_state;
 pub mod leases;
-mod marks;
+mod node_update;
 mod objects;
 pub mod pods;
-mod remembered;
 mod resource;
 pub(crate) mod retire;
 pub mod serving;
 mod subnets;
 pub mod tokens;
-mod wanted;
-mod watched;
+mod watch_cache;
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -32,28 +32,28 @@ use futures_util::{Stream, StreamExt, stream};
 use machine_config::MachineConfig;
 use machine_pki::Secret;
 use machine_plan::digest::digest;
-use machine_plan::observed::{NodeSeen, PeerSeen, Probe};
+use machine_plan::observed::{ObservedNode, ObservedPeerNode, Probe};
 use machine_plan::render::{self, DNS_NOT_READY};
-use machine_plan::serving::ServingRequest;
+use machine_plan::serving::KubeletServingCsr;
 use zeroize::Zeroizing;
 
 use super::NodeError;
-pub use client::{KubeClient, Patch, escaped};
-pub use connector::{ClientIdentity, Connector, host_and_port, tls};
-pub use error::Error;
-pub(crate) use objects::Metadata;
-pub use objects::{List, NodeObject, Pod};
-pub use resource::{collection, eviction_version};
-use watched::Watched;
+pub use client::{KubeClient, PatchType, percent_encode};
+pub use connector::{ApiServerConnector, ClientIdentity, client_tls_config, host_and_port};
+pub use error::KubeError;
+pub(crate) use objects::ObjectMeta;
+pub use objects::{NodeObject, ObjectList, Pod};
+pub use resource::{collection_path, eviction_version};
+use watch_cache::WatchCache;
 
 /// The API path of the Node collection.
-pub const NODES: &str = "/api/v1/nodes";
+pub const NODES_PATH: &str = "/api/v1/nodes";
 
 /// The API path that lists Nodes from the API server's cache. The cache is recent enough and puts
 /// no load on etcd.
-pub(crate) const ALL_NODES: &str = "/api/v1/nodes?resourceVersion=0";
+pub(crate) const CACHED_NODES_PATH: &str = "/api/v1/nodes?resourceVersion=0";
 
-const KUBELET: &str = "/etc/kubernetes/kubelet.conf";
+const KUBELET_KUBECONFIG: &str = "/etc/kubernetes/kubelet.conf";
 const KUBELET_CERTIFICATE: &str = "/var/lib/kubelet/pki/kubelet-client-current.pem";
 
 /// The kubeconfig and the API server that this machine uses for Kubernetes requests.
@@ -71,19 +71,19 @@ impl ClusterAccess {
     pub fn new(config: &MachineConfig, node_ip: IpAddr) -> Self {
         if !config.role().is_control_plane() {
             return Self {
-                kubeconfig: KUBELET.to_owned(),
+                kubeconfig: KUBELET_KUBECONFIG.to_owned(),
                 server: None,
             };
         }
         Self {
             kubeconfig: render::cluster_admin_kubeconfig(*config.kubernetes_version()),
-            server: Some(SocketAddr::new(node_ip, render::API_PORT)),
+            server: Some(SocketAddr::new(node_ip, render::API_SERVER_PORT)),
         }
     }
 
     /// Uses a control plane's admin credentials at the cluster's endpoint instead of the local API
     /// server.
-    pub fn elsewhere(config: &MachineConfig) -> Self {
+    pub fn via_endpoint(config: &MachineConfig) -> Self {
         Self {
             kubeconfig: render::cluster_admin_kubeconfig(*config.kubernetes_version()),
             server: None,
@@ -102,84 +102,99 @@ impl ClusterAccess {
 /// The agent's access to the Kubernetes API. It caches one client, which is rebuilt when the
 /// credentials or the server change.
 #[derive(Default)]
-pub struct Kube {
+pub struct KubeApi {
     client: Mutex<Option<(String, KubeClient)>>,
-    watched: Watched<PeerSeen>,
-    serving: Watched<ServingRequest>,
-    told: serving::SaidRemarks,
+    node_cache: WatchCache<ObservedPeerNode>,
+    csr_cache: WatchCache<KubeletServingCsr>,
+    reported_remarks: serving::ReportedRemarks,
 }
 
-impl Kube {
+impl KubeApi {
     /// Checks the API server's `/readyz` endpoint. Returns `Absent` if nothing listens on its port.
-    pub async fn ready(&self, access: &ClusterAccess) -> Probe<()> {
+    pub async fn probe_readiness(&self, access: &ClusterAccess) -> Probe<()> {
         let client = match self.client(access) {
             Ok(client) => client,
             Err(why) => return Probe::Unreadable(why),
         };
         match client.check("/readyz").await {
             Ok(()) => Probe::Seen(()),
-            Err(e) if e.nobody_listens() => Probe::Absent,
-            Err(e) => Probe::Unreadable(failing(&e.to_string())),
+            Err(e) if e.is_connection_refused() => Probe::Absent,
+            Err(e) => Probe::Unreadable(summarize_readyz(&e.to_string())),
         }
     }
 
     /// Fetches this machine's Node. Returns `Absent` if it is not registered.
-    pub async fn node(&self, access: &ClusterAccess, name: &str) -> Probe<NodeSeen> {
+    pub async fn observe_node(&self, access: &ClusterAccess, name: &str) -> Probe<ObservedNode> {
         let client = match self.client(access) {
             Ok(client) => client,
             Err(why) => return Probe::Unreadable(why),
         };
         match client.get::<NodeObject>(&node_path(name)).await {
             Ok(node) => {
-                let mut node = node.seen();
+                let mut node = node.into_observed_node();
                 if node.taints.iter().any(|(key, ..)| key == DNS_NOT_READY) {
-                    node.dns = dns::answers(&client, name).await;
+                    node.dns = dns::probe_coredns(&client, name).await;
                 }
                 Probe::Seen(node)
             }
-            Err(Error::Refused { code: 404, .. }) => Probe::Absent,
+            Err(KubeError::Refused { code: 404, .. }) => Probe::Absent,
             Err(e) => Probe::Unreadable(e.to_string()),
         }
     }
 
     /// Returns all Nodes except this machine's.
-    pub async fn peers(&self, access: &ClusterAccess, this: &str) -> Probe<Arc<[PeerSeen]>> {
+    pub async fn list_peers(
+        &self,
+        access: &ClusterAccess,
+        own_name: &str,
+    ) -> Probe<Arc<[ObservedPeerNode]>> {
         let client = match self.client(access) {
             Ok(client) => client,
             Err(why) => return Probe::Unreadable(why),
         };
         // The watch keeps the list current, so only check that the API server still responds.
-        if let Some(others) = self.watched.others(this) {
+        if let Some(others) = self.node_cache.all_except(own_name) {
             return match client.check("/version").await {
                 Ok(()) => Probe::Seen(others),
                 Err(e) => Probe::Unreadable(e.to_string()),
             };
         }
-        match client.get::<List<NodeObject>>(ALL_NODES).await {
+        match client
+            .get::<ObjectList<NodeObject>>(CACHED_NODES_PATH)
+            .await
+        {
             Ok(nodes) => {
                 let nodes = nodes.items().into_iter();
-                let others = nodes.filter(|node| node.metadata.name != this);
-                Probe::Seen(others.map(|node| node.peer()).collect())
+                let others = nodes.filter(|node| node.metadata.name != own_name);
+                Probe::Seen(others.map(|node| node.to_observed_peer()).collect())
             }
             Err(e) => Probe::Unreadable(e.to_string()),
         }
     }
 
     /// Returns the addresses of the other control plane Nodes.
-    pub async fn control_planes(&self, access: &ClusterAccess, this: &str) -> Probe<Vec<IpAddr>> {
+    pub async fn control_plane_addresses(
+        &self,
+        access: &ClusterAccess,
+        own_name: &str,
+    ) -> Probe<Vec<IpAddr>> {
         let client = match self.client(access) {
             Ok(client) => client,
             Err(why) => return Probe::Unreadable(why),
         };
-        let label = escaped("node-role.kubernetes.io/control-plane");
+        let label = percent_encode("node-role.kubernetes.io/control-plane");
         match client
-            .get::<List<NodeObject>>(&format!("{NODES}?labelSelector={label}"))
+            .get::<ObjectList<NodeObject>>(&format!("{NODES_PATH}?labelSelector={label}"))
             .await
         {
             Ok(nodes) => {
                 let nodes = nodes.items().into_iter();
-                let others = nodes.filter(|node| node.metadata.name != this);
-                Probe::Seen(others.flat_map(|node| node.peer().addresses).collect())
+                let others = nodes.filter(|node| node.metadata.name != own_name);
+                Probe::Seen(
+                    others
+                        .flat_map(|node| node.to_observed_peer().addresses)
+                        .collect(),
+                )
             }
             Err(e) => Probe::Unreadable(e.to_string()),
         }
@@ -187,40 +202,47 @@ impl Kube {
 
     /// Watches Nodes and yields an item for each relevant change, until the connection closes. The
     /// first item signals that the watch has started.
-    pub async fn changes(
+    pub async fn watch_nodes(
         &self,
         access: &ClusterAccess,
-        this: &str,
+        own_name: &str,
     ) -> Result<impl Stream<Item = ()> + use<>, String> {
         let client = self.client(access)?;
-        let nodes = client.get::<List<NodeObject>>(ALL_NODES).await;
+        let nodes = client
+            .get::<ObjectList<NodeObject>>(CACHED_NODES_PATH)
+            .await;
         let nodes = nodes.map_err(|e| e.to_string())?;
-        let events = client.watch::<NodeObject>(NODES, nodes.version()).await;
+        let events = client
+            .watch::<NodeObject>(NODES_PATH, nodes.resource_version())
+            .await;
         let events = events.map_err(|e| e.to_string())?;
         let nodes = nodes.items();
         // Other Nodes update their status every few minutes. Only this Node's readiness matters
         // here.
-        let is_ready = |node: &NodeObject| node.ready().is_some_and(|c| c.status == "True");
-        let own = nodes.iter().find(|node| node.metadata.name == this);
+        let is_ready =
+            |node: &NodeObject| node.ready_condition().is_some_and(|c| c.status == "True");
+        let own = nodes.iter().find(|node| node.metadata.name == own_name);
         let mut ready = own.is_some_and(is_ready);
-        let this = this.to_owned();
-        let going = self.watched.begin(nodes.iter().map(NodeObject::peer));
-        let news = events.filter_map(move |event| {
+        let own_name = own_name.to_owned();
+        let watch = self
+            .node_cache
+            .start(nodes.iter().map(NodeObject::to_observed_peer));
+        let changed = events.filter_map(move |event| {
             let (node, name) = (&event.object, &event.object.metadata.name);
-            let news = match event.kind.as_str() {
+            let changed = match event.kind.as_str() {
                 "ADDED" | "MODIFIED" => {
                     let was = ready;
-                    if *name == this {
+                    if *name == own_name {
                         ready = is_ready(node);
                     }
-                    going.seen(node.peer()) || ready != was
+                    watch.upsert(node.to_observed_peer()) || ready != was
                 }
-                "DELETED" => going.gone(name),
+                "DELETED" => watch.remove(name),
                 _ => false,
             };
-            std::future::ready(news.then_some(()))
+            std::future::ready(changed.then_some(()))
         });
-        Ok(stream::once(std::future::ready(())).chain(news))
+        Ok(stream::once(std::future::ready(())).chain(changed))
     }
 
     /// Returns a client for `access`. The client is reused until the credentials or the server
@@ -230,8 +252,10 @@ impl Kube {
         // A worker's kubeconfig only refers to the certificate file, which kubelet renews.
         let renewed = std::fs::read(KUBELET_CERTIFICATE).map(Zeroizing::new);
         let renewed = renewed.unwrap_or_default();
-        if access.kubeconfig == KUBELET && renewed.is_empty() {
-            return Err("kubelet has not yet received its client certificate from the cluster".into());
+        if access.kubeconfig == KUBELET_KUBECONFIG && renewed.is_empty() {
+            return Err(
+                "kubelet has not yet received its client certificate from the cluster".into(),
+            );
         }
         let text = std::fs::read_to_string(path).map_err(|e| format!("cannot read {path}: {e}"))?;
         let text = Secret::new(text);
@@ -247,14 +271,16 @@ impl Kube {
         if let Some((_, client)) = self.cached().as_ref().filter(|(k, _)| *k == key) {
             return Ok(client.clone());
         }
-        let read = kubeconfig::read(path, &text)?;
+        let read = kubeconfig::parse_kubeconfig(path, &text)?;
         let (host, port) = match access.server {
             Some(server) => (server.ip().to_string(), server.port()),
-            None => connector::host_and_port(&read.server)
-                .ok_or_else(|| format!("{path}: the server URL is not of the form https://HOST:PORT"))?,
+            None => connector::host_and_port(&read.server).ok_or_else(|| {
+                format!("{path}: the server URL is not of the form https://HOST:PORT")
+            })?,
         };
-        let connector = Connector::new(host.as_str(), port, &read.authority, Some(&read.identity))
-            .map_err(|why| format!("{path}: {why}"))?;
+        let connector =
+            ApiServerConnector::new(host.as_str(), port, &read.ca_pem, Some(&read.identity))
+                .map_err(|why| format!("{path}: {why}"))?;
         let client = KubeClient::new(connector);
         *self.cached() = Some((key, client.clone()));
         Ok(client)
@@ -267,16 +293,16 @@ impl Kube {
 
 /// Returns the API path of the named Node.
 pub fn node_path(name: &str) -> String {
-    format!("{NODES}/{}", escaped(name))
+    format!("{NODES_PATH}/{}", percent_encode(name))
 }
 
 // Reduces a `/readyz` response to the checks that fail. The full list is long, and the user wants
 // to know what the API server is waiting for.
-fn failing(answer: &str) -> String {
-    let hooks = answer.lines().filter_map(|line| line.strip_prefix("[-]"));
+fn summarize_readyz(response: &str) -> String {
+    let hooks = response.lines().filter_map(|line| line.strip_prefix("[-]"));
     let names: Vec<_> = hooks.filter_map(|hook| hook.split(' ').next()).collect();
     if names.is_empty() {
-        crate::host::journal::clipped(answer, 300)
+        crate::host::journal::truncate_to_line(response, 300)
     } else {
         format!("failing readiness checks: {}", names.join(", "))
     }

@@ -20,38 +20,38 @@
 //! new one. The active generation is *computed* from these files each time, so there is no pointer
 //! that could disagree with them.
 
+mod active;
+mod bootstrap;
 mod control_planes;
 mod entry;
 mod etcd;
 mod extras;
-mod force;
 mod image;
 mod membership;
-mod orders;
-mod remembered;
+mod network_trial;
+mod records;
 #[cfg(test)]
 mod tests;
-mod witnesses;
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use machine_config::Bundle;
-use machine_plan::minors::{Image, Pins};
+use machine_config::ConfigBundle;
+use machine_plan::minor_versions::{OsImage, PinnedVersions};
 
-use crate::boot::Now;
+use crate::boot::ClockReading;
 use crate::durable;
 
-pub use entry::{Entry, Generation, Mode, State};
-pub use extras::{Extras, Ran, RefusedSettings};
-pub use force::Earlier;
-pub(crate) use image::pins;
-pub use orders::{BootstrapOrder, OrderState};
-pub use witnesses::Witnesses;
+pub use active::PreviousGeneration;
+pub use bootstrap::{BootstrapOperation, BootstrapState};
+pub use entry::{ActivationMode, ConfigEntry, Generation, GenerationState};
+pub use extras::{ExtraSettingsHistory, RefusedSettings, WorkingSettings};
+pub(crate) use image::read_pins;
+pub use network_trial::RespondingPeers;
 
 /// How many config generations are kept. The active and the last confirmed generation are kept even
 /// beyond this limit.
-const KEPT: usize = 64;
+const MAX_GENERATIONS: usize = 64;
 
 /// A request that the ledger rejected, or a failed file operation.
 #[derive(Debug, thiserror::Error)]
@@ -65,7 +65,9 @@ pub enum LedgerError {
         source: std::io::Error,
     },
     /// Another client stored a config since the caller read it.
-    #[error("the newest config generation is {newest}, not {expected}: read the config again, then retry")]
+    #[error(
+        "the newest config generation is {newest}, not {expected}: read the config again, then retry"
+    )]
     Stale {
         /// The generation that the caller expected to be the newest.
         expected: u64,
@@ -79,12 +81,12 @@ pub enum LedgerError {
     #[error("there is nothing to confirm: no config applied in try mode is pending")]
     NoTry,
     /// The generation that is waiting for confirmation is not the requested one.
-    #[error("the config waiting for confirmation is generation {pending}, not {asked}")]
+    #[error("the config waiting for confirmation is generation {pending}, not {requested}")]
     OtherTry {
         /// The generation that is waiting for confirmation.
         pending: u64,
         /// The generation that the caller wanted to confirm.
-        asked: u64,
+        requested: u64,
     },
     /// This machine has already bootstrapped a cluster.
     #[error(
@@ -106,7 +108,7 @@ pub struct WriteFailure {
 }
 
 impl WriteFailure {
-    fn of(error: &LedgerError) -> Option<Self> {
+    fn from_error(error: &LedgerError) -> Option<Self> {
         let LedgerError::Io { source, .. } = error else {
             return None;
         };
@@ -118,31 +120,31 @@ impl WriteFailure {
 }
 
 /// A validated config and its metadata, ready to be stored in the ledger as a new generation.
-pub struct Acceptance {
+pub struct ConfigSubmission {
     /// The config's YAML text, exactly as it was received.
     pub text: String,
     /// The parsed and validated form of `text`.
-    pub bundle: Bundle,
+    pub bundle: ConfigBundle,
     /// The sender's wall clock time in milliseconds since the Unix epoch, if the sender provided
     /// it.
     pub sent_ms: Option<i64>,
     /// The identity of the client that sent the config.
     pub by: String,
     /// The apply mode, which determines when the config becomes active.
-    pub mode: Mode,
+    pub mode: ActivationMode,
     /// If set, the config is rejected unless this is the number of the newest generation.
     pub expected: Option<u64>,
 }
 
-impl Acceptance {
+impl ConfigSubmission {
     /// Creates a submission that takes effect immediately, regardless of the newest generation.
-    pub fn new(text: String, bundle: Bundle, by: String) -> Self {
+    pub fn new(text: String, bundle: ConfigBundle, by: String) -> Self {
         Self {
             text,
             bundle,
             sent_ms: None,
             by,
-            mode: Mode::Auto,
+            mode: ActivationMode::Auto,
             expected: None,
         }
     }
@@ -152,19 +154,19 @@ impl Acceptance {
 /// including fsync.
 pub struct Ledger {
     directory: PathBuf,
-    clock: Box<dyn Fn() -> Now + Send + Sync>,
+    clock: Box<dyn Fn() -> ClockReading + Send + Sync>,
     /// The Kubernetes and etcd versions in the running image, if known.
-    image: Option<Image>,
+    image: Option<OsImage>,
     inner: Mutex<Inner>,
     /// The most recent write failure, until a write succeeds again.
-    trouble: Mutex<Option<WriteFailure>>,
+    write_failure: Mutex<Option<WriteFailure>>,
 }
 
 struct Inner {
-    entries: Vec<Arc<Entry>>,
+    entries: Vec<Arc<ConfigEntry>>,
     unreadable: Vec<(u64, String)>,
     newest: u64,
-    pins: Pins,
+    pins: PinnedVersions,
     /// Whether `minors.copy` differs from `minors`, because an earlier run stopped between the two
     /// writes.
     copy_is_behind: bool,
@@ -175,19 +177,19 @@ impl Ledger {
     /// [`Ledger::unreadable_files`], but never deleted.
     pub fn open(
         directory: &Path,
-        clock: impl Fn() -> Now + Send + Sync + 'static,
+        clock: impl Fn() -> ClockReading + Send + Sync + 'static,
     ) -> Result<Self, LedgerError> {
-        durable::make_directories(directory).map_err(io("make", directory))?;
-        etcd::tidy_up(directory);
+        durable::make_directories(directory).map_err(io_error("make", directory))?;
+        etcd::remove_orphaned_snapshots(directory);
         let (entries, mut unreadable, newest) = entry::read_all(directory)?;
-        let (pins, wrong) = image::read(directory);
-        let copy_is_behind = wrong.is_none() && image::files_differ(directory);
-        unreadable.extend(wrong.map(|why| (u64::MAX, why)));
+        let (pins, problem) = image::read(directory);
+        let copy_is_behind = problem.is_none() && image::files_differ(directory);
+        unreadable.extend(problem.map(|why| (u64::MAX, why)));
         let inner = Mutex::new(Inner {
             entries,
             unreadable,
             newest,
-            pins: pins.booted(&clock().boot_id),
+            pins: pins.for_boot(&clock().boot_id),
             copy_is_behind,
         });
         Ok(Self {
@@ -195,42 +197,50 @@ impl Ledger {
             clock: Box::new(clock),
             image: None,
             inner,
-            trouble: Mutex::default(),
+            write_failure: Mutex::default(),
         })
     }
 
     /// Returns why the ledger cannot be written, if an earlier write failed and a test write still
     /// fails. The test write detects freed disk space without waiting for a new config.
-    pub fn unwritable(&self) -> Option<WriteFailure> {
-        let mut trouble = self.trouble.lock().unwrap_or_else(PoisonError::into_inner);
-        trouble.as_ref()?;
+    pub fn check_write_failure(&self) -> Option<WriteFailure> {
+        let mut failure = self
+            .write_failure
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        failure.as_ref()?;
         let path = self.directory.join("trial");
-        let trial = durable::replace(&path, b"machined", 0o600).map_err(io("write", &path));
+        let trial = durable::replace(&path, b"machined", 0o600).map_err(io_error("write", &path));
         let _ = std::fs::remove_file(&path);
-        *trouble = trial.err().and_then(|error| WriteFailure::of(&error));
-        trouble.clone()
+        *failure = trial
+            .err()
+            .and_then(|error| WriteFailure::from_error(&error));
+        failure.clone()
     }
 
-    fn watched<T>(&self, result: Result<T, LedgerError>) -> Result<T, LedgerError> {
+    fn track_write_failure<T>(&self, result: Result<T, LedgerError>) -> Result<T, LedgerError> {
         if let Err(error @ LedgerError::Io { .. }) = &result {
-            let mut trouble = self.trouble.lock().unwrap_or_else(PoisonError::into_inner);
-            *trouble = WriteFailure::of(error);
+            let mut failure = self
+                .write_failure
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner);
+            *failure = WriteFailure::from_error(error);
         }
         result
     }
 
     /// Returns the active config generation, if there is one.
-    pub fn current(&self) -> Option<Arc<Entry>> {
-        force::current(&self.lock().entries, &(self.clock)()).cloned()
+    pub fn current(&self) -> Option<Arc<ConfigEntry>> {
+        active::current(&self.lock().entries, &(self.clock)()).cloned()
     }
 
     /// Returns the generations that were active before the current one, oldest first.
-    pub fn earlier(&self) -> Vec<Earlier> {
-        force::earlier(&self.lock().entries, &(self.clock)())
+    pub fn previous_generations(&self) -> Vec<PreviousGeneration> {
+        active::previous_generations(&self.lock().entries, &(self.clock)())
     }
 
     /// Returns the generation with this number, or the newest readable generation if `number` is 0.
-    pub fn get(&self, number: u64) -> Result<Arc<Entry>, LedgerError> {
+    pub fn get(&self, number: u64) -> Result<Arc<ConfigEntry>, LedgerError> {
         let inner = self.lock();
         let found = match number {
             0 => inner.entries.last(),
@@ -240,18 +250,18 @@ impl Ledger {
     }
 
     /// Lists all readable generations with their current state, oldest first.
-    pub fn list(&self) -> Vec<(Generation, State)> {
+    pub fn list(&self) -> Vec<(Generation, GenerationState)> {
         let (inner, now) = (self.lock(), (self.clock)());
         inner
             .entries
             .iter()
-            .map(|e| (e.generation.clone(), force::state(e, &now)))
+            .map(|e| (e.generation.clone(), active::state(e, &now)))
             .collect()
     }
 
     /// Returns a message for each ledger file that cannot be read. Damaged generations that are
     /// older than the newest readable one no longer matter and are omitted.
-    pub fn unreadable(&self) -> Vec<String> {
+    pub fn unreadable_files(&self) -> Vec<String> {
         let inner = self.lock();
         let newest = inner.entries.last().map_or(0, |e| e.generation.number);
         let damage = inner.unreadable.iter().filter(|(n, _)| *n >= newest);
@@ -259,36 +269,40 @@ impl Ledger {
     }
 
     /// Returns the highest generation number, including those of unreadable generations.
-    pub fn newest(&self) -> u64 {
+    pub fn newest_generation(&self) -> u64 {
         self.lock().newest
     }
 
     /// Stores a config as a new generation and returns its number. The config is durable when this
     /// returns.
-    pub fn accept(&self, acceptance: Acceptance) -> Result<u64, LedgerError> {
-        self.accept_if(acceptance, Witnesses::default())
+    pub fn accept(&self, submission: ConfigSubmission) -> Result<u64, LedgerError> {
+        self.accept_with_network_trial(submission, RespondingPeers::default())
     }
 
     /// Stores a config like [`Ledger::accept`], but with a network trial: the config is rolled back
     /// automatically unless `peers` still respond.
-    pub fn accept_if(&self, acceptance: Acceptance, heard: Witnesses) -> Result<u64, LedgerError> {
+    pub fn accept_with_network_trial(
+        &self,
+        submission: ConfigSubmission,
+        peers: RespondingPeers,
+    ) -> Result<u64, LedgerError> {
         let mut inner = self.lock();
-        if let Some(expected) = acceptance.expected.filter(|e| *e != inner.newest) {
+        if let Some(expected) = submission.expected.filter(|e| *e != inner.newest) {
             return Err(LedgerError::Stale {
                 expected,
                 newest: inner.newest,
             });
         }
-        let mut entry = Entry::new(inner.newest + 1, acceptance, &(self.clock)());
-        entry.run_on(self.image.as_ref(), &inner.pins);
-        entry.unproven = Some(heard).filter(|heard| heard.any());
-        if let Err(refused) = self.watched(entry.write(&self.directory)) {
+        let mut entry = ConfigEntry::new(inner.newest + 1, submission, &(self.clock)());
+        entry.resolve_versions(self.image.as_ref(), &inner.pins);
+        entry.network_trial = Some(peers).filter(|peers| peers.any_reachable());
+        if let Err(error) = self.track_write_failure(entry.write(&self.directory)) {
             // The file may be complete despite the error. Remove it, so that a config that was
             // reported as failed is not active after a restart.
             entry::remove(&self.directory, entry.generation.number);
             // If the disk fails this too, nothing more can be done.
             let _ = durable::sync(&self.directory);
-            return Err(refused);
+            return Err(error);
         }
         inner.newest = entry.generation.number;
         inner.entries.push(Arc::new(entry));
@@ -301,30 +315,31 @@ impl Ledger {
     pub fn confirm(&self, generation: Option<u64>) -> Result<u64, LedgerError> {
         let mut inner = self.lock();
         let now = (self.clock)();
-        let unproven = || force::unproven(&inner.entries, &now).map(|(number, _)| number);
-        let pending = force::trying(&inner.entries, &now).or_else(unproven);
+        let unproven =
+            || active::pending_network_trial(&inner.entries, &now).map(|(number, _)| number);
+        let pending = active::pending_try(&inner.entries, &now).or_else(unproven);
         let pending = pending.ok_or(LedgerError::NoTry)?;
-        if let Some(asked) = generation.filter(|g| *g != pending) {
-            return Err(LedgerError::OtherTry { pending, asked });
+        if let Some(requested) = generation.filter(|g| *g != pending) {
+            return Err(LedgerError::OtherTry { pending, requested });
         }
-        self.watched(entry::mark(&self.directory, pending, "confirmed"))?;
-        entry::change(&mut inner.entries, pending, |e| e.confirmed = true);
+        self.track_write_failure(entry::write_marker(&self.directory, pending, "confirmed"))?;
+        entry::update_entry(&mut inner.entries, pending, |e| e.confirmed = true);
         Ok(pending)
     }
 
     /// If the active generation is in a network trial, returns its number and the peers that must
     /// respond.
-    pub fn unproven(&self) -> Option<(u64, Witnesses)> {
-        force::unproven(&self.lock().entries, &(self.clock)())
+    pub fn pending_network_trial(&self) -> Option<(u64, RespondingPeers)> {
+        active::pending_network_trial(&self.lock().entries, &(self.clock)())
     }
 
     /// Reverts a generation that failed its network trial. Returns the number of the generation
     /// that is then active, or 0 if there is none.
-    pub fn take_back(&self, number: u64) -> Result<u64, LedgerError> {
+    pub fn revert(&self, number: u64) -> Result<u64, LedgerError> {
         let mut inner = self.lock();
-        self.watched(entry::mark(&self.directory, number, "reverted"))?;
-        entry::change(&mut inner.entries, number, |e| e.reverted = true);
-        let current = force::current(&inner.entries, &(self.clock)());
+        self.track_write_failure(entry::write_marker(&self.directory, number, "reverted"))?;
+        entry::update_entry(&mut inner.entries, number, |e| e.reverted = true);
+        let current = active::current(&inner.entries, &(self.clock)());
         Ok(current.map_or(0, |e| e.generation.number))
     }
 
@@ -332,25 +347,25 @@ impl Ledger {
     /// automatically.
     pub fn pending_try(&self) -> Option<(u64, u64)> {
         let (inner, now) = (self.lock(), (self.clock)());
-        let number = force::trying(&inner.entries, &now)?;
+        let number = active::pending_try(&inner.entries, &now)?;
         let entry = inner
             .entries
             .iter()
             .find(|e| e.generation.number == number)?;
-        Some((number, force::left(entry, &now)))
+        Some((number, active::remaining_ms(entry, &now)))
     }
 
     /// Marks expired `try` generations as reverted and returns their numbers. The mark is only
     /// informational: an expired generation is inactive even without it.
-    pub fn sweep(&self) -> Result<Vec<u64>, LedgerError> {
+    pub fn mark_expired_tries(&self) -> Result<Vec<u64>, LedgerError> {
         let mut inner = self.lock();
         let now = (self.clock)();
-        let over = force::expired(&inner.entries, &now);
-        for number in &over {
-            self.watched(entry::mark(&self.directory, *number, "reverted"))?;
-            entry::change(&mut inner.entries, *number, |e| e.reverted = true);
+        let expired = active::expired(&inner.entries, &now);
+        for number in &expired {
+            self.track_write_failure(entry::write_marker(&self.directory, *number, "reverted"))?;
+            entry::update_entry(&mut inner.entries, *number, |e| e.reverted = true);
         }
-        Ok(over)
+        Ok(expired)
     }
 
     /// Stores the config of an earlier generation again as the newest generation.
@@ -359,50 +374,50 @@ impl Ledger {
         number: u64,
         expected: Option<u64>,
         by: String,
-        heard: Witnesses,
+        peers: RespondingPeers,
     ) -> Result<u64, LedgerError> {
         let old = self.get(number)?;
-        let accepted = Acceptance {
+        let accepted = ConfigSubmission {
             expected,
-            ..Acceptance::new(old.text.expose().to_owned(), old.bundle.clone(), by)
+            ..ConfigSubmission::new(old.text.expose().to_owned(), old.bundle.clone(), by)
         };
-        self.accept_if(accepted, heard)
+        self.accept_with_network_trial(accepted, peers)
     }
 
     /// Records a request to bootstrap a new cluster on this machine. Repeating the request returns
     /// the same operation ID.
-    pub fn order_bootstrap(&self, by: &str) -> Result<String, LedgerError> {
+    pub fn request_bootstrap(&self, by: &str) -> Result<String, LedgerError> {
         let _one_writer = self.lock();
-        self.watched(orders::order(&self.directory, by, &(self.clock)()))
+        self.track_write_failure(bootstrap::request(&self.directory, by, &(self.clock)()))
     }
 
     /// Returns the bootstrap operation, if one was requested.
-    pub fn bootstrap_order(&self) -> Result<Option<BootstrapOrder>, LedgerError> {
-        orders::read(&self.directory)
+    pub fn bootstrap_operation(&self) -> Result<Option<BootstrapOperation>, LedgerError> {
+        bootstrap::read(&self.directory)
     }
 
     /// Whether a bootstrap was requested and has not finished.
-    pub fn bootstrapping(&self) -> bool {
-        orders::bootstrapping(&self.directory)
+    pub fn is_bootstrapping(&self) -> bool {
+        bootstrap::is_open(&self.directory)
     }
 
     /// Records that the cluster exists, so that the bootstrap never runs again.
     pub fn finish_bootstrap(&self) -> Result<(), LedgerError> {
         let _one_writer = self.lock();
-        self.watched(orders::finish(&self.directory))
+        self.track_write_failure(bootstrap::finish(&self.directory))
     }
 
     /// Cancels an unfinished bootstrap. Call this only if etcd has no data on this machine.
-    pub fn forget_bootstrap(&self) -> Result<(), LedgerError> {
+    pub fn cancel_bootstrap(&self) -> Result<(), LedgerError> {
         let _one_writer = self.lock();
-        self.watched(orders::forget(&self.directory))
+        self.track_write_failure(bootstrap::cancel(&self.directory))
     }
 
     fn prune(&self, inner: &mut Inner) {
         let now = (self.clock)();
-        let current = force::current(&inner.entries, &now).map(|e| e.generation.number);
-        let fallback = force::last_confirmed(&inner.entries, &now);
-        while inner.entries.len() > KEPT {
+        let current = active::current(&inner.entries, &now).map(|e| e.generation.number);
+        let fallback = active::last_confirmed(&inner.entries, &now);
+        while inner.entries.len() > MAX_GENERATIONS {
             let number = inner.entries[0].generation.number;
             if Some(number) == current || Some(number) == fallback {
                 break;
@@ -421,51 +436,57 @@ impl Ledger {
 
 /// Formats an error's message followed by its I/O error.
 fn describe(error: &LedgerError) -> String {
-    WriteFailure::of(error).map_or_else(|| error.to_string(), |failure| failure.message)
+    WriteFailure::from_error(error).map_or_else(|| error.to_string(), |failure| failure.message)
 }
 
 /// Reads a JSON file of the ledger. Returns `None` if the file does not exist.
-fn read<T: serde::de::DeserializeOwned>(
+fn read_json<T: serde::de::DeserializeOwned>(
     directory: &Path,
     file: &str,
 ) -> Result<Option<T>, LedgerError> {
     let path = directory.join(file);
     match std::fs::read(&path) {
         Ok(bytes) => serde_json::from_slice(&bytes)
-            .map_err(|e| io("understand", &path)(e.into()))
+            .map_err(|e| io_error("understand", &path)(e.into()))
             .map(Some),
         Err(e) if e.kind() == std::io::ErrorKind::NotFound => Ok(None),
-        Err(e) => Err(io("read", &path)(e)),
+        Err(e) => Err(io_error("read", &path)(e)),
     }
 }
 
 /// Reads a JSON file of the ledger, and fails unless it has the format version `supported`.
-fn read_known<T: serde::de::DeserializeOwned>(
+fn read_versioned_json<T: serde::de::DeserializeOwned>(
     directory: &Path,
     file: &str,
-    known: u32,
+    supported: u32,
     version: fn(&T) -> u32,
 ) -> Result<Option<T>, LedgerError> {
-    let kept = read(directory, file)?;
-    match kept.as_ref().map(version) {
-        Some(other) if other != known => {
-            let why = format!("the file has format version {other}, but this agent supports only version {known}");
-            Err(io("understand", &directory.join(file))(
+    let record = read_json(directory, file)?;
+    match record.as_ref().map(version) {
+        Some(other) if other != supported => {
+            let why = format!(
+                "the file has format version {other}, but this agent supports only version {supported}"
+            );
+            Err(io_error("understand", &directory.join(file))(
                 std::io::Error::other(why),
             ))
         }
-        _ => Ok(kept),
+        _ => Ok(record),
     }
 }
 
 /// Writes a JSON file of the ledger atomically.
-fn write(directory: &Path, file: &str, kept: &impl serde::Serialize) -> Result<(), LedgerError> {
+fn write_json(
+    directory: &Path,
+    file: &str,
+    record: &impl serde::Serialize,
+) -> Result<(), LedgerError> {
     let path = directory.join(file);
-    let bytes = serde_json::to_vec(kept).map_err(|e| io("encode", &path)(e.into()))?;
-    durable::replace(&path, &bytes, 0o600).map_err(io("write", &path))
+    let bytes = serde_json::to_vec(record).map_err(|e| io_error("encode", &path)(e.into()))?;
+    durable::replace(&path, &bytes, 0o600).map_err(io_error("write", &path))
 }
 
-fn io(operation: &'static str, path: &Path) -> impl FnOnce(std::io::Error) -> LedgerError {
+fn io_error(operation: &'static str, path: &Path) -> impl FnOnce(std::io::Error) -> LedgerError {
     let path = path.to_owned();
     move |source| LedgerError::Io {
         operation,

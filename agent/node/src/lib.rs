@@ -35,7 +35,7 @@ pub use node::Node;
 
 /// A callback that records an event. Its arguments are the object that the event is about and the
 /// message.
-pub type Tell = std::sync::Arc<dyn Fn(&str, String) + Send + Sync>;
+pub type EventSink = std::sync::Arc<dyn Fn(&str, String) + Send + Sync>;
 
 #[cfg(test)]
 mod tests {

@@ -6,7 +6,7 @@ mod backups;
 mod etcd_member;
 pub mod minors;
 mod observe;
-pub mod orders;
+pub mod operations;
 mod serving;
 
 use std::sync::Arc;
@@ -16,11 +16,11 @@ use machine_plan::facts::HostFacts;
 use machine_plan::membership::Membership;
 use machine_plan::observed::Probe;
 
-use self::orders::Orders;
+use self::operations::OperationStore;
 use crate::etcd::locked_secrets;
 use crate::host::systemd;
 use crate::kube::{endpoint, kubelet};
-use crate::ledger::{Entry, Ledger};
+use crate::ledger::{ConfigEntry, Ledger};
 use crate::pki::certs;
 use crate::provision::sources;
 use crate::{etcd, facts, kube};
@@ -29,23 +29,23 @@ use crate::{etcd, facts, kube};
 /// actions.
 pub struct Node {
     systemd: systemd::Systemd,
-    kube: Arc<kube::Kube>,
+    kube: Arc<kube::KubeApi>,
     leaves: certs::LeafCache,
-    asked: Arc<kubelet::CertificateRequests>,
+    certificate_requests: Arc<kubelet::CertificateRequestTracker>,
     ledger: Arc<Ledger>,
     /// The Kubernetes API at the cluster's endpoint, through which a machine that is not an etcd
     /// member finds the members.
-    endpoint: Arc<kube::Kube>,
-    endpoint_memory: endpoint::EndpointMemory,
-    elsewhere: api_access::Elsewhere,
+    endpoint: Arc<kube::KubeApi>,
+    endpoint_monitor: endpoint::EndpointMonitor,
+    api_probes: api_access::PendingApiProbes,
     etcd: etcd::cluster::EtcdClient,
-    data: etcd::data::Data,
-    etcd_memory: etcd::memory::EtcdMemory,
-    locked_secrets: locked_secrets::LockedSecrets,
-    pub(crate) orders: Arc<Orders>,
+    etcd_data: etcd::data::EtcdDataDir,
+    etcd_history: etcd::memory::EtcdHistory,
+    locked_secrets: locked_secrets::LockedSecretsScanner,
+    pub(crate) operations: Arc<OperationStore>,
     /// When the agent last restarted kubelet or replaced a static pod other than etcd, in Unix
     /// seconds.
-    renewed: AtomicI64,
+    last_restart: AtomicI64,
 }
 
 impl Node {
@@ -54,61 +54,61 @@ impl Node {
     pub fn new(
         systemd: systemd::Systemd,
         ledger: Arc<Ledger>,
-        asked: Arc<kubelet::CertificateRequests>,
-        orders: Arc<Orders>,
+        certificate_requests: Arc<kubelet::CertificateRequestTracker>,
+        orders: Arc<OperationStore>,
     ) -> Self {
-        let data = etcd::data::Data::default();
-        if let Ok(order) = ledger.etcd_order() {
-            let open = order.filter(|order| !order.done);
-            data.tidy_up(open.as_ref().map(|order| order.id.as_str()));
+        let data = etcd::data::EtcdDataDir::default();
+        if let Ok(operation) = ledger.etcd_operation() {
+            let open = operation.filter(|operation| !operation.done);
+            data.remove_stale_restores(open.as_ref().map(|operation| operation.id.as_str()));
         }
         Self {
             systemd,
-            asked,
+            certificate_requests,
             kube: Arc::default(),
             leaves: certs::LeafCache::default(),
             ledger,
             endpoint: Arc::default(),
-            endpoint_memory: endpoint::EndpointMemory::default(),
-            elsewhere: api_access::Elsewhere::default(),
+            endpoint_monitor: endpoint::EndpointMonitor::default(),
+            api_probes: api_access::PendingApiProbes::default(),
             etcd: etcd::cluster::EtcdClient::default(),
-            data,
-            etcd_memory: etcd::memory::EtcdMemory::default(),
-            locked_secrets: locked_secrets::LockedSecrets::default(),
-            orders,
-            renewed: AtomicI64::new(0),
+            etcd_data: data,
+            etcd_history: etcd::memory::EtcdHistory::default(),
+            locked_secrets: locked_secrets::LockedSecretsScanner::default(),
+            operations: orders,
+            last_restart: AtomicI64::new(0),
         }
     }
 
     /// Collects the host facts that are needed to compute the desired state.
-    pub fn facts(&self, entry: &Entry) -> HostFacts {
+    pub fn facts(&self, entry: &ConfigEntry) -> HostFacts {
         HostFacts {
             control_planes: self.ledger.control_planes(),
-            seed_network: sources::seed_network::stored(),
-            ..facts::look(&entry.bundle.config)
+            seed_network: sources::seed_network::stored_seed_network(),
+            ..facts::observe_host(&entry.bundle.config)
         }
     }
 
     /// Whether the machine is shutting down, regardless of who requested it.
-    pub async fn goes_down(&self) -> bool {
-        self.systemd.stops_all().await
+    pub async fn is_shutting_down(&self) -> bool {
+        self.systemd.is_shutting_down().await
     }
 
     /// Yields an item for each relevant change of a Kubernetes Node, until the API server ends the
     /// watch.
-    pub async fn changes(
+    pub async fn watch_nodes(
         &self,
-        entry: &Entry,
+        entry: &ConfigEntry,
     ) -> Result<impl futures_util::Stream<Item = ()> + use<>, String> {
         let name = entry.bundle.config.hostname().as_str();
-        self.kube.changes(&self.access(entry), name).await
+        self.kube.watch_nodes(&self.access(entry), name).await
     }
 }
 
-fn membership(ledger: &Ledger) -> Probe<Membership> {
+fn probe_membership(ledger: &Ledger) -> Probe<Membership> {
     match ledger.membership() {
-        Ok(Some(kept)) => Probe::Seen(kept),
+        Ok(Some(stored)) => Probe::Seen(stored),
         Ok(None) => Probe::Absent,
-        Err(error) => Probe::Unreadable(crate::error::chain(&error)),
+        Err(error) => Probe::Unreadable(crate::error::format_error_chain(&error)),
     }
 }

@@ -45,11 +45,11 @@ pub fn kubernetes_version() -> String {
 
 /// Asserts that a page under `docs/` has `text` between the marker comments of the named section.
 /// With `UPDATE=1`, rewrites the section instead.
-pub fn stands_in_the_manual(page: &str, what: &str, text: &str) {
+pub fn assert_docs_section(page: &str, section: &str, text: &str) {
     let docs = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs");
     let (path, begin) = (
         docs.join(page),
-        format!("<!-- {what}: made by a test -->\n"),
+        format!("<!-- {section}: made by a test -->\n"),
     );
     let page = std::fs::read_to_string(&path).unwrap();
     let (before, rest) = page.split_once(&begin).unwrap();
@@ -58,7 +58,10 @@ pub fn stands_in_the_manual(page: &str, what: &str, text: &str) {
         let page = format!("{before}{begin}{text}<!-- end -->{after}");
         return crate::durable::replace(&path, page.as_bytes(), 0o644).unwrap();
     }
-    assert_eq!(found, text, "the docs are out of date; run this test with UPDATE=1 to regenerate them");
+    assert_eq!(
+        found, text,
+        "the docs are out of date; run this test with UPDATE=1 to regenerate them"
+    );
 }
 
 /// Returns an unused port on 127.0.0.1 that has not been returned to this process before.
@@ -80,7 +83,10 @@ pub fn free_port() -> u16 {
 pub struct Scratch(Option<tempfile::TempDir>);
 
 impl Scratch {
-    #[expect(clippy::new_without_default, reason = "the constructor creates a directory")]
+    #[expect(
+        clippy::new_without_default,
+        reason = "the constructor creates a directory"
+    )]
     pub fn new() -> Self {
         let folder = tempfile::Builder::new().prefix("machined-test-").tempdir();
         Self(Some(folder.unwrap()))
@@ -96,7 +102,10 @@ impl Drop for Scratch {
         if let Some(folder) = self.0.take()
             && std::thread::panicking()
         {
-            eprintln!("kept the test directory for debugging: {}", folder.keep().display());
+            eprintln!(
+                "kept the test directory for debugging: {}",
+                folder.keep().display()
+            );
         }
     }
 }
@@ -121,7 +130,7 @@ impl Process {
     }
 
     /// Panics with the last lines of the log if the process has exited.
-    pub fn must_run(&mut self) {
+    pub fn assert_running(&mut self) {
         if let Some(status) = self.child.try_wait().unwrap() {
             let log = std::fs::read_to_string(&self.log).unwrap_or_default();
             let lines: Vec<_> = log.lines().collect();
@@ -130,7 +139,7 @@ impl Process {
         }
     }
 
-    pub fn ended(&mut self) -> bool {
+    pub fn has_exited(&mut self) -> bool {
         self.result().is_some()
     }
 
@@ -140,7 +149,7 @@ impl Process {
     }
 
     /// Returns the process's stdout and stderr so far.
-    pub fn said(&self) -> String {
+    pub fn log_text(&self) -> String {
         std::fs::read_to_string(&self.log).unwrap_or_default()
     }
 
@@ -178,13 +187,13 @@ pub async fn within<T>(limit: Duration, what: &str, future: impl Future<Output =
 }
 
 /// Polls until `condition` is true. Panics after 60 seconds.
-pub async fn until(what: &str, holds: impl AsyncFn() -> bool) {
-    let asked = async {
-        while !holds().await {
+pub async fn until(what: &str, condition: impl AsyncFn() -> bool) {
+    let polling = async {
+        while !condition().await {
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
     };
-    within(Duration::from_secs(60), what, asked).await;
+    within(Duration::from_secs(60), what, polling).await;
 }
 
 /// Builds a release manifest with a `/usr` part, a kernel part, and the Kubernetes and etcd
@@ -195,7 +204,7 @@ pub fn manifest(version: &str, usr: &[u8], kernel: &[u8]) -> Vec<u8> {
     let manifest = json!({
         "format": 1, "product": "machined", "architecture": "x86-64", "version": version,
         "kubernetes": kubernetes_version(),
-        "etcd": format!("v3.{}.1", machine_plan::render::EMBEDDED_ETCD),
+        "etcd": format!("v3.{}.1", machine_plan::render::EMBEDDED_ETCD_MINOR),
         "parts": [
             part("usr", usr, json!({ "partition": { "type": id, "name": "usr", "id": id } })),
             part("kernel.efi", kernel, json!({ "file": "EFI/machined/1.efi" })),

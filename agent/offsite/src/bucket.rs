@@ -7,68 +7,68 @@ use std::time::Duration;
 use anyhow::Context;
 use async_trait::async_trait;
 use http::StatusCode;
-use machine_plan::backup::Store;
+use machine_plan::backup::S3Target;
 use object_store::aws::{AmazonS3, AmazonS3Builder, AwsCredential};
 use object_store::retry::{RetryContext, RetryFailure, RetryPolicy};
 use object_store::{BackoffConfig, RetryConfig};
 
-use crate::connect::Outside;
-use crate::request::Client;
+use crate::connect::StorageConnector;
+use crate::request::S3HttpClient;
 
 /// How many times one request is retried. Together with the retry timeout, retries last two to
 /// three minutes.
-const TRIES: usize = 12;
-const PATIENCE: Duration = Duration::from_secs(180);
+const MAX_RETRIES: usize = 12;
+const RETRY_TIMEOUT: Duration = Duration::from_secs(180);
 
 /// The initial and the maximum delay between retries of a request.
-const PAUSES: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(20));
+const RETRY_BACKOFF: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(20));
 
 /// How many rounds of retries one part of a multipart upload gets. Giving up on a part would mean
 /// uploading all earlier parts again.
-const MORE: usize = 8;
-const PAUSE: Duration = Duration::from_secs(60);
+const MAX_PART_ATTEMPTS: usize = 8;
+const PART_RETRY_DELAY: Duration = Duration::from_secs(60);
 
 /// The clients and the URL for accessing the S3 bucket that stores backups.
 pub struct Bucket {
     /// The `object_store` client for operations on objects.
     pub store: AmazonS3,
     /// The HTTP client for S3 requests that `object_store` does not support.
-    pub client: Client,
+    pub client: S3HttpClient,
     /// The base URL of the bucket.
     pub url: String,
 }
 
 /// Creates the clients for the configured S3 bucket. No request is sent yet.
-pub fn open(store: &Store) -> anyhow::Result<Bucket> {
-    let place = &store.place;
-    let client = Client {
-        outside: Outside::new(store)?,
+pub fn open(store: &S3Target) -> anyhow::Result<Bucket> {
+    let location = &store.place;
+    let client = S3HttpClient {
+        connector: StorageConnector::new(store)?,
         credential: Arc::new(AwsCredential {
             key_id: store.access_key.clone(),
             secret_key: store.secret_key.expose().to_owned(),
             token: None,
         }),
-        region: place.region.clone(),
+        region: location.region.clone(),
     };
-    let (endpoint, url) = match (place.path_style, place.endpoint.split_once("://")) {
+    let (endpoint, url) = match (location.path_style, location.endpoint.split_once("://")) {
         (false, Some((scheme, host))) => {
-            let url = format!("{scheme}://{}.{host}", place.bucket);
+            let url = format!("{scheme}://{}.{host}", location.bucket);
             (url.clone(), url)
         }
         _ => {
-            let url = format!("{}/{}", place.endpoint, place.bucket);
-            (place.endpoint.clone(), url)
+            let url = format!("{}/{}", location.endpoint, location.bucket);
+            (location.endpoint.clone(), url)
         }
     };
-    let (init_backoff, max_backoff) = PAUSES;
+    let (init_backoff, max_backoff) = RETRY_BACKOFF;
     let built = AmazonS3Builder::new()
         // Our own HTTP client signs the requests, so the library never looks for credentials
         // elsewhere.
         .with_skip_signature(true)
         .with_endpoint(endpoint)
-        .with_virtual_hosted_style_request(!place.path_style)
-        .with_region(&place.region)
-        .with_bucket_name(&place.bucket)
+        .with_virtual_hosted_style_request(!location.path_style)
+        .with_region(&location.region)
+        .with_bucket_name(&location.bucket)
         .with_allow_http(true)
         .with_disable_bulk_delete(true)
         .with_retry(RetryConfig {
@@ -77,8 +77,8 @@ pub fn open(store: &Store) -> anyhow::Result<Bucket> {
                 max_backoff,
                 base: 2.,
             },
-            max_retries: TRIES,
-            retry_timeout: PATIENCE,
+            max_retries: MAX_RETRIES,
+            retry_timeout: RETRY_TIMEOUT,
         })
         .with_http_connector(client.clone())
         .build();
@@ -91,23 +91,24 @@ pub fn open(store: &Store) -> anyhow::Result<Bucket> {
 
 /// Retries one part of a multipart upload after all of its ordinary request retries have failed.
 #[derive(Debug)]
-pub struct Patient;
+pub struct PartRetryPolicy;
 
 #[async_trait]
-impl RetryPolicy for Patient {
+impl RetryPolicy for PartRetryPolicy {
     async fn retry(&self, context: RetryContext) -> bool {
         let again = match context.failure {
             // Amazon S3 returns 400 for a stalled connection, but also for many permanent errors,
             // so retry only once.
             RetryFailure::Status(StatusCode::BAD_REQUEST) => context.attempt == 1,
             RetryFailure::Status(status) => {
-                let passes = [StatusCode::TOO_MANY_REQUESTS, StatusCode::REQUEST_TIMEOUT];
-                (status.is_server_error() || passes.contains(&status)) && context.attempt < MORE
+                let transient = [StatusCode::TOO_MANY_REQUESTS, StatusCode::REQUEST_TIMEOUT];
+                (status.is_server_error() || transient.contains(&status))
+                    && context.attempt < MAX_PART_ATTEMPTS
             }
-            _ => context.attempt < MORE,
+            _ => context.attempt < MAX_PART_ATTEMPTS,
         };
         if again {
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(PART_RETRY_DELAY).await;
         }
         again
     }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use anyhow::{Context, bail, ensure};
 use data_encoding::BASE64;
 use http::Uri;
-use machine_plan::backup::Store;
+use machine_plan::backup::S3Target;
 use rustls::crypto::aws_lc_rs;
 use rustls::{ClientConfig, RootCertStore};
 use rustls_pki_types::pem::PemObject;
@@ -18,39 +18,41 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
 /// The directory of the system's trusted CA certificates. Every file in it is loaded.
-const TRUSTED: &str = "/etc/ssl/certs";
+const SYSTEM_CA_DIR: &str = "/etc/ssl/certs";
 
 /// The time limit for opening a connection, including the proxy and TLS handshakes.
-const CONNECT: Duration = Duration::from_secs(30);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The maximum size of a proxy's response to `CONNECT`, which normally has only a few lines.
-const HEAD: usize = 8192;
+/// The maximum size of a proxy's response to `CONNECT_TIMEOUT`, which normally has only a few lines.
+const MAX_PROXY_RESPONSE_BYTES: usize = 8192;
 
 /// A connection to the storage, which may use TLS and may go through a proxy.
-pub trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}
-impl<T: AsyncRead + AsyncWrite + Unpin + Send> Stream for T {}
+pub trait StorageStream: AsyncRead + AsyncWrite + Unpin + Send {}
+impl<T: AsyncRead + AsyncWrite + Unpin + Send> StorageStream for T {}
 
 /// Opens connections to the S3 endpoint, using the machine's trusted CAs and proxy.
 #[derive(Clone)]
-pub struct Outside {
+pub struct StorageConnector {
     tls: Arc<ClientConfig>,
     proxy: Option<Uri>,
 }
 
 // `Debug` is not derived, because the proxy's URL may contain a password.
-impl std::fmt::Debug for Outside {
+impl std::fmt::Debug for StorageConnector {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("Outside")
     }
 }
 
-impl Outside {
+impl StorageConnector {
     /// Creates a connector that trusts the system's CAs and those in the config, and uses the
     /// config's proxy.
-    pub fn new(store: &Store) -> anyhow::Result<Self> {
+    pub fn new(store: &S3Target) -> anyhow::Result<Self> {
         let mut roots = RootCertStore::empty();
-        let folder = std::fs::read_dir(Path::new(TRUSTED)).into_iter().flatten();
-        for file in folder.flatten() {
+        let directory = std::fs::read_dir(Path::new(SYSTEM_CA_DIR))
+            .into_iter()
+            .flatten();
+        for file in directory.flatten() {
             // Skip files that are not certificates, as other TLS clients do.
             let text = std::fs::read(file.path()).unwrap_or_default();
             let found = CertificateDer::pem_slice_iter(&text).flatten();
@@ -69,37 +71,40 @@ impl Outside {
         Ok(Self {
             tls: Arc::new(tls),
             // The error omits the URL, which may contain a password.
-            proxy: proxy.transpose().ok().context("machine.proxy is not a valid URL")?,
+            proxy: proxy
+                .transpose()
+                .ok()
+                .context("machine.proxy is not a valid URL")?,
         })
     }
 
     /// Opens a connection to the host in the URL, with TLS if the scheme is `https`.
-    pub async fn open(&self, to: &Uri) -> anyhow::Result<Box<dyn Stream>> {
-        let opened = tokio::time::timeout(CONNECT, self.find(to)).await;
+    pub async fn open(&self, uri: &Uri) -> anyhow::Result<Box<dyn StorageStream>> {
+        let opened = tokio::time::timeout(CONNECT_TIMEOUT, self.connect(uri)).await;
         opened.context("timed out after 30 s while connecting to the S3 storage")?
     }
 
-    async fn find(&self, to: &Uri) -> anyhow::Result<Box<dyn Stream>> {
-        let (host, port) = place(to)?;
-        let stream: Box<dyn Stream> = match &self.proxy {
+    async fn connect(&self, uri: &Uri) -> anyhow::Result<Box<dyn StorageStream>> {
+        let (host, port) = host_and_port(uri)?;
+        let stream: Box<dyn StorageStream> = match &self.proxy {
             None => Box::new(
                 TcpStream::connect((host.as_str(), port))
                     .await
                     .with_context(|| format!("cannot connect to {host}:{port}"))?,
             ),
-            Some(proxy) => self.through(proxy, &host, port).await?,
+            Some(proxy) => self.connect_via_proxy(proxy, &host, port).await?,
         };
-        match to.scheme_str() {
-            Some("https") => self.secured(stream, host).await,
+        match uri.scheme_str() {
+            Some("https") => self.start_tls(stream, host).await,
             _ => Ok(stream),
         }
     }
 
-    async fn secured(
+    async fn start_tls(
         &self,
-        stream: Box<dyn Stream>,
+        stream: Box<dyn StorageStream>,
         host: String,
-    ) -> anyhow::Result<Box<dyn Stream>> {
+    ) -> anyhow::Result<Box<dyn StorageStream>> {
         let name = ServerName::try_from(host.clone())?;
         let connector = TlsConnector::from(Arc::clone(&self.tls));
         let stream = connector.connect(name, stream).await;
@@ -108,15 +113,23 @@ impl Outside {
         })?))
     }
 
-    async fn through(&self, proxy: &Uri, host: &str, port: u16) -> anyhow::Result<Box<dyn Stream>> {
-        let (by, by_port) = place(proxy)?;
-        let stream = TcpStream::connect((by.as_str(), by_port)).await;
-        let stream = stream.with_context(|| format!("cannot connect to the proxy {by}:{by_port}"))?;
-        let mut stream: Box<dyn Stream> = Box::new(stream);
+    async fn connect_via_proxy(
+        &self,
+        proxy: &Uri,
+        host: &str,
+        port: u16,
+    ) -> anyhow::Result<Box<dyn StorageStream>> {
+        let (proxy_host, proxy_port) = host_and_port(proxy)?;
+        let stream = TcpStream::connect((proxy_host.as_str(), proxy_port)).await;
+        let stream = stream
+            .with_context(|| format!("cannot connect to the proxy {proxy_host}:{proxy_port}"))?;
+        let mut stream: Box<dyn StorageStream> = Box::new(stream);
         match proxy.scheme_str() {
             Some("http") => {}
-            Some("https") => stream = self.secured(stream, by.clone()).await?,
-            _ => bail!("the proxy {by} is not an HTTP or HTTPS proxy, and backup uploads support no other kind"),
+            Some("https") => stream = self.start_tls(stream, proxy_host.clone()).await?,
+            _ => bail!(
+                "the proxy {proxy_host} is not an HTTP or HTTPS proxy, and backup uploads support no other kind"
+            ),
         }
         let host = if host.contains(':') {
             format!("[{host}]")
@@ -126,39 +139,47 @@ impl Outside {
         let mut head = format!("CONNECT {host}:{port} HTTP/1.1\r\nHost: {host}:{port}\r\n");
         let authority = proxy.authority().map_or("", |authority| authority.as_str());
         if let Some((user, _)) = authority.rsplit_once('@') {
-            let user = BASE64.encode(&unescaped(user));
+            let user = BASE64.encode(&percent_decode(user));
             head.push_str(&format!("Proxy-Authorization: Basic {user}\r\n"));
         }
         head.push_str("\r\n");
         stream.write_all(head.as_bytes()).await?;
-        let mut answer = Vec::new();
-        while !answer.ends_with(b"\r\n\r\n") {
-            ensure!(answer.len() < HEAD, "the response headers from the proxy {by} are too long");
-            answer.push(stream.read_u8().await.context("cannot read the proxy's response")?);
+        let mut response = Vec::new();
+        while !response.ends_with(b"\r\n\r\n") {
+            ensure!(
+                response.len() < MAX_PROXY_RESPONSE_BYTES,
+                "the response headers from the proxy {proxy_host} are too long"
+            );
+            response.push(
+                stream
+                    .read_u8()
+                    .await
+                    .context("cannot read the proxy's response")?,
+            );
         }
-        let answer = String::from_utf8_lossy(&answer);
-        let first = answer.lines().next().unwrap_or_default();
+        let response = String::from_utf8_lossy(&response);
+        let first = response.lines().next().unwrap_or_default();
         ensure!(
             first.split(' ').nth(1) == Some("200"),
-            "the proxy {by} refused the connection: {first}"
+            "the proxy {proxy_host} refused the connection: {first}"
         );
         Ok(stream)
     }
 }
 
 /// Returns a URL's host, without the brackets of an IPv6 address, and its port.
-fn place(uri: &Uri) -> anyhow::Result<(String, u16)> {
+fn host_and_port(uri: &Uri) -> anyhow::Result<(String, u16)> {
     let host = uri.host().context("the URL has no host")?;
     let host = host.trim_start_matches('[').trim_end_matches(']');
-    let usual = match uri.scheme_str() {
+    let default_port = match uri.scheme_str() {
         Some("https") => 443,
         _ => 80,
     };
-    Ok((host.to_owned(), uri.port_u16().unwrap_or(usual)))
+    Ok((host.to_owned(), uri.port_u16().unwrap_or(default_port)))
 }
 
 /// Decodes the percent-encoded user name and password of a URL.
-fn unescaped(text: &str) -> Vec<u8> {
+fn percent_decode(text: &str) -> Vec<u8> {
     let (mut out, mut rest) = (Vec::new(), text.as_bytes());
     while let Some((first, after)) = rest.split_first() {
         let code = after

@@ -11,26 +11,26 @@ use anyhow::{Context, anyhow};
 
 /// The size of one upload part, in bytes. S3 requires at least 5 MiB for every part but the last,
 /// and allows at most 10000 parts.
-pub const PART: usize = 16 << 20;
+pub const UPLOAD_PART_SIZE: usize = 16 << 20;
 
-const READ: usize = 256 << 10;
+const READ_BUFFER_SIZE: usize = 256 << 10;
 
 /// Reads a backup file as a sequence of upload parts, optionally encrypted.
-pub struct Parts {
+pub struct UploadPartReader {
     file: File,
-    done: Rc<RefCell<Vec<u8>>>,
-    way: Option<Way>,
+    output: Rc<RefCell<Vec<u8>>>,
+    encoding: Option<Encoding>,
 }
 
-enum Way {
+enum Encoding {
     Plain,
-    Encrypted(StreamWriter<Shared>),
+    Encrypted(StreamWriter<SharedBuffer>),
 }
 
 #[derive(Clone)]
-struct Shared(Rc<RefCell<Vec<u8>>>);
+struct SharedBuffer(Rc<RefCell<Vec<u8>>>);
 
-impl Write for Shared {
+impl Write for SharedBuffer {
     fn write(&mut self, bytes: &[u8]) -> std::io::Result<usize> {
         self.0.borrow_mut().extend_from_slice(bytes);
         Ok(bytes.len())
@@ -41,50 +41,55 @@ impl Write for Shared {
     }
 }
 
-impl Parts {
+impl UploadPartReader {
     /// Creates a reader that encrypts `file` for the age `recipients`. Without recipients, the file
     /// is not encrypted.
     pub fn new(file: File, recipients: &[String]) -> anyhow::Result<Self> {
-        let done = Rc::default();
-        let way = match recipients {
-            [] => Way::Plain,
+        let output = Rc::default();
+        let encoding = match recipients {
+            [] => Encoding::Plain,
             recipients => {
-                let whom: Vec<_> = recipients
+                let keys: Vec<_> = recipients
                     .iter()
-                    .map(|one| recipient(one))
+                    .map(|key| parse_recipient(key))
                     .collect::<Result<_, _>>()?;
-                let encryptor = Encryptor::with_recipients(whom.iter().map(|one| &**one))
+                let encryptor = Encryptor::with_recipients(keys.iter().map(|key| &**key))
                     .context("cannot encrypt the backup for the configured age recipients")?;
-                Way::Encrypted(encryptor.wrap_output(Shared(Rc::clone(&done)))?)
+                Encoding::Encrypted(encryptor.wrap_output(SharedBuffer(Rc::clone(&output)))?)
             }
         };
         Ok(Self {
             file,
-            done,
-            way: Some(way),
+            output,
+            encoding: Some(encoding),
         })
     }
 
     /// Returns the next upload part, or `None` at the end of the file.
-    pub fn next(&mut self) -> anyhow::Result<Option<Vec<u8>>> {
-        let mut buffer = vec![0; READ];
-        while self.done.borrow().len() < PART {
-            let Some(way) = &mut self.way else { break };
-            let read = self.file.read(&mut buffer).context("cannot read the etcd backup file")?;
-            match way {
-                Way::Plain => self.done.borrow_mut().extend_from_slice(&buffer[..read]),
-                Way::Encrypted(writer) => writer.write_all(&buffer[..read])?,
+    pub fn next_part(&mut self) -> anyhow::Result<Option<Vec<u8>>> {
+        let mut buffer = vec![0; READ_BUFFER_SIZE];
+        while self.output.borrow().len() < UPLOAD_PART_SIZE {
+            let Some(encoding) = &mut self.encoding else {
+                break;
+            };
+            let read = self
+                .file
+                .read(&mut buffer)
+                .context("cannot read the etcd backup file")?;
+            match encoding {
+                Encoding::Plain => self.output.borrow_mut().extend_from_slice(&buffer[..read]),
+                Encoding::Encrypted(writer) => writer.write_all(&buffer[..read])?,
             }
             if read == 0
-                && let Some(Way::Encrypted(writer)) = self.way.take()
+                && let Some(Encoding::Encrypted(writer)) = self.encoding.take()
             {
                 writer.finish()?;
             }
         }
-        let mut done = self.done.borrow_mut();
-        let length = done.len().min(PART);
-        let rest = done.split_off(length);
-        let part = std::mem::replace(&mut *done, rest);
+        let mut output = self.output.borrow_mut();
+        let length = output.len().min(UPLOAD_PART_SIZE);
+        let rest = output.split_off(length);
+        let part = std::mem::replace(&mut *output, rest);
         Ok((!part.is_empty()).then_some(part))
     }
 }
@@ -93,11 +98,11 @@ impl Parts {
     deprecated,
     reason = "most users still have X25519 keys, which are not post-quantum; a config warning tells them so"
 )]
-fn recipient(text: &str) -> anyhow::Result<Box<dyn Recipient>> {
-    if let Ok(one) = text.parse::<age::x25519::Recipient>() {
-        return Ok(Box::new(one));
+fn parse_recipient(text: &str) -> anyhow::Result<Box<dyn Recipient>> {
+    if let Ok(key) = text.parse::<age::x25519::Recipient>() {
+        return Ok(Box::new(key));
     }
-    let one = text.parse::<age::pq::Recipient>();
-    one.map(|one| Box::new(one) as Box<dyn Recipient>)
+    let key = text.parse::<age::pq::Recipient>();
+    key.map(|key| Box::new(key) as Box<dyn Recipient>)
         .map_err(|why| anyhow!("{text} is not a valid age public key: {why}"))
 }

@@ -18,29 +18,29 @@ mod upload;
 use std::process::ExitCode;
 
 use anyhow::Context;
-use machine_plan::backup::Sending;
+use machine_plan::backup::UploadRequest;
 
 fn main() -> ExitCode {
     match run() {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            eprintln!("{}", line(&error));
+            eprintln!("{}", single_line(&error));
             ExitCode::FAILURE
         }
     }
 }
 
 /// Formats an error as a single line. S3 error responses are multi-line XML.
-fn line(error: &anyhow::Error) -> String {
-    let words = format!("{error:#}");
-    words.split_whitespace().collect::<Vec<_>>().join(" ")
+fn single_line(error: &anyhow::Error) -> String {
+    let message = format!("{error:#}");
+    message.split_whitespace().collect::<Vec<_>>().join(" ")
 }
 
 fn run() -> anyhow::Result<()> {
-    let sending: Sending = serde_json::from_reader(std::io::stdin().lock())
+    let job: UploadRequest = serde_json::from_reader(std::io::stdin().lock())
         .context("cannot parse the backup upload job from standard input")?;
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()?;
-    runtime.block_on(store::send(&sending))
+    runtime.block_on(store::upload_and_prune(&job))
 }

@@ -23,20 +23,20 @@ use object_store::client::{
 use tokio::sync::Notify;
 use url::{Position, Url};
 
-use crate::connect::Outside;
+use crate::connect::StorageConnector;
 
 /// How long a request may make no progress. A 100 kbit/s link can send the kernel's buffered data
 /// within this time.
-const STILL: Duration = Duration::from_secs(300);
+const STALL_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// The size of the chunks in which a request body is written to the connection.
-const PIECE: usize = 64 << 10;
+const BODY_CHUNK_SIZE: usize = 64 << 10;
 
 /// An HTTP client that signs S3 requests and sends them through the storage connector.
 #[derive(Clone)]
-pub struct Client {
+pub struct S3HttpClient {
     /// Opens the connection for each request.
-    pub outside: Outside,
+    pub connector: StorageConnector,
     /// The access key that signs the requests.
     pub credential: Arc<AwsCredential>,
     /// The S3 region, which is part of each request's signature.
@@ -44,14 +44,14 @@ pub struct Client {
 }
 
 // `Debug` is not derived, because the credential contains a secret key.
-impl std::fmt::Debug for Client {
+impl std::fmt::Debug for S3HttpClient {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("Client")
     }
 }
 
-impl Client {
-    async fn ask(&self, request: HttpRequest) -> anyhow::Result<HttpResponse> {
+impl S3HttpClient {
+    async fn send(&self, request: HttpRequest) -> anyhow::Result<HttpResponse> {
         let (mut head, body) = request.into_parts();
         let body = body.collect().await?.to_bytes();
         // Send the digest only with PUT, because Ceph rejects it on the request that completes an
@@ -76,33 +76,33 @@ impl Client {
             .map_or("/", |path| path.as_str())
             .parse()?;
 
-        let stream = self.outside.open(&uri).await?;
+        let stream = self.connector.open(&uri).await?;
         let (mut sender, connection) =
             hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
         tokio::spawn(connection);
-        let moved = Arc::new(Notify::new());
+        let progress = Arc::new(Notify::new());
         let body = if body.is_empty() {
             Either::Left(Empty::<Bytes>::new())
         } else {
             head.headers
                 .insert(header::CONTENT_LENGTH, body.len().into());
-            Either::Right(StreamBody::new(pieces(body, Arc::clone(&moved))))
+            Either::Right(StreamBody::new(body_chunks(body, Arc::clone(&progress))))
         };
-        let answer = async {
-            let answer = sender.send_request(http::Request::from_parts(head, body));
-            let (head, body) = answer.await?.into_parts();
+        let response = async {
+            let response = sender.send_request(http::Request::from_parts(head, body));
+            let (head, body) = response.await?.into_parts();
             // Responses are small, because this program never downloads objects.
             let body = body.collect().await?.to_bytes();
             let body = Full::new(body).map_err(|never| match never {});
             anyhow::Ok(HttpResponse::from_parts(head, HttpResponseBody::new(body)))
         };
-        let mut answer = std::pin::pin!(answer);
+        let mut response = std::pin::pin!(response);
         loop {
             tokio::select! {
-                answer = &mut answer => return answer,
-                () = moved.notified() => {}
-                () = tokio::time::sleep(STILL) => {
-                    bail!("the S3 storage accepted no data and sent no response for {} s", STILL.as_secs())
+                response = &mut response => return response,
+                () = progress.notified() => {}
+                () = tokio::time::sleep(STALL_TIMEOUT) => {
+                    bail!("the S3 storage accepted no data and sent no response for {} s", STALL_TIMEOUT.as_secs())
                 }
             }
         }
@@ -110,40 +110,41 @@ impl Client {
 }
 
 /// Streams a request body in chunks, and notifies `progress` whenever a chunk is consumed.
-fn pieces(
+fn body_chunks(
     body: Bytes,
-    moved: Arc<Notify>,
+    progress: Arc<Notify>,
 ) -> impl futures_util::Stream<Item = Result<Frame<Bytes>, std::convert::Infallible>> {
-    stream::unfold((body, moved), async |(mut left, moved)| {
-        moved.notify_one();
-        let piece = left.split_to(PIECE.min(left.len()));
-        (!piece.is_empty()).then(|| (Ok(Frame::data(piece)), (left, moved)))
+    stream::unfold((body, progress), async |(mut remaining, progress)| {
+        progress.notify_one();
+        let chunk = remaining.split_to(BODY_CHUNK_SIZE.min(remaining.len()));
+        (!chunk.is_empty()).then(|| (Ok(Frame::data(chunk)), (remaining, progress)))
     })
 }
 
-impl HttpConnector for Client {
+impl HttpConnector for S3HttpClient {
     fn connect(&self, _: &ClientOptions) -> object_store::Result<HttpClient> {
         Ok(HttpClient::new(self.clone()))
     }
 }
 
 #[async_trait::async_trait]
-impl HttpService for Client {
+impl HttpService for S3HttpClient {
     async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
-        let answer = self.ask(request).await;
+        let response = self.send(request).await;
         // Report every transport error as a connection error, so that the library retries it.
-        answer.map_err(|e| HttpError::new(HttpErrorKind::Connect, Whole(format!("{e:#}"))))
+        response
+            .map_err(|e| HttpError::new(HttpErrorKind::Connect, FlattenedError(format!("{e:#}"))))
     }
 }
 
 /// An error whose message includes the whole chain of causes.
 #[derive(Debug)]
-struct Whole(String);
+struct FlattenedError(String);
 
-impl std::fmt::Display for Whole {
+impl std::fmt::Display for FlattenedError {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(&self.0)
     }
 }
 
-impl std::error::Error for Whole {}
+impl std::error::Error for FlattenedError {}

@@ -4,50 +4,57 @@ use std::fs::File;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, ensure};
-use machine_plan::backup::{Progress, Sending, Store, is_name, superfluous};
+use machine_plan::backup::{
+    S3Target, UploadProgress, UploadRequest, backups_to_prune, is_backup_name,
+};
 use object_store::path::Path;
 use object_store::{ObjectStore, ObjectStoreExt};
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::bucket::{self, Bucket};
-use crate::encrypt::Parts;
+use crate::encrypt::UploadPartReader;
 use crate::upload;
 
 /// The suffix of an unencrypted backup's object name.
-const PLAIN: &str = ".db";
-const ENCRYPTED: &str = ".db.age";
+const PLAIN_SUFFIX: &str = ".db";
+const ENCRYPTED_SUFFIX: &str = ".db.age";
 
 /// The maximum error of this machine's clock, in seconds. S3 rejects requests from a clock that is
 /// further off.
-const SKEW: i64 = 900;
+const MAX_CLOCK_SKEW_SECONDS: i64 = 900;
 
 /// Uploads the backup and then deletes old backups. A failure to delete is reported as progress,
 /// not as an error.
-pub async fn send(sending: &Sending) -> anyhow::Result<()> {
-    let (store, name) = (&sending.store, &sending.name);
-    ensure!(is_name(name), "{name} is not a valid etcd backup name");
+pub async fn upload_and_prune(job: &UploadRequest) -> anyhow::Result<()> {
+    let (store, name) = (&job.store, &job.name);
+    ensure!(
+        is_backup_name(name),
+        "{name} is not a valid etcd backup name"
+    );
     let bucket = bucket::open(store)?;
-    let file = File::open(&sending.path).with_context(|| format!("cannot open the etcd backup {}", sending.path))?;
-    let parts = Parts::new(file, &store.place.recipients)?;
-    let ending = if store.place.recipients.is_empty() {
-        PLAIN
+    let file = File::open(&job.path)
+        .with_context(|| format!("cannot open the etcd backup {}", job.path))?;
+    let parts = UploadPartReader::new(file, &store.place.recipients)?;
+    let suffix = if store.place.recipients.is_empty() {
+        PLAIN_SUFFIX
     } else {
-        ENCRYPTED
+        ENCRYPTED_SUFFIX
     };
-    let to = Path::from(format!("{}{name}{ending}", store.place.prefix));
-    let versions = upload::put(&bucket, &to, parts, ended(sending.seconds)?).await?;
-    if versions {
-        say(&Progress::Versions);
+    let object_path = Path::from(format!("{}{name}{suffix}", store.place.prefix));
+    let is_versioned =
+        upload::upload_object(&bucket, &object_path, parts, cancellation(job.seconds)?).await?;
+    if is_versioned {
+        report_progress(&UploadProgress::Versions);
     }
     // The upload has succeeded, even if deleting old backups fails.
     if let Err(error) = prune(&bucket, store).await {
-        say(&Progress::Unpruned(crate::line(&error)));
+        report_progress(&UploadProgress::Unpruned(crate::single_line(&error)));
     }
     Ok(())
 }
 
 /// Reports progress to the parent process as one line of JSON on standard output.
-pub fn say(progress: &Progress) {
+pub fn report_progress(progress: &UploadProgress) {
     if let Ok(line) = serde_json::to_string(progress) {
         println!("{line}");
     }
@@ -55,43 +62,46 @@ pub fn say(progress: &Progress) {
 
 /// Returns a future that resolves with the reason to cancel the upload: SIGTERM, or a timeout that
 /// starts now.
-fn ended(seconds: u64) -> anyhow::Result<impl Future<Output = String>> {
-    let mut told = signal(SignalKind::terminate()).context("cannot install the SIGTERM handler")?;
-    let late = tokio::time::sleep(Duration::from_secs(seconds));
+fn cancellation(seconds: u64) -> anyhow::Result<impl Future<Output = String>> {
+    let mut sigterm =
+        signal(SignalKind::terminate()).context("cannot install the SIGTERM handler")?;
+    let deadline = tokio::time::sleep(Duration::from_secs(seconds));
     Ok(async move {
         tokio::select! {
-            _ = told.recv() => "the backup upload was stopped by SIGTERM".to_owned(),
-            () = late => format!("the backup upload did not finish within {seconds} s: the connection is too slow"),
+            _ = sigterm.recv() => "the backup upload was stopped by SIGTERM".to_owned(),
+            () = deadline => format!("the backup upload did not finish within {seconds} s: the connection is too slow"),
         }
     })
 }
 
 /// Deletes the oldest backups beyond the retention count. Only objects directly under this
 /// cluster's prefix that are named like backups are considered.
-async fn prune(bucket: &Bucket, store: &Store) -> anyhow::Result<()> {
+async fn prune(bucket: &Bucket, store: &S3Target) -> anyhow::Result<()> {
     if store.place.keep == 0 {
         return Ok(());
     }
     let folder = Path::from(store.place.prefix.as_str());
     let listed = bucket.store.list_with_delimiter(Some(&folder)).await?;
-    let ours: Vec<_> = listed
+    let backups: Vec<_> = listed
         .objects
         .into_iter()
         // An empty object is not a backup and must not count towards retention.
         .filter(|object| object.size > 0)
         .filter_map(|object| {
             let file = object.location.filename()?;
-            let name = file.strip_suffix(ENCRYPTED).or(file.strip_suffix(PLAIN))?;
-            is_name(name).then(|| (name.to_owned(), object.location.clone()))
+            let name = file
+                .strip_suffix(ENCRYPTED_SUFFIX)
+                .or(file.strip_suffix(PLAIN_SUFFIX))?;
+            is_backup_name(name).then(|| (name.to_owned(), object.location.clone()))
         })
         .collect();
-    let mut names: Vec<_> = ours.iter().map(|(name, _)| name.as_str()).collect();
+    let mut names: Vec<_> = backups.iter().map(|(name, _)| name.as_str()).collect();
     names.sort_unstable();
     names.dedup();
     let now = SystemTime::now().duration_since(UNIX_EPOCH)?.as_secs();
-    let now = i64::try_from(now)?.saturating_add(SKEW);
-    for name in superfluous(&names, now, store.place.keep) {
-        for (_, location) in ours.iter().filter(|(one, _)| one == name) {
+    let now = i64::try_from(now)?.saturating_add(MAX_CLOCK_SKEW_SECONDS);
+    for name in backups_to_prune(&names, now, store.place.keep) {
+        for (_, location) in backups.iter().filter(|(candidate, _)| candidate == name) {
             bucket.store.delete(location).await?;
         }
     }

@@ -16,9 +16,9 @@ mod storage {
 
         use machine_config::BackupStore;
         use machine_pki::Secret;
-        use machine_plan::backup::{Sending, Store, name};
+        use machine_plan::backup::{S3Target, UploadRequest, backup_name};
 
-        const START: Duration = Duration::from_secs(60);
+        const START_TIMEOUT: Duration = Duration::from_secs(60);
         const NOON: i64 = 1_800_000_000;
 
         /// A dedicated S3 server on loopback, with one bucket.
@@ -46,9 +46,12 @@ mod storage {
                     .stderr(log)
                     .spawn()
                     .expect("cannot start versitygw: run these tests with `just storage`");
-                let begun = Instant::now();
+                let started = Instant::now();
                 while TcpStream::connect(("127.0.0.1", port)).is_err() {
-                    assert!(begun.elapsed() < START, "timed out waiting for versitygw to listen");
+                    assert!(
+                        started.elapsed() < START_TIMEOUT,
+                        "timed out waiting for versitygw to listen"
+                    );
                     std::thread::sleep(Duration::from_millis(20));
                 }
                 Self {
@@ -58,8 +61,8 @@ mod storage {
                 }
             }
 
-            fn store(&self) -> Store {
-                Store {
+            fn store(&self) -> S3Target {
+                S3Target {
                     place: BackupStore {
                         endpoint: format!("http://127.0.0.1:{}", self.port),
                         region: "us-east-1".to_owned(),
@@ -76,13 +79,15 @@ mod storage {
                 }
             }
 
-            fn at(&self, path: &str) -> PathBuf {
+            fn object_path(&self, path: &str) -> PathBuf {
                 let bucket = self.folder.path().join("files/backups");
                 bucket.join("racks/demo-0123abcd").join(path)
             }
 
             fn names(&self) -> Vec<String> {
-                let files = std::fs::read_dir(self.at("")).into_iter().flatten();
+                let files = std::fs::read_dir(self.object_path(""))
+                    .into_iter()
+                    .flatten();
                 let names = files.map(|file| file.unwrap().file_name().into_string().unwrap());
                 let mut names: Vec<_> = names.collect();
                 names.sort();
@@ -99,114 +104,114 @@ mod storage {
 
         /// Returns the path of the uploader binary, which is in the parent of this test binary's
         /// directory.
-        fn program() -> PathBuf {
+        fn uploader_path() -> PathBuf {
             let own = std::env::current_exe().unwrap();
             own.ancestors().nth(2).unwrap().join("machined-offsite")
         }
 
-        fn send(store: Store, name: &str, file: &Path) -> Output {
-            let sending = Sending {
+        fn run_uploader(store: S3Target, name: &str, file: &Path) -> Output {
+            let job = UploadRequest {
                 store,
                 name: name.to_owned(),
                 path: file.display().to_string(),
                 seconds: 100,
             };
-            let mut child = Command::new(program())
+            let mut child = Command::new(uploader_path())
                 .env_clear()
                 .stdin(Stdio::piped())
                 .stdout(Stdio::piped())
                 .stderr(Stdio::piped())
                 .spawn()
                 .unwrap();
-            let told = serde_json::to_vec(&sending).unwrap();
-            child.stdin.take().unwrap().write_all(&told).unwrap();
+            let input = serde_json::to_vec(&job).unwrap();
+            child.stdin.take().unwrap().write_all(&input).unwrap();
             child.wait_with_output().unwrap()
         }
 
-        fn sent(store: Store, name: &str, file: &Path) {
-            let output = send(store, name, file);
-            let said = String::from_utf8_lossy(&output.stderr);
-            assert!(output.status.success() && said.is_empty(), "{said}");
+        fn upload_ok(store: S3Target, name: &str, file: &Path) {
+            let output = run_uploader(store, name, file);
+            let stderr = String::from_utf8_lossy(&output.stderr);
+            assert!(output.status.success() && stderr.is_empty(), "{stderr}");
         }
 
-        fn refused(store: Store, name: &str, file: &Path) -> String {
-            let output = send(store, name, file);
+        fn upload_error(store: S3Target, name: &str, file: &Path) -> String {
+            let output = run_uploader(store, name, file);
             assert!(!output.status.success());
-            let said = String::from_utf8(output.stderr).unwrap();
-            assert_eq!(said.lines().count(), 1, "{said}");
-            assert!(!said.contains("odd=letters"), "{said}");
-            said
+            let stderr = String::from_utf8(output.stderr).unwrap();
+            assert_eq!(stderr.lines().count(), 1, "{stderr}");
+            assert!(!stderr.contains("odd=letters"), "{stderr}");
+            stderr
         }
 
         #[test]
-        fn copies_arrive_whole_the_oldest_go_and_others_stay() {
+        fn s3_upload_stores_backups_intact_and_prunes_only_the_oldest() {
             let server = Server::start();
             let file = server.folder.path().join("copy");
             // The file is larger than two parts of a multipart upload.
             let data: Vec<u8> = (0..40_000_000u32).map(|i| (i / 251) as u8).collect();
             std::fs::write(&file, &data).unwrap();
-            let names = [0, 1, 2].map(|day| name(NOON + day * 86_400, "cp1"));
-            sent(server.store(), &names[0], &file);
+            let names = [0, 1, 2].map(|day| backup_name(NOON + day * 86_400, "cp1"));
+            upload_ok(server.store(), &names[0], &file);
             assert_eq!(
-                std::fs::read(server.at(&format!("{}.db", names[0]))).unwrap(),
+                std::fs::read(server.object_path(&format!("{}.db", names[0]))).unwrap(),
                 data
             );
-            std::fs::write(server.at("notes.db"), "mine").unwrap();
+            std::fs::write(server.object_path("notes.db"), "mine").unwrap();
             std::fs::write(&file, "short").unwrap();
-            sent(server.store(), &names[1], &file);
-            sent(server.store(), &names[2], &file);
+            upload_ok(server.store(), &names[1], &file);
+            upload_ok(server.store(), &names[2], &file);
             // Repeat the upload, as happens after a power failure before its success was recorded.
-            sent(server.store(), &names[2], &file);
+            upload_ok(server.store(), &names[2], &file);
             let [_, second, third] = names.each_ref().map(|name| format!("{name}.db"));
             assert_eq!(server.names(), [second, third, "notes.db".to_owned()]);
 
-            let nobody = Store {
+            let wrong_key = S3Target {
                 secret_key: Secret::new("another".to_owned()),
                 ..server.store()
             };
-            let why = refused(nobody, &names[0], &file);
-            assert!(why.contains("SignatureDoesNotMatch"), "{why}");
-            let nowhere = Store {
+            let error = upload_error(wrong_key, &names[0], &file);
+            assert!(error.contains("SignatureDoesNotMatch"), "{error}");
+            let missing_bucket = S3Target {
                 place: BackupStore {
                     bucket: "missing".to_owned(),
                     ..server.store().place
                 },
                 ..server.store()
             };
-            let why = refused(nowhere, &names[0], &file);
-            assert!(why.contains("NoSuchBucket"), "{why}");
-            let why = refused(server.store(), "../../x", &file);
-            assert!(why.contains("is not a valid etcd backup name"), "{why}");
+            let error = upload_error(missing_bucket, &names[0], &file);
+            assert!(error.contains("NoSuchBucket"), "{error}");
+            let error = upload_error(server.store(), "../../x", &file);
+            assert!(error.contains("is not a valid etcd backup name"), "{error}");
         }
 
         #[test]
-        fn only_who_has_the_key_reads_an_encrypted_one_and_a_proxy_is_gone_through() {
+        fn backup_is_encrypted_for_each_recipient_and_uploaded_through_a_proxy() {
             let server = Server::start();
             let file = server.folder.path().join("copy");
             std::fs::write(&file, "every Secret").unwrap();
             let keys = [(); 2].map(|()| age::pq::Identity::generate());
             let proxy = TcpListener::bind("127.0.0.1:0").unwrap();
-            let by = proxy.local_addr().unwrap();
-            let asked = std::thread::spawn(move || through(&proxy));
-            let store = Store {
+            let proxy_address = proxy.local_addr().unwrap();
+            let proxy_thread = std::thread::spawn(move || run_proxy(&proxy));
+            let store = S3Target {
                 place: BackupStore {
                     recipients: keys.iter().map(|key| key.to_public().to_string()).collect(),
                     ..server.store().place
                 },
-                proxy: Some(Secret::new(format!("http://nodes:p%40ss@{by}"))),
+                proxy: Some(Secret::new(format!("http://nodes:p%40ss@{proxy_address}"))),
                 ..server.store()
             };
-            let name = name(NOON, "cp1");
-            sent(store, &name, &file);
-            let head = asked.join().unwrap();
+            let name = backup_name(NOON, "cp1");
+            upload_ok(store, &name, &file);
+            let head = proxy_thread.join().unwrap();
             let line = format!("CONNECT 127.0.0.1:{} HTTP/1.1\r\n", server.port);
             // The credentials are `nodes:p@ss` in base64.
             let user = "Proxy-Authorization: Basic bm9kZXM6cEBzcw==\r\n";
             assert!(head.starts_with(&line) && head.contains(user), "{head}");
-            let there = std::fs::read(server.at(&format!("{name}.db.age"))).unwrap();
-            assert!(!String::from_utf8_lossy(&there).contains("Secret"));
+            let stored = std::fs::read(server.object_path(&format!("{name}.db.age"))).unwrap();
+            assert!(!String::from_utf8_lossy(&stored).contains("Secret"));
             for key in &keys {
-                let encrypted = age::Decryptor::new(&there[..]).unwrap();
+                let encrypted = age::Decryptor::new(&stored[..]).unwrap();
                 let mut text = String::new();
                 let mut data = encrypted.decrypt([key as _].into_iter()).unwrap();
                 data.read_to_string(&mut text).unwrap();
@@ -216,18 +221,21 @@ mod storage {
 
         /// Runs an HTTP CONNECT proxy that forwards every connection, and returns the headers of
         /// the first request.
-        fn through(proxy: &TcpListener) -> String {
+        fn run_proxy(proxy: &TcpListener) -> String {
             let mut first = None;
             proxy.set_nonblocking(true).unwrap();
-            let mut quiet = Instant::now();
+            let mut last_connection = Instant::now();
             // Stop when no client has connected for one second.
-            while first.is_none() || quiet.elapsed() < Duration::from_secs(1) {
+            while first.is_none() || last_connection.elapsed() < Duration::from_secs(1) {
                 let Ok((mut client, _)) = proxy.accept() else {
-                    assert!(quiet.elapsed() < START, "no client connected to the proxy");
+                    assert!(
+                        last_connection.elapsed() < START_TIMEOUT,
+                        "no client connected to the proxy"
+                    );
                     std::thread::sleep(Duration::from_millis(5));
                     continue;
                 };
-                quiet = Instant::now();
+                last_connection = Instant::now();
                 client.set_nonblocking(false).unwrap();
                 let (mut head, mut byte) = (Vec::new(), [0]);
                 while !head.ends_with(b"\r\n\r\n") {

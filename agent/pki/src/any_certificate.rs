@@ -10,7 +10,7 @@ use rustls::{DigitallySignedStruct, SignatureScheme};
 /// key. The server must still prove that it holds the private key, so later authentication over the
 /// connection applies to that same server.
 #[derive(Debug)]
-pub struct AnyCertificate {
+pub struct AnyCertificateVerifier {
     /// The signature algorithms that are accepted in the TLS handshake.
     pub algorithms: WebPkiSupportedAlgorithms,
     /// The SHA-256 of the only accepted public key, in lower-case hexadecimal. It comes from
@@ -18,7 +18,7 @@ pub struct AnyCertificate {
     pub pin: Option<String>,
 }
 
-impl ServerCertVerifier for AnyCertificate {
+impl ServerCertVerifier for AnyCertificateVerifier {
     fn verify_server_cert(
         &self,
         end_entity: &CertificateDer<'_>,
@@ -27,7 +27,7 @@ impl ServerCertVerifier for AnyCertificate {
         _ocsp_response: &[u8],
         _now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
-        let facts = crate::inspect_der(end_entity);
+        let facts = crate::inspect_certificate_der(end_entity);
         let found = facts.map_or_else(|_| String::new(), |facts| facts.spki_sha256);
         match &self.pin {
             Some(pin) if *pin != found => Err(rustls::Error::General(format!(

@@ -11,14 +11,14 @@ use x509_parser::certification_request::X509CertificationRequest;
 use x509_parser::prelude::FromDer;
 use zeroize::Zeroizing;
 
-use crate::leaf::{Issued, LeafRequest, Lifetime};
-use crate::sign::{self, Life};
+use crate::leaf::{CertificateLifetime, IssuedCertificate, LeafCertificateSpec};
+use crate::sign::{self, ValidityPeriod};
 use crate::{PkiError, Secret, inspect, key};
 
 /// Identifies one of a cluster's four certificate authorities.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum AuthorityKind {
+pub enum CaKind {
     /// The CA for the machine API.
     Machine,
     /// The Kubernetes cluster CA.
@@ -29,7 +29,7 @@ pub enum AuthorityKind {
     FrontProxy,
 }
 
-impl AuthorityKind {
+impl CaKind {
     /// All kinds of CA that a cluster has.
     pub const ALL: [Self; 4] = [
         Self::Machine,
@@ -51,7 +51,7 @@ impl AuthorityKind {
     }
 }
 
-impl fmt::Display for AuthorityKind {
+impl fmt::Display for CaKind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Machine => "machine",
@@ -64,35 +64,37 @@ impl fmt::Display for AuthorityKind {
 
 /// A CA certificate and its private key, which have been verified to match.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Authority {
-    pub(crate) kind: AuthorityKind,
+pub struct CertificateAuthority {
+    pub(crate) kind: CaKind,
     pub(crate) certificate_pem: String,
     pub(crate) key: Secret,
     pub(crate) not_before: i64,
     pub(crate) not_after: i64,
 }
 
-impl Authority {
+impl CertificateAuthority {
     /// Generates a new self-signed CA with a P-256 key, valid for 10 years.
     ///
     /// # Errors
     ///
     /// Fails if `now` cannot be represented in a certificate, or key generation fails.
-    pub fn generate(kind: AuthorityKind, now: SystemTime) -> Result<Self, PkiError> {
+    pub fn generate(kind: CaKind, now: SystemTime) -> Result<Self, PkiError> {
         let common_name = kind.common_name();
-        let life = Life::starting(now, Lifetime::AUTHORITY).ok_or_else(|| PkiError::Dates {
-            common_name: common_name.to_owned(),
+        let validity = ValidityPeriod::starting(now, CertificateLifetime::CA).ok_or_else(|| {
+            PkiError::DatesOutOfRange {
+                common_name: common_name.to_owned(),
+            }
         })?;
         let pair = key::generate()?;
-        let certificate = sign::authority(common_name, life)?
+        let certificate = sign::ca_params(common_name, validity)?
             .self_signed(&*pair)
-            .map_err(failed(common_name))?;
+            .map_err(signing_error(common_name))?;
         Self::from_pem(kind, &certificate.pem(), &key::to_pem(&pair))
     }
 
     /// Returns which of the cluster's CAs this is.
     #[must_use]
-    pub fn kind(&self) -> AuthorityKind {
+    pub fn kind(&self) -> CaKind {
         self.kind
     }
 
@@ -113,10 +115,15 @@ impl Authority {
     /// # Errors
     ///
     /// Fails if the CA is not valid at `now`, or the request cannot be encoded in a certificate.
-    pub fn issue(&self, request: &LeafRequest, now: SystemTime) -> Result<Issued, PkiError> {
+    pub fn issue(
+        &self,
+        request: &LeafCertificateSpec,
+        now: SystemTime,
+    ) -> Result<IssuedCertificate, PkiError> {
         let pair = key::generate()?;
-        let certificate_pem = self.sign(request, self.life(request, now)?, &*pair, false)?;
-        Ok(Issued {
+        let certificate_pem =
+            self.sign(request, self.leaf_validity(request, now)?, &*pair, false)?;
+        Ok(IssuedCertificate {
             certificate_pem,
             key: key::to_pem(&pair),
         })
@@ -132,7 +139,7 @@ impl Authority {
     pub fn sign_csr(
         &self,
         csr_pem: &str,
-        request: &LeafRequest,
+        request: &LeafCertificateSpec,
         now: SystemTime,
     ) -> Result<String, PkiError> {
         let refuse = |problem: String| PkiError::SigningRequest { problem };
@@ -143,7 +150,9 @@ impl Authority {
         let (rest, csr) =
             X509CertificationRequest::from_der(&der).map_err(|error| refuse(error.to_string()))?;
         if !rest.is_empty() {
-            return Err(refuse("unexpected bytes after the end of the request".to_owned()));
+            return Err(refuse(
+                "unexpected bytes after the end of the request".to_owned(),
+            ));
         }
         csr.verify_signature().map_err(|_| {
             refuse("the request is not signed by the key that it asks to have certified".to_owned())
@@ -151,23 +160,27 @@ impl Authority {
         let key = SubjectPublicKeyInfo::from_der(csr.certification_request_info.subject_pki.raw)
             .map_err(|error| refuse(error.to_string()))?;
         let rsa = is_rsa(key.algorithm());
-        self.sign(request, self.life(request, now)?, &key, rsa)
+        self.sign(request, self.leaf_validity(request, now)?, &key, rsa)
     }
 
     /// Returns the validity period for a new leaf certificate: from shortly before `now` for the
     /// requested lifetime, limited to the CA's own validity.
-    fn life(&self, request: &LeafRequest, now: SystemTime) -> Result<Life, PkiError> {
-        let dates = || PkiError::Dates {
+    fn leaf_validity(
+        &self,
+        request: &LeafCertificateSpec,
+        now: SystemTime,
+    ) -> Result<ValidityPeriod, PkiError> {
+        let date_error = || PkiError::DatesOutOfRange {
             common_name: request.common_name.clone(),
         };
-        let life = Life::starting(now, request.lifetime).ok_or_else(dates)?;
+        let validity = ValidityPeriod::starting(now, request.lifetime).ok_or_else(date_error)?;
         let seconds = |time: SystemTime| {
             let since = time.duration_since(UNIX_EPOCH).ok()?;
             i64::try_from(since.as_secs()).ok()
         };
-        let now = seconds(now).ok_or_else(dates)?;
+        let now = seconds(now).ok_or_else(date_error)?;
         if now < self.not_before || now >= self.not_after {
-            return Err(PkiError::OutsideLife {
+            return Err(PkiError::OutsideCaValidity {
                 common_name: request.common_name.clone(),
                 kind: self.kind,
                 now,
@@ -175,45 +188,50 @@ impl Authority {
                 not_after: self.not_after,
             });
         }
-        let mine = |time: i64| {
+        let to_system_time = |time: i64| {
             u64::try_from(time)
                 .ok()
                 .and_then(|t| UNIX_EPOCH.checked_add(Duration::from_secs(t)))
         };
-        Ok(Life {
+        Ok(ValidityPeriod {
             // A CA that became valid before 1970 does not limit the start.
-            not_before: mine(self.not_before).map_or(life.not_before, |t| t.max(life.not_before)),
-            not_after: mine(self.not_after).map_or(life.not_after, |t| t.min(life.not_after)),
+            not_before: to_system_time(self.not_before)
+                .map_or(validity.not_before, |t| t.max(validity.not_before)),
+            not_after: to_system_time(self.not_after)
+                .map_or(validity.not_after, |t| t.min(validity.not_after)),
         })
     }
 
     pub(crate) fn sign(
         &self,
-        request: &LeafRequest,
-        life: Life,
+        request: &LeafCertificateSpec,
+        validity: ValidityPeriod,
         public: &impl PublicKeyData,
         rsa: bool,
     ) -> Result<String, PkiError> {
-        let params = sign::leaf(request, life, rsa)?;
+        let params = sign::leaf_params(request, validity, rsa)?;
         let issuer = self.issuer(key::from_pem(&self.key)?)?;
         params
             .signed_by(public, &issuer)
             .map(|certificate| certificate.pem())
-            .map_err(failed(&request.common_name))
+            .map_err(signing_error(&request.common_name))
     }
 
-    fn issuer(&self, pair: Zeroizing<KeyPair>) -> Result<Issuer<'static, WipedKey>, PkiError> {
-        Issuer::from_ca_cert_der(&inspect::first_der(&self.certificate_pem)?, WipedKey(pair))
-            .map_err(|error| PkiError::Certificate {
-                problem: error.to_string(),
-            })
+    fn issuer(&self, pair: Zeroizing<KeyPair>) -> Result<Issuer<'static, ZeroizingKey>, PkiError> {
+        Issuer::from_ca_cert_der(
+            &inspect::first_certificate_der(&self.certificate_pem)?,
+            ZeroizingKey(pair),
+        )
+        .map_err(|error| PkiError::Certificate {
+            problem: error.to_string(),
+        })
     }
 }
 
 /// A key pair that is zeroed when dropped and implements rcgen's signing traits.
-struct WipedKey(Zeroizing<KeyPair>);
+struct ZeroizingKey(Zeroizing<KeyPair>);
 
-impl PublicKeyData for WipedKey {
+impl PublicKeyData for ZeroizingKey {
     fn der_bytes(&self) -> &[u8] {
         self.0.der_bytes()
     }
@@ -223,7 +241,7 @@ impl PublicKeyData for WipedKey {
     }
 }
 
-impl rcgen::SigningKey for WipedKey {
+impl rcgen::SigningKey for ZeroizingKey {
     fn sign(&self, message: &[u8]) -> Result<Vec<u8>, rcgen::Error> {
         self.0.sign(message)
     }
@@ -238,7 +256,7 @@ fn is_rsa(algorithm: &rcgen::SignatureAlgorithm) -> bool {
     .contains(&algorithm)
 }
 
-fn failed(common_name: &str) -> impl Fn(rcgen::Error) -> PkiError + '_ {
+fn signing_error(common_name: &str) -> impl Fn(rcgen::Error) -> PkiError + '_ {
     move |error| PkiError::Sign {
         common_name: common_name.to_owned(),
         problem: error.to_string(),

@@ -15,24 +15,24 @@ use crate::{PkiError, random};
 /// Crockford's Base32 alphabet, which omits I, L, O and U so that codes are easy to read aloud.
 const ALPHABET: &[u8; 32] = b"0123456789ABCDEFGHJKMNPQRSTVWXYZ";
 /// The number of random characters in a code. At 5 bits each, they give 90 bits.
-const DATA: usize = 18;
+const RANDOM_CHARS: usize = 18;
 /// The total number of characters in a code, including the two checksum characters.
-const LENGTH: usize = DATA + 2;
+const CODE_LENGTH: usize = RANDOM_CHARS + 2;
 /// The checksum's modulus: the largest prime that two characters can hold. The first powers of the
 /// weight all differ, so any mistyped character or swap of two random characters changes the
 /// checksum.
-const PRIME: u32 = 1021;
-const WEIGHT: u32 = 37;
+const CHECKSUM_MODULUS: u32 = 1021;
+const CHECKSUM_WEIGHT: u32 = 37;
 
 /// A one-time enrolment code, such as `7Q2MK-4F0ZT-XW9B3-RC6HN`.
 ///
 /// `Display` shows the code, for printing on the console. `Debug` redacts it.
 #[derive(Clone, PartialEq, Eq, Zeroize, ZeroizeOnDrop)]
-pub struct EnrolmentCode([u8; LENGTH]);
+pub struct EnrolmentCode([u8; CODE_LENGTH]);
 
 /// The party that sends a proof of knowing the enrolment code.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Side {
+pub enum ProofSender {
     /// The operator's client, `machinectl`.
     Client,
     /// The machine that shows the code on its console.
@@ -41,9 +41,11 @@ pub enum Side {
 
 /// The reason why a text is not a valid enrolment code.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum CodeError {
+pub enum EnrolmentCodeError {
     /// The text has too few or too many characters.
-    #[error("an enrolment code must have {LENGTH} letters and digits, but this one has {given}")]
+    #[error(
+        "an enrolment code must have {CODE_LENGTH} letters and digits, but this one has {given}"
+    )]
     Length {
         /// The number of characters found. Counting stops at the first excess character.
         given: usize,
@@ -57,7 +59,9 @@ pub enum CodeError {
         position: usize,
     },
     /// The format is valid but the checksum does not match, so the code was mistyped.
-    #[error("the enrolment code is mistyped: its checksum (the last two characters) does not match")]
+    #[error(
+        "the enrolment code is mistyped: its checksum (the last two characters) does not match"
+    )]
     Checksum,
 }
 
@@ -68,14 +72,14 @@ impl EnrolmentCode {
     ///
     /// Fails if the operating system's random number generator fails.
     pub fn generate() -> Result<Self, PkiError> {
-        let mut code = [0_u8; LENGTH];
-        let mut random: [u8; DATA] = random::bytes("an enrolment code")?;
-        for (place, byte) in code.iter_mut().zip(random) {
-            *place = byte % 32;
+        let mut code = [0_u8; CODE_LENGTH];
+        let mut random: [u8; RANDOM_CHARS] = random::bytes("an enrolment code")?;
+        for (slot, byte) in code.iter_mut().zip(random) {
+            *slot = byte % 32;
         }
         random.zeroize();
-        let check = checksum(&code[..DATA]);
-        code[DATA..].copy_from_slice(&check);
+        let check = checksum(&code[..RANDOM_CHARS]);
+        code[RANDOM_CHARS..].copy_from_slice(&check);
         Ok(Self(code.map(|value| ALPHABET[usize::from(value)])))
     }
 
@@ -85,24 +89,24 @@ impl EnrolmentCode {
     /// # Errors
     ///
     /// Fails if the text has the wrong length, an invalid character or a wrong checksum.
-    pub fn parse(text: &str) -> Result<Self, CodeError> {
-        let mut values = [0_u8; LENGTH];
+    pub fn parse(text: &str) -> Result<Self, EnrolmentCodeError> {
+        let mut values = [0_u8; CODE_LENGTH];
         let mut given = 0;
         for character in text.chars().filter(|c| !c.is_whitespace() && *c != '-') {
-            let Some(place) = values.get_mut(given) else {
-                return Err(CodeError::Length { given: given + 1 });
+            let Some(slot) = values.get_mut(given) else {
+                return Err(EnrolmentCodeError::Length { given: given + 1 });
             };
             given += 1;
-            *place = value(character).ok_or(CodeError::Character {
+            *slot = decode_char(character).ok_or(EnrolmentCodeError::Character {
                 character,
                 position: given,
             })?;
         }
-        if given != LENGTH {
-            return Err(CodeError::Length { given });
+        if given != CODE_LENGTH {
+            return Err(EnrolmentCodeError::Length { given });
         }
-        if checksum(&values[..DATA]) != values[DATA..] {
-            return Err(CodeError::Checksum);
+        if checksum(&values[..RANDOM_CHARS]) != values[RANDOM_CHARS..] {
+            return Err(EnrolmentCodeError::Checksum);
         }
         Ok(Self(values.map(|value| ALPHABET[usize::from(value)])))
     }
@@ -110,8 +114,8 @@ impl EnrolmentCode {
     /// Returns the HMAC with which `side` proves that it knows the code. `exporter` is the TLS
     /// session's exported keying material, which binds the proof to that session.
     #[must_use]
-    pub fn proof(&self, side: Side, exporter: &[u8]) -> [u8; 32] {
-        let tag = hmac::sign(&self.key(), &message(side, exporter));
+    pub fn proof(&self, side: ProofSender, exporter: &[u8]) -> [u8; 32] {
+        let tag = hmac::sign(&self.hmac_key(), &proof_message(side, exporter));
         let mut proof = [0_u8; 32];
         proof.copy_from_slice(tag.as_ref());
         proof
@@ -120,44 +124,44 @@ impl EnrolmentCode {
     /// Whether `proof` is the valid proof of `side` for this TLS session. The comparison takes
     /// constant time.
     #[must_use]
-    pub fn verify(&self, side: Side, exporter: &[u8], proof: &[u8]) -> bool {
-        hmac::verify(&self.key(), &message(side, exporter), proof).is_ok()
+    pub fn verify(&self, side: ProofSender, exporter: &[u8], proof: &[u8]) -> bool {
+        hmac::verify(&self.hmac_key(), &proof_message(side, exporter), proof).is_ok()
     }
 
     /// Returns the HMAC key, which is the code's 20 characters in upper case without dashes.
-    fn key(&self) -> hmac::Key {
+    fn hmac_key(&self) -> hmac::Key {
         hmac::Key::new(hmac::HMAC_SHA256, &self.0)
     }
 }
 
 /// Returns the message that a proof authenticates. It includes the sender's role, so that one
 /// side's proof cannot be replayed as the other's.
-fn message(side: Side, exporter: &[u8]) -> Vec<u8> {
+fn proof_message(side: ProofSender, exporter: &[u8]) -> Vec<u8> {
     let domain: &[u8] = match side {
-        Side::Client => b"machined enrolment client\0",
-        Side::Machine => b"machined enrolment machine\0",
+        ProofSender::Client => b"machined enrolment client\0",
+        ProofSender::Machine => b"machined enrolment machine\0",
     };
     [domain, exporter].concat()
 }
 
-fn value(character: char) -> Option<u8> {
+fn decode_char(character: char) -> Option<u8> {
     let character = match character.to_ascii_uppercase() {
         'O' => '0',
         'I' | 'L' => '1',
         other => other,
     };
-    let place = ALPHABET
+    let slot = ALPHABET
         .iter()
         .position(|&letter| char::from(letter) == character)?;
-    u8::try_from(place).ok()
+    u8::try_from(slot).ok()
 }
 
 fn checksum(data: &[u8]) -> [u8; 2] {
-    let sum = data
-        .iter()
-        .fold(0, |sum, &value| (sum * WEIGHT + u32::from(value)) % PRIME);
+    let sum = data.iter().fold(0, |sum, &value| {
+        (sum * CHECKSUM_WEIGHT + u32::from(value)) % CHECKSUM_MODULUS
+    });
     // Multiply once more, so that the last character also has a weight other than 1.
-    let sum = sum * WEIGHT % PRIME;
+    let sum = sum * CHECKSUM_WEIGHT % CHECKSUM_MODULUS;
     let character = |value: u32| u8::try_from(value).expect("each checksum digit is below 32");
     [character(sum / 32), character(sum % 32)]
 }

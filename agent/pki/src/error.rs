@@ -1,6 +1,6 @@
 //! The error type of this crate. Each message names the operation and the object.
 
-use crate::AuthorityKind;
+use crate::CaKind;
 
 /// An error in creating or reading a CA, certificate or key.
 ///
@@ -23,9 +23,9 @@ pub enum PkiError {
     },
     /// A CA's PEM text contains several certificates instead of exactly one.
     #[error("cannot load the {kind} CA: the PEM text contains more than one certificate")]
-    Bundle {
+    MultipleCertificates {
         /// The CA that was being loaded.
-        kind: AuthorityKind,
+        kind: CaKind,
     },
     /// The certificate is not well-formed X.509.
     #[error("cannot parse the certificate: {problem}")]
@@ -36,7 +36,7 @@ pub enum PkiError {
     /// A certificate signing request failed strict inspection: it is malformed, ambiguous or not
     /// signed by its own key.
     #[error("cannot parse the certificate signing request: {problem}")]
-    Asked {
+    InvalidCsr {
         /// A description of the problem with the request.
         problem: String,
     },
@@ -47,12 +47,10 @@ pub enum PkiError {
         problem: String,
     },
     /// A certificate that was given as a CA is not allowed to sign certificates.
-    #[error(
-        "cannot load the {kind} CA: \"{common_name}\" is not a CA certificate: {problem}"
-    )]
-    NotAnAuthority {
+    #[error("cannot load the {kind} CA: \"{common_name}\" is not a CA certificate: {problem}")]
+    NotACa {
         /// The CA that was being loaded.
-        kind: AuthorityKind,
+        kind: CaKind,
         /// The common name in the certificate's subject.
         common_name: String,
         /// A description of the CA property that the certificate lacks.
@@ -62,14 +60,16 @@ pub enum PkiError {
     #[error("cannot load the {kind} CA: the private key does not match the certificate")]
     KeyMismatch {
         /// The CA that was being loaded.
-        kind: AuthorityKind,
+        kind: CaKind,
     },
     /// Certificates issued by the CA would fail verification, because its subject name or algorithm
     /// is unsupported.
-    #[error("cannot load the {kind} CA: certificates that it signs would fail verification: {problem}")]
-    Unusable {
+    #[error(
+        "cannot load the {kind} CA: certificates that it signs would fail verification: {problem}"
+    )]
+    UnsupportedCa {
         /// The CA that was being loaded.
-        kind: AuthorityKind,
+        kind: CaKind,
         /// A description of the unsupported property.
         problem: &'static str,
     },
@@ -79,11 +79,11 @@ pub enum PkiError {
          validity period of the {kind} CA ({not_before} to {not_after}, in Unix seconds); check \
          the clock"
     )]
-    OutsideLife {
+    OutsideCaValidity {
         /// The common name of the requested certificate.
         common_name: String,
         /// The CA that was asked to issue the certificate.
-        kind: AuthorityKind,
+        kind: CaKind,
         /// The current time, in Unix seconds.
         now: i64,
         /// The start of the CA's validity period, in Unix seconds.
@@ -92,8 +92,10 @@ pub enum PkiError {
         not_after: i64,
     },
     /// A validity date is outside the range that X.509 can represent.
-    #[error("cannot create certificate \"{common_name}\": its validity dates are out of range; check the clock")]
-    Dates {
+    #[error(
+        "cannot create certificate \"{common_name}\": its validity dates are out of range; check the clock"
+    )]
+    DatesOutOfRange {
         /// The common name of the requested certificate.
         common_name: String,
     },

@@ -6,12 +6,12 @@ use std::time::{Duration, UNIX_EPOCH};
 use rcgen::KeyPair;
 use x509_parser::x509::X509Name;
 
-use crate::authority::{Authority, AuthorityKind};
-use crate::leaf::{LeafRequest, Lifetime, Usage};
-use crate::sign::Life;
+use crate::authority::{CaKind, CertificateAuthority};
+use crate::leaf::{CertificateLifetime, LeafCertificateSpec, TlsUsage};
+use crate::sign::ValidityPeriod;
 use crate::{PkiError, Secret, inspect, key};
 
-impl Authority {
+impl CertificateAuthority {
     /// Loads an existing CA from exactly one PEM certificate and its private key.
     ///
     /// # Errors
@@ -19,7 +19,7 @@ impl Authority {
     /// Fails if the certificate is not a CA certificate, the key does not match it, or certificates
     /// that the CA signs would fail verification.
     pub fn from_pem(
-        kind: AuthorityKind,
+        kind: CaKind,
         certificate_pem: &str,
         key_pem: &Secret,
     ) -> Result<Self, PkiError> {
@@ -28,28 +28,30 @@ impl Authority {
             .count()
             > 1
         {
-            return Err(PkiError::Bundle { kind });
+            return Err(PkiError::MultipleCertificates { kind });
         }
-        let der = inspect::first_der(certificate_pem)?;
+        let der = inspect::first_certificate_der(certificate_pem)?;
         let certificate = inspect::parse(&der)?;
-        let facts = inspect::facts(&certificate)?;
-        let not_an_authority = |problem| PkiError::NotAnAuthority {
+        let facts = inspect::extract_facts(&certificate)?;
+        let not_a_ca = |problem| PkiError::NotACa {
             kind,
             common_name: facts.common_name.clone(),
             problem,
         };
         if !facts.is_ca {
-            return Err(not_an_authority("the certificate's basic constraints do not include CA:TRUE"));
+            return Err(not_a_ca(
+                "the certificate's basic constraints do not include CA:TRUE",
+            ));
         }
         if let Ok(Some(usage)) = certificate.key_usage()
             && !usage.value.key_cert_sign()
         {
-            return Err(not_an_authority(
+            return Err(not_a_ca(
                 "the certificate's key usage does not allow signing certificates",
             ));
         }
         if let Some(problem) = unsupported_name(certificate.subject()) {
-            return Err(PkiError::Unusable { kind, problem });
+            return Err(PkiError::UnsupportedCa { kind, problem });
         }
         let pair = key::from_pem(key_pem)?;
         if certificate.public_key().subject_public_key.data.as_ref() != pair.public_key_raw() {
@@ -62,32 +64,32 @@ impl Authority {
             not_before: facts.not_before,
             not_after: facts.not_after,
         };
-        authority.try_out(&pair)?;
+        authority.verify_can_sign(&pair)?;
         Ok(authority)
     }
 
     /// Signs and verifies a throwaway certificate. This detects an unsupported subject name or
     /// algorithm now, instead of when a node later rejects its peers.
-    fn try_out(&self, pair: &KeyPair) -> Result<(), PkiError> {
-        let request = LeafRequest {
+    fn verify_can_sign(&self, pair: &KeyPair) -> Result<(), PkiError> {
+        let request = LeafCertificateSpec {
             common_name: "trial".to_owned(),
             organizations: Vec::new(),
-            usage: Usage::Client,
+            usage: TlsUsage::Client,
             dns: BTreeSet::new(),
             ips: BTreeSet::new(),
             lifetime: Duration::from_secs(1),
         };
-        let epoch = UNIX_EPOCH + Lifetime::CLOCK_SKEW;
-        let life = Life {
+        let epoch = UNIX_EPOCH + CertificateLifetime::CLOCK_SKEW;
+        let validity = ValidityPeriod {
             not_before: epoch,
             not_after: epoch,
         };
-        let leaf = self.sign(&request, life, pair, false)?;
-        if inspect::issued_by(&leaf, &self.certificate_pem) {
+        let leaf = self.sign(&request, validity, pair, false)?;
+        if inspect::is_issued_by(&leaf, &self.certificate_pem) {
             Ok(())
         } else {
             let problem = "the CA's subject name or signature algorithm is not supported";
-            Err(PkiError::Unusable {
+            Err(PkiError::UnsupportedCa {
                 kind: self.kind,
                 problem,
             })

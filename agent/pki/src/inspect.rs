@@ -13,7 +13,7 @@ use x509_parser::certificate::X509Certificate;
 use x509_parser::extensions::{GeneralName, ParsedExtension};
 use x509_parser::x509::AttributeTypeAndValue;
 
-use crate::{PkiError, Secret, Usage, key};
+use crate::{PkiError, Secret, TlsUsage, key};
 
 /// The fields of an X.509 certificate that the agent bases its decisions on.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -27,7 +27,7 @@ pub struct CertificateFacts {
     /// The IP addresses among the subject alternative names.
     pub ips: BTreeSet<IpAddr>,
     /// The certificate's extended key usage for TLS. `None` for a CA.
-    pub usage: Option<Usage>,
+    pub usage: Option<TlsUsage>,
     /// The start of the validity period, in Unix seconds.
     pub not_before: i64,
     /// The end of the validity period, in Unix seconds.
@@ -50,7 +50,7 @@ pub struct CertificateFacts {
 /// The algorithm and key usages of a certificate's public key. They are informational; no decision
 /// depends on them.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct KeyFacts {
+pub struct CertificateKeyInfo {
     /// OpenSSL's name for the key's algorithm, such as `id-ecPublicKey`, or the object identifier
     /// if the algorithm is unknown.
     pub algorithm: String,
@@ -63,8 +63,8 @@ pub struct KeyFacts {
 /// # Errors
 ///
 /// Fails in the same cases as [`inspect_certificate`].
-pub fn inspect_key(pem: &str) -> Result<KeyFacts, PkiError> {
-    const BITS: [&str; 9] = [
+pub fn inspect_certificate_key(pem: &str) -> Result<CertificateKeyInfo, PkiError> {
+    const KEY_USAGE_NAMES: [&str; 9] = [
         "digitalSignature",
         "contentCommitment",
         "keyEncipherment",
@@ -80,7 +80,7 @@ pub fn inspect_key(pem: &str) -> Result<KeyFacts, PkiError> {
         ("1.2.840.113549.1.1.1", "rsaEncryption"),
         ("1.3.101.112", "ED25519"),
     ];
-    let der = first_der(pem)?;
+    let der = first_certificate_der(pem)?;
     let certificate = parse(&der)?;
     let flags = match certificate.key_usage() {
         Ok(usage) => usage.map_or(0, |usage| usage.value.flags),
@@ -92,10 +92,10 @@ pub fn inspect_key(pem: &str) -> Result<KeyFacts, PkiError> {
     };
     let id = certificate.public_key().algorithm.algorithm.to_id_string();
     let known = ALGORITHMS.iter().find(|(known, _)| *known == id);
-    Ok(KeyFacts {
+    Ok(CertificateKeyInfo {
         algorithm: known.map_or(id.clone(), |(_, name)| (*name).to_owned()),
         usages: (0..9_u16)
-            .zip(BITS)
+            .zip(KEY_USAGE_NAMES)
             .filter(|(bit, _)| flags & (1 << bit) != 0)
             .map(|(_, name)| name.to_owned())
             .collect(),
@@ -107,16 +107,16 @@ pub fn inspect_key(pem: &str) -> Result<KeyFacts, PkiError> {
 /// # Errors
 ///
 /// Fails if the text has no certificate or the certificate is malformed. No input causes a panic.
-pub fn inspect(pem: &str) -> Result<CertificateFacts, PkiError> {
-    facts(&parse(&first_der(pem)?)?)
+pub fn inspect_certificate(pem: &str) -> Result<CertificateFacts, PkiError> {
+    extract_facts(&parse(&first_certificate_der(pem)?)?)
 }
 
 /// Whether the first certificate in the PEM text is within its validity period at `now`.
 #[must_use]
-pub fn is_current(pem: &str, now: SystemTime) -> bool {
+pub fn is_valid_at(pem: &str, now: SystemTime) -> bool {
     let now = now.duration_since(UNIX_EPOCH).unwrap_or_default();
     let now = i64::try_from(now.as_secs()).unwrap_or(i64::MAX);
-    inspect(pem).is_ok_and(|facts| facts.not_before <= now && now < facts.not_after)
+    inspect_certificate(pem).is_ok_and(|facts| facts.not_before <= now && now < facts.not_after)
 }
 
 /// Parses a DER-encoded certificate, as received in a TLS handshake.
@@ -124,17 +124,20 @@ pub fn is_current(pem: &str, now: SystemTime) -> bool {
 /// # Errors
 ///
 /// Fails if the certificate is malformed. No input causes a panic.
-pub fn inspect_der(der: &[u8]) -> Result<CertificateFacts, PkiError> {
-    facts(&parse(der)?)
+pub fn inspect_certificate_der(der: &[u8]) -> Result<CertificateFacts, PkiError> {
+    extract_facts(&parse(der)?)
 }
 
 /// Returns a certificate's common name and its whole DER-encoded subject, in the form that
 /// certificates and signatures use to refer to it.
 #[must_use]
-pub fn subject(der: &[u8]) -> Option<(String, Vec<u8>)> {
+pub fn certificate_subject(der: &[u8]) -> Option<(String, Vec<u8>)> {
     let certificate = parse(der).ok()?;
     let name = certificate.subject();
-    Some((text(name.iter_common_name().next()), name.as_raw().to_vec()))
+    Some((
+        attribute_text(name.iter_common_name().next()),
+        name.as_raw().to_vec(),
+    ))
 }
 
 /// Whether the CA in `ca_pem` issued the certificate: the issuer name must match and the signature
@@ -142,8 +145,11 @@ pub fn subject(der: &[u8]) -> Option<(String, Vec<u8>)> {
 ///
 /// Validity dates are not checked.
 #[must_use]
-pub fn issued_by(certificate_pem: &str, ca_pem: &str) -> bool {
-    let (Ok(leaf), Ok(ca)) = (first_der(certificate_pem), first_der(ca_pem)) else {
+pub fn is_issued_by(certificate_pem: &str, ca_pem: &str) -> bool {
+    let (Ok(leaf), Ok(ca)) = (
+        first_certificate_der(certificate_pem),
+        first_certificate_der(ca_pem),
+    ) else {
         return false;
     };
     let (Ok(leaf), Ok(ca)) = (parse(&leaf), parse(&ca)) else {
@@ -156,8 +162,8 @@ pub fn issued_by(certificate_pem: &str, ca_pem: &str) -> bool {
 
 /// Whether `key` is the private key for the certificate's public key.
 #[must_use]
-pub fn key_matches(certificate_pem: &str, key: &Secret) -> bool {
-    let Ok(der) = first_der(certificate_pem) else {
+pub fn key_matches_certificate(certificate_pem: &str, key: &Secret) -> bool {
+    let Ok(der) = first_certificate_der(certificate_pem) else {
         return false;
     };
     let (Ok(certificate), Ok(pair)) = (parse(&der), key::from_pem(key)) else {
@@ -166,7 +172,7 @@ pub fn key_matches(certificate_pem: &str, key: &Secret) -> bool {
     certificate.public_key().subject_public_key.data.as_ref() == pair.public_key_raw()
 }
 
-pub(crate) fn first_der(pem: &str) -> Result<CertificateDer<'static>, PkiError> {
+pub(crate) fn first_certificate_der(pem: &str) -> Result<CertificateDer<'static>, PkiError> {
     CertificateDer::from_pem_slice(pem.as_bytes()).map_err(|error| PkiError::Pem {
         what: "a certificate",
         problem: error.to_string(),
@@ -178,18 +184,22 @@ pub(crate) fn parse(der: &[u8]) -> Result<X509Certificate<'_>, PkiError> {
     let (rest, certificate) =
         x509_parser::parse_x509_certificate(der).map_err(|error| refuse(error.to_string()))?;
     if !rest.is_empty() {
-        return Err(refuse("unexpected bytes after the end of the certificate".to_owned()));
+        return Err(refuse(
+            "unexpected bytes after the end of the certificate".to_owned(),
+        ));
     }
     Ok(certificate)
 }
 
-pub(crate) fn facts(certificate: &X509Certificate<'_>) -> Result<CertificateFacts, PkiError> {
+pub(crate) fn extract_facts(
+    certificate: &X509Certificate<'_>,
+) -> Result<CertificateFacts, PkiError> {
     let mut facts = CertificateFacts {
-        common_name: text(certificate.subject().iter_common_name().next()),
+        common_name: attribute_text(certificate.subject().iter_common_name().next()),
         organizations: certificate
             .subject()
             .iter_organization()
-            .map(|organization| text(Some(organization)))
+            .map(|organization| attribute_text(Some(organization)))
             .collect(),
         dns: BTreeSet::new(),
         ips: BTreeSet::new(),
@@ -198,7 +208,7 @@ pub(crate) fn facts(certificate: &X509Certificate<'_>) -> Result<CertificateFact
         not_after: certificate.validity().not_after.timestamp(),
         is_ca: certificate.is_ca(),
         spki_sha256: sha256_hex(certificate.public_key().raw),
-        issuer_common_name: text(certificate.issuer().iter_common_name().next()),
+        issuer_common_name: attribute_text(certificate.issuer().iter_common_name().next()),
         serial: HEXLOWER.encode(certificate.raw_serial()),
         authority_key_id: None,
         subject_key_id: None,
@@ -213,9 +223,9 @@ pub(crate) fn facts(certificate: &X509Certificate<'_>) -> Result<CertificateFact
             }
             ParsedExtension::ExtendedKeyUsage(usage) => {
                 facts.usage = match (usage.server_auth, usage.client_auth) {
-                    (true, true) => Some(Usage::Both),
-                    (true, false) => Some(Usage::Server),
-                    (false, true) => Some(Usage::Client),
+                    (true, true) => Some(TlsUsage::Both),
+                    (true, false) => Some(TlsUsage::Server),
+                    (false, true) => Some(TlsUsage::Client),
                     (false, false) => None,
                 };
             }
@@ -243,17 +253,17 @@ fn add_name(facts: &mut CertificateFacts, name: &GeneralName<'_>) {
             facts.dns.insert((*name).to_owned());
         }
         GeneralName::IPAddress(bytes) => {
-            if let Ok(four) = <[u8; 4]>::try_from(*bytes) {
-                facts.ips.insert(IpAddr::from(four));
-            } else if let Ok(sixteen) = <[u8; 16]>::try_from(*bytes) {
-                facts.ips.insert(IpAddr::from(sixteen));
+            if let Ok(v4) = <[u8; 4]>::try_from(*bytes) {
+                facts.ips.insert(IpAddr::from(v4));
+            } else if let Ok(v6) = <[u8; 16]>::try_from(*bytes) {
+                facts.ips.insert(IpAddr::from(v6));
             }
         }
         _ => {}
     }
 }
 
-pub(crate) fn text(attribute: Option<&AttributeTypeAndValue<'_>>) -> String {
+pub(crate) fn attribute_text(attribute: Option<&AttributeTypeAndValue<'_>>) -> String {
     attribute
         .and_then(|attribute| attribute.as_str().ok())
         .unwrap_or_default()

@@ -23,7 +23,8 @@ pub(crate) fn generate() -> Result<Zeroizing<KeyPair>, PkiError> {
 pub(crate) fn from_pem(pem: &Secret) -> Result<Zeroizing<KeyPair>, PkiError> {
     let pem = pem.expose();
     if pem.contains("-----BEGIN ENCRYPTED PRIVATE KEY-----") || pem.contains("4,ENCRYPTED") {
-        let problem = "the private key is encrypted with a passphrase; provide an unencrypted key".to_owned();
+        let problem =
+            "the private key is encrypted with a passphrase; provide an unencrypted key".to_owned();
         return Err(PkiError::Key { problem });
     }
     let der: Zeroizing<PrivateKeyDer<'static>> = PrivateKeyDer::from_pem_slice(pem.as_bytes())

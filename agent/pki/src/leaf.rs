@@ -9,21 +9,21 @@ use serde::{Deserialize, Serialize};
 
 use crate::Secret;
 
-const DAY: u64 = 24 * 60 * 60;
+const SECONDS_PER_DAY: u64 = 24 * 60 * 60;
 
 /// The validity periods of the certificates that the agent creates. As in kubeadm, a year is 365
 /// days.
 #[derive(Debug, Clone, Copy)]
-pub struct Lifetime;
+pub struct CertificateLifetime;
 
-impl Lifetime {
+impl CertificateLifetime {
     /// The validity period of every CA: 10 years.
-    pub const AUTHORITY: Duration = Duration::from_secs(10 * 365 * DAY);
+    pub const CA: Duration = Duration::from_secs(10 * 365 * SECONDS_PER_DAY);
     /// The validity period of leaf certificates for Kubernetes and etcd: 1 year.
-    pub const LEAF: Duration = Duration::from_secs(365 * DAY);
+    pub const LEAF: Duration = Duration::from_secs(365 * SECONDS_PER_DAY);
     /// The validity period of the machine API's certificate: 24 hours, so that a stolen certificate
     /// soon expires.
-    pub const MACHINE_API: Duration = Duration::from_secs(DAY);
+    pub const MACHINE_API: Duration = Duration::from_secs(SECONDS_PER_DAY);
     /// How far every certificate is backdated, to allow for peers whose clock is slightly behind.
     pub const CLOCK_SKEW: Duration = Duration::from_secs(5 * 60);
 }
@@ -31,7 +31,7 @@ impl Lifetime {
 /// Whether a certificate may authenticate a TLS server, a TLS client or both.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Usage {
+pub enum TlsUsage {
     /// The certificate authenticates a server (`serverAuth`).
     Server,
     /// The certificate authenticates a client (`clientAuth`).
@@ -40,7 +40,7 @@ pub enum Usage {
     Both,
 }
 
-impl Usage {
+impl TlsUsage {
     /// Whether a certificate with this usage allows everything that `wanted` allows.
     #[must_use]
     pub fn covers(self, wanted: Self) -> bool {
@@ -50,7 +50,7 @@ impl Usage {
 
 /// The desired contents of a leaf certificate, apart from its key and issuer.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct LeafRequest {
+pub struct LeafCertificateSpec {
     /// The subject's common name (CN).
     pub common_name: String,
     /// The subject's organization (O), which Kubernetes reads as a group.
@@ -59,7 +59,7 @@ pub struct LeafRequest {
     /// silently dropped.
     pub organizations: Vec<String>,
     /// Whether the certificate is for a TLS server, a client or both.
-    pub usage: Usage,
+    pub usage: TlsUsage,
     /// The DNS names to include as subject alternative names.
     pub dns: BTreeSet<String>,
     /// The IP addresses to include as subject alternative names.
@@ -70,7 +70,7 @@ pub struct LeafRequest {
 
 /// A newly issued leaf certificate and its private key.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Issued {
+pub struct IssuedCertificate {
     /// The certificate in PEM format.
     pub certificate_pem: String,
     /// The private key in PKCS#8 PEM format.

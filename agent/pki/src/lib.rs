@@ -9,9 +9,9 @@
 //! crate never reads a clock: callers pass the time as an argument.
 
 mod any_certificate;
-mod asked;
 mod authority;
 pub mod code;
+mod csr;
 mod error;
 mod import;
 mod inspect;
@@ -24,17 +24,18 @@ mod service_account;
 mod sign;
 mod signature;
 
-pub use any_certificate::AnyCertificate;
-pub use asked::{RequestFacts, inspect_request};
-pub use authority::{Authority, AuthorityKind};
+pub use any_certificate::AnyCertificateVerifier;
+pub use authority::{CaKind, CertificateAuthority};
+pub use csr::{CsrFacts, inspect_csr};
 pub use error::PkiError;
 pub use inspect::{
-    CertificateFacts, KeyFacts, inspect, inspect_der, inspect_key, is_current, issued_by,
-    key_matches, subject,
+    CertificateFacts, CertificateKeyInfo, certificate_subject, inspect_certificate,
+    inspect_certificate_der, inspect_certificate_key, is_issued_by, is_valid_at,
+    key_matches_certificate,
 };
-pub use leaf::{Issued, LeafRequest, Usage};
-pub use random::{random_encryption_key, random_id, random_token};
-pub use request::SigningRequest;
+pub use leaf::{IssuedCertificate, LeafCertificateSpec, TlsUsage};
+pub use random::{random_bootstrap_token, random_encryption_key, random_id};
+pub use request::CsrWithKey;
 pub use secret::{REDACTED, Secret};
 pub use service_account::ServiceAccountKey;
-pub use signature::{PublicKeys, Signed};
+pub use signature::{ReleasePublicKeys, SignedManifest};

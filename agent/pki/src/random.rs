@@ -22,7 +22,7 @@ pub(crate) fn bytes<const N: usize>(what: &'static str) -> Result<[u8; N], PkiEr
 /// # Errors
 ///
 /// Fails if the operating system's random number generator fails.
-pub fn random_token() -> Result<Secret, PkiError> {
+pub fn random_bootstrap_token() -> Result<Secret, PkiError> {
     let id = token_text::<6>()?;
     let secret = token_text::<16>()?;
     Ok(Secret::new(format!("{}.{}", *id, *secret)))
@@ -65,17 +65,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn tokens_have_kubeadms_shape() {
-        let token = random_token().unwrap();
+    fn bootstrap_tokens_have_the_kubeadm_format() {
+        let token = random_bootstrap_token().unwrap();
         let (id, secret) = token.expose().split_once('.').unwrap();
         assert_eq!((id.len(), secret.len()), (6, 16));
         let allowed = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit();
         assert!(id.chars().chain(secret.chars()).all(allowed));
-        assert_ne!(token, random_token().unwrap());
+        assert_ne!(token, random_bootstrap_token().unwrap());
     }
 
     #[test]
-    fn keys_and_ids_have_their_length() {
+    fn encryption_key_has_32_bytes_and_random_id_has_32_characters() {
         let key = random_encryption_key().unwrap();
         assert_eq!(BASE64.decode(key.expose().as_bytes()).unwrap().len(), 32);
         assert_eq!(random_id().unwrap().len(), 32);

@@ -7,7 +7,7 @@ use crate::{PkiError, Secret, key};
 
 /// A certificate signing request and the private key that signed it.
 #[derive(Debug, Clone)]
-pub struct SigningRequest {
+pub struct CsrWithKey {
     /// The PKCS#10 request in PEM format. It contains only the common name, because the signer
     /// decides all other fields.
     pub csr_pem: String,
@@ -15,7 +15,7 @@ pub struct SigningRequest {
     pub key: Secret,
 }
 
-impl SigningRequest {
+impl CsrWithKey {
     /// Generates a private key and a certificate signing request for it.
     ///
     /// # Errors

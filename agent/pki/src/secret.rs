@@ -59,7 +59,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn shows_nothing() {
+    fn secret_is_redacted_in_display_and_debug_output() {
         let secret = Secret::new("hunter2".to_owned());
         assert_eq!(format!("{secret} {secret:?}"), "<redacted> <redacted>");
         assert_eq!(format!("{:?}", Some(&secret)), "Some(<redacted>)");

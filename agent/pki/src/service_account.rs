@@ -45,14 +45,14 @@ impl ServiceAccountKey {
 
     /// Whether `public_pem` is the public key of this key pair.
     #[must_use]
-    pub fn matches(&self, public_pem: &str) -> bool {
+    pub fn matches_public_key(&self, public_pem: &str) -> bool {
         let bits = |pem: &str| {
             SubjectPublicKeyInfo::from_pem(pem)
                 .ok()
                 .map(|k| k.der_bytes().to_vec())
         };
-        let theirs = bits(public_pem);
-        theirs.is_some() && theirs == bits(&self.public_pem)
+        let other = bits(public_pem);
+        other.is_some() && other == bits(&self.public_pem)
     }
 }
 

@@ -8,39 +8,42 @@ use rcgen::{
     SanType, SerialNumber,
 };
 
-use crate::leaf::{LeafRequest, Lifetime, Usage};
+use crate::leaf::{CertificateLifetime, LeafCertificateSpec, TlsUsage};
 use crate::{PkiError, random};
 
 /// The latest time that X.509 can represent, 9999-12-31T23:59:59Z, in Unix seconds.
-const END_OF_TIME: u64 = 253_402_300_799;
+const MAX_X509_TIME: u64 = 253_402_300_799;
 
 /// The validity period of a certificate.
 #[derive(Clone, Copy)]
-pub(crate) struct Life {
+pub(crate) struct ValidityPeriod {
     pub(crate) not_before: SystemTime,
     pub(crate) not_after: SystemTime,
 }
 
-impl Life {
+impl ValidityPeriod {
     /// Returns a validity period from shortly before `now` until `now + lifetime`, or `None` if
     /// X.509 cannot represent it.
     pub(crate) fn starting(now: SystemTime, lifetime: Duration) -> Option<Self> {
-        let life = Self {
-            not_before: now.checked_sub(Lifetime::CLOCK_SKEW)?,
+        let validity = Self {
+            not_before: now.checked_sub(CertificateLifetime::CLOCK_SKEW)?,
             not_after: now.checked_add(lifetime)?,
         };
         let fits = |time: SystemTime| {
             time.duration_since(UNIX_EPOCH)
-                .is_ok_and(|since| since.as_secs() <= END_OF_TIME)
+                .is_ok_and(|since| since.as_secs() <= MAX_X509_TIME)
         };
-        (fits(life.not_before) && fits(life.not_after)).then_some(life)
+        (fits(validity.not_before) && fits(validity.not_after)).then_some(validity)
     }
 }
 
 /// Builds the parameters of a CA certificate. They match kubeadm's, except that `cRLSign` is added
 /// and `keyEncipherment`, which is meaningless for ECDSA, is omitted.
-pub(crate) fn authority(common_name: &str, life: Life) -> Result<CertificateParams, PkiError> {
-    let mut params = base(common_name, life)?;
+pub(crate) fn ca_params(
+    common_name: &str,
+    validity: ValidityPeriod,
+) -> Result<CertificateParams, PkiError> {
+    let mut params = common_params(common_name, validity)?;
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     params.key_usages = vec![
         KeyUsagePurpose::DigitalSignature,
@@ -52,9 +55,9 @@ pub(crate) fn authority(common_name: &str, life: Life) -> Result<CertificatePara
 
 /// Builds the parameters of a leaf certificate. `rsa` adds the `keyEncipherment` usage, which
 /// applies only to RSA keys.
-pub(crate) fn leaf(
-    request: &LeafRequest,
-    life: Life,
+pub(crate) fn leaf_params(
+    request: &LeafCertificateSpec,
+    validity: ValidityPeriod,
     rsa: bool,
 ) -> Result<CertificateParams, PkiError> {
     let refuse = |problem: String| PkiError::Request {
@@ -64,12 +67,12 @@ pub(crate) fn leaf(
     if request.common_name.is_empty() {
         return Err(refuse("the certificate's common name is empty".to_owned()));
     }
-    let mut params = base(&request.common_name, life)?;
+    let mut params = common_params(&request.common_name, validity)?;
     match request.organizations.as_slice() {
         [] => {}
-        [one] => params
+        [organization] => params
             .distinguished_name
-            .push(DnType::OrganizationName, one.as_str()),
+            .push(DnType::OrganizationName, organization.as_str()),
         many => {
             return Err(refuse(format!(
                 "{} organizations were requested, but a certificate may have at most one",
@@ -79,7 +82,8 @@ pub(crate) fn leaf(
     }
     for name in &request.dns {
         let name = name.as_str().try_into();
-        let name = name.map_err(|error: rcgen::Error| refuse(format!("invalid DNS name: {error}")))?;
+        let name =
+            name.map_err(|error: rcgen::Error| refuse(format!("invalid DNS name: {error}")))?;
         params.subject_alt_names.push(SanType::DnsName(name));
     }
     params
@@ -91,9 +95,9 @@ pub(crate) fn leaf(
         params.key_usages.push(KeyUsagePurpose::KeyEncipherment);
     }
     params.extended_key_usages = match request.usage {
-        Usage::Server => vec![ExtendedKeyUsagePurpose::ServerAuth],
-        Usage::Client => vec![ExtendedKeyUsagePurpose::ClientAuth],
-        Usage::Both => {
+        TlsUsage::Server => vec![ExtendedKeyUsagePurpose::ServerAuth],
+        TlsUsage::Client => vec![ExtendedKeyUsagePurpose::ClientAuth],
+        TlsUsage::Both => {
             vec![
                 ExtendedKeyUsagePurpose::ServerAuth,
                 ExtendedKeyUsagePurpose::ClientAuth,
@@ -104,21 +108,24 @@ pub(crate) fn leaf(
     Ok(params)
 }
 
-fn base(common_name: &str, life: Life) -> Result<CertificateParams, PkiError> {
+fn common_params(
+    common_name: &str,
+    validity: ValidityPeriod,
+) -> Result<CertificateParams, PkiError> {
     let mut params = CertificateParams::default();
     params.distinguished_name = rcgen::DistinguishedName::new();
     params
         .distinguished_name
         .push(DnType::CommonName, common_name);
-    params.not_before = life.not_before.into();
-    params.not_after = life.not_after.into();
-    params.serial_number = Some(serial()?);
+    params.not_before = validity.not_before.into();
+    params.not_after = validity.not_after.into();
+    params.serial_number = Some(random_serial()?);
     Ok(params)
 }
 
 /// Generates a serial number with 126 random bits. RFC 5280 allows a positive number of up to 20
 /// bytes, and browsers require at least 64 random bits.
-fn serial() -> Result<SerialNumber, PkiError> {
+fn random_serial() -> Result<SerialNumber, PkiError> {
     let mut bytes: [u8; 16] = random::bytes("a certificate serial number")?;
     bytes[0] &= 0x7f;
     // Keep the first byte between 0x40 and 0x7f, so that the number is never zero and always 16

@@ -8,20 +8,20 @@ use rustls_pki_types::pem::PemObject;
 use crate::PkiError;
 
 /// The length of one Ed25519 signature, in bytes.
-const SIGNATURE: usize = 64;
+const SIGNATURE_LEN: usize = 64;
 
 /// The DER prefix before the 32 bytes of an Ed25519 public key (RFC 8410).
-const ED25519_KEY: [u8; 12] = [
+const ED25519_SPKI_PREFIX: [u8; 12] = [
     0x30, 0x2a, 0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0x70, 0x03, 0x21, 0x00,
 ];
 
 /// A set of Ed25519 public keys for verifying release signatures.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct PublicKeys(Vec<Vec<u8>>);
+pub struct ReleasePublicKeys(Vec<Vec<u8>>);
 
 /// A release manifest together with the signatures and keys needed to verify it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Signed {
+pub struct SignedManifest {
     /// The bytes of the manifest, which the signatures cover.
     pub message: Vec<u8>,
     /// The concatenated 64-byte signatures of the manifest, by one or more signing keys.
@@ -32,28 +32,30 @@ pub struct Signed {
     pub keys_signatures: Vec<u8>,
 }
 
-impl PublicKeys {
+impl ReleasePublicKeys {
     /// Parses all public keys in the PEM text.
     ///
     /// # Errors
     ///
     /// Fails if the text has no key, or has a key that is not Ed25519.
-    pub fn read(pem: &[u8]) -> Result<Self, PkiError> {
-        let wrong = |problem: String| PkiError::Pem {
+    pub fn from_pem(pem: &[u8]) -> Result<Self, PkiError> {
+        let pem_error = |problem: String| PkiError::Pem {
             what: "a release signing key",
             problem,
         };
         let mut keys = Vec::new();
         for key in SubjectPublicKeyInfoDer::pem_slice_iter(pem) {
-            let key = key.map_err(|e| wrong(e.to_string()))?;
-            let key = key.strip_prefix(&ED25519_KEY).filter(|key| key.len() == 32);
+            let key = key.map_err(|e| pem_error(e.to_string()))?;
+            let key = key
+                .strip_prefix(&ED25519_SPKI_PREFIX)
+                .filter(|key| key.len() == 32);
             keys.push(
-                key.ok_or_else(|| wrong("the key is not an Ed25519 public key".to_owned()))?
+                key.ok_or_else(|| pem_error("the key is not an Ed25519 public key".to_owned()))?
                     .to_vec(),
             );
         }
         if keys.is_empty() {
-            Err(wrong("the text contains no public key".to_owned()))
+            Err(pem_error("the text contains no public key".to_owned()))
         } else {
             Ok(Self(keys))
         }
@@ -61,18 +63,18 @@ impl PublicKeys {
 
     /// Whether any of `signatures` is a valid signature of `message` by any of these keys.
     #[must_use]
-    pub fn have_signed(&self, message: &[u8], signatures: &[u8]) -> bool {
-        let by = |key: &Vec<u8>, signature: &[u8]| {
+    pub fn verifies_any(&self, message: &[u8], signatures: &[u8]) -> bool {
+        let is_valid = |key: &Vec<u8>, signature: &[u8]| {
             UnparsedPublicKey::new(&ED25519, key)
                 .verify(message, signature)
                 .is_ok()
         };
-        let mut signatures = signatures.chunks_exact(SIGNATURE);
-        signatures.any(|signature| self.0.iter().any(|key| by(key, signature)))
+        let mut signatures = signatures.chunks_exact(SIGNATURE_LEN);
+        signatures.any(|signature| self.0.iter().any(|key| is_valid(key, signature)))
     }
 }
 
-impl Signed {
+impl SignedManifest {
     /// Verifies the manifest and returns its bytes. The manifest must be signed by one of the
     /// user's `own` keys, or by a key in a key list that one of the `roots` signed.
     ///
@@ -82,25 +84,26 @@ impl Signed {
     /// # Errors
     ///
     /// Fails if no trusted key signed the manifest, or the key list cannot be read.
-    pub fn by(
+    pub fn verify(
         &self,
-        roots: &PublicKeys,
+        roots: &ReleasePublicKeys,
         min_serial: u32,
-        own: &PublicKeys,
+        own: &ReleasePublicKeys,
     ) -> Result<&[u8], PkiError> {
         let refused = |problem: &str| PkiError::Signature {
             problem: problem.to_owned(),
         };
-        if own.have_signed(&self.message, &self.signatures) {
+        if own.verifies_any(&self.message, &self.signatures) {
             return Ok(&self.message);
         }
-        if !roots.have_signed(&self.keys, &self.keys_signatures) {
+        if !roots.verifies_any(&self.keys, &self.keys_signatures) {
             return Err(refused(
                 "the release's key list is not signed by a root key that this machine trusts",
             ));
         }
-        let serial = serial(&self.keys)
-            .ok_or_else(|| refused("the serial number of the release's key list is not a number"))?;
+        let serial = parse_key_list_serial(&self.keys).ok_or_else(|| {
+            refused("the serial number of the release's key list is not a number")
+        })?;
         if serial < min_serial {
             return Err(refused(&format!(
                 "the release's key list has serial number {serial} and was revoked: this machine \
@@ -108,7 +111,7 @@ impl Signed {
                  current key"
             )));
         }
-        if PublicKeys::read(&self.keys)?.have_signed(&self.message, &self.signatures) {
+        if ReleasePublicKeys::from_pem(&self.keys)?.verifies_any(&self.message, &self.signatures) {
             Ok(&self.message)
         } else {
             Err(refused(
@@ -119,7 +122,7 @@ impl Signed {
 }
 
 /// Reads the line `Serial: N` of a key list. A list without that line counts as 0.
-fn serial(keys: &[u8]) -> Option<u32> {
+fn parse_key_list_serial(keys: &[u8]) -> Option<u32> {
     let text = String::from_utf8_lossy(keys);
     let number = text.lines().find_map(|line| line.strip_prefix("Serial:"));
     number.map_or(Some(0), |number| number.trim().parse().ok())
@@ -134,7 +137,7 @@ mod tests {
 
     fn pair(seed: u8) -> (Ed25519KeyPair, Vec<u8>) {
         let pair = Ed25519KeyPair::from_seed_unchecked(&[seed; 32]).unwrap();
-        let der = [&ED25519_KEY[..], pair.public_key().as_ref()].concat();
+        let der = [&ED25519_SPKI_PREFIX[..], pair.public_key().as_ref()].concat();
         let pem = format!(
             "-----BEGIN PUBLIC KEY-----\n{}\n-----END PUBLIC KEY-----\n",
             BASE64.encode(&der)
@@ -143,9 +146,9 @@ mod tests {
     }
 
     #[test]
-    fn a_key_list_with_a_lower_serial_number_is_revoked() {
+    fn rejects_release_key_list_below_the_minimum_serial_number() {
         let ((root, root_pem), (key, key_pem)) = (pair(1), pair(2));
-        let roots = PublicKeys::read(&root_pem).unwrap();
+        let roots = ReleasePublicKeys::from_pem(&root_pem).unwrap();
         for (header, min_serial, accepted) in [
             ("", 0, true),
             ("", 1, false),
@@ -155,13 +158,13 @@ mod tests {
             ("Serial: two\n", 0, false),
         ] {
             let keys = [header.as_bytes(), &key_pem].concat();
-            let signed = Signed {
+            let signed = SignedManifest {
                 message: b"manifest".to_vec(),
                 signatures: key.sign(b"manifest").as_ref().to_vec(),
                 keys_signatures: root.sign(&keys).as_ref().to_vec(),
                 keys,
             };
-            let result = signed.by(&roots, min_serial, &PublicKeys::default());
+            let result = signed.verify(&roots, min_serial, &ReleasePublicKeys::default());
             assert_eq!(
                 result.is_ok(),
                 accepted,
@@ -171,17 +174,20 @@ mod tests {
     }
 
     #[test]
-    fn a_release_is_believed_when_a_root_vouches_for_its_key() {
+    fn release_verifies_only_if_signed_by_a_trusted_key() {
         let ((root, root_pem), (key, key_pem), (next, next_pem)) = (pair(1), pair(2), pair(3));
-        let (roots, none) = (PublicKeys::read(&root_pem).unwrap(), PublicKeys::default());
+        let (roots, none) = (
+            ReleasePublicKeys::from_pem(&root_pem).unwrap(),
+            ReleasePublicKeys::default(),
+        );
         let keys = [key_pem, next_pem].concat();
-        let good = Signed {
+        let good = SignedManifest {
             message: b"manifest".to_vec(),
             signatures: key.sign(b"manifest").as_ref().to_vec(),
             keys_signatures: root.sign(&keys).as_ref().to_vec(),
             keys,
         };
-        assert_eq!(good.by(&roots, 0, &none).unwrap(), b"manifest");
+        assert_eq!(good.verify(&roots, 0, &none).unwrap(), b"manifest");
         // A release may carry several signatures, so that a machine that knows only one of the keys
         // accepts it during a key rotation.
         let both = [
@@ -190,63 +196,63 @@ mod tests {
         ]
         .concat();
         assert!(
-            Signed {
+            SignedManifest {
                 signatures: both,
                 ..good.clone()
             }
-            .by(&roots, 0, &none)
+            .verify(&roots, 0, &none)
             .is_ok()
         );
 
         // An organization can add its own signature to the existing signatures.
         let (company, company_pem) = pair(5);
         let added = [&good.signatures[..], company.sign(b"manifest").as_ref()].concat();
-        let added = Signed {
+        let added = SignedManifest {
             signatures: added,
             ..good.clone()
         };
-        let own = PublicKeys::read(&company_pem).unwrap();
-        assert!(added.by(&none, 0, &own).is_ok() && good.by(&none, 0, &own).is_err());
+        let own = ReleasePublicKeys::from_pem(&company_pem).unwrap();
+        assert!(added.verify(&none, 0, &own).is_ok() && good.verify(&none, 0, &own).is_err());
 
-        let stranger = PublicKeys::read(&pair(4).1).unwrap();
+        let stranger = ReleasePublicKeys::from_pem(&pair(4).1).unwrap();
         assert!(
-            good.by(&stranger, 0, &none)
+            good.verify(&stranger, 0, &none)
                 .unwrap_err()
                 .to_string()
                 .contains("not signed by a root key")
         );
         for damaged in [
-            Signed {
+            SignedManifest {
                 message: b"manifesT".to_vec(),
                 ..good.clone()
             },
-            Signed {
+            SignedManifest {
                 signatures: Vec::new(),
                 ..good.clone()
             },
-            Signed {
+            SignedManifest {
                 signatures: root.sign(b"manifest").as_ref().to_vec(),
                 ..good.clone()
             },
         ] {
             assert!(
                 damaged
-                    .by(&roots, 0, &none)
+                    .verify(&roots, 0, &none)
                     .unwrap_err()
                     .to_string()
                     .contains("modified after signing")
             );
         }
-        let more = Signed {
+        let more = SignedManifest {
             keys: [&good.keys[..], &pair(4).1].concat(),
             ..good
         };
         assert!(
-            more.by(&roots, 0, &none).is_err(),
+            more.verify(&roots, 0, &none).is_err(),
             "a key list that no root key has signed must be rejected"
         );
-        assert!(PublicKeys::read(b"").is_err());
+        assert!(ReleasePublicKeys::from_pem(b"").is_err());
         let short = "-----BEGIN PUBLIC KEY-----\nMCo=\n-----END PUBLIC KEY-----\n";
-        assert!(PublicKeys::read(short.as_bytes()).is_err());
+        assert!(ReleasePublicKeys::from_pem(short.as_bytes()).is_err());
     }
 }

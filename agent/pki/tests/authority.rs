@@ -4,10 +4,10 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use machine_pki::leaf::Lifetime;
+use machine_pki::leaf::CertificateLifetime;
 use machine_pki::{
-    Authority, AuthorityKind, LeafRequest, PkiError, Secret, ServiceAccountKey, Usage, inspect,
-    issued_by, key_matches,
+    CaKind, CertificateAuthority, LeafCertificateSpec, PkiError, Secret, ServiceAccountKey,
+    TlsUsage, inspect_certificate, is_issued_by, key_matches_certificate,
 };
 
 /// 2030-01-01, which is within the validity period of the imported CAs.
@@ -18,18 +18,18 @@ fn at(seconds: i64) -> SystemTime {
     UNIX_EPOCH + Duration::from_secs(seconds.try_into().unwrap())
 }
 
-fn request() -> LeafRequest {
-    LeafRequest {
+fn request() -> LeafCertificateSpec {
+    LeafCertificateSpec {
         common_name: "kube-apiserver".to_owned(),
         organizations: vec!["system:masters".to_owned()],
-        usage: Usage::Server,
+        usage: TlsUsage::Server,
         dns: ["cp1", "kubernetes.default.svc"].map(str::to_owned).into(),
         ips: ["10.96.0.1".parse().unwrap(), "fd00::1".parse().unwrap()].into(),
-        lifetime: Lifetime::LEAF,
+        lifetime: CertificateLifetime::LEAF,
     }
 }
 
-fn imported(name: &str) -> (String, Secret) {
+fn read_fixture(name: &str) -> (String, Secret) {
     let read = |end: &str| {
         let path = format!("{}/tests/imported/{name}.{end}", env!("CARGO_MANIFEST_DIR"));
         std::fs::read_to_string(&path).unwrap_or_else(|error| panic!("{path}: {error}"))
@@ -37,27 +37,27 @@ fn imported(name: &str) -> (String, Secret) {
     (read("crt"), Secret::new(read("key")))
 }
 
-fn import(name: &str) -> Result<Authority, PkiError> {
-    let (certificate, key) = imported(name);
-    Authority::from_pem(AuthorityKind::Kubernetes, &certificate, &key)
+fn import(name: &str) -> Result<CertificateAuthority, PkiError> {
+    let (certificate, key) = read_fixture(name);
+    CertificateAuthority::from_pem(CaKind::Kubernetes, &certificate, &key)
 }
 
 #[test]
-fn a_new_authority_is_a_ca_for_ten_years() {
-    for kind in AuthorityKind::ALL {
-        let authority = Authority::generate(kind, at(NOW)).unwrap();
-        let facts = inspect(authority.certificate_pem()).unwrap();
+fn generated_ca_is_self_signed_and_valid_for_ten_years() {
+    for kind in CaKind::ALL {
+        let authority = CertificateAuthority::generate(kind, at(NOW)).unwrap();
+        let facts = inspect_certificate(authority.certificate_pem()).unwrap();
         assert!(facts.is_ca);
         assert_eq!(facts.common_name, kind.common_name());
         assert_eq!(facts.issuer_common_name, facts.common_name);
         assert_eq!((facts.organizations.len(), facts.usage), (0, None));
         assert_eq!(facts.not_before, NOW - 300);
         assert_eq!(facts.not_after, NOW + 3650 * DAY);
-        assert!(issued_by(
+        assert!(is_issued_by(
             authority.certificate_pem(),
             authority.certificate_pem()
         ));
-        assert!(key_matches(
+        assert!(key_matches_certificate(
             authority.certificate_pem(),
             authority.key_pem()
         ));
@@ -72,13 +72,13 @@ fn a_new_authority_is_a_ca_for_ten_years() {
 }
 
 #[test]
-fn a_leaf_says_what_was_asked_and_nothing_else() {
-    let authority = Authority::generate(AuthorityKind::Kubernetes, at(NOW)).unwrap();
-    let ca = inspect(authority.certificate_pem()).unwrap();
-    for usage in [Usage::Server, Usage::Client, Usage::Both] {
-        let request = LeafRequest { usage, ..request() };
+fn leaf_certificate_has_exactly_the_requested_names_and_usage() {
+    let authority = CertificateAuthority::generate(CaKind::Kubernetes, at(NOW)).unwrap();
+    let ca = inspect_certificate(authority.certificate_pem()).unwrap();
+    for usage in [TlsUsage::Server, TlsUsage::Client, TlsUsage::Both] {
+        let request = LeafCertificateSpec { usage, ..request() };
         let leaf = authority.issue(&request, at(NOW)).unwrap();
-        let facts = inspect(&leaf.certificate_pem).unwrap();
+        let facts = inspect_certificate(&leaf.certificate_pem).unwrap();
         assert_eq!(facts.common_name, request.common_name);
         assert_eq!(facts.organizations, request.organizations);
         assert_eq!((&facts.dns, &facts.ips), (&request.dns, &request.ips));
@@ -92,20 +92,23 @@ fn a_leaf_says_what_was_asked_and_nothing_else() {
         assert!(ca.subject_key_id.is_some());
         assert_eq!(facts.authority_key_id, ca.subject_key_id);
         assert_eq!(facts.serial.replace(':', "").len(), 32, "128 bits");
-        assert!(issued_by(
+        assert!(is_issued_by(
             &leaf.certificate_pem,
             authority.certificate_pem()
         ));
-        assert!(key_matches(&leaf.certificate_pem, &leaf.key));
-        assert!(!key_matches(&leaf.certificate_pem, authority.key_pem()));
+        assert!(key_matches_certificate(&leaf.certificate_pem, &leaf.key));
+        assert!(!key_matches_certificate(
+            &leaf.certificate_pem,
+            authority.key_pem()
+        ));
     }
 }
 
 #[test]
-fn serials_and_keys_are_never_the_same() {
-    let authority = Authority::generate(AuthorityKind::Etcd, at(NOW)).unwrap();
+fn each_issued_certificate_has_a_unique_serial_number_and_key() {
+    let authority = CertificateAuthority::generate(CaKind::Etcd, at(NOW)).unwrap();
     let issue = || {
-        inspect(
+        inspect_certificate(
             &authority
                 .issue(&request(), at(NOW))
                 .unwrap()
@@ -119,70 +122,80 @@ fn serials_and_keys_are_never_the_same() {
 }
 
 #[test]
-fn another_authority_of_the_same_name_did_not_sign_it() {
-    let authority = Authority::generate(AuthorityKind::Etcd, at(NOW)).unwrap();
-    let other = Authority::generate(AuthorityKind::Etcd, at(NOW)).unwrap();
+fn certificate_does_not_verify_against_another_ca_with_the_same_name() {
+    let authority = CertificateAuthority::generate(CaKind::Etcd, at(NOW)).unwrap();
+    let other = CertificateAuthority::generate(CaKind::Etcd, at(NOW)).unwrap();
     let leaf = authority
         .issue(&request(), at(NOW))
         .unwrap()
         .certificate_pem;
-    assert!(!issued_by(&leaf, other.certificate_pem()));
-    assert!(!issued_by(&leaf, &leaf));
-    assert!(!issued_by(&leaf, "junk"));
+    assert!(!is_issued_by(&leaf, other.certificate_pem()));
+    assert!(!is_issued_by(&leaf, &leaf));
+    assert!(!is_issued_by(&leaf, "junk"));
 }
 
 #[test]
-fn a_leaf_never_outlives_its_authority() {
-    let authority = Authority::generate(AuthorityKind::Kubernetes, at(NOW)).unwrap();
+fn leaf_certificate_validity_stays_within_the_ca_validity() {
+    let authority = CertificateAuthority::generate(CaKind::Kubernetes, at(NOW)).unwrap();
     let late = NOW + 3600 * DAY;
     let leaf = authority.issue(&request(), at(late)).unwrap();
     assert_eq!(
-        inspect(&leaf.certificate_pem).unwrap().not_after,
+        inspect_certificate(&leaf.certificate_pem)
+            .unwrap()
+            .not_after,
         NOW + 3650 * DAY
     );
     // A leaf certificate that is issued at the start of the CA's validity is not backdated to
     // before that start.
     let (first, last) = (NOW - 300, NOW + 3650 * DAY);
     let leaf = authority.issue(&request(), at(first)).unwrap();
-    assert_eq!(inspect(&leaf.certificate_pem).unwrap().not_before, first);
+    assert_eq!(
+        inspect_certificate(&leaf.certificate_pem)
+            .unwrap()
+            .not_before,
+        first
+    );
     for wrong in [first - 1, last, NOW - 365 * DAY, NOW + 20 * 365 * DAY] {
         let error = authority.issue(&request(), at(wrong)).unwrap_err();
-        assert!(matches!(error, PkiError::OutsideLife { .. }), "{error}");
+        assert!(
+            matches!(error, PkiError::OutsideCaValidity { .. }),
+            "{error}"
+        );
     }
 }
 
 #[test]
-fn impossible_dates_are_errors() {
+fn out_of_range_certificate_dates_return_errors() {
     let far = UNIX_EPOCH + Duration::from_secs(u64::from(u32::MAX) * 1000);
     for now in [UNIX_EPOCH, far, UNIX_EPOCH - Duration::from_secs(1)] {
-        let error = Authority::generate(AuthorityKind::Machine, now).unwrap_err();
-        assert!(matches!(error, PkiError::Dates { .. }), "{error}");
+        let error = CertificateAuthority::generate(CaKind::Machine, now).unwrap_err();
+        assert!(matches!(error, PkiError::DatesOutOfRange { .. }), "{error}");
     }
-    let authority = Authority::generate(AuthorityKind::Machine, at(NOW)).unwrap();
-    let forever = LeafRequest {
+    let authority = CertificateAuthority::generate(CaKind::Machine, at(NOW)).unwrap();
+    let forever = LeafCertificateSpec {
         lifetime: Duration::MAX,
         ..request()
     };
     assert!(matches!(
         authority.issue(&forever, at(NOW)),
-        Err(PkiError::Dates { .. })
+        Err(PkiError::DatesOutOfRange { .. })
     ));
 }
 
 #[test]
-fn requests_that_fit_no_certificate_are_refused() {
-    let authority = Authority::generate(AuthorityKind::Machine, at(NOW)).unwrap();
+fn rejects_leaf_request_with_empty_name_two_orgs_or_non_ascii_dns_name() {
+    let authority = CertificateAuthority::generate(CaKind::Machine, at(NOW)).unwrap();
     let two = vec!["a".to_owned(), "b".to_owned()];
     let refused = [
-        LeafRequest {
+        LeafCertificateSpec {
             organizations: two,
             ..request()
         },
-        LeafRequest {
+        LeafCertificateSpec {
             common_name: String::new(),
             ..request()
         },
-        LeafRequest {
+        LeafCertificateSpec {
             dns: ["käse".to_owned()].into(),
             ..request()
         },
@@ -194,7 +207,7 @@ fn requests_that_fit_no_certificate_are_refused() {
 }
 
 #[test]
-fn authorities_of_other_tools_load_and_sign() {
+fn imported_rsa_ecdsa_and_ed25519_cas_can_issue_certificates() {
     for name in [
         "rsa-pkcs1",
         "rsa-pkcs8",
@@ -204,16 +217,16 @@ fn authorities_of_other_tools_load_and_sign() {
         "kubeadm",
     ] {
         let authority = import(name).unwrap_or_else(|error| panic!("{name}: {error}"));
-        let (certificate, key) = imported(name);
+        let (certificate, key) = read_fixture(name);
         assert_eq!(
             (authority.certificate_pem(), authority.key_pem()),
             (&*certificate, &key)
         );
         let leaf = authority.issue(&request(), at(NOW)).unwrap();
-        assert!(issued_by(&leaf.certificate_pem, &certificate), "{name}");
+        assert!(is_issued_by(&leaf.certificate_pem, &certificate), "{name}");
         let (leaf, ca) = (
-            inspect(&leaf.certificate_pem).unwrap(),
-            inspect(&certificate).unwrap(),
+            inspect_certificate(&leaf.certificate_pem).unwrap(),
+            inspect_certificate(&certificate).unwrap(),
         );
         assert_eq!(leaf.issuer_common_name, ca.common_name);
         assert_eq!(leaf.authority_key_id, ca.subject_key_id);
@@ -221,31 +234,27 @@ fn authorities_of_other_tools_load_and_sign() {
 }
 
 #[test]
-fn what_cannot_be_an_authority_is_refused_with_its_reason() {
-    let says = |name: &str| import(name).unwrap_err().to_string();
-    assert!(says("not-an-authority").contains("do not include CA:TRUE"));
-    assert!(says("may-not-sign").contains("does not allow signing"));
-    assert!(says("two-organizations").contains("several attributes of the same type"));
-    assert!(says("p521").contains("not supported"));
-    assert!(says("encrypted").contains("encrypted"));
+fn unusable_ca_certificate_or_key_is_rejected_with_the_reason() {
+    let error_for = |name: &str| import(name).unwrap_err().to_string();
+    assert!(error_for("not-an-authority").contains("do not include CA:TRUE"));
+    assert!(error_for("may-not-sign").contains("does not allow signing"));
+    assert!(error_for("two-organizations").contains("several attributes of the same type"));
+    assert!(error_for("p521").contains("not supported"));
+    assert!(error_for("encrypted").contains("encrypted"));
 
-    let (certificate, key) = imported("ec-sec1");
+    let (certificate, key) = read_fixture("ec-sec1");
     let refuse = |certificate: &str, key: &Secret| {
-        Authority::from_pem(AuthorityKind::Etcd, certificate, key).unwrap_err()
+        CertificateAuthority::from_pem(CaKind::Etcd, certificate, key).unwrap_err()
     };
-    let (_, other) = imported("rsa-pkcs1");
+    let (_, other) = read_fixture("rsa-pkcs1");
     assert_eq!(
         refuse(&certificate, &other),
-        PkiError::KeyMismatch {
-            kind: AuthorityKind::Etcd
-        }
+        PkiError::KeyMismatch { kind: CaKind::Etcd }
     );
     let twice = format!("{certificate}{certificate}");
     assert_eq!(
         refuse(&twice, &key),
-        PkiError::Bundle {
-            kind: AuthorityKind::Etcd
-        }
+        PkiError::MultipleCertificates { kind: CaKind::Etcd }
     );
     assert!(matches!(refuse("", &key), PkiError::Pem { .. }));
     let junk = Secret::new("hunter2".to_owned());
@@ -258,13 +267,13 @@ fn what_cannot_be_an_authority_is_refused_with_its_reason() {
         .unwrap();
     assert!(matches!(
         refuse(&leaf.certificate_pem, &leaf.key),
-        PkiError::NotAnAuthority { .. }
+        PkiError::NotACa { .. }
     ));
 }
 
 #[test]
-fn a_signing_request_gives_its_public_key_and_nothing_more() {
-    let authority = Authority::generate(AuthorityKind::Machine, at(NOW)).unwrap();
+fn signing_a_csr_uses_only_its_public_key_and_checks_its_signature() {
+    let authority = CertificateAuthority::generate(CaKind::Machine, at(NOW)).unwrap();
     let read = |name: &str| {
         std::fs::read_to_string(format!(
             "{}/tests/imported/{name}",
@@ -274,14 +283,14 @@ fn a_signing_request_gives_its_public_key_and_nothing_more() {
     for name in ["greedy.csr", "rsa.csr"] {
         let csr = read(name).unwrap();
         let certificate = authority.sign_csr(&csr, &request(), at(NOW)).unwrap();
-        let facts = inspect(&certificate).unwrap();
+        let facts = inspect_certificate(&certificate).unwrap();
         assert_eq!(facts.common_name, "kube-apiserver");
         assert_eq!(facts.dns, request().dns);
         assert!(!facts.is_ca);
-        assert!(issued_by(&certificate, authority.certificate_pem()));
+        assert!(is_issued_by(&certificate, authority.certificate_pem()));
     }
-    let (rsa, key) = (read("rsa.csr").unwrap(), imported("rsa-pkcs1").1);
-    assert!(key_matches(
+    let (rsa, key) = (read("rsa.csr").unwrap(), read_fixture("rsa-pkcs1").1);
+    assert!(key_matches_certificate(
         &authority.sign_csr(&rsa, &request(), at(NOW)).unwrap(),
         &key
     ));
@@ -310,34 +319,41 @@ fn a_signing_request_gives_its_public_key_and_nothing_more() {
 
 #[test]
 fn service_account_keys_round_trip() {
-    let made = ServiceAccountKey::generate().unwrap();
-    assert!(made.public_pem.starts_with("-----BEGIN PUBLIC KEY-----"));
-    assert_eq!(ServiceAccountKey::from_pem(&made.key).unwrap(), made);
-    assert!(made.matches(&made.public_pem));
-    let rsa = ServiceAccountKey::from_pem(&imported("rsa-pkcs1").1).unwrap();
-    assert!(!made.matches(&rsa.public_pem));
-    assert!(!made.matches("junk"));
+    let generated = ServiceAccountKey::generate().unwrap();
+    assert!(
+        generated
+            .public_pem
+            .starts_with("-----BEGIN PUBLIC KEY-----")
+    );
+    assert_eq!(
+        ServiceAccountKey::from_pem(&generated.key).unwrap(),
+        generated
+    );
+    assert!(generated.matches_public_key(&generated.public_pem));
+    let rsa = ServiceAccountKey::from_pem(&read_fixture("rsa-pkcs1").1).unwrap();
+    assert!(!generated.matches_public_key(&rsa.public_pem));
+    assert!(!generated.matches_public_key("junk"));
     assert!(ServiceAccountKey::from_pem(&Secret::new("junk".to_owned())).is_err());
-    assert!(!format!("{made:?}").contains("PRIVATE"));
+    assert!(!format!("{generated:?}").contains("PRIVATE"));
 }
 
 #[test]
-fn requests_survive_being_written_down() {
+fn leaf_certificate_request_round_trips_through_json() {
     let text = serde_json::to_string(&request()).unwrap();
     assert_eq!(
-        serde_json::from_str::<LeafRequest>(&text).unwrap(),
+        serde_json::from_str::<LeafCertificateSpec>(&text).unwrap(),
         request()
     );
 }
 
 #[test]
-fn a_request_made_here_is_signed_and_its_key_stays() {
-    let authority = Authority::generate(AuthorityKind::Machine, at(NOW)).unwrap();
-    let asked = machine_pki::SigningRequest::generate("w1").unwrap();
-    assert!(!asked.csr_pem.contains("PRIVATE KEY"));
+fn generated_csr_can_be_signed_and_contains_no_private_key() {
+    let authority = CertificateAuthority::generate(CaKind::Machine, at(NOW)).unwrap();
+    let generated = machine_pki::CsrWithKey::generate("w1").unwrap();
+    assert!(!generated.csr_pem.contains("PRIVATE KEY"));
     let certificate = authority
-        .sign_csr(&asked.csr_pem, &request(), at(NOW))
+        .sign_csr(&generated.csr_pem, &request(), at(NOW))
         .unwrap();
-    assert!(key_matches(&certificate, &asked.key));
-    assert!(issued_by(&certificate, authority.certificate_pem()));
+    assert!(key_matches_certificate(&certificate, &generated.key));
+    assert!(is_issued_by(&certificate, authority.certificate_pem()));
 }

@@ -8,23 +8,23 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use data_encoding::BASE64;
 use machine_pki::{
-    Authority, AuthorityKind, LeafRequest, Secret, Usage, inspect, inspect_request, issued_by,
-    key_matches,
+    CaKind, CertificateAuthority, LeafCertificateSpec, Secret, TlsUsage, inspect_certificate,
+    inspect_csr, is_issued_by, key_matches_certificate,
 };
 use proptest::prelude::*;
 
-static AUTHORITY: LazyLock<Authority> =
-    LazyLock::new(|| Authority::generate(AuthorityKind::Etcd, now()).unwrap());
+static AUTHORITY: LazyLock<CertificateAuthority> =
+    LazyLock::new(|| CertificateAuthority::generate(CaKind::Etcd, now()).unwrap());
 
 fn now() -> SystemTime {
     UNIX_EPOCH + Duration::from_secs(1_893_456_000)
 }
 
-fn request() -> LeafRequest {
-    LeafRequest {
+fn request() -> LeafCertificateSpec {
+    LeafCertificateSpec {
         common_name: "node".to_owned(),
         organizations: vec!["group".to_owned()],
-        usage: Usage::Both,
+        usage: TlsUsage::Both,
         dns: ["node".to_owned()].into(),
         ips: ["10.0.0.1".parse().unwrap()].into(),
         lifetime: Duration::from_secs(3600),
@@ -47,14 +47,14 @@ fn pem(label: &str, der: &[u8]) -> String {
     format!("-----BEGIN {label}-----\n{body}\n-----END {label}-----\n")
 }
 
-fn read_all(text: &str) {
-    let _ = inspect(text);
-    let _ = issued_by(text, AUTHORITY.certificate_pem());
-    let _ = issued_by(AUTHORITY.certificate_pem(), text);
-    let _ = key_matches(text, AUTHORITY.key_pem());
-    let _ = key_matches(AUTHORITY.certificate_pem(), &Secret::new(text.to_owned()));
-    let _ = Authority::from_pem(AuthorityKind::Etcd, text, AUTHORITY.key_pem());
-    let _ = inspect_request(text);
+fn run_all_parsers(text: &str) {
+    let _ = inspect_certificate(text);
+    let _ = is_issued_by(text, AUTHORITY.certificate_pem());
+    let _ = is_issued_by(AUTHORITY.certificate_pem(), text);
+    let _ = key_matches_certificate(text, AUTHORITY.key_pem());
+    let _ = key_matches_certificate(AUTHORITY.certificate_pem(), &Secret::new(text.to_owned()));
+    let _ = CertificateAuthority::from_pem(CaKind::Etcd, text, AUTHORITY.key_pem());
+    let _ = inspect_csr(text);
     let _ = AUTHORITY.sign_csr(text, &request(), now());
 }
 
@@ -66,18 +66,18 @@ proptest! {
     })]
 
     #[test]
-    fn noise(text in any::<String>()) {
-        read_all(&text);
+    fn parsers_never_panic_on_random_text(text in any::<String>()) {
+        run_all_parsers(&text);
     }
 
     #[test]
-    fn noise_in_pem(bytes in prop::collection::vec(any::<u8>(), 0..300), label in 0..3_usize) {
+    fn parsers_never_panic_on_random_bytes_in_pem(bytes in prop::collection::vec(any::<u8>(), 0..300), label in 0..3_usize) {
         let label = ["CERTIFICATE", "CERTIFICATE REQUEST", "PRIVATE KEY"][label];
-        read_all(&pem(label, &bytes));
+        run_all_parsers(&pem(label, &bytes));
     }
 
     #[test]
-    fn changed_certificates(changes in prop::collection::vec((any::<u16>(), any::<u8>()), 1..6)) {
+    fn parsers_never_panic_on_corrupted_certificates(changes in prop::collection::vec((any::<u16>(), any::<u8>()), 1..6)) {
         static LEAF: LazyLock<Vec<u8>> =
             LazyLock::new(|| der(&AUTHORITY.issue(&request(), now()).unwrap().certificate_pem));
         for source in [LEAF.clone(), der(AUTHORITY.certificate_pem())] {
@@ -86,18 +86,18 @@ proptest! {
                 let place = usize::from(*place) % bytes.len();
                 bytes[place] = *byte;
             }
-            read_all(&pem("CERTIFICATE", &bytes));
+            run_all_parsers(&pem("CERTIFICATE", &bytes));
         }
     }
 
     #[test]
-    fn changed_requests(changes in prop::collection::vec((any::<u16>(), any::<u8>()), 1..6)) {
+    fn parsers_never_panic_on_corrupted_csrs(changes in prop::collection::vec((any::<u16>(), any::<u8>()), 1..6)) {
         let path = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/imported/greedy.csr");
         let mut bytes = der(&std::fs::read_to_string(path).unwrap());
         for (place, byte) in changes {
             let place = usize::from(place) % bytes.len();
             bytes[place] = byte;
         }
-        read_all(&pem("CERTIFICATE REQUEST", &bytes));
+        run_all_parsers(&pem("CERTIFICATE REQUEST", &bytes));
     }
 }

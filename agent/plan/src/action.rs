@@ -1,7 +1,7 @@
 //! Defines every action that a plan can contain. Actions are idempotent: an action whose result
 //! already holds succeeds.
 
-mod words;
+mod display;
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -10,12 +10,12 @@ use ipnet::IpNet;
 use serde::Serialize;
 use serde_json::Value;
 
+use crate::etcd_operation::RecoverySource;
 use crate::files::RenderedFile;
-use crate::maintenance_lock::{LockSeen, MaintenanceLock};
+use crate::maintenance_lock::{MaintenanceLock, ObservedLock};
 use crate::membership::{MemberId, Membership};
-use crate::observed::{Retire, Route};
-use crate::order::RecoverySource;
-use crate::render::{Kept, Leaf, LeftOut, NodeChange};
+use crate::observed::{PodRoute, PodStopLevel};
+use crate::render::{ClusterOwnedObject, DroppedObject, LeafSpec, NodePatch};
 
 /// A single change to the machine or its cluster.
 #[derive(Debug, Clone, PartialEq, Serialize)]
@@ -32,9 +32,7 @@ pub enum Action {
         path: String,
     },
     /// Sets the kernel's hostname.
-    SetHostname {
-        name: String,
-    },
+    SetHostname { name: String },
     /// Deletes a network interface that the agent created, and that is no longer configured or must
     /// be recreated.
     RemoveLink {
@@ -44,7 +42,7 @@ pub enum Action {
     /// Generates a private key and obtains a signed leaf certificate for it.
     IssueLeaf {
         /// The certificate to issue, and the paths to write it to.
-        leaf: Box<Leaf>,
+        leaf: Box<LeafSpec>,
         /// The reason why a new certificate is needed.
         why: String,
     },
@@ -86,17 +84,17 @@ pub enum Action {
     /// that the agent still owns.
     ApplyObjects {
         /// The complete objects to apply.
-        #[serde(serialize_with = "names_only")]
+        #[serde(serialize_with = "serialize_names_only")]
         objects: Vec<Value>,
         /// The objects that belong to the cluster after their first apply, by name.
         #[serde(skip)]
-        kept: BTreeMap<String, Kept>,
+        kept: BTreeMap<String, ClusterOwnedObject>,
         /// The objects to delete, identified by kind and name.
-        #[serde(serialize_with = "names_only")]
+        #[serde(serialize_with = "serialize_names_only")]
         unwanted: Vec<Value>,
         /// The objects that only an earlier config of this machine contained.
         #[serde(skip)]
-        left_out: Vec<LeftOut>,
+        left_out: Vec<DroppedObject>,
         /// The digest to record once all objects are applied.
         digest: String,
     },
@@ -107,7 +105,7 @@ pub enum Action {
         name: String,
         /// The labels, annotations and taints to change.
         #[serde(flatten)]
-        change: NodeChange,
+        change: NodePatch,
     },
     /// Removes a taint from this machine's node, regardless of the taint's effect.
     UntaintNode {
@@ -126,9 +124,9 @@ pub enum Action {
     /// Updates the kernel's routes to the pods of other nodes.
     SetRoutes {
         /// The routes to create or replace.
-        add: Vec<Route>,
+        add: Vec<PodRoute>,
         /// The routes to delete.
-        remove: Vec<Route>,
+        remove: Vec<PodRoute>,
     },
     /// Cordons this machine's node and evicts as many pods as possible within one minute.
     DrainNode {
@@ -200,14 +198,14 @@ pub enum Action {
         maintenance_lock: MaintenanceLock,
         /// The existing lock to replace: either this machine's own, or a lock whose holder is no
         /// longer an etcd member.
-        over: Option<LockSeen>,
+        over: Option<ObservedLock>,
     },
     /// Releases the maintenance lock that this machine holds.
     #[serde(rename = "give-turn")]
     ReleaseLock {
         /// The lock as observed. Its revision ensures that a later lock is never released by
         /// mistake.
-        seen: LockSeen,
+        seen: ObservedLock,
     },
     /// Disarms an etcd alarm whose cause or member no longer exists.
     DisarmAlarm {
@@ -307,7 +305,7 @@ pub enum Action {
         /// The ID of the operation that this action is part of.
         order: String,
         /// The group of static pods to stop.
-        pods: Retire,
+        pods: PodStopLevel,
         /// The paths of the static pod manifests to remove.
         manifests: Vec<String>,
     },
@@ -329,7 +327,7 @@ pub enum Action {
 impl Action {
     /// Whether the action is repeated in every reconcile pass while the stage waits. Such an action
     /// is not reported as an event and does not trigger an immediate further pass.
-    pub const fn repeats(&self) -> bool {
+    pub const fn repeats_every_pass(&self) -> bool {
         matches!(self, Self::EvictPods { .. })
     }
 }
@@ -351,6 +349,9 @@ pub fn object_name(object: &Value) -> String {
 
 // Objects may contain a token, so only their names are serialized. The names are enough to
 // understand a plan.
-fn names_only<S: serde::Serializer>(objects: &[Value], out: S) -> Result<S::Ok, S::Error> {
+fn serialize_names_only<S: serde::Serializer>(
+    objects: &[Value],
+    out: S,
+) -> Result<S::Ok, S::Error> {
     out.collect_seq(objects.iter().map(object_name))
 }

@@ -32,17 +32,19 @@ pub fn choose_node_ip(config: &MachineConfig, addresses: &[IpAddr]) -> Option<Ip
 /// so that both families use the same path.
 #[must_use]
 pub fn choose_second_ip(config: &MachineConfig, facts: &HostFacts) -> Option<IpAddr> {
-    let other = |ip: &IpAddr| ip.is_ipv4() != facts.node_ip.is_ipv4();
+    let is_other_family = |ip: &IpAddr| ip.is_ipv4() != facts.node_ip.is_ipv4();
     let all = || facts.addresses.iter().copied();
-    let usable = || all().filter(|ip| other(ip) && !is_link_local(*ip));
+    let usable = || all().filter(|ip| is_other_family(ip) && !is_link_local(*ip));
     let within = |net: &machine_config::Cidr| usable().find(|ip| net.contains(ip));
-    let told = config.node_ip_subnets().iter();
-    let mut told = told.filter(|net| other(&net.addr())).peekable();
-    if told.peek().is_some() {
-        return told.find_map(within);
+    let configured = config.node_ip_subnets().iter();
+    let mut configured = configured
+        .filter(|net| is_other_family(&net.addr()))
+        .peekable();
+    if configured.peek().is_some() {
+        return configured.find_map(within);
     }
-    let beside = facts.subnets.iter().find_map(within);
-    beside.or_else(|| usable().next())
+    let on_same_link = facts.subnets.iter().find_map(within);
+    on_same_link.or_else(|| usable().next())
 }
 
 /// Whether the address is link-local or loopback. Link-local addresses need a zone ID, which
@@ -58,7 +60,7 @@ fn is_link_local(address: IpAddr) -> bool {
 mod tests {
     use super::*;
 
-    fn second(machine: &str) -> Option<String> {
+    fn second_ip_for(machine: &str) -> Option<String> {
         let text = format!(
             "apiVersion: machined/v1\nkind: MachineConfig\n\
              machine:\n  role: worker\n  hostname: n1\n{machine}\
@@ -72,20 +74,20 @@ mod tests {
             subnets: ["10.0.0.0/24", "fd00::/64"]
                 .map(|net| net.parse().unwrap())
                 .into(),
-            ..HostFacts::at("10.0.0.1".parse().unwrap())
+            ..HostFacts::with_node_ip("10.0.0.1".parse().unwrap())
         };
         choose_second_ip(&config, &facts).map(|ip| ip.to_string())
     }
 
     #[test]
-    fn the_second_address_is_on_the_same_link_or_where_the_document_says() {
-        assert_eq!(second("").as_deref(), Some("fd00::1"));
-        let told = |nets| second(&format!("  nodeAddress: {{subnets: [{nets}]}}\n"));
-        assert_eq!(told("10.0.0.0/24").as_deref(), Some("fd00::1"));
-        let both = told("10.0.0.0/24, \"2001:db8::/64\"");
+    fn second_node_ip_comes_from_the_same_link_or_the_configured_subnet() {
+        assert_eq!(second_ip_for("").as_deref(), Some("fd00::1"));
+        let with_subnets = |nets| second_ip_for(&format!("  nodeAddress: {{subnets: [{nets}]}}\n"));
+        assert_eq!(with_subnets("10.0.0.0/24").as_deref(), Some("fd00::1"));
+        let both = with_subnets("10.0.0.0/24, \"2001:db8::/64\"");
         assert_eq!(both.as_deref(), Some("2001:db8::1"));
         // The machine has no address in that subnet yet. No second address is better than one that
         // other nodes may not reach.
-        assert_eq!(told("10.0.0.0/24, \"fd77::/64\""), None);
+        assert_eq!(with_subnets("10.0.0.0/24, \"fd77::/64\""), None);
     }
 }

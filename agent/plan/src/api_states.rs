@@ -2,7 +2,7 @@
 //!
 //! A later agent may send a state that is unknown here. Such a string equals no variant, and `parse` returns `None`.
 
-use crate::rollout::Phase;
+use crate::rollout::RolloutPhase;
 
 /// The result of a stage in one reconcile pass. The variants are ordered from best to worst.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -72,7 +72,7 @@ api_names!(UpgradeState {
     RolledBack = "went-back"
 });
 
-api_names!(Phase {
+api_names!(RolloutPhase {
     Running = "running",
     Held = "held",
     OutsideHours = "outside-hours",

@@ -1,7 +1,7 @@
 //! The desired state of a machine: everything that the config and the host facts determine,
 //! independent of the observed state.
 
-mod document;
+mod config_queries;
 mod etcd;
 mod host;
 mod node;
@@ -18,50 +18,50 @@ use crate::digest::digest;
 use crate::facts::HostFacts;
 use crate::files::RenderedFile;
 use crate::membership::Membership;
-use crate::render::{self, Earlier, EtcdWish, Leaf};
-pub use etcd::EtcdDesired;
-pub use node::NodeDesired;
-pub use objects::{Objects, objects_digest};
+use crate::render::{self, EarlierConfig, EtcdStartMode, LeafSpec};
+pub use etcd::DesiredEtcd;
+pub use node::DesiredNode;
+pub use objects::{DesiredObjects, objects_digest};
 
 /// The path of the built-in pod network's CNI config. Its content depends on the pod CIDRs that the
 /// cluster assigned to this node.
 pub const CNI_FILE: &str = "/etc/cni/net.d/10-bridge.conflist";
 
 /// The systemd unit of the node-local API server load balancer.
-pub const LOAD_BALANCER: &str = "haproxy.service";
+pub const LOAD_BALANCER_UNIT: &str = "haproxy.service";
 /// The systemd unit that runs etcd when etcd is not a static pod.
-pub const ETCD: &str = "etcd.service";
+pub const ETCD_UNIT: &str = "etcd.service";
 /// The systemd unit that loads the firewall rules.
-pub const FIREWALL: &str = "machined-firewall.service";
+pub const FIREWALL_UNIT: &str = "machined-firewall.service";
 /// The systemd unit that removes kube-proxy's rules.
-pub const PROXY_CLEANUP: &str = "machined-proxy-cleanup.service";
+pub const PROXY_CLEANUP_UNIT: &str = "machined-proxy-cleanup.service";
 /// The systemd unit that holds the virtual IP.
-pub const VIRTUAL_IP: &str = "keepalived.service";
+pub const VIRTUAL_IP_UNIT: &str = "keepalived.service";
 
 /// Patterns of the paths that only the agent writes, where `*` matches any name. A matching file
 /// that is not desired is left over from an earlier config, and is removed. A `hosts.toml` counts
 /// only if it starts with [`render::HOSTS_MARKER`].
-pub const OURS: [&str; 23] = [
-    render::TRUSTED,
-    render::MODULE_PARAMETERS,
+pub const MANAGED_PATHS: [&str; 23] = [
+    render::TRUSTED_CAS_FILE,
+    render::MODULE_PARAMETERS_FILE,
     "/etc/systemd/network/09-machined-*.network",
     "/etc/systemd/network/10-machined-*.netdev",
     "/etc/systemd/network/10-machined-*.network",
     "/etc/systemd/resolved.conf.d/90-machined.conf",
     "/etc/systemd/timesyncd.conf.d/90-machined.conf",
-    render::UDEV_RULES,
-    render::WATCHDOG,
-    render::ISCSI,
-    render::SWAP,
-    render::SYSLOG[0],
-    render::SYSLOG[1],
-    render::SYSLOG[2],
-    render::KERNEL_ARGUMENTS,
+    render::UDEV_RULES_FILE,
+    render::WATCHDOG_FILE,
+    render::ISCSI_INITIATOR_FILE,
+    render::SWAP_SIZE_FILE,
+    render::SYSLOG_FILES[0],
+    render::SYSLOG_FILES[1],
+    render::SYSLOG_FILES[2],
+    render::KERNEL_CMDLINE_FILE,
     "/etc/containerd/certs.d/*/hosts.toml",
     "/etc/containerd/proxy.env",
     "/etc/containerd/registries/*",
     "/var/lib/kubelet/machined/config.json",
-    render::VOLUMES,
+    render::VOLUMES_FILE,
     "/etc/keepalived/keepalived.conf",
     "/etc/keepalived/readyz.env",
     CNI_FILE,
@@ -69,7 +69,7 @@ pub const OURS: [&str; 23] = [
 
 /// A systemd unit and the rendered files that it reads.
 #[derive(Debug, Clone, PartialEq, Serialize)]
-pub struct Unit {
+pub struct DesiredUnit {
     /// The full unit name, such as "kubelet.service".
     pub name: &'static str,
     /// The directory from which the unit reads its files.
@@ -81,8 +81,8 @@ pub struct Unit {
     pub inputs: String,
 }
 
-impl Unit {
-    fn new(name: &'static str, place: &'static str, files: Vec<RenderedFile>) -> Self {
+impl DesiredUnit {
+    fn new(name: &'static str, config_dir: &'static str, files: Vec<RenderedFile>) -> Self {
         let mut text = String::new();
         for file in &files {
             text.push_str(&format!(
@@ -94,7 +94,7 @@ impl Unit {
         }
         Self {
             name,
-            place,
+            place: config_dir,
             inputs: digest(text.as_bytes()),
             files,
         }
@@ -103,32 +103,32 @@ impl Unit {
 
 /// The complete desired state of one machine.
 #[derive(Debug, Clone, PartialEq, Serialize)]
-pub struct Desired {
+pub struct DesiredState {
     /// The machine's hostname, which is also its Kubernetes node name.
     pub hostname: String,
     /// The machine's role in the cluster.
     pub role: Role,
     /// The host's systemd units with their files, for sysctls, kernel modules, networking, time
     /// sync and so on.
-    pub host: Vec<Unit>,
+    pub host: Vec<DesiredUnit>,
     /// The firewall unit and its nftables rules.
-    pub firewall: Unit,
+    pub firewall: DesiredUnit,
     /// The host files that need no unit restart or reload when they change.
     pub names: Vec<RenderedFile>,
     /// The CA certificates and, on control planes, the private keys.
     pub authorities: Vec<RenderedFile>,
     /// The leaf certificates to issue on this machine.
-    pub leaves: Vec<Leaf>,
+    pub leaves: Vec<LeafSpec>,
     /// The containerd unit, or `None` if the machine is not a Kubernetes node.
-    pub runtime: Option<Unit>,
+    pub runtime: Option<DesiredUnit>,
     /// The node-local API server load balancer, or `None` if the machine has none.
-    pub load_balancer: Option<Unit>,
+    pub load_balancer: Option<DesiredUnit>,
     /// The keepalived unit, or `None` if this machine has no virtual IP to hold.
-    pub virtual_ip: Option<Unit>,
+    pub virtual_ip: Option<DesiredUnit>,
     /// The control plane addresses that this machine has stored.
     pub control_planes: Vec<IpAddr>,
     /// The kubelet unit, or `None` if the machine is not a Kubernetes node.
-    pub kubelet: Option<Unit>,
+    pub kubelet: Option<DesiredUnit>,
     /// The API server's static pod manifest.
     pub api_server: Option<RenderedFile>,
     /// The static pod manifests of the controller manager and the scheduler, which are clients of
@@ -136,13 +136,13 @@ pub struct Desired {
     pub controllers: Vec<RenderedFile>,
     /// The desired state of this machine's etcd member, or the location of a remote etcd.
     #[serde(flatten)]
-    pub etcd: EtcdDesired,
+    pub etcd: DesiredEtcd,
     /// The Kubernetes objects that a control plane maintains in the cluster.
     #[serde(skip)]
-    pub objects: Objects,
+    pub objects: DesiredObjects,
     /// The labels, annotations and taints of this machine's Node object.
     #[serde(flatten)]
-    pub node: NodeDesired,
+    pub node: DesiredNode,
     /// The node IPs that this machine's kubelet is configured with.
     #[serde(skip)]
     node_ips: Vec<IpAddr>,
@@ -155,7 +155,7 @@ pub struct Desired {
     config: MachineConfig,
 }
 
-impl Desired {
+impl DesiredState {
     /// Computes the desired state from a validated config and the host facts.
     ///
     /// `token_expires` is the expiry time of the bootstrap token; with `None`, no token is created.
@@ -169,46 +169,46 @@ impl Desired {
     ) -> Self {
         let hostname = config.hostname().to_string();
         let control_plane = config.role().is_control_plane();
-        let node = config.role().has_node();
-        let member = config.has_etcd_member();
-        let encryption = render::encryption(&secrets.encryption).filter(|_| control_plane);
-        let wish = match joined {
-            Some(joined) => EtcdWish::Join {
+        let node = config.role().is_kubernetes_node();
+        let has_etcd_member = config.has_etcd_member();
+        let encryption = render::encryption_config(&secrets.encryption).filter(|_| control_plane);
+        let etcd_start = match joined {
+            Some(joined) => EtcdStartMode::Join {
                 initial_cluster: joined.initial_cluster.clone(),
             },
-            None => EtcdWish::New {
+            None => EtcdStartMode::New {
                 name: hostname.clone(),
             },
         };
         let mut pods = Vec::new();
         if control_plane {
-            pods = render::static_pods(
+            pods = render::render_static_pods(
                 config,
                 facts,
-                &wish,
+                &etcd_start,
                 encryption.as_ref().map(|file| file.path.as_str()),
             );
         }
-        let mut taken = |name: &str| {
+        let mut take_manifest = |name: &str| {
             let index = pods.iter().position(|p| p.path.ends_with(name));
             index.map(|i| pods.remove(i))
         };
-        let etcd = EtcdDesired::new(config, facts, &wish, || taken("/etcd.yaml"));
-        let api_server = taken("/kube-apiserver.yaml");
-        let joins = member && joined.is_none_or(|joined| !joined.voter);
-        let (host, mut names) = host::host_units(config, facts);
-        names.extend(render::dns_forward(config, facts));
-        names.extend(render::trusted(config));
+        let etcd = DesiredEtcd::new(config, facts, &etcd_start, || take_manifest("/etcd.yaml"));
+        let api_server = take_manifest("/kube-apiserver.yaml");
+        let may_join_etcd = has_etcd_member && joined.is_none_or(|joined| !joined.voter);
+        let (host, mut plain_files) = host::host_units(config, facts);
+        plain_files.extend(render::dns_forward_file(config, facts));
+        plain_files.extend(render::trusted_cas_file(config));
         let runtime = node.then(|| {
-            let files = render::containerd(config, facts, Some(secrets)).into_iter();
+            let files = render::containerd_files(config, facts, Some(secrets)).into_iter();
             let (hosts, files): (Vec<_>, Vec<_>) =
-                files.partition(|file| file.path.starts_with(render::REGISTRIES));
-            names.extend(hosts);
-            Unit::new("containerd.service", "/etc/containerd/", files)
+                files.partition(|file| file.path.starts_with(render::REGISTRY_HOSTS_DIR));
+            plain_files.extend(hosts);
+            DesiredUnit::new("containerd.service", "/etc/containerd/", files)
         });
-        let mut authorities = render::authorities(config, secrets);
+        let mut authorities = render::ca_files(config, secrets);
         authorities.extend(encryption);
-        authorities.extend(render::program_files(config));
+        authorities.extend(render::render_component_files(config));
         let second = choose_second_ip(config, facts);
         Self {
             node_ips: [Some(facts.node_ip), config.kubelet().node_ip, second]
@@ -217,33 +217,33 @@ impl Desired {
                 .collect(),
             role: config.role(),
             host,
-            firewall: Unit::new(
-                FIREWALL,
+            firewall: DesiredUnit::new(
+                FIREWALL_UNIT,
                 "/etc/nftables.d/",
-                vec![render::firewall(config, facts)],
+                vec![render::firewall_rules(config, facts)],
             ),
-            names,
+            names: plain_files,
             runtime,
-            load_balancer: render::haproxy(config, facts, joins)
-                .map(|files| Unit::new(LOAD_BALANCER, "/etc/haproxy/", files)),
-            virtual_ip: render::keepalived(config, facts)
-                .map(|files| Unit::new(VIRTUAL_IP, "/etc/keepalived/", files)),
+            load_balancer: render::haproxy_files(config, facts, may_join_etcd)
+                .map(|files| DesiredUnit::new(LOAD_BALANCER_UNIT, "/etc/haproxy/", files)),
+            virtual_ip: render::keepalived_files(config, facts)
+                .map(|files| DesiredUnit::new(VIRTUAL_IP_UNIT, "/etc/keepalived/", files)),
             control_planes: facts.control_planes.clone(),
             kubelet: node.then(|| {
-                let files = render::kubelet(config, facts, Some(secrets));
-                Unit::new("kubelet.service", "/var/lib/kubelet/", files)
+                let files = render::kubelet_files(config, facts, Some(secrets));
+                DesiredUnit::new("kubelet.service", "/var/lib/kubelet/", files)
             }),
-            leaves: render::leaves(config, facts),
+            leaves: render::leaf_specs(config, facts),
             authorities,
             etcd,
             api_server,
             controllers: pods,
             objects: if control_plane {
-                Objects::new(config, secrets, token_expires)
+                DesiredObjects::new(config, secrets, token_expires)
             } else {
-                Objects::default()
+                DesiredObjects::default()
             },
-            node: NodeDesired::new(config),
+            node: DesiredNode::new(config),
             mtu: facts.mtu,
             config: config.clone(),
             hostname,
@@ -253,9 +253,9 @@ impl Desired {
     /// Adds the cluster objects to remove because only this machine's earlier configs contained
     /// them. `earlier` is ordered oldest first.
     #[must_use]
-    pub fn after(mut self, earlier: &[Earlier<'_>]) -> Self {
-        self.objects.left_out = if self.role.is_control_plane() {
-            render::left_out(earlier, &self.objects.wanted)
+    pub fn with_earlier_configs(mut self, earlier: &[EarlierConfig<'_>]) -> Self {
+        self.objects.dropped = if self.role.is_control_plane() {
+            render::dropped_objects(earlier, &self.objects.wanted)
         } else {
             Vec::new()
         };
@@ -264,8 +264,8 @@ impl Desired {
 
     /// Returns every file whose content does not depend on the observed state.
     pub fn files(&self) -> impl Iterator<Item = &RenderedFile> {
-        let of_units = self.units().flat_map(|unit| &unit.files);
-        of_units
+        let unit_files = self.units().flat_map(|unit| &unit.files);
+        unit_files
             .chain(&self.names)
             .chain(&self.authorities)
             .chain(&self.etcd.start)
@@ -275,19 +275,19 @@ impl Desired {
 
     /// Returns the etcd unit with `arguments` as its input file, or `None` if etcd runs as a static
     /// pod.
-    pub fn etcd_unit_of(&self, arguments: &RenderedFile) -> Option<Unit> {
-        let unit = || Unit::new(ETCD, "/etc/etcd/", vec![arguments.clone()]);
+    pub fn etcd_unit_with_args(&self, arguments: &RenderedFile) -> Option<DesiredUnit> {
+        let unit = || DesiredUnit::new(ETCD_UNIT, "/etc/etcd/", vec![arguments.clone()]);
         self.etcd.is_unit.then(unit)
     }
 
     /// Returns the name of every systemd unit that a reconcile pass observes.
     pub fn unit_names(&self) -> impl Iterator<Item = &'static str> {
-        let etcd = self.etcd.is_unit.then_some(ETCD);
+        let etcd = self.etcd.is_unit.then_some(ETCD_UNIT);
         self.units().map(|unit| unit.name).chain(etcd)
     }
 
     /// Returns every unit whose files do not depend on the observed state.
-    pub fn units(&self) -> impl Iterator<Item = &Unit> {
+    pub fn units(&self) -> impl Iterator<Item = &DesiredUnit> {
         let units = self.host.iter().chain([&self.firewall]);
         let units = units.chain(&self.runtime).chain(&self.kubelet);
         units.chain(&self.load_balancer).chain(&self.virtual_ip)

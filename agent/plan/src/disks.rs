@@ -7,10 +7,10 @@ use machine_config::{DataVolume, DiskSelector, is_system_partition};
 
 /// The minimum size of the install disk. It holds the boot loader, two OS slots, etcd's data and
 /// the machine's state.
-pub const LEAST: u64 = 11_000_000_000;
+pub const MIN_DISK_BYTES: u64 = 11_000_000_000;
 
 /// The reason why a disk with a mounted file system is unusable.
-pub const IN_USE: &str = "the disk is in use";
+pub const DISK_IN_USE: &str = "the disk is in use";
 
 /// A disk that was detected on the machine.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -19,7 +19,7 @@ pub struct Disk {
     pub path: String,
     /// Additional device paths of the same disk, if it is attached through several paths
     /// (multipath).
-    pub others: Vec<String>,
+    pub other_paths: Vec<String>,
     /// The disk's model, or an empty string if unknown.
     pub model: String,
     /// The disk's serial number, or an empty string if unknown.
@@ -33,13 +33,13 @@ pub struct Disk {
     /// The reason why the disk cannot be used, if any.
     pub unusable: Option<&'static str>,
     /// What the disk currently contains.
-    pub holds: Holds,
-    pub parts: Vec<Part>,
+    pub contents: DiskContents,
+    pub partitions: Vec<DiskPartition>,
 }
 
 /// A partition of a detected disk.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Part {
+pub struct DiskPartition {
     /// The partition's device path.
     pub path: String,
     /// The partition's name in the partition table.
@@ -50,37 +50,39 @@ pub struct Part {
 
 /// What a disk contains. This determines whether the disk may be overwritten.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Holds {
+pub enum DiskContents {
     /// The disk has no recognizable contents.
-    Nothing,
+    Empty,
     /// The disk contains an installation that did not finish.
-    Unfinished,
+    UnfinishedInstall,
     /// The disk contains a complete machined installation.
-    Machine,
+    Installation,
     /// The disk contains an installation that still has its state but cannot boot.
-    Damaged,
+    DamagedInstallation,
     /// The disk contains other data that may still be needed. The string describes the data.
     Data(String),
 }
 
-impl Holds {
+impl DiskContents {
     /// Whether the disk contains a machined installation, intact or damaged.
-    pub fn is_machine(&self) -> bool {
-        matches!(self, Self::Machine | Self::Damaged)
+    pub fn is_installation(&self) -> bool {
+        matches!(self, Self::Installation | Self::DamagedInstallation)
     }
 
     fn is_free(&self) -> bool {
-        matches!(self, Self::Nothing | Self::Unfinished)
+        matches!(self, Self::Empty | Self::UnfinishedInstall)
     }
 }
 
-impl fmt::Display for Holds {
+impl fmt::Display for DiskContents {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Nothing => f.write_str("empty"),
-            Self::Unfinished => f.write_str("an unfinished install"),
-            Self::Machine => f.write_str("a machined installation"),
-            Self::Damaged => f.write_str("a machined installation whose boot partition is damaged"),
+            Self::Empty => f.write_str("empty"),
+            Self::UnfinishedInstall => f.write_str("an unfinished install"),
+            Self::Installation => f.write_str("a machined installation"),
+            Self::DamagedInstallation => {
+                f.write_str("a machined installation whose boot partition is damaged")
+            }
             Self::Data(what) => f.write_str(what),
         }
     }
@@ -92,24 +94,24 @@ impl fmt::Display for Disk {
         if !self.model.is_empty() {
             write!(f, " {}", self.model)?;
         }
-        write!(f, ", {}", Size(self.bytes))?;
+        write!(f, ", {}", DisplaySize(self.bytes))?;
         if !self.serial.is_empty() {
             write!(f, ", serial {}", self.serial)?;
         }
-        if !self.others.is_empty() {
-            write!(f, ", also attached as {}", self.others.join(" and "))?;
+        if !self.other_paths.is_empty() {
+            write!(f, ", also attached as {}", self.other_paths.join(" and "))?;
         }
         match self.unusable {
             Some(why) => write!(f, ": {why}"),
-            None => write!(f, ": {}", self.holds),
+            None => write!(f, ": {}", self.contents),
         }
     }
 }
 
 /// A size in bytes that is displayed in decimal GB or TB, as on a disk's label.
-pub struct Size(pub u64);
+pub struct DisplaySize(pub u64);
 
-impl fmt::Display for Size {
+impl fmt::Display for DisplaySize {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let tenths = |unit: u64| self.0 / (unit / 10);
         let (tenths, unit) = match self.0 {
@@ -125,29 +127,45 @@ impl fmt::Display for Size {
 
 /// The reason why no disk was selected, with a hint for the operator.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Refusal {
+pub struct DiskRefusal {
     /// The problem, followed by a list of the machine's disks.
-    pub why: String,
+    pub reason: String,
     /// A hint on how to fix the problem.
-    pub next: String,
+    pub hint: String,
 }
 
 /// Returns the disk to install on, if exactly one disk matches and it may be overwritten.
 /// `selector.path` must be the device itself, not a symlink.
-pub fn choose<'a>(disks: &'a [Disk], wish: &DiskSelector) -> Result<&'a Disk, Refusal> {
-    let refusal = |why: String, next: &str| Err(refusal(disks, &why, next));
-    let usable = |disk: &&Disk| disk.unusable.is_none() && disk.bytes >= LEAST;
-    let disk = if wish.is_empty() {
+pub fn choose_install_disk<'a>(
+    disks: &'a [Disk],
+    selector: &DiskSelector,
+) -> Result<&'a Disk, DiskRefusal> {
+    let refusal = |why: String, next: &str| Err(refusal_with_disk_list(disks, &why, next));
+    let usable = |disk: &&Disk| disk.unusable.is_none() && disk.bytes >= MIN_DISK_BYTES;
+    let disk = if selector.is_empty() {
         // Without a selector, never pick a USB drive or a disk that contains data.
-        let free = |disk: &&Disk| usable(disk) && !disk.usb && disk.holds.is_free();
+        let free = |disk: &&Disk| usable(disk) && !disk.usb && disk.contents.is_free();
         let free: Vec<&Disk> = disks.iter().filter(free).collect();
         match free.as_slice() {
             [disk] => *disk,
-            [] => return refusal(format!("there is no empty disk of at least {}", Size(LEAST)), NAME),
-            several => return refusal(format!("more than one disk is empty: {}", paths(several)), NAME),
+            [] => {
+                return refusal(
+                    format!(
+                        "there is no empty disk of at least {}",
+                        DisplaySize(MIN_DISK_BYTES)
+                    ),
+                    SELECT_DISK_HINT,
+                );
+            }
+            several => {
+                return refusal(
+                    format!("more than one disk is empty: {}", join_paths(several)),
+                    SELECT_DISK_HINT,
+                );
+            }
         }
     } else {
-        one(disks, wish)?
+        find_single_disk(disks, selector)?
     };
     if let Some(why) = disk.unusable {
         return refusal(
@@ -155,12 +173,16 @@ pub fn choose<'a>(disks: &'a [Disk], wish: &DiskSelector) -> Result<&'a Disk, Re
             "choose another disk",
         );
     }
-    if disk.bytes < LEAST {
-        let why = format!("disk {} is smaller than the required {}", disk.path, Size(LEAST));
+    if disk.bytes < MIN_DISK_BYTES {
+        let why = format!(
+            "disk {} is smaller than the required {}",
+            disk.path,
+            DisplaySize(MIN_DISK_BYTES)
+        );
         return refusal(why, "choose another disk");
     }
-    if !disk.holds.is_free() && !wish.names_one() {
-        let why = format!("disk {} is not empty: {}", disk.path, disk.holds);
+    if !disk.contents.is_free() && !selector.has_unique_id() {
+        let why = format!("disk {} is not empty: {}", disk.path, disk.contents);
         return refusal(
             why,
             "to erase all data on the disk, select it by its serial or wwn",
@@ -171,35 +193,46 @@ pub fn choose<'a>(disks: &'a [Disk], wish: &DiskSelector) -> Result<&'a Disk, Re
 
 /// The location of a data volume: an existing partition, or the disk on which to create the volume.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum VolumeAt<'a> {
+pub enum VolumeLocation<'a> {
     /// The volume exists on this partition, which has the volume's name.
-    There(&'a Part),
+    Existing(&'a DiskPartition),
     /// The volume does not exist yet, and is to be created on this disk.
-    Nowhere(&'a Disk),
+    ToCreate(&'a Disk),
 }
 
 /// Finds the partition of a data volume, or the disk on which to create it. `wanted.disk.path` must
 /// be the device itself, not a symlink.
-pub fn volume<'a>(disks: &'a [Disk], wanted: &DataVolume) -> Result<VolumeAt<'a>, Refusal> {
-    let disk = one(disks, &wanted.disk)?;
+pub fn locate_volume<'a>(
+    disks: &'a [Disk],
+    wanted: &DataVolume,
+) -> Result<VolumeLocation<'a>, DiskRefusal> {
+    let disk = find_single_disk(disks, &wanted.disk)?;
     // A volume's disk has exactly one partition. On a disk with more, a system partition's name
     // belongs to an OS installation and not to a volume.
-    let systems = |part: &Part| disk.parts.len() > 1 && is_system_partition(&part.name);
-    let own = |part: &&Part| part.name == wanted.name && part.formatted && !systems(part);
-    if let Some(part) = disk.parts.iter().find(own) {
-        return Ok(VolumeAt::There(part));
+    let is_system = |partition: &DiskPartition| {
+        disk.partitions.len() > 1 && is_system_partition(&partition.name)
+    };
+    let is_volume = |partition: &&DiskPartition| {
+        partition.name == wanted.name && partition.formatted && !is_system(partition)
+    };
+    if let Some(partition) = disk.partitions.iter().find(is_volume) {
+        return Ok(VolumeLocation::Existing(partition));
     }
-    let may_go = wanted.erase && wanted.disk.names_one() && !disk.holds.is_machine();
+    let may_erase = wanted.erase && wanted.disk.has_unique_id() && !disk.contents.is_installation();
     let why = match disk.unusable {
         Some(why) => why.to_owned(),
-        None if disk.holds.is_free() || may_go => return Ok(VolumeAt::Nowhere(disk)),
-        None => format!("the disk is not empty: {}", disk.holds),
+        None if disk.contents.is_free() || may_erase => return Ok(VolumeLocation::ToCreate(disk)),
+        None => format!("the disk is not empty: {}", disk.contents),
     };
-    let next = match disk.holds {
-        Holds::Machine | Holds::Damaged => "choose another disk, or first wipe this disk on another system",
-        _ => "to erase all data on the disk, set erase: true and select the disk by its serial or wwn",
+    let next = match disk.contents {
+        DiskContents::Installation | DiskContents::DamagedInstallation => {
+            "choose another disk, or first wipe this disk on another system"
+        }
+        _ => {
+            "to erase all data on the disk, set erase: true and select the disk by its serial or wwn"
+        }
     };
-    Err(refusal(
+    Err(refusal_with_disk_list(
         disks,
         &format!("cannot use {} for the volume: {why}", disk.path),
         next,
@@ -207,91 +240,104 @@ pub fn volume<'a>(disks: &'a [Disk], wanted: &DataVolume) -> Result<VolumeAt<'a>
 }
 
 /// Whether any disk matches the selector.
-pub fn is_there(disks: &[Disk], wish: &DiskSelector) -> bool {
-    disks.iter().any(|disk| fits(wish, disk))
+pub fn any_disk_matches(disks: &[Disk], selector: &DiskSelector) -> bool {
+    disks.iter().any(|disk| matches_selector(selector, disk))
 }
 
-const NAME: &str = "select one disk, for example by its serial number";
+const SELECT_DISK_HINT: &str = "select one disk, for example by its serial number";
 
 /// Returns the only disk that matches the selector. Fails if no disk or several disks match.
-pub(crate) fn one<'a>(disks: &'a [Disk], wish: &DiskSelector) -> Result<&'a Disk, Refusal> {
-    let fitting: Vec<&Disk> = disks.iter().filter(|disk| fits(wish, disk)).collect();
-    match fitting.as_slice() {
+pub(crate) fn find_single_disk<'a>(
+    disks: &'a [Disk],
+    selector: &DiskSelector,
+) -> Result<&'a Disk, DiskRefusal> {
+    let matching: Vec<&Disk> = disks
+        .iter()
+        .filter(|disk| matches_selector(selector, disk))
+        .collect();
+    match matching.as_slice() {
         [disk] => Ok(*disk),
-        [] => Err(refusal(
+        [] => Err(refusal_with_disk_list(
             disks,
-            &format!("no disk matches {wish}"),
+            &format!("no disk matches {selector}"),
             "compare the disk selector with the listed disks",
         )),
-        several => Err(refusal(
+        several => Err(refusal_with_disk_list(
             disks,
-            &format!("more than one disk ({}) matches {wish}", paths(several)),
-            NAME,
+            &format!(
+                "more than one disk ({}) matches {selector}",
+                join_paths(several)
+            ),
+            SELECT_DISK_HINT,
         )),
     }
 }
 
-fn paths(disks: &[&Disk]) -> String {
+fn join_paths(disks: &[&Disk]) -> String {
     let paths: Vec<&str> = disks.iter().map(|disk| disk.path.as_str()).collect();
     paths.join(" and ")
 }
 
-fn refusal(disks: &[Disk], why: &str, next: &str) -> Refusal {
+fn refusal_with_disk_list(disks: &[Disk], why: &str, next: &str) -> DiskRefusal {
     let list: Vec<String> = disks.iter().map(|disk| format!("\n  {disk}")).collect();
     let list = if list.is_empty() {
         " No disk was detected on this machine; a driver may be missing.".to_owned()
     } else {
         format!(" Disks on this machine:{}", list.concat())
     };
-    Refusal {
-        why: format!("{why}.{list}"),
-        next: next.to_owned(),
+    DiskRefusal {
+        reason: format!("{why}.{list}"),
+        hint: next.to_owned(),
     }
 }
 
-fn fits(wish: &DiskSelector, disk: &Disk) -> bool {
+fn matches_selector(selector: &DiskSelector, disk: &Disk) -> bool {
     // Some serial numbers are padded with spaces, and letter case is not significant.
-    let same = |wish: &Option<String>, has: &str| {
-        wish.as_ref()
-            .is_none_or(|wish| !has.is_empty() && wish.trim().eq_ignore_ascii_case(has.trim()))
+    let same = |selector: &Option<String>, actual: &str| {
+        selector.as_ref().is_none_or(|selector| {
+            !actual.is_empty() && selector.trim().eq_ignore_ascii_case(actual.trim())
+        })
     };
-    same(&wish.serial, &disk.serial)
-        && same(&wish.wwn, &disk.wwn)
-        && wish
+    same(&selector.serial, &disk.serial)
+        && same(&selector.wwn, &disk.wwn)
+        && selector
             .path
             .as_ref()
-            .is_none_or(|path| *path == disk.path || disk.others.contains(path))
-        && wish.model_fits(&disk.model)
-        && wish.size.as_ref().is_none_or(|size| size.fits(disk.bytes))
+            .is_none_or(|path| *path == disk.path || disk.other_paths.contains(path))
+        && selector.matches_model(&disk.model)
+        && selector
+            .size
+            .as_ref()
+            .is_none_or(|size| size.matches_size(disk.bytes))
 }
 
 #[cfg(test)]
 pub(crate) mod tests {
     use super::*;
 
-    pub(crate) fn disk(path: &str, serial: &str, gigabytes: u64, holds: Holds) -> Disk {
+    pub(crate) fn disk(path: &str, serial: &str, gigabytes: u64, holds: DiskContents) -> Disk {
         Disk {
             path: path.to_owned(),
-            others: Vec::new(),
+            other_paths: Vec::new(),
             model: "Acme X1".to_owned(),
             serial: serial.to_owned(),
             wwn: format!("0x{serial}"),
             bytes: gigabytes * 1_000_000_000,
             usb: false,
             unusable: None,
-            holds,
-            parts: Vec::new(),
+            contents: holds,
+            partitions: Vec::new(),
         }
     }
 
-    fn by(change: impl FnOnce(&mut DiskSelector)) -> DiskSelector {
+    fn selector_with(change: impl FnOnce(&mut DiskSelector)) -> DiskSelector {
         let mut wish = DiskSelector::default();
         change(&mut wish);
         wish
     }
 
     #[test]
-    fn the_least_disk_holds_what_the_image_puts_on_it() {
+    fn minimum_disk_size_fits_all_partitions_of_the_os_image() {
         let number = |text: &str, key: &str| -> u64 {
             let value = text
                 .split_whitespace()
@@ -310,162 +356,203 @@ pub(crate) mod tests {
             + gib(include_str!(
                 "../../../image/tree/usr/lib/repart.d/60-state.conf"
             ));
-        assert_eq!(LEAST, needed.next_multiple_of(1_000_000_000));
+        assert_eq!(MIN_DISK_BYTES, needed.next_multiple_of(1_000_000_000));
     }
 
     #[test]
-    fn exactly_one_disk_may_be_meant_and_data_only_by_its_own_name() {
-        let data = || Holds::Data("ext4 \"photos\"".to_owned());
-        let stick = Disk {
+    fn install_disk_must_be_unique_and_empty_unless_selected_by_serial() {
+        let data = || DiskContents::Data("ext4 \"photos\"".to_owned());
+        let usb_drive = Disk {
             usb: true,
-            ..disk("/dev/sdz", "s", 64, Holds::Nothing)
+            ..disk("/dev/sdz", "s", 64, DiskContents::Empty)
         };
         let all = [
             disk("/dev/a", "1", 480, data()),
-            disk("/dev/b", "2", 480, Holds::Nothing),
-            disk("/dev/c", "3", 8, Holds::Nothing),
-            stick,
+            disk("/dev/b", "2", 480, DiskContents::Empty),
+            disk("/dev/c", "3", 8, DiskContents::Empty),
+            usb_drive,
         ];
-        let path = |wish: DiskSelector| choose(&all, &wish).map(|disk| disk.path.as_str());
-        let serial = |text: &str| by(|wish| wish.serial = Some(text.to_owned()));
-        let size = |text: &str| by(|wish| wish.size = Some(text.parse().unwrap()));
+        let path =
+            |wish: DiskSelector| choose_install_disk(&all, &wish).map(|disk| disk.path.as_str());
+        let serial = |text: &str| selector_with(|wish| wish.serial = Some(text.to_owned()));
+        let size = |text: &str| selector_with(|wish| wish.size = Some(text.parse().unwrap()));
         assert_eq!(
             path(DiskSelector::default()),
             Ok("/dev/b"),
             "without a selector, the only empty disk is chosen"
         );
-        assert_eq!(path(serial("1")), Ok("/dev/a"), "selecting a disk by serial allows erasing its data");
         assert_eq!(
-            path(by(|wish| wish.wwn = Some("0X2".to_owned()))),
+            path(serial("1")),
+            Ok("/dev/a"),
+            "selecting a disk by serial allows erasing its data"
+        );
+        assert_eq!(
+            path(selector_with(|wish| wish.wwn = Some("0X2".to_owned()))),
             Ok("/dev/b")
         );
-        assert_eq!(path(size("64GB")), Ok("/dev/sdz"), "a USB drive is used if the selector matches it");
+        assert_eq!(
+            path(size("64GB")),
+            Ok("/dev/sdz"),
+            "a USB drive is used if the selector matches it"
+        );
         for (wish, why) in [
             (
-                by(|wish| wish.path = Some("/dev/a".to_owned())),
+                selector_with(|wish| wish.path = Some("/dev/a".to_owned())),
                 "disk /dev/a is not empty: ext4",
             ),
-            (size("480GB"), "more than one disk (/dev/a and /dev/b) matches size 480GB"),
             (
-                by(|wish| wish.model = Some("Acme*".to_owned())),
+                size("480GB"),
+                "more than one disk (/dev/a and /dev/b) matches size 480GB",
+            ),
+            (
+                selector_with(|wish| wish.model = Some("Acme*".to_owned())),
                 "more than one disk (/dev/a and /dev/b and /dev/c",
             ),
             (serial("9"), "no disk matches serial 9"),
-            (serial("3"), "disk /dev/c is smaller than the required 11 GB"),
+            (
+                serial("3"),
+                "disk /dev/c is smaller than the required 11 GB",
+            ),
         ] {
-            let refusal = choose(&all, &wish).unwrap_err();
-            assert!(refusal.why.starts_with(why), "{}", refusal.why);
+            let refusal = choose_install_disk(&all, &wish).unwrap_err();
+            assert!(refusal.reason.starts_with(why), "{}", refusal.reason);
             assert!(
                 refusal
-                    .why
+                    .reason
                     .contains("\n  /dev/b Acme X1, 480 GB, serial 2: empty")
             );
         }
-        let two = [all[1].clone(), disk("/dev/d", "4", 480, Holds::Unfinished)];
-        let refusal = choose(&two, &DiskSelector::default()).unwrap_err();
+        let two = [
+            all[1].clone(),
+            disk("/dev/d", "4", 480, DiskContents::UnfinishedInstall),
+        ];
+        let refusal = choose_install_disk(&two, &DiskSelector::default()).unwrap_err();
         assert!(
-            refusal.why.starts_with("more than one disk is empty: /dev/b and /dev/d"),
+            refusal
+                .reason
+                .starts_with("more than one disk is empty: /dev/b and /dev/d"),
             "{}",
-            refusal.why
+            refusal.reason
         );
-        assert!(choose(&[], &DiskSelector::default()).is_err());
+        assert!(choose_install_disk(&[], &DiskSelector::default()).is_err());
         let busy = [Disk {
             unusable: Some("the machine runs from it"),
             ..all[1].clone()
         }];
-        let refusal = choose(&busy, &serial("2")).unwrap_err();
-        assert!(refusal.why.contains("runs from it"), "{}", refusal.why);
+        let refusal = choose_install_disk(&busy, &serial("2")).unwrap_err();
+        assert!(
+            refusal.reason.contains("runs from it"),
+            "{}",
+            refusal.reason
+        );
     }
 
     #[test]
-    fn a_volume_is_known_again_and_takes_nobodys_data_unasked() {
-        let part = Part {
+    fn existing_volume_is_reused_and_other_data_is_erased_only_on_request() {
+        let part = DiskPartition {
             path: "/dev/a1".to_owned(),
             name: "data".to_owned(),
             formatted: true,
         };
-        let data = || Holds::Data("ext4 \"data\"".to_owned());
+        let data = || DiskContents::Data("ext4 \"data\"".to_owned());
         let old = Disk {
-            parts: vec![part.clone()],
+            partitions: vec![part.clone()],
             ..disk("/dev/a", "1", 480, data())
         };
         let all = [
             old,
-            disk("/dev/b", "2", 480, Holds::Nothing),
+            disk("/dev/b", "2", 480, DiskContents::Empty),
             disk("/dev/c", "3", 480, data()),
         ];
         let wanted = |serial: &str, name: &str, erase| DataVolume {
             name: name.to_owned(),
-            disk: by(|wish| wish.serial = Some(serial.to_owned())),
+            disk: selector_with(|wish| wish.serial = Some(serial.to_owned())),
             mount_path: "/var/mnt/data".to_owned(),
             bytes: None,
             erase,
         };
-        let at = |serial: &str, name: &str, erase| volume(&all, &wanted(serial, name, erase));
+        let at =
+            |serial: &str, name: &str, erase| locate_volume(&all, &wanted(serial, name, erase));
         assert_eq!(
             at("1", "data", true),
-            Ok(VolumeAt::There(&part)),
+            Ok(VolumeLocation::Existing(&part)),
             "an existing volume keeps its data, even with erase: true"
         );
-        assert_eq!(at("2", "data", false), Ok(VolumeAt::Nowhere(&all[1])));
+        assert_eq!(
+            at("2", "data", false),
+            Ok(VolumeLocation::ToCreate(&all[1]))
+        );
         assert!(
             at("3", "data", false)
                 .unwrap_err()
-                .next
+                .hint
                 .contains("erase: true")
         );
-        assert_eq!(at("3", "data", true), Ok(VolumeAt::Nowhere(&all[2])));
+        assert_eq!(at("3", "data", true), Ok(VolumeLocation::ToCreate(&all[2])));
         assert!(at("1", "other", false).is_err());
         assert!(at("9", "data", true).is_err());
-        let is_there = |serial: &str| is_there(&all, &wanted(serial, "data", false).disk);
+        let is_there = |serial: &str| any_disk_matches(&all, &wanted(serial, "data", false).disk);
         assert!(is_there("1") && !is_there("9"));
     }
 
     #[test]
-    fn a_partition_of_a_machines_own_disk_is_no_volume() {
-        let part = |name: &str| Part {
+    fn system_partitions_are_never_used_as_data_volumes() {
+        let part = |name: &str| DiskPartition {
             path: format!("/dev/a-{name}"),
             name: name.to_owned(),
             formatted: true,
         };
         let own = ["esp", "usr-1", "usr-verity-1", "etcd", "state"];
         let machines = Disk {
-            parts: own.map(part).to_vec(),
-            ..disk("/dev/a", "1", 480, Holds::Machine)
+            partitions: own.map(part).to_vec(),
+            ..disk("/dev/a", "1", 480, DiskContents::Installation)
         };
         let etcds = Disk {
-            parts: vec![part("etcd")],
-            ..disk("/dev/b", "2", 480, Holds::Data("ext4 \"etcd\"".to_owned()))
+            partitions: vec![part("etcd")],
+            ..disk(
+                "/dev/b",
+                "2",
+                480,
+                DiskContents::Data("ext4 \"etcd\"".to_owned()),
+            )
         };
         let all = [machines, etcds];
         let at = |serial: &str, name: &str| {
             let wanted = DataVolume {
                 name: name.to_owned(),
-                disk: by(|wish| wish.serial = Some(serial.to_owned())),
+                disk: selector_with(|wish| wish.serial = Some(serial.to_owned())),
                 mount_path: "/var/mnt/data".to_owned(),
                 bytes: None,
                 erase: true,
             };
-            volume(&all, &wanted).map_err(|refusal| refusal.why)
+            locate_volume(&all, &wanted).map_err(|refusal| refusal.reason)
         };
         for name in own {
             let why = at("1", name).unwrap_err();
             assert!(why.contains("a machined installation"), "{name}: {why}");
         }
         let there = at("2", "etcd");
-        assert_eq!(there, Ok(VolumeAt::There(&all[1].parts[0])), "a dedicated etcd disk is a valid volume");
+        assert_eq!(
+            there,
+            Ok(VolumeLocation::Existing(&all[1].partitions[0])),
+            "a dedicated etcd disk is a valid volume"
+        );
     }
 
     #[test]
-    fn a_disk_is_known_by_each_way_to_it() {
+    fn multipath_disk_is_selected_by_any_of_its_device_paths() {
         let all = [Disk {
-            others: vec!["/dev/sdb".to_owned()],
-            ..disk("/dev/sda", "1", 480, Holds::Nothing)
+            other_paths: vec!["/dev/sdb".to_owned()],
+            ..disk("/dev/sda", "1", 480, DiskContents::Empty)
         }];
-        let path = |path: &str| by(|wish| wish.path = Some(path.to_owned()));
+        let path = |path: &str| selector_with(|wish| wish.path = Some(path.to_owned()));
         for wish in [DiskSelector::default(), path("/dev/sda"), path("/dev/sdb")] {
-            assert_eq!(choose(&all, &wish).unwrap().path, "/dev/sda");
+            assert_eq!(choose_install_disk(&all, &wish).unwrap().path, "/dev/sda");
         }
-        assert!(all[0].to_string().contains(", also attached as /dev/sdb: empty"));
+        assert!(
+            all[0]
+                .to_string()
+                .contains(", also attached as /dev/sdb: empty")
+        );
     }
 }

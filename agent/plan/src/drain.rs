@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 pub use limits::{DEFAULT_MAX_GRACE, DETACH_TIMEOUT, DrainLimits, OnApiError};
-pub use pod::{NodePod, PodId, warnings};
+pub use pod::{NodePod, PodId, drain_warnings};
 
 use crate::observed::Drain;
 
@@ -24,7 +24,7 @@ pub struct Drainer {
     limits: DrainLimits,
     first_listed: Option<Duration>,
     /// The pods that must be evicted and still exist.
-    pods: Vec<(NodePod, Eviction)>,
+    pods: Vec<(NodePod, EvictionState)>,
     /// When the last pod disappeared or ran out of time, and the wait for volumes began.
     detaching_since: Option<Duration>,
     /// Attached volumes that no remaining pod uses.
@@ -36,7 +36,7 @@ pub struct Drainer {
 }
 
 #[derive(Debug, Clone, PartialEq)]
-enum Eviction {
+enum EvictionState {
     NotTried,
     Refused(String),
     Accepted { at: Duration },
@@ -58,59 +58,59 @@ impl Drainer {
     }
 
     /// Records the pods that are on the node now, and returns the pods to evict.
-    pub fn listed(&mut self, on_node: &[NodePod], now: Duration) -> Vec<PodId> {
+    pub fn record_pods(&mut self, on_node: &[NodePod], now: Duration) -> Vec<PodId> {
         self.pods
             .retain(|(known, _)| on_node.iter().any(|pod| pod.id == known.id));
         let added: Vec<_> = on_node
             .iter()
-            .filter(|pod| self.adds(pod, now))
+            .filter(|pod| self.should_add(pod, now))
             .cloned()
             .collect();
         self.first_listed.get_or_insert(now);
         if !added.is_empty() {
             let names: Vec<_> = added.iter().map(|pod| pod.id.to_string()).collect();
             self.report(format!("pods to evict: {}", abbreviated(&names)));
-            warnings(&added, self.limits.max_grace)
+            drain_warnings(&added, self.limits.max_grace)
                 .into_iter()
                 .for_each(|warning| self.report(warning));
             self.detaching_since = None;
         }
         self.pods
-            .extend(added.into_iter().map(|pod| (pod, Eviction::NotTried)));
+            .extend(added.into_iter().map(|pod| (pod, EvictionState::NotTried)));
         for pod in on_node.iter().filter(|pod| pod.terminating) {
-            self.evicted(&pod.id, Ok(()), now);
+            self.record_eviction(&pod.id, Ok(()), now);
         }
         // Pods that were not tried yet go first: slow refusals can use up a whole pass.
-        let in_state = |wanted: fn(&Eviction) -> bool| {
+        let in_state = |wanted: fn(&EvictionState) -> bool| {
             let pods = self.pods.iter().filter(move |(_, state)| wanted(state));
             pods.map(|(pod, _)| pod.id.clone())
         };
-        in_state(|state| *state == Eviction::NotTried)
-            .chain(in_state(|state| matches!(state, Eviction::Refused(_))))
+        in_state(|state| *state == EvictionState::NotTried)
+            .chain(in_state(|state| matches!(state, EvictionState::Refused(_))))
             .collect()
     }
 
-    fn adds(&self, pod: &NodePod, now: Duration) -> bool {
+    fn should_add(&self, pod: &NodePod, now: Duration) -> bool {
         let known = self.pods.iter().any(|(known, _)| known.id == pod.id);
         let in_time = self
             .first_listed
             .is_none_or(|first| !pod.tolerates_cordon && now <= first + SCHEDULER_LAG);
-        pod.is_evicted() && in_time && !known
+        pod.should_evict() && in_time && !known
     }
 
     /// Records the result of an eviction request.
-    pub fn evicted(&mut self, id: &PodId, result: Result<(), String>, now: Duration) {
-        let pending = |(pod, state): &&mut (NodePod, Eviction)| {
-            pod.id == *id && !matches!(state, Eviction::Accepted { .. })
+    pub fn record_eviction(&mut self, id: &PodId, result: Result<(), String>, now: Duration) {
+        let pending = |(pod, state): &&mut (NodePod, EvictionState)| {
+            pod.id == *id && !matches!(state, EvictionState::Accepted { .. })
         };
         let Some((_, state)) = self.pods.iter_mut().find(pending) else {
             return;
         };
         match result {
-            Ok(()) => *state = Eviction::Accepted { at: now },
+            Ok(()) => *state = EvictionState::Accepted { at: now },
             Err(reason) => {
                 let refusal = format!("cannot evict {id}: {reason}");
-                *state = Eviction::Refused(refusal.clone());
+                *state = EvictionState::Refused(refusal.clone());
                 self.report(refusal);
             }
         }
@@ -119,13 +119,13 @@ impl Drainer {
     /// Whether the drain is done with the pods, so that only volumes are left to wait for.
     pub fn pods_are_done(&self, now: Duration) -> bool {
         self.pods.iter().all(|(pod, state)| match state {
-            Eviction::Accepted { at } => now >= *at + self.limits.stop_timeout(pod.grace),
-            Eviction::NotTried | Eviction::Refused(_) => false,
+            EvictionState::Accepted { at } => now >= *at + self.limits.stop_timeout(pod.grace),
+            EvictionState::NotTried | EvictionState::Refused(_) => false,
         })
     }
 
     /// Records the volumes that are attached to the node although no pod on the node uses them.
-    pub fn volumes_left(&mut self, volumes: Vec<String>, now: Duration) {
+    pub fn record_attached_volumes(&mut self, volumes: Vec<String>, now: Duration) {
         self.detaching_since.get_or_insert(now);
         if !volumes.is_empty() {
             self.report(format!(
@@ -156,44 +156,46 @@ impl Drainer {
 
     fn state(&self, now: Duration) -> Drain {
         let limits = &self.limits;
-        let mut held = Vec::new();
-        let mut waits = Vec::new();
+        let mut blockers = Vec::new();
+        let mut deadlines = Vec::new();
         for (pod, state) in &self.pods {
             match state {
-                Eviction::Accepted { at } => waits.push(*at + limits.stop_timeout(pod.grace)),
-                Eviction::Refused(refusal) => held.push(refusal.clone()),
-                Eviction::NotTried => {
-                    held.push(format!(
+                EvictionState::Accepted { at } => {
+                    deadlines.push(*at + limits.stop_timeout(pod.grace))
+                }
+                EvictionState::Refused(refusal) => blockers.push(refusal.clone()),
+                EvictionState::NotTried => {
+                    blockers.push(format!(
                         "cannot evict {}: the API server did not respond",
                         pod.id
                     ));
                 }
             }
         }
-        if !held.is_empty() {
+        if !blockers.is_empty() {
             // The operation is cancelled at this time, even if other pods are still stopping.
-            waits = vec![limits.drain + limits.budget];
+            deadlines = vec![limits.drain + limits.budget];
         } else if let Some((since, error)) = &self.api_error {
             match limits.on_api_error {
                 OnApiError::Skip => {}
-                OnApiError::Retry => waits.push(*since + limits.drain),
+                OnApiError::Retry => deadlines.push(*since + limits.drain),
                 OnApiError::Hold => {
-                    held.push(format!("cannot drain: {error}"));
-                    waits.push(*since + limits.drain + limits.budget);
+                    blockers.push(format!("cannot drain: {error}"));
+                    deadlines.push(*since + limits.drain + limits.budget);
                 }
             }
         }
-        if held.is_empty() {
+        if blockers.is_empty() {
             match self.detaching_since {
-                Some(since) if !self.volumes.is_empty() => waits.push(since + DETACH_TIMEOUT),
+                Some(since) if !self.volumes.is_empty() => deadlines.push(since + DETACH_TIMEOUT),
                 // The pods' time ran out during this pass, and the volumes have not been checked.
                 None if self.api_error.is_none() && !self.pods.is_empty() => {
-                    waits.push(now + Duration::from_millis(1));
+                    deadlines.push(now + Duration::from_millis(1));
                 }
                 _ => {}
             }
         }
-        let deadline = waits.into_iter().max().unwrap_or_default();
+        let deadline = deadlines.into_iter().max().unwrap_or_default();
         Drain {
             lasted: now,
             left: self
@@ -201,7 +203,7 @@ impl Drainer {
                 .iter()
                 .map(|(pod, _)| pod.id.to_string())
                 .collect(),
-            held,
+            held: blockers,
             volumes: self.volumes.clone(),
             deadline: limits
                 .hard_limit()
@@ -220,7 +222,9 @@ impl Drainer {
                 "drain timed out after {seconds} s; pods still on the node: {}",
                 abbreviated(&drain.left)
             ),
-            Some(error) => format!("drain gave up after {seconds} s, because API requests fail: {error}"),
+            Some(error) => {
+                format!("drain gave up after {seconds} s, because API requests fail: {error}")
+            }
             None if !drain.volumes.is_empty() => format!(
                 "drain timed out after {seconds} s; volumes still attached: {}",
                 abbreviated(&drain.volumes)
@@ -251,8 +255,8 @@ impl Drainer {
 }
 
 fn abbreviated(names: &[String]) -> String {
-    const SHOWN: usize = 5;
-    match names.split_at_checked(SHOWN) {
+    const MAX_NAMES: usize = 5;
+    match names.split_at_checked(MAX_NAMES) {
         Some((first, rest)) if !rest.is_empty() => {
             format!("{} and {} more", first.join(", "), rest.len())
         }

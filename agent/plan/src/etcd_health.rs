@@ -2,8 +2,8 @@
 
 use serde::Serialize;
 
-use crate::maintenance_lock::LockSeen;
-use crate::membership::{Member, MemberId, quorum, voters};
+use crate::maintenance_lock::ObservedLock;
+use crate::membership::{EtcdMember, MemberId, count_voters, quorum};
 use crate::observed::Probe;
 
 /// The status that an etcd member reports about itself.
@@ -29,9 +29,9 @@ pub struct MemberStatus {
 
 /// An etcd member with its reported status and its alarms.
 #[derive(Debug, Clone, PartialEq, Serialize)]
-pub struct MemberSeen {
+pub struct ObservedMember {
     /// The member's entry in etcd's member list.
-    pub member: Member,
+    pub member: EtcdMember,
     /// The status that the member reported. `Absent` if a member of another cluster answers at its
     /// address.
     pub told: Probe<MemberStatus>,
@@ -41,20 +41,20 @@ pub struct MemberSeen {
 
 /// The observed state of the whole etcd cluster.
 #[derive(Debug, Clone, PartialEq, Serialize)]
-pub struct EtcdSeen {
+pub struct ObservedEtcdCluster {
     /// Every member that appears in any member list.
-    pub members: Vec<MemberSeen>,
+    pub members: Vec<ObservedMember>,
     /// The active alarms that belong to no current member.
     pub alarms_left: Vec<(MemberId, String)>,
     /// The result of a quorum read, which shows whether etcd can serve requests.
     pub read: Probe<()>,
     /// The maintenance lock, if any machine holds it.
-    pub maintenance_lock: Probe<LockSeen>,
+    pub maintenance_lock: Probe<ObservedLock>,
 }
 
 /// One problem with the etcd cluster, and how to fix it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub struct Finding {
+pub struct EtcdFinding {
     /// A description of the problem.
     pub cause: String,
     /// The next safe step for the operator.
@@ -62,26 +62,26 @@ pub struct Finding {
 }
 
 /// The member ID that etcd uses for an alarm that concerns all members.
-pub const NOBODY: MemberId = MemberId(0);
+pub const CLUSTER_ALARM_ID: MemberId = MemberId(0);
 
 /// The name of the alarm that etcd raises when a database reaches its quota.
-pub const NOSPACE: &str = "NOSPACE";
+pub const NOSPACE_ALARM: &str = "NOSPACE";
 
 /// The fragmentation percentage at which defragmenting a member is worth the pause in service.
-pub const FRAGMENTED: u64 = 40;
+pub const DEFRAG_THRESHOLD_PERCENT: u64 = 40;
 
 impl MemberStatus {
     /// Returns the percentage of the database file that is unused.
-    pub fn fragmentation(&self) -> u64 {
-        let idle = self.db_bytes.saturating_sub(self.db_bytes_in_use);
-        (idle.saturating_mul(100))
+    pub fn fragmentation_percent(&self) -> u64 {
+        let unused = self.db_bytes.saturating_sub(self.db_bytes_in_use);
+        (unused.saturating_mul(100))
             .checked_div(self.db_bytes)
             .unwrap_or(0)
     }
 
     /// Whether the database file has reached 90% of its quota. etcd raises its alarm slightly below
     /// the quota, before a write that would not fit.
-    pub const fn has_hardly_room(&self) -> bool {
+    pub const fn is_nearly_full(&self) -> bool {
         self.db_bytes / 9 >= self.quota() / 10
     }
 
@@ -91,7 +91,7 @@ impl MemberStatus {
     }
 
     /// Whether the data in use, which defragmentation cannot reclaim, has reached 80% of the quota.
-    pub const fn fills(&self) -> bool {
+    pub const fn is_data_near_quota(&self) -> bool {
         self.db_bytes_in_use / 8 >= self.quota() / 10
     }
 
@@ -105,19 +105,20 @@ impl MemberStatus {
     }
 }
 
-impl EtcdSeen {
+impl ObservedEtcdCluster {
     /// Returns the members as they appear in etcd's member list.
-    pub fn listed(&self) -> Vec<Member> {
+    pub fn member_list(&self) -> Vec<EtcdMember> {
         self.members.iter().map(|m| m.member.clone()).collect()
     }
 
     /// Returns every problem with the etcd cluster, each with a suggested next step.
-    pub fn findings(&self) -> Vec<Finding> {
+    pub fn findings(&self) -> Vec<EtcdFinding> {
         let mut findings = Vec::new();
-        let mut find = |cause: String, next: String| findings.push(Finding { cause, next });
-        let (all, answer) = voters(&self.listed());
+        let mut add_finding =
+            |cause: String, next: String| findings.push(EtcdFinding { cause, next });
+        let (voter_count, responding) = count_voters(&self.member_list());
         if let Probe::Unreadable(why) = &self.read {
-            let (cause, next) = match all {
+            let (cause, next) = match voter_count {
                 0 => (
                     format!("no etcd member is responding: {why}"),
                     "start the control plane machines; machinectl status shows what each is waiting for"
@@ -125,59 +126,61 @@ impl EtcdSeen {
                 ),
                 _ => (
                     format!(
-                        "etcd cannot serve requests: {answer} of {all} voters respond, and a quorum needs {}",
-                        quorum(all)
+                        "etcd cannot serve requests: {responding} of {voter_count} voters respond, and a quorum needs {}",
+                        quorum(voter_count)
                     ),
                     "start the machines of the etcd voters; if they are permanently gone, run: machinectl etcd recover --dry-run -n NODE"
                         .to_owned(),
                 ),
             };
-            find(cause, next);
+            add_finding(cause, next);
         } else if !self.members.iter().any(|m| m.member.leader) {
-            find(
+            add_finding(
                 "etcd has no known leader".to_owned(),
                 "retry in a few seconds; if etcd still has no leader, run machinectl status on each control plane"
                     .to_owned(),
             );
         }
-        for seen in &self.members {
-            let name = seen.member.shown();
-            if let Probe::Unreadable(why) = &seen.told {
+        for observed in &self.members {
+            let name = observed.member.display_name();
+            if let Probe::Unreadable(why) = &observed.told {
                 // A member that has not started yet has no name, so the hint uses its ID.
-                let wanted = match seen.member.name.as_str() {
-                    "" => seen.member.id.to_string(),
+                let name_or_id = match observed.member.name.as_str() {
+                    "" => observed.member.id.to_string(),
                     name => name.to_owned(),
                 };
-                find(
+                add_finding(
                     format!("etcd member {name} is not responding: {why}"),
                     format!(
-                        "start the member's machine; if it is permanently gone, run: machinectl etcd remove {wanted}"
+                        "start the member's machine; if it is permanently gone, run: machinectl etcd remove {name_or_id}"
                     ),
                 );
             }
-            if seen.told == Probe::Absent {
-                find(
+            if observed.told == Probe::Absent {
+                add_finding(
                     format!("a member of another etcd cluster responds at the address of {name}"),
                     format!("machinectl status -n {name}"),
                 );
             }
-            if seen.member.learner {
-                find(
+            if observed.member.learner {
+                add_finding(
                     format!("etcd member {name} is still a learner"),
                     format!("wait for the promotion: machinectl status --wait -n {name}"),
                 );
             }
-            for alarm in &seen.alarms {
-                find(
+            for alarm in &observed.alarms {
+                add_finding(
                     format!("etcd member {name} has raised the {alarm} alarm"),
-                    remedy(alarm, name),
+                    alarm_remedy(alarm, name),
                 );
             }
         }
         for (id, alarm) in &self.alarms_left {
-            if *id == NOBODY {
-                find(
-                    format!("the etcd members' data differs, and etcd cannot determine which member is wrong: {alarm}"),
+            if *id == CLUSTER_ALARM_ID {
+                add_finding(
+                    format!(
+                        "the etcd members' data differs, and etcd cannot determine which member is wrong: {alarm}"
+                    ),
                     "run machinectl etcd snapshot for each member (with -n; transfer leadership \
                      away from the leader first) and compare the snapshots; remove the member \
                      with the wrong data (machinectl etcd remove --force, then leave --discard), \
@@ -186,7 +189,7 @@ impl EtcdSeen {
                 );
                 continue;
             }
-            find(
+            add_finding(
                 format!("the {alarm} alarm of removed etcd member {id} is still active"),
                 "machinectl etcd alarms disarm".to_owned(),
             );
@@ -197,25 +200,27 @@ impl EtcdSeen {
     /// Returns notes that are not problems: advice on the number of voters, and who holds the
     /// maintenance lock.
     pub fn advice(&self) -> Vec<String> {
-        let held = self
+        let lock_note = self
             .maintenance_lock
             .seen()
-            .map(|seen| seen.maintenance_lock.held());
-        self.size().into_iter().chain(held).collect()
+            .map(|observed| observed.maintenance_lock.describe_holder());
+        self.size_advice().into_iter().chain(lock_note).collect()
     }
 
-    fn size(&self) -> Vec<String> {
-        let (all, _) = voters(&self.listed());
-        let outlive = all.saturating_sub(quorum(all));
-        match all {
+    fn size_advice(&self) -> Vec<String> {
+        let (voter_count, _) = count_voters(&self.member_list());
+        let tolerance = voter_count.saturating_sub(quorum(voter_count));
+        match voter_count {
             0 => Vec::new(),
-            1 => vec!["a single etcd voter tolerates no failure; three voters tolerate one".to_owned()],
+            1 => vec![
+                "a single etcd voter tolerates no failure; three voters tolerate one".to_owned(),
+            ],
             2 => vec![
                 "two etcd voters tolerate no failure, because losing either stops both: add a third"
                     .to_owned(),
             ],
             even if even % 2 == 0 => vec![format!(
-                "{even} etcd voters have a failure tolerance of {outlive}, the same as {} voters: use an odd number",
+                "{even} etcd voters have a failure tolerance of {tolerance}, the same as {} voters: use an odd number",
                 even - 1
             )],
             many if many > 7 => vec![format!(
@@ -227,30 +232,30 @@ impl EtcdSeen {
 
     /// Whether etcd rejects writes because a NOSPACE alarm is active.
     pub fn is_full(&self) -> bool {
-        let full = |alarm: &String| alarm == NOSPACE;
-        let members = self.members.iter().flat_map(|seen| &seen.alarms);
-        let left = self.alarms_left.iter().map(|(_, alarm)| alarm);
-        members.chain(left).any(full)
+        let full = |alarm: &String| alarm == NOSPACE_ALARM;
+        let members = self.members.iter().flat_map(|observed| &observed.alarms);
+        let orphaned = self.alarms_left.iter().map(|(_, alarm)| alarm);
+        members.chain(orphaned).any(full)
     }
 
     /// Returns why an alarm should not be disarmed yet, or `None` if its cause or its member no
     /// longer exists.
-    pub fn disarm_refused(&self, id: MemberId, alarm: &str) -> Option<String> {
-        if id == NOBODY {
+    pub fn disarm_refusal(&self, id: MemberId, alarm: &str) -> Option<String> {
+        if id == CLUSTER_ALARM_ID {
             return Some(format!(
                 "the {alarm} alarm concerns all etcd members, and the agent cannot verify that its cause is resolved"
             ));
         }
-        let seen = self.members.iter().find(|m| m.member.id == id)?;
-        let name = seen.member.shown();
-        match (alarm, &seen.told) {
-            (NOSPACE, Probe::Seen(told)) if told.has_hardly_room() => Some(format!(
+        let observed = self.members.iter().find(|m| m.member.id == id)?;
+        let name = observed.member.display_name();
+        match (alarm, &observed.told) {
+            (NOSPACE_ALARM, Probe::Seen(status)) if status.is_nearly_full() => Some(format!(
                 "the database of etcd member {name} uses {} of {} bytes: run machinectl etcd defrag first; if that frees too little, increase quota-backend-bytes",
-                told.db_bytes,
-                told.quota()
+                status.db_bytes,
+                status.quota()
             )),
-            (NOSPACE, Probe::Seen(_)) => None,
-            (NOSPACE, _) => Some(format!("etcd member {name} is not responding")),
+            (NOSPACE_ALARM, Probe::Seen(_)) => None,
+            (NOSPACE_ALARM, _) => Some(format!("etcd member {name} is not responding")),
             _ => Some(format!(
                 "etcd member {name} has raised the {alarm} alarm, and the agent cannot verify that its cause is resolved"
             )),
@@ -260,9 +265,9 @@ impl EtcdSeen {
 
 // While the CORRUPT alarm is active, etcd accepts no writes and the maintenance lock cannot be
 // acquired. The corrupt member must therefore be removed from another machine.
-fn remedy(alarm: &str, name: &str) -> String {
+fn alarm_remedy(alarm: &str, name: &str) -> String {
     match alarm {
-        NOSPACE => "machinectl etcd defrag, then machinectl etcd alarms disarm".to_owned(),
+        NOSPACE_ALARM => "machinectl etcd defrag, then machinectl etcd alarms disarm".to_owned(),
         "CORRUPT" => format!(
             "this member's data differs from the leader's. If the leader's data is correct, run: \
              machinectl etcd remove {name} --force, then machinectl etcd leave --discard -n \

@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 
 use ipnet::IpNet;
-use machine_config::Network;
+use machine_config::NetworkSettings;
 use serde::{Deserialize, Serialize};
 
 /// Properties of the machine that are detected at run time and are not part of its config.
@@ -35,7 +35,7 @@ pub struct HostFacts {
     pub nameservers: Vec<IpAddr>,
     /// The network from the NoCloud seed that the machine had before its first config. Empty if it had none.
     #[serde(skip)]
-    pub seed_network: Network,
+    pub seed_network: NetworkSettings,
     /// The machine's memory in kB, if known.
     #[serde(default)]
     pub memory: Option<u64>,
@@ -54,7 +54,7 @@ impl HostFacts {
     /// Returns the facts of a machine that has only this address, with defaults for everything
     /// else.
     #[must_use]
-    pub fn at(node_ip: IpAddr) -> Self {
+    pub fn with_node_ip(node_ip: IpAddr) -> Self {
         Self {
             node_ip,
             interface: None,
@@ -64,7 +64,7 @@ impl HostFacts {
             subnets: Vec::new(),
             control_planes: Vec::new(),
             nameservers: Vec::new(),
-            seed_network: Network::default(),
+            seed_network: NetworkSettings::default(),
             memory: None,
             kernel_arguments: false,
             swap: false,

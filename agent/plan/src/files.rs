@@ -16,27 +16,27 @@ pub struct RenderedFile {
     /// The Unix permission bits.
     pub mode: u32,
     /// The file's content, which may be secret.
-    pub content: Content,
+    pub content: FileContent,
 }
 
 /// The content of a rendered file, either plain or secret. Secret content is redacted in all
 /// output.
 #[derive(Clone, PartialEq, Eq)]
-pub enum Content {
+pub enum FileContent {
     /// Content that may be printed.
-    Plain(Text),
+    Plain(TextWithDigest),
     /// Content that is or contains a key or token, and must not be printed.
     Secret(Secret),
 }
 
 /// A string that caches its digest, because every reconcile pass needs the digest.
 #[derive(Debug, Clone, Eq)]
-pub struct Text {
+pub struct TextWithDigest {
     text: String,
     digest: OnceLock<String>,
 }
 
-impl From<String> for Text {
+impl From<String> for TextWithDigest {
     fn from(text: String) -> Self {
         Self {
             text,
@@ -45,7 +45,7 @@ impl From<String> for Text {
     }
 }
 
-impl std::ops::Deref for Text {
+impl std::ops::Deref for TextWithDigest {
     type Target = str;
 
     fn deref(&self) -> &str {
@@ -53,7 +53,7 @@ impl std::ops::Deref for Text {
     }
 }
 
-impl PartialEq for Text {
+impl PartialEq for TextWithDigest {
     fn eq(&self, other: &Self) -> bool {
         self.text == other.text
     }
@@ -63,10 +63,10 @@ impl RenderedFile {
     /// Returns the SHA-256 digest of the file's content as hex.
     #[must_use]
     pub fn digest(&self) -> String {
-        let anew = || digest(self.content.expose().as_bytes());
+        let compute = || digest(self.content.expose().as_bytes());
         match &self.content {
-            Content::Plain(plain) => plain.digest.get_or_init(anew).clone(),
-            Content::Secret(_) => anew(),
+            FileContent::Plain(plain) => plain.digest.get_or_init(compute).clone(),
+            FileContent::Secret(_) => compute(),
         }
     }
 
@@ -76,7 +76,7 @@ impl RenderedFile {
         Self {
             path: path.into(),
             mode: 0o644,
-            content: Content::Plain(text.into().into()),
+            content: FileContent::Plain(text.into().into()),
         }
     }
 
@@ -86,7 +86,7 @@ impl RenderedFile {
         Self {
             path: path.into(),
             mode: 0o600,
-            content: Content::Plain(text.into().into()),
+            content: FileContent::Plain(text.into().into()),
         }
     }
 
@@ -96,12 +96,12 @@ impl RenderedFile {
         Self {
             path: path.into(),
             mode: 0o600,
-            content: Content::Secret(text),
+            content: FileContent::Secret(text),
         }
     }
 }
 
-impl Content {
+impl FileContent {
     /// Returns the content to write, even if it is secret. Check [`Self::is_secret`] before
     /// printing it.
     #[must_use]
@@ -114,7 +114,7 @@ impl Content {
 
     /// Returns the content for display, or a redaction marker if it is secret.
     #[must_use]
-    pub fn shown(&self) -> &str {
+    pub fn redacted(&self) -> &str {
         match self {
             Self::Plain(plain) => &plain.text,
             Self::Secret(_) => REDACTED,
@@ -128,7 +128,7 @@ impl Content {
     }
 }
 
-impl fmt::Debug for Content {
+impl fmt::Debug for FileContent {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Plain(plain) => f.debug_tuple("Plain").field(&plain.text).finish(),
@@ -137,9 +137,9 @@ impl fmt::Debug for Content {
     }
 }
 
-impl Serialize for Content {
+impl Serialize for FileContent {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.serialize_str(self.shown())
+        serializer.serialize_str(self.redacted())
     }
 }
 
@@ -148,7 +148,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_secret_file_is_written_but_never_shown() {
+    fn secret_file_has_mode_0600_and_is_redacted_in_json_and_debug_output() {
         let file = RenderedFile::secret("/etc/key", Secret::new("hunter2".to_owned()));
         assert_eq!(file.content.expose(), "hunter2");
         assert_eq!(file.mode, 0o600);

@@ -3,22 +3,21 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::membership::{self, Member, MemberId};
+use crate::membership::{self, EtcdMember, MemberId};
 use crate::observed::Probe;
 use crate::render::rfc3339;
 
 /// The reason reported by a machine that waits because it lost contact with etcd less than a minute
 /// ago.
-pub const FALTER: &str =
-    "etcd members stopped responding less than a minute ago";
+pub const ETCD_BRIEFLY_UNREACHABLE: &str = "etcd members stopped responding less than a minute ago";
 
 /// The operation name stored in the lock while an etcd member is being defragmented.
-pub const DEFRAGMENT: &str = "defragment";
+pub const DEFRAGMENT_OPERATION: &str = "defragment";
 
 /// The reason why a machine holds the maintenance lock.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Purpose {
+pub enum LockPurpose {
     /// The machine reboots.
     Reboot,
     /// The machine powers off, and stays off until someone turns it on.
@@ -35,8 +34,8 @@ pub enum Purpose {
     Other,
 }
 
-impl Purpose {
-    const fn words(self) -> &'static str {
+impl LockPurpose {
+    const fn description(self) -> &'static str {
         match self {
             Self::Reboot => "to reboot",
             Self::Shutdown => "to shut down",
@@ -48,7 +47,7 @@ impl Purpose {
     }
 
     /// Returns the purpose as a kebab-case identifier, for use in ids.
-    pub const fn word(self) -> &'static str {
+    pub const fn as_str(self) -> &'static str {
         match self {
             Self::Reboot => "reboot",
             Self::Shutdown => "shutdown",
@@ -61,14 +60,14 @@ impl Purpose {
 
     /// Whether the purpose is a static pod restart, which kubelet carries out some time after the
     /// manifest changes.
-    pub const fn restarts(self) -> bool {
+    pub const fn is_pod_restart(self) -> bool {
         matches!(self, Self::RestartEtcd | Self::RestartApiServer)
     }
 }
 
-impl std::fmt::Display for Purpose {
+impl std::fmt::Display for LockPurpose {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(self.words())
+        f.write_str(self.description())
     }
 }
 
@@ -82,7 +81,7 @@ pub struct MaintenanceLock {
     /// The holder's etcd member ID. The lock counts as free once this member is removed from etcd.
     pub member: MemberId,
     /// The reason why the lock was acquired.
-    pub purpose: Purpose,
+    pub purpose: LockPurpose,
     /// The ID of the boot in which the holder acquired the lock.
     pub boot: String,
     /// When the lock was acquired, in Unix seconds by the holder's clock.
@@ -97,17 +96,17 @@ impl MaintenanceLock {
     pub const VERSION: u32 = 1;
 
     /// Serializes the lock to the JSON that is stored in etcd.
-    pub fn written(&self) -> Result<Vec<u8>, String> {
+    pub fn to_bytes(&self) -> Result<Vec<u8>, String> {
         serde_json::to_vec(self).map_err(|e| e.to_string())
     }
 
     /// Parses the JSON that is stored in etcd. Fails on an unknown format version.
-    pub fn read(bytes: &[u8]) -> Result<Self, String> {
+    pub fn from_bytes(bytes: &[u8]) -> Result<Self, String> {
         #[derive(Deserialize)]
-        struct Format {
+        struct VersionOnly {
             version: u32,
         }
-        let format: Format = serde_json::from_slice(bytes).map_err(|e| e.to_string())?;
+        let format: VersionOnly = serde_json::from_slice(bytes).map_err(|e| e.to_string())?;
         match format.version {
             Self::VERSION => serde_json::from_slice(bytes).map_err(|e| e.to_string()),
             other => Err(format!(
@@ -119,21 +118,21 @@ impl MaintenanceLock {
 
     /// Describes why the lock is held, such as "to reboot". Defragmentation needs the lock because
     /// the etcd member is as unavailable as during a restart.
-    pub fn what_for(&self) -> &'static str {
+    pub fn describe_purpose(&self) -> &'static str {
         match self.order.as_deref() {
-            Some(DEFRAGMENT) => "to defragment etcd",
-            _ => self.purpose.words(),
+            Some(DEFRAGMENT_OPERATION) => "to defragment etcd",
+            _ => self.purpose.description(),
         }
     }
 
     /// Returns a message that states who holds the lock, why, and since when.
-    pub fn held(&self) -> String {
+    pub fn describe_holder(&self) -> String {
         let since = u64::try_from(self.since).unwrap_or_default();
         let since = std::time::UNIX_EPOCH + std::time::Duration::from_secs(since);
         format!(
             "{} holds the maintenance lock, {}, since {}: only one control plane may be down at a time",
             self.holder,
-            self.what_for(),
+            self.describe_purpose(),
             rfc3339(since)
         )
     }
@@ -150,7 +149,7 @@ impl MaintenanceLock {
 /// The maintenance lock as read from etcd, with the revision that distinguishes it from any earlier
 /// or later lock.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub struct LockSeen {
+pub struct ObservedLock {
     /// The stored lock record.
     #[serde(rename = "turn")]
     pub maintenance_lock: MaintenanceLock,
@@ -160,13 +159,13 @@ pub struct LockSeen {
 
 /// The state of the maintenance lock from one machine's point of view.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Stand<'a> {
+pub enum LockStatus<'a> {
     /// The machine needs no lock, because its etcd member is not a voter or is the only voter.
     NotNeeded,
     /// This machine holds the lock.
-    Ours(&'a LockSeen),
+    Ours(&'a ObservedLock),
     /// The lock is free. Contains the stale lock if its holder is no longer an etcd member.
-    Free(Option<&'a LockSeen>),
+    Free(Option<&'a ObservedLock>),
     /// Another machine holds the lock.
     Held(&'a MaintenanceLock),
     /// The lock cannot be read, for the given reason.
@@ -174,95 +173,112 @@ pub enum Stand<'a> {
 }
 
 /// Returns the state of the maintenance lock for the machine whose etcd member is `own`.
-pub fn stand<'a>(
-    members: &[Member],
+pub fn lock_status<'a>(
+    members: &[EtcdMember],
     own: MemberId,
-    maintenance_lock: &'a Probe<LockSeen>,
-) -> Stand<'a> {
+    maintenance_lock: &'a Probe<ObservedLock>,
+) -> LockStatus<'a> {
     let mut voters = members.iter().filter(|m| !m.learner);
     if voters.clone().count() < 2 || !voters.any(|m| m.id == own) {
-        return Stand::NotNeeded;
+        return LockStatus::NotNeeded;
     }
     match maintenance_lock {
-        Probe::Absent => Stand::Free(None),
-        Probe::Seen(seen) if seen.maintenance_lock.member == own => Stand::Ours(seen),
-        Probe::Seen(seen) if members.iter().all(|m| m.id != seen.maintenance_lock.member) => {
-            Stand::Free(Some(seen))
+        Probe::Absent => LockStatus::Free(None),
+        Probe::Seen(observed) if observed.maintenance_lock.member == own => {
+            LockStatus::Ours(observed)
         }
-        Probe::Seen(seen) => Stand::Held(&seen.maintenance_lock),
-        Probe::Unreadable(why) => Stand::Unknown(why),
+        Probe::Seen(observed)
+            if members
+                .iter()
+                .all(|m| m.id != observed.maintenance_lock.member) =>
+        {
+            LockStatus::Free(Some(observed))
+        }
+        Probe::Seen(observed) => LockStatus::Held(&observed.maintenance_lock),
+        Probe::Unreadable(why) => LockStatus::Unknown(why),
     }
 }
 
 /// The reason why this machine must not go down now.
 #[derive(Debug)]
-pub enum MustStay {
+pub enum DowntimeRefusal {
     /// etcd would lose its quorum.
-    Needed {
+    QuorumAtRisk {
         /// The explanation, including the voter counts.
         why: String,
         /// Whether any etcd member is not responding.
-        others_silent: bool,
+        others_unreachable: bool,
     },
     /// Another machine holds the maintenance lock.
-    Waits(String),
+    LockHeld(String),
     /// The maintenance lock cannot be read at the moment.
-    Unclear(String),
+    LockUnreadable(String),
 }
 
-impl MustStay {
+impl DowntimeRefusal {
     /// Whether the cause may be temporary, so that a prompt retry could succeed.
-    pub fn may_pass(&self) -> bool {
+    pub fn may_be_transient(&self) -> bool {
         match self {
-            Self::Needed { others_silent, .. } => *others_silent,
-            Self::Waits(_) => false,
-            Self::Unclear(_) => true,
+            Self::QuorumAtRisk {
+                others_unreachable, ..
+            } => *others_unreachable,
+            Self::LockHeld(_) => false,
+            Self::LockUnreadable(_) => true,
         }
     }
 
     /// Returns the explanation for the operator.
-    pub fn why(self) -> String {
-        let (Self::Needed { why, .. } | Self::Waits(why) | Self::Unclear(why)) = self;
+    pub fn into_message(self) -> String {
+        let (Self::QuorumAtRisk { why, .. } | Self::LockHeld(why) | Self::LockUnreadable(why)) =
+            self;
         why
     }
 }
 
 /// Checks that this machine may go down, and returns the lock status. Fails if etcd would lose its
 /// quorum, or if the maintenance lock is held by another machine or is unreadable.
-pub fn may_be_missed<'a>(
+pub fn check_downtime_allowed<'a>(
     own: MemberId,
-    members: &[Member],
-    maintenance_lock: &'a Probe<LockSeen>,
-) -> Result<Stand<'a>, MustStay> {
-    if let Some(why) = membership::absence_refused(members, own) {
-        let others_silent = !members.iter().all(Member::answers);
-        return Err(MustStay::Needed { why, others_silent });
+    members: &[EtcdMember],
+    maintenance_lock: &'a Probe<ObservedLock>,
+) -> Result<LockStatus<'a>, DowntimeRefusal> {
+    if let Some(why) = membership::downtime_refusal(members, own) {
+        let others_unreachable = !members.iter().all(EtcdMember::is_responding);
+        return Err(DowntimeRefusal::QuorumAtRisk {
+            why,
+            others_unreachable,
+        });
     }
-    match stand(members, own, maintenance_lock) {
-        Stand::Held(maintenance_lock) => {
+    match lock_status(members, own, maintenance_lock) {
+        LockStatus::Held(maintenance_lock) => {
             let why = format!(
                 "{}. {}",
-                maintenance_lock.held(),
+                maintenance_lock.describe_holder(),
                 maintenance_lock.next_step()
             );
-            Err(MustStay::Waits(why))
+            Err(DowntimeRefusal::LockHeld(why))
         }
-        Stand::Unknown(why) => {
+        LockStatus::Unknown(why) => {
             let why = format!("cannot read the maintenance lock: {why}");
-            Err(MustStay::Unclear(why))
+            Err(DowntimeRefusal::LockUnreadable(why))
         }
-        stand => Ok(stand),
+        status => Ok(status),
     }
 }
 
 /// Returns the purpose to store in this machine's lock. If the machine already holds the lock in
 /// order to leave etcd, that purpose overrides `wanted`.
-pub fn purpose(wanted: Purpose, own: MemberId, over: Option<&LockSeen>) -> Purpose {
-    let leaves = |seen: &LockSeen| {
-        seen.maintenance_lock.member == own && seen.maintenance_lock.purpose == Purpose::Leave
+pub fn effective_purpose(
+    wanted: LockPurpose,
+    own: MemberId,
+    existing: Option<&ObservedLock>,
+) -> LockPurpose {
+    let leaves = |observed: &ObservedLock| {
+        observed.maintenance_lock.member == own
+            && observed.maintenance_lock.purpose == LockPurpose::Leave
     };
-    if over.is_some_and(leaves) {
-        Purpose::Leave
+    if existing.is_some_and(leaves) {
+        LockPurpose::Leave
     } else {
         wanted
     }
@@ -271,17 +287,17 @@ pub fn purpose(wanted: Purpose, own: MemberId, over: Option<&LockSeen>) -> Purpo
 /// Returns why etcd member `id` must not be removed while another member holds the lock in order to
 /// leave. That member may disappear at any moment, so the rest must form a quorum without both.
 /// Returns `None` if the removal is safe or no other member is leaving.
-pub fn removal_refused(
-    members: &[Member],
+pub fn removal_refusal_during_leave(
+    members: &[EtcdMember],
     id: MemberId,
     maintenance_lock: Option<&MaintenanceLock>,
 ) -> Option<String> {
     let leaver = maintenance_lock.filter(|maintenance_lock| {
-        maintenance_lock.purpose == Purpose::Leave && maintenance_lock.member != id
+        maintenance_lock.purpose == LockPurpose::Leave && maintenance_lock.member != id
     })?;
-    let silent = |member: &Member| {
+    let mark_leaver_down = |member: &EtcdMember| {
         if member.id == leaver.member {
-            Member {
+            EtcdMember {
                 applied: Probe::Absent,
                 ..member.clone()
             }
@@ -289,14 +305,17 @@ pub fn removal_refused(
             member.clone()
         }
     };
-    let members: Vec<_> = members.iter().map(silent).collect();
-    let why = membership::removal_refused(&members, id)?;
-    Some(format!("{}, and {why}", leaver.held()))
+    let members: Vec<_> = members.iter().map(mark_leaver_down).collect();
+    let why = membership::removal_refusal(&members, id)?;
+    Some(format!("{}, and {why}", leaver.describe_holder()))
 }
 
 /// Whether acquiring `maintenance_lock` only renews a lock that the same etcd member already holds.
-pub fn renews(maintenance_lock: &MaintenanceLock, over: Option<&LockSeen>) -> bool {
-    over.is_some_and(|seen| seen.maintenance_lock.member == maintenance_lock.member)
+pub fn is_lock_renewal(
+    maintenance_lock: &MaintenanceLock,
+    existing: Option<&ObservedLock>,
+) -> bool {
+    existing.is_some_and(|observed| observed.maintenance_lock.member == maintenance_lock.member)
 }
 
 #[cfg(test)]

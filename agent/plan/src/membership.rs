@@ -44,7 +44,7 @@ impl<'de> Deserialize<'de> for MemberId {
 
 /// An entry of etcd's member list, with the result of querying that member.
 #[derive(Debug, Clone, PartialEq, Serialize)]
-pub struct Member {
+pub struct EtcdMember {
     /// The member ID, which the cluster assigns and never reuses.
     pub id: MemberId,
     /// The member's name. It is empty until the member has started for the first time.
@@ -60,9 +60,9 @@ pub struct Member {
     pub applied: Probe<u64>,
 }
 
-impl Member {
+impl EtcdMember {
     /// Returns the member's name, or its peer URL if it has no name yet.
-    pub fn shown(&self) -> &str {
+    pub fn display_name(&self) -> &str {
         match self.peer_urls.first() {
             Some(url) if self.name.is_empty() => url,
             _ => &self.name,
@@ -71,11 +71,11 @@ impl Member {
 
     /// Returns the IP address in the member's peer URLs, or `None` if they use host names.
     pub fn address(&self) -> Option<IpAddr> {
-        self.peer_urls.iter().find_map(|url| address_of(url))
+        self.peer_urls.iter().find_map(|url| peer_url_ip(url))
     }
 
     /// Whether the member responded to the status query.
-    pub const fn answers(&self) -> bool {
+    pub const fn is_responding(&self) -> bool {
         matches!(self.applied, Probe::Seen(_))
     }
 
@@ -88,29 +88,32 @@ impl Member {
 
 /// The number of Raft log entries by which a snapshot's source may lag behind the other members.
 /// This is a few seconds in a busy cluster; a member that was down for longer must catch up first.
-const BEHIND: u64 = 1000;
+const MAX_SNAPSHOT_LAG: u64 = 1000;
 
 /// Chooses the responding voter to take a snapshot from. Prefers followers over the leader, then
 /// the member at `own_url` unless it lags behind, then the member with the highest applied index.
-pub fn to_copy<'a>(members: &'a [Member], own_url: Option<&str>) -> Option<&'a Member> {
-    let may: Vec<_> = members
+pub fn choose_snapshot_source<'a>(
+    members: &'a [EtcdMember],
+    own_url: Option<&str>,
+) -> Option<&'a EtcdMember> {
+    let candidates: Vec<_> = members
         .iter()
-        .filter(|m| m.answers() && !m.learner)
+        .filter(|m| m.is_responding() && !m.learner)
         .collect();
-    let applied = |m: &Member| m.applied.seen().copied().unwrap_or_default();
-    let furthest = may.iter().map(|m| applied(m)).max()?;
-    let better = |m: &&&Member| {
+    let applied = |m: &EtcdMember| m.applied.seen().copied().unwrap_or_default();
+    let furthest = candidates.iter().map(|m| applied(m)).max()?;
+    let preference = |m: &&&EtcdMember| {
         let is_own = m.peer_urls.iter().any(|url| Some(url.as_str()) == own_url);
-        let own = is_own && applied(m).saturating_add(BEHIND) >= furthest;
+        let own = is_own && applied(m).saturating_add(MAX_SNAPSHOT_LAG) >= furthest;
         (!m.leader, own, applied(m))
     };
-    may.iter().max_by_key(better).copied()
+    candidates.iter().max_by_key(preference).copied()
 }
 
 /// Returns the IP address in an etcd peer URL, or `None` if the URL uses a host name.
-pub fn address_of(peer_url: &str) -> Option<IpAddr> {
-    let at: SocketAddr = peer_url.strip_prefix("https://")?.parse().ok()?;
-    Some(at.ip())
+pub fn peer_url_ip(peer_url: &str) -> Option<IpAddr> {
+    let address: SocketAddr = peer_url.strip_prefix("https://")?.parse().ok()?;
+    Some(address.ip())
 }
 
 /// This machine's stored record of its etcd membership. It is written durably before etcd starts,
@@ -138,7 +141,7 @@ impl Membership {
 
     /// Builds the record of member `id` from the member list. The member is either newly added or
     /// the cluster's first member.
-    pub fn of(members: &[Member], id: MemberId, name: &str, voter: bool) -> Self {
+    pub fn from_member_list(members: &[EtcdMember], id: MemberId, name: &str, voter: bool) -> Self {
         let named = members.iter().flat_map(|member| {
             let name = match member.name.as_str() {
                 _ if member.id == id => name.to_owned(),
@@ -160,7 +163,7 @@ impl Membership {
 
     /// Returns the record with `boot` stored as the boot in which the member was added.
     #[must_use]
-    pub fn added_in(self, boot: &str) -> Self {
+    pub fn added_in_boot(self, boot: &str) -> Self {
         Self {
             boot: Some(boot.to_owned()),
             ..self
@@ -169,10 +172,11 @@ impl Membership {
 
     /// Whether the stored initial cluster still matches the member list. etcd refuses to start for
     /// the first time if they differ.
-    pub fn fits(&self, members: &[Member]) -> bool {
-        let told: BTreeSet<&String> = self.initial_cluster.iter().map(|(_, url)| url).collect();
-        let are: BTreeSet<&String> = members.iter().flat_map(|m| &m.peer_urls).collect();
-        told == are
+    pub fn matches_member_list(&self, members: &[EtcdMember]) -> bool {
+        let initial_urls: BTreeSet<&String> =
+            self.initial_cluster.iter().map(|(_, url)| url).collect();
+        let current_urls: BTreeSet<&String> = members.iter().flat_map(|m| &m.peer_urls).collect();
+        initial_urls == current_urls
     }
 }
 
@@ -182,54 +186,57 @@ pub const fn quorum(voters: usize) -> usize {
 }
 
 /// Returns the total number of voters and the number of voters that respond.
-pub fn voters(members: &[Member]) -> (usize, usize) {
+pub fn count_voters(members: &[EtcdMember]) -> (usize, usize) {
     let voters = || members.iter().filter(|member| !member.learner);
-    (voters().count(), voters().filter(|m| m.answers()).count())
+    (
+        voters().count(),
+        voters().filter(|m| m.is_responding()).count(),
+    )
 }
 
 /// Returns why the cluster would not survive removing this member, or `None` if the removal is
 /// safe. This applies the rule of etcd's strict reconfiguration check and of Cluster API's control
 /// plane before etcd receives the request.
-pub fn removal_refused(members: &[Member], id: MemberId) -> Option<String> {
-    let gone = members.iter().find(|member| member.id == id)?;
-    let (now, answering) = voters(members);
-    if answering < quorum(now) {
+pub fn removal_refusal(members: &[EtcdMember], id: MemberId) -> Option<String> {
+    let removed = members.iter().find(|member| member.id == id)?;
+    let (voter_count, responding) = count_voters(members);
+    if responding < quorum(voter_count) {
         return Some(format!(
-            "only {answering} of {now} etcd voters respond, and a membership change needs a quorum of {}",
-            quorum(now)
+            "only {responding} of {voter_count} etcd voters respond, and a membership change needs a quorum of {}",
+            quorum(voter_count)
         ));
     }
-    if gone.learner {
+    if removed.learner {
         return None;
     }
-    let rest: Vec<Member> = members.iter().filter(|m| m.id != id).cloned().collect();
-    let (count, answer) = voters(&rest);
+    let rest: Vec<EtcdMember> = members.iter().filter(|m| m.id != id).cloned().collect();
+    let (count, responding_count) = count_voters(&rest);
     if count == 0 {
-        return Some(format!("{} is the only etcd voter", gone.shown()));
+        return Some(format!("{} is the only etcd voter", removed.display_name()));
     }
-    let need = quorum(count);
-    (answer < need).then(|| {
+    let needed = quorum(count);
+    (responding_count < needed).then(|| {
         format!(
-            "without {}, only {answer} of the remaining {count} etcd voters respond, and a quorum needs {need}",
-            gone.shown()
+            "without {}, only {responding_count} of the remaining {count} etcd voters respond, and a quorum needs {needed}",
+            removed.display_name()
         )
     })
 }
 
 /// Returns why etcd would lose its quorum while this member is down, or `None` if it would not.
 /// Also returns `None` for a learner or a sole voter, because no other member depends on them.
-pub fn absence_refused(members: &[Member], id: MemberId) -> Option<String> {
-    let away = members.iter().find(|member| member.id == id)?;
-    let (count, answer) = voters(members);
-    if away.learner || count == 1 {
+pub fn downtime_refusal(members: &[EtcdMember], id: MemberId) -> Option<String> {
+    let member_down = members.iter().find(|member| member.id == id)?;
+    let (count, responding_count) = count_voters(members);
+    if member_down.learner || count == 1 {
         return None;
     }
-    let left = answer - usize::from(away.answers());
-    let need = quorum(count);
-    (left < need).then(|| {
+    let left = responding_count - usize::from(member_down.is_responding());
+    let needed = quorum(count);
+    (left < needed).then(|| {
         format!(
-            "without {}, only {left} of {count} etcd voters would respond, and a quorum needs {need}",
-            away.shown()
+            "without {}, only {left} of {count} etcd voters would respond, and a quorum needs {needed}",
+            member_down.display_name()
         )
     })
 }
@@ -237,13 +244,13 @@ pub fn absence_refused(members: &[Member], id: MemberId) -> Option<String> {
 /// Returns why this member's data must not be discarded, or `None` if it is safe. Until the machine
 /// rejoins, the member counts as a voter that is down. A responding learner counts as a voter,
 /// because it may be promoted at any moment.
-pub fn discard_refused(members: &[Member], id: MemberId) -> Option<String> {
-    let promoted = |member: &Member| Member {
-        learner: member.learner && !(member.id == id && member.answers()),
+pub fn discard_refusal(members: &[EtcdMember], id: MemberId) -> Option<String> {
+    let promoted = |member: &EtcdMember| EtcdMember {
+        learner: member.learner && !(member.id == id && member.is_responding()),
         ..member.clone()
     };
     let members: Vec<_> = members.iter().map(promoted).collect();
-    removal_refused(&members, id).or_else(|| absence_refused(&members, id))
+    removal_refusal(&members, id).or_else(|| downtime_refusal(&members, id))
 }
 
 /// Returns why this member must not be restarted with new arguments, or `None` if it is safe.
@@ -251,43 +258,43 @@ pub fn discard_refused(members: &[Member], id: MemberId) -> Option<String> {
 /// The rule is that of [`downtime_refusal`], except with two responding voters. There, the quorum
 /// always needs both, so waiting would never end. The restart is allowed, and the cluster is
 /// unavailable meanwhile, like a single-member cluster.
-pub fn restart_refused(members: &[Member], id: MemberId) -> Option<String> {
-    match voters(members) {
+pub fn restart_refusal(members: &[EtcdMember], id: MemberId) -> Option<String> {
+    match count_voters(members) {
         (2, 2) => None,
-        _ => absence_refused(members, id),
+        _ => downtime_refusal(members, id),
     }
 }
 
 /// Returns why no voter should be added now, or `None` if it is safe. The new member counts as down
 /// until it starts, so the responding voters must form a quorum of the enlarged cluster. A healthy
 /// single-member cluster is exempt.
-pub fn addition_refused(members: &[Member]) -> Option<String> {
-    let (count, answer) = voters(members);
-    let need = quorum(count + 1);
-    (answer < need && (count, answer) != (1, 1)).then(|| {
-        format!("only {answer} of {count} etcd voters respond, and with one more voter a quorum needs {need}")
+pub fn addition_refusal(members: &[EtcdMember]) -> Option<String> {
+    let (count, responding_count) = count_voters(members);
+    let needed = quorum(count + 1);
+    (responding_count < needed && (count, responding_count) != (1, 1)).then(|| {
+        format!("only {responding_count} of {count} etcd voters respond, and with one more voter a quorum needs {needed}")
     })
 }
 
 /// Whether a learner has reached 90% of the voters' highest applied index, which etcd requires for
 /// promotion.
-pub fn in_sync(members: &[Member], id: MemberId) -> bool {
-    let applied = |m: &Member| m.applied.seen().copied();
+pub fn is_learner_caught_up(members: &[EtcdMember], id: MemberId) -> bool {
+    let applied = |m: &EtcdMember| m.applied.seen().copied();
     let own = members.iter().find(|m| m.id == id).and_then(applied);
     // Compare with voters only. Otherwise, if no voter responds, the learner would be compared with
     // itself.
     let voters = members.iter().filter(|m| !m.learner);
-    let most = voters.filter_map(applied).max();
-    matches!((own, most), (Some(own), Some(most))
-        if u128::from(own) * 10 >= u128::from(most) * 9)
+    let highest = voters.filter_map(applied).max();
+    matches!((own, highest), (Some(own), Some(highest))
+        if u128::from(own) * 10 >= u128::from(highest) * 9)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn members(all: &[(u64, bool, bool)]) -> Vec<Member> {
-        let member = |(id, learner, answers): &(u64, bool, bool)| Member {
+    fn members(all: &[(u64, bool, bool)]) -> Vec<EtcdMember> {
+        let member = |(id, learner, answers): &(u64, bool, bool)| EtcdMember {
             id: MemberId(*id),
             name: format!("cp{id}"),
             peer_urls: Vec::new(),
@@ -303,34 +310,43 @@ mod tests {
     }
 
     #[test]
-    fn who_is_asked_is_copied_unless_it_leads_or_is_behind() {
-        let copied = |applied: [u64; 3], leads: usize, own: Option<&str>| {
+    fn snapshot_uses_the_local_etcd_member_unless_it_is_leader_or_lagging() {
+        let snapshot_source = |applied: [u64; 3], leader_index: usize, own: Option<&str>| {
             let mut all = members(&[(1, false, true), (2, false, true), (3, false, true)]);
             for (member, applied) in all.iter_mut().zip(applied) {
                 member.peer_urls = vec![format!("https://{}", member.name)];
                 member.applied = Probe::Seen(applied);
             }
-            all[leads].leader = true;
-            to_copy(&all, own).map(|m| m.id.0)
+            all[leader_index].leader = true;
+            choose_snapshot_source(&all, own).map(|m| m.id.0)
         };
-        assert_eq!(copied([9, 8, 7], 0, None), Some(2));
-        assert_eq!(copied([9, 8, 7], 0, Some("https://cp3")), Some(3));
-        assert_eq!(copied([9, 8, 7], 0, Some("https://cp1")), Some(2));
-        assert_eq!(copied([5000, 5000, 7], 0, Some("https://cp3")), Some(2));
+        assert_eq!(snapshot_source([9, 8, 7], 0, None), Some(2));
+        assert_eq!(snapshot_source([9, 8, 7], 0, Some("https://cp3")), Some(3));
+        assert_eq!(snapshot_source([9, 8, 7], 0, Some("https://cp1")), Some(2));
+        assert_eq!(
+            snapshot_source([5000, 5000, 7], 0, Some("https://cp3")),
+            Some(2)
+        );
         let alone = members(&[(1, false, true), (2, true, true), (3, false, false)]);
-        assert_eq!(to_copy(&alone, None).map(|m| m.id.0), Some(1));
-        assert_eq!(to_copy(&members(&[(1, false, false)]), None), None);
+        assert_eq!(
+            choose_snapshot_source(&alone, None).map(|m| m.id.0),
+            Some(1)
+        );
+        assert_eq!(
+            choose_snapshot_source(&members(&[(1, false, false)]), None),
+            None
+        );
     }
 
     #[test]
-    fn data_is_discarded_only_where_the_others_are_a_quorum_of_all() {
+    fn etcd_data_is_discarded_only_if_the_other_members_keep_a_quorum() {
         let voters = |answer: &[bool]| {
             let each = (1..).zip(answer).map(|(id, answers)| (id, false, *answers));
             members(&each.collect::<Vec<_>>())
         };
-        let refused = |members: &[Member], id| discard_refused(members, MemberId(id));
+        let refused = |members: &[EtcdMember], id| discard_refusal(members, MemberId(id));
         // One of two voters may be removed from the cluster, but must not just stop responding.
-        assert_eq!(removal_refused(&voters(&[true, true]), MemberId(1)), None);
+        assert_eq!(removal_refusal(&voters(&[true, true]), MemberId(1)), None);
         let why = refused(&voters(&[true, true]), 1).unwrap();
         assert!(
             why.contains("only 1 of 2 etcd voters would respond"),
@@ -353,7 +369,7 @@ mod tests {
     }
 
     #[test]
-    fn who_is_needed_for_the_quorum_may_not_go_away() {
+    fn downtime_is_refused_if_etcd_would_lose_its_quorum() {
         for (all, expected) in [
             (&[(1, false, true)][..], None),
             (
@@ -379,7 +395,7 @@ mod tests {
             ),
             (&[(2, false, true), (3, false, true)], None),
         ] {
-            let refused = absence_refused(&members(all), MemberId(1));
+            let refused = downtime_refusal(&members(all), MemberId(1));
             let as_expected = match (&refused, expected) {
                 (Some(why), Some(words)) => why.contains(words),
                 (None, None) => true,

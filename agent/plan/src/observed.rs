@@ -3,15 +3,18 @@
 mod etcd;
 mod host;
 mod kube;
-mod orders;
+mod operations;
 
 use serde::Serialize;
 
-use crate::membership::{Member, MemberId};
-pub use etcd::{EtcdSeen, SlowWrites};
-pub use host::{FileSeen, HostSeen, LeafSeen, Room, Route, UnitSeen};
-pub use kube::{EndpointSilence, KnownBy, KubeSeen, NodeSeen, PeerSeen, ProxyLeft};
-pub use orders::{Drain, OpenOrder, OrdersSeen, Restored, Retire};
+use crate::membership::{EtcdMember, MemberId};
+pub use etcd::{ObservedEtcd, SlowWrites};
+pub use host::{FileSystemSpace, ObservedFile, ObservedHost, ObservedLeaf, ObservedUnit, PodRoute};
+pub use kube::{
+    EndpointOutage, KubeProxyRemnants, NodeAddresses, ObservedKubernetes, ObservedNode,
+    ObservedPeerNode,
+};
+pub use operations::{Drain, ObservedOperations, PendingOperation, PodStopLevel, RestoreProgress};
 
 /// The result of one probe. An unreachable peer is a value, not an error.
 #[derive(Debug, Clone, Default, PartialEq, Serialize)]
@@ -39,38 +42,38 @@ impl<T> Probe<T> {
 /// The state of the machine and its cluster, as observed in one reconcile pass. It serializes to
 /// one flat JSON object, whose keys other programs depend on.
 #[derive(Debug, Clone, Default, PartialEq, Serialize)]
-pub struct Observed {
+pub struct ObservedState {
     /// The state of the host, including its addresses, files and units.
     #[serde(flatten)]
-    pub host: HostSeen,
+    pub host: ObservedHost,
     /// The state of this machine's etcd member and of the etcd cluster.
     #[serde(flatten)]
-    pub etcd: EtcdSeen,
+    pub etcd: ObservedEtcd,
     /// The state of the Kubernetes components on this machine, and the objects read from the API
     /// server.
     #[serde(flatten)]
-    pub kube: KubeSeen,
+    pub kube: ObservedKubernetes,
     /// The operations that operators have requested, and their progress.
     #[serde(flatten)]
-    pub orders: OrdersSeen,
+    pub orders: ObservedOperations,
 }
 
-impl Observed {
+impl ObservedState {
     /// Whether this machine holds the virtual IP in a cluster of three or more etcd members. If so,
     /// another member should be the etcd leader.
-    pub fn may_lead_where_the_virtual_ip_is(&self) -> bool {
+    pub fn should_avoid_etcd_leadership(&self) -> bool {
         // A smaller cluster does not survive the loss of a member, so it does not matter which
         // member leads.
-        let enough = |members: &Vec<Member>| members.len() >= 3;
+        let enough = |members: &Vec<EtcdMember>| members.len() >= 3;
         self.host.holds_virtual_ip && self.etcd.members.seen().is_some_and(enough)
     }
 
     /// Whether member `own` responded in this pass as a voter in a cluster with other members, or
     /// the members stopped responding less than a minute ago. A learner does not count, because it
     /// serves no clients and the quorum does not need it.
-    pub fn heard_lately(&self, own: MemberId) -> bool {
-        let votes = |m: &Member| m.id == own && !m.learner && m.answers();
-        let listed = |all: &Vec<Member>| all.len() > 1 && all.iter().any(votes);
+    pub fn was_voter_recently_active(&self, own: MemberId) -> bool {
+        let is_active_voter = |m: &EtcdMember| m.id == own && !m.learner && m.is_responding();
+        let listed = |all: &Vec<EtcdMember>| all.len() > 1 && all.iter().any(is_active_voter);
         self.etcd.quorum_recently_lost || self.etcd.members.seen().is_some_and(listed)
     }
 

@@ -1,68 +1,74 @@
 //! Preflight checks for etcd disaster recovery: whether the cluster may be recreated from old data,
 //! and what the consequences would be.
 
-use crate::etcd_health::EtcdSeen;
-use crate::membership::{MemberId, quorum, voters};
+use crate::etcd_health::ObservedEtcdCluster;
+use crate::etcd_operation::RecoverySource;
+use crate::membership::{MemberId, count_voters, quorum};
 use crate::observed::Probe;
-use crate::order::RecoverySource;
 
 /// The facts that are gathered before an etcd recovery, to check and explain it.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Survey {
+pub struct RecoveryPreflight {
     /// This machine's hostname.
     pub name: String,
     /// The peer URL that this machine's etcd member has or would have.
     pub peer_url: String,
     /// This machine's etcd member ID, if a membership is stored.
-    pub own: Option<MemberId>,
+    pub own_id: Option<MemberId>,
     /// The state of the etcd cluster, as far as its members respond.
-    pub etcd: EtcdSeen,
+    pub etcd: ObservedEtcdCluster,
     /// Whether this machine has etcd data.
     pub data: Probe<()>,
     /// The IDs of the operations that set etcd data aside on this machine, oldest first.
-    pub aside: Vec<String>,
+    pub set_aside: Vec<String>,
     /// Whether an API server responds at the cluster endpoint although this machine knows of no
     /// etcd member.
-    pub endpoint_answers: bool,
+    pub endpoint_responds: bool,
     /// Whether the API servers run on other machines, and so keep running during the recovery.
-    pub api_elsewhere: bool,
+    pub has_remote_api_servers: bool,
     /// Whether a bootstrap is in progress.
     pub bootstrapping: bool,
     /// The SHA-256 digest of the Kubernetes CA's public key, as hex.
-    pub authority: Option<String>,
+    pub ca_key_digest: Option<String>,
 }
 
-impl Survey {
-    fn is_own(&self, seen: &crate::etcd_health::MemberSeen) -> bool {
-        Some(seen.member.id) == self.own || seen.member.peer_urls.contains(&self.peer_url)
+impl RecoveryPreflight {
+    fn is_own(&self, observed: &crate::etcd_health::ObservedMember) -> bool {
+        Some(observed.member.id) == self.own_id
+            || observed.member.peer_urls.contains(&self.peer_url)
     }
 
-    fn others(&self) -> impl Iterator<Item = &crate::etcd_health::MemberSeen> {
+    fn other_members(&self) -> impl Iterator<Item = &crate::etcd_health::ObservedMember> {
         self.etcd.members.iter().filter(|m| !self.is_own(m))
     }
 
     /// Returns why the recovery is impossible even with `--force`, or `None` if it is possible.
-    pub fn forbidden(&self, from: &RecoverySource) -> Option<String> {
+    pub fn hard_refusal(&self, from: &RecoverySource) -> Option<String> {
         if self.bootstrapping {
-            return Some("this machine is bootstrapping a cluster: wait until the bootstrap has finished".to_owned());
+            return Some(
+                "this machine is bootstrapping a cluster: wait until the bootstrap has finished"
+                    .to_owned(),
+            );
         }
         match (from, &self.data) {
             (RecoverySource::Data, Probe::Absent) => {
                 Some("etcd has no data on this machine: recover from a snapshot".to_owned())
             }
-            (RecoverySource::Data, Probe::Unreadable(why)) => {
-                Some(format!("cannot determine whether this machine has etcd data: {why}"))
-            }
-            (RecoverySource::Aside { order }, _) if !self.aside.contains(order) => Some(format!(
-                "this machine has no etcd data that {order} set aside; available: {}",
-                self.shown_aside()
+            (RecoverySource::Data, Probe::Unreadable(why)) => Some(format!(
+                "cannot determine whether this machine has etcd data: {why}"
             )),
+            (RecoverySource::Aside { order }, _) if !self.set_aside.contains(order) => {
+                Some(format!(
+                    "this machine has no etcd data that {order} set aside; available: {}",
+                    self.list_set_aside()
+                ))
+            }
             _ => None,
         }
     }
 
-    fn shown_aside(&self) -> String {
-        match self.aside.as_slice() {
+    fn list_set_aside(&self) -> String {
+        match self.set_aside.as_slice() {
             [] => "nothing".to_owned(),
             orders => orders.join(", "),
         }
@@ -70,14 +76,14 @@ impl Survey {
 
     /// Returns why the recovery is unsafe, or `None` if it is safe. It is unsafe if the cluster
     /// still works or may work again. `--force` overrides this check.
-    pub fn refused(&self, from: &RecoverySource) -> Option<String> {
-        let (all, answer) = voters(&self.etcd.listed());
-        let alone = self.others().next().is_none();
+    pub fn safety_refusal(&self, from: &RecoverySource) -> Option<String> {
+        let (voter_count, responding) = count_voters(&self.etcd.member_list());
+        let alone = self.other_members().next().is_none();
         // A member that was recovered from the wrong backup is serving again, but must still be
         // able to return to the data that it set aside.
-        let goes_back = matches!(from, RecoverySource::Aside { .. }) && alone;
-        if self.etcd.read == Probe::Seen(()) && !goes_back {
-            let mistake = match from {
+        let restores_set_aside = matches!(from, RecoverySource::Aside { .. }) && alone;
+        if self.etcd.read == Probe::Seen(()) && !restores_set_aside {
+            let undo_hint = match from {
                 RecoverySource::Snapshot { .. } if alone => {
                     return Some(format!(
                         "etcd is serving on this machine, and no data is lost. To undo a mistake \
@@ -92,27 +98,27 @@ impl Survey {
                 _ => "",
             };
             return Some(format!(
-                "etcd has a quorum and needs no recovery: {answer} of {all} voters respond, and a \
+                "etcd has a quorum and needs no recovery: {responding} of {voter_count} voters respond, and a \
                  quorum needs {}. Remove members that are permanently gone with machinectl etcd \
-                 remove NAME; machines that lost their disk rejoin automatically{mistake}",
-                quorum(all)
+                 remove NAME; machines that lost their disk rejoin automatically{undo_hint}",
+                quorum(voter_count)
             ));
         }
         let alive: Vec<_> = self
-            .others()
+            .other_members()
             .filter(|m| m.told.seen().is_some())
-            .map(|m| m.member.shown())
+            .map(|m| m.member.display_name())
             .collect();
         if !alive.is_empty() {
             return Some(format!(
-                "other etcd members still respond ({}): {answer} of {all} voters respond, and \
+                "other etcd members still respond ({}): {responding} of {voter_count} voters respond, and \
                  etcd recovers automatically once {} do. Start the remaining members, or shut \
                  down every other member first",
                 alive.join(", "),
-                quorum(all)
+                quorum(voter_count)
             ));
         }
-        self.endpoint_answers.then(|| {
+        self.endpoint_responds.then(|| {
             "an API server responds at the cluster endpoint: a cluster already exists, and recovering this machine would create a second cluster"
                 .to_owned()
         })
@@ -120,46 +126,58 @@ impl Survey {
 
     /// Whether a snapshot belongs to another cluster. `snapshot_cas` holds the key digests of the
     /// client CAs found in the snapshot, and is empty if they are unknown.
-    pub fn is_anothers(&self, authorities: &[String]) -> bool {
-        let own = |own| !authorities.is_empty() && !authorities.contains(own);
-        self.authority.as_ref().is_some_and(own)
+    pub fn is_from_other_cluster(&self, snapshot_cas: &[String]) -> bool {
+        let own = |own| !snapshot_cas.is_empty() && !snapshot_cas.contains(own);
+        self.ca_key_digest.as_ref().is_some_and(own)
     }
 
     /// Explains the state of etcd and the consequences of the recovery, one statement per line.
-    pub fn explained(&self, from: &RecoverySource) -> Vec<String> {
+    pub fn explain(&self, from: &RecoverySource) -> Vec<String> {
         let mut lines = Vec::new();
-        for seen in &self.etcd.members {
-            let whose = if self.is_own(seen) {
+        for observed in &self.etcd.members {
+            let own_marker = if self.is_own(observed) {
                 " (this machine)"
             } else {
                 ""
             };
-            let state = match &seen.told {
-                Probe::Seen(told) => format!(
+            let state = match &observed.told {
+                Probe::Seen(status) => format!(
                     "responds: term {}, index {}, {} bytes",
-                    told.raft_term, told.raft_index, told.db_bytes
+                    status.raft_term, status.raft_index, status.db_bytes
                 ),
                 Probe::Unreadable(why) => format!("is not responding: {why}"),
                 Probe::Absent => "belongs to another cluster".to_owned(),
             };
-            lines.push(format!("member {}{whose} {state}", seen.member.shown()));
+            lines.push(format!(
+                "member {}{own_marker} {state}",
+                observed.member.display_name()
+            ));
         }
-        let furthest = self.etcd.members.iter().filter_map(|m| {
-            let told = m.told.seen()?;
-            Some(((told.raft_term, told.raft_index), m.member.shown()))
+        let positions = self.etcd.members.iter().filter_map(|m| {
+            let status = m.told.seen()?;
+            Some((
+                (status.raft_term, status.raft_index),
+                m.member.display_name(),
+            ))
         });
-        if let Some((_, name)) = furthest.max_by_key(|(far, _)| *far) {
-            lines.push(format!("{name} has the most recent data of the etcd members that respond"));
+        if let Some((_, name)) = positions.max_by_key(|(position, _)| *position) {
+            lines.push(format!(
+                "{name} has the most recent data of the etcd members that respond"
+            ));
         }
-        let what = match from {
-            RecoverySource::Snapshot { .. } => "the snapshot: anything written after the snapshot was taken is lost",
+        let source = match from {
+            RecoverySource::Snapshot { .. } => {
+                "the snapshot: anything written after the snapshot was taken is lost"
+            }
             RecoverySource::Data => {
                 "this machine's own data: writes that it had not received are lost, so recover on the machine whose etcd member has the most recent data"
             }
-            RecoverySource::Aside { .. } => "the data that was set aside: anything written since then is lost",
+            RecoverySource::Aside { .. } => {
+                "the data that was set aside: anything written since then is lost"
+            }
         };
-        lines.push(format!("the new etcd cluster starts from {what}"));
-        lines.push(if self.api_elsewhere {
+        lines.push(format!("the new etcd cluster starts from {source}"));
+        lines.push(if self.has_remote_api_servers {
 format!(
                 "{} becomes the only etcd member; etcd on this machine is stopped first, and \
                  restarted with the recovered data. The API servers keep running with stale \
@@ -178,13 +196,16 @@ format!(
                     .to_owned(),
             );
         }
-        if !self.aside.is_empty() {
+        if !self.set_aside.is_empty() {
             lines.push(format!(
                 "older etcd data was set aside by {}: --from-backup restores it",
-                self.shown_aside()
+                self.list_set_aside()
             ));
         }
-        let others: Vec<_> = self.others().map(|m| m.member.shown()).collect();
+        let others: Vec<_> = self
+            .other_members()
+            .map(|m| m.member.display_name())
+            .collect();
         if !others.is_empty() {
             lines.push(format!(
                 "{} must not restart with the old etcd data: that would form a second cluster \
@@ -198,21 +219,24 @@ format!(
 }
 
 /// The maximum number of Secret names to list in a message.
-const NAMED: usize = 3;
+const MAX_LISTED_SECRETS: usize = 3;
 
 /// Formats Secret names for a message: the first few names, followed by the number of further
 /// Secrets.
-pub fn named(secrets: &[&str]) -> String {
-    let named = secrets.get(..NAMED).unwrap_or(secrets).join(", ");
-    match secrets.len().saturating_sub(NAMED) {
-        0 => named,
-        more => format!("{named} and {more} more"),
+pub fn format_secret_names(secrets: &[&str]) -> String {
+    let listed = secrets
+        .get(..MAX_LISTED_SECRETS)
+        .unwrap_or(secrets)
+        .join(", ");
+    match secrets.len().saturating_sub(MAX_LISTED_SECRETS) {
+        0 => listed,
+        more => format!("{listed} and {more} more"),
     }
 }
 
 /// Returns why a snapshot is unusable if it contains `secrets` that no key in this machine's config
 /// can decrypt. `secretbox` is whether they are encrypted with the provider that machined uses.
-pub fn unreadable(secrets: &[&str], secretbox: bool) -> Option<String> {
+pub fn undecryptable_refusal(secrets: &[&str], secretbox: bool) -> Option<String> {
     let next = if secretbox {
         "give the control planes the missing key first. The key rotation that followed this \
          snapshot saved the key in secrets.yaml.oldN next to secrets.yaml: machinectl rotate \
@@ -226,7 +250,7 @@ pub fn unreadable(secrets: &[&str], secretbox: bool) -> Option<String> {
         format!(
             "the snapshot contains Secrets that are encrypted with a key that this machine's \
              config does not have: {}. The API server would never become ready. Next: {next}",
-            named(secrets)
+            format_secret_names(secrets)
         )
     })
 }

@@ -3,12 +3,14 @@
 
 mod inactive_slot;
 mod manifest;
-mod refusals;
+mod preflight;
 mod rollback;
 mod version;
 
 pub use inactive_slot::{BootPreflight, BootRefusal};
-pub use manifest::{FORMAT, Manifest, Part, Partition, Place, Start};
-pub use refusals::{Here, no_room, refusals};
-pub use rollback::{LastTrial, Slots};
-pub use version::Version;
+pub use manifest::{
+    BootSpec, MANIFEST_FORMAT, PartDestination, ReleaseManifest, ReleasePart, TargetPartition,
+};
+pub use preflight::{PreflightContext, insufficient_space, preflight_failures};
+pub use rollback::{LastTrial, OsSlots};
+pub use version::OsVersion;

@@ -3,12 +3,12 @@
 use machine_config::DiskSelector;
 use serde::{Deserialize, Serialize};
 
-use crate::disks::{self, Disk, IN_USE};
+use crate::disks::{self, DISK_IN_USE, Disk};
 
 /// The data that a reset wipes in addition to the state partition, which is always wiped. The
 /// default value wipes nothing extra.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Wipe {
+pub struct WipeTargets {
     /// Whether to wipe etcd's partition. If so, the machine leaves the etcd cluster first.
     pub etcd: bool,
     /// The additional disks to wipe entirely.
@@ -31,7 +31,7 @@ pub struct DiskId {
 
 impl DiskId {
     /// Returns the identifier of `disk`.
-    pub fn of(disk: &Disk) -> Self {
+    pub fn from_disk(disk: &Disk) -> Self {
         Self {
             serial: disk.serial.clone(),
             wwn: disk.wwn.clone(),
@@ -41,7 +41,7 @@ impl DiskId {
 
     /// Returns the text that identifies the disk in the response to a dry run. The client sends
     /// this text back to confirm the reset.
-    pub fn token(&self) -> String {
+    pub fn confirmation_token(&self) -> String {
         format!(
             "serial={:?} wwn={:?} bytes={}",
             self.serial, self.wwn, self.bytes
@@ -52,14 +52,16 @@ impl DiskId {
     /// with neither a serial number nor a WWN never matches.
     pub fn find<'a>(&self, disks: &'a [Disk]) -> Option<&'a Disk> {
         let named = !self.serial.is_empty() || !self.wwn.is_empty();
-        let mut found = disks.iter().filter(|disk| named && Self::of(disk) == *self);
+        let mut found = disks
+            .iter()
+            .filter(|disk| named && Self::from_disk(disk) == *self);
         found.next().filter(|_| found.next().is_none())
     }
 }
 
 /// How much data a reset wipes. Each scope includes the previous ones.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Scope {
+pub enum WipeScope {
     /// Wipes only the state partition.
     State,
     /// Also wipes etcd's data.
@@ -70,15 +72,15 @@ pub enum Scope {
 
 /// The facts about a machine's disks that are needed to plan a reset.
 #[derive(Debug, Clone, Default)]
-pub struct Storage {
+pub struct StorageInventory {
     /// All disks attached to the machine.
     pub disks: Vec<Disk>,
     /// The device path of the state partition.
-    pub state: String,
+    pub state_partition: String,
     /// The config's selector for the disk with etcd's data, unless that data is on the system disk.
-    pub etcd: Option<DiskSelector>,
+    pub etcd_disk: Option<DiskSelector>,
     /// The reason why the wipe request cannot be passed to the next boot, if there is one.
-    pub unfit: Option<String>,
+    pub wipe_blocker: Option<String>,
     /// The devices of the disks that a CSI driver has mounted or mapped for pods.
     pub pod_volumes: Vec<String>,
     /// Whether a NoCloud seed is attached.
@@ -88,9 +90,9 @@ pub struct Storage {
 /// The preview of a reset: what it wipes and keeps, and why it is refused, as lines for the
 /// operator.
 #[derive(Debug, Default)]
-pub struct Loss {
+pub struct ResetPreview {
     /// The wipe targets to store in the reset operation.
-    pub wipe: Wipe,
+    pub wipe: WipeTargets,
     /// Descriptions of the data that the reset erases.
     pub lost: Vec<String>,
     /// Descriptions of the data that the reset keeps.
@@ -101,11 +103,11 @@ pub struct Loss {
     pub warnings: Vec<String>,
 }
 
-impl Loss {
+impl ResetPreview {
     /// Refuses the reset if it would wipe a disk that is not among the `confirmed`
     /// [tokens](DiskId::confirmation_token).
     pub fn require_confirmed(&mut self, confirmed: &[String]) {
-        let tokens = self.wipe.disks.iter().map(DiskId::token);
+        let tokens = self.wipe.disks.iter().map(DiskId::confirmation_token);
         self.refused.extend(tokens.filter(|token| !confirmed.contains(token)).map(|token| {
             format!("a disk has appeared since you confirmed the list of disks to wipe ({token}): run the command again to see the new list")
         }));
@@ -114,53 +116,63 @@ impl Loss {
 
 /// Computes what a reset with this scope erases and keeps. `named` lists additional disks to wipe,
 /// by serial number or WWN.
-pub fn loss(storage: &Storage, scope: Scope, named: &[String]) -> Loss {
-    let (mut loss, all) = (Loss::default(), &storage.disks);
-    loss.wipe.etcd = scope >= Scope::Etcd;
-    loss.refused.extend(storage.unfit.clone());
-    loss.warnings.extend(storage.has_seed.then(|| {
+pub fn preview_reset(
+    storage: &StorageInventory,
+    scope: WipeScope,
+    named: &[String],
+) -> ResetPreview {
+    let (mut preview, all) = (ResetPreview::default(), &storage.disks);
+    preview.wipe.etcd = scope >= WipeScope::Etcd;
+    preview.refused.extend(storage.wipe_blocker.clone());
+    preview.warnings.extend(storage.has_seed.then(|| {
         "a NoCloud seed (a device labelled cidata) is attached: after the reset the machine reads \
-         its first config from that device, unless you detach or wipe it".to_owned()
+         its first config from that device, unless you detach or wipe it"
+            .to_owned()
     }));
-    let own = all
-        .iter()
-        .find(|disk| disk.parts.iter().any(|part| part.path == storage.state));
-    let on = own.map_or_else(|| "the system disk".to_owned(), shown);
-    loss.lost.push(format!(
-        "configs, keys, logs, containers and local etcd backups on {on}"
+    let system_disk = all.iter().find(|disk| {
+        disk.partitions
+            .iter()
+            .any(|part| part.path == storage.state_partition)
+    });
+    let location = system_disk.map_or_else(|| "the system disk".to_owned(), describe_disk);
+    preview.lost.push(format!(
+        "configs, keys, logs, containers and local etcd backups on {location}"
     ));
-    if loss.wipe.etcd {
-        loss.lost.push(format!("the etcd partition on {on}"))
+    if preview.wipe.etcd {
+        preview
+            .lost
+            .push(format!("the etcd partition on {location}"))
     } else {
-        loss.kept
+        preview
+            .kept
             .push("etcd data and the machine's cluster membership".to_owned())
     }
-    let is = |disk: &Disk, name: &str| {
+    let has_id = |disk: &Disk, name: &str| {
         [&disk.serial, &disk.wwn]
             .iter()
             .any(|id| !id.is_empty() && id.eq_ignore_ascii_case(name.trim()))
     };
-    if own.is_none()
-        && (scope == Scope::Everything
+    if system_disk.is_none()
+        && (scope == WipeScope::Everything
             || !named.is_empty()
-            || (loss.wipe.etcd && storage.etcd.is_some()))
+            || (preview.wipe.etcd && storage.etcd_disk.is_some()))
     {
-        loss.refused.push(
+        preview.refused.push(
             "cannot identify the system disk; for the reason, run: machinectl logs machined"
                 .to_owned(),
         );
-        return loss;
+        return preview;
     }
     for name in named {
-        match all.iter().filter(|disk| is(disk, name)).collect::<Vec<_>>()[..] {
-            [] => loss
+        match all.iter().filter(|disk| has_id(disk, name)).collect::<Vec<_>>()[..] {
+            [] => preview
                 .refused
                 .push(format!("no disk has the serial number or WWN {name:?}")),
-            [disk] if Some(disk) == own => loss.refused.push(format!(
+            [disk] if Some(disk) == system_disk => preview.refused.push(format!(
                 "disk {name} is the system disk, and a reset keeps the OS on it: remove it from the disks to wipe"
             )),
             [_] => {}
-            ref several => loss.refused.push(format!(
+            ref several => preview.refused.push(format!(
                 "several disks have the identifier {name}: select one by its WWN ({})",
                 several
                     .iter()
@@ -170,52 +182,64 @@ pub fn loss(storage: &Storage, scope: Scope, named: &[String]) -> Loss {
             )),
         }
     }
-    let etcds = storage
-        .etcd
+    let etcd_disk = storage
+        .etcd_disk
         .as_ref()
-        .and_then(|wish| disks::one(all, wish).ok());
-    if loss.wipe.etcd && storage.etcd.is_some() && etcds.is_none() {
-        loss.kept
+        .and_then(|selector| disks::find_single_disk(all, selector).ok());
+    if preview.wipe.etcd && storage.etcd_disk.is_some() && etcd_disk.is_none() {
+        preview
+            .kept
             .push("the disk of the etcd volume, because that disk was not found".to_owned());
     }
-    for disk in all.iter().filter(|disk| Some(*disk) != own) {
-        let foreign = disk.unusable.filter(|why| *why != IN_USE);
-        let of_etcd = Some(disk) == etcds;
-        let mut paths = disk.others.iter().chain([&disk.path]);
-        let of_pod = paths.any(|path| storage.pod_volumes.contains(path));
-        let meant = named.iter().any(|name| is(disk, name))
-            || (of_etcd && loss.wipe.etcd)
-            || (scope == Scope::Everything && foreign.is_none() && !disk.usb && !of_pod);
-        let id = DiskId::of(disk);
-        let against = match id.find(all) {
+    for disk in all.iter().filter(|disk| Some(*disk) != system_disk) {
+        let foreign = disk.unusable.filter(|why| *why != DISK_IN_USE);
+        let holds_etcd = Some(disk) == etcd_disk;
+        let mut paths = disk.other_paths.iter().chain([&disk.path]);
+        let holds_pod_volume = paths.any(|path| storage.pod_volumes.contains(path));
+        let selected = named.iter().any(|name| has_id(disk, name))
+            || (holds_etcd && preview.wipe.etcd)
+            || (scope == WipeScope::Everything
+                && foreign.is_none()
+                && !disk.usb
+                && !holds_pod_volume);
+        let id = DiskId::from_disk(disk);
+        let refusal = match id.find(all) {
             None => Some(
                 "the disk has no unique serial number or WWN, so it could be confused with \
                  another disk after the reboot. Give the disk a serial number in the hypervisor, \
                  or keep its data with --wipe state",
             ),
-            Some(_) if of_etcd && !loss.wipe.etcd => {
+            Some(_) if holds_etcd && !preview.wipe.etcd => {
                 Some("the disk holds etcd data, which the selected --wipe scope keeps")
             }
             Some(_) => foreign,
         };
-        match (meant, against) {
-            (false, _) if of_pod => loss.kept.push(format!("{}, used as a pod volume", shown(disk))),
-            (false, _) => loss.kept.push(shown(disk)),
-            (true, Some(why)) => loss
+        match (selected, refusal) {
+            (false, _) if holds_pod_volume => preview
+                .kept
+                .push(format!("{}, used as a pod volume", describe_disk(disk))),
+            (false, _) => preview.kept.push(describe_disk(disk)),
+            (true, Some(why)) => preview
                 .refused
-                .push(format!("cannot wipe {}: {why}", shown(disk))),
+                .push(format!("cannot wipe {}: {why}", describe_disk(disk))),
             (true, None) => {
-                let owner = if of_pod { ", used as a pod volume" } else { "" };
-                loss.lost.push(format!("all data on {}{owner}", shown(disk)));
-                loss.wipe.disks.push(id);
+                let owner = if holds_pod_volume {
+                    ", used as a pod volume"
+                } else {
+                    ""
+                };
+                preview
+                    .lost
+                    .push(format!("all data on {}{owner}", describe_disk(disk)));
+                preview.wipe.disks.push(id);
             }
         }
     }
-    loss
+    preview
 }
 
-fn shown(disk: &Disk) -> String {
-    let mut facts = vec![disks::Size(disk.bytes).to_string()];
+fn describe_disk(disk: &Disk) -> String {
+    let mut facts = vec![disks::DisplaySize(disk.bytes).to_string()];
     let id = if disk.serial.is_empty() {
         ("WWN ", &disk.wwn)
     } else {
@@ -224,7 +248,7 @@ fn shown(disk: &Disk) -> String {
     for (what, value) in [("", &disk.model), id] {
         facts.extend((!value.is_empty()).then(|| format!("{what}{value}")));
     }
-    if let disks::Holds::Data(what) = &disk.holds {
+    if let disks::DiskContents::Data(what) = &disk.contents {
         facts.push(what.clone());
     }
     format!("{} ({})", disk.path, facts.join(", "))
@@ -234,86 +258,87 @@ fn shown(disk: &Disk) -> String {
 mod tests {
     use super::*;
     use crate::disks::tests::disk;
-    use crate::disks::{Holds, Part};
+    use crate::disks::{DiskContents, DiskPartition};
 
-    fn storage() -> Storage {
+    fn storage() -> StorageInventory {
         let names = ["own", "etcd", "data", "stick", "iscsi"];
-        let mut disks = names.map(|name| disk(&format!("/dev/{name}"), name, 480, Holds::Nothing));
+        let mut disks =
+            names.map(|name| disk(&format!("/dev/{name}"), name, 480, DiskContents::Empty));
         let state = "/dev/own7".to_owned();
-        disks[0].parts = vec![Part {
+        disks[0].partitions = vec![DiskPartition {
             path: state.clone(),
             name: "state".to_owned(),
             formatted: true,
         }];
-        disks[2].unusable = Some(IN_USE);
+        disks[2].unusable = Some(DISK_IN_USE);
         disks[3].usb = true;
         disks[4].unusable = Some("it is a network-attached disk");
         let etcd = DiskSelector {
             serial: Some("etcd".to_owned()),
             ..DiskSelector::default()
         };
-        Storage {
+        StorageInventory {
             disks: disks.into(),
-            state,
-            etcd: Some(etcd),
-            ..Storage::default()
+            state_partition: state,
+            etcd_disk: Some(etcd),
+            ..StorageInventory::default()
         }
     }
 
-    fn asked(storage: &Storage, scope: Scope, named: &str) -> Loss {
+    fn preview(storage: &StorageInventory, scope: WipeScope, named: &str) -> ResetPreview {
         let named: Vec<_> = named.split_terminator(',').map(str::to_owned).collect();
-        loss(storage, scope, &named)
+        preview_reset(storage, scope, &named)
     }
 
     #[test]
-    fn a_reset_that_could_not_be_recorded_is_refused_with_all_other_reasons() {
-        let storage = Storage {
-            unfit: Some("the boot partition".to_owned()),
+    fn unusable_boot_partition_is_reported_with_other_reset_refusals() {
+        let storage = StorageInventory {
+            wipe_blocker: Some("the boot partition".to_owned()),
             ..storage()
         };
-        let refused = asked(&storage, Scope::Etcd, "other").refused;
+        let refused = preview(&storage, WipeScope::Etcd, "other").refused;
         assert_eq!((refused.len(), &*refused[0]), (2, "the boot partition"));
     }
 
     #[test]
-    fn only_disks_that_are_meant_are_wiped_and_all_are_listed() {
+    fn wipes_only_selected_disks_and_lists_every_disk() {
         for (scope, named, wiped) in [
-            (Scope::State, "", ""),
-            (Scope::State, "DATA ,data", "data"),
-            (Scope::Etcd, "", "etcd"),
-            (Scope::Etcd, "stick", "etcd stick"),
-            (Scope::Everything, "", "etcd data"),
+            (WipeScope::State, "", ""),
+            (WipeScope::State, "DATA ,data", "data"),
+            (WipeScope::Etcd, "", "etcd"),
+            (WipeScope::Etcd, "stick", "etcd stick"),
+            (WipeScope::Everything, "", "etcd data"),
         ] {
-            let loss = asked(&storage(), scope, named);
-            let serials: Vec<_> = loss
+            let result = preview(&storage(), scope, named);
+            let serials: Vec<_> = result
                 .wipe
                 .disks
                 .iter()
                 .map(|id| id.serial.as_str())
                 .collect();
             assert_eq!(
-                (serials.join(" ").as_str(), loss.refused.len()),
+                (serials.join(" ").as_str(), result.refused.len()),
                 (wiped, 0),
-                "{loss:?}"
+                "{result:?}"
             );
-            assert_eq!(loss.wipe.etcd, scope != Scope::State);
+            assert_eq!(result.wipe.etcd, scope != WipeScope::State);
             for name in ["etcd", "data", "stick", "iscsi"] {
                 let list = if wiped.contains(name) {
-                    &loss.lost
+                    &result.lost
                 } else {
-                    &loss.kept
+                    &result.kept
                 };
                 assert!(
                     list.concat().contains(&format!("serial {name}")),
-                    "{loss:?}"
+                    "{result:?}"
                 );
             }
         }
     }
 
     #[test]
-    fn all_that_speaks_against_it_is_said_at_once() {
-        let loss = asked(&storage(), Scope::State, "/dev/data,,own,etcd,iscsi");
+    fn reports_all_invalid_disk_selections_at_once() {
+        let result = preview(&storage(), WipeScope::State, "/dev/data,,own,etcd,iscsi");
         let expected = [
             "no disk",
             "no disk",
@@ -321,62 +346,69 @@ mod tests {
             "holds etcd data",
             "network-attached",
         ];
-        assert_eq!(loss.refused.len(), expected.len(), "{loss:?}");
-        for (said, expected) in loss.refused.iter().zip(expected) {
-            assert!(said.contains(expected), "{said}");
+        assert_eq!(result.refused.len(), expected.len(), "{result:?}");
+        for (reason, expected) in result.refused.iter().zip(expected) {
+            assert!(reason.contains(expected), "{reason}");
         }
     }
 
     #[test]
-    fn no_further_disk_is_wiped_where_the_systems_is_not_known() {
-        let storage = Storage {
-            state: String::new(),
-            etcd: None,
+    fn no_extra_disk_is_wiped_if_the_system_disk_is_unknown() {
+        let storage = StorageInventory {
+            state_partition: String::new(),
+            etcd_disk: None,
             ..storage()
         };
         for (scope, named, refused) in [
-            (Scope::Etcd, "", 0),
-            (Scope::Etcd, "own", 1),
-            (Scope::Everything, "", 1),
+            (WipeScope::Etcd, "", 0),
+            (WipeScope::Etcd, "own", 1),
+            (WipeScope::Everything, "", 1),
         ] {
-            let loss = asked(&storage, scope, named);
+            let result = preview(&storage, scope, named);
             assert_eq!(
-                (loss.wipe.disks.len(), loss.refused.len()),
+                (result.wipe.disks.len(), result.refused.len()),
                 (0, refused),
-                "{loss:?}"
+                "{result:?}"
             );
         }
     }
 
     #[test]
-    fn a_disk_that_could_be_taken_for_another_is_not_wiped() {
+    fn disk_without_a_unique_serial_or_wwn_is_not_wiped() {
         for serial in ["", "own"] {
             let mut storage = storage();
             storage.disks.iter_mut().for_each(|disk| disk.wwn.clear());
             storage.disks[2].serial = serial.to_owned();
-            let loss = asked(&storage, Scope::Everything, "");
-            assert!(loss.refused[0].contains("confused with another disk"), "{loss:?}");
-            assert!(loss.refused[0].contains("in the hypervisor"), "{loss:?}");
+            let result = preview(&storage, WipeScope::Everything, "");
+            assert!(
+                result.refused[0].contains("confused with another disk"),
+                "{result:?}"
+            );
+            assert!(
+                result.refused[0].contains("in the hypervisor"),
+                "{result:?}"
+            );
         }
     }
 
     #[test]
-    fn an_attached_seed_is_a_warning_and_no_refusal() {
+    fn attached_cloud_init_seed_warns_but_does_not_block_reset() {
         let mut storage = storage();
-        assert!(asked(&storage, Scope::Etcd, "").warnings.is_empty());
+        assert!(preview(&storage, WipeScope::Etcd, "").warnings.is_empty());
         storage.has_seed = true;
-        let loss = asked(&storage, Scope::Etcd, "");
-        assert!(loss.refused.is_empty() && loss.warnings[0].contains("cidata"));
+        let result = preview(&storage, WipeScope::Etcd, "");
+        assert!(result.refused.is_empty() && result.warnings[0].contains("cidata"));
     }
 
     #[test]
-    fn a_pods_volume_is_wiped_only_if_it_is_named() {
+    fn disk_used_as_a_pod_volume_is_wiped_only_if_named() {
         let mut storage = storage();
-        storage.disks[2].others = vec!["/dev/second-path".to_owned()];
+        storage.disks[2].other_paths = vec!["/dev/second-path".to_owned()];
         for device in ["/dev/data", "/dev/second-path"] {
             storage.pod_volumes = vec![device.to_owned()];
-            let wipes = |loss: &Loss| loss.wipe.disks.iter().any(|id| id.serial == "data");
-            let everything = asked(&storage, Scope::Everything, "");
+            let wipes =
+                |result: &ResetPreview| result.wipe.disks.iter().any(|id| id.serial == "data");
+            let everything = preview(&storage, WipeScope::Everything, "");
             assert!(!wipes(&everything) && everything.refused.is_empty());
             assert!(
                 everything
@@ -384,20 +416,20 @@ mod tests {
                     .concat()
                     .contains("serial data), used as a pod volume")
             );
-            let named = asked(&storage, Scope::Everything, "data");
+            let named = preview(&storage, WipeScope::Everything, "data");
             assert!(wipes(&named) && named.lost.concat().contains("used as a pod volume"));
         }
     }
 
     #[test]
-    fn a_disk_that_appears_after_the_confirmation_refuses_the_reset() {
+    fn reset_is_refused_if_a_disk_appears_after_confirmation() {
         let mut storage = storage();
-        let listed = asked(&storage, Scope::Everything, "").wipe.disks;
-        let confirmed: Vec<_> = listed.iter().map(DiskId::token).collect();
-        let refused = |storage: &Storage| {
-            let mut loss = asked(storage, Scope::Everything, "");
-            loss.require_confirmed(&confirmed);
-            loss.refused
+        let listed = preview(&storage, WipeScope::Everything, "").wipe.disks;
+        let confirmed: Vec<_> = listed.iter().map(DiskId::confirmation_token).collect();
+        let refused = |storage: &StorageInventory| {
+            let mut result = preview(storage, WipeScope::Everything, "");
+            result.require_confirmed(&confirmed);
+            result.refused
         };
         storage.disks.remove(2);
         assert_eq!(
@@ -407,7 +439,7 @@ mod tests {
         );
         storage
             .disks
-            .push(disk("/dev/data", "new", 480, Holds::Nothing));
+            .push(disk("/dev/data", "new", 480, DiskContents::Empty));
         assert!(refused(&storage)[0].contains("serial=\"new\""));
     }
 }

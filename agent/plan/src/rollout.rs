@@ -4,29 +4,32 @@
 //! machines, calls [`plan_rollout`], and writes the record unless someone else has changed it. Only
 //! after that write does the leader send requests to the machines (docs/decisions/0024).
 
-mod begin;
-mod follow;
+mod commands;
 mod gate;
 mod hours;
 mod leader;
+mod minor_steps;
+mod observation;
 mod options;
+mod progress;
 mod record;
-mod route;
-mod seen;
-mod steer;
+mod start;
 mod step;
 #[cfg(test)]
 mod tests;
 mod trust;
 
-pub use begin::{Asked, Order};
-pub use gate::{EXTENDED_GATES, Gate, GateState, GateTally};
-pub use hours::Hours;
-pub use leader::{Follower, LEASE};
-pub use options::{Bound, Options};
-pub use record::{FellBack, Machine, Phase, Rollout, State};
-pub use route::Goal;
-pub use seen::{Answer, Listed, Listing, NEEDED, Open, Report, Seen, Trial};
-pub use steer::Steer;
-pub use step::{Effect, Step, step};
-pub use trust::{SEALED_ROLLOUTS, Trust, TrustCheck};
+pub use commands::RolloutControlCommand;
+pub use gate::{EXTENDED_GATES_FEATURE, Gate, GateState, GateTally};
+pub use hours::MaintenanceWindow;
+pub use leader::{LEADER_LEASE, LeaderMonitor};
+pub use minor_steps::TargetMinorVersions;
+pub use observation::{
+    ClusterListing, ListedMachine, MachineStatusReport, OperationInProgress, RequestOutcome,
+    RolloutObservation, STAGES_REQUIRED_FOR_HEALTH, TrialBootState,
+};
+pub use options::{MaxUnavailable, RolloutSettings};
+pub use record::{MachineProgress, MachineUpgradeState, RollbackRecord, Rollout, RolloutPhase};
+pub use start::{PreflightReply, RolloutRequest};
+pub use step::{RolloutEffect, RolloutPlan, plan_rollout};
+pub use trust::{RecordTrust, RecordTrustCheck, SEALED_ROLLOUTS_FEATURE};

@@ -5,27 +5,27 @@ mod cluster;
 
 use std::net::IpAddr;
 
-use machine_pki::RequestFacts;
+use machine_pki::CsrFacts;
 use serde::Serialize;
 
 use crate::observed::Probe;
 pub use cluster::{KnownCluster, KnownNode};
 
 /// The Kubernetes signer name for kubelet serving certificates.
-pub const SIGNER: &str = "kubernetes.io/kubelet-serving";
+pub const KUBELET_SERVING_SIGNER: &str = "kubernetes.io/kubelet-serving";
 
-const USER: &str = "system:node:";
-const GROUP: &str = "system:nodes";
+const NODE_USER_PREFIX: &str = "system:node:";
+const NODES_GROUP: &str = "system:nodes";
 /// The key usages that the signer requires in every request.
-const NEEDED: [&str; 2] = ["digital signature", "server auth"];
+const REQUIRED_USAGES: [&str; 2] = ["digital signature", "server auth"];
 /// The only other key usage that a request may have. It applies to RSA keys.
-const ALLOWED: &str = "key encipherment";
+const OPTIONAL_USAGE: &str = "key encipherment";
 /// The maximum number of characters of untrusted text that a message shows.
-const SHOWN: usize = 100;
+const MAX_DISPLAY_CHARS: usize = 100;
 
 /// A kubelet serving CSR that has been neither approved nor denied.
 #[derive(Debug, Clone, Default, PartialEq, Serialize)]
-pub struct ServingRequest {
+pub struct KubeletServingCsr {
     /// The name of the CertificateSigningRequest object.
     pub name: String,
     /// The object's UID, which distinguishes it from earlier objects with the same name.
@@ -38,49 +38,49 @@ pub struct ServingRequest {
     pub usages: Vec<String>,
     /// The subject and alternative names in the PEM request. `Unreadable` if the request is invalid
     /// or ambiguous.
-    pub asks: Probe<RequestFacts>,
+    pub asks: Probe<CsrFacts>,
     /// The time at which the request was created, in Unix seconds.
     pub made: i64,
 }
 
 /// The reason why a kubelet serving CSR is not approved.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Left {
+pub struct CsrRejection {
     /// A human-readable description of the problem.
     pub why: String,
     /// Whether the request can never be approved, regardless of later changes to the cluster's
     /// nodes.
-    pub for_good: bool,
+    pub permanent: bool,
 }
 
-fn never<T>(why: impl Into<String>) -> Result<T, Left> {
-    Err(Left {
+fn reject_permanently<T>(why: impl Into<String>) -> Result<T, CsrRejection> {
+    Err(CsrRejection {
         why: why.into(),
-        for_good: true,
+        permanent: true,
     })
 }
 
-fn not_yet<T>(why: impl Into<String>) -> Result<T, Left> {
-    Err(Left {
+fn reject_for_now<T>(why: impl Into<String>) -> Result<T, CsrRejection> {
+    Err(CsrRejection {
         why: why.into(),
-        for_good: false,
+        permanent: false,
     })
 }
 
-impl ServingRequest {
+impl KubeletServingCsr {
     /// Returns the name of the node that created the request, or `None` if the requester is not a
     /// node.
-    pub fn node(&self) -> Option<&str> {
-        let named = self.username.strip_prefix(USER);
+    pub fn node_name(&self) -> Option<&str> {
+        let named = self.username.strip_prefix(NODE_USER_PREFIX);
         let named = named.filter(|name| !name.is_empty());
-        named.filter(|_| self.groups.iter().any(|group| group == GROUP))
+        named.filter(|_| self.groups.iter().any(|group| group == NODES_GROUP))
     }
 
     /// Returns the requester's name, sanitized for use in messages.
-    pub fn whom(&self) -> String {
-        match self.node() {
-            Some(node) => format!("node {}", shown(node)),
-            None => shown(&self.username),
+    pub fn display_requester(&self) -> String {
+        match self.node_name() {
+            Some(node) => format!("node {}", sanitize_for_display(node)),
+            None => sanitize_for_display(&self.username),
         }
     }
 
@@ -89,97 +89,135 @@ impl ServingRequest {
     /// # Errors
     ///
     /// Returns the reason why the request must not be approved.
-    pub fn judged(&self, cluster: &KnownCluster<'_>) -> Result<&str, Left> {
-        let Some(name) = self.node() else {
-            return never("the certificate requester is not a node");
+    pub fn validate(&self, cluster: &KnownCluster<'_>) -> Result<&str, CsrRejection> {
+        let Some(name) = self.node_name() else {
+            return reject_permanently("the certificate requester is not a node");
         };
-        let asks = match &self.asks {
-            Probe::Seen(asks) => asks,
-            Probe::Unreadable(why) => return never(why),
-            Probe::Absent => return never("the CSR object contains no certificate request"),
+        let requested = match &self.asks {
+            Probe::Seen(requested) => requested,
+            Probe::Unreadable(why) => return reject_permanently(why),
+            Probe::Absent => {
+                return reject_permanently("the CSR object contains no certificate request");
+            }
         };
-        self.is_in_form(asks)?;
+        self.validate_form(requested)?;
         let Some(node) = cluster.node(name) else {
-            return not_yet("the requesting node does not exist");
+            return reject_for_now("the requesting node does not exist");
         };
-        for dns in &asks.dns {
-            may_be_called(cluster, node, dns)?;
+        for dns in &requested.dns {
+            validate_dns_name(cluster, node, dns)?;
         }
-        for ip in &asks.ips {
-            may_be_at(cluster, node, *ip)?;
+        for ip in &requested.ips {
+            validate_ip_address(cluster, node, *ip)?;
         }
         Ok(name)
     }
 
     // Runs the checks that do not depend on the Node object: subject, key usages and presence of
     // names.
-    fn is_in_form(&self, asks: &RequestFacts) -> Result<(), Left> {
-        if asks.common_names != [self.username.as_str()] || asks.organizations != [GROUP] {
+    fn validate_form(&self, requested: &CsrFacts) -> Result<(), CsrRejection> {
+        if requested.common_names != [self.username.as_str()]
+            || requested.organizations != [NODES_GROUP]
+        {
             let all = |values: &[String]| {
-                let values: Vec<_> = values.iter().map(|value| shown(value)).collect();
-                shown(&values.join(" and "))
+                let values: Vec<_> = values
+                    .iter()
+                    .map(|value| sanitize_for_display(value))
+                    .collect();
+                sanitize_for_display(&values.join(" and "))
             };
-            return never(format!(
-                "the requested subject is CN {}, O {}, but must be CN {}, O {GROUP}",
-                all(&asks.common_names),
-                all(&asks.organizations),
-                shown(&self.username)
+            return reject_permanently(format!(
+                "the requested subject is CN {}, O {}, but must be CN {}, O {NODES_GROUP}",
+                all(&requested.common_names),
+                all(&requested.organizations),
+                sanitize_for_display(&self.username)
             ));
         }
         let mut usages = self.usages.iter();
-        if let Some(other) =
-            usages.find(|usage| !NEEDED.contains(&usage.as_str()) && *usage != ALLOWED)
+        if let Some(other) = usages
+            .find(|usage| !REQUIRED_USAGES.contains(&usage.as_str()) && *usage != OPTIONAL_USAGE)
         {
-            return never(format!("the requested key usage is not allowed: {}", shown(other)));
+            return reject_permanently(format!(
+                "the requested key usage is not allowed: {}",
+                sanitize_for_display(other)
+            ));
         }
         let lacks = |usage: &&str| !self.usages.iter().any(|given| given == usage);
-        if let Some(missing) = NEEDED.into_iter().find(lacks) {
-            return never(format!("the request lacks a required key usage: {missing}"));
+        if let Some(missing) = REQUIRED_USAGES.into_iter().find(lacks) {
+            return reject_permanently(format!(
+                "the request lacks a required key usage: {missing}"
+            ));
         }
-        if asks.dns.is_empty() && asks.ips.is_empty() {
-            return never("the request contains no DNS name and no IP address");
+        if requested.dns.is_empty() && requested.ips.is_empty() {
+            return reject_permanently("the request contains no DNS name and no IP address");
         }
         Ok(())
     }
 }
 
-fn may_be_called(cluster: &KnownCluster<'_>, node: &KnownNode<'_>, dns: &str) -> Result<(), Left> {
+fn validate_dns_name(
+    cluster: &KnownCluster<'_>,
+    node: &KnownNode<'_>,
+    dns: &str,
+) -> Result<(), CsrRejection> {
     // TLS clients compare DNS names case-insensitively.
     let name = dns.to_ascii_lowercase();
-    if !is_plain(&name) {
-        return never(format!("the requested name {} is not a plain host name", shown(dns)));
+    if !is_plain_hostname(&name) {
+        return reject_permanently(format!(
+            "the requested name {} is not a plain host name",
+            sanitize_for_display(dns)
+        ));
     }
-    let own = name == node.name;
-    if !own && !node.known_by.names.contains(&name) {
-        return not_yet(format!("the requested name {} does not belong to the requesting node", shown(dns)));
+    let is_node_name = name == node.name;
+    if !is_node_name && !node.known_by.names.contains(&name) {
+        return reject_for_now(format!(
+            "the requested name {} does not belong to the requesting node",
+            sanitize_for_display(dns)
+        ));
     }
-    if cluster.keeps_name(node, &name) {
-        return not_yet(format!("the requested name {} is reserved for the cluster", shown(dns)));
+    if cluster.is_reserved_name(node, &name) {
+        return reject_for_now(format!(
+            "the requested name {} is reserved for the cluster",
+            sanitize_for_display(dns)
+        ));
     }
-    let by = |other: &KnownNode<'_>| other.name == name || other.known_by.names.contains(&name);
-    match cluster.rival(node, own, by) {
-        Some(other) => not_yet(format!("the requested name {} also belongs to node {other}", shown(dns))),
+    let claims = |other: &KnownNode<'_>| other.name == name || other.known_by.names.contains(&name);
+    match cluster.conflicting_node(node, is_node_name, claims) {
+        Some(other) => reject_for_now(format!(
+            "the requested name {} also belongs to node {other}",
+            sanitize_for_display(dns)
+        )),
         None => Ok(()),
     }
 }
 
-fn may_be_at(cluster: &KnownCluster<'_>, node: &KnownNode<'_>, ip: IpAddr) -> Result<(), Left> {
+fn validate_ip_address(
+    cluster: &KnownCluster<'_>,
+    node: &KnownNode<'_>,
+    ip: IpAddr,
+) -> Result<(), CsrRejection> {
     if !node.known_by.addresses.contains(&ip) {
-        return not_yet(format!("the requested address {ip} does not belong to the requesting node"));
+        return reject_for_now(format!(
+            "the requested address {ip} does not belong to the requesting node"
+        ));
     }
-    if cluster.keeps_address(node, ip) {
-        return not_yet(format!("the requested address {ip} is reserved for the cluster"));
+    if cluster.is_reserved_address(node, ip) {
+        return reject_for_now(format!(
+            "the requested address {ip} is reserved for the cluster"
+        ));
     }
-    let by = |other: &KnownNode<'_>| other.known_by.addresses.contains(&ip);
-    match cluster.rival(node, false, by) {
-        Some(other) => not_yet(format!("the requested address {ip} also belongs to node {other}")),
+    let claims = |other: &KnownNode<'_>| other.known_by.addresses.contains(&ip);
+    match cluster.conflicting_node(node, false, claims) {
+        Some(other) => reject_for_now(format!(
+            "the requested address {ip} also belongs to node {other}"
+        )),
         None => Ok(()),
     }
 }
 
 // Whether the name is a plain host name. Wildcards are rejected because they match other names, and
 // IP addresses because some clients match an address against DNS names.
-fn is_plain(name: &str) -> bool {
+fn is_plain_hostname(name: &str) -> bool {
     let label = |label: &str| {
         let allowed = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-';
         !label.is_empty() && label.chars().all(allowed)
@@ -188,13 +226,13 @@ fn is_plain(name: &str) -> bool {
 }
 
 /// Makes untrusted text safe for a terminal by replacing control characters and truncating it.
-pub fn shown(text: &str) -> String {
+pub fn sanitize_for_display(text: &str) -> String {
     let mut out: String = text
         .chars()
-        .take(SHOWN)
+        .take(MAX_DISPLAY_CHARS)
         .map(|c| if c.is_control() { ' ' } else { c })
         .collect();
-    if text.chars().nth(SHOWN).is_some() {
+    if text.chars().nth(MAX_DISPLAY_CHARS).is_some() {
         out.push('…');
     }
     out

@@ -5,33 +5,33 @@ mod database;
 mod encrypted;
 mod versions;
 
-pub use encrypted::{Encrypted, encrypted};
+pub use encrypted::{EncryptedValue, sample_encrypted_values};
 use sha2::{Digest, Sha256};
-pub use versions::{DataVersions, data_versions};
+pub use versions::{DataVersions, read_data_versions};
 
 /// The length in bytes of the SHA-256 digest at the end of a snapshot.
-const DIGEST: usize = 32;
+const DIGEST_LEN: usize = 32;
 
 /// Verifies the trailing checksum of an etcd snapshot while the snapshot is streamed.
 #[derive(Default)]
-pub struct Checked {
-    whole: Sha256,
+pub struct SnapshotVerifier {
+    file_hash: Sha256,
     /// The hash of all bytes received so far except `tail`.
-    hash: Sha256,
+    database_hash: Sha256,
     /// The last bytes received, which are the trailing digest if the stream ends here.
     tail: Vec<u8>,
     size: u64,
 }
 
-impl Checked {
+impl SnapshotVerifier {
     /// Adds the next chunk of the snapshot. Chunks may have any length.
-    pub fn push(&mut self, part: &[u8]) {
-        self.size += part.len() as u64;
-        self.whole.update(part);
-        self.tail.extend_from_slice(part);
-        let sure = self.tail.len().saturating_sub(DIGEST);
-        self.hash.update(&self.tail[..sure]);
-        self.tail.drain(..sure);
+    pub fn push(&mut self, chunk: &[u8]) {
+        self.size += chunk.len() as u64;
+        self.file_hash.update(chunk);
+        self.tail.extend_from_slice(chunk);
+        let database_len = self.tail.len().saturating_sub(DIGEST_LEN);
+        self.database_hash.update(&self.tail[..database_len]);
+        self.tail.drain(..database_len);
     }
 
     /// Returns the number of bytes received so far.
@@ -42,9 +42,9 @@ impl Checked {
     /// Checks the snapshot's trailing digest, and returns the SHA-256 of the whole file in
     /// hexadecimal, as `sha256sum` prints it.
     pub fn finish(self) -> Result<String, String> {
-        let digest = self.hash.finalize();
-        if self.size > DIGEST as u64 && self.tail[..] == digest[..] {
-            Ok(data_encoding::HEXLOWER.encode(&self.whole.finalize()))
+        let digest = self.database_hash.finalize();
+        if self.size > DIGEST_LEN as u64 && self.tail[..] == digest[..] {
+            Ok(data_encoding::HEXLOWER.encode(&self.file_hash.finalize()))
         } else {
             Err(format!(
                 "the etcd snapshot is incomplete or corrupt: the checksum of the {} bytes received does not match",
@@ -62,28 +62,38 @@ mod tests {
         [data, &Sha256::digest(data)[..]].concat()
     }
 
-    fn received(bytes: &[u8], step: usize) -> Result<String, String> {
-        let mut checked = Checked::default();
-        bytes.chunks(step).for_each(|part| checked.push(part));
+    fn received(bytes: &[u8], chunk_size: usize) -> Result<String, String> {
+        let mut checked = SnapshotVerifier::default();
+        bytes.chunks(chunk_size).for_each(|part| checked.push(part));
         assert_eq!(checked.size(), bytes.len() as u64);
         checked.finish()
     }
 
     #[test]
-    fn whole_ones_are_known_however_they_come() {
-        let whole = snapshot(&[7; 1000]);
-        let told = data_encoding::HEXLOWER.encode(&Sha256::digest(&whole));
-        for step in [1, 31, 32, 33, 512, 2000] {
-            assert_eq!(received(&whole, step).as_ref(), Ok(&told), "{step}");
+    fn intact_snapshot_is_verified_for_any_chunk_size() {
+        let intact = snapshot(&[7; 1000]);
+        let digest = data_encoding::HEXLOWER.encode(&Sha256::digest(&intact));
+        for chunk_size in [1, 31, 32, 33, 512, 2000] {
+            assert_eq!(
+                received(&intact, chunk_size).as_ref(),
+                Ok(&digest),
+                "{chunk_size}"
+            );
         }
     }
 
     #[test]
-    fn damaged_ones_are_too() {
-        let whole = snapshot(&[7; 1000]);
-        let mut turned = whole.clone();
-        turned[500] ^= 1;
-        for damaged in [&whole[..1000], &whole[..1031], &turned, &[], &snapshot(&[])] {
+    fn truncated_corrupt_or_empty_snapshot_is_rejected() {
+        let intact = snapshot(&[7; 1000]);
+        let mut bit_flipped = intact.clone();
+        bit_flipped[500] ^= 1;
+        for damaged in [
+            &intact[..1000],
+            &intact[..1031],
+            &bit_flipped,
+            &[],
+            &snapshot(&[]),
+        ] {
             assert!(received(damaged, 100).is_err(), "{}", damaged.len());
         }
     }

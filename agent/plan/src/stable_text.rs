@@ -35,19 +35,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn machinectl_of_10840ad_recognises_the_wait_for_bootstrap() {
+    fn bootstrap_wait_text_stays_compatible_with_machinectl_10840ad() {
         assert_eq!(WAITING_FOR_BOOTSTRAP, "waiting for the bootstrap order");
     }
 
     #[test]
-    fn machinectl_of_9005063_finds_the_next_step() {
+    fn next_step_separator_stays_compatible_with_machinectl_9005063() {
         let message = with_next_step("etcd is down", "machinectl logs etcd");
         let parts = message.split_once("; next: ");
         assert_eq!(parts, Some(("etcd is down", "machinectl logs etcd")));
     }
 
     #[test]
-    fn rollout_leader_of_8e6b4cd4_finds_why_an_upgrade_ended() {
+    fn upgrade_failure_event_stays_parsable_by_rollout_leader_8e6b4cd4() {
         let reason = "default/db-0: the eviction was refused";
         let event = operation_ended("upgrade", "failed", reason);
         assert_eq!(event.split_once(": ").map(|parts| parts.1), Some(reason));

@@ -9,17 +9,18 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 
 pub use self::health::{
-    API_SERVER, ETCD, HealthCheck, HealthSample, KUBELET, MACHINE_API, TrialStep,
+    API_SERVER_CHECK, ETCD_CHECK, HealthSample, KUBELET_CHECK, MACHINE_API_CHECK, TrialHealthCheck,
+    TrialProgress,
 };
-use crate::judge::Evidence;
-use crate::starts::Heard;
+use crate::boot_entries::ReachablePeers;
+use crate::trial_rules::TrialEvidence;
 
 /// The units, servers and network peers that work on a machine at one point in time.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-pub struct Works {
+pub struct HealthSnapshot {
     /// The gateways and peers that respond on the network.
     #[serde(default)]
-    pub heard: Heard,
+    pub heard: ReachablePeers,
     /// The names of the running systemd units.
     pub units: BTreeSet<String>,
     /// The names of the local servers, etcd and the API server, that are listening. These depend on
@@ -33,45 +34,54 @@ pub struct Works {
     pub healthy: Option<BTreeSet<String>>,
 }
 
-impl Works {
+impl HealthSnapshot {
     /// Compares this snapshot with the one from `before` the reboot, and returns the evidence for
     /// the trial.
-    pub fn evidence(&self, before: &Self) -> Evidence {
+    pub fn compare_with(&self, before: &Self) -> TrialEvidence {
         let units: Vec<_> = before
             .units
             .difference(&self.units)
             .map(String::as_str)
             .collect();
         let server = before.serves.difference(&self.serves).next();
-        match (units.as_slice(), self.heard.evidence(before.heard), server) {
-            ([], Evidence::Works, Some(server)) => {
-                Evidence::Fails(format!("{server} is not responding"))
+        match (
+            units.as_slice(),
+            self.heard.compare_with(before.heard),
+            server,
+        ) {
+            ([], TrialEvidence::Passing, Some(server)) => {
+                TrialEvidence::Failing(format!("{server} is not responding"))
             }
             // Server failures are ignored while peers are unreachable, because etcd then has no
             // quorum and the API server has no etcd.
-            ([], heard, _) => heard,
-            ([unit], ..) => Evidence::Fails(format!("systemd unit {unit} is not running")),
-            (several, ..) => Evidence::Fails(format!("these systemd units are not running: {}", several.join(", "))),
+            ([], network, _) => network,
+            ([unit], ..) => TrialEvidence::Failing(format!("systemd unit {unit} is not running")),
+            (several, ..) => TrialEvidence::Failing(format!(
+                "these systemd units are not running: {}",
+                several.join(", ")
+            )),
         }
     }
 }
 
-impl Heard {
+impl ReachablePeers {
     /// Whether any gateway or other control plane responds.
-    pub const fn any(self) -> bool {
+    pub const fn any_reachable(self) -> bool {
         self.ipv4 || self.ipv6 || self.control_plane
     }
 
     /// Compares the responding gateways and peers with those from `before` the change, and returns
     /// the evidence for the trial.
-    pub fn evidence(self, before: Self) -> Evidence {
-        let silent = match () {
+    pub fn compare_with(self, before: Self) -> TrialEvidence {
+        let reason = match () {
             () if before.ipv4 && !self.ipv4 => "no IPv4 gateway is responding",
             () if before.ipv6 && !self.ipv6 => "no IPv6 gateway is responding",
-            () if before.control_plane && !self.control_plane => "no other control plane is responding",
-            () => return Evidence::Works,
+            () if before.control_plane && !self.control_plane => {
+                "no other control plane is responding"
+            }
+            () => return TrialEvidence::Passing,
         };
-        Evidence::Silence(silent.to_owned())
+        TrialEvidence::NoResponse(reason.to_owned())
     }
 }
 
@@ -79,12 +89,12 @@ impl Heard {
 mod tests {
     use super::*;
 
-    fn works(units: &[&str], serves: &[&str], ipv4: bool) -> Works {
+    fn health_snapshot(units: &[&str], serves: &[&str], ipv4: bool) -> HealthSnapshot {
         let set = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect();
-        Works {
-            heard: Heard {
+        HealthSnapshot {
+            heard: ReachablePeers {
                 ipv4,
-                ..Heard::default()
+                ..ReachablePeers::default()
             },
             units: set(units),
             serves: set(serves),
@@ -93,34 +103,37 @@ mod tests {
     }
 
     #[test]
-    fn only_what_worked_before_counts_and_a_dark_site_blames_nobody() {
-        let before = works(&["machined", "kubelet"], &["etcd"], true);
-        let fails = |why: &str| Evidence::Fails(why.to_owned());
+    fn only_regressions_fail_a_trial_and_a_network_outage_is_inconclusive() {
+        let before = health_snapshot(&["machined", "kubelet"], &["etcd"], true);
+        let fails = |why: &str| TrialEvidence::Failing(why.to_owned());
         for (now, evidence) in [
-            (before.clone(), Evidence::Works),
+            (before.clone(), TrialEvidence::Passing),
             (
-                works(&["containerd", "machined", "kubelet"], &["etcd"], true),
-                Evidence::Works,
+                health_snapshot(&["containerd", "machined", "kubelet"], &["etcd"], true),
+                TrialEvidence::Passing,
             ),
             (
-                works(&["machined"], &[], false),
+                health_snapshot(&["machined"], &[], false),
                 fails("systemd unit kubelet is not running"),
             ),
-            (works(&[], &[], true), fails("these systemd units are not running: kubelet, machined")),
+            (
+                health_snapshot(&[], &[], true),
+                fails("these systemd units are not running: kubelet, machined"),
+            ),
             // etcd cannot serve while the network is unreachable.
             (
-                works(&["machined", "kubelet"], &[], false),
-                Evidence::Silence("no IPv4 gateway is responding".into()),
+                health_snapshot(&["machined", "kubelet"], &[], false),
+                TrialEvidence::NoResponse("no IPv4 gateway is responding".into()),
             ),
             (
-                works(&["machined", "kubelet"], &[], true),
+                health_snapshot(&["machined", "kubelet"], &[], true),
                 fails("etcd is not responding"),
             ),
         ] {
-            assert_eq!(now.evidence(&before), evidence, "{now:?}");
+            assert_eq!(now.compare_with(&before), evidence, "{now:?}");
         }
         // A failure that predates the upgrade is no reason to roll back.
-        let broken = works(&[], &[], false);
-        assert_eq!(broken.evidence(&broken), Evidence::Works);
+        let broken = health_snapshot(&[], &[], false);
+        assert_eq!(broken.compare_with(&broken), TrialEvidence::Passing);
     }
 }

@@ -10,22 +10,22 @@ use crate::render;
 
 /// A config setting that takes full effect only after the next reboot.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct UntilBoot {
+pub struct ChangePendingReboot {
     /// The path of the setting in the config, such as `machine.sysctls`.
     pub field: &'static str,
     /// A description of the machine's state until the reboot.
-    pub what: String,
+    pub description: String,
 }
 
-impl Display for UntilBoot {
+impl Display for ChangePendingReboot {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}: {}", self.field, self.what)
+        write!(f, "{}: {}", self.field, self.description)
     }
 }
 
 /// The facts that were fixed when the machine booted.
 #[derive(Debug, Default)]
-pub struct Booted<'a> {
+pub struct BootFacts<'a> {
     /// The kernel arguments of the current boot that came from a config.
     pub arguments: &'a [&'a str],
     /// The machine's total memory in kB, if known.
@@ -35,46 +35,65 @@ pub struct Booted<'a> {
 /// Returns the settings of the config `active` that need a reboot. `earlier` lists the configs that
 /// were active before it in this boot.
 #[must_use]
-pub fn until_boot(
+pub fn changes_pending_reboot(
     earlier: &[&MachineConfig],
-    now: &MachineConfig,
-    booted: &Booted<'_>,
-) -> Vec<UntilBoot> {
+    active: &MachineConfig,
+    booted: &BootFacts<'_>,
+) -> Vec<ChangePendingReboot> {
     let mut all = Vec::new();
-    let mut say = |field, what| all.push(UntilBoot { field, what });
-    let left = |of: &dyn Fn(&MachineConfig) -> Vec<String>| -> Vec<String> {
-        let were: BTreeSet<_> = earlier.iter().flat_map(|config| of(config)).collect();
-        let are = of(now);
-        were.into_iter().filter(|one| !are.contains(one)).collect()
+    let mut add = |field, description| all.push(ChangePendingReboot { field, description });
+    let removed = |names_in: &dyn Fn(&MachineConfig) -> Vec<String>| -> Vec<String> {
+        let previous: BTreeSet<_> = earlier.iter().flat_map(|config| names_in(config)).collect();
+        let current = names_in(active);
+        previous
+            .into_iter()
+            .filter(|one| !current.contains(one))
+            .collect()
     };
-    for name in left(&|config| render::sysctl_names(config, booted.memory)) {
-        say("machine.sysctls", format!("sysctl {name} keeps its current value until the next reboot"));
+    for name in removed(&|config| render::sysctl_names(config, booted.memory)) {
+        add(
+            "machine.sysctls",
+            format!("sysctl {name} keeps its current value until the next reboot"),
+        );
     }
-    for module in left(&render::module_names) {
-        say("machine.kernelModules", format!("kernel module {module} stays loaded until the next reboot"));
+    for module in removed(&render::module_names) {
+        add(
+            "machine.kernelModules",
+            format!("kernel module {module} stays loaded until the next reboot"),
+        );
     }
-    for place in left(&mounted) {
-        say("machine.volumes", format!("volume {place} stays mounted until the next reboot"));
+    for path in removed(&mount_paths) {
+        add(
+            "machine.volumes",
+            format!("volume {path} stays mounted until the next reboot"),
+        );
     }
-    for rule in left(&|config| config.hardware().udev_rules.clone()) {
-        let what = format!("devices keep the effects of the removed udev rule until the next reboot: {rule}");
-        say("machine.udevRules", what);
+    for rule in removed(&|config| config.hardware().udev_rules.clone()) {
+        let description = format!(
+            "devices keep the effects of the removed udev rule until the next reboot: {rule}"
+        );
+        add("machine.udevRules", description);
     }
-    for name in left(&certified) {
-        let what = format!("the API server's certificate still includes {name} until the next reboot");
-        say("cluster.apiServer.certSANs", what);
+    for name in removed(&cert_san_names) {
+        let description =
+            format!("the API server's certificate still includes {name} until the next reboot");
+        add("cluster.apiServer.certSANs", description);
     }
-    if !now.node_load_balancer() && earlier.iter().any(|config| config.node_load_balancer()) {
-        let what = "this node's components keep using the local load balancer until the next reboot".to_owned();
-        say("cluster.nodeLoadBalancer", what);
+    if !active.has_node_load_balancer()
+        && earlier.iter().any(|config| config.has_node_load_balancer())
+    {
+        let description =
+            "this node's components keep using the local load balancer until the next reboot"
+                .to_owned();
+        add("cluster.nodeLoadBalancer", description);
     }
-    let arguments = &now.hardware().kernel_arguments;
+    let arguments = &active.hardware().kernel_arguments;
     if *arguments != booted.arguments {
         let shown = match booted.arguments {
             [] => "none".to_owned(),
             some => some.join(" "),
         };
-        say(
+        add(
             "machine.kernelArguments",
             format!("the running kernel was booted with these extra arguments: {shown}"),
         );
@@ -82,12 +101,12 @@ pub fn until_boot(
     all
 }
 
-fn mounted(config: &MachineConfig) -> Vec<String> {
+fn mount_paths(config: &MachineConfig) -> Vec<String> {
     let volumes = config.volumes().iter();
     volumes.map(|volume| volume.mount_path.clone()).collect()
 }
 
-fn certified(config: &MachineConfig) -> Vec<String> {
+fn cert_san_names(config: &MachineConfig) -> Vec<String> {
     let names = config.api_server().cert_sans.iter();
     names.map(ToString::to_string).collect()
 }

@@ -20,7 +20,7 @@ pub enum Verdict {
     /// The stage cannot act now, and waits for time to pass, another machine or an operator.
     Blocked {
         /// The machine-readable category of the reason.
-        cause: Cause,
+        cause: BlockedCause,
         /// A human-readable explanation of why the stage is blocked.
         reason: String,
         /// A hint about what the operator can do, if anything is known to help.
@@ -35,7 +35,7 @@ pub enum Verdict {
 
 impl Verdict {
     /// Returns a verdict that runs `actions`, or `Settled` if the list is empty.
-    pub fn act(actions: Vec<Action>) -> Self {
+    pub fn from_actions(actions: Vec<Action>) -> Self {
         if actions.is_empty() {
             Self::Settled
         } else {
@@ -44,18 +44,18 @@ impl Verdict {
     }
 
     /// Returns a `Blocked` verdict that is expected to clear without an operator's action.
-    pub fn wait(reason: impl Into<String>) -> Self {
+    pub fn waiting(reason: impl Into<String>) -> Self {
         Self::Blocked {
-            cause: Cause::Waits,
+            cause: BlockedCause::Waits,
             reason: reason.into(),
             next_step: None,
         }
     }
 
     /// Returns a `Blocked` verdict that needs an operator, with a hint about what to do.
-    pub fn blocked(reason: impl Into<String>, next_step: impl Into<String>) -> Self {
+    pub fn needs_operator(reason: impl Into<String>, next_step: impl Into<String>) -> Self {
         Self::Blocked {
-            cause: Cause::NeedsHelp,
+            cause: BlockedCause::NeedsHelp,
             reason: reason.into(),
             next_step: Some(next_step.into()),
         }
@@ -63,9 +63,9 @@ impl Verdict {
 
     /// Returns a `Blocked` verdict that lasts until an operator bootstraps the cluster on one
     /// machine.
-    pub fn unbegun(reason: impl Into<String>, next_step: impl Into<String>) -> Self {
+    pub fn needs_bootstrap(reason: impl Into<String>, next_step: impl Into<String>) -> Self {
         Self::Blocked {
-            cause: Cause::NeedsBootstrap,
+            cause: BlockedCause::NeedsBootstrap,
             reason: reason.into(),
             next_step: Some(next_step.into()),
         }
@@ -76,7 +76,7 @@ impl Verdict {
 /// versions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Cause {
+pub enum BlockedCause {
     /// The stage waits for time to pass or for another machine.
     Waits,
     /// The stage waits for an operator to carry out the suggested next step.
@@ -85,10 +85,10 @@ pub enum Cause {
     NeedsBootstrap,
 }
 
-impl Cause {
+impl BlockedCause {
     /// Returns the cause's stable name in status output.
     #[must_use]
-    pub const fn word(self) -> &'static str {
+    pub const fn as_str(self) -> &'static str {
         match self {
             Self::Waits => "waits",
             Self::NeedsHelp => "needs-help",
@@ -99,14 +99,14 @@ impl Cause {
 
 /// The result of planning one reconcile pass: a verdict for each stage.
 #[derive(Debug, Clone, PartialEq, Serialize)]
-pub struct Plan {
+pub struct ReconcilePlan {
     /// Each stage with its verdict, exactly once and in planning order.
     pub stages: Vec<(Stage, Verdict)>,
 }
 
-impl Plan {
+impl ReconcilePlan {
     /// Whether every stage is settled, so that nothing is left to do or to wait for.
-    pub fn settled(&self) -> bool {
+    pub fn is_settled(&self) -> bool {
         self.stages
             .iter()
             .all(|(_, verdict)| *verdict == Verdict::Settled)

@@ -9,11 +9,11 @@ use std::collections::BTreeSet;
 
 use machine_config::MachineConfig;
 use machine_plan::action::{Action, object_name};
-use machine_plan::desired::Desired;
+use machine_plan::desired::DesiredState;
 use machine_plan::facts::HostFacts;
-use machine_plan::observed::{Observed, Probe, ProxyLeft};
-use machine_plan::render::{IF_CHANGED, KEEP, dns_forward};
-use machine_plan::stages::{Stage, verdict};
+use machine_plan::observed::{KubeProxyRemnants, ObservedState, Probe};
+use machine_plan::render::{IF_CHANGED_ANNOTATION, IF_CHANGED_KEEP, dns_forward_file};
+use machine_plan::stages::{Stage, plan_single_stage};
 use machine_plan::verdict::Verdict;
 use serde_json::{Value, json};
 
@@ -29,16 +29,16 @@ fn config(version: &str, image: &str, lines: &str) -> MachineConfig {
     support::config(&text)
 }
 
-fn desired(config: &MachineConfig) -> Desired {
+fn desired(config: &MachineConfig) -> DesiredState {
     let facts = support::facts(config);
-    Desired::new(config, &support::secrets(), &facts, None, None)
+    DesiredState::new(config, &support::secrets(), &facts, None, None)
 }
 
 fn names(objects: &[Value]) -> BTreeSet<String> {
     objects.iter().map(object_name).collect()
 }
 
-fn find<'a>(desired: &'a Desired, name: &str) -> &'a Value {
+fn find<'a>(desired: &'a DesiredState, name: &str) -> &'a Value {
     let mut objects = desired.objects.wanted.iter();
     objects.find(|object| object_name(object) == name).unwrap()
 }
@@ -54,7 +54,7 @@ const DNS: [&str; 6] = [
 const DEPLOYMENT: &str = "Deployment kube-system/coredns";
 
 #[test]
-fn dns_is_on_every_node_and_a_pod_asks_its_own() {
+fn coredns_runs_on_every_node_and_pods_prefer_the_local_instance() {
     let desired = desired(&config("v1.37.0", "embedded", ""));
     assert!(names(&desired.objects.wanted).is_superset(&DNS.map(str::to_owned).into()));
     assert_eq!(
@@ -77,12 +77,15 @@ fn dns_is_on_every_node_and_a_pod_asks_its_own() {
     assert_eq!(service["spec"]["trafficDistribution"], Value::Null);
     for name in [DNS[3], DNS[5]] {
         let annotations = &find(&desired, name)["metadata"]["annotations"];
-        assert_eq!(annotations[IF_CHANGED], KEEP, "{name}");
+        assert_eq!(
+            annotations[IF_CHANGED_ANNOTATION], IF_CHANGED_KEEP,
+            "{name}"
+        );
     }
 }
 
 #[test]
-fn what_another_config_had_of_dns_goes() {
+fn dns_objects_that_the_config_no_longer_needs_are_deleted() {
     let registry = desired(&config("v1.37.0", "registry.example/k8s", ""));
     assert!(names(&registry.objects.wanted).contains(DEPLOYMENT));
     assert_eq!(
@@ -96,13 +99,13 @@ fn what_another_config_had_of_dns_goes() {
     all.insert(DEPLOYMENT.to_owned());
     assert_eq!(names(&off.objects.unwanted), all);
     // The deletion is planned together with the applied objects, and only once.
-    let look = |applied| {
-        let mut observed = Observed::default();
+    let verdict_for = |applied| {
+        let mut observed = ObservedState::default();
         observed.kube.applied = applied;
-        verdict(Stage::Cluster, &off, &observed, 0).unwrap()
+        plan_single_stage(Stage::Cluster, &off, &observed, 0).unwrap()
     };
-    let Verdict::Act { actions } = look(None) else {
-        panic!("{:?}", look(None));
+    let Verdict::Act { actions } = verdict_for(None) else {
+        panic!("{:?}", verdict_for(None));
     };
     let [
         Action::ApplyObjects {
@@ -113,20 +116,20 @@ fn what_another_config_had_of_dns_goes() {
         panic!("{actions:?}");
     };
     assert_eq!(*unwanted, off.objects.unwanted);
-    assert_eq!(look(Some(digest.clone())), Verdict::Settled);
+    assert_eq!(verdict_for(Some(digest.clone())), Verdict::Settled);
 }
 
 #[test]
-fn dns_that_a_manifest_brings_is_the_only_one() {
+fn dns_service_in_extra_manifests_replaces_built_in_coredns() {
     let manifest = "  extraManifests:\n  - |\n    apiVersion: v1\n    kind: Service\n    \
                     metadata: {name: kube-dns, namespace: kube-system}\n";
     let own = desired(&config("v1.37.0", "embedded", manifest));
-    let of_dns: BTreeSet<String> = DNS.map(str::to_owned).into();
-    let there: Vec<_> = names(&own.objects.wanted)
-        .intersection(&of_dns)
+    let dns_objects: BTreeSet<String> = DNS.map(str::to_owned).into();
+    let present: Vec<_> = names(&own.objects.wanted)
+        .intersection(&dns_objects)
         .cloned()
         .collect();
-    assert_eq!(there, [DNS[5]]);
+    assert_eq!(present, [DNS[5]]);
     assert!(!names(&own.objects.unwanted).contains(DNS[5]));
     let both = format!("{manifest}  dns: {{enabled: true}}\n");
     let both = desired(&config("v1.37.0", "embedded", &both));
@@ -134,20 +137,24 @@ fn dns_that_a_manifest_brings_is_the_only_one() {
 }
 
 #[test]
-fn other_names_are_asked_of_the_machines_own_servers() {
+fn coredns_forwards_external_names_to_the_machines_nameservers() {
     let config = config("v1.37.0", "embedded", "");
     let text = |servers: &[&str]| {
         let facts = HostFacts {
             nameservers: servers.iter().map(|ip| ip.parse().unwrap()).collect(),
-            ..HostFacts::at("192.0.2.10".parse().unwrap())
+            ..HostFacts::with_node_ip("192.0.2.10".parse().unwrap())
         };
-        let file = dns_forward(&config, &facts).unwrap();
+        let file = dns_forward_file(&config, &facts).unwrap();
         let text = file.content.expose().to_owned();
         let lines = text.lines().filter(|line| !line.starts_with('#'));
         lines.collect::<Vec<_>>().join("\n")
     };
     assert_eq!(text(&[]), "", "CoreDNS must start even without nameservers");
-    assert_eq!(text(&["127.0.0.53"]), "", "inside the pod, a loopback address is CoreDNS itself");
+    assert_eq!(
+        text(&["127.0.0.53"]),
+        "",
+        "inside the pod, a loopback address is CoreDNS itself"
+    );
     assert_eq!(
         text(&["192.0.2.1", "2001:db8::1", "192.0.2.2", "192.0.2.3"]),
         "forward . 192.0.2.1 2001:db8::1 192.0.2.2 {\n   max_concurrent 1000\n}"
@@ -164,7 +171,7 @@ const PROXY: [&str; 6] = [
 ];
 
 #[test]
-fn kube_proxy_is_as_the_config_has_it() {
+fn kube_proxy_mode_and_extra_config_are_applied() {
     let lines = "  proxy:\n    mode: ipvs\n    extraConfig:\n      ipvs: {scheduler: lc}\n      \
                  clusterCIDR: null\n      clientConnection: {burst: 20}\n";
     let config = config("v1.37.0", "embedded", lines);
@@ -186,7 +193,7 @@ fn kube_proxy_is_as_the_config_has_it() {
 }
 
 #[test]
-fn a_kube_proxy_that_is_off_leaves_nothing() {
+fn disabling_kube_proxy_removes_its_objects_and_rules() {
     let off = desired(&config(
         "v1.37.0",
         "embedded",
@@ -198,20 +205,23 @@ fn a_kube_proxy_that_is_off_leaves_nothing() {
     let on = desired(&config("v1.37.0", "embedded", ""));
     assert!(names(&on.objects.unwanted).is_disjoint(&all));
 
-    let routes = |desired: &Desired, proxy_left| {
-        let mut observed = Observed::default();
+    let routes = |desired: &DesiredState, proxy_left| {
+        let mut observed = ObservedState::default();
         observed.kube.proxy_left = proxy_left;
         observed.host.routes = Probe::Seen(Vec::new());
-        verdict(Stage::Routes, desired, &observed, 0).unwrap()
+        plan_single_stage(Stage::Routes, desired, &observed, 0).unwrap()
     };
     let cleanup = Action::RestartUnit {
         unit: "machined-proxy-cleanup.service".to_owned(),
         inputs: String::new(),
     };
     let actions = vec![cleanup];
-    assert_eq!(routes(&off, ProxyLeft::Rules), Verdict::Act { actions });
+    assert_eq!(
+        routes(&off, KubeProxyRemnants::Rules),
+        Verdict::Act { actions }
+    );
     // A running kube-proxy would recreate the rules, so the cleanup waits.
-    assert_eq!(routes(&off, ProxyLeft::Runs), Verdict::Settled);
-    assert_eq!(routes(&off, ProxyLeft::Nothing), Verdict::Settled);
-    assert_eq!(routes(&on, ProxyLeft::Rules), Verdict::Settled);
+    assert_eq!(routes(&off, KubeProxyRemnants::Runs), Verdict::Settled);
+    assert_eq!(routes(&off, KubeProxyRemnants::Nothing), Verdict::Settled);
+    assert_eq!(routes(&on, KubeProxyRemnants::Rules), Verdict::Settled);
 }

@@ -11,7 +11,7 @@ use machine_plan::files::RenderedFile;
 use serde_json::Value;
 
 const PAGE: &str = include_str!("../../../docs/operations/cis.md");
-const PLAIN: &str = include_str!("golden/v1.37.3-controlplane/config.yaml");
+const DEFAULT_CONFIG: &str = include_str!("golden/v1.37.3-controlplane/config.yaml");
 
 /// The sections of benchmark version 1.12, each with its number of controls.
 #[rustfmt::skip]
@@ -24,7 +24,7 @@ const SECTIONS: [(&str, usize); 16] = [
 struct Machine(Vec<RenderedFile>);
 
 impl Machine {
-    fn of(config: &str) -> Self {
+    fn from_config(config: &str) -> Self {
         Self(support::files(&support::config(config)))
     }
 
@@ -49,7 +49,7 @@ impl Machine {
 
     /// Returns whether the machine meets a control, or `None` if files and arguments cannot show
     /// that.
-    fn meets(&self, point: &str) -> Option<bool> {
+    fn meets(&self, control: &str) -> Option<bool> {
         let private = |end| self.file(end).mode == 0o600;
         let api = |name| self.argument("kube-apiserver", name);
         let manager = |name| self.argument("kube-controller-manager", name);
@@ -63,7 +63,7 @@ impl Machine {
                 && (suite.contains("_GCM_") || suite.contains("_CHACHA20_"))
         };
         let kubelet = self.yaml("/kubelet/config.yaml");
-        Some(match point {
+        Some(match control {
             "1.1.1" => private("/kube-apiserver.yaml"),
             "1.1.3" => private("/kube-controller-manager.yaml"),
             "1.1.5" => private("/kube-scheduler.yaml"),
@@ -141,43 +141,56 @@ impl Machine {
 }
 
 /// Returns the documented result of each control.
-fn answers() -> BTreeMap<&'static str, &'static str> {
-    let mut answers = BTreeMap::new();
+fn documented_results() -> BTreeMap<&'static str, &'static str> {
+    let mut results = BTreeMap::new();
     for row in PAGE.lines().filter_map(|line| line.strip_prefix("| ")) {
         let cells: Vec<_> = row.split('|').map(str::trim).collect();
         if row.starts_with(|first: char| first.is_ascii_digit()) {
-            for point in cells[0].split(", ") {
-                assert_eq!(answers.insert(point, cells[2]), None, "control {point} is listed twice");
+            for control in cells[0].split(", ") {
+                assert_eq!(
+                    results.insert(control, cells[2]),
+                    None,
+                    "control {control} is listed twice"
+                );
             }
         }
     }
-    answers
+    results
 }
 
 #[test]
-fn every_point_has_an_answer() {
-    let of = |(section, count)| (1..=count).map(move |point| format!("{section}.{point}"));
-    let mut points: Vec<_> = SECTIONS.into_iter().flat_map(of).collect();
-    points.sort();
-    assert_eq!(answers().into_keys().collect::<Vec<_>>(), points);
+fn every_cis_control_has_a_documented_result() {
+    let of = |(section, count)| (1..=count).map(move |control| format!("{section}.{control}"));
+    let mut controls: Vec<_> = SECTIONS.into_iter().flat_map(of).collect();
+    controls.sort();
+    assert_eq!(
+        documented_results().into_keys().collect::<Vec<_>>(),
+        controls
+    );
 }
 
 #[test]
-fn the_answers_are_what_is_rendered() {
+fn documented_cis_results_match_the_rendered_files() {
     let patch = PAGE.split("```yaml\n").nth(1).unwrap();
     let (patch, _) = patch.split_once("```").unwrap();
     let (machine, cluster) = patch.split_once("cluster:\n").unwrap();
-    let patched = PLAIN.replacen("machine:\n", machine, 1) + cluster;
-    let machines = [Machine::of(PLAIN), Machine::of(&patched)];
-    for (point, answer) in answers() {
-        let said = match answer {
+    let patched = DEFAULT_CONFIG.replacen("machine:\n", machine, 1) + cluster;
+    let machines = [
+        Machine::from_config(DEFAULT_CONFIG),
+        Machine::from_config(&patched),
+    ];
+    for (control, result) in documented_results() {
+        let expected = match result {
             "met ✓" => [Some(true); 2],
             "yours ✓" => [Some(false), Some(true)],
             "differs ✓" => [Some(false); 2],
             "met" | "yours" | "differs" => [None; 2],
-            _ => panic!("control {point}: unknown result {answer}"),
+            _ => panic!("control {control}: unknown result {result}"),
         };
-        let is = machines.each_ref().map(|machine| machine.meets(point));
-        assert_eq!(is, said, "control {point}, by default and with the documented patch");
+        let actual = machines.each_ref().map(|machine| machine.meets(control));
+        assert_eq!(
+            actual, expected,
+            "control {control}, by default and with the documented patch"
+        );
     }
 }

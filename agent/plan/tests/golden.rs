@@ -23,12 +23,12 @@ fn goldens() -> PathBuf {
 }
 
 /// Reads all files below a directory into `found`, keyed by relative path.
-fn tree(folder: &Path, below: &Path, found: &mut BTreeMap<String, String>) {
+fn read_tree(folder: &Path, below: &Path, found: &mut BTreeMap<String, String>) {
     for entry in std::fs::read_dir(folder.join(below)).unwrap() {
         let entry = entry.unwrap();
         let path = below.join(entry.file_name());
         if entry.file_type().unwrap().is_dir() {
-            tree(folder, &path, found);
+            read_tree(folder, &path, found);
         } else {
             let text = std::fs::read_to_string(entry.path()).unwrap();
             found.insert(path.display().to_string(), text);
@@ -42,27 +42,27 @@ fn rendered(config_text: &str) -> BTreeMap<String, String> {
     let mut modes = String::new();
     for file in support::files(&config) {
         writeln!(modes, "{:04o} {}", file.mode, file.path).unwrap();
-        let known = tree.insert(
+        let previous = tree.insert(
             format!("root{}", file.path),
             file.content.expose().to_owned(),
         );
-        assert!(known.is_none(), "{} is rendered twice", file.path);
+        assert!(previous.is_none(), "{} is rendered twice", file.path);
     }
     tree.insert("modes.txt".to_owned(), modes);
     if config.role().is_control_plane() {
         let objects = support::objects(&config);
         let documents: Vec<String> = objects.iter().map(to_yaml).collect();
         tree.insert("objects.yaml".to_owned(), documents.join("---\n"));
-        let marks = machine_plan::render::node_marks(&config);
+        let marks = machine_plan::render::node_metadata(&config);
         tree.insert("marks.txt".to_owned(), format!("{marks:#?}\n"));
     }
     tree
 }
 
 #[test]
-fn rendered_trees_are_the_goldens() {
+fn rendered_files_match_golden_files() {
     let update = std::env::var_os("UPDATE").is_some();
-    let mut wrong = String::new();
+    let mut differences = String::new();
     let mut cases = 0;
     for entry in std::fs::read_dir(goldens()).unwrap() {
         let folder = entry.unwrap().path();
@@ -73,22 +73,27 @@ fn rendered_trees_are_the_goldens() {
             write(&folder, &rendered);
             continue;
         }
-        let mut kept = BTreeMap::new();
-        tree(&folder, Path::new(""), &mut kept);
+        let mut golden = BTreeMap::new();
+        read_tree(&folder, Path::new(""), &mut golden);
         let case = folder.file_name().unwrap().display();
-        for path in kept
+        for path in golden
             .keys()
-            .chain(rendered.keys().filter(|path| !kept.contains_key(*path)))
+            .chain(rendered.keys().filter(|path| !golden.contains_key(*path)))
         {
-            let (old, new) = (kept.get(path), rendered.get(path));
+            let (old, new) = (golden.get(path), rendered.get(path));
             if old != new {
-                writeln!(wrong, "== {case}/{path}\n{}", first_difference(old, new)).unwrap();
+                writeln!(
+                    differences,
+                    "== {case}/{path}\n{}",
+                    first_difference(old, new)
+                )
+                .unwrap();
             }
         }
     }
     assert!(
-        wrong.is_empty(),
-        "{wrong}\nrun with UPDATE=1 to accept the new output"
+        differences.is_empty(),
+        "{differences}\nrun with UPDATE=1 to accept the new output"
     );
     assert!(cases >= 8, "golden directories are missing");
 }

@@ -14,9 +14,9 @@ use serde_json::Value;
 
 const CONFIG: &str = include_str!("golden/v1.20.2-controlplane/config.yaml");
 /// The group of clients that authenticate with a bootstrap token.
-const JOINING: &str = "system:bootstrappers:kubeadm:default-node-token";
+const BOOTSTRAPPERS: &str = "system:bootstrappers:kubeadm:default-node-token";
 const NODES: &str = "system:nodes";
-const ANYBODY: &str = "system:anonymous";
+const ANONYMOUS: &str = "system:anonymous";
 
 type Row = (
     u16,
@@ -29,14 +29,14 @@ type Row = (
 
 /// The ConfigMaps that kubeadm reads: `(first minor version, end of the range (exclusive),
 /// namespace, name, key, readers)`.
-const READ: &[Row] = &[
+const CONFIG_MAPS: &[Row] = &[
     (
         20,
         99,
         "kube-public",
         "cluster-info",
         "kubeconfig",
-        &[ANYBODY],
+        &[ANONYMOUS],
     ),
     (
         20,
@@ -44,7 +44,7 @@ const READ: &[Row] = &[
         "kube-system",
         "kubeadm-config",
         "ClusterConfiguration",
-        &[JOINING, NODES],
+        &[BOOTSTRAPPERS, NODES],
     ),
     (
         20,
@@ -52,7 +52,7 @@ const READ: &[Row] = &[
         "kube-system",
         "kubelet-config-1.20",
         "kubelet",
-        &[JOINING, NODES],
+        &[BOOTSTRAPPERS, NODES],
     ),
     (
         21,
@@ -60,7 +60,7 @@ const READ: &[Row] = &[
         "kube-system",
         "kubelet-config-1.21",
         "kubelet",
-        &[JOINING, NODES],
+        &[BOOTSTRAPPERS, NODES],
     ),
     (
         22,
@@ -68,7 +68,7 @@ const READ: &[Row] = &[
         "kube-system",
         "kubelet-config-1.22",
         "kubelet",
-        &[JOINING, NODES],
+        &[BOOTSTRAPPERS, NODES],
     ),
     // 1.23 first requests the name without a version, is denied, and then requests this name.
     (
@@ -77,7 +77,7 @@ const READ: &[Row] = &[
         "kube-system",
         "kubelet-config-1.23",
         "kubelet",
-        &[JOINING, NODES],
+        &[BOOTSTRAPPERS, NODES],
     ),
     (
         24,
@@ -85,7 +85,7 @@ const READ: &[Row] = &[
         "kube-system",
         "kubelet-config",
         "kubelet",
-        &[JOINING, NODES],
+        &[BOOTSTRAPPERS, NODES],
     ),
     (
         20,
@@ -93,22 +93,22 @@ const READ: &[Row] = &[
         "kube-system",
         "kube-proxy",
         "config.conf",
-        &[JOINING],
+        &[BOOTSTRAPPERS],
     ),
 ];
 
 /// The ClusterRoles that a join needs, each with the group that must be bound to it.
-const BOUND: &[(&str, &str)] = &[
-    ("system:node-bootstrapper", JOINING),
+const CLUSTER_ROLE_BINDINGS: &[(&str, &str)] = &[
+    ("system:node-bootstrapper", BOOTSTRAPPERS),
     (
         "system:certificates.k8s.io:certificatesigningrequests:nodeclient",
-        JOINING,
+        BOOTSTRAPPERS,
     ),
     (
         "system:certificates.k8s.io:certificatesigningrequests:selfnodeclient",
         NODES,
     ),
-    ("kubeadm:get-nodes", JOINING),
+    ("kubeadm:get-nodes", BOOTSTRAPPERS),
 ];
 
 fn objects(minor: u16) -> Vec<Value> {
@@ -128,10 +128,10 @@ fn subjects(binding: &Value) -> BTreeSet<&str> {
 
 /// Returns the subjects that the Roles and RoleBindings of a namespace allow to read a ConfigMap.
 fn readers<'a>(objects: &'a [Value], namespace: &str, map: &str) -> BTreeSet<&'a str> {
-    let here = |kind: &'static str| {
-        let is = move |object: &&Value| object["kind"] == kind;
-        let there = objects.iter().filter(is);
-        there.filter(|object| object["metadata"]["namespace"] == namespace)
+    let in_namespace = |kind: &'static str| {
+        let has_kind = move |object: &&Value| object["kind"] == kind;
+        let of_kind = objects.iter().filter(has_kind);
+        of_kind.filter(|object| object["metadata"]["namespace"] == namespace)
     };
     let reads = |role: &&Value| {
         let rule = &role["rules"][0];
@@ -139,23 +139,24 @@ fn readers<'a>(objects: &'a [Value], namespace: &str, map: &str) -> BTreeSet<&'a
             && rule["resourceNames"][0] == map
             && rule["verbs"][0] == "get"
     };
-    let roles: Vec<_> = here("Role")
+    let roles: Vec<_> = in_namespace("Role")
         .filter(reads)
         .map(|role| &role["metadata"]["name"])
         .collect();
     let binds = |binding: &&Value| roles.contains(&&binding["roleRef"]["name"]);
-    here("RoleBinding")
+    in_namespace("RoleBinding")
         .filter(binds)
         .flat_map(subjects)
         .collect()
 }
 
 #[test]
-fn every_version_finds_what_it_reads_and_may_read_it() {
+fn kubeadm_join_of_every_version_has_the_config_maps_and_rbac_it_needs() {
     for minor in versions() {
         let objects = objects(minor);
-        for (_, _, namespace, name, key, who) in
-            READ.iter().filter(|read| (read.0..read.1).contains(&minor))
+        for (_, _, namespace, name, key, who) in CONFIG_MAPS
+            .iter()
+            .filter(|read| (read.0..read.1).contains(&minor))
         {
             let map = objects.iter().find(|object| {
                 let metadata = &object["metadata"];
@@ -167,10 +168,10 @@ fn every_version_finds_what_it_reads_and_may_read_it() {
             let text = map["data"][*key].as_str();
             let text = text.unwrap_or_else(|| panic!("1.{minor}: {name} has no {key}"));
             serde_saphyr::from_str::<Value>(text).unwrap();
-            let may = readers(&objects, namespace, name);
-            assert_eq!(may, who.iter().copied().collect(), "1.{minor}: {name}");
+            let allowed = readers(&objects, namespace, name);
+            assert_eq!(allowed, who.iter().copied().collect(), "1.{minor}: {name}");
         }
-        for (role, who) in BOUND {
+        for (role, who) in CLUSTER_ROLE_BINDINGS {
             let bound = objects.iter().any(|object| {
                 object["kind"] == "ClusterRoleBinding"
                     && object["roleRef"]["name"] == *role
@@ -182,7 +183,7 @@ fn every_version_finds_what_it_reads_and_may_read_it() {
 }
 
 #[test]
-fn every_version_can_decode_its_own_cluster_configuration() {
+fn kubeadm_of_every_version_can_decode_the_cluster_configuration() {
     for minor in versions() {
         let objects = objects(minor);
         let map = objects
@@ -210,7 +211,7 @@ fn every_version_can_decode_its_own_cluster_configuration() {
 }
 
 #[test]
-fn no_machine_is_told_another_machines_resolv_conf() {
+fn shared_kubelet_config_map_does_not_set_resolv_conf() {
     for minor in versions() {
         let objects = objects(minor);
         let name = |object: &&Value| {

@@ -26,8 +26,8 @@ mod programs {
 
         fn program(name: &str) -> Command {
             let folder = PathBuf::from(std::env::var_os("KUBERNETES_BINARIES").unwrap());
-            let there = folder.join(name);
-            Command::new(if there.exists() { there } else { name.into() })
+            let path = folder.join(name);
+            Command::new(if path.exists() { path } else { name.into() })
         }
 
         /// Returns every accepted config that is valid for the Kubernetes version of the test
@@ -49,11 +49,13 @@ mod programs {
                 .chain(goldens)
             {
                 let text = std::fs::read_to_string(&path).unwrap();
-                let said = text
+                let version_line = text
                     .lines()
                     .find(|line| line.starts_with("  kubernetesVersion: "));
                 let now = format!("  kubernetesVersion: {version}");
-                let text = said.map_or(text.clone(), |said| text.replacen(said, &now, 1));
+                let text = version_line.map_or(text.clone(), |version_line| {
+                    text.replacen(version_line, &now, 1)
+                });
                 // Some configs use settings that only other versions support.
                 if let Ok(bundle) = machine_config::read(text.as_bytes()) {
                     configs.push((path.display().to_string(), bundle.config));
@@ -73,21 +75,21 @@ mod programs {
         }
 
         /// Runs the command, asserts that it succeeds, and returns its stdout and stderr.
-        fn takes(what: &str, mut command: Command) -> String {
-            let ran = command.stdin(Stdio::null()).output().unwrap();
+        fn run_successfully(description: &str, mut command: Command) -> String {
+            let result = command.stdin(Stdio::null()).output().unwrap();
             let Output {
                 status,
                 stdout,
                 stderr,
-            } = ran;
-            let said = String::from_utf8_lossy(&[stdout, stderr].concat()).into_owned();
-            assert!(status.success(), "{what}: {said}");
-            said
+            } = result;
+            let output = String::from_utf8_lossy(&[stdout, stderr].concat()).into_owned();
+            assert!(status.success(), "{description}: {output}");
+            output
         }
 
         /// The components parse all their arguments before they handle `--version`.
         #[test]
-        fn every_static_pod_starts_with_its_arguments() {
+        fn every_static_pod_binary_accepts_its_rendered_arguments() {
             let mut pods = 0;
             for (name, config) in configs() {
                 let files = support::files(&config);
@@ -95,15 +97,16 @@ mod programs {
                     .iter()
                     .filter(|file| file.path.contains("/manifests/"))
                 {
-                    let pod: Value = machine_plan::yaml::read_one(file.content.expose()).unwrap();
-                    let words = pod["spec"]["containers"][0]["command"].as_array().unwrap();
-                    let mut words = words
+                    let pod: Value =
+                        machine_plan::yaml::parse_single_document(file.content.expose()).unwrap();
+                    let args = pod["spec"]["containers"][0]["command"].as_array().unwrap();
+                    let mut args = args
                         .iter()
                         .map(|word| word.as_str().unwrap().replace("$$", "$"));
-                    let path = words.next().unwrap();
+                    let path = args.next().unwrap();
                     let mut command = program(path.rsplit('/').next().unwrap());
-                    command.args(words).arg("--version");
-                    takes(&format!("{name}: {path}"), command);
+                    command.args(args).arg("--version");
+                    run_successfully(&format!("{name}: {path}"), command);
                     pods += 1;
                 }
             }
@@ -111,18 +114,19 @@ mod programs {
         }
 
         #[test]
-        fn haproxy_keepalived_and_nftables_take_their_files() {
+        fn haproxy_keepalived_and_nftables_accept_their_rendered_configs() {
             let scratch = tempfile::tempdir().unwrap();
             let at = |name: &str| scratch.path().join(name);
             let now = std::time::SystemTime::now();
             let authority =
-                machine_pki::Authority::generate(machine_pki::AuthorityKind::Kubernetes, now);
+                machine_pki::CertificateAuthority::generate(machine_pki::CaKind::Kubernetes, now);
             std::fs::write(at("ca.crt"), authority.unwrap().certificate_pem()).unwrap();
             let ca = at("ca.crt").display().to_string();
             // keepalived requires an interface that exists.
-            let cards = std::fs::read_dir("/sys/class/net").unwrap();
-            let mut cards = cards.map(|card| card.unwrap().file_name().into_string().unwrap());
-            let card = cards.find(|card| card != "lo").unwrap();
+            let interfaces = std::fs::read_dir("/sys/class/net").unwrap();
+            let mut interfaces =
+                interfaces.map(|interface| interface.unwrap().file_name().into_string().unwrap());
+            let interface = interfaces.find(|interface| interface != "lo").unwrap();
             let mut seen = [0; 3];
             for (name, config) in configs() {
                 let files = support::files(&config);
@@ -135,16 +139,16 @@ mod programs {
                     ),
                     ("machined.nft", "nft", &["--check", "--file"]),
                 ];
-                for (index, (file, program, words)) in checks.into_iter().enumerate() {
+                for (index, (file, program, args)) in checks.into_iter().enumerate() {
                     let Some(text) = find(&files, file) else {
                         continue;
                     };
                     let text = text.replace("/etc/kubernetes/pki/ca.crt", &ca);
-                    let text = text.replace("eth0", &card);
+                    let text = text.replace("eth0", &interface);
                     std::fs::write(at(file), text).unwrap();
                     let mut command = Command::new(program);
-                    command.args(words).arg(at(file));
-                    takes(&format!("{name}: {program}"), command);
+                    command.args(args).arg(at(file));
+                    run_successfully(&format!("{name}: {program}"), command);
                     seen[index] += 1;
                 }
             }
@@ -153,7 +157,7 @@ mod programs {
 
         /// With `--write-config-to`, kube-proxy validates its configuration, writes it and exits.
         #[test]
-        fn kube_proxy_takes_its_configuration() {
+        fn kube_proxy_accepts_its_rendered_config() {
             let scratch = tempfile::tempdir().unwrap();
             let at = |name: &str| scratch.path().join(name);
             let mut seen = 0;
@@ -170,7 +174,7 @@ mod programs {
                 let mut command = program("kube-proxy");
                 command.arg("--config").arg(at("config.conf"));
                 command.arg("--write-config-to").arg(at("out"));
-                takes(&format!("{name}: kube-proxy"), command);
+                run_successfully(&format!("{name}: kube-proxy"), command);
                 seen += 1;
             }
             assert!(seen >= 8, "{seen}");
@@ -179,12 +183,12 @@ mod programs {
         /// The kubelet has accepted its configuration if it goes on to fail on the missing CA
         /// certificate.
         #[test]
-        fn kubelet_takes_its_configuration() {
+        fn kubelet_accepts_its_rendered_config() {
             let scratch = tempfile::tempdir().unwrap();
             let at = |name: &str| scratch.path().join(name);
             for (name, config) in configs()
                 .into_iter()
-                .filter(|(_, config)| config.role().has_node())
+                .filter(|(_, config)| config.role().is_kubernetes_node())
             {
                 let files = support::files(&config);
                 // The test must not depend on the host's cgroup version.
@@ -204,9 +208,9 @@ mod programs {
                     .arg(at("config.yaml"))
                     .arg("--root-dir")
                     .arg(at("root"));
-                let ran = command.stdin(Stdio::null()).output().unwrap();
-                let said = String::from_utf8_lossy(&ran.stderr).into_owned();
-                let end = said.lines().rev().take(3).collect::<Vec<_>>().join("\n");
+                let result = command.stdin(Stdio::null()).output().unwrap();
+                let output = String::from_utf8_lossy(&result.stderr).into_owned();
+                let end = output.lines().rev().take(3).collect::<Vec<_>>().join("\n");
                 assert!(end.contains("pki/ca.crt: no such file"), "{name}: {end}");
             }
         }

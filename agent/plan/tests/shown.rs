@@ -7,20 +7,20 @@ mod support;
 use std::collections::BTreeMap;
 
 use machine_plan::action::Action;
-use machine_plan::backup::{BackupRun, BackupsSeen, RunEnd, Runs};
-use machine_plan::desired::Desired;
-use machine_plan::observed::Observed;
-use machine_plan::render::NodeChange;
+use machine_plan::backup::{BackupRun, BackupRunResult, ObservedBackups, RunHistory};
+use machine_plan::desired::DesiredState;
+use machine_plan::observed::ObservedState;
+use machine_plan::render::NodePatch;
 use serde_json::json;
 
 #[test]
-fn a_nodes_change_is_pairs_and_the_keys_that_go() {
+fn node_change_serializes_as_pairs_to_set_and_keys_to_remove() {
     let of = |pairs: &[(&str, Option<&str>)]| -> BTreeMap<String, Option<String>> {
         let owned =
             |(key, value): &(&str, Option<&str>)| ((*key).to_owned(), value.map(str::to_owned));
         pairs.iter().map(owned).collect()
     };
-    let change = NodeChange {
+    let change = NodePatch {
         labels: of(&[("disk", Some("fast")), ("old", None)]),
         annotations: of(&[("note", Some("")), ("gone", None)]),
         taints: vec![("gpu".into(), "yes".into(), "NoSchedule".into())],
@@ -44,23 +44,23 @@ fn a_nodes_change_is_pairs_and_the_keys_that_go() {
 }
 
 #[test]
-fn copies_are_told_of_by_kind_and_by_the_last_of_all() {
-    let runs = |began, at| Runs {
+fn backup_json_has_snapshot_runs_upload_runs_and_the_latest_run() {
+    let runs = |began, at| RunHistory {
         last: Some(BackupRun { began, ended: None }),
-        end: Some(RunEnd {
+        end: Some(BackupRunResult {
             at,
-            ..RunEnd::default()
+            ..BackupRunResult::default()
         }),
     };
     for (taking, sending, last) in [
         (runs(9, 1), runs(5, 2), (9, 1)),
         (runs(9, 1), runs(12, 2), (12, 2)),
-        (runs(9, 1), Runs::default(), (9, 1)),
+        (runs(9, 1), RunHistory::default(), (9, 1)),
     ] {
-        let seen = BackupsSeen {
-            taking,
-            sending,
-            ..BackupsSeen::default()
+        let seen = ObservedBackups {
+            backup_runs: taking,
+            upload_runs: sending,
+            ..ObservedBackups::default()
         };
         let shown = serde_json::to_value(&seen).unwrap();
         assert_eq!(
@@ -70,7 +70,7 @@ fn copies_are_told_of_by_kind_and_by_the_last_of_all() {
         assert_eq!(shown["taking"]["last"]["began"], 9);
         assert_eq!(
             shown["sending"]["last"],
-            serde_json::to_value(&seen.sending.last).unwrap()
+            serde_json::to_value(&seen.upload_runs.last).unwrap()
         );
     }
 }
@@ -83,27 +83,27 @@ fn keys(shown: impl serde::Serialize) -> String {
 }
 
 #[test]
-fn what_is_observed_is_one_flat_object() {
-    let known = "addresses alarms alarms_left api_server applied backups begun_elsewhere boot \
+fn observed_state_serializes_as_flat_object_with_stable_keys() {
+    let expected = "addresses alarms alarms_left api_server applied backups begun_elsewhere boot \
         bootstrap_done bootstrap_earlier bootstrap_ordered bootstrap_since defragmented endpoint \
         endpoint_silence etcd_astray etcd_data etcd_health etcd_listens etcd_order etcd_runs \
         etcd_told file_systems files going_down holds_virtual_ip hostname keeps_leadership \
         kubelet_certificate kubelet_gives_anew leads_though_slow leaves locked_secrets machine_order members \
         members_falter membership node node_ip on_trial peers proxy_left renewed restored retire \
         routes serving serving_told slow_writes static_pods turn units up";
-    assert_eq!(keys(Observed::default()), known);
+    assert_eq!(keys(ObservedState::default()), expected);
 }
 
 #[test]
-fn what_is_desired_is_one_flat_object() {
+fn desired_state_serializes_as_flat_object_with_stable_keys() {
     let config = support::config(include_str!("golden/v1.33.12-controlplane/config.yaml"));
     let facts = support::facts(&config);
-    let mut desired = Desired::new(&config, &support::secrets(), &facts, None, None);
+    let mut desired = DesiredState::new(&config, &support::secrets(), &facts, None, None);
     desired.etcd.backup_interval = Some(std::time::Duration::from_secs(60));
     desired.etcd.backup_sends = true;
-    let known = "api_server authorities backup_interval backup_sends control_planes controllers etcd \
+    let expected = "api_server authorities backup_interval backup_sends control_planes controllers etcd \
         etcd_begun etcd_elsewhere etcd_machines etcd_peer_url etcd_unit firewall host hostname \
         kubelet leaves load_balancer names node_annotations node_labels node_taints node_untainted \
         role runtime virtual_ip";
-    assert_eq!(keys(desired), known);
+    assert_eq!(keys(desired), expected);
 }

@@ -113,7 +113,7 @@ const SCHEDULES: u64 = 3_000;
 /// The number of seeds that a thread claims at a time.
 const CHUNK: u64 = 100;
 
-fn number(name: &str) -> Option<u64> {
+fn env_number(name: &str) -> Option<u64> {
     #[expect(
         clippy::disallowed_methods,
         reason = "the choice of schedules is not a planner input"
@@ -143,35 +143,37 @@ fn epoch() -> Duration {
 
 /// Shrinks the failing schedule and describes the violation, with a trace.
 fn report(seed: u64) -> String {
-    let found = Schedule::of_seed(seed);
-    let rule = |s: &Schedule| World::run(s, false).breach.map(|b| b.rule);
+    let found = Schedule::from_seed(seed);
+    let rule = |s: &Schedule| World::run(s, false).violation.map(|b| b.rule);
     let broken = rule(&found);
-    let least = shrink::shrunk(&found, |s| rule(s) == broken);
-    let Outcome { breach, story, .. } = World::run(&least, true);
-    let breach = breach.expect("the shrunk schedule still fails");
-    let story: String = story.iter().map(|line| format!("{line}\n")).collect();
+    let minimal = shrink::shrink(&found, |s| rule(s) == broken);
+    let Outcome {
+        violation, trace, ..
+    } = World::run(&minimal, true);
+    let violation = violation.expect("the shrunk schedule still fails");
+    let trace: String = trace.iter().map(|line| format!("{line}\n")).collect();
     format!(
-        "seed {seed}: {}: {}\n{least}trace:\n{story}to reproduce: SIM_SEED={seed} cargo nextest run -p machine-plan --test sim --no-capture\n",
-        breach.rule, breach.how
+        "seed {seed}: {}: {}\n{minimal}trace:\n{trace}to reproduce: SIM_SEED={seed} cargo nextest run -p machine-plan --test sim --no-capture\n",
+        violation.rule, violation.details
     )
 }
 
 #[test]
-fn machines_become_one_cluster_whatever_happens_on_the_way() {
-    if let Some(seed) = number("SIM_SEED") {
-        let Outcome { breach, .. } = World::run(&Schedule::of_seed(seed), false);
-        assert!(breach.is_none(), "{}", report(seed));
+fn machines_converge_to_one_etcd_cluster_after_random_faults() {
+    if let Some(seed) = env_number("SIM_SEED") {
+        let Outcome { violation, .. } = World::run(&Schedule::from_seed(seed), false);
+        assert!(violation.is_none(), "{}", report(seed));
         return;
     }
-    let wanted = number("SIM_COUNT");
+    let wanted = env_number("SIM_COUNT");
     let drawn = || wanted.map_or(0, |_| epoch().as_secs() << 20);
-    let first = number("SIM_FIRST").unwrap_or_else(drawn);
+    let first = env_number("SIM_FIRST").unwrap_or_else(drawn);
     let end = first + wanted.unwrap_or(SCHEDULES);
     println!("SIM_FIRST={first} SIM_COUNT={}", end - first);
-    let begun = now();
+    let started = now();
     let next = AtomicU64::new(first);
     let stop = AtomicBool::new(false);
-    let most = AtomicU64::new(0);
+    let max_rounds = AtomicU64::new(0);
     let work = || {
         while !stop.load(Ordering::Relaxed) {
             let chunk = next.fetch_add(CHUNK, Ordering::Relaxed);
@@ -179,9 +181,11 @@ fn machines_become_one_cluster_whatever_happens_on_the_way() {
                 break;
             }
             for seed in chunk..end.min(chunk + CHUNK) {
-                let Outcome { breach, rounds, .. } = World::run(&Schedule::of_seed(seed), false);
-                most.fetch_max(u64::try_from(rounds).unwrap_or_default(), Ordering::Relaxed);
-                if breach.is_some() {
+                let Outcome {
+                    violation, rounds, ..
+                } = World::run(&Schedule::from_seed(seed), false);
+                max_rounds.fetch_max(u64::try_from(rounds).unwrap_or_default(), Ordering::Relaxed);
+                if violation.is_some() {
                     stop.store(true, Ordering::Relaxed);
                     return Some(seed);
                 }
@@ -199,12 +203,12 @@ fn machines_become_one_cluster_whatever_happens_on_the_way() {
     });
     let (run, seconds) = (
         next.into_inner().min(end) - first,
-        begun.elapsed().as_secs_f64(),
+        started.elapsed().as_secs_f64(),
     );
     let pace = run as f64 / seconds * 60.0;
     println!(
         "{run} schedules in {seconds:.1} s, {pace:.0} per minute; at most {} rounds to converge",
-        most.into_inner()
+        max_rounds.into_inner()
     );
     if let Some(seed) = found.iter().min() {
         panic!("{}", report(*seed));

@@ -8,9 +8,9 @@ mod support;
 use std::collections::BTreeSet;
 
 use machine_config::KubernetesVersion;
-use machine_plan::desired::Desired;
-use machine_plan::minors::{Image, Part, Pins, Raise};
-use machine_plan::release::Version;
+use machine_plan::desired::DesiredState;
+use machine_plan::minor_versions::{MinorUpgrade, OsImage, PinnedVersions, VersionedComponent};
+use machine_plan::release::OsVersion;
 use machine_plan::render::cluster_objects;
 
 const CONFIG: &str = include_str!("golden/v1.20.2-controlplane/config.yaml");
@@ -33,7 +33,7 @@ fn content(minor: u16, image: &str, path: &str) -> String {
 }
 
 /// `(flag, file, first minor version that rejects the flag)`.
-const REFUSED: &[(&str, &str, u16)] = &[
+const REMOVED_FLAGS: &[(&str, &str, u16)] = &[
     ("--insecure-port=", "kube-apiserver.yaml", 24),
     ("--port=", "kube-controller-manager.yaml", 24),
     ("--port=", "kube-scheduler.yaml", 24),
@@ -44,10 +44,10 @@ const REFUSED: &[(&str, &str, u16)] = &[
 ];
 
 #[test]
-fn no_binary_is_given_a_flag_it_refuses() {
+fn removed_kubernetes_flags_are_not_rendered_for_newer_versions() {
     for minor in KubernetesVersion::OLDEST_MINOR..=KubernetesVersion::NEWEST_MINOR {
         for image in ["embedded", "registry.example.org/k8s"] {
-            for (flag, file, from) in REFUSED.iter().filter(|refused| refused.2 <= minor) {
+            for (flag, file, from) in REMOVED_FLAGS.iter().filter(|refused| refused.2 <= minor) {
                 let text = content(minor, image, file);
                 assert!(
                     !text.contains(flag),
@@ -61,7 +61,7 @@ fn no_binary_is_given_a_flag_it_refuses() {
 /// Without the delay, a client that a load balancer has just routed to the API server gets
 /// "apiserver is shutting down".
 #[test]
-fn an_api_server_serves_until_load_balancers_have_seen_that_it_goes() {
+fn api_server_delays_shutdown_until_load_balancers_notice() {
     for (cluster, delay) in [
         ("controlPlaneEndpoint: 192.0.2.100", Some("15s")),
         ("controlPlaneEndpoint: api.demo.example", Some("15s")),
@@ -86,18 +86,18 @@ fn an_api_server_serves_until_load_balancers_have_seen_that_it_goes() {
         let files = support::files(&support::config(&text));
         let path = "/etc/kubernetes/manifests/kube-apiserver.yaml";
         let manifest = files.iter().find(|file| file.path == path).unwrap();
-        let said = manifest.content.expose();
-        let said = said
+        let rendered = manifest.content.expose();
+        let rendered = rendered
             .split_once("--shutdown-delay-duration=")
             .map(|(_, rest)| rest.split_once('\n').unwrap().0);
-        assert_eq!(said, delay, "{cluster}");
+        assert_eq!(rendered, delay, "{cluster}");
     }
 }
 
 /// etcd 3.5.0 to 3.5.2 can lose data if a machine crashes under load. Kubernetes 1.22 and 1.23 were
 /// released with those versions.
 #[test]
-fn no_registrys_etcd_is_one_that_loses_data() {
+fn registry_etcd_image_avoids_versions_with_the_data_loss_bug() {
     for minor in KubernetesVersion::OLDEST_MINOR..=KubernetesVersion::NEWEST_MINOR {
         let text = content(minor, "registry.example.org/k8s", "etcd.yaml");
         let image = text.lines().find(|line| line.contains("/etcd:")).unwrap();
@@ -111,15 +111,15 @@ fn no_registrys_etcd_is_one_that_loses_data() {
 
 /// The agent detects crash loops and quotes their logs from this directory.
 #[test]
-fn logs_of_pods_are_read_where_kubelet_is_told_to_keep_them() {
+fn pod_logs_are_read_from_the_configured_kubelet_directory() {
     let logs = |kubelet: &str| {
         let words = format!("machine:\n  kubelet: {kubelet}\n");
         let text = include_str!("../../config/tests/documents/accepted/least.yaml");
         let text = text.replacen("machine:\n", &words, 1);
         let config = support::config(&text);
         let (secrets, facts) = (support::secrets(), support::facts(&config));
-        let desired = Desired::new(&config, &secrets, &facts, None, None);
-        desired.pod_logs().to_owned()
+        let desired = DesiredState::new(&config, &secrets, &facts, None, None);
+        desired.pod_logs_dir().to_owned()
     };
     assert_eq!(logs("{}"), "/var/log/pods");
     let moved = "{extraConfig: {podLogsDir: /var/lib/logs}}";
@@ -127,7 +127,7 @@ fn logs_of_pods_are_read_where_kubelet_is_told_to_keep_them() {
 }
 
 #[test]
-fn etcd_is_given_flags_by_the_etcd_that_runs() {
+fn etcd_flags_match_the_etcd_version_in_use() {
     for minor in KubernetesVersion::OLDEST_MINOR..=KubernetesVersion::NEWEST_MINOR {
         // The OS image's etcd is 3.7 whatever the Kubernetes version.
         let embedded = content(minor, "embedded", "etcd.yaml");
@@ -153,12 +153,14 @@ fn etcd_is_given_flags_by_the_etcd_that_runs() {
 }
 
 #[test]
-fn what_runs_from_the_image_is_rendered_for_the_image() {
-    let has = KubernetesVersion::NEWEST;
+fn embedded_components_are_rendered_for_the_os_images_kubernetes_version() {
+    let image_version = KubernetesVersion::NEWEST;
     let files = |text: &str, image: Option<KubernetesVersion>| {
         let config = support::config(text);
         let config = match image {
-            Some(has) => Pins::default().run(config, &has.into()),
+            Some(image_version) => {
+                PinnedVersions::default().resolve_versions(config, &image_version.into())
+            }
             None => config,
         };
         let files = support::files(&config).into_iter();
@@ -167,24 +169,24 @@ fn what_runs_from_the_image_is_rendered_for_the_image() {
     };
     for source in ["embedded", "registry.example.org/k8s"] {
         let old = config_text(25, source);
-        let new = old.replace("v1.25.3", &has.to_string());
-        let (ran, objects) = files(&old, Some(has));
+        let new = old.replace("v1.25.3", &image_version.to_string());
+        let (ran, objects) = files(&old, Some(image_version));
         let (wanted, wanted_objects) = match source {
             "embedded" => files(&new, None),
             _ => files(&old, None),
         };
         assert_eq!(objects, wanted_objects, "{source}");
-        let kubelets = files(&new, None).0;
+        let kubelet_files = files(&new, None).0;
         for (index, (path, text)) in ran.iter().enumerate() {
             let kubelet = path.starts_with("/var/lib/kubelet/");
-            let wanted = if kubelet { &kubelets } else { &wanted };
+            let wanted = if kubelet { &kubelet_files } else { &wanted };
             assert_eq!(&wanted[index], &(path.clone(), text.clone()), "{source}");
         }
     }
 }
 
 #[test]
-fn a_manifest_has_one_uid_for_its_content() {
+fn static_pod_uid_depends_only_on_manifest_content_and_node() {
     let uid = |text: &str| {
         text.lines()
             .find(|line| line.contains("uid:"))
@@ -217,17 +219,17 @@ fn a_manifest_has_one_uid_for_its_content() {
 /// Components exit if they get mutually exclusive settings, so a setting in the config replaces our
 /// conflicting default.
 #[test]
-fn a_default_gives_way_to_what_excludes_it() {
+fn kubelet_default_is_dropped_if_config_sets_a_conflicting_option() {
     let list =
         "{shutdownGracePeriodByPodPriority: [{priority: 0, shutdownGracePeriodSeconds: 20}]}";
     let text = config_text(37, "embedded");
-    let said = text.replacen(
+    let customized = text.replacen(
         "machine:\n",
         &format!("machine:\n  kubelet: {{extraConfig: {list}}}\n"),
         1,
     );
-    assert_ne!(said, text);
-    for (text, both) in [(text, true), (said, false)] {
+    assert_ne!(customized, text);
+    for (text, both) in [(text, true), (customized, false)] {
         let files = support::files(&support::config(&text));
         let config = files
             .iter()
@@ -249,7 +251,7 @@ fn a_default_gives_way_to_what_excludes_it() {
 
 /// A worker's agent lists the nodes to check that another node can take its pods.
 #[test]
-fn workers_may_read_nodes_whatever_the_network_is() {
+fn workers_may_read_nodes_with_any_network_addon() {
     for network in ["bridge", "none"] {
         let text = config_text(37, "embedded");
         let text = text.replacen(
@@ -267,7 +269,7 @@ fn workers_may_read_nodes_whatever_the_network_is() {
 
 /// The component must receive the value exactly as the config has it.
 #[test]
-fn dollar_signs_of_a_config_stay_what_they_are() {
+fn dollar_signs_in_extra_args_are_escaped_in_static_pods() {
     let args =
         "  apiServer: {extraArgs: [{name: oidc-username-prefix, value: 'a$$b$(HOSTNAME)'}]}\n";
     let text = config_text(37, "embedded").replacen("cluster:\n", &format!("cluster:\n{args}"), 1);
@@ -283,25 +285,25 @@ fn dollar_signs_of_a_config_stay_what_they_are() {
 }
 
 #[test]
-fn an_older_minor_runs_from_its_folder_and_kube_proxy_from_its_nodes() {
+fn older_components_use_versioned_paths_but_kube_proxy_uses_default_path() {
     let image = |kubernetes, etcd| {
-        Image::read(&format!(
+        OsImage::from_os_release(&format!(
             "MACHINED_KUBERNETES={kubernetes}\nMACHINED_ETCD={etcd}\n"
         ))
         .unwrap()
     };
     let config = support::config(&config_text(35, "embedded"));
-    let pins = Pins::default().holding(
-        &Pins::default().run(config.clone(), &image("v1.35.3", "v3.6.1")),
+    let pins = PinnedVersions::default().pin_running_versions(
+        &PinnedVersions::default().resolve_versions(config.clone(), &image("v1.35.3", "v3.6.1")),
         true,
         true,
     );
-    let raise = Raise {
-        part: Part::ApiServer,
+    let raise = MinorUpgrade {
+        part: VersionedComponent::ApiServer,
         minor: 36,
     };
-    let pins = pins.raised(raise, 35, Version::default(), "");
-    let config = pins.run(config, &image("v1.36.8 v1.35.3", "v3.7.4 v3.6.1"));
+    let pins = pins.with_upgrade(raise, 35, OsVersion::default(), "");
+    let config = pins.resolve_versions(config, &image("v1.36.8 v1.35.3", "v3.7.4 v3.6.1"));
     let files = support::files(&config);
     for (file, words) in [
         ("etcd.yaml", "- /usr/lib/etcd/v3.6/etcd\n"),

@@ -9,20 +9,20 @@ use super::results::Results;
 use super::run::{Target, run};
 use super::suite::{Suite, Test};
 use crate::{
-    Image, Lan, Machine, REGISTRY, Registry, Spec, Workshop, emulated, enrolment,
-    gen_config_to_boot, kubectl, machinectl, put, ready_kubeconfig, settled,
+    Image, Lan, Machine, REGISTRY, Registry, Spec, TestDir, emulated, gen_config_to_boot,
+    gen_enrollment, kubectl, machinectl, put, ready_kubeconfig, wait_until_settled,
 };
 
 /// Boots a control plane and a worker, and runs the tests on them. `test_name` names the working
 /// directory.
 pub fn on_booted(
-    story: &str,
+    test_name: &str,
     image: &Image,
     suite: &Suite,
     tests: &[Test],
     results: &Results,
 ) -> anyhow::Result<()> {
-    let (at_once, shop) = (at_once()?, Workshop::new(story)?);
+    let (parallelism, shop) = (parallelism_from_env()?, TestDir::new(test_name)?);
     let home = shop.path();
     let programs = suite.folder.display().to_string();
     let registry = Registry::filled_by(home, "conformance.sh", &[&programs])?;
@@ -33,7 +33,7 @@ pub fn on_booted(
     let documents = gen_config_to_boot(home, "demo", &words)?;
     let lan = Lan::new()?;
     let boot = |name: &str, address: &str| {
-        let anchor = enrolment(home, &documents, name)?;
+        let anchor = gen_enrollment(home, &documents, name)?;
         let spec = Spec {
             name: name.to_owned(),
             credentials: vec![("machined.enrolment".to_owned(), anchor)],
@@ -41,7 +41,7 @@ pub fn on_booted(
             registry: Some(registry.port),
             ..Spec::default()
         };
-        wire(&documents.join(format!("{name}.yaml")), &spec, address)?;
+        configure_network(&documents.join(format!("{name}.yaml")), &spec, address)?;
         Machine::boot(image, &shop, &spec)
     };
     let machines = [boot("cp1", "10.5.0.11")?, boot("w1", "10.5.0.12")?];
@@ -56,17 +56,17 @@ pub fn on_booted(
     let cp1 = enrol("cp1", &machines[0])?;
     machinectl(home, &["bootstrap", "-n", &cp1], 60)?;
     let w1 = enrol("w1", &machines[1])?;
-    settled(home, &cp1)?;
-    settled(home, &w1)?;
+    wait_until_settled(home, &cp1)?;
+    wait_until_settled(home, &w1)?;
     let kubeconfig = ready_kubeconfig(home, &machines[0], &cp1)?;
     let ready = ["wait", "--for=condition=Ready", "node/w1", "--timeout=-1s"];
     kubectl(&kubeconfig, &ready, 330)?;
     let target = Target {
         name: "booted",
         kubeconfig,
-        seat: Vec::new(),
+        command_prefix: Vec::new(),
         runs_pods: true,
-        at_once,
+        parallelism,
     };
     run(suite, tests, &target, results)?;
     drop((machines, registry));
@@ -74,18 +74,23 @@ pub fn on_booted(
     Ok(())
 }
 
-fn at_once() -> anyhow::Result<usize> {
-    let Ok(said) = std::env::var("CONFORMANCE_AT_ONCE") else {
+fn parallelism_from_env() -> anyhow::Result<usize> {
+    let Ok(value) = std::env::var("CONFORMANCE_AT_ONCE") else {
         return Ok(6);
     };
-    let number = said.parse().ok().filter(|number| (1..=64).contains(number));
-    number.with_context(|| format!("CONFORMANCE_AT_ONCE is {said}, but must be a number from 1 to 64"))
+    let number = value
+        .parse()
+        .ok()
+        .filter(|number| (1..=64).contains(number));
+    number.with_context(|| {
+        format!("CONFORMANCE_AT_ONCE is {value}, but must be a number from 1 to 64")
+    })
 }
 
 /// Adds the network between the two machines to a config, and a registry mirror for all images.
 /// QEMU is configured so that the default route leads nowhere. The route is still needed: without
 /// it, the API server cannot connect to a Service address, and so cannot reach webhooks.
-fn wire(config: &Path, spec: &Spec, address: &str) -> anyhow::Result<()> {
+fn configure_network(config: &Path, spec: &Spec, address: &str) -> anyhow::Result<()> {
     let text = std::fs::read_to_string(config)?;
     // Tests wait four minutes of host time for a volume to change, and one minute on a busy
     // emulated kubelet takes longer than that. The garbage collector tests fill half of the nodes'
@@ -107,6 +112,9 @@ fn wire(config: &Path, spec: &Spec, address: &str) -> anyhow::Result<()> {
         spec.mac()
     );
     let wired = text.replacen("machine:\n", &machine, 1);
-    ensure!(wired != text, "the generated config does not have the expected layout");
+    ensure!(
+        wired != text,
+        "the generated config does not have the expected layout"
+    );
     put(config, &wired)
 }

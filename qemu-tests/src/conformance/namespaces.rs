@@ -15,13 +15,13 @@ pub fn on_namespaces(
     tests: &[Test],
     results: &Results,
 ) -> anyhow::Result<()> {
-    let cluster = Cluster::together("netns-conformance", double, names)?;
+    let cluster = Cluster::bootstrapped("netns-conformance", double, names)?;
     let target = Target {
         name: "namespaces",
         kubeconfig: cluster.home().join("kubeconfig"),
-        seat: Net::seat().to_vec(),
+        command_prefix: Net::operator_prefix().to_vec(),
         runs_pods: false,
-        at_once: 8,
+        parallelism: 8,
     };
     run(suite, tests, &target, results)?;
     cluster.done();

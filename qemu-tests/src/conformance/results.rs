@@ -14,7 +14,7 @@ pub struct Results(PathBuf);
 
 impl Results {
     /// Opens the results in `folder`, and creates the directories if they are missing.
-    pub fn at(folder: &Path) -> anyhow::Result<Self> {
+    pub fn open(folder: &Path) -> anyhow::Result<Self> {
         for part in ["passed", "failed", "running"] {
             let part = folder.join(part);
             std::fs::create_dir_all(&part).with_context(|| format!("create {}", part.display()))?;
@@ -39,10 +39,10 @@ impl Results {
 
     /// Stores a test's result and returns whether it passed. It passed if its process succeeded and
     /// its report shows that it ran.
-    pub(super) fn keep(&self, test: &Test, log: &str, ended_well: bool) -> anyhow::Result<bool> {
+    pub(super) fn record(&self, test: &Test, log: &str, exited_ok: bool) -> anyhow::Result<bool> {
         let path = self.file("running", test, "xml");
         let report = std::fs::read_to_string(&path).unwrap_or_default();
-        let Some(case) = passed_case(&report).filter(|_| ended_well) else {
+        let Some(case) = passed_case(&report).filter(|_| exited_ok) else {
             let _ = std::fs::remove_file(&path);
             return put(&self.file("failed", test, "log"), log).map(|()| false);
         };
@@ -56,7 +56,7 @@ impl Results {
     /// Writes `e2e.log` and `junit_01.xml` for these tests, and returns the summary at the end of
     /// the log. The summary lists a failure even if the test passed later.
     pub fn report(&self, tests: &[Test]) -> anyhow::Result<String> {
-        let (mut log, mut cases, mut words) = (String::new(), String::new(), String::new());
+        let (mut log, mut cases, mut summary) = (String::new(), String::new(), String::new());
         let (mut passed, mut failed) = (0, 0);
         for test in tests {
             let read = |part, kind| std::fs::read_to_string(self.file(part, test, kind));
@@ -66,12 +66,12 @@ impl Results {
                 log += &read("passed", "log")?;
                 writeln!(cases, "{}", read("passed", "xml")?)?;
                 if self.has_failed(test) {
-                    writeln!(words, "failed before: {name}\n  {}", failure.display())?;
+                    writeln!(summary, "failed before: {name}\n  {}", failure.display())?;
                 }
             } else if self.has_failed(test) {
                 failed += 1;
                 log += &read("failed", "log")?;
-                writeln!(words, "failed: {name}\n  {}", failure.display())?;
+                writeln!(summary, "failed: {name}\n  {}", failure.display())?;
                 cases += &other_case(test, "failed", "failure");
             } else {
                 cases += &other_case(test, "skipped", "skipped");
@@ -79,18 +79,18 @@ impl Results {
         }
         let (all, skipped) = (tests.len(), tests.len() - passed - failed);
         writeln!(
-            words,
+            summary,
             "{passed} of {all} passed, {failed} failed, {skipped} not run: e2e.log and junit_01.xml are in {}",
             self.0.display()
         )?;
-        put(&self.0.join("e2e.log"), &(log + &words))?;
+        put(&self.0.join("e2e.log"), &(log + &summary))?;
         let junit = format!(
             "<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n<testsuites tests=\"{all}\" failures=\"{failed}\">\n\
              <testsuite name=\"Kubernetes e2e suite\" tests=\"{all}\" failures=\"{failed}\" skipped=\"{skipped}\">\n\
              {cases}</testsuite>\n</testsuites>\n"
         );
         put(&self.0.join("junit_01.xml"), &junit)?;
-        Ok(words)
+        Ok(summary)
     }
 }
 
@@ -131,41 +131,45 @@ mod tests {
     }
 
     #[test]
-    fn only_a_test_that_ran_alone_and_passed_has_passed() {
+    fn ginkgo_report_counts_as_pass_only_with_exactly_one_passed_test() {
         let around = case("[SynchronizedBeforeSuite]", "passed") + &case("[It] a", "skipped");
         let passed = case("[It] b", "passed");
         assert_eq!(passed_case(&(around.clone() + &passed)), Some(&*passed));
         assert_eq!(passed_case(&around), None, "skipped");
-        assert_eq!(passed_case(&passed.repeat(2)), None, "two tests with the same name");
+        assert_eq!(
+            passed_case(&passed.repeat(2)),
+            None,
+            "two tests with the same name"
+        );
         assert_eq!(passed_case(&case("[It] b", "timedout")), None);
         assert_eq!(passed_case(&passed[..passed.len() - 1]), None, "cut");
     }
 
     #[test]
-    fn a_run_goes_on_where_the_last_one_was_and_remembers_its_failures() {
+    fn results_persist_across_runs_and_report_earlier_failures() {
         let folder = tempfile::tempdir().unwrap();
         let tests = [test(1, "a"), test(2, "b"), test(3, "<c> & \"d\"")];
-        let ends = |test: &Test, well: bool| {
-            let results = Results::at(folder.path()).unwrap();
+        let finish = |test: &Test, exited_ok: bool| {
+            let results = Results::open(folder.path()).unwrap();
             let report = case(&format!("[It] {}", test.name), "passed");
             put(&results.file("running", test, "xml"), &report).unwrap();
-            results.keep(test, "its log\n", well).unwrap()
+            results.record(test, "its log\n", exited_ok).unwrap()
         };
-        assert!(ends(&tests[0], true));
-        assert!(!ends(&tests[1], false));
+        assert!(finish(&tests[0], true));
+        assert!(!finish(&tests[1], false));
 
-        let results = Results::at(folder.path()).unwrap();
+        let results = Results::open(folder.path()).unwrap();
         let passed = tests.each_ref().map(|test| results.has_passed(test));
         assert_eq!(passed, [true, false, false]);
-        let words = results.report(&tests).unwrap();
-        assert!(words.contains("1 of 3 passed, 1 failed, 1 not run"));
+        let summary = results.report(&tests).unwrap();
+        assert!(summary.contains("1 of 3 passed, 1 failed, 1 not run"));
         let junit = std::fs::read_to_string(folder.path().join("junit_01.xml")).unwrap();
         assert!(junit.contains("[It] &lt;c> &amp; &quot;d&quot;\" status=\"skipped\""));
 
-        assert!(ends(&tests[1], true));
-        let words = results.report(&tests).unwrap();
-        assert!(words.starts_with("failed before: b\n"), "{words}");
-        assert!(words.contains("2 of 3 passed, 0 failed"), "{words}");
+        assert!(finish(&tests[1], true));
+        let summary = results.report(&tests).unwrap();
+        assert!(summary.starts_with("failed before: b\n"), "{summary}");
+        assert!(summary.contains("2 of 3 passed, 0 failed"), "{summary}");
 
         put(&results.file("passed", &tests[0], "xml"), "").unwrap();
         assert!(!results.has_passed(&tests[0]), "torn");

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, ensure};
 use serde_json::Value;
 
-use crate::{Deadline, peer, run_quietly};
+use crate::{Deadline, peer_script, run_quietly};
 
 /// The conformance suite for the Kubernetes version in the image.
 #[derive(Debug)]
@@ -38,14 +38,14 @@ impl Test {
 
 impl Suite {
     /// Loads the suite that the `just` recipe has built.
-    pub fn built() -> anyhow::Result<Self> {
-        let ask = |program: &Path, word: &str, deadline: Deadline| {
+    pub fn load() -> anyhow::Result<Self> {
+        let stdout_of = |program: &Path, word: &str, deadline: Deadline| {
             let ran = run_quietly(program, &[word], &[], &deadline)?;
             ensure!(ran.code == 0, "{}: {}", program.display(), ran.stderr);
             Ok(ran.stdout)
         };
         let built = Deadline::new(60, "components.sh to locate the conformance suite");
-        let folder = ask(&peer("../components.sh"), "conformance", built)?;
+        let folder = stdout_of(&peer_script("../components.sh"), "conformance", built)?;
         let folder = PathBuf::from(folder.trim_end());
         let version = std::fs::read_to_string(folder.join("VERSION"))?;
         let (version, image) = (version.trim(), std::env::var("KUBERNETES_VERSION"));
@@ -56,10 +56,12 @@ impl Suite {
             "the conformance suite is for Kubernetes {version}, but the image has {image}: see image/components/conformance/go.mod"
         );
         let listed = Deadline::new(60, "the suite to list its tests");
-        let listed = ask(&folder.join("e2e.test"), "--list-conformance-tests", listed)?;
+        let listed = stdout_of(&folder.join("e2e.test"), "--list-conformance-tests", listed)?;
         let listed: Vec<Value> = serde_saphyr::from_str(&listed)?;
         let test = |(entry, number): (&Value, usize)| {
-            let name = entry["codename"].as_str().context("a listed test has no codename");
+            let name = entry["codename"]
+                .as_str()
+                .context("a listed test has no codename");
             name.map(str::to_owned).map(|name| Test { number, name })
         };
         let tests = listed.iter().zip(1..).map(test).collect::<Result<_, _>>()?;
@@ -68,23 +70,26 @@ impl Suite {
 
     /// Returns the tests that use only the API and need no running pod.
     pub fn without_pods(&self) -> anyhow::Result<Vec<Test>> {
-        self.named(include_str!("no-pods.txt").lines())
+        self.matching(include_str!("no-pods.txt").lines())
     }
 
     /// Returns the tests whose name contains one of the substrings. Fails if a substring matches no
     /// test.
-    pub fn named<'a>(
+    pub fn matching<'a>(
         &self,
-        pieces: impl IntoIterator<Item = &'a str>,
+        substrings: impl IntoIterator<Item = &'a str>,
     ) -> anyhow::Result<Vec<Test>> {
         let mut found = Vec::new();
-        for piece in pieces {
+        for substring in substrings {
             let before = found.len();
-            let tests = self.tests.iter().filter(|test| test.name.contains(piece));
+            let tests = self
+                .tests
+                .iter()
+                .filter(|test| test.name.contains(substring));
             found.extend(tests.cloned());
             ensure!(
                 found.len() > before,
-                "no conformance test has {piece:?} in its name; `{} --list-conformance-tests` shows them",
+                "no conformance test has {substring:?} in its name; `{} --list-conformance-tests` shows them",
                 self.folder.join("e2e.test").display()
             );
         }
@@ -99,7 +104,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_focus_finds_each_test_once_and_none_is_an_error() {
+    fn name_filter_selects_each_test_once_and_fails_without_a_match() {
         let names = ["DNS for pods", "DNS for services", "Subpath"];
         let tests = names.iter().zip(1..).map(|(name, number)| Test {
             number,
@@ -109,9 +114,12 @@ mod tests {
             folder: PathBuf::new(),
             tests: tests.collect(),
         };
-        assert_eq!(suite.named([""]).unwrap(), suite.tests);
-        assert_eq!(suite.named(["services", "DNS"]).unwrap(), suite.tests[..2]);
-        let error = suite.named(["DNS", "subpath"]).unwrap_err().to_string();
+        assert_eq!(suite.matching([""]).unwrap(), suite.tests);
+        assert_eq!(
+            suite.matching(["services", "DNS"]).unwrap(),
+            suite.tests[..2]
+        );
+        let error = suite.matching(["DNS", "subpath"]).unwrap_err().to_string();
         assert!(error.contains("\"subpath\""), "{error}");
     }
 }

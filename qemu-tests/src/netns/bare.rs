@@ -6,24 +6,24 @@ use std::path::Path;
 
 use super::net::Net;
 use super::node::Node;
-use super::programs::{Balancer, Programs};
-use crate::command::{Ran, run};
-use crate::vm::Workshop;
+use super::programs::{Balancer, NodeBinaries};
+use crate::command::{CommandOutput, run};
+use crate::vm::TestDir;
 
 /// Running machines without the agent. The network is the last field, so that it is dropped last.
-pub struct Bare {
+pub struct AgentlessCluster {
     /// The machines.
     pub nodes: Vec<Node>,
     balancer: Balancer,
-    shop: Workshop,
+    shop: TestDir,
     net: Net,
 }
 
-impl Bare {
+impl AgentlessCluster {
     /// Creates and powers on machines with these names.
-    pub fn new(story: &str, double: &str, names: &[&str]) -> anyhow::Result<Self> {
-        let programs = Programs::from_env(double)?.without_agent();
-        let (shop, net) = (Workshop::new(story)?, Net::new()?);
+    pub fn new(test_name: &str, double: &str, names: &[&str]) -> anyhow::Result<Self> {
+        let programs = NodeBinaries::from_env(double)?.without_agent();
+        let (shop, net) = (TestDir::new(test_name)?, Net::new()?);
         let mut nodes = Vec::new();
         for (index, name) in names.iter().enumerate() {
             let address = format!("192.0.2.{}", 11 + index);
@@ -42,10 +42,15 @@ impl Bare {
     }
 
     /// Runs a command on a machine and waits for it to finish.
-    pub fn run(&self, node: &Node, words: &[&str], seconds: u64) -> anyhow::Result<Ran> {
-        let on = node.on()?;
-        let on: Vec<_> = on.iter().map(String::as_str).collect();
-        run(Path::new(on[0]), &[&on[1..], words].concat(), &[], seconds)
+    pub fn run(&self, node: &Node, args: &[&str], seconds: u64) -> anyhow::Result<CommandOutput> {
+        let prefix = node.exec_prefix()?;
+        let prefix: Vec<_> = prefix.iter().map(String::as_str).collect();
+        run(
+            Path::new(prefix[0]),
+            &[&prefix[1..], args].concat(),
+            &[],
+            seconds,
+        )
     }
 
     /// Powers off the machines and removes their files after a successful run.

@@ -32,10 +32,10 @@ const CODE: [u8; 96] = [
     // ahead, in seconds
     0, 0, 0, 0, 0, 0, 0, 0,
 ];
-const AHEAD: usize = CODE.len() - 8;
+const OFFSET_POSITION: usize = CODE.len() - 8;
 
 /// The vDSO functions to replace, and the position of each replacement in the code.
-const PARTS: [(&str, usize); 3] = [
+const REPLACEMENTS: [(&str, usize); 3] = [
     ("__vdso_clock_gettime", 0),
     ("__vdso_gettimeofday", 33),
     ("__vdso_time", 56),
@@ -50,7 +50,7 @@ pub fn command(double: &str, program: &str) -> Command {
 }
 
 /// Replaces this process with the program, stopped under ptrace. Returns only on failure.
-pub fn wait(words: &[&str]) -> anyhow::Result<ExitCode> {
+pub fn exec_stopped(words: &[&str]) -> anyhow::Result<ExitCode> {
     let [program, words @ ..] = words else {
         bail!("no program");
     };
@@ -61,27 +61,28 @@ pub fn wait(words: &[&str]) -> anyhow::Result<ExitCode> {
 
 /// Resumes a stopped process with its clock `ahead` seconds ahead. Must be called by the thread
 /// that spawned the process.
-pub fn begin(pid: u32, ahead: i64) -> anyhow::Result<()> {
+pub fn resume(pid: u32, ahead: i64) -> anyhow::Result<()> {
     let raw = i32::try_from(pid)?;
     let id = rustix::process::Pid::from_raw(raw).context("invalid process ID")?;
     // NOWAIT leaves the exit status for the code that later waits for the process.
-    let look = WaitIdOptions::EXITED | WaitIdOptions::STOPPED | WaitIdOptions::NOWAIT;
-    let seen = waitid(WaitId::Pid(id), look)?.context("waitid returned no status for the process")?;
-    if seen.exited() || seen.killed() {
+    let options = WaitIdOptions::EXITED | WaitIdOptions::STOPPED | WaitIdOptions::NOWAIT;
+    let status =
+        waitid(WaitId::Pid(id), options)?.context("waitid returned no status for the process")?;
+    if status.exited() || status.killed() {
         return Ok(());
     }
-    let moved = Memory::of(&pid.to_string()).and_then(|memory| memory.replace(ahead));
+    let moved = Vdso::open(&pid.to_string()).and_then(|vdso| vdso.patch(ahead));
     ptrace::detach(Pid::from_raw(raw), None).context("resume the process")?;
     moved
 }
 
 /// Shifts this process's clock. The process must still be single-threaded.
-pub fn own(ahead: i64) -> anyhow::Result<()> {
-    Memory::of("self")?.replace(ahead)
+pub fn shift_self(ahead: i64) -> anyhow::Result<()> {
+    Vdso::open("self")?.patch(ahead)
 }
 
 /// Sets a new offset for every visible process whose vDSO is patched, including forked children.
-pub fn leap(ahead: i64) -> anyhow::Result<()> {
+pub fn shift_all(ahead: i64) -> anyhow::Result<()> {
     for entry in std::fs::read_dir("/proc")?.flatten() {
         let name = entry.file_name();
         let number = |name: &&str| name.parse::<u32>().is_ok();
@@ -89,22 +90,22 @@ pub fn leap(ahead: i64) -> anyhow::Result<()> {
             continue;
         };
         // Skip processes that have exited, and kernel threads, which have no vDSO.
-        if let Ok(memory) = Memory::of(pid) {
-            memory.change(ahead)?;
+        if let Ok(vdso) = Vdso::open(pid) {
+            vdso.update_offset(ahead)?;
         }
     }
     Ok(())
 }
 
 /// The vDSO of a process.
-struct Memory {
+struct Vdso {
     file: File,
     start: u64,
     image: Vec<u8>,
 }
 
-impl Memory {
-    fn of(pid: &str) -> anyhow::Result<Self> {
+impl Vdso {
+    fn open(pid: &str) -> anyhow::Result<Self> {
         let maps = std::fs::read_to_string(format!("/proc/{pid}/maps"))?;
         let line = maps.lines().find(|line| line.ends_with("[vdso]"));
         let range = line.and_then(|line| line.split(' ').next()?.split_once('-'));
@@ -125,8 +126,11 @@ impl Memory {
 
     /// Returns the position for the replacement code. It overwrites the section header table, which
     /// is not read at run time.
-    fn place(&self) -> anyhow::Result<usize> {
-        let at = self.image.get(0x28..0x30).context("the vDSO is not an ELF image")?;
+    fn code_position(&self) -> anyhow::Result<usize> {
+        let at = self
+            .image
+            .get(0x28..0x30)
+            .context("the vDSO is not an ELF image")?;
         let at = u64::from_le_bytes(at.try_into()?).next_multiple_of(16);
         let place = usize::try_from(at)?;
         ensure!(
@@ -136,27 +140,27 @@ impl Memory {
         Ok(place)
     }
 
-    fn replace(&self, ahead: i64) -> anyhow::Result<()> {
-        let place = self.place()?;
+    fn patch(&self, ahead: i64) -> anyhow::Result<()> {
+        let place = self.code_position()?;
         let elf = ElfFile64::<Endianness>::parse(self.image.as_slice())?;
-        for (name, part) in PARTS {
+        for (name, part) in REPLACEMENTS {
             let symbol = elf.dynamic_symbols().find(|s| s.name() == Ok(name));
             let at = symbol.with_context(|| format!("the vDSO has no {name}"))?;
             let at = at.address();
             // A jmp whose displacement is relative to the end of the instruction.
-            let far = i64::try_from(place + part)? - i64::try_from(at)? - 5;
-            let far = i32::try_from(far)?.to_le_bytes();
-            let jump = [&[0xe9], &far[..]].concat();
+            let displacement = i64::try_from(place + part)? - i64::try_from(at)? - 5;
+            let displacement = i32::try_from(displacement)?.to_le_bytes();
+            let jump = [&[0xe9], &displacement[..]].concat();
             self.file.write_all_at(&jump, self.start + at)?;
         }
-        let code = [&CODE[..AHEAD], &ahead.to_le_bytes()].concat();
+        let code = [&CODE[..OFFSET_POSITION], &ahead.to_le_bytes()].concat();
         Ok(self.file.write_all_at(&code, self.start + place as u64)?)
     }
 
-    fn change(&self, ahead: i64) -> anyhow::Result<()> {
-        let place = self.place()?;
-        if self.image[place..].starts_with(&CODE[..AHEAD]) {
-            let at = self.start + (place + AHEAD) as u64;
+    fn update_offset(&self, ahead: i64) -> anyhow::Result<()> {
+        let place = self.code_position()?;
+        if self.image[place..].starts_with(&CODE[..OFFSET_POSITION]) {
+            let at = self.start + (place + OFFSET_POSITION) as u64;
             self.file.write_all_at(&ahead.to_le_bytes(), at)?;
         }
         Ok(())

@@ -9,12 +9,12 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 
 use super::net::{ENDPOINT, Net};
-use super::node::{Ended, Node};
-use super::programs::{Balancer, Programs};
-use crate::command::{enrolment, gen_config, run_quietly};
+use super::node::{Node, ShutdownKind};
+use super::programs::{Balancer, NodeBinaries};
+use crate::command::{gen_config, gen_enrollment, run_quietly};
 use crate::deadline::Deadline;
 use crate::put;
-use crate::vm::Workshop;
+use crate::vm::TestDir;
 
 /// The address that the control planes share in clusters with a virtual IP.
 pub const VIRTUAL_IP: &str = "192.0.2.100";
@@ -24,37 +24,47 @@ pub struct Cluster {
     nodes: Vec<Node>,
     balancer: Option<Balancer>,
     pub(super) documents: PathBuf,
-    pub(super) programs: Programs,
-    shop: Workshop,
+    pub(super) programs: NodeBinaries,
+    shop: TestDir,
     net: Net,
 }
 
 impl Cluster {
     /// Creates powered-off control planes and their configs, behind a load balancer.
-    pub fn new(story: &str, double: &str, names: &[&str]) -> anyhow::Result<Self> {
-        Self::with(story, double, names, &[])
+    pub fn new(test_name: &str, double: &str, names: &[&str]) -> anyhow::Result<Self> {
+        Self::with_gen_config_args(test_name, double, names, &[])
     }
 
     /// Like [`Self::new`], with extra arguments for `gen config`.
-    pub fn with(story: &str, double: &str, names: &[&str], more: &[&str]) -> anyhow::Result<Self> {
+    pub fn with_gen_config_args(
+        test_name: &str,
+        double: &str,
+        names: &[&str],
+        extra_args: &[&str],
+    ) -> anyhow::Result<Self> {
         let endpoint = format!("{ENDPOINT}:6443");
-        let said = placed(names, 0);
-        let words = ["--endpoint", &endpoint, "--control-planes", &said];
-        let words = [&words[..], more].concat();
-        Self::described(story, double, names, &words)?.balanced(0..names.len())
+        let control_plane_list = node_list(names, 0);
+        let words = [
+            "--endpoint",
+            &endpoint,
+            "--control-planes",
+            &control_plane_list,
+        ];
+        let words = [&words[..], extra_args].concat();
+        Self::generate(test_name, double, names, &words)?.with_balancer(0..names.len())
     }
 
     /// Creates control planes followed by workers.
     pub fn with_workers(
-        story: &str,
+        test_name: &str,
         double: &str,
         control_planes: &[&str],
         workers: &[&str],
     ) -> anyhow::Result<Self> {
         let endpoint = format!("{ENDPOINT}:6443");
         let (serving, working) = (
-            placed(control_planes, 0),
-            placed(workers, control_planes.len()),
+            node_list(control_planes, 0),
+            node_list(workers, control_planes.len()),
         );
         let words = [
             "--endpoint",
@@ -64,11 +74,16 @@ impl Cluster {
             "--workers",
             &working,
         ];
-        let cluster = Self::described(story, double, &[control_planes, workers].concat(), &words)?;
-        cluster.balanced(0..control_planes.len())
+        let cluster = Self::generate(
+            test_name,
+            double,
+            &[control_planes, workers].concat(),
+            &words,
+        )?;
+        cluster.with_balancer(0..control_planes.len())
     }
 
-    fn balanced(mut self, to: Range<usize>) -> anyhow::Result<Self> {
+    fn with_balancer(mut self, to: Range<usize>) -> anyhow::Result<Self> {
         let to: Vec<_> = self.nodes[to]
             .iter()
             .map(|node| node.address.as_str())
@@ -79,36 +94,41 @@ impl Cluster {
 
     /// Creates control planes and dedicated machines with the role `etcd`. The load balancer
     /// forwards to the control planes.
-    pub fn apart(
-        story: &str,
+    pub fn with_dedicated_etcd(
+        test_name: &str,
         double: &str,
         etcd: &[&str],
         control_planes: &[&str],
     ) -> anyhow::Result<Self> {
         let endpoint = format!("{ENDPOINT}:6443");
-        let (at, said) = (placed(etcd, 0), placed(control_planes, etcd.len()));
+        let (at, control_plane_list) = (node_list(etcd, 0), node_list(control_planes, etcd.len()));
         let words = ["--endpoint", &endpoint, "--etcd-nodes", &at];
-        let words = [&["--control-planes", &said], &words[..]].concat();
+        let words = [&["--control-planes", &control_plane_list], &words[..]].concat();
         let names = [etcd, control_planes].concat();
-        Self::described(story, double, &names, &words)?.balanced(etcd.len()..names.len())
+        Self::generate(test_name, double, &names, &words)?.with_balancer(etcd.len()..names.len())
     }
 
     /// Like [`Self::new`], but with a virtual IP instead of a load balancer.
-    pub fn sharing(story: &str, double: &str, names: &[&str]) -> anyhow::Result<Self> {
-        let said = placed(names, 0);
-        let words = ["--virtual-ip", VIRTUAL_IP, "--control-planes", &said];
-        Self::described(story, double, names, &words)
+    pub fn with_virtual_ip(test_name: &str, double: &str, names: &[&str]) -> anyhow::Result<Self> {
+        let control_plane_list = node_list(names, 0);
+        let words = [
+            "--virtual-ip",
+            VIRTUAL_IP,
+            "--control-planes",
+            &control_plane_list,
+        ];
+        Self::generate(test_name, double, names, &words)
     }
 
-    fn described(
-        story: &str,
+    fn generate(
+        test_name: &str,
         double: &str,
         names: &[&str],
         words: &[&str],
     ) -> anyhow::Result<Self> {
         let (programs, shop, net) = (
-            Programs::from_env(double)?,
-            Workshop::new(story)?,
+            NodeBinaries::from_env(double)?,
+            TestDir::new(test_name)?,
             Net::new()?,
         );
         let home = shop.path();
@@ -116,7 +136,7 @@ impl Cluster {
         let documents = gen_config(home, "demo", &[&args, words].concat())?;
         let mut nodes = Vec::new();
         for (index, name) in names.iter().enumerate() {
-            let bundle = enrolment(home, &documents, name)?;
+            let bundle = gen_enrollment(home, &documents, name)?;
             nodes.push(Node::new(home, name, &address(index), &bundle)?);
         }
         Ok(Self {
@@ -131,45 +151,46 @@ impl Cluster {
 
     /// Creates a running cluster: bootstraps the first machine and waits until all machines have
     /// joined.
-    pub fn together(story: &str, double: &str, names: &[&str]) -> anyhow::Result<Self> {
-        let mut cluster = Self::new(story, double, names)?;
+    pub fn bootstrapped(test_name: &str, double: &str, names: &[&str]) -> anyhow::Result<Self> {
+        let mut cluster = Self::new(test_name, double, names)?;
         cluster.power_on(names)?;
         cluster.enrol(names)?;
         cluster.bootstrap(names[0], 180)?;
-        cluster.until_together(names, 180)?;
+        cluster.until_joined(names, 180)?;
         Ok(cluster)
     }
 
     /// Adds a firewall rule that opens `port` to all sources. Call this before the configs are
     /// applied.
-    pub fn admit(&self, what: &str, port: u16) -> anyhow::Result<()> {
-        let entry =
-            format!("  network: {{firewall: {{ingress: [{{name: {what}, ports: [{port}]}}]}}}}\n");
-        self.say("machine", &entry)
+    pub fn open_port(&self, rule_name: &str, port: u16) -> anyhow::Result<()> {
+        let entry = format!(
+            "  network: {{firewall: {{ingress: [{{name: {rule_name}, ports: [{port}]}}]}}}}\n"
+        );
+        self.add_to_configs("machine", &entry)
     }
 
     /// Adds `entry` to a section of every machine's config. Call this before the configs are
     /// applied.
-    pub fn say(&self, section: &str, entry: &str) -> anyhow::Result<()> {
+    pub fn add_to_configs(&self, section: &str, entry: &str) -> anyhow::Result<()> {
         let begin = format!("\n{section}:\n");
         for node in &self.nodes {
-            self.change(&node.name, &begin, &format!("{begin}{entry}"))?;
+            self.edit_config(&node.name, &begin, &format!("{begin}{entry}"))?;
         }
         Ok(())
     }
 
     /// Replaces the first occurrence of `from` with `to` in a machine's config, and returns the
     /// file's path.
-    pub fn change(&self, name: &str, words: &str, other: &str) -> anyhow::Result<String> {
+    pub fn edit_config(&self, name: &str, from: &str, to: &str) -> anyhow::Result<String> {
         let path = self.documents.join(format!("{name}.yaml"));
         let text = std::fs::read_to_string(&path);
         let text = text.with_context(|| format!("read {}", path.display()))?;
         ensure!(
-            text.contains(words),
+            text.contains(from),
             "{} does not contain the text to replace",
             path.display()
         );
-        put(&path, &text.replacen(words, other, 1))?;
+        put(&path, &text.replacen(from, to, 1))?;
         Ok(path.display().to_string())
     }
 
@@ -180,13 +201,16 @@ impl Cluster {
     }
 
     /// Like [`Self::node`], but returns a shared reference.
-    pub(super) fn named(&self, name: &str) -> anyhow::Result<&Node> {
+    pub(super) fn node_ref(&self, name: &str) -> anyhow::Result<&Node> {
         let node = self.nodes.iter().find(|node| node.name == name);
         node.with_context(|| format!("no machine {name}"))
     }
 
     /// Returns a machine together with the network and the binaries that it needs.
-    fn wired(&mut self, name: &str) -> anyhow::Result<(&mut Node, &Net, &Programs)> {
+    fn node_with_environment(
+        &mut self,
+        name: &str,
+    ) -> anyhow::Result<(&mut Node, &Net, &NodeBinaries)> {
         let node = self.nodes.iter_mut().find(|node| node.name == name);
         let node = node.with_context(|| format!("no machine {name}"))?;
         Ok((node, &self.net, &self.programs))
@@ -195,21 +219,25 @@ impl Cluster {
     /// Starts a single ARP lookup for a powered-off machine, which fails after 5 s. Connections to
     /// the machine during that time fail with the lookup, even if the machine has been powered on
     /// since.
-    pub fn asked_for(&self, name: &str) -> anyhow::Result<()> {
-        let [nsenter, space] = Net::seat();
+    pub fn start_failing_arp_lookup(&self, name: &str) -> anyhow::Result<()> {
+        let [nsenter, space] = Net::operator_prefix();
         let ask = "cd /proc/sys/net/ipv4/neigh/br0 && echo 1 >mcast_solicit && echo 5000 >retrans_time_ms \
                    && ip neigh flush dev br0 && echo >/dev/udp/$0/9";
-        let words = [&space, "bash", "-c", ask, &self.named(name)?.address];
+        let words = [&space, "bash", "-c", ask, &self.node_ref(name)?.address];
         let deadline = Deadline::new(20, format!("the ARP lookup for {name} to start"));
-        let ran = run_quietly(Path::new(&nsenter), &words, &[], &deadline)?;
-        ensure!(ran.code == 0, "cannot start an ARP lookup for {name}: {}", ran.stderr);
+        let output = run_quietly(Path::new(&nsenter), &words, &[], &deadline)?;
+        ensure!(
+            output.code == 0,
+            "cannot start an ARP lookup for {name}: {}",
+            output.stderr
+        );
         Ok(())
     }
 
     /// Powers on the named machines.
     pub fn power_on(&mut self, names: &[&str]) -> anyhow::Result<()> {
         for name in names {
-            let (node, net, programs) = self.wired(name)?;
+            let (node, net, programs) = self.node_with_environment(name)?;
             node.power_on(net, programs)?;
         }
         Ok(())
@@ -217,26 +245,33 @@ impl Cluster {
 
     /// Cuts a machine's power.
     pub fn cut_power(&mut self, name: &str) -> anyhow::Result<()> {
-        let (node, net, _) = self.wired(name)?;
+        let (node, net, _) = self.node_with_environment(name)?;
         node.cut_power(net);
         Ok(())
     }
 
     /// Allows shifting the clock of machines that are powered on afterwards. Every clock read then
     /// needs a system call, which is slightly slower.
-    pub fn keeps_time(&mut self) {
-        self.programs.ahead = Some(Arc::default());
+    pub fn enable_clock_shifting(&mut self) {
+        self.programs.clock_offset = Some(Arc::default());
     }
 
     /// Advances the clocks of all running machines and of the operator by `days`.
-    pub fn leap(&mut self, days: i64) -> anyhow::Result<()> {
-        let ahead = self.programs.ahead.as_ref().context("clock shifting is not enabled")?;
+    pub fn advance_days(&mut self, days: i64) -> anyhow::Result<()> {
+        let ahead = self
+            .programs
+            .clock_offset
+            .as_ref()
+            .context("clock shifting is not enabled")?;
         let seconds = ahead.fetch_add(days * 86_400, Ordering::Relaxed) + days * 86_400;
-        eprintln!("advancing the clock by {days} days, {} days in total", seconds / 86_400);
+        eprintln!(
+            "advancing the clock by {days} days, {} days in total",
+            seconds / 86_400
+        );
         // Let in-flight requests finish first, while their certificates are still valid.
         std::thread::sleep(Duration::from_secs(1));
         for node in self.nodes.iter_mut().filter(|node| node.is_on()) {
-            node.leap(seconds)?;
+            node.set_clock_offset(seconds)?;
         }
         // Wake the agents now. Each would run a reconcile pass within five minutes anyway.
         let on = self.nodes.iter().filter(|node| node.is_on());
@@ -248,40 +283,43 @@ impl Cluster {
     /// Triggers a reconcile pass by starting a unit, because the end of any systemd job wakes the
     /// agent.
     pub fn wake(&self, name: &str, deadline: &Deadline) -> anyhow::Result<()> {
-        let on = self.named(name)?.on()?;
+        let on = self.node_ref(name)?.exec_prefix()?;
         let call = "busctl --quiet --address=unix:path=/run/dbus/system_bus_socket call \
                     org.freedesktop.systemd1 /org/freedesktop/systemd1 \
                     org.freedesktop.systemd1.Manager StartUnit ss systemd-resolved.service replace";
         let words: Vec<_> = on.iter().map(String::as_str).skip(1).collect();
         let words: Vec<_> = words.into_iter().chain(call.split_whitespace()).collect();
-        let ran = run_quietly(Path::new(&on[0]), &words, &[], deadline)?;
-        ensure!(ran.code == 0, "busctl: {}", ran.stderr);
+        let output = run_quietly(Path::new(&on[0]), &words, &[], deadline)?;
+        ensure!(output.code == 0, "busctl: {}", output.stderr);
         Ok(())
     }
 
     /// Waits until a machine goes down to reboot, and leaves it powered off.
-    pub fn ended(&mut self, name: &str, seconds: u64) -> anyhow::Result<()> {
-        let (node, net, _) = self.wired(name)?;
-        let ended = node.ended(net, seconds)?;
-        ensure!(ended == Ended::Reboot, "{name} went down with {ended:?} instead of rebooting");
+    pub fn wait_until_down_for_reboot(&mut self, name: &str, seconds: u64) -> anyhow::Result<()> {
+        let (node, net, _) = self.node_with_environment(name)?;
+        let ended = node.wait_for_shutdown(net, seconds)?;
+        ensure!(
+            ended == ShutdownKind::Reboot,
+            "{name} went down with {ended:?} instead of rebooting"
+        );
         Ok(())
     }
 
     /// Powers on all machines that have gone down to reboot.
-    pub fn turns_on_what_restarts(&mut self) -> anyhow::Result<()> {
+    pub fn complete_pending_reboots(&mut self) -> anyhow::Result<()> {
         let ended = self
             .nodes
             .iter_mut()
-            .filter_map(|node| node.has_ended().then(|| node.name.clone()));
+            .filter_map(|node| node.has_shut_down().then(|| node.name.clone()));
         ended
             .collect::<Vec<_>>()
             .iter()
-            .try_for_each(|name| self.rebooted(name, 1))
+            .try_for_each(|name| self.complete_reboot(name, 1))
     }
 
     /// Waits until a machine goes down to reboot, and powers it on again.
-    pub fn rebooted(&mut self, name: &str, seconds: u64) -> anyhow::Result<()> {
-        self.ended(name, seconds)?;
+    pub fn complete_reboot(&mut self, name: &str, seconds: u64) -> anyhow::Result<()> {
+        self.wait_until_down_for_reboot(name, seconds)?;
         self.power_on(&[name])
     }
 
@@ -291,10 +329,14 @@ impl Cluster {
     }
 
     /// Connects or disconnects a machine's network cable.
-    pub fn cable(&mut self, name: &str, whole: bool) -> anyhow::Result<()> {
-        let what = if whole { "connected" } else { "disconnected" };
+    pub fn set_link(&mut self, name: &str, connected: bool) -> anyhow::Result<()> {
+        let what = if connected {
+            "connected"
+        } else {
+            "disconnected"
+        };
         eprintln!("the network cable of {name} is {what}");
-        self.net.cable(name, whole)
+        self.net.set_link(name, connected)
     }
 
     /// Returns the machines that hold the virtual IP.
@@ -306,7 +348,7 @@ impl Cluster {
     pub fn holders_of(&self, address: &str) -> anyhow::Result<Vec<String>> {
         let mut holders = Vec::new();
         for node in self.nodes.iter().filter(|node| node.is_on()) {
-            let [nsenter, space] = node.inside();
+            let [nsenter, space] = node.network_prefix();
             let words = [&space, "ip", "-o", "address", "show"];
             let deadline = Deadline::new(20, format!("the addresses of {}", node.name));
             let shown = run_quietly(Path::new(&nsenter), &words, &[], &deadline)?;
@@ -341,7 +383,7 @@ impl Cluster {
 
 /// Formats machines as a `name=address` list for `gen config`. `before` is the number of machines
 /// that precede them.
-fn placed(names: &[&str], before: usize) -> String {
+fn node_list(names: &[&str], before: usize) -> String {
     let at = names.iter().zip(before..);
     let at: Vec<_> = at
         .map(|(name, i)| format!("{name}={}", address(i)))

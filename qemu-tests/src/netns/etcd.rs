@@ -7,14 +7,14 @@ use anyhow::Context;
 use serde_json::Value;
 
 use super::node::Node;
-use crate::command::{Ran, run_quietly};
+use crate::command::{CommandOutput, run_quietly};
 use crate::deadline::Deadline;
 
 const PKI: &str = "/etc/kubernetes/pki/etcd";
 
 /// The status that an etcd member reports.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Answer {
+pub struct EtcdMemberStatus {
     /// The member ID.
     pub id: u64,
     /// The leader's member ID, or 0 if there is no leader.
@@ -24,16 +24,18 @@ pub struct Answer {
 }
 
 /// An etcdctl client for the member on one machine.
-pub struct Voice<'a>(pub &'a Node);
+pub struct LocalEtcdctl<'a>(pub &'a Node);
 
-impl Voice<'_> {
+impl LocalEtcdctl<'_> {
     /// Returns the member's ID, leader and term.
-    pub fn status(&self, deadline: &Deadline) -> anyhow::Result<Answer> {
-        let ran = self.run(&["endpoint", "status", "-w", "json"], deadline)?;
-        let value: Value = serde_json::from_str(&ran.stdout).context(ran.stderr)?;
-        let status = value.pointer("/0/Status").context("etcdctl's output has no status")?;
+    pub fn status(&self, deadline: &Deadline) -> anyhow::Result<EtcdMemberStatus> {
+        let output = self.run(&["endpoint", "status", "-w", "json"], deadline)?;
+        let value: Value = serde_json::from_str(&output.stdout).context(output.stderr)?;
+        let status = value
+            .pointer("/0/Status")
+            .context("etcdctl's output has no status")?;
         let number = |at: &str| status.pointer(at).and_then(Value::as_u64).unwrap_or(0);
-        Ok(Answer {
+        Ok(EtcdMemberStatus {
             id: number("/header/member_id"),
             leader: number("/leader"),
             term: number("/raftTerm"),
@@ -51,8 +53,8 @@ impl Voice<'_> {
         Ok(self.run(&words, deadline)?.stdout.trim().to_owned())
     }
 
-    fn run(&self, args: &[&str], deadline: &Deadline) -> anyhow::Result<Ran> {
-        let [nsenter, inside] = self.0.inside();
+    fn run(&self, args: &[&str], deadline: &Deadline) -> anyhow::Result<CommandOutput> {
+        let [nsenter, inside] = self.0.network_prefix();
         let pki = |name: &str| Ok::<_, anyhow::Error>(self.0.path(PKI)?.join(name));
         let option = |name: &str, file: &str| {
             let file = pki(file)?;

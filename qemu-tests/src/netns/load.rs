@@ -8,74 +8,79 @@ use std::thread::JoinHandle;
 use anyhow::Context;
 
 use super::cluster::Cluster;
-use super::programs::Programs;
+use super::programs::NodeBinaries;
 use crate::command::run_quietly;
 use crate::deadline::Deadline;
 
 /// Several concurrent readers, each sending one request at a time. An etcd leader change takes
 /// about two milliseconds, so a single reader would rarely hit it.
 pub struct Load {
-    seen: Arc<Seen>,
+    counters: Arc<Counters>,
     readers: Vec<JoinHandle<anyhow::Result<()>>>,
 }
 
 #[derive(Default)]
-struct Seen {
-    over: AtomicBool,
-    asked: AtomicU32,
+struct Counters {
+    stop: AtomicBool,
+    sent: AtomicU32,
     failed: AtomicU32,
 }
 
 impl Load {
     /// Starts the readers. They run until they are stopped, for at most `seconds`.
-    pub fn begin(cluster: &Cluster, seconds: u64) -> Self {
-        let seen = Arc::<Seen>::default();
+    pub fn start(cluster: &Cluster, seconds: u64) -> Self {
+        let counters = Arc::<Counters>::default();
         let kubeconfig = cluster.home().join("kubeconfig");
         let reader = |_| {
-            let (seen, kubeconfig) = (Arc::clone(&seen), kubeconfig.clone());
+            let (counters, kubeconfig) = (Arc::clone(&counters), kubeconfig.clone());
             let programs = cluster.programs.clone();
-            std::thread::spawn(move || read(&programs, &kubeconfig, &seen, seconds))
+            std::thread::spawn(move || read(&programs, &kubeconfig, &counters, seconds))
         };
         let readers = (0..3).map(reader).collect();
-        Self { seen, readers }
+        Self { counters, readers }
     }
 
     /// Stops the readers, and checks that they sent more than 100 requests and that none failed.
-    pub fn none_was_lost(self) -> anyhow::Result<()> {
-        let (asked, failed) = self.end()?;
-        eprintln!("{asked} requests, {failed} failed");
+    pub fn ensure_no_failures(self) -> anyhow::Result<()> {
+        let (sent, failed) = self.finish()?;
+        eprintln!("{sent} requests, {failed} failed");
         anyhow::ensure!(
-            asked > 100 && failed == 0,
-            "{failed} of {asked} requests failed"
+            sent > 100 && failed == 0,
+            "{failed} of {sent} requests failed"
         );
         Ok(())
     }
 
     /// Stops the readers, and returns the numbers of sent and failed requests.
-    pub fn end(self) -> anyhow::Result<(u32, u32)> {
-        self.seen.over.store(true, Ordering::Relaxed);
+    pub fn finish(self) -> anyhow::Result<(u32, u32)> {
+        self.counters.stop.store(true, Ordering::Relaxed);
         for reader in self.readers {
             reader.join().ok().context("a reader thread panicked")??;
         }
         let number = |counter: &AtomicU32| counter.load(Ordering::Relaxed);
-        Ok((number(&self.seen.asked), number(&self.seen.failed)))
+        Ok((number(&self.counters.sent), number(&self.counters.failed)))
     }
 }
 
-fn read(programs: &Programs, kubeconfig: &Path, seen: &Seen, seconds: u64) -> anyhow::Result<()> {
-    let question = ["--request-timeout=30s", "get", "--raw"];
-    let question = [&question[..], &["/api/v1/namespaces/default"]].concat();
+fn read(
+    programs: &NodeBinaries,
+    kubeconfig: &Path,
+    counters: &Counters,
+    seconds: u64,
+) -> anyhow::Result<()> {
+    let request = ["--request-timeout=30s", "get", "--raw"];
+    let request = [&request[..], &["/api/v1/namespaces/default"]].concat();
     let env = [("KUBECONFIG", kubeconfig)];
     let deadline = Deadline::new(seconds, "the test to stop the readers");
-    while !seen.over.load(Ordering::Relaxed) {
-        let seated = programs.seated("kubectl");
-        let seated: Vec<_> = seated.iter().map(String::as_str).collect();
-        let words = [&seated[1..], &question].concat();
-        let ran = run_quietly(Path::new(seated[0]), &words, &env, &deadline)?;
-        seen.asked.fetch_add(1, Ordering::Relaxed);
-        if ran.code != 0 {
-            eprintln!("failed: {}", ran.stderr.trim());
-            seen.failed.fetch_add(1, Ordering::Relaxed);
+    while !counters.stop.load(Ordering::Relaxed) {
+        let command = programs.operator_command("kubectl");
+        let command: Vec<_> = command.iter().map(String::as_str).collect();
+        let words = [&command[1..], &request].concat();
+        let output = run_quietly(Path::new(command[0]), &words, &env, &deadline)?;
+        counters.sent.fetch_add(1, Ordering::Relaxed);
+        if output.code != 0 {
+            eprintln!("failed: {}", output.stderr.trim());
+            counters.failed.fetch_add(1, Ordering::Relaxed);
         }
     }
     Ok(())

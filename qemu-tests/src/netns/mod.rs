@@ -14,11 +14,11 @@ mod operator;
 mod programs;
 mod releases;
 
-pub use bare::Bare;
+pub use bare::AgentlessCluster;
 pub use cluster::{Cluster, VIRTUAL_IP};
-pub use etcd::{Answer, Voice};
+pub use etcd::{EtcdMemberStatus, LocalEtcdctl};
 pub use load::Load;
 pub use net::{ENDPOINT, Net};
-pub use node::{Ended, Node};
+pub use node::{Node, ShutdownKind};
 pub use operator::Member;
-pub use programs::Programs;
+pub use programs::NodeBinaries;

@@ -18,23 +18,23 @@ const SLOTS: usize = 3;
 static SLOT: AtomicUsize = AtomicUsize::new(0);
 
 /// Returns the name of one of this network's namespaces.
-fn named(what: &str) -> String {
-    format!("machined-{}-{what}", SLOT.load(Ordering::Relaxed))
+fn namespace_name(suffix: &str) -> String {
+    format!("machined-{}-{suffix}", SLOT.load(Ordering::Relaxed))
 }
 
 /// Returns the name of the namespace with the bridge.
 fn lan() -> String {
-    named("lan")
+    namespace_name("lan")
 }
 
 /// The operator's address on the bridge.
-const SEAT: &str = "192.0.2.1/24";
+const OPERATOR_ADDRESS: &str = "192.0.2.1/24";
 /// The address of the cluster's load balancer.
 pub const ENDPOINT: &str = "192.0.2.10";
 
 /// A script that deletes all namespaces whose names start with `$0`, and kills every process in
 /// them.
-const SWEEP: &str = r#"
+const CLEANUP_SCRIPT: &str = r#"
 for name in $(ip netns list | sed -n "s/^\($0[^ ]*\).*/\1/p"); do
     for pid in $(ip netns pids "$name"); do kill -9 "$pid" 2>&-; done
     ip netns delete "$name" || failed=1
@@ -45,88 +45,94 @@ exit "${failed:-0}""#;
 pub struct Net {
     /// A process that cleans up when this process exits for any reason. It holds the slot's lock,
     /// so no other test can reuse the names before the cleanup is done.
-    sweeper: Child,
+    cleaner: Child,
 }
 
 impl Net {
     /// Waits for a free slot, removes anything left over from a run whose cleanup process was
     /// killed, and creates the network.
     pub fn new() -> anyhow::Result<Self> {
-        let alone = free()?;
-        let swept = Command::new("sh").args(["-c", SWEEP, &named("")]).status();
+        let slot_lock = lock_free_slot()?;
+        let swept = Command::new("sh")
+            .args(["-c", CLEANUP_SCRIPT, &namespace_name("")])
+            .status();
         ensure!(
             swept.context("run sh")?.success(),
             "cannot remove the network left over from an earlier run"
         );
-        let sweeper = Command::new("sh")
-            .args(["-c", &format!("read -r end; {SWEEP}"), &named("")])
+        let cleaner = Command::new("sh")
+            .args([
+                "-c",
+                &format!("read -r end; {CLEANUP_SCRIPT}"),
+                &namespace_name(""),
+            ])
             .stdin(Stdio::piped())
-            .stdout(alone)
+            .stdout(slot_lock)
             // Use a separate process group, because killing a test kills its whole group.
             .process_group(0)
             .spawn();
         let net = Self {
-            sweeper: sweeper.context("run sh")?,
+            cleaner: cleaner.context("run sh")?,
         };
         let lan = lan();
         ip(&["netns", "add", &lan])?;
-        for words in [
+        for args in [
             "link set lo up",
             "link add br0 type bridge",
             "link set br0 up",
-            &format!("address add {SEAT} dev br0"),
+            &format!("address add {OPERATOR_ADDRESS} dev br0"),
             &format!("address add {ENDPOINT}/24 dev br0"),
         ] {
-            let words: Vec<_> = words.split(' ').collect();
-            ip(&[&["-n", &lan], &words[..]].concat())?;
+            let args: Vec<_> = args.split(' ').collect();
+            ip(&[&["-n", &lan], &args[..]].concat())?;
         }
         Ok(net)
     }
 
     /// Returns the command prefix that runs a program in the operator's network namespace.
-    pub fn seat() -> [String; 2] {
+    pub fn operator_prefix() -> [String; 2] {
         ["nsenter".to_owned(), format!("--net=/run/netns/{}", lan())]
     }
 
     /// Moves the calling thread into the operator's network namespace for the rest of its life.
-    pub fn sit() -> anyhow::Result<()> {
+    pub fn enter_operator_namespace() -> anyhow::Result<()> {
         enter(&format!("/run/netns/{}", lan()))
     }
 
     /// Creates a node's network namespace and connects it to the bridge. Like a real NIC, the
     /// interface keeps its MAC address across boots.
     pub(super) fn plug(&self, node: &str, address: &str) -> anyhow::Result<()> {
-        let (lan, space, cable) = (lan(), named(node), node);
+        let (lan, namespace, cable) = (lan(), namespace_name(node), node);
         let last = address.rsplit('.').next().unwrap_or_default();
         let mac = format!("52:54:00:6e:73:{:02x}", last.parse::<u8>()?);
         let address = format!("{address}/24");
-        ip(&["netns", "add", &space])?;
+        ip(&["netns", "add", &namespace])?;
         let pair = ["-n", &lan, "link", "add", cable, "type", "veth", "peer"];
-        let peer = ["name", "en0", "address", &mac, "netns", &space];
+        let peer = ["name", "en0", "address", &mac, "netns", &namespace];
         ip(&[&pair[..], &peer].concat())?;
         ip(&["-n", &lan, "link", "set", cable, "master", "br0", "up"])?;
-        ip(&["-n", &space, "address", "add", &address, "dev", "en0"])?;
-        ip(&["-n", &space, "link", "set", "lo", "up"])?;
-        ip(&["-n", &space, "link", "set", "en0", "up"])
+        ip(&["-n", &namespace, "address", "add", &address, "dev", "en0"])?;
+        ip(&["-n", &namespace, "link", "set", "lo", "up"])?;
+        ip(&["-n", &namespace, "link", "set", "en0", "up"])
     }
 
     /// Removes a node's link and network namespace, if they exist.
     pub(super) fn unplug(&self, node: &str) {
         let _ = ip(&["-n", &lan(), "link", "delete", node]);
-        let _ = ip(&["netns", "delete", &named(node)]);
+        let _ = ip(&["netns", "delete", &namespace_name(node)]);
     }
 
     /// Connects or disconnects a node's network cable.
-    pub(super) fn cable(&self, node: &str, whole: bool) -> anyhow::Result<()> {
-        let state = if whole { "up" } else { "down" };
+    pub(super) fn set_link(&self, node: &str, connected: bool) -> anyhow::Result<()> {
+        let state = if connected { "up" } else { "down" };
         ip(&["-n", &lan(), "link", "set", node, state])
     }
 }
 
 impl Drop for Net {
     fn drop(&mut self) {
-        drop(self.sweeper.stdin.take());
-        match self.sweeper.wait() {
+        drop(self.cleaner.stdin.take());
+        match self.cleaner.wait() {
             Ok(status) if status.success() => {}
             ended => eprintln!("cannot remove the test network: {ended:?}"),
         }
@@ -134,10 +140,10 @@ impl Drop for Net {
 }
 
 /// Locks the first free slot, or waits for slot 0 if all are in use.
-fn free() -> anyhow::Result<File> {
+fn lock_free_slot() -> anyhow::Result<File> {
     let open = |slot: usize| {
         SLOT.store(slot, Ordering::Relaxed);
-        let lock = std::env::temp_dir().join(format!("{}.lock", named("namespaces")));
+        let lock = std::env::temp_dir().join(format!("{}.lock", namespace_name("namespaces")));
         File::create(&lock).with_context(|| format!("open {}", lock.display()))
     };
     for slot in 0..SLOTS {
@@ -152,22 +158,22 @@ fn free() -> anyhow::Result<File> {
 }
 
 /// Moves the calling thread into the network namespace at this path.
-pub(super) fn enter(space: &str) -> anyhow::Result<()> {
-    let file = File::open(space).with_context(|| format!("open {space}"))?;
+pub(super) fn enter(namespace: &str) -> anyhow::Result<()> {
+    let file = File::open(namespace).with_context(|| format!("open {namespace}"))?;
     let kind = Some(LinkNameSpaceType::Network);
-    move_into_link_name_space(file.as_fd(), kind).with_context(|| format!("enter {space}"))
+    move_into_link_name_space(file.as_fd(), kind).with_context(|| format!("enter {namespace}"))
 }
 
 /// Returns the path of a node's network namespace.
-pub(super) fn space(node: &str) -> String {
-    format!("/run/netns/{}", named(node))
+pub(super) fn namespace_path(node: &str) -> String {
+    format!("/run/netns/{}", namespace_name(node))
 }
 
-fn ip(words: &[&str]) -> anyhow::Result<()> {
+fn ip(args: &[&str]) -> anyhow::Result<()> {
     let mut command = Command::new("ip");
-    let ran = command.args(words).stdin(Stdio::null()).output();
-    let ran = ran.context("run ip")?;
-    let why = String::from_utf8_lossy(&ran.stderr);
-    ensure!(ran.status.success(), "ip {}: {why}", words.join(" "));
+    let output = command.args(args).stdin(Stdio::null()).output();
+    let output = output.context("run ip")?;
+    let why = String::from_utf8_lossy(&output.stderr);
+    ensure!(output.status.success(), "ip {}: {why}", args.join(" "));
     Ok(())
 }

@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
 
-use super::net::{Net, space};
-use super::programs::Programs;
+use super::net::{Net, namespace_path};
+use super::programs::NodeBinaries;
 use crate::deadline::Deadline;
 use crate::put;
 use crate::serial::Serial;
@@ -20,7 +20,7 @@ const ROOT: &str = include_str!("root.sh");
 
 /// How a node shut itself down.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Ended {
+pub enum ShutdownKind {
     /// The node powered off.
     Off,
     /// The node requested a reboot.
@@ -39,15 +39,15 @@ pub struct Node {
 
 struct Power {
     child: Child,
-    first: u32,
-    orders: ChildStdin,
+    init_pid: u32,
+    commands: ChildStdin,
     serial: Serial,
 }
 
 impl Node {
     /// Creates a powered-off machine with an empty disk, in a subdirectory of `parent`.
-    pub fn new(above: &Path, name: &str, address: &str, enrolment: &[u8]) -> anyhow::Result<Self> {
-        let folder = above.join(name);
+    pub fn new(parent: &Path, name: &str, address: &str, enrolment: &[u8]) -> anyhow::Result<Self> {
+        let folder = parent.join(name);
         std::fs::create_dir_all(folder.join("credentials"))?;
         let bundle = folder.join("credentials/machined.enrolment");
         put(&bundle, std::str::from_utf8(enrolment)?)?;
@@ -60,7 +60,7 @@ impl Node {
     }
 
     /// Powers the machine on.
-    pub fn power_on(&mut self, net: &Net, programs: &Programs) -> anyhow::Result<()> {
+    pub fn power_on(&mut self, net: &Net, programs: &NodeBinaries) -> anyhow::Result<()> {
         ensure!(self.power.is_none(), "{} is already powered on", self.name);
         eprintln!("powering on {}", self.name);
         net.unplug(&self.name);
@@ -69,7 +69,7 @@ impl Node {
         let mut command = Command::new("setpriv");
         command
             .args(["--pdeathsig", "KILL", "nsenter"])
-            .arg(format!("--net={}", space(&self.name)))
+            .arg(format!("--net={}", namespace_path(&self.name)))
             .args(["unshare", "--mount", "--pid", "--uts", "--ipc", "--fork"])
             .args(["--kill-child", "sh", "-c", ROOT])
             .env_clear()
@@ -78,31 +78,41 @@ impl Node {
             .env("DOUBLE", &programs.double)
             .env("MACHINED", &programs.machined)
             .env("KUBERNETES", &programs.kubernetes)
-            .envs(programs.seconds().map(|ahead| ("AHEAD", ahead.to_string())))
+            .envs(
+                programs
+                    .offset_seconds()
+                    .map(|ahead| ("AHEAD", ahead.to_string())),
+            )
             .stdin(Stdio::piped())
             .stdout(Stdio::piped());
         let log = self.folder.join("console.log");
         let errors = self.folder.join("root.log");
         let errors = File::options().create(true).append(true).open(errors)?;
         let mut child = command.stderr(errors).spawn().context("start a node")?;
-        let orders = child.stdin.take().context("the node's stdin is not piped")?;
-        let out = child.stdout.take().context("the node's stdout is not piped")?;
+        let commands = child
+            .stdin
+            .take()
+            .context("the node's stdin is not piped")?;
+        let out = child
+            .stdout
+            .take()
+            .context("the node's stdout is not piped")?;
         let serial = Serial::follow(out, &log)?;
         let deadline = Deadline::new(20, format!("PID 1 of {} to start", self.name));
-        let first = loop {
+        let init_pid = loop {
             // Until the process has switched to its own root, its paths refer to the host's files.
-            if let Some(first) = only_child(child.id())
-                && has_own_root(first)
+            if let Some(init_pid) = only_child(child.id())
+                && has_own_root(init_pid)
             {
-                break first;
+                break init_pid;
             }
             deadline.left()?;
             std::thread::sleep(Duration::from_millis(5));
         };
         self.power = Some(Power {
             child,
-            first,
-            orders,
+            init_pid,
+            commands,
             serial,
         });
         Ok(())
@@ -124,7 +134,11 @@ impl Node {
 
     /// Erases the disk. The machine must be powered off.
     pub fn wipe_disk(&mut self) -> anyhow::Result<()> {
-        ensure!(self.power.is_none(), "cannot wipe the disk of {} while it is powered on", self.name);
+        ensure!(
+            self.power.is_none(),
+            "cannot wipe the disk of {} while it is powered on",
+            self.name
+        );
         eprintln!("wiping the disk of {}", self.name);
         Ok(std::fs::remove_dir_all(self.folder.join("disk"))?)
     }
@@ -132,35 +146,35 @@ impl Node {
     /// Sends SIGKILL to the agent, another unit or a static pod. Its supervisor restarts it.
     pub fn kill(&mut self, name: &str) -> anyhow::Result<()> {
         eprintln!("killing {name} on {}", self.name);
-        self.order(&format!("kill {name}"))
+        self.send_command(&format!("kill {name}"))
     }
 
     /// Sends SIGSTOP to a static pod, so that it accepts connections but never responds.
     pub fn freeze(&mut self, name: &str) -> anyhow::Result<()> {
         eprintln!("freezing {name} on {}", self.name);
-        self.order(&format!("freeze {name}"))
+        self.send_command(&format!("freeze {name}"))
     }
 
     /// Resumes a frozen static pod.
     pub fn thaw(&mut self, name: &str) -> anyhow::Result<()> {
-        self.order(&format!("thaw {name}"))
+        self.send_command(&format!("thaw {name}"))
     }
 
     /// Starts an extra process on the node. It gets SIGTERM with all other processes when the node
     /// shuts down.
-    pub fn run_beside(&mut self, words: &str) -> anyhow::Result<()> {
-        self.order(&format!("run {words}"))
+    pub fn spawn_process(&mut self, command_line: &str) -> anyhow::Result<()> {
+        self.send_command(&format!("run {command_line}"))
     }
 
     /// Sets the wall clock to `ahead` seconds ahead of the host's.
-    pub(super) fn leap(&mut self, ahead: i64) -> anyhow::Result<()> {
-        self.order(&format!("ahead {ahead}"))?;
+    pub(super) fn set_clock_offset(&mut self, ahead: i64) -> anyhow::Result<()> {
+        self.send_command(&format!("ahead {ahead}"))?;
         self.console(&format!("is {ahead} s ahead"), 20).map(drop)
     }
 
-    fn order(&mut self, order: &str) -> anyhow::Result<()> {
+    fn send_command(&mut self, command: &str) -> anyhow::Result<()> {
         let power = self.power.as_mut().context("the machine is powered off")?;
-        Ok(writeln!(power.orders, "{order}")?)
+        Ok(writeln!(power.commands, "{command}")?)
     }
 
     /// Waits for a console line that contains `text`, printed since the machine was powered on.
@@ -171,7 +185,7 @@ impl Node {
     }
 
     /// Waits until the machine shuts itself down.
-    pub fn ended(&mut self, net: &Net, seconds: u64) -> anyhow::Result<Ended> {
+    pub fn wait_for_shutdown(&mut self, net: &Net, seconds: u64) -> anyhow::Result<ShutdownKind> {
         let power = self.power.as_mut().context("the machine is powered off")?;
         let deadline = Deadline::new(seconds, format!("{} to go down", self.name));
         let status = loop {
@@ -184,15 +198,18 @@ impl Node {
         self.power = None;
         net.unplug(&self.name);
         match status.code() {
-            Some(10) => Ok(Ended::Off),
-            Some(11) => Ok(Ended::Reboot),
-            _ => bail!("{} exited unexpectedly with {status}: see its console.log", self.name),
+            Some(10) => Ok(ShutdownKind::Off),
+            Some(11) => Ok(ShutdownKind::Reboot),
+            _ => bail!(
+                "{} exited unexpectedly with {status}: see its console.log",
+                self.name
+            ),
         }
     }
 
     /// Returns whether the machine has shut itself down and [`Self::wait_for_shutdown`] has not
     /// been called yet.
-    pub(super) fn has_ended(&mut self) -> bool {
+    pub(super) fn has_shut_down(&mut self) -> bool {
         self.power
             .as_mut()
             .is_some_and(|power| matches!(power.child.try_wait(), Ok(Some(_))))
@@ -203,29 +220,32 @@ impl Node {
         let power = self.power.as_ref().context("the machine is powered off")?;
         // The root file system is in memory and mounted only inside the node, so go through one of
         // its processes.
-        Ok(PathBuf::from(format!("/proc/{}/root{path}", power.first)))
+        Ok(PathBuf::from(format!(
+            "/proc/{}/root{path}",
+            power.init_pid
+        )))
     }
 
     /// Moves the calling thread into the machine's network namespace for the rest of its life.
     pub fn enter(&self) -> anyhow::Result<()> {
-        super::net::enter(&space(&self.name))
+        super::net::enter(&namespace_path(&self.name))
     }
 
     /// Returns the command prefix that runs a program on the machine, in all of its namespaces and
     /// its root.
-    pub fn on(&self) -> anyhow::Result<Vec<String>> {
+    pub fn exec_prefix(&self) -> anyhow::Result<Vec<String>> {
         let power = self.power.as_ref().context("the machine is powered off")?;
         let words = format!(
             "nsenter --target={} --mount --net --pid --uts --ipc --root --wd",
-            power.first
+            power.init_pid
         );
         Ok(words.split(' ').map(str::to_owned).collect())
     }
 
     /// Returns the command prefix that runs a program in the machine's network namespace only.
-    pub fn inside(&self) -> [String; 2] {
-        let space = space(&self.name);
-        ["nsenter".to_owned(), format!("--net={space}")]
+    pub fn network_prefix(&self) -> [String; 2] {
+        let namespace = namespace_path(&self.name);
+        ["nsenter".to_owned(), format!("--net={namespace}")]
     }
 }
 
@@ -233,8 +253,8 @@ impl Drop for Power {
     // When PID 1 dies, the kernel kills all other processes in its namespace and waits for them.
     fn drop(&mut self) {
         if matches!(self.child.try_wait(), Ok(None)) {
-            let first = self.first.to_string();
-            let _ = Command::new("kill").args(["-9", &first]).status();
+            let init_pid = self.init_pid.to_string();
+            let _ = Command::new("kill").args(["-9", &init_pid]).status();
         }
         let _ = self.child.wait();
     }

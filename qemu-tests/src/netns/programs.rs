@@ -11,7 +11,7 @@ use super::net::{ENDPOINT, Net};
 
 /// The binaries that run on a node, and their clock offset.
 #[derive(Debug, Clone)]
-pub struct Programs {
+pub struct NodeBinaries {
     /// The `node-double` binary, which mocks the system around the agent.
     pub double: PathBuf,
     /// The agent.
@@ -19,10 +19,10 @@ pub struct Programs {
     /// The directory of the control plane binaries.
     pub kubernetes: PathBuf,
     /// How many seconds all nodes' clocks are ahead of the host's, if clock shifting is enabled.
-    pub ahead: Option<Arc<AtomicI64>>,
+    pub clock_offset: Option<Arc<AtomicI64>>,
 }
 
-impl Programs {
+impl NodeBinaries {
     /// Removes the agent, for machines that another tool manages.
     pub(super) fn without_agent(self) -> Self {
         let machined = PathBuf::new();
@@ -34,32 +34,34 @@ impl Programs {
         let path = |variable: &str| {
             let path = std::env::var_os(variable).map(PathBuf::from);
             let path = path.filter(|path| path.exists());
-            path.with_context(|| format!("{variable} must be set to an existing path: run the tests with `just`"))
+            path.with_context(|| {
+                format!("{variable} must be set to an existing path: run the tests with `just`")
+            })
         };
         Ok(Self {
             double: double.into(),
             machined: path("MACHINED")?,
             kubernetes: path("KUBERNETES_BINARIES")?,
-            ahead: None,
+            clock_offset: None,
         })
     }
 
     /// Returns the current clock offset, if clock shifting is enabled.
-    pub(super) fn seconds(&self) -> Option<i64> {
-        let ahead = self.ahead.as_ref();
+    pub(super) fn offset_seconds(&self) -> Option<i64> {
+        let ahead = self.clock_offset.as_ref();
         ahead.map(|ahead| ahead.load(Ordering::Relaxed))
     }
 
     /// Returns the command line that runs `program` in the operator's network namespace with the
     /// cluster's clock offset.
-    pub(super) fn seated(&self, program: &str) -> Vec<String> {
-        let mut words = Net::seat().to_vec();
-        if let Some(seconds) = self.seconds() {
+    pub(super) fn operator_command(&self, program: &str) -> Vec<String> {
+        let mut args = Net::operator_prefix().to_vec();
+        if let Some(seconds) = self.offset_seconds() {
             let double = self.double.display().to_string();
-            words.extend([double, "ahead".to_owned(), seconds.to_string()]);
+            args.extend([double, "ahead".to_owned(), seconds.to_string()]);
         }
-        words.push(program.to_owned());
-        words
+        args.push(program.to_owned());
+        args
     }
 }
 
@@ -67,11 +69,11 @@ impl Programs {
 pub(super) struct Balancer(Child);
 
 impl Balancer {
-    pub(super) fn start(programs: &Programs, to: &[&str]) -> anyhow::Result<Self> {
+    pub(super) fn start(programs: &NodeBinaries, to: &[&str]) -> anyhow::Result<Self> {
         let mut command = Command::new("setpriv");
         command
             .args(["--pdeathsig", "KILL"])
-            .args(Net::seat())
+            .args(Net::operator_prefix())
             .arg(&programs.double)
             .args(["balance", ENDPOINT, "6443,50000", &to.join(",")])
             .stdin(Stdio::null())

@@ -34,7 +34,7 @@ impl Cluster {
     /// release key `owner`. Call this before powering them on.
     pub fn with_slots(&self, names: &[&str]) -> anyhow::Result<()> {
         let key = self.shell("openssl genpkey -algorithm ed25519 -out owner.key && openssl pkey -in owner.key -pubout", &[])?;
-        self.say(
+        self.add_to_configs(
             "machine",
             &format!("  releaseKeys: [{}]\n", Value::from(key)),
         )?;
@@ -53,19 +53,21 @@ impl Cluster {
             let file = self.programs.kubernetes.join(folder).join("VERSION");
             std::fs::read_to_string(file)
                 .map(|text| text.trim().to_owned())
-                .with_context(|| format!("the binaries for {folder} are missing: run the tests with `just`"))
+                .with_context(|| {
+                    format!("the binaries for {folder} are missing: run the tests with `just`")
+                })
         };
         let (oldest, between, etcd) = (version("v1.35")?, version("v1.36")?, version("v3.6")?);
         let newest = std::env::var("KUBERNETES_VERSION")?;
         for name in names {
-            self.plays(name, "1.0.0", &oldest, &etcd)?;
-            self.plays(
+            self.set_bundled_versions(name, "1.0.0", &oldest, &etcd)?;
+            self.set_bundled_versions(
                 name,
                 "1.1.0",
                 &format!("{newest} {between} {oldest}"),
                 &format!("v3.7.0 {etcd}"),
             )?;
-            self.change(
+            self.edit_config(
                 name,
                 &format!("kubernetesVersion: {newest}"),
                 "kubernetesVersion: v1.35",
@@ -78,7 +80,7 @@ impl Cluster {
     }
 
     /// Sets the Kubernetes and etcd versions that an OS version reports on a machine, newest first.
-    pub fn plays(
+    pub fn set_bundled_versions(
         &self,
         name: &str,
         version: &str,
@@ -97,14 +99,14 @@ impl Cluster {
 
     /// Makes the binary at this image path fail at once on a machine. An empty path restores all
     /// binaries.
-    pub fn breaks(&self, name: &str, program: &str) -> anyhow::Result<()> {
+    pub fn set_failing_binary(&self, name: &str, program: &str) -> anyhow::Result<()> {
         put(&self.home().join(name).join("disk/slots/fails"), program)
     }
 
     /// Sets whether the machine can boot another version.
-    pub fn starts_others(&self, name: &str, starts: bool) -> anyhow::Result<()> {
+    pub fn set_other_version_boots(&self, name: &str, boots: bool) -> anyhow::Result<()> {
         let broken = self.home().join(name).join("disk/slots/broken");
-        if starts {
+        if boots {
             Ok(std::fs::remove_file(broken)?)
         } else {
             put(&broken, "")
@@ -118,7 +120,7 @@ impl Cluster {
     }
 
     /// Returns whether a control plane has cached a release for the other machines.
-    pub fn keeps_a_release(&self, name: &str) -> bool {
+    pub fn has_cached_release(&self, name: &str) -> bool {
         self.home()
             .join(name)
             .join("disk/lib/machined/rollout/manifest.json")
@@ -127,34 +129,41 @@ impl Cluster {
 
     /// Waits until `rollout status` from any control plane contains `expected`, and returns the
     /// full output.
-    pub fn until_rollout(&mut self, words: &str, seconds: u64) -> anyhow::Result<String> {
-        let mut said = String::new();
+    pub fn until_rollout(&mut self, expected: &str, seconds: u64) -> anyhow::Result<String> {
+        let mut stdout = String::new();
         self.until(
             seconds,
-            &format!("the rollout status to contain {words:?}"),
+            &format!("the rollout status to contain {expected:?}"),
             |this, deadline| {
-                let ran = this.ask(&["rollout", "status", "--request-timeout", "3s"], deadline)?;
-                said = ran.stdout;
-                let last = said.lines().find(|line| line.starts_with("rollout of"));
-                ensure!(said.contains(words), "{}", last.unwrap_or(&ran.stderr));
+                let output = this.machinectl_quietly(
+                    &["rollout", "status", "--request-timeout", "3s"],
+                    deadline,
+                )?;
+                stdout = output.stdout;
+                let last = stdout.lines().find(|line| line.starts_with("rollout of"));
+                ensure!(
+                    stdout.contains(expected),
+                    "{}",
+                    last.unwrap_or(&output.stderr)
+                );
                 Ok(())
             },
         )?;
-        eprintln!("{said}");
-        Ok(said)
+        eprintln!("{stdout}");
+        Ok(stdout)
     }
 
     /// Retries kubectl with these space-separated arguments until it succeeds, and returns its
     /// output.
-    pub fn until_kubectl(&mut self, words: &str) -> anyhow::Result<String> {
-        let mut said = String::new();
-        self.until(120, words, |this, deadline| {
-            let ran = this.kubectl(&words.split(' ').collect::<Vec<_>>(), deadline)?;
-            said = ran.stdout;
-            ensure!(ran.code == 0, "{}", ran.stderr);
+    pub fn until_kubectl(&mut self, args: &str) -> anyhow::Result<String> {
+        let mut stdout = String::new();
+        self.until(120, args, |this, deadline| {
+            let output = this.kubectl(&args.split(' ').collect::<Vec<_>>(), deadline)?;
+            stdout = output.stdout;
+            ensure!(output.code == 0, "{}", output.stderr);
             Ok(())
         })?;
-        Ok(said)
+        Ok(stdout)
     }
 
     fn shell(&self, script: &str, args: &[&str]) -> anyhow::Result<String> {
@@ -163,13 +172,13 @@ impl Cluster {
             self.home().join("script"),
         );
         put(&file, script)?;
-        let ran = run(
+        let output = run(
             Path::new("env"),
             &[&["-C", &home, "sh", "script"], args].concat(),
             &[],
             60,
         )?;
-        ensure!(ran.code == 0, "{}", ran.stderr);
-        Ok(ran.stdout)
+        ensure!(output.code == 0, "{}", output.stderr);
+        Ok(output.stdout)
     }
 }

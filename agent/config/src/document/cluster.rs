@@ -38,9 +38,9 @@ pub(crate) struct ClusterSection {
     #[schemars(description = format!(
         "The Kubernetes version. A minor version such as `{}` uses the patch version in the OS image. Images from a registry need a \
          full version such as `{}`. Supported versions: {}.",
-        KubernetesVersion::NEWEST.minor_alone(),
+        KubernetesVersion::NEWEST.to_minor_string(),
         KubernetesVersion::NEWEST,
-        KubernetesVersion::known()
+        KubernetesVersion::known_range()
     ))]
     pub(crate) kubernetes_version: String,
     /// The cluster's address ranges and domain.

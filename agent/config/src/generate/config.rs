@@ -1,14 +1,14 @@
 //! Writes a machine's config as readable YAML.
 
 use super::{ClusterDescription, NodeDescription};
-use crate::write::Writer;
+use crate::write::YamlWriter;
 
 pub(super) fn write_config(
     cluster: &ClusterDescription,
     node: &NodeDescription,
     id: &str,
 ) -> String {
-    let mut out = Writer::document(crate::document::MACHINE_CONFIG);
+    let mut out = YamlWriter::document(crate::document::MACHINE_CONFIG);
     out.section(0, "machine");
     out.text(2, "role", node.role.as_str());
     out.text(2, "hostname", &node.hostname);
@@ -23,13 +23,13 @@ pub(super) fn write_config(
     if !cluster.endpoint.is_empty() {
         out.text(2, "controlPlaneEndpoint", &cluster.endpoint);
     }
-    let elsewhere = [&cluster.etcd_endpoints, &cluster.etcd_members];
-    let elsewhere = elsewhere.iter().any(|list| !list.is_empty());
+    let has_remote_etcd = [&cluster.etcd_endpoints, &cluster.etcd_members];
+    let has_remote_etcd = has_remote_etcd.iter().any(|list| !list.is_empty());
     let control_planes = cluster.nodes.iter();
     let control_planes = control_planes.filter(|node| node.role.is_control_plane());
     // A single control plane with its own etcd has no peers to discover or to allow through the
     // firewall.
-    if control_planes.count() > 1 || cluster.control_planes.len() > 1 || elsewhere {
+    if control_planes.count() > 1 || cluster.control_planes.len() > 1 || has_remote_etcd {
         out.list(2, "controlPlanes", &cluster.control_planes);
     }
     if let Some(address) = &cluster.virtual_ip {
@@ -56,7 +56,7 @@ pub(super) fn write_config(
         out.section(2, "apiServer");
         out.list(4, "certSANs", &cluster.cert_sans);
     }
-    if cluster.etcd_run_as.is_some() || elsewhere {
+    if cluster.etcd_run_as.is_some() || has_remote_etcd {
         out.section(2, "etcd");
     }
     if let Some(run_as) = &cluster.etcd_run_as {

@@ -7,13 +7,13 @@ use crate::secrets::EncryptionKeys;
 
 /// A step in the rotation of the encryption key for Kubernetes Secrets.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Step {
+pub enum KeyRotationStep {
     /// The API servers can decrypt with the new key, but still encrypt with the old one.
-    Learn,
+    AddNewKey,
     /// The API servers encrypt with the new key.
-    Use,
+    UseNewKey,
     /// The API servers have only the new key.
-    Forget,
+    RemoveOldKey,
 }
 
 impl EncryptionKeys {
@@ -22,18 +22,21 @@ impl EncryptionKeys {
     /// # Errors
     ///
     /// Fails if the operating system provides no random bytes.
-    pub fn following(&self) -> Result<(Step, Self), PkiError> {
+    pub fn next_rotation_step(&self) -> Result<(KeyRotationStep, Self), PkiError> {
         let keys = |key: &Option<Secret>, next, previous| Self {
             key: key.clone(),
             next,
             previous,
         };
         Ok(match (&self.next, &self.previous) {
-            (Some(_), _) => (Step::Use, keys(&self.next, None, self.key.clone())),
-            (None, Some(_)) => (Step::Forget, keys(&self.key, None, None)),
+            (Some(_), _) => (
+                KeyRotationStep::UseNewKey,
+                keys(&self.next, None, self.key.clone()),
+            ),
+            (None, Some(_)) => (KeyRotationStep::RemoveOldKey, keys(&self.key, None, None)),
             (None, None) => {
                 let new = Some(random_encryption_key()?);
-                (Step::Learn, keys(&self.key, new, None))
+                (KeyRotationStep::AddNewKey, keys(&self.key, new, None))
             }
         })
     }
@@ -41,7 +44,7 @@ impl EncryptionKeys {
     /// Returns the keys as they were before the last rotation step, or `None` if no rotation is in
     /// progress.
     #[must_use]
-    pub fn preceding(&self) -> Option<Self> {
+    pub fn before_last_step(&self) -> Option<Self> {
         let (key, next) = match (&self.next, &self.previous) {
             (Some(_), _) => (&self.key, None),
             (None, Some(previous)) => (&Some(previous.clone()), self.key.clone()),
@@ -56,7 +59,7 @@ impl EncryptionKeys {
 }
 
 /// Returns the keys that are set, each with its field name in the `ClusterSecrets` document.
-pub(super) fn fields(keys: &EncryptionKeys) -> impl Iterator<Item = (&'static str, &Secret)> {
+pub(super) fn named_keys(keys: &EncryptionKeys) -> impl Iterator<Item = (&'static str, &Secret)> {
     let fields = [
         ("encryptionKey", &keys.key),
         ("nextEncryptionKey", &keys.next),
@@ -71,7 +74,7 @@ pub(super) fn fields(keys: &EncryptionKeys) -> impl Iterator<Item = (&'static st
 /// caller must parse the result to verify it, because a key that is not on its own line is not
 /// found.
 #[must_use]
-pub fn with_encryption(text: &Secret, keys: &EncryptionKeys) -> Secret {
+pub fn replace_encryption_keys(text: &Secret, keys: &EncryptionKeys) -> Secret {
     let names = [
         "encryptionKey:",
         "nextEncryptionKey:",
@@ -85,7 +88,7 @@ pub fn with_encryption(text: &Secret, keys: &EncryptionKeys) -> Secret {
         value.trim().trim_matches(['"', '\'']) == crate::document::CLUSTER_SECRETS
     };
     // Insert the keys where the old ones were, or else after the `kind` line.
-    let place = text
+    let insert_at = text
         .lines()
         .position(is_key)
         .or_else(|| text.lines().position(kind));
@@ -98,8 +101,8 @@ pub fn with_encryption(text: &Secret, keys: &EncryptionKeys) -> Secret {
                 new.push_str(end);
             }
         }
-        if Some(number) == place {
-            for (name, key) in fields(keys) {
+        if Some(number) == insert_at {
+            for (name, key) in named_keys(keys) {
                 for part in [name, ": \"", key.expose().trim(), "\"", end] {
                     new.push_str(part);
                 }

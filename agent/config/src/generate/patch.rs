@@ -3,37 +3,37 @@
 use machine_pki::Secret;
 
 use super::{ClusterDescription, GenerateError, NodeDescription};
-use crate::merge::{field, fill, overlay, retain};
-use crate::path::Path;
-use crate::problem::{Fault, Problem, Problems};
-use crate::write::Writer;
-use crate::yaml::{self, Body, Node, Place};
+use crate::merge::{apply_merge_patch, field_mut, fill_missing, retain_fields};
+use crate::path::DocumentPath;
+use crate::problem::{Problem, Problems, ValueError};
+use crate::write::YamlWriter;
+use crate::yaml::{self, SourcePosition, YamlNode, YamlValue};
 
 /// A partial `MachineConfig` that is merged into generated configs.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Patch {
+pub struct ConfigPatch {
     /// The patch's name in error messages, usually a file name.
     pub name: String,
     /// The patch's YAML. Mappings are merged, `null` removes a field, and any other value replaces
     /// the existing one.
     pub text: Secret,
     /// The hostname or role to which the patch applies. `None` applies it to all machines.
-    pub whom: Option<String>,
+    pub target: Option<String>,
 }
 
-impl Patch {
-    fn is_for(&self, node: &NodeDescription) -> bool {
-        let whom = self.whom.as_deref();
-        whom.is_none_or(|whom| whom == node.hostname || whom == node.role.as_str())
+impl ConfigPatch {
+    fn applies_to(&self, node: &NodeDescription) -> bool {
+        let target = self.target.as_deref();
+        target.is_none_or(|target| target == node.hostname || target == node.role.as_str())
     }
 }
 
 /// The `machine` fields that are inherited from the base config, because they are usually the same
 /// on all machines.
-const SHARED: [&str; 3] = ["nodeAddress", "certSANs", "containerd"];
+const INHERITED_MACHINE_FIELDS: [&str; 3] = ["nodeAddress", "certSANs", "containerd"];
 
 /// Returns the config's text after merging in the base config and the machine's patches.
-pub(super) fn patched(
+pub(super) fn apply_patches(
     config: String,
     cluster: &ClusterDescription,
     node: &NodeDescription,
@@ -41,91 +41,103 @@ pub(super) fn patched(
     let mut patches = cluster
         .patches
         .iter()
-        .filter(|patch| patch.is_for(node))
+        .filter(|patch| patch.applies_to(node))
         .peekable();
-    if cluster.like.is_none() && patches.peek().is_none() {
+    if cluster.base_config.is_none() && patches.peek().is_none() {
         return Ok(config);
     }
-    let mut document = root("the generated config", &config)?;
-    if let Some(like) = &cluster.like {
-        let mut like = first("the cluster's existing config", like.expose())?;
-        if let Some(machine) = field(&mut like, "machine") {
-            retain(machine, |key| SHARED.contains(&key));
+    let mut document = parse_single_mapping("the generated config", &config)?;
+    if let Some(base) = &cluster.base_config {
+        let mut base = parse_machine_document("the cluster's existing config", base.expose())?;
+        if let Some(machine) = field_mut(&mut base, "machine") {
+            retain_fields(machine, |key| INHERITED_MACHINE_FIELDS.contains(&key));
         }
-        retain(&mut like, |key| matches!(key, "machine" | "cluster"));
-        fill(&mut document, like);
+        retain_fields(&mut base, |key| matches!(key, "machine" | "cluster"));
+        fill_missing(&mut document, base);
     }
     for patch in patches {
         // A templated patch may be empty.
-        if !parsed(&patch.name, patch.text.expose())?.is_empty() {
-            overlay(&mut document, root(&patch.name, patch.text.expose())?);
+        if !parse_documents(&patch.name, patch.text.expose())?.is_empty() {
+            apply_merge_patch(
+                &mut document,
+                parse_single_mapping(&patch.name, patch.text.expose())?,
+            );
         }
     }
-    let mut out = Writer::empty();
-    out.node(&document);
+    let mut out = YamlWriter::empty();
+    out.write_document(&document);
     Ok(out.finish())
 }
 
 /// Prefixes each problem that a patch caused with the patch's file name, line and column.
-pub(super) fn placed(
+pub(super) fn add_patch_positions(
     problems: Problems,
     cluster: &ClusterDescription,
     node: &NodeDescription,
 ) -> Problems {
-    let mut places = Vec::new();
-    for patch in cluster.patches.iter().filter(|patch| patch.is_for(node)) {
-        if let Ok(root) = root(&patch.name, patch.text.expose()) {
-            collect(&root, &Path::root(), &patch.name, &mut places);
+    let mut positions = Vec::new();
+    for patch in cluster
+        .patches
+        .iter()
+        .filter(|patch| patch.applies_to(node))
+    {
+        if let Ok(root) = parse_single_mapping(&patch.name, patch.text.expose()) {
+            collect_positions(&root, &DocumentPath::root(), &patch.name, &mut positions);
         }
     }
-    problems.told_by(|problem| {
+    problems.edit_each(|problem| {
         // If no patch sets the field, use its closest parent. Among equal matches, the last patch
         // wins.
-        let around = |path: &str| match problem.path.strip_prefix(path) {
+        let covers_problem = |path: &str| match problem.path.strip_prefix(path) {
             Some("") => true,
             Some(rest) => rest.starts_with(['.', '[']) && !matches!(path, "machine" | "cluster"),
             None => false,
         };
-        let found = places.iter().filter(|(path, _)| around(path));
-        let Some((_, spot)) = found.max_by_key(|(path, _)| path.len()) else {
+        let found = positions.iter().filter(|(path, _)| covers_problem(path));
+        let Some((_, location)) = found.max_by_key(|(path, _)| path.len()) else {
             return;
         };
-        problem.path = format!("{spot} {}", problem.path);
+        problem.path = format!("{location} {}", problem.path);
     })
 }
 
-fn collect(node: &Node, path: &Path, name: &str, places: &mut Vec<(String, String)>) {
-    let spot = format!("{name}:{}:{}", node.place.line, node.place.column);
-    places.push((path.to_string(), spot));
+fn collect_positions(
+    node: &YamlNode,
+    path: &DocumentPath,
+    name: &str,
+    positions: &mut Vec<(String, String)>,
+) {
+    let location = format!("{name}:{}:{}", node.place.line, node.place.column);
+    positions.push((path.to_string(), location));
     match &node.body {
-        Body::Map(entries) => {
+        YamlValue::Map(entries) => {
             for (key, child) in entries {
                 let path = path.key(key.text.as_deref().unwrap_or_default());
-                collect(child, &path, name, places);
+                collect_positions(child, &path, name, positions);
             }
         }
-        Body::List(entries) => {
+        YamlValue::List(entries) => {
             for (index, child) in entries.iter().enumerate() {
-                collect(child, &path.index(index), name, places);
+                collect_positions(child, &path.index(index), name, positions);
             }
         }
         _ => {}
     }
 }
 
-fn parsed(name: &str, text: &str) -> Result<Vec<Node>, GenerateError> {
+fn parse_documents(name: &str, text: &str) -> Result<Vec<YamlNode>, GenerateError> {
     let mut problems = Vec::new();
     let mut roots = yaml::parse(text, &mut problems);
-    roots.retain(|root| !root.is_nothing());
+    roots.retain(|root| !root.is_null());
     if problems.is_empty() {
         Ok(roots)
     } else {
-        Err(refused(name, Problems::new(problems, 0)))
+        Err(patch_error(name, Problems::new(problems, 0)))
     }
 }
 
-fn refused(name: &str, problems: Problems) -> GenerateError {
-    GenerateError::Patch {
+fn patch_error(name: &str, problems: Problems) -> GenerateError {
+    GenerateError::InvalidPatch {
         name: name.to_owned(),
         problems,
     }
@@ -133,65 +145,71 @@ fn refused(name: &str, problems: Problems) -> GenerateError {
 
 /// Returns the first document that has a `machine` section. A machine's file may also contain its
 /// secrets.
-fn first(name: &str, text: &str) -> Result<Node, GenerateError> {
-    let mut roots = parsed(name, text)?;
-    let own = |root: &Node| root.get("machine").is_some();
+fn parse_machine_document(name: &str, text: &str) -> Result<YamlNode, GenerateError> {
+    let mut roots = parse_documents(name, text)?;
+    let own = |root: &YamlNode| root.get("machine").is_some();
     match roots.iter().position(own) {
         Some(index) => Ok(roots.swap_remove(index)),
-        None => Err(no_mapping(name)),
+        None => Err(not_a_mapping_error(name)),
     }
 }
 
-fn root(name: &str, text: &str) -> Result<Node, GenerateError> {
-    let mut roots = parsed(name, text)?;
+fn parse_single_mapping(name: &str, text: &str) -> Result<YamlNode, GenerateError> {
+    let mut roots = parse_documents(name, text)?;
     match (roots.pop(), roots.is_empty()) {
-        (Some(root), true) if matches!(root.body, Body::Map(_)) => match directive(&root) {
+        (Some(root), true) if matches!(root.body, YamlValue::Map(_)) => match find_directive(&root)
+        {
             Some(place) => {
-                let fault = Fault::new("this Kubernetes and Talos patch directive is not supported")
+                let error = ValueError::new("this Kubernetes and Talos patch directive is not supported")
                     .hint("use null to remove a field; any value other than a mapping replaces the existing value");
-                Err(one(name, place, DIRECTIVE, fault))
+                Err(patch_error_at(name, place, PATCH_DIRECTIVE, error))
             }
             None => Ok(root),
         },
         (Some(root), true) if root.entries().iter().any(|entry| entry.get("op").is_some()) => {
-            let fault = Fault::new("the file is a JSON patch (RFC 6902), which is not supported")
+            let error = ValueError::new("the file is a JSON patch (RFC 6902), which is not supported")
                 .hint("write the part of the config that changes, such as cluster: {name: test}; null removes a field");
-            Err(one(name, root.place, "", fault))
+            Err(patch_error_at(name, root.place, "", error))
         }
-        _ => Err(no_mapping(name)),
+        _ => Err(not_a_mapping_error(name)),
     }
 }
 
 /// The key of a strategic merge patch directive, which is not supported.
-const DIRECTIVE: &str = "$patch";
+const PATCH_DIRECTIVE: &str = "$patch";
 
-fn directive(node: &Node) -> Option<Place> {
+fn find_directive(node: &YamlNode) -> Option<SourcePosition> {
     match &node.body {
-        Body::Map(entries) => entries.iter().find_map(|(key, child)| {
-            let own = key.text.as_deref() == Some(DIRECTIVE);
-            own.then_some(key.place).or_else(|| directive(child))
+        YamlValue::Map(entries) => entries.iter().find_map(|(key, child)| {
+            let own = key.text.as_deref() == Some(PATCH_DIRECTIVE);
+            own.then_some(key.place).or_else(|| find_directive(child))
         }),
-        Body::List(entries) => entries.iter().find_map(directive),
+        YamlValue::List(entries) => entries.iter().find_map(find_directive),
         _ => None,
     }
 }
 
-fn no_mapping(name: &str) -> GenerateError {
-    let fault = Fault::new("the file must contain exactly one YAML mapping")
+fn not_a_mapping_error(name: &str) -> GenerateError {
+    let error = ValueError::new("the file must contain exactly one YAML mapping")
         .hint("write machine: or cluster:, with the fields to change below it");
-    one(name, Place { line: 1, column: 1 }, "", fault)
+    patch_error_at(name, SourcePosition { line: 1, column: 1 }, "", error)
 }
 
-fn one(name: &str, place: Place, path: &str, fault: Fault) -> GenerateError {
+fn patch_error_at(
+    name: &str,
+    place: SourcePosition,
+    path: &str,
+    error: ValueError,
+) -> GenerateError {
     let problem = Problem {
         line: place.line,
         column: place.column,
         path: path.to_owned(),
-        message: fault.message,
-        hint: fault.hint,
+        message: error.message,
+        hint: error.hint,
         conflicts_with_pod_subnet: false,
     };
-    refused(name, Problems::new(vec![problem], 0))
+    patch_error(name, Problems::new(vec![problem], 0))
 }
 
 #[cfg(test)]
@@ -199,42 +217,45 @@ mod tests {
     use super::*;
 
     fn merged(base: &str, patch: &str) -> String {
-        let mut base = root("a", base).unwrap();
-        overlay(&mut base, root("b", patch).unwrap());
-        let mut out = Writer::empty();
-        out.node(&base);
+        let mut base = parse_single_mapping("a", base).unwrap();
+        apply_merge_patch(&mut base, parse_single_mapping("b", patch).unwrap());
+        let mut out = YamlWriter::empty();
+        out.write_document(&base);
         out.finish()
     }
 
     #[test]
-    fn a_patch_merges_mappings_and_replaces_the_rest() {
+    fn patch_merges_mappings_and_replaces_other_values() {
         let base = "one:\n  two: 1.20\n  list: [x, y]\nword: \"no\"\n";
         assert_eq!(
             merged(base, "one: {list: [zz], more: {flag: true}}\nword: null\n"),
             "one:\n  two: 1.20\n  list:\n    - zz\n  more:\n    flag: true\n"
         );
         assert_eq!(merged(base, "one: 1\n"), "one: 1\nword: \"no\"\n");
-        let deletes = root("c", "a:\n  b: {$patch: delete}\n").unwrap_err();
+        let deletes = parse_single_mapping("c", "a:\n  b: {$patch: delete}\n").unwrap_err();
         assert!(
             deletes
                 .to_string()
                 .contains("2:7 $patch: this Kubernetes and Talos patch directive is not supported"),
             "{deletes}"
         );
-        let json = root("c", "- {op: replace, path: /cluster/name, value: a}\n");
+        let json = parse_single_mapping("c", "- {op: replace, path: /cluster/name, value: a}\n");
         assert!(json.unwrap_err().to_string().contains("is a JSON patch"));
-        assert!(root("c", "- a\n").is_err() && root("c", "a: 1\n---\nb: 1\n").is_err());
+        assert!(
+            parse_single_mapping("c", "- a\n").is_err()
+                && parse_single_mapping("c", "a: 1\n---\nb: 1\n").is_err()
+        );
     }
 
     #[test]
-    fn what_is_missing_is_filled_in_and_nothing_else() {
-        let mut base = root("a", "one: {two: 1}\n").unwrap();
-        fill(
+    fn fill_adds_missing_fields_and_keeps_existing_values() {
+        let mut base = parse_single_mapping("a", "one: {two: 1}\n").unwrap();
+        fill_missing(
             &mut base,
-            root("b", "one: {two: 2, three: 3}\nfour: [4]\n").unwrap(),
+            parse_single_mapping("b", "one: {two: 2, three: 3}\nfour: [4]\n").unwrap(),
         );
-        let mut out = Writer::empty();
-        out.node(&base);
+        let mut out = YamlWriter::empty();
+        out.write_document(&base);
         assert_eq!(out.finish(), "one:\n  two: 1\n  three: 3\nfour:\n  - 4\n");
     }
 }

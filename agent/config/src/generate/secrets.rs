@@ -4,18 +4,18 @@ use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, Ipv6Addr};
 use std::time::SystemTime;
 
-use machine_pki::leaf::Lifetime;
+use machine_pki::leaf::CertificateLifetime;
 use machine_pki::{
-    Authority, AuthorityKind, LeafRequest, PkiError, Secret, ServiceAccountKey, Usage,
-    random_encryption_key, random_token,
+    CaKind, CertificateAuthority, LeafCertificateSpec, PkiError, Secret, ServiceAccountKey,
+    TlsUsage, random_bootstrap_token, random_encryption_key,
 };
 
 use super::{GenerateError, encryption};
 use crate::secrets::{
-    CaPair, ClusterSecrets, EncryptionKeys, EtcdClient, MACHINE_GROUP, MachineIdentity,
-    ServiceAccount,
+    CaPair, ClusterSecrets, EncryptionKeys, ExternalEtcdCredentials, MACHINE_GROUP,
+    MachineIdentity, ServiceAccountKeyPair,
 };
-use crate::write::Writer;
+use crate::write::YamlWriter;
 
 /// Generates the secrets of a new cluster, as the text of a `ClusterSecrets` document.
 ///
@@ -23,8 +23,8 @@ use crate::write::Writer;
 ///
 /// Fails if the operating system provides no random bytes, or if `now` is out of range for a
 /// certificate.
-pub fn secrets(now: SystemTime) -> Result<Secret, GenerateError> {
-    secrets_with(None, now)
+pub fn new_secrets(now: SystemTime) -> Result<Secret, GenerateError> {
+    new_secrets_with_etcd(None, now)
 }
 
 /// Like [`new_secrets`], and includes the client credentials for an external etcd if they are
@@ -33,12 +33,12 @@ pub fn secrets(now: SystemTime) -> Result<Secret, GenerateError> {
 /// # Errors
 ///
 /// The same as for [`new_secrets`].
-pub fn secrets_with(
-    external_etcd: Option<EtcdClient>,
+pub fn new_secrets_with_etcd(
+    external_etcd: Option<ExternalEtcdCredentials>,
     now: SystemTime,
 ) -> Result<Secret, GenerateError> {
     let ca = |kind| -> Result<CaPair, PkiError> {
-        let authority = Authority::generate(kind, now)?;
+        let authority = CertificateAuthority::generate(kind, now)?;
         Ok(CaPair {
             certificate: authority.certificate_pem().to_owned(),
             key: Some(authority.key_pem().clone()),
@@ -46,17 +46,17 @@ pub fn secrets_with(
     };
     let signing = ServiceAccountKey::generate()?;
     Ok(write_secrets(&ClusterSecrets {
-        machine_ca: ca(AuthorityKind::Machine)?,
-        kubernetes_ca: Some(ca(AuthorityKind::Kubernetes)?),
-        etcd_ca: Some(ca(AuthorityKind::Etcd)?),
+        machine_ca: ca(CaKind::Machine)?,
+        kubernetes_ca: Some(ca(CaKind::Kubernetes)?),
+        etcd_ca: Some(ca(CaKind::Etcd)?),
         external_etcd,
-        front_proxy_ca: Some(ca(AuthorityKind::FrontProxy)?),
-        service_account: Some(ServiceAccount {
+        front_proxy_ca: Some(ca(CaKind::FrontProxy)?),
+        service_account: Some(ServiceAccountKeyPair {
             key: Some(signing.key.clone()),
             public: signing.public_pem.clone(),
         }),
         machine_identity: None,
-        bootstrap_token: Some(random_token()?),
+        bootstrap_token: Some(random_bootstrap_token()?),
         encryption: EncryptionKeys {
             key: Some(random_encryption_key()?),
             ..EncryptionKeys::default()
@@ -68,17 +68,19 @@ pub fn secrets_with(
 }
 
 /// Returns the machine CA, or an error if the secrets lack any required key.
-pub(super) fn authority(secrets: &ClusterSecrets) -> Result<Authority, GenerateError> {
-    if let Some(missing) = missing(secrets) {
-        return Err(GenerateError::Incomplete { missing });
+pub(super) fn require_machine_ca(
+    secrets: &ClusterSecrets,
+) -> Result<CertificateAuthority, GenerateError> {
+    if let Some(missing) = first_missing_key(secrets) {
+        return Err(GenerateError::IncompleteSecrets { missing });
     }
-    let authority = secrets.authority(AuthorityKind::Machine);
-    authority.ok_or(GenerateError::Incomplete {
+    let authority = secrets.signing_ca(CaKind::Machine);
+    authority.ok_or(GenerateError::IncompleteSecrets {
         missing: "machineCA.key",
     })
 }
 
-fn missing(secrets: &ClusterSecrets) -> Option<&'static str> {
+fn first_missing_key(secrets: &ClusterSecrets) -> Option<&'static str> {
     let keyless = |ca: Option<&CaPair>| ca.is_none_or(|ca| ca.key.is_none());
     if keyless(Some(&secrets.machine_ca)) {
         Some("machineCA.key")
@@ -100,19 +102,19 @@ fn missing(secrets: &ClusterSecrets) -> Option<&'static str> {
 }
 
 /// Issues a worker's initial certificate, which is valid for one year and only for that worker.
-pub(super) fn identity(
-    authority: &Authority,
+pub(super) fn issue_worker_identity(
+    authority: &CertificateAuthority,
     hostname: &str,
     sans: &[String],
     now: SystemTime,
 ) -> Result<MachineIdentity, PkiError> {
-    let mut request = LeafRequest {
+    let mut request = LeafCertificateSpec {
         common_name: hostname.to_owned(),
         organizations: vec![MACHINE_GROUP.to_owned()],
-        usage: Usage::Both,
+        usage: TlsUsage::Both,
         dns: [hostname.to_owned()].into(),
         ips: [Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into()].into(),
-        lifetime: Lifetime::LEAF,
+        lifetime: CertificateLifetime::LEAF,
     };
     for san in sans {
         // An invalid DNS name is rejected later, when the config is validated, with its position.
@@ -130,29 +132,31 @@ pub(super) fn identity(
 
 /// Returns the secrets for a control plane: everything, with either the etcd CA or the external
 /// etcd credentials.
-pub(super) fn control_planes_part(
+pub(super) fn control_plane_secrets(
     secrets: &ClusterSecrets,
     external_etcd: bool,
 ) -> Result<ClusterSecrets, GenerateError> {
-    let mut part = secrets.clone();
+    let mut subset = secrets.clone();
     let missing = if external_etcd {
-        part.etcd_ca = None;
-        part.external_etcd.is_none().then_some("externalEtcd")
+        subset.etcd_ca = None;
+        subset.external_etcd.is_none().then_some("externalEtcd")
     } else {
-        part.external_etcd = None;
-        part.etcd_ca.is_none().then_some("etcdCA")
+        subset.external_etcd = None;
+        subset.etcd_ca.is_none().then_some("etcdCA")
     };
     match missing {
-        Some(missing) => Err(GenerateError::Incomplete { missing }),
-        None => Ok(part),
+        Some(missing) => Err(GenerateError::IncompleteSecrets { missing }),
+        None => Ok(subset),
     }
 }
 
 /// Returns the secrets for a dedicated etcd machine: the etcd CA, the machine CA and the backup
 /// credentials.
-pub(super) fn etcds_part(secrets: &ClusterSecrets) -> Result<ClusterSecrets, GenerateError> {
+pub(super) fn etcd_machine_secrets(
+    secrets: &ClusterSecrets,
+) -> Result<ClusterSecrets, GenerateError> {
     let Some(etcd_ca) = secrets.etcd_ca.clone() else {
-        return Err(GenerateError::Incomplete { missing: "etcdCA" });
+        return Err(GenerateError::IncompleteSecrets { missing: "etcdCA" });
     };
     Ok(ClusterSecrets {
         machine_ca: secrets.machine_ca.clone(),
@@ -172,7 +176,7 @@ pub(super) fn etcds_part(secrets: &ClusterSecrets) -> Result<ClusterSecrets, Gen
 
 /// Returns the secrets that all workers share: two CA certificates without keys, the bootstrap
 /// token, and the registry and proxy credentials.
-pub(super) fn workers_part(secrets: &ClusterSecrets) -> ClusterSecrets {
+pub(super) fn worker_secrets(secrets: &ClusterSecrets) -> ClusterSecrets {
     let public = |ca: &CaPair| CaPair {
         certificate: ca.certificate.clone(),
         key: None,
@@ -196,7 +200,7 @@ pub(super) fn workers_part(secrets: &ClusterSecrets) -> ClusterSecrets {
 /// Serializes the secrets as a `ClusterSecrets` document.
 #[must_use]
 pub fn write_secrets(secrets: &ClusterSecrets) -> Secret {
-    let mut out = Writer::document(crate::document::CLUSTER_SECRETS);
+    let mut out = YamlWriter::document(crate::document::CLUSTER_SECRETS);
     let cas = [
         ("machineCA", Some(&secrets.machine_ca)),
         ("kubernetesCA", secrets.kubernetes_ca.as_ref()),
@@ -232,14 +236,14 @@ pub fn write_secrets(secrets: &ClusterSecrets) -> Secret {
     if let Some(token) = &secrets.bootstrap_token {
         out.text(0, "bootstrapToken", token.expose());
     }
-    for (name, key) in encryption::fields(&secrets.encryption) {
+    for (name, key) in encryption::named_keys(&secrets.encryption) {
         out.text(0, name, key.expose());
     }
     if !secrets.registries.is_empty() {
         out.section(0, "registries");
     }
     for (host, client) in &secrets.registries {
-        out.named(2, host);
+        out.quoted_section(2, host);
         if let Some(user) = &client.user {
             out.text(4, "username", &user.username);
             out.text(4, "password", user.password.expose());

@@ -3,7 +3,7 @@
 
 /// One line per resource: `GROUP/VERSION RESOURCE KIND MINOR…`, with the minor versions that serve
 /// it.
-const APIS: &str = include_str!("known/apis.txt");
+const API_TABLE: &str = include_str!("known/apis.txt");
 
 /// An API version of a resource that the previous Kubernetes minor version served, and this one
 /// does not.
@@ -17,9 +17,9 @@ pub struct RemovedApi {
     pub kind: &'static str,
     /// Whether both minor versions serve the resource in another API version. If not, its objects
     /// become unreadable.
-    pub lives_on: bool,
+    pub has_other_version: bool,
     /// Whether the whole API version is removed, not only this resource.
-    pub with_its_version: bool,
+    pub whole_version_removed: bool,
 }
 
 /// Returns the APIs that Kubernetes 1.`minor` removes. The list is empty if that version is not in
@@ -32,7 +32,7 @@ pub fn removed_apis(minor: u16) -> Vec<RemovedApi> {
             let row = [words.next()?, words.next()?, words.next()?];
             words.any(|word| word.parse() == Ok(minor)).then_some(row)
         };
-        APIS.lines().filter_map(row).collect()
+        API_TABLE.lines().filter_map(row).collect()
     };
     let (before, now) = (rows(minor.saturating_sub(1)), rows(minor));
     let group = |api_version: &'static str| api_version.split('/').next();
@@ -44,11 +44,11 @@ pub fn removed_apis(minor: u16) -> Vec<RemovedApi> {
             api_version,
             resource,
             kind,
-            lives_on: now.iter().any(|other| {
+            has_other_version: now.iter().any(|other| {
                 (group(other[0]), other[1]) == (group(api_version), resource)
                     && before.contains(other)
             }),
-            with_its_version: now.iter().all(|other| other[0] != api_version),
+            whole_version_removed: now.iter().all(|other| other[0] != api_version),
         })
         .collect()
 }
@@ -58,9 +58,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn objects_are_lost_only_where_no_version_is_in_both_minors() {
+    fn removed_api_loses_objects_only_if_no_other_api_version_serves_them() {
         let lost = |minor| {
-            let all = removed_apis(minor).into_iter().filter(|api| !api.lives_on);
+            let all = removed_apis(minor)
+                .into_iter()
+                .filter(|api| !api.has_other_version);
             all.map(|api| format!("{} {}", api.api_version, api.resource))
                 .collect::<Vec<_>>()
         };
@@ -75,7 +77,7 @@ mod tests {
         assert!(
             removed_apis(37)
                 .iter()
-                .any(|api| api.kind == "ServiceCIDR" && api.lives_on)
+                .any(|api| api.kind == "ServiceCIDR" && api.has_other_version)
         );
         assert_eq!(
             (removed_apis(35), removed_apis(38)),

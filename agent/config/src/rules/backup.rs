@@ -3,70 +3,82 @@
 use std::time::Duration;
 
 use super::duration;
-use super::runtime::registry_host;
+use super::runtime::check_registry_host;
 use crate::document::{BackupStoreSection, EtcdBackupSection};
-use crate::path::Path;
-use crate::problem::Fault;
-use crate::report::Report;
-use crate::types::{BackupStore, EtcdBackup};
+use crate::path::DocumentPath;
+use crate::problem::ValueError;
+use crate::report::ProblemReport;
+use crate::types::{BackupStore, EtcdBackupSettings};
 
 /// The shortest and longest backup interval. Each backup uses disk and CPU for a while, and a
 /// backup older than a month is of little use.
-const INTERVAL: (Duration, Duration) = (
+const INTERVAL_LIMITS: (Duration, Duration) = (
     Duration::from_secs(15 * 60),
     Duration::from_secs(30 * 24 * 3600),
 );
 
 /// The prefix of post-quantum `age` public keys.
-pub(crate) const POST_QUANTUM: &str = "age1pq1";
+pub(crate) const AGE_POST_QUANTUM_PREFIX: &str = "age1pq1";
 
-const URL: &str = "write the URL as https://HOST or https://HOST:PORT";
+const URL_HINT: &str = "write the URL as https://HOST or https://HOST:PORT";
 
 /// Validates `cluster.etcd.backup`.
-pub(super) fn judge(
+pub(super) fn validate(
     section: Option<EtcdBackupSection>,
-    at: &Path,
-    report: &mut Report<'_>,
-) -> Option<EtcdBackup> {
+    at: &DocumentPath,
+    report: &mut ProblemReport<'_>,
+) -> Option<EtcdBackupSettings> {
     let section = section?;
-    let (least, most) = INTERVAL;
-    let interval = duration::or_days(&section.interval);
-    let fault = match interval {
-        Some(interval) if (least..=most).contains(&interval) => None,
-        Some(_) => Some(Fault::new("the backup interval must be between 15m and 30d")),
-        None => Some(Fault::new("the backup interval is not a valid duration")),
+    let (min, max) = INTERVAL_LIMITS;
+    let interval = duration::parse_with_days(&section.interval);
+    let error = match interval {
+        Some(interval) if (min..=max).contains(&interval) => None,
+        Some(_) => Some(ValueError::new(
+            "the backup interval must be between 15m and 30d",
+        )),
+        None => Some(ValueError::new(
+            "the backup interval is not a valid duration",
+        )),
     };
-    if let Some(fault) = fault {
-        report.value(&at.key("interval"), fault.hint("use a duration such as 6h or 7d"));
+    if let Some(error) = error {
+        report.reject_value(
+            &at.key("interval"),
+            error.hint("use a duration such as 6h or 7d"),
+        );
     }
-    let keep = count(section.keep, 100, &at.key("keep"), report);
+    let keep = validate_keep(section.keep, 100, &at.key("keep"), report);
     let store = section
         .s3
-        .map(|section| store(section, keep, &at.key("s3"), report));
-    Some(EtcdBackup {
+        .map(|section| validate_store(section, keep, &at.key("s3"), report));
+    Some(EtcdBackupSettings {
         interval: interval?,
         keep,
         store,
     })
 }
 
-fn count(asked: u32, most: u32, at: &Path, report: &mut Report<'_>) -> usize {
-    if !(1..=most).contains(&asked) {
-        let fault = Fault::new(format!("must be between 1 and {most}"));
-        report.value(at, fault.hint("set the number of backups to keep"));
+fn validate_keep(
+    requested: u32,
+    max: u32,
+    at: &DocumentPath,
+    report: &mut ProblemReport<'_>,
+) -> usize {
+    if !(1..=max).contains(&requested) {
+        let error = ValueError::new(format!("must be between 1 and {max}"));
+        report.reject_value(at, error.hint("set the number of backups to keep"));
     }
-    usize::try_from(asked).unwrap_or(usize::MAX)
+    usize::try_from(requested).unwrap_or(usize::MAX)
 }
 
-fn store(
+fn validate_store(
     section: BackupStoreSection,
     keep: usize,
-    at: &Path,
-    report: &mut Report<'_>,
+    at: &DocumentPath,
+    report: &mut ProblemReport<'_>,
 ) -> BackupStore {
     let endpoint = section.endpoint.trim_end_matches('/').to_owned();
-    if let Err(fault) = url(&endpoint, !section.recipients.is_empty()) {
-        report.value(&at.key("endpoint"), fault);
+    if let Err(error) = check_endpoint(&endpoint, !section.recipients.is_empty()) {
+        report.reject_value(&at.key("endpoint"), error);
     }
     let region = &section.region;
     if region.is_empty()
@@ -74,13 +86,16 @@ fn store(
             .bytes()
             .all(|b| b.is_ascii_alphanumeric() || b == b'-')
     {
-        let fault = Fault::new("is not a valid S3 region");
-        report.value(&at.key("region"), fault.hint("use a region such as eu-central-1"));
+        let error = ValueError::new("is not a valid S3 region");
+        report.reject_value(
+            &at.key("region"),
+            error.hint("use a region such as eu-central-1"),
+        );
     }
-    if !bucket(&section.bucket) {
-        let fault = Fault::new("is not a valid S3 bucket name");
+    if !is_bucket_name(&section.bucket) {
+        let error = ValueError::new("is not a valid S3 bucket name");
         let hint = "write only the bucket's name, without URL or path: 3 to 63 characters of a-z, 0-9, - and .";
-        report.value(&at.key("bucket"), fault.hint(hint));
+        report.reject_value(&at.key("bucket"), error.hint(hint));
     }
     let prefix = section.prefix.trim_matches('/');
     let plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-._/".contains(&byte);
@@ -89,23 +104,24 @@ fn store(
         .all(|step| !matches!(step, "" | "." | ".."));
     let path = steps && prefix.bytes().all(plain);
     if !path && !prefix.is_empty() {
-        let fault = Fault::new("is not a valid S3 object prefix");
+        let error = ValueError::new("is not a valid S3 object prefix");
         let hint = "use a path such as backups/etcd, with only a-z, A-Z, 0-9, -, ., _ and /";
-        report.value(&at.key("prefix"), fault.hint(hint));
+        report.reject_value(&at.key("prefix"), error.hint(hint));
     }
     for (index, recipient) in section.recipients.iter().enumerate() {
-        if let Err(fault) = public_key(recipient) {
-            report.value(&at.key("recipients").index(index), fault);
+        if let Err(error) = check_age_recipient(recipient) {
+            report.reject_value(&at.key("recipients").index(index), error);
         }
     }
-    let (later, before): (Vec<_>, Vec<_>) = section
+    let (post_quantum, classic): (Vec<_>, Vec<_>) = section
         .recipients
         .iter()
-        .partition(|recipient| recipient.starts_with(POST_QUANTUM));
-    if !later.is_empty() && !before.is_empty() {
-        let fault = Fault::new("mixes post-quantum and classic keys, which age does not support");
+        .partition(|recipient| recipient.starts_with(AGE_POST_QUANTUM_PREFIX));
+    if !post_quantum.is_empty() && !classic.is_empty() {
+        let error =
+            ValueError::new("mixes post-quantum and classic keys, which age does not support");
         let hint = "use only keys that start with age1pq1, or only keys that do not";
-        report.value(&at.key("recipients"), fault.hint(hint));
+        report.reject_value(&at.key("recipients"), error.hint(hint));
     }
     BackupStore {
         endpoint,
@@ -117,7 +133,7 @@ fn store(
             // 0 turns off deletion, for a bucket with a lifecycle rule or an access key that may
             // not delete.
             Some(0) => 0,
-            Some(asked) => count(asked, 10_000, &at.key("keep"), report),
+            Some(requested) => validate_keep(requested, 10_000, &at.key("keep"), report),
             None => keep,
         },
         region: section.region,
@@ -128,26 +144,26 @@ fn store(
 }
 
 /// Checks the S3 endpoint. Errors never quote the URL, because it may contain a password.
-fn url(text: &str, encrypted: bool) -> Result<(), Fault> {
+fn check_endpoint(text: &str, encrypted: bool) -> Result<(), ValueError> {
     let (scheme, host) = text.split_once("://").unwrap_or_default();
     if host.contains('@') {
         let hint = "put the credentials in backupStore in the ClusterSecrets";
-        return Err(Fault::new("the URL must not contain credentials").hint(hint));
+        return Err(ValueError::new("the URL must not contain credentials").hint(hint));
     }
-    if !matches!(scheme, "https" | "http") || registry_host(host).is_err() {
-        return Err(Fault::new("is not a valid S3 endpoint URL").hint(URL));
+    if !matches!(scheme, "https" | "http") || check_registry_host(host).is_err() {
+        return Err(ValueError::new("is not a valid S3 endpoint URL").hint(URL_HINT));
     }
     if scheme == "https" || encrypted {
         Ok(())
     } else {
-        Err(
-            Fault::new("unencrypted backups over HTTP would expose every Kubernetes Secret on the network")
-                .hint("use an https:// URL, or set recipients to encrypt the backups"),
+        Err(ValueError::new(
+            "unencrypted backups over HTTP would expose every Kubernetes Secret on the network",
         )
+        .hint("use an https:// URL, or set recipients to encrypt the backups"))
     }
 }
 
-fn bucket(name: &str) -> bool {
+fn is_bucket_name(name: &str) -> bool {
     let letter = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit();
     let (first, last) = (name.bytes().next(), name.bytes().last());
     (3..=63).contains(&name.len())
@@ -159,9 +175,9 @@ fn bucket(name: &str) -> bool {
 }
 
 /// Checks an `age` public key, including its bech32 checksum, which detects typos.
-fn public_key(text: &str) -> Result<(), Fault> {
-    const SHAPE: &str = "copy the key that age-keygen prints after \"public key:\"";
-    const LETTERS: &[u8] = b"qpzry9x8gf2tvdw0s3jn54khce6mua7l";
+fn check_age_recipient(text: &str) -> Result<(), ValueError> {
+    const HINT: &str = "copy the key that age-keygen prints after \"public key:\"";
+    const BECH32_ALPHABET: &[u8] = b"qpzry9x8gf2tvdw0s3jn54khce6mua7l";
     const GENERATOR: [u32; 5] = [
         0x3b6a_57b2,
         0x2650_8e6d,
@@ -170,16 +186,18 @@ fn public_key(text: &str) -> Result<(), Fault> {
         0x2a14_62b3,
     ];
     if text.starts_with("AGE-SECRET-KEY-") {
-        let fault = Fault::new("is an age private key, but a public key is required");
-        return Err(fault.hint("this private key is now exposed; generate a new key pair and use its public key"));
+        let error = ValueError::new("is an age private key, but a public key is required");
+        return Err(error.hint(
+            "this private key is now exposed; generate a new key pair and use its public key",
+        ));
     }
     let (human, data) = text.rsplit_once('1').unwrap_or_default();
     let data = data
         .bytes()
-        .map(|byte| LETTERS.iter().position(|l| *l == byte));
+        .map(|byte| BECH32_ALPHABET.iter().position(|l| *l == byte));
     let data: Option<Vec<_>> = data.collect();
     let (true, Some(data)) = (matches!(human, "age" | "age1pq"), data) else {
-        return Err(Fault::new("is not a valid age public key").hint(SHAPE));
+        return Err(ValueError::new("is not a valid age public key").hint(HINT));
     };
     let human = human.bytes().map(u32::from);
     let high = human.clone().map(|byte| byte >> 5);
@@ -200,6 +218,9 @@ fn public_key(text: &str) -> Result<(), Fault> {
         });
     match checksum {
         1 => Ok(()),
-        _ => Err(Fault::new("the age public key has a wrong checksum, probably because of a typo").hint(SHAPE)),
+        _ => Err(ValueError::new(
+            "the age public key has a wrong checksum, probably because of a typo",
+        )
+        .hint(HINT)),
     }
 }

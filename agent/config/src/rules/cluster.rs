@@ -7,16 +7,16 @@ use ipnet::IpNet;
 
 use super::{backup, components, duration, etcd, manifests, proxy, runtime, subnets, virtual_ip};
 use crate::document::{ClusterSection, NetworkAddonKind};
-use crate::path::Path;
-use crate::problem::Fault;
-use crate::report::Report;
+use crate::path::DocumentPath;
+use crate::problem::ValueError;
+use crate::report::ProblemReport;
 use crate::types::{
-    Arg, Component, ComponentSource, Endpoint, EtcdBackup, EtcdRunAs, KubernetesVersion,
-    NetworkAddon, Proxy, VirtualIp, check_label,
+    Arg, ComponentSettings, ComponentSource, Endpoint, EtcdBackupSettings, EtcdRunAs,
+    KubeProxySettings, KubernetesVersion, NetworkAddon, VirtualIp, check_dns_label,
 };
 
 /// The validated `cluster` section. Invalid values are `None` or omitted.
-pub(super) struct JudgedCluster {
+pub(super) struct ValidatedCluster {
     pub(super) name: String,
     pub(super) id: String,
     pub(super) endpoint: Option<Endpoint>,
@@ -27,65 +27,66 @@ pub(super) struct JudgedCluster {
     pub(super) pod_subnets: Vec<IpNet>,
     pub(super) service_subnets: Vec<IpNet>,
     pub(super) dns_domain: String,
-    pub(super) api_server: Component,
-    pub(super) controller_manager: Component,
-    pub(super) scheduler: Component,
-    pub(super) etcd: Component,
+    pub(super) api_server: ComponentSettings,
+    pub(super) controller_manager: ComponentSettings,
+    pub(super) scheduler: ComponentSettings,
+    pub(super) etcd: ComponentSettings,
     pub(super) etcd_run_as: EtcdRunAs,
     pub(super) external_etcd: Option<Vec<Endpoint>>,
     pub(super) etcd_members: Option<Vec<IpAddr>>,
-    pub(super) etcd_backup: Option<EtcdBackup>,
+    pub(super) etcd_backup: Option<EtcdBackupSettings>,
     pub(super) network_addon: NetworkAddon,
     pub(super) dns: bool,
-    pub(super) proxy: Proxy,
+    pub(super) proxy: KubeProxySettings,
     pub(super) extra_manifests: Vec<String>,
     pub(super) component_source: Option<ComponentSource>,
     pub(super) allow_scheduling_on_control_planes: bool,
 }
 
-pub(super) fn judge(
+pub(super) fn validate(
     section: ClusterSection,
     version: Option<KubernetesVersion>,
-    report: &mut Report<'_>,
-) -> JudgedCluster {
-    let at = Path::root().key("cluster");
-    if let Err(fault) = check_label(&section.name) {
-        report.value(&at.key("name"), fault);
+    report: &mut ProblemReport<'_>,
+) -> ValidatedCluster {
+    let at = DocumentPath::root().key("cluster");
+    if let Err(error) = check_dns_label(&section.name) {
+        report.reject_value(&at.key("name"), error);
     }
-    if let Err(fault) = check_id(&section.id) {
-        report.value(&at.key("id"), fault);
+    if let Err(error) = check_id(&section.id) {
+        report.reject_value(&at.key("id"), error);
     }
     let endpoint = report.parse(
         &at.key("controlPlaneEndpoint"),
         &section.control_plane_endpoint,
     );
-    let control_planes = etcd::control_planes(&section, &at, report);
+    let control_planes = etcd::validate_control_planes(&section, &at, report);
     let virtual_ip = section.virtual_ip.and_then(|section| {
-        virtual_ip::judge(&section, endpoint.as_ref(), &at.key("virtualIP"), report)
+        virtual_ip::validate(&section, endpoint.as_ref(), &at.key("virtualIP"), report)
     });
 
     let api_at = at.key("apiServer");
     let api = section.api_server;
-    let start_timeout = start_timeout(
+    let start_timeout = validate_start_timeout(
         api.timeout_for_control_plane.as_deref(),
         &api_at.key("timeoutForControlPlane"),
         report,
     );
-    let api_server = components::api_server(api, &api_at, version, report);
-    let controller_manager = components::controller_manager(
+    let api_server = components::validate_api_server(api, &api_at, version, report);
+    let controller_manager = components::validate_controller_manager(
         section.controller_manager,
         &at.key("controllerManager"),
         version,
         report,
     );
-    let scheduler = components::scheduler(section.scheduler, &at.key("scheduler"), version, report);
+    let scheduler =
+        components::validate_scheduler(section.scheduler, &at.key("scheduler"), version, report);
     let etcd_at = at.key("etcd");
     let member = section.etcd;
-    let external_etcd = etcd::external(&member, &etcd_at, report);
-    let etcd_members = etcd::members(&member, &etcd_at, report);
-    let etcd_run_as = etcd::run_as(&member, &etcd_at, report);
-    let etcd_backup = backup::judge(member.backup, &etcd_at.key("backup"), report);
-    let etcd_component = components::member(
+    let external_etcd = etcd::validate_external(&member, &etcd_at, report);
+    let etcd_members = etcd::validate_members(&member, &etcd_at, report);
+    let etcd_run_as = etcd::validate_run_as(&member, &etcd_at, report);
+    let etcd_backup = backup::validate(member.backup, &etcd_at.key("backup"), report);
+    let etcd_component = components::validate_etcd(
         member.extra_args,
         member.extra_volumes,
         &member.server_cert_sans[..],
@@ -96,7 +97,7 @@ pub(super) fn judge(
     );
 
     let built_in = matches!(section.network_addon.kind, NetworkAddonKind::Bridge);
-    let (pod_subnets, service_subnets) = subnets::judge(
+    let (pod_subnets, service_subnets) = subnets::validate(
         &section.networking,
         &controller_manager.extra_args,
         built_in,
@@ -106,10 +107,10 @@ pub(super) fn judge(
     );
     let component_source = component_source(&section.image, &at.key("image"), report);
     // From Kubernetes 1.37 on, the registry's etcd is the same version as the embedded one.
-    let ours =
+    let uses_embedded_etcd =
         component_source == Some(ComponentSource::Embedded) || etcd_run_as == EtcdRunAs::Unit;
-    if ours || version.is_some_and(|version| version.at_least(37)) {
-        etcd::known(
+    if uses_embedded_etcd || version.is_some_and(|version| version.at_least(37)) {
+        etcd::validate_known_flags(
             &etcd_component.extra_args,
             &etcd_at.key("extraArgs"),
             report,
@@ -118,15 +119,17 @@ pub(super) fn judge(
     let own_manifests = section.network_addon.manifests.iter();
     let mut own_manifests = own_manifests.chain(&section.extra_manifests);
     let dns = section.dns.enabled;
-    let dns = dns.unwrap_or_else(|| !own_manifests.any(|text| manifests::brings_dns(text)));
-    let proxy = proxy::judge(section.proxy, &at.key("proxy"), version, report);
-    let network_addon = addon(section.network_addon, &at.key("networkAddon"), report);
+    let dns =
+        dns.unwrap_or_else(|| !own_manifests.any(|text| manifests::defines_dns_service(text)));
+    let proxy = proxy::validate(section.proxy, &at.key("proxy"), version, report);
+    let network_addon =
+        validate_network_addon(section.network_addon, &at.key("networkAddon"), report);
     if network_addon.needs_node_subnets() {
         let at = at.key("controllerManager").key("extraArgs");
-        subnets_are_given(&controller_manager.extra_args, &at, report);
+        require_node_cidr_allocation(&controller_manager.extra_args, &at, report);
     }
-    manifests::judge(&section.extra_manifests, &at.key("extraManifests"), report);
-    JudgedCluster {
+    manifests::validate(&section.extra_manifests, &at.key("extraManifests"), report);
+    ValidatedCluster {
         name: section.name,
         id: section.id,
         endpoint,
@@ -154,68 +157,80 @@ pub(super) fn judge(
     }
 }
 
-fn component_source(image: &str, at: &Path, report: &mut Report<'_>) -> Option<ComponentSource> {
+fn component_source(
+    image: &str,
+    at: &DocumentPath,
+    report: &mut ProblemReport<'_>,
+) -> Option<ComponentSource> {
     if image == "embedded" {
         return Some(ComponentSource::Embedded);
     }
     let prefix = image.trim_end_matches('/');
-    let judged = runtime::registry_prefix(prefix).map_err(|fault| report.value(at, fault));
-    judged
+    let checked =
+        runtime::check_registry_prefix(prefix).map_err(|error| report.reject_value(at, error));
+    checked
         .ok()
         .map(|()| ComponentSource::Registry(prefix.to_owned()))
 }
 
 /// The default start timeout for control plane pods, which is the same as kubeadm's.
-const START_TIMEOUT: Duration = Duration::from_secs(240);
+const DEFAULT_START_TIMEOUT: Duration = Duration::from_secs(240);
 
 /// Whether `text` is a valid `timeoutForControlPlane`: a duration from 1 minute to 1 hour.
-pub fn is_start_timeout(text: &str) -> bool {
-    accepted_start_timeout(text).is_some()
+pub fn is_valid_start_timeout(text: &str) -> bool {
+    parse_start_timeout(text).is_some()
 }
 
-fn accepted_start_timeout(text: &str) -> Option<Duration> {
+fn parse_start_timeout(text: &str) -> Option<Duration> {
     duration::parse(text).filter(|time| (60..=3600).contains(&time.as_secs()))
 }
 
-fn start_timeout(text: Option<&str>, at: &Path, report: &mut Report<'_>) -> Duration {
+fn validate_start_timeout(
+    text: Option<&str>,
+    at: &DocumentPath,
+    report: &mut ProblemReport<'_>,
+) -> Duration {
     let Some(text) = text else {
-        return START_TIMEOUT;
+        return DEFAULT_START_TIMEOUT;
     };
-    accepted_start_timeout(text).unwrap_or_else(|| {
-        let fault = Fault::new("must be a duration between 1m and 1h");
-        report.value(at, fault.hint("use a duration such as 4m0s or 600s"));
-        START_TIMEOUT
+    parse_start_timeout(text).unwrap_or_else(|| {
+        let error = ValueError::new("must be a duration between 1m and 1h");
+        report.reject_value(at, error.hint("use a duration such as 4m0s or 600s"));
+        DEFAULT_START_TIMEOUT
     })
 }
 
-fn check_id(id: &str) -> Result<(), Fault> {
+fn check_id(id: &str) -> Result<(), ValueError> {
     let allowed = |byte: u8| matches!(byte, b'0'..=b'9' | b'a'..=b'f' | b'-');
     if (8..=64).contains(&id.len()) && id.bytes().all(allowed) {
         return Ok(());
     }
-    Err(Fault::new("is not a valid cluster ID")
+    Err(ValueError::new("is not a valid cluster ID")
         .hint("use 8 to 64 characters of 0-9, a-f and -; machinectl gen config generates an ID"))
 }
 
-fn addon(
+fn validate_network_addon(
     section: crate::document::NetworkAddonSection,
-    at: &Path,
-    report: &mut Report<'_>,
+    at: &DocumentPath,
+    report: &mut ProblemReport<'_>,
 ) -> NetworkAddon {
-    manifests::judge(&section.manifests, &at.key("manifests"), report);
-    let whole = report.whole(at);
+    manifests::validate(&section.manifests, &at.key("manifests"), report);
+    let subtree_valid = report.is_subtree_valid(at);
     match section.kind {
         NetworkAddonKind::Manifests => {
-            if section.manifests.is_empty() && whole {
-                let fault = Fault::new("the type is manifests, but no manifests are listed");
-                report.value(&at.key("type"), fault.hint("add manifests:, or set type: none"));
+            if section.manifests.is_empty() && subtree_valid {
+                let error = ValueError::new("the type is manifests, but no manifests are listed");
+                report.reject_value(
+                    &at.key("type"),
+                    error.hint("add manifests:, or set type: none"),
+                );
             }
             NetworkAddon::Manifests(section.manifests)
         }
         other => {
-            if !section.manifests.is_empty() && whole {
-                let fault = Fault::new("the manifests are ignored with this network type");
-                report.value(&at.key("manifests"), fault.hint("set type: manifests"));
+            if !section.manifests.is_empty() && subtree_valid {
+                let error = ValueError::new("the manifests are ignored with this network type");
+                report.reject_value(&at.key("manifests"), error.hint("set type: manifests"));
             }
             match other {
                 NetworkAddonKind::None => NetworkAddon::None,
@@ -227,7 +242,7 @@ fn addon(
 
 /// Rejects arguments that stop the controller manager from assigning pod subnets to nodes. The
 /// built-in network waits for those subnets.
-fn subnets_are_given(args: &[Arg], at: &Path, report: &mut Report<'_>) {
+fn require_node_cidr_allocation(args: &[Arg], at: &DocumentPath, report: &mut ProblemReport<'_>) {
     for (index, arg) in args.iter().enumerate() {
         let off = match arg.name.as_str() {
             "allocate-node-cidrs" => arg.value == "false",
@@ -235,10 +250,11 @@ fn subnets_are_given(args: &[Arg], at: &Path, report: &mut Report<'_>) {
             _ => false,
         };
         if off {
-            let fault =
-                Fault::new("turns off the allocation of pod subnets to nodes, which the bridge network requires");
+            let error = ValueError::new(
+                "turns off the allocation of pod subnets to nodes, which the bridge network requires",
+            );
             let hint = "remove the argument, or choose another cluster.networkAddon";
-            report.value(&at.index(index).key("value"), fault.hint(hint));
+            report.reject_value(&at.index(index).key("value"), error.hint(hint));
         }
     }
 }

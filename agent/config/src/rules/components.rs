@@ -2,32 +2,32 @@
 
 use std::collections::BTreeMap;
 
-use super::args::{self, Program};
-use super::{etcd, program_files, volumes};
+use super::args::{self, ComponentKind};
+use super::{component_files, etcd, volumes};
 use crate::document::{
     ApiServerSection, ArgSection, ComponentSection, SchedulerSection, VolumeSection,
 };
-use crate::path::Path;
-use crate::report::Report;
-use crate::types::{Component, KubernetesVersion, PROGRAM_FILES};
+use crate::path::DocumentPath;
+use crate::report::ProblemReport;
+use crate::types::{COMPONENT_FILES_DIR, ComponentSettings, KubernetesVersion};
 
-pub(super) fn api_server(
+pub(super) fn validate_api_server(
     api: ApiServerSection,
-    at: &Path,
+    at: &DocumentPath,
     version: Option<KubernetesVersion>,
-    report: &mut Report<'_>,
-) -> Component {
-    let mut api_server = component(
+    report: &mut ProblemReport<'_>,
+) -> ComponentSettings {
+    let mut api_server = validate_component(
         api.extra_args,
         api.extra_volumes,
         &api.files,
-        Program::ApiServer,
+        ComponentKind::ApiServer,
         at,
         version,
         report,
     );
     api_server.cert_sans = report.parse_all(&at.key("certSANs"), &api.cert_sans);
-    let authentication = program_files::without_anonymous(
+    let authentication = component_files::limit_anonymous_access(
         &api_server.extra_args,
         api.authentication_configuration,
         at,
@@ -35,35 +35,38 @@ pub(super) fn api_server(
         report,
     );
     let typed = vec![
-        (&program_files::AUDIT, api.audit_policy),
-        (&program_files::ADMISSION, api.admission_configuration),
-        (&program_files::AUTHENTICATION, authentication),
+        (&component_files::AUDIT_POLICY, api.audit_policy),
         (
-            &program_files::AUTHORIZATION,
+            &component_files::ADMISSION_CONFIG,
+            api.admission_configuration,
+        ),
+        (&component_files::AUTHENTICATION_CONFIG, authentication),
+        (
+            &component_files::AUTHORIZATION_CONFIG,
             api.authorization_configuration,
         ),
-        (&program_files::TRACING, api.tracing_configuration),
+        (&component_files::TRACING_CONFIG, api.tracing_configuration),
     ];
-    program_files::judge(&mut api_server, api.files, typed, at, version, report);
+    component_files::validate_and_add(&mut api_server, api.files, typed, at, version, report);
     api_server
 }
 
-pub(super) fn controller_manager(
+pub(super) fn validate_controller_manager(
     manager: ComponentSection,
-    at: &Path,
+    at: &DocumentPath,
     version: Option<KubernetesVersion>,
-    report: &mut Report<'_>,
-) -> Component {
-    let mut controller_manager = component(
+    report: &mut ProblemReport<'_>,
+) -> ComponentSettings {
+    let mut controller_manager = validate_component(
         manager.extra_args,
         manager.extra_volumes,
         &manager.files,
-        Program::ControllerManager,
+        ComponentKind::ControllerManager,
         at,
         version,
         report,
     );
-    program_files::judge(
+    component_files::validate_and_add(
         &mut controller_manager,
         manager.files,
         Vec::new(),
@@ -74,25 +77,25 @@ pub(super) fn controller_manager(
     controller_manager
 }
 
-pub(super) fn scheduler(
-    own: SchedulerSection,
-    at: &Path,
+pub(super) fn validate_scheduler(
+    section: SchedulerSection,
+    at: &DocumentPath,
     version: Option<KubernetesVersion>,
-    report: &mut Report<'_>,
-) -> Component {
-    let mut scheduler = component(
-        own.extra_args,
-        own.extra_volumes,
-        &own.files,
-        Program::Scheduler,
+    report: &mut ProblemReport<'_>,
+) -> ComponentSettings {
+    let mut scheduler = validate_component(
+        section.extra_args,
+        section.extra_volumes,
+        &section.files,
+        ComponentKind::Scheduler,
         at,
         version,
         report,
     );
-    program_files::judge(
+    component_files::validate_and_add(
         &mut scheduler,
-        own.files,
-        vec![(&program_files::SCHEDULER, own.config)],
+        section.files,
+        vec![(&component_files::SCHEDULER_CONFIG, section.config)],
         at,
         version,
         report,
@@ -100,61 +103,61 @@ pub(super) fn scheduler(
     scheduler
 }
 
-pub(super) fn member(
+pub(super) fn validate_etcd(
     args: Vec<ArgSection>,
     volumes: Vec<VolumeSection>,
     server_sans: &[String],
     peer_sans: &[String],
-    at: &Path,
+    at: &DocumentPath,
     version: Option<KubernetesVersion>,
-    report: &mut Report<'_>,
-) -> Component {
-    let mut member = component(
+    report: &mut ProblemReport<'_>,
+) -> ComponentSettings {
+    let mut member = validate_component(
         args,
         volumes,
         &BTreeMap::new(),
-        Program::Etcd,
+        ComponentKind::Etcd,
         at,
         version,
         report,
     );
-    etcd::metrics(&member.extra_args, &at.key("extraArgs"), report);
-    etcd::timers(&member.extra_args, &at.key("extraArgs"), report);
+    etcd::validate_metrics_urls(&member.extra_args, &at.key("extraArgs"), report);
+    etcd::validate_timeouts(&member.extra_args, &at.key("extraArgs"), report);
     member.server_cert_sans = report.parse_all(&at.key("serverCertSANs"), server_sans);
     member.peer_cert_sans = report.parse_all(&at.key("peerCertSANs"), peer_sans);
     member
 }
 
-fn component(
+fn validate_component(
     args: Vec<ArgSection>,
     volumes: Vec<VolumeSection>,
     files: &BTreeMap<String, String>,
-    program: Program,
-    at: &Path,
+    program: ComponentKind,
+    at: &DocumentPath,
     version: Option<KubernetesVersion>,
-    report: &mut Report<'_>,
-) -> Component {
+    report: &mut ProblemReport<'_>,
+) -> ComponentSettings {
     let args_at = at.key("extraArgs");
-    let component = Component {
-        extra_args: args::judge(args, program, &args_at, version, report),
-        extra_volumes: volumes::judge(volumes, program, &at.key("extraVolumes"), report),
-        ..Component::default()
+    let component = ComponentSettings {
+        extra_args: args::validate(args, program, &args_at, version, report),
+        extra_volumes: volumes::validate(volumes, program, &at.key("extraVolumes"), report),
+        ..ComponentSettings::default()
     };
-    let inside = |path: &std::path::Path| {
+    let is_available = |path: &std::path::Path| {
         let mut volumes = component.extra_volumes.iter();
         // etcd may run as a systemd unit, which can read the host's files.
         volumes.any(|volume| path.starts_with(&volume.mount_path))
-            || program == Program::Etcd && path.starts_with("/var")
+            || program == ComponentKind::Etcd && path.starts_with("/var")
             || files
                 .keys()
-                .any(|name| path == std::path::Path::new(PROGRAM_FILES).join(name))
+                .any(|name| path == std::path::Path::new(COMPONENT_FILES_DIR).join(name))
     };
     let hint = "put the file's text in this component's files, and refer to it as /etc/kubernetes/files/NAME";
-    args::files(
+    args::validate_file_args(
         &component.extra_args,
         program,
         &args_at,
-        inside,
+        is_available,
         hint,
         report,
     );

@@ -20,9 +20,9 @@ pub fn parse(text: &str) -> Option<Duration> {
     while !rest.is_empty() && rest != "0" {
         let number = rest.trim_start_matches(|c: char| c.is_ascii_digit() || c == '.');
         let digits = &rest[..rest.len() - number.len()];
-        let fitting = UNITS.iter().filter(|(unit, _)| number.starts_with(unit));
-        let (unit, worth) = fitting.max_by_key(|(unit, _)| unit.len())?;
-        seconds += digits.parse::<f64>().ok()? * worth;
+        let matching = UNITS.iter().filter(|(unit, _)| number.starts_with(unit));
+        let (unit, unit_seconds) = matching.max_by_key(|(unit, _)| unit.len())?;
+        seconds += digits.parse::<f64>().ok()? * unit_seconds;
         rest = &number[unit.len()..];
     }
     if text.is_empty() {
@@ -33,7 +33,7 @@ pub fn parse(text: &str) -> Option<Duration> {
 
 /// Like [`parse`], but also accepts whole days such as `7d`. Only for values that are never passed
 /// to a Go program.
-pub(super) fn or_days(text: &str) -> Option<Duration> {
+pub(super) fn parse_with_days(text: &str) -> Option<Duration> {
     let days = text.strip_suffix('d').and_then(|days| days.parse().ok());
     days.map_or_else(|| parse(text), |days: u32| Some(DAY * days))
 }
@@ -45,7 +45,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn durations_are_gos() {
+    fn parses_go_style_durations_and_whole_days() {
         for (text, millis) in [
             ("0", 0),
             ("0s", 0),
@@ -60,10 +60,10 @@ mod tests {
         for text in ["", "10", "s", "10x", "1d", "-5s", "1h30", "..s"] {
             assert_eq!(parse(text), None, "{text}");
         }
-        assert_eq!(or_days("7d"), parse("168h"));
-        assert_eq!(or_days("6h"), parse("6h"));
+        assert_eq!(parse_with_days("7d"), parse("168h"));
+        assert_eq!(parse_with_days("6h"), parse("6h"));
         for text in ["d", "-1d", "1.5d", "4294967296d"] {
-            assert_eq!(or_days(text), None, "{text}");
+            assert_eq!(parse_with_days(text), None, "{text}");
         }
     }
 }

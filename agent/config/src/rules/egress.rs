@@ -3,76 +3,81 @@
 
 use std::collections::BTreeMap;
 
-use super::runtime::registry_host;
+use super::runtime::check_registry_host;
 use crate::document::{OutgoingProxySection, RegistrySection};
-use crate::path::Path;
-use crate::problem::Fault;
-use crate::report::Report;
-use crate::types::{OutgoingProxy, Registry};
+use crate::path::DocumentPath;
+use crate::problem::ValueError;
+use crate::report::ProblemReport;
+use crate::types::{OutgoingProxy, RegistryTlsSettings};
 
-const PEM: &str = "write the certificate as a YAML block after \"|\", including its BEGIN and END CERTIFICATE lines";
+const PEM_HINT: &str = "write the certificate as a YAML block after \"|\", including its BEGIN and END CERTIFICATE lines";
 
-pub(super) fn authorities(texts: Vec<String>, at: &Path, report: &mut Report<'_>) -> Vec<String> {
+pub(super) fn validate_trusted_cas(
+    texts: Vec<String>,
+    at: &DocumentPath,
+    report: &mut ProblemReport<'_>,
+) -> Vec<String> {
     for (index, text) in texts.iter().enumerate() {
-        if let Err(fault) = authority(text) {
-            report.value(&at.index(index), fault);
+        if let Err(error) = check_ca_bundle(text) {
+            report.reject_value(&at.index(index), error);
         }
     }
     texts
 }
 
 /// Checks that `text` is an Ed25519 public key in PEM, for verifying OS releases.
-pub(super) fn release_key(text: &str) -> Result<(), Fault> {
+pub(super) fn check_release_key(text: &str) -> Result<(), ValueError> {
     if text.contains("PRIVATE KEY") {
-        return Err(
-            Fault::new("must not contain a private key").hint("extract the public key with: openssl pkey -pubout")
-        );
+        return Err(ValueError::new("must not contain a private key")
+            .hint("extract the public key with: openssl pkey -pubout"));
     }
-    let read = machine_pki::PublicKeys::read(text.as_bytes());
+    let read = machine_pki::ReleasePublicKeys::from_pem(text.as_bytes());
     read.map(drop).map_err(|_| {
-        Fault::new("is not an Ed25519 public key in PEM")
+        ValueError::new("is not an Ed25519 public key in PEM")
             .hint("use the output of openssl pkey -pubout, starting at -----BEGIN PUBLIC KEY-----")
     })
 }
 
 /// Checks that `text` has one or more PEM certificates. Their issuers are not checked, because
 /// company PKIs vary widely.
-pub(super) fn authority(text: &str) -> Result<(), Fault> {
+pub(super) fn check_ca_bundle(text: &str) -> Result<(), ValueError> {
     if text.contains("PRIVATE KEY") {
-        return Err(Fault::new("must not contain a private key").hint("include only the certificate"));
+        return Err(
+            ValueError::new("must not contain a private key").hint("include only the certificate")
+        );
     }
-    let begins = text.match_indices("-----BEGIN CERTIFICATE-----");
-    let mut parts = begins
+    let starts = text.match_indices("-----BEGIN CERTIFICATE-----");
+    let mut parts = starts
         .map(|(at, _)| text.get(at..).unwrap_or_default())
         .peekable();
     if parts.peek().is_none() {
-        return Err(Fault::new("is not a PEM certificate").hint(PEM));
+        return Err(ValueError::new("is not a PEM certificate").hint(PEM_HINT));
     }
     for part in parts {
         let end = part.find("-----END CERTIFICATE-----").map(|end| end + 25);
         let one = end.and_then(|end| part.get(..end)).unwrap_or_default();
-        if machine_pki::inspect(&format!("{one}\n")).is_err() {
-            return Err(Fault::new("is not a PEM certificate").hint(PEM));
+        if machine_pki::inspect_certificate(&format!("{one}\n")).is_err() {
+            return Err(ValueError::new("is not a PEM certificate").hint(PEM_HINT));
         }
     }
     Ok(())
 }
 
-pub(super) fn registries(
+pub(super) fn validate_registries(
     sections: BTreeMap<String, RegistrySection>,
-    at: &Path,
-    report: &mut Report<'_>,
-) -> BTreeMap<String, Registry> {
+    at: &DocumentPath,
+    report: &mut ProblemReport<'_>,
+) -> BTreeMap<String, RegistryTlsSettings> {
     let mut registries = BTreeMap::new();
     for (host, section) in sections {
         let at = at.key(&host);
-        if let Err(fault) = registry_host(&host) {
-            report.key(&at, fault);
+        if let Err(error) = check_registry_host(&host) {
+            report.reject_key(&at, error);
         }
-        if let Some(Err(fault)) = section.ca.as_deref().map(authority) {
-            report.value(&at.key("ca"), fault);
+        if let Some(Err(error)) = section.ca.as_deref().map(check_ca_bundle) {
+            report.reject_value(&at.key("ca"), error);
         }
-        let registry = Registry {
+        let registry = RegistryTlsSettings {
             ca: section.ca,
             skip_verify: section.insecure_skip_verify,
         };
@@ -81,10 +86,10 @@ pub(super) fn registries(
     registries
 }
 
-pub(super) fn proxy(
+pub(super) fn validate_proxy(
     section: OutgoingProxySection,
-    at: &Path,
-    report: &mut Report<'_>,
+    at: &DocumentPath,
+    report: &mut ProblemReport<'_>,
 ) -> Option<OutgoingProxy> {
     let OutgoingProxySection {
         https,
@@ -92,30 +97,33 @@ pub(super) fn proxy(
         exceptions,
     } = section;
     for (name, url) in [("https", &https), ("http", &http)] {
-        if let Err(fault) = proxy_url(url) {
-            report.value(&at.key(name), fault);
+        if let Err(error) = check_proxy_url(url) {
+            report.reject_value(&at.key(name), error);
         }
     }
     if https.is_empty() && http.is_empty() {
-        report.value(
+        report.reject_value(
             at,
-            Fault::new("has no proxy URL").hint("set a URL, for example https: http://proxy.example:3128"),
+            ValueError::new("has no proxy URL")
+                .hint("set a URL, for example https: http://proxy.example:3128"),
         );
         return None;
     }
     for (index, exception) in exceptions.iter().enumerate() {
         let allowed = |byte: u8| byte.is_ascii_alphanumeric() || b".-:/[]*_".contains(&byte);
         if exception.is_empty() || !exception.bytes().all(allowed) {
-            let fault = Fault::new("is not a valid host, domain, address or subnet");
-            report.value(
+            let error = ValueError::new("is not a valid host, domain, address or subnet");
+            report.reject_value(
                 &at.key("exceptions").index(index),
-                fault.hint("write one value per entry, such as .corp.example or 192.0.2.0/24"),
+                error.hint("write one value per entry, such as .corp.example or 192.0.2.0/24"),
             );
-        } else if !is_heeded(exception) {
-            let fault = Fault::new("would never match: a subnet must be valid CIDR, and * is allowed only alone or before a domain");
-            report.later(
+        } else if !is_valid_no_proxy_entry(exception) {
+            let error = ValueError::new(
+                "would never match: a subnet must be valid CIDR, and * is allowed only alone or before a domain",
+            );
+            report.reject_unless_stored(
                 &at.key("exceptions").index(index),
-                fault.hint("for a range of addresses, use a subnet such as 192.168.0.0/16"),
+                error.hint("for a range of addresses, use a subnet such as 192.168.0.0/16"),
             );
         }
     }
@@ -134,7 +142,7 @@ pub(super) fn proxy(
 }
 
 /// Whether Go programs understand this `NO_PROXY` entry.
-fn is_heeded(exception: &str) -> bool {
+fn is_valid_no_proxy_entry(exception: &str) -> bool {
     let name = exception.strip_prefix("*.").unwrap_or(exception);
     if exception.contains('/') {
         exception.parse::<ipnet::IpNet>().is_ok()
@@ -144,7 +152,7 @@ fn is_heeded(exception: &str) -> bool {
 }
 
 /// Checks a proxy URL. Errors never quote the URL, because it may contain a password.
-fn proxy_url(url: &str) -> Result<(), Fault> {
+fn check_proxy_url(url: &str) -> Result<(), ValueError> {
     if url.is_empty() {
         return Ok(());
     }
@@ -152,13 +160,15 @@ fn proxy_url(url: &str) -> Result<(), Fault> {
         .iter()
         .find_map(|scheme| url.strip_prefix(scheme));
     let Some(rest) = rest.map(|rest| rest.trim_end_matches('/')) else {
-        return Err(Fault::new("is not a valid proxy URL").hint("write the URL as http://HOST:PORT"));
+        return Err(
+            ValueError::new("is not a valid proxy URL").hint("write the URL as http://HOST:PORT")
+        );
     };
     if rest.contains('@') {
-        return Err(
-            Fault::new("the URL must not contain credentials").hint("put the credentials in proxy in the ClusterSecrets")
-        );
+        return Err(ValueError::new("the URL must not contain credentials")
+            .hint("put the credentials in proxy in the ClusterSecrets"));
     }
-    registry_host(rest)
-        .map_err(|_| Fault::new("is not a valid proxy URL").hint("write the URL as http://HOST:PORT"))
+    check_registry_host(rest).map_err(|_| {
+        ValueError::new("is not a valid proxy URL").hint("write the URL as http://HOST:PORT")
+    })
 }

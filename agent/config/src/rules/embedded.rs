@@ -3,65 +3,74 @@
 
 use serde_json::Value;
 
-use super::cluster::JudgedCluster;
-use crate::path::Path;
-use crate::problem::Fault;
-use crate::report::Report;
-use crate::types::{ComponentSource, EMBEDDED_IMAGE, Kubelet};
+use super::cluster::ValidatedCluster;
+use crate::path::DocumentPath;
+use crate::problem::ValueError;
+use crate::report::ProblemReport;
+use crate::types::{ComponentSource, EMBEDDED_IMAGE, KubeletSettings};
 
-const PLUGINS: &str = "enable-admission-plugins";
-const POLICY: &str = "imagePullCredentialsVerificationPolicy";
-const ALLOWED: &str = "preloadedImagesVerificationAllowlist";
+const ADMISSION_PLUGINS_FLAG: &str = "enable-admission-plugins";
+const PULL_POLICY_FIELD: &str = "imagePullCredentialsVerificationPolicy";
+const ALLOWLIST_FIELD: &str = "preloadedImagesVerificationAllowlist";
 
-pub(super) fn judge(kubelet: &Kubelet, cluster: &JudgedCluster, report: &mut Report<'_>) {
+pub(super) fn validate(
+    kubelet: &KubeletSettings,
+    cluster: &ValidatedCluster,
+    report: &mut ProblemReport<'_>,
+) {
     if cluster.component_source != Some(ComponentSource::Embedded) {
         return;
     }
     let hint = "remove the setting, or set cluster.image to pull the components from a registry";
-    let at = Path::root()
+    let at = DocumentPath::root()
         .key("cluster")
         .key("apiServer")
         .key("extraArgs");
     for (index, arg) in cluster.api_server.extra_args.iter().enumerate() {
         let mut plugins = arg.value.split(',').map(str::trim);
-        if arg.name == PLUGINS && plugins.any(|plugin| plugin == "AlwaysPullImages") {
-            let fault = Fault::new("AlwaysPullImages prevents the embedded kube-proxy and CoreDNS from starting");
-            report.later(&at.index(index).key("value"), fault.hint(hint));
+        if arg.name == ADMISSION_PLUGINS_FLAG && plugins.any(|plugin| plugin == "AlwaysPullImages")
+        {
+            let error = ValueError::new(
+                "AlwaysPullImages prevents the embedded kube-proxy and CoreDNS from starting",
+            );
+            report.reject_unless_stored(&at.index(index).key("value"), error.hint(hint));
         }
     }
-    let at = Path::root()
+    let at = DocumentPath::root()
         .key("machine")
         .key("kubelet")
         .key("extraConfig");
     let config = &kubelet.extra_config;
-    let fault = match config.get(POLICY).and_then(Value::as_str) {
+    let error = match config.get(PULL_POLICY_FIELD).and_then(Value::as_str) {
         Some("AlwaysVerify") => {
-            Fault::new("prevents all embedded control plane pods from starting").hint(hint)
+            ValueError::new("prevents all embedded control plane pods from starting").hint(hint)
         }
-        Some("NeverVerifyAllowlistedImages") if !allows(config.get(ALLOWED)) => {
-            let hint = format!("add {} to {ALLOWED}", name());
-            Fault::new("prevents all embedded control plane pods from starting").hint(hint)
+        Some("NeverVerifyAllowlistedImages")
+            if !allows_embedded_image(config.get(ALLOWLIST_FIELD)) =>
+        {
+            let hint = format!("add {} to {ALLOWLIST_FIELD}", embedded_image_name());
+            ValueError::new("prevents all embedded control plane pods from starting").hint(hint)
         }
         _ => return,
     };
-    report.later(&at.key(POLICY), fault);
+    report.reject_unless_stored(&at.key(PULL_POLICY_FIELD), error);
 }
 
 /// Returns the embedded image's name without its tag, because allowlist entries have no tags.
-fn name() -> &'static str {
+fn embedded_image_name() -> &'static str {
     EMBEDDED_IMAGE
         .split_once(':')
         .map_or(EMBEDDED_IMAGE, |(name, _)| name)
 }
 
 /// Whether the allowlist includes the embedded image, by name or by a `prefix/*` pattern.
-fn allows(list: Option<&Value>) -> bool {
+fn allows_embedded_image(list: Option<&Value>) -> bool {
     let list = list.and_then(Value::as_array).into_iter().flatten();
     let mut list = list.filter_map(Value::as_str);
-    list.any(|one| match one.strip_suffix("/*") {
-        Some(folder) => name()
-            .strip_prefix(folder)
+    list.any(|entry| match entry.strip_suffix("/*") {
+        Some(prefix) => embedded_image_name()
+            .strip_prefix(prefix)
             .is_some_and(|rest| rest.starts_with('/')),
-        None => one == name(),
+        None => entry == embedded_image_name(),
     })
 }

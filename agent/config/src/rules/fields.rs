@@ -4,15 +4,15 @@
 use serde_json::Value;
 
 use super::duration;
-use crate::problem::Fault;
+use crate::problem::ValueError;
 use crate::suggest;
 
 /// A component's configuration fields, grouped by type.
-pub(super) type Fields = &'static [(Kind, &'static [&'static str])];
+pub(super) type FieldTable = &'static [(FieldType, &'static [&'static str])];
 
 /// The type of a field in a component's configuration.
 #[derive(Clone, Copy)]
-pub(super) enum Kind {
+pub(super) enum FieldType {
     Bool,
     Int,
     Float,
@@ -22,71 +22,82 @@ pub(super) enum Kind {
     List,
     Map,
     /// A map from names to booleans.
-    Switches,
+    BoolMap,
     /// A map from names to strings.
-    Texts,
+    StringMap,
 }
 
-use Kind::{Bool, Duration, Float, Int, List, Map, Switches, Text, Texts};
+use FieldType::{Bool, BoolMap, Duration, Float, Int, List, Map, StringMap, Text};
 
 /// Checks a field's capitalization and the type of its value. An error in a map entry includes the
 /// entry's key. `program` is the component's name for messages.
-pub(super) fn judge(
-    known: Fields,
+pub(super) fn check_field(
+    known: FieldTable,
     program: &str,
     field: &str,
     value: &Value,
-) -> Result<(), (Option<String>, Fault)> {
+) -> Result<(), (Option<String>, ValueError)> {
     let found = known.iter().find(|(_, fields)| fields.contains(&field));
     let Some((kind, _)) = found else {
-        return spelled(known, program, field).map_err(|fault| (None, fault));
+        return check_capitalization(known, program, field).map_err(|error| (None, error));
     };
-    let entries = |of: Kind| {
-        let wrong = |(name, value): (&String, &Value)| {
-            let fault = one(of, value).err()?;
-            Some((Some(name.clone()), fault))
+    let entries = |of: FieldType| {
+        let entry_error = |(name, value): (&String, &Value)| {
+            let error = check_type(of, value).err()?;
+            Some((Some(name.clone()), error))
         };
         let entries = value.as_object().into_iter().flatten();
-        entries.into_iter().find_map(wrong).map_or(Ok(()), Err)
+        entries
+            .into_iter()
+            .find_map(entry_error)
+            .map_or(Ok(()), Err)
     };
-    one(*kind, value).map_err(|fault| (None, fault))?;
+    check_type(*kind, value).map_err(|error| (None, error))?;
     match kind {
-        Switches => entries(Bool),
-        Texts => entries(Text),
+        BoolMap => entries(Bool),
+        StringMap => entries(Text),
         _ => Ok(()),
     }
 }
 
 /// Returns an error if no version of the component has this field. The component would silently
 /// ignore it.
-pub(super) fn unknown(
-    known: Fields,
-    owned: &[(&[&str], &str)],
+pub(super) fn unknown_field_error(
+    known: FieldTable,
+    managed: &[(&[&str], &str)],
     program: &str,
     field: &str,
-) -> Option<Fault> {
-    let owned = owned.iter().filter_map(|(path, _)| path.first());
-    let all = known.iter().flat_map(|(_, fields)| *fields).chain(owned);
+) -> Option<ValueError> {
+    let managed = managed.iter().filter_map(|(path, _)| path.first());
+    let all = known.iter().flat_map(|(_, fields)| *fields).chain(managed);
     let all: Vec<&str> = all.copied().collect();
     if all.contains(&field) {
         return None;
     }
-    let fault = Fault::new(format!("is not a {program} setting and would be ignored"));
-    Some(match suggest::nearest(field, all.into_iter()) {
-        Some(near) => fault.hint(format!("did you mean {near}?")),
-        None => fault.hint("remove the field"),
+    let error = ValueError::new(format!("is not a {program} setting and would be ignored"));
+    Some(match suggest::closest_match(field, all.into_iter()) {
+        Some(suggestion) => error.hint(format!("did you mean {suggestion}?")),
+        None => error.hint("remove the field"),
     })
 }
 
-fn one(kind: Kind, value: &Value) -> Result<(), Fault> {
-    let (right, what, hint) = match kind {
-        Bool => (value.is_boolean(), "true or false", "write the value without quotes"),
+fn check_type(kind: FieldType, value: &Value) -> Result<(), ValueError> {
+    let (is_valid, expected, hint) = match kind {
+        Bool => (
+            value.is_boolean(),
+            "true or false",
+            "write the value without quotes",
+        ),
         Int => (
             value.is_i64() || value.is_u64(),
             "an integer",
             "write the value without quotes",
         ),
-        Float => (value.is_number(), "a number", "write the value without quotes"),
+        Float => (
+            value.is_number(),
+            "a number",
+            "write the value without quotes",
+        ),
         Text => (value.is_string(), "text", "put the value in quotes"),
         Duration => (
             value
@@ -95,27 +106,36 @@ fn one(kind: Kind, value: &Value) -> Result<(), Fault> {
             "a duration",
             "use a duration such as 10s, 5m or 1h30m",
         ),
-        List => (value.is_array(), "a list", "write one value per line, each after \"- \""),
-        Map | Switches | Texts => (value.is_object(), "a map", "write indented name: value lines"),
+        List => (
+            value.is_array(),
+            "a list",
+            "write one value per line, each after \"- \"",
+        ),
+        Map | BoolMap | StringMap => (
+            value.is_object(),
+            "a map",
+            "write indented name: value lines",
+        ),
     };
-    if right || value.is_null() {
+    if is_valid || value.is_null() {
         Ok(())
     } else {
-        Err(Fault::new(format!("must be {what}")).hint(hint))
+        Err(ValueError::new(format!("must be {expected}")).hint(hint))
     }
 }
 
 /// Rejects a field that differs from a known field only in case, because field names are
 /// case-sensitive.
-fn spelled(known: Fields, program: &str, field: &str) -> Result<(), Fault> {
+fn check_capitalization(known: FieldTable, program: &str, field: &str) -> Result<(), ValueError> {
     let all = known.iter().flat_map(|(_, fields)| fields.iter());
     match all
         .into_iter()
         .find(|known| known.eq_ignore_ascii_case(field))
     {
-        Some(known) => {
-            Err(Fault::new(format!("is not a {program} setting: field names are case-sensitive")).hint(format!("did you mean {known}?")))
-        }
+        Some(known) => Err(ValueError::new(format!(
+            "is not a {program} setting: field names are case-sensitive"
+        ))
+        .hint(format!("did you mean {known}?"))),
         None => Ok(()),
     }
 }

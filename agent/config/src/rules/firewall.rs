@@ -5,81 +5,102 @@ use std::ops::RangeInclusive;
 
 use ipnet::IpNet;
 
-use super::network::ranges;
+use super::network::validate_cidrs;
 use crate::document::{FirewallSection, IngressSection};
-use crate::path::Path;
-use crate::problem::Fault;
-use crate::report::Report;
-use crate::types::{Firewall, Ingress, check_label};
+use crate::path::DocumentPath;
+use crate::problem::ValueError;
+use crate::report::ProblemReport;
+use crate::types::{FirewallSettings, IngressRule, check_dns_label};
 
 /// The maximum number of rules, and of ports and subnets per rule. The overlap checks compare all
 /// pairs.
-const MOST: usize = 64;
+const MAX_ENTRIES: usize = 64;
 
-pub(super) fn judge(section: FirewallSection, at: &Path, report: &mut Report<'_>) -> Firewall {
-    let mut ingress: Vec<Ingress> = Vec::new();
-    few(section.ingress.len(), &at.key("ingress"), report);
-    for (index, section) in section.ingress.into_iter().take(MOST).enumerate() {
+pub(super) fn validate(
+    section: FirewallSection,
+    at: &DocumentPath,
+    report: &mut ProblemReport<'_>,
+) -> FirewallSettings {
+    let mut ingress: Vec<IngressRule> = Vec::new();
+    check_list_length(section.ingress.len(), &at.key("ingress"), report);
+    for (index, section) in section.ingress.into_iter().take(MAX_ENTRIES).enumerate() {
         let at = at.key("ingress").index(index);
-        let entry = entry(section, &at, report);
+        let entry = validate_rule(section, &at, report);
         if ingress.iter().any(|earlier| earlier.name == entry.name) {
-            let fault = Fault::new("an earlier ingress rule has the same name");
-            report.value(&at.key("name"), fault.hint("give each rule a unique name"));
+            let error = ValueError::new("an earlier ingress rule has the same name");
+            report.reject_value(&at.key("name"), error.hint("give each rule a unique name"));
         }
         // Skip the overlap check for a rule whose errors are already reported.
-        let twice = || ingress.iter().find_map(|earlier| both(earlier, &entry));
-        if let Some(fault) = report.whole(&at).then(twice).flatten() {
-            report.value(&at, fault);
+        let find_overlap = || {
+            ingress
+                .iter()
+                .find_map(|earlier| overlap_error(earlier, &entry))
+        };
+        if let Some(error) = report.is_subtree_valid(&at).then(find_overlap).flatten() {
+            report.reject_value(&at, error);
         }
         ingress.push(entry);
     }
-    Firewall {
+    FirewallSettings {
         enabled: section.enabled,
         ingress,
     }
 }
 
-fn entry(section: IngressSection, at: &Path, report: &mut Report<'_>) -> Ingress {
-    if let Err(fault) = check_label(&section.name) {
-        report.value(&at.key("name"), fault);
+fn validate_rule(
+    section: IngressSection,
+    at: &DocumentPath,
+    report: &mut ProblemReport<'_>,
+) -> IngressRule {
+    if let Err(error) = check_dns_label(&section.name) {
+        report.reject_value(&at.key("name"), error);
     }
     let ports_at = at.key("ports");
     if section.ports.is_empty() {
-        let fault = Fault::new("must list at least one port");
-        report.value(&ports_at, fault.hint("use a port such as 9100, or a range such as 5000-5010"));
+        let error = ValueError::new("must list at least one port");
+        report.reject_value(
+            &ports_at,
+            error.hint("use a port such as 9100, or a range such as 5000-5010"),
+        );
     }
     let subnets_at = at.key("subnets");
-    few(section.ports.len(), &ports_at, report);
-    few(section.subnets.len(), &subnets_at, report);
+    check_list_length(section.ports.len(), &ports_at, report);
+    check_list_length(section.subnets.len(), &subnets_at, report);
     let mut ports: Vec<RangeInclusive<u16>> = Vec::new();
-    for (index, text) in section.ports.iter().take(MOST).enumerate() {
+    for (index, text) in section.ports.iter().take(MAX_ENTRIES).enumerate() {
         let at = ports_at.index(index);
-        match port_range(text) {
+        match parse_port_range(text) {
             Ok(range) => {
-                if let Some(other) = ports.iter().find(|other| meet(other, &range)) {
-                    let fault = Fault::new(format!("overlaps the earlier port entry {}", shown(other)));
-                    report.value(&at, fault.hint("list each port only once"));
+                if let Some(other) = ports.iter().find(|other| ports_overlap(other, &range)) {
+                    let error = ValueError::new(format!(
+                        "overlaps the earlier port entry {}",
+                        format_port_range(other)
+                    ));
+                    report.reject_value(&at, error.hint("list each port only once"));
                 }
                 ports.push(range);
             }
-            Err(fault) => report.wrong(&at, fault),
+            Err(error) => report.reject_subtree(&at, error),
         }
     }
-    let listed = section.subnets.len().min(MOST);
-    let subnets = ranges(&section.subnets[..listed], &subnets_at, report);
+    let listed = section.subnets.len().min(MAX_ENTRIES);
+    let subnets = validate_cidrs(&section.subnets[..listed], &subnets_at, report);
     for (index, subnet) in subnets.iter().enumerate() {
         let earlier = subnets[..index].iter();
-        if let Some(other) = earlier.copied().find(|other| overlap(other, subnet)) {
-            let fault = Fault::new(format!("overlaps the earlier subnet {other}"));
+        if let Some(other) = earlier
+            .copied()
+            .find(|other| subnets_overlap(other, subnet))
+        {
+            let error = ValueError::new(format!("overlaps the earlier subnet {other}"));
             // Invalid subnets are dropped, so the indexes match the document only if all subnets
             // are valid.
-            if report.whole(&subnets_at) {
+            if report.is_subtree_valid(&subnets_at) {
                 let hint = "use subnets that do not overlap";
-                report.value(&subnets_at.index(index), fault.hint(hint));
+                report.reject_value(&subnets_at.index(index), error.hint(hint));
             }
         }
     }
-    Ingress {
+    IngressRule {
         name: section.name,
         protocol: section.protocol,
         ports,
@@ -87,18 +108,20 @@ fn entry(section: IngressSection, at: &Path, report: &mut Report<'_>) -> Ingress
     }
 }
 
-fn few(count: usize, at: &Path, report: &mut Report<'_>) {
-    if count > MOST {
-        let fault = Fault::new(format!("has too many entries ({count})"));
-        report.value(
+fn check_list_length(count: usize, at: &DocumentPath, report: &mut ProblemReport<'_>) {
+    if count > MAX_ENTRIES {
+        let error = ValueError::new(format!("has too many entries ({count})"));
+        report.reject_value(
             at,
-            fault.hint(format!("the limit is {MOST}; combine entries into ranges")),
+            error.hint(format!(
+                "the limit is {MAX_ENTRIES}; combine entries into ranges"
+            )),
         );
     }
 }
 
 /// Parses a port such as `9100`, or a range such as `5000-5010`.
-fn port_range(text: &str) -> Result<RangeInclusive<u16>, Fault> {
+fn parse_port_range(text: &str) -> Result<RangeInclusive<u16>, ValueError> {
     let port = |text: &str| -> Option<u16> {
         // Reject `+80`, which the integer parser would accept.
         let digits = text.bytes().all(|byte| byte.is_ascii_digit());
@@ -110,43 +133,45 @@ fn port_range(text: &str) -> Result<RangeInclusive<u16>, Fault> {
     };
     match bounds {
         Some((first, last)) if first <= last => Ok(first..=last),
-        Some((first, last)) => {
-            Err(Fault::new("the port range ends before it starts").hint(format!("write the range as {last}-{first}")))
-        }
-        None => Err(Fault::new("is not a valid port or port range")
+        Some((first, last)) => Err(ValueError::new("the port range ends before it starts")
+            .hint(format!("write the range as {last}-{first}"))),
+        None => Err(ValueError::new("is not a valid port or port range")
             .hint("use ports from 1 to 65535, such as 9100 or 5000-5010")),
     }
 }
 
 /// Returns an error for the later rule if both rules allow some of the same traffic.
-fn both(earlier: &Ingress, later: &Ingress) -> Option<Fault> {
-    let from_both = |a: &[IpNet], b: &[IpNet]| {
-        a.is_empty() || b.is_empty() || a.iter().any(|a| b.iter().any(|b| overlap(a, b)))
+fn overlap_error(earlier: &IngressRule, later: &IngressRule) -> Option<ValueError> {
+    let sources_overlap = |a: &[IpNet], b: &[IpNet]| {
+        a.is_empty() || b.is_empty() || a.iter().any(|a| b.iter().any(|b| subnets_overlap(a, b)))
     };
-    if earlier.protocol != later.protocol || !from_both(&earlier.subnets, &later.subnets) {
+    if earlier.protocol != later.protocol || !sources_overlap(&earlier.subnets, &later.subnets) {
         return None;
     }
     let shared = later.ports.iter().find_map(|range| {
-        let other = earlier.ports.iter().find(|other| meet(other, range))?;
+        let other = earlier
+            .ports
+            .iter()
+            .find(|other| ports_overlap(other, range))?;
         Some(*range.start().max(other.start())..=*range.end().min(other.end()))
     })?;
-    let what = format!("{} {}", earlier.protocol, shown(&shared));
-    let fault = Fault::new(format!(
-        "allows {what}, which the rule {} already allows",
+    let traffic = format!("{} {}", earlier.protocol, format_port_range(&shared));
+    let error = ValueError::new(format!(
+        "allows {traffic}, which the rule {} already allows",
         earlier.name
     ));
-    Some(fault.hint("list these ports in only one rule"))
+    Some(error.hint("list these ports in only one rule"))
 }
 
-fn meet(a: &RangeInclusive<u16>, b: &RangeInclusive<u16>) -> bool {
+fn ports_overlap(a: &RangeInclusive<u16>, b: &RangeInclusive<u16>) -> bool {
     a.start() <= b.end() && b.start() <= a.end()
 }
 
-fn overlap(a: &IpNet, b: &IpNet) -> bool {
+fn subnets_overlap(a: &IpNet, b: &IpNet) -> bool {
     a.contains(b) || b.contains(a)
 }
 
-fn shown(range: &RangeInclusive<u16>) -> String {
+fn format_port_range(range: &RangeInclusive<u16>) -> String {
     if range.start() == range.end() {
         range.start().to_string()
     } else {

@@ -4,40 +4,50 @@ use std::time::Duration;
 
 use super::duration;
 use crate::document::{IscsiSection, WatchdogSection};
-use crate::path::Path;
-use crate::problem::Fault;
-use crate::report::Report;
+use crate::path::DocumentPath;
+use crate::problem::ValueError;
+use crate::report::ProblemReport;
 
 /// The maximum length of a udev rule in bytes. udev's own limit is 16 KiB.
-const RULE: usize = 4096;
+const MAX_UDEV_RULE_BYTES: usize = 4096;
 
 /// The shortest and longest watchdog timeout. Devices do not support less than a few seconds, and a
 /// longer wait is not useful.
-const TIMEOUT: (Duration, Duration) = (Duration::from_secs(10), Duration::from_secs(600));
+const WATCHDOG_TIMEOUT_LIMITS: (Duration, Duration) =
+    (Duration::from_secs(10), Duration::from_secs(600));
 
 /// Checks the basic form of `udevRules`. udev reports any other errors on the machine.
-pub(super) fn udev_rules(rules: &[String], at: &Path, report: &mut Report<'_>) {
-    const SHAPE: &str =
-        "write one udev rule per entry, for example 'SUBSYSTEM==\"block\", ATTR{queue/scheduler}=\"none\"'";
+pub(super) fn validate_udev_rules(
+    rules: &[String],
+    at: &DocumentPath,
+    report: &mut ProblemReport<'_>,
+) {
+    const HINT: &str = "write one udev rule per entry, for example 'SUBSYSTEM==\"block\", ATTR{queue/scheduler}=\"none\"'";
     for (index, rule) in rules.iter().enumerate() {
         let plain = rule.chars().all(|c| !c.is_control() || c == '\t');
-        let fault = match rule.trim() {
-            rule if rule.contains('\n') => Fault::new("a udev rule must be a single line"),
+        let error = match rule.trim() {
+            rule if rule.contains('\n') => ValueError::new("a udev rule must be a single line"),
             // A trailing backslash would join the next rule to this one.
-            rule if rule.ends_with('\\') => Fault::new("a udev rule must not end with a backslash"),
-            rule if rule.starts_with('#') || rule.is_empty() => Fault::new("a udev rule must not be empty or a comment"),
-            rule if !plain || !rule.contains('=') || !rule.contains('"') => {
-                Fault::new("is not a valid udev rule")
+            rule if rule.ends_with('\\') => {
+                ValueError::new("a udev rule must not end with a backslash")
             }
-            rule if rule.len() > RULE => Fault::new(format!("a udev rule must not be longer than {RULE} bytes")),
+            rule if rule.starts_with('#') || rule.is_empty() => {
+                ValueError::new("a udev rule must not be empty or a comment")
+            }
+            rule if !plain || !rule.contains('=') || !rule.contains('"') => {
+                ValueError::new("is not a valid udev rule")
+            }
+            rule if rule.len() > MAX_UDEV_RULE_BYTES => ValueError::new(format!(
+                "a udev rule must not be longer than {MAX_UDEV_RULE_BYTES} bytes"
+            )),
             _ => continue,
         };
-        report.value(&at.index(index), fault.hint(SHAPE));
+        report.reject_value(&at.index(index), error.hint(HINT));
     }
 }
 
 /// The prefixes of kernel arguments that the OS image reserves, each with the reason.
-const OWNED: [(&str, &str); 9] = [
+const RESERVED_KERNEL_ARGS: [(&str, &str); 9] = [
     ("usrhash=", "usrhash selects the OS version that boots"),
     ("root=", "the OS image creates the root file system"),
     ("init=", "the OS image determines the init process"),
@@ -49,74 +59,88 @@ const OWNED: [(&str, &str); 9] = [
         "systemd units belong to the OS image; use the config's fields to control them",
     ),
     ("machined.", "use the equivalent config fields"),
-    ("--", "arguments after -- would be passed to the init process"),
+    (
+        "--",
+        "arguments after -- would be passed to the init process",
+    ),
 ];
 
 /// The maximum total length of extra kernel arguments. The kernel accepts 2048 bytes, of which the
 /// OS image uses a few hundred.
-const ARGUMENTS: usize = 1024;
+const MAX_KERNEL_ARGS_BYTES: usize = 1024;
 
 /// Validates `machine.kernelArguments`.
-pub(super) fn kernel_arguments(arguments: &[String], at: &Path, report: &mut Report<'_>) {
-    const SHAPE: &str = "write one kernel argument per entry, for example intel_iommu=on";
+pub(super) fn validate_kernel_arguments(
+    arguments: &[String],
+    at: &DocumentPath,
+    report: &mut ProblemReport<'_>,
+) {
+    const HINT: &str = "write one kernel argument per entry, for example intel_iommu=on";
     for (index, argument) in arguments.iter().enumerate() {
-        let owned = OWNED.iter().find(|(name, _)| argument.starts_with(name));
+        let reserved = RESERVED_KERNEL_ARGS
+            .iter()
+            .find(|(name, _)| argument.starts_with(name));
         let plain = |byte: u8| byte.is_ascii_graphic() && !b"\"'\\".contains(&byte);
-        let fault = match owned {
-            Some((name, why)) => {
-                Fault::new(format!("kernel arguments that start with {name} are reserved by the OS image")).hint(*why)
+        let error = match reserved {
+            Some((name, why)) => ValueError::new(format!(
+                "kernel arguments that start with {name} are reserved by the OS image"
+            ))
+            .hint(*why),
+            None if argument.is_empty() => {
+                ValueError::new("a kernel argument must not be empty").hint(HINT)
             }
-            None if argument.is_empty() => Fault::new("a kernel argument must not be empty").hint(SHAPE),
-            None if argument.contains(' ') => Fault::new("a kernel argument must not contain spaces").hint(SHAPE),
+            None if argument.contains(' ') => {
+                ValueError::new("a kernel argument must not contain spaces").hint(HINT)
+            }
             None if !argument.bytes().all(plain) => {
-                Fault::new("is not a valid kernel argument").hint(SHAPE)
+                ValueError::new("is not a valid kernel argument").hint(HINT)
             }
             None => continue,
         };
-        report.value(&at.index(index), fault);
+        report.reject_value(&at.index(index), error);
     }
-    let all: usize = arguments.iter().map(|argument| argument.len() + 1).sum();
-    if all > ARGUMENTS {
-        let fault = Fault::new(format!(
-            "the kernel arguments total {all} bytes, but the limit is {ARGUMENTS}"
+    let total_bytes: usize = arguments.iter().map(|argument| argument.len() + 1).sum();
+    if total_bytes > MAX_KERNEL_ARGS_BYTES {
+        let error = ValueError::new(format!(
+            "the kernel arguments total {total_bytes} bytes, but the limit is {MAX_KERNEL_ARGS_BYTES}"
         ));
-        report.value(at, fault);
+        report.reject_value(at, error);
     }
 }
 
 /// Validates `machine.watchdog` and returns its timeout.
-pub(super) fn watchdog(
+pub(super) fn validate_watchdog(
     section: Option<WatchdogSection>,
-    at: &Path,
-    report: &mut Report<'_>,
+    at: &DocumentPath,
+    report: &mut ProblemReport<'_>,
 ) -> Option<Duration> {
     let timeout = duration::parse(&section?.timeout);
-    let (least, most) = TIMEOUT;
-    let fault = match timeout {
-        Some(timeout) if (least..=most).contains(&timeout) => return Some(timeout),
-        Some(_) => Fault::new("the watchdog timeout must be between 10s and 10m"),
-        None => Fault::new("the watchdog timeout is not a valid duration"),
+    let (min, max) = WATCHDOG_TIMEOUT_LIMITS;
+    let error = match timeout {
+        Some(timeout) if (min..=max).contains(&timeout) => return Some(timeout),
+        Some(_) => ValueError::new("the watchdog timeout must be between 10s and 10m"),
+        None => ValueError::new("the watchdog timeout is not a valid duration"),
     };
-    report.value(&at.key("timeout"), fault.hint("use a duration such as 1m"));
+    report.reject_value(&at.key("timeout"), error.hint("use a duration such as 1m"));
     None
 }
 
 /// Validates `machine.iscsi`. Returns the initiator name if iSCSI is enabled.
-pub(super) fn iscsi(
+pub(super) fn validate_iscsi(
     section: IscsiSection,
     cluster: &str,
     hostname: &str,
-    at: &Path,
-    report: &mut Report<'_>,
+    at: &DocumentPath,
+    report: &mut ProblemReport<'_>,
 ) -> Option<String> {
-    let own = section.initiator_name;
-    if let Some(Err(fault)) = own.as_deref().map(qualified) {
-        report.value(&at.key("initiatorName"), fault);
-    } else if own.is_some() && !section.enabled {
-        let fault = Fault::new("has no effect unless iSCSI is enabled");
-        report.later(
+    let configured = section.initiator_name;
+    if let Some(Err(error)) = configured.as_deref().map(check_initiator_name) {
+        report.reject_value(&at.key("initiatorName"), error);
+    } else if configured.is_some() && !section.enabled {
+        let error = ValueError::new("has no effect unless iSCSI is enabled");
+        report.reject_unless_stored(
             &at.key("initiatorName"),
-            fault.hint("add enabled: true, or remove initiatorName"),
+            error.hint("add enabled: true, or remove initiatorName"),
         );
     }
     let id: String = cluster
@@ -124,24 +148,29 @@ pub(super) fn iscsi(
         .filter(char::is_ascii_alphanumeric)
         .take(12)
         .collect();
-    let made = || {
+    let default_name = || {
         format!(
             "iqn.1993-08.org.debian:01:{}:{hostname}",
             id.to_ascii_lowercase()
         )
     };
-    section.enabled.then(|| own.unwrap_or_else(made))
+    section
+        .enabled
+        .then(|| configured.unwrap_or_else(default_name))
 }
 
 /// Checks an iSCSI name (RFC 3720): `iqn.` with a year and month, a reversed domain and an optional
 /// suffix, or `eui.` or `naa.` with hexadecimal digits.
-fn qualified(name: &str) -> Result<(), Fault> {
-    const SHAPE: &str = "write the name as iqn.YEAR-MONTH.DOMAIN:NAME, for example iqn.2004-10.com.example:db1";
+fn check_initiator_name(name: &str) -> Result<(), ValueError> {
+    const HINT: &str =
+        "write the name as iqn.YEAR-MONTH.DOMAIN:NAME, for example iqn.2004-10.com.example:db1";
     let allowed =
         |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || b"-.:".contains(&byte);
     if name.bytes().any(|byte| byte.is_ascii_uppercase()) {
-        return Err(Fault::new("the initiator name must not contain upper-case letters")
-            .hint("write the name in lower case; storage systems compare it case-sensitively"));
+        return Err(
+            ValueError::new("the initiator name must not contain upper-case letters")
+                .hint("write the name in lower case; storage systems compare it case-sensitively"),
+        );
     }
     let month = |rest: &str| {
         let (month, domain) = rest.split_once('.')?;
@@ -151,7 +180,7 @@ fn qualified(name: &str) -> Result<(), Fault> {
         (digits(year, 4) && digits(month, 2) && !domain.is_empty()).then_some(())
     };
     let number = |rest: &str| !rest.is_empty() && rest.bytes().all(|b| b.is_ascii_hexdigit());
-    let shaped = match (
+    let well_formed = match (
         name.strip_prefix("iqn."),
         name.strip_prefix("eui.").or(name.strip_prefix("naa.")),
     ) {
@@ -159,9 +188,9 @@ fn qualified(name: &str) -> Result<(), Fault> {
         (_, Some(rest)) => number(rest),
         _ => false,
     };
-    if shaped && name.len() <= 223 && name.bytes().all(allowed) {
+    if well_formed && name.len() <= 223 && name.bytes().all(allowed) {
         Ok(())
     } else {
-        Err(Fault::new("is not a valid iSCSI initiator name").hint(SHAPE))
+        Err(ValueError::new("is not a valid iSCSI initiator name").hint(HINT))
     }
 }

@@ -2,41 +2,45 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::path::Path;
-use crate::problem::Fault;
-use crate::report::Report;
+use crate::path::DocumentPath;
+use crate::problem::ValueError;
+use crate::report::ProblemReport;
 
 /// The sysctls that a node requires. Any other value would silently break pod networking.
-const FIXED: &[(&str, &str)] = &[
+const REQUIRED_SYSCTLS: &[(&str, &str)] = &[
     ("net.ipv4.ip_forward", "1"),
     ("net.ipv6.conf.all.forwarding", "1"),
 ];
 
 /// Validates `machine.sysctls`.
-pub(super) fn sysctls(sysctls: &BTreeMap<String, String>, at: &Path, report: &mut Report<'_>) {
+pub(super) fn validate_sysctls(
+    sysctls: &BTreeMap<String, String>,
+    at: &DocumentPath,
+    report: &mut ProblemReport<'_>,
+) {
     for (name, value) in sysctls {
         let at = at.key(name);
-        if let Err(fault) = sysctl_name(name) {
-            report.key(&at, fault);
+        if let Err(error) = check_sysctl_name(name) {
+            report.reject_key(&at, error);
             continue;
         }
         let plain = value.chars().all(|c| !c.is_control() || c == '\t');
         if value.trim().is_empty() || !plain || value.len() > 1024 {
-            let fault = Fault::new("is not a valid sysctl value");
-            report.value(&at, fault.hint("use one line of at most 1024 characters"));
+            let error = ValueError::new("is not a valid sysctl value");
+            report.reject_value(&at, error.hint("use one line of at most 1024 characters"));
         }
-        let fixed = FIXED
+        let fixed = REQUIRED_SYSCTLS
             .iter()
             .find(|(fixed, _)| *fixed == name.replace('/', "."));
         if let Some((_, wanted)) = fixed.filter(|(_, wanted)| value.trim() != *wanted) {
-            let fault = Fault::new("this value would break pod-to-pod networking");
-            report.value(&at, fault.hint(format!("the value must be {wanted}")));
+            let error = ValueError::new("this value would break pod-to-pod networking");
+            report.reject_value(&at, error.hint(format!("the value must be {wanted}")));
         }
     }
 }
 
-fn sysctl_name(name: &str) -> Result<(), Fault> {
-    const SHAPE: &str = "use the dotted name, for example net.core.somaxconn";
+fn check_sysctl_name(name: &str) -> Result<(), ValueError> {
+    const HINT: &str = "use the dotted name, for example net.core.somaxconn";
     let allowed = |byte: u8| {
         byte.is_ascii_alphanumeric() || matches!(byte, b'_' | b'-' | b'.' | b'/' | b':' | b'@')
     };
@@ -49,26 +53,26 @@ fn sysctl_name(name: &str) -> Result<(), Fault> {
     };
     let separator = if name.contains('.') { separator } else { '/' };
     let parts: Vec<&str> = name.split(separator).collect();
-    let climbs = name.split(['.', '/']).any(str::is_empty);
-    if name.len() > 200 || parts.len() < 2 || climbs || !name.bytes().all(allowed) {
-        return Err(Fault::new("is not a valid sysctl name").hint(SHAPE));
+    let has_empty_part = name.split(['.', '/']).any(str::is_empty);
+    if name.len() > 200 || parts.len() < 2 || has_empty_part || !name.bytes().all(allowed) {
+        return Err(ValueError::new("is not a valid sysctl name").hint(HINT));
     }
     const ROOTS: &[&str] = &[
         "abi", "crypto", "debug", "dev", "fs", "kernel", "net", "sunrpc", "user", "vm",
     ];
     if !ROOTS.contains(&parts[0]) {
         let hint = format!("the name must start with one of {}", ROOTS.join(", "));
-        return Err(Fault::new("is not a valid sysctl name").hint(hint));
+        return Err(ValueError::new("is not a valid sysctl name").hint(hint));
     }
     Ok(())
 }
 
 /// Validates `machine.kernelModules`, whose entries are a module name and optional parameters.
 /// Returns the names, and the parameters by module.
-pub(super) fn modules(
+pub(super) fn validate_kernel_modules(
     texts: Vec<String>,
-    at: &Path,
-    report: &mut Report<'_>,
+    at: &DocumentPath,
+    report: &mut ProblemReport<'_>,
 ) -> (Vec<String>, BTreeMap<String, String>) {
     let mut seen = BTreeSet::new();
     let (mut modules, mut parameters) = (Vec::new(), BTreeMap::new());
@@ -76,29 +80,31 @@ pub(super) fn modules(
         let at = at.index(index);
         let mut words = text.split_whitespace();
         let module = words.next().unwrap_or_default();
-        let own: Vec<_> = words.collect();
-        if own.iter().any(|word| !is_parameter(word)) {
-            let hint = "write each parameter as name=value, for example nf_conntrack hashsize=131072";
-            report.value(
+        let module_params: Vec<_> = words.collect();
+        if module_params.iter().any(|word| !is_parameter(word)) {
+            let hint =
+                "write each parameter as name=value, for example nf_conntrack hashsize=131072";
+            report.reject_value(
                 &at,
-                Fault::new("has an invalid kernel module parameter").hint(hint),
+                ValueError::new("has an invalid kernel module parameter").hint(hint),
             );
         }
-        if !own.is_empty() {
-            parameters.insert(module.to_owned(), own.join(" "));
+        if !module_params.is_empty() {
+            parameters.insert(module.to_owned(), module_params.join(" "));
         }
         modules.push(module.to_owned());
         let allowed = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'_' | b'-');
         if module.is_empty() || module.len() > 64 || !module.bytes().all(allowed) {
-            let hint = "use only letters, digits, _ and -, without a path, for example br_netfilter";
-            report.value(
+            let hint =
+                "use only letters, digits, _ and -, without a path, for example br_netfilter";
+            report.reject_value(
                 &at,
-                Fault::new("is not a valid kernel module name").hint(hint),
+                ValueError::new("is not a valid kernel module name").hint(hint),
             );
         } else if !seen.insert(module.replace('-', "_")) {
-            report.value(
+            report.reject_value(
                 &at,
-                Fault::new("the kernel module is listed twice").hint("remove the duplicate"),
+                ValueError::new("the kernel module is listed twice").hint("remove the duplicate"),
             );
         }
     }

@@ -3,12 +3,16 @@
 use std::collections::BTreeSet;
 
 use crate::document::{DataVolumeSection, DiskSection};
-use crate::path::Path;
-use crate::problem::Fault;
-use crate::report::Report;
-use crate::types::{DataVolume, DiskSelector, DiskSize, check_label, is_system_partition};
+use crate::path::DocumentPath;
+use crate::problem::ValueError;
+use crate::report::ProblemReport;
+use crate::types::{DataVolume, DiskSelector, DiskSize, check_dns_label, is_system_partition};
 
-pub(super) fn disk(section: DiskSection, at: &Path, report: &mut Report<'_>) -> DiskSelector {
+pub(super) fn validate_disk_selector(
+    section: DiskSection,
+    at: &DocumentPath,
+    report: &mut ProblemReport<'_>,
+) -> DiskSelector {
     let DiskSection {
         serial,
         wwn,
@@ -23,8 +27,11 @@ pub(super) fn disk(section: DiskSection, at: &Path, report: &mut Report<'_>) -> 
             || text.len() > 128
             || !text.chars().all(|c| c == ' ' || c.is_ascii_graphic())
         {
-            let fault = Fault::new(format!("is not a valid disk {key}"));
-            report.value(&at.key(key), fault.hint("copy the value that machinectl install shows"));
+            let error = ValueError::new(format!("is not a valid disk {key}"));
+            report.reject_value(
+                &at.key(key),
+                error.hint("copy the value that machinectl install shows"),
+            );
         }
     }
     if let Some(path) = &path {
@@ -33,8 +40,11 @@ pub(super) fn disk(section: DiskSection, at: &Path, report: &mut Report<'_>) -> 
             .strip_prefix("/dev/")
             .is_some_and(|rest| rest.split('/').all(plain));
         if !device || path.len() > 255 || !path.chars().all(|c| c.is_ascii_graphic()) {
-            let fault = Fault::new("is not a valid device path");
-            report.value(&at.key("path"), fault.hint("use a path such as /dev/nvme0n1"));
+            let error = ValueError::new("is not a valid device path");
+            report.reject_value(
+                &at.key("path"),
+                error.hint("use a path such as /dev/nvme0n1"),
+            );
         }
     }
     let size = size.and_then(|text| report.parse::<DiskSize>(&at.key("size"), &text));
@@ -49,14 +59,14 @@ pub(super) fn disk(section: DiskSection, at: &Path, report: &mut Report<'_>) -> 
 
 /// The directories in which volumes may be mounted. The OS uses nothing in them except
 /// [`RESERVED_MOUNT_PATHS`].
-const BELOW: [&str; 4] = ["/var/lib/", "/var/mnt/", "/mnt/", "/srv/"];
+const ALLOWED_MOUNT_PARENTS: [&str; 4] = ["/var/lib/", "/var/mnt/", "/mnt/", "/srv/"];
 
 /// The etcd member's data directory.
-const ETCD: &str = "/var/lib/etcd";
+const ETCD_DATA_DIR: &str = "/var/lib/etcd";
 
 /// Directories that have their own partition, or that must not depend on a data disk.
-const TAKEN: [&str; 4] = [
-    ETCD,
+const RESERVED_MOUNT_PATHS: [&str; 4] = [
+    ETCD_DATA_DIR,
     "/var/lib/machined",
     "/var/lib/kubelet",
     "/var/lib/systemd",
@@ -64,72 +74,78 @@ const TAKEN: [&str; 4] = [
 
 /// Validates `machine.volumes`. If `may_run_etcd` is true, a volume may be mounted at etcd's data
 /// directory.
-pub(super) fn volumes(
+pub(super) fn validate_volumes(
     sections: Vec<DataVolumeSection>,
-    etcd: bool,
-    at: &Path,
-    report: &mut Report<'_>,
+    may_run_etcd: bool,
+    at: &DocumentPath,
+    report: &mut ProblemReport<'_>,
 ) -> Vec<DataVolume> {
     let (mut names, mut paths) = (BTreeSet::new(), BTreeSet::new());
     let each = sections.into_iter().enumerate();
     let each = each.map(|(index, section)| {
         let at = at.index(index);
         let name = at.key("name");
-        match check_label(&section.name) {
-            Err(fault) => report.value(&name, fault),
+        match check_dns_label(&section.name) {
+            Err(error) => report.reject_value(&name, error),
             // A GPT partition name has at most 36 characters.
             Ok(()) if section.name.len() > 30 => {
-                report.value(
+                report.reject_value(
                     &name,
-                    Fault::new("the volume name is too long").hint("use at most 30 characters"),
+                    ValueError::new("the volume name is too long")
+                        .hint("use at most 30 characters"),
                 );
             }
             Ok(()) if !names.insert(section.name.clone()) => {
-                report.value(
+                report.reject_value(
                     &name,
-                    Fault::new("another volume has the same name").hint("choose another name"),
+                    ValueError::new("another volume has the same name").hint("choose another name"),
                 );
             }
             Ok(()) => {}
         }
         let mount_path = section.mount_path.trim_end_matches('/').to_owned();
         // etcd's partition is named `etcd` on any disk.
-        if is_system_partition(&section.name) && (section.name != "etcd" || mount_path != ETCD) {
-            let fault = Fault::new("the name is reserved for a system partition");
-            report.later(&name, fault.hint("choose another name"));
+        if is_system_partition(&section.name)
+            && (section.name != "etcd" || mount_path != ETCD_DATA_DIR)
+        {
+            let error = ValueError::new("the name is reserved for a system partition");
+            report.reject_unless_stored(&name, error.hint("choose another name"));
         }
         let path = at.key("mountPath");
-        let fault = place(&mount_path);
-        if let Some(fault) = fault.filter(|_| !etcd || mount_path != ETCD) {
-            report.value(&path, fault);
+        let error = mount_path_error(&mount_path);
+        if let Some(error) = error.filter(|_| !may_run_etcd || mount_path != ETCD_DATA_DIR) {
+            report.reject_value(&path, error);
         } else if !paths.insert(mount_path.clone()) {
-            report.value(
+            report.reject_value(
                 &path,
-                Fault::new("another volume is mounted at this path").hint("choose another path"),
+                ValueError::new("another volume is mounted at this path")
+                    .hint("choose another path"),
             );
         }
-        let disk = disk(section.disk, &at.key("disk"), report);
-        if disk.is_empty() && report.whole(&at.key("disk")) {
-            let fault = Fault::new("the disk selector is empty");
-            report.value(
+        let disk = validate_disk_selector(section.disk, &at.key("disk"), report);
+        if disk.is_empty() && report.is_subtree_valid(&at.key("disk")) {
+            let error = ValueError::new("the disk selector is empty");
+            report.reject_value(
                 &at.key("disk"),
-                fault.hint("select a disk, for example {serial: S64GNX0T123456}"),
+                error.hint("select a disk, for example {serial: S64GNX0T123456}"),
             );
         }
-        if section.erase && !disk.names_one() && report.whole(&at.key("disk")) {
-            let fault = Fault::new("erasing requires a selector that identifies exactly one disk");
-            report.value(
+        if section.erase && !disk.has_unique_id() && report.is_subtree_valid(&at.key("disk")) {
+            let error =
+                ValueError::new("erasing requires a selector that identifies exactly one disk");
+            report.reject_value(
                 &at.key("erase"),
-                fault.hint("add the disk's serial or wwn to the disk selector"),
+                error.hint("add the disk's serial or wwn to the disk selector"),
             );
         }
         let size = section
             .size
             .and_then(|text| report.parse::<DiskSize>(&at.key("size"), &text));
-        let bytes = size.as_ref().and_then(DiskSize::exactly);
+        let bytes = size.as_ref().and_then(DiskSize::exact_bytes);
         if size.is_some() && bytes.is_none() {
-            let fault = Fault::new("must be an exact size, not a comparison").hint("use a size such as 200GB");
-            report.value(&at.key("size"), fault);
+            let error = ValueError::new("must be an exact size, not a comparison")
+                .hint("use a size such as 200GB");
+            report.reject_value(&at.key("size"), error);
         }
         DataVolume {
             name: section.name,
@@ -142,18 +158,22 @@ pub(super) fn volumes(
     each.collect()
 }
 
-fn place(path: &str) -> Option<Fault> {
+fn mount_path_error(path: &str) -> Option<ValueError> {
     let plain = path
         .split('/')
         .skip(1)
         .all(|part| !matches!(part, "" | "." | ".."));
     let clean = plain && path.len() < 200 && !path.chars().any(|c| c.is_control() || c == ' ');
-    if !clean || !BELOW.iter().any(|above| path.starts_with(above)) {
-        let hint = format!("use a directory under {}", BELOW.join(", "));
-        return Some(Fault::new("is not an allowed mount path for a volume").hint(hint));
+    if !clean
+        || !ALLOWED_MOUNT_PARENTS
+            .iter()
+            .any(|parent| path.starts_with(parent))
+    {
+        let hint = format!("use a directory under {}", ALLOWED_MOUNT_PARENTS.join(", "));
+        return Some(ValueError::new("is not an allowed mount path for a volume").hint(hint));
     }
-    let inside = |taken: &&str| path == *taken || path.starts_with(&format!("{taken}/"));
-    let taken = TAKEN.into_iter().find(inside)?;
-    let fault = Fault::new(format!("is inside {taken}, which the OS reserves"));
-    Some(fault.hint("use a path such as /var/mnt/data"))
+    let inside = |reserved: &&str| path == *reserved || path.starts_with(&format!("{reserved}/"));
+    let reserved = RESERVED_MOUNT_PATHS.into_iter().find(inside)?;
+    let error = ValueError::new(format!("is inside {reserved}, which the OS reserves"));
+    Some(error.hint("use a path such as /var/mnt/data"))
 }

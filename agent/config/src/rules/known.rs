@@ -6,27 +6,27 @@ use std::sync::LazyLock;
 
 use serde_json::{Map, Value};
 
-use super::args::Program;
+use super::args::ComponentKind;
 use super::duration;
-use crate::path::Path;
-use crate::problem::Fault;
-use crate::report::Report;
+use crate::path::DocumentPath;
+use crate::problem::ValueError;
+use crate::report::ProblemReport;
 use crate::suggest;
 use crate::types::{Arg, KubernetesVersion};
 
 /// One line per flag: `PROGRAM FLAG KIND MINOR…`. The etcd lines describe the etcd in the OS image,
 /// for any Kubernetes version.
-const FLAGS: &str = include_str!("known/flags.txt");
+const FLAG_TABLE: &str = include_str!("known/flags.txt");
 /// One line per feature gate: `GATE free|true|false MINOR…`. `true` and `false` mean that the gate
 /// is locked to that value.
-const GATES: &str = include_str!("known/gates.txt");
+const FEATURE_GATE_TABLE: &str = include_str!("known/gates.txt");
 
 /// The table's value for a feature gate that is not locked.
-const FREE: &str = "free";
+const UNLOCKED: &str = "free";
 
 /// etcd's `experimental-…` flags that became feature gates in 3.6, each with its gate's name. All
 /// other experimental flags only lost the prefix.
-pub const ETCD_GATES: [(&str, &str); 6] = [
+pub const ETCD_FEATURE_GATES: [(&str, &str); 6] = [
     ("compact-hash-check-enabled", "CompactHashCheck"),
     ("enable-lease-checkpoint", "LeaseCheckpoint"),
     ("enable-lease-checkpoint-persist", "LeaseCheckpointPersist"),
@@ -40,21 +40,21 @@ pub const ETCD_GATES: [(&str, &str); 6] = [
 
 /// Maps a name and its attribute (a flag's type or a gate's lock) to the minor versions that have
 /// them.
-type Table = BTreeMap<(&'static str, &'static str), Vec<u16>>;
+type VersionTable = BTreeMap<(&'static str, &'static str), Vec<u16>>;
 
-static KNOWN_GATES: LazyLock<Table> = LazyLock::new(|| {
+static KNOWN_GATES: LazyLock<VersionTable> = LazyLock::new(|| {
     let row = |line: &'static str| {
         let mut words = line.split(' ');
         let key = (words.next()?, words.next()?);
         Some((key, words.filter_map(|word| word.parse().ok()).collect()))
     };
-    GATES.lines().filter_map(row).collect()
+    FEATURE_GATE_TABLE.lines().filter_map(row).collect()
 });
 
 /// The known flags and their types, by component.
-static KNOWN_FLAGS: LazyLock<BTreeMap<&'static str, Table>> = LazyLock::new(|| {
-    let mut all = BTreeMap::<_, Table>::new();
-    for line in FLAGS.lines() {
+static KNOWN_FLAGS: LazyLock<BTreeMap<&'static str, VersionTable>> = LazyLock::new(|| {
+    let mut all = BTreeMap::<_, VersionTable>::new();
+    for line in FLAG_TABLE.lines() {
         let mut words = line.split(' ');
         if let (Some(program), Some(flag), Some(kind)) = (words.next(), words.next(), words.next())
         {
@@ -66,98 +66,112 @@ static KNOWN_FLAGS: LazyLock<BTreeMap<&'static str, Table>> = LazyLock::new(|| {
 });
 
 /// An error in a command line argument's name or value.
-pub(super) enum Wrong {
-    Name(Fault),
-    Value(Fault),
+pub(super) enum ArgError {
+    Name(ValueError),
+    Value(ValueError),
 }
 
 /// Whether the tables have data for this Kubernetes version.
-fn covers(version: KubernetesVersion) -> bool {
+fn is_in_tables(version: KubernetesVersion) -> bool {
     let mut rows = KNOWN_GATES.values();
     rows.any(|minors| minors.contains(&version.minor()))
 }
 
 /// Checks that the component accepts the argument in this Kubernetes version. etcd's arguments are
 /// not checked here.
-pub(super) fn arg(
-    program: Program,
+pub(super) fn check_arg(
+    program: ComponentKind,
     name: &str,
     value: &str,
     version: KubernetesVersion,
-) -> Result<(), Wrong> {
-    if program == Program::Etcd || !covers(version) {
+) -> Result<(), ArgError> {
+    if program == ComponentKind::Etcd || !is_in_tables(version) {
         return Ok(());
     }
-    let here = |minors: &[u16]| minors.contains(&version.minor());
-    fits(
+    let this_version = |minors: &[u16]| minors.contains(&version.minor());
+    check_flag(
         &format!("{program} {version}"),
         &program.to_string(),
         name,
         value,
-        here,
+        this_version,
     )?;
     match name {
-        "feature-gates" => gates(value, version).map_err(Wrong::Value),
+        "feature-gates" => check_feature_gates_flag(value, version).map_err(ArgError::Value),
         _ => Ok(()),
     }
 }
 
 /// Checks that the etcd in the OS image accepts the argument.
-pub(super) fn etcd_arg(Arg { name, value }: &Arg) -> Result<(), Wrong> {
+pub(super) fn check_etcd_arg(Arg { name, value }: &Arg) -> Result<(), ArgError> {
     let name = name.strip_prefix("experimental-").unwrap_or(name);
-    if ETCD_GATES.iter().any(|(flag, _)| *flag == name) {
-        kind("bool", value)
+    if ETCD_FEATURE_GATES.iter().any(|(flag, _)| *flag == name) {
+        check_value_type("bool", value)
     } else {
-        fits("etcd 3.7", "etcd", name, value, |_| true)
+        check_flag("etcd 3.7", "etcd", name, value, |_| true)
     }
 }
 
-fn fits(
-    whose: &str,
+fn check_flag(
+    display_name: &str,
     program: &str,
     name: &str,
     value: &str,
-    here: impl Fn(&[u16]) -> bool,
-) -> Result<(), Wrong> {
+    this_version: impl Fn(&[u16]) -> bool,
+) -> Result<(), ArgError> {
     let all = KNOWN_FLAGS.get(program).into_iter().flatten();
-    let all = all.filter(|(_, minors)| here(minors)).map(|(key, _)| *key);
+    let all = all
+        .filter(|(_, minors)| this_version(minors))
+        .map(|(key, _)| *key);
     match all.clone().find(|(flag, _)| *flag == name) {
-        Some((_, what)) => kind(what, value),
+        Some((_, flag_type)) => check_value_type(flag_type, value),
         None => {
-            let fault = Fault::new(format!("{whose} has no flag --{name}"));
-            Err(Wrong::Name(hinted(fault, name, all.map(|(flag, _)| flag))))
+            let error = ValueError::new(format!("{display_name} has no flag --{name}"));
+            Err(ArgError::Name(with_suggestion(
+                error,
+                name,
+                all.map(|(flag, _)| flag),
+            )))
         }
     }
 }
 
 /// Checks that Go's flag parser accepts the value for a flag of this type.
-fn kind(what: &str, value: &str) -> Result<(), Wrong> {
+fn check_value_type(flag_type: &str, value: &str) -> Result<(), ArgError> {
     let bare = value.strip_prefix(['-', '+']).unwrap_or(value);
-    let (right, shape, hint) = match what {
+    let (is_valid, expected, hint) = match flag_type {
         "int" => (
             bare.starts_with('0') || bare.parse::<u64>().is_ok(),
             "an integer",
             "use only digits, without a unit",
         ),
-        "float" => (bare.parse::<f64>().is_ok(), "a number", "use a number such as 0.5"),
+        "float" => (
+            bare.parse::<f64>().is_ok(),
+            "a number",
+            "use a number such as 0.5",
+        ),
         "duration" => (
             duration::parse(bare).is_some(),
             "a duration",
             "use a duration such as 10s, 5m or 1h30m",
         ),
-        "bool" => (truth(value).is_some(), "a boolean", "use true or false"),
+        "bool" => (
+            parse_go_bool(value).is_some(),
+            "a boolean",
+            "use true or false",
+        ),
         _ => return Ok(()),
     };
-    if right {
+    if is_valid {
         Ok(())
     } else {
-        Err(Wrong::Value(
-            Fault::new(format!("must be {shape}")).hint(hint),
+        Err(ArgError::Value(
+            ValueError::new(format!("must be {expected}")).hint(hint),
         ))
     }
 }
 
-fn truth(word: &str) -> Option<bool> {
+fn parse_go_bool(word: &str) -> Option<bool> {
     match word {
         "1" | "t" | "T" | "true" | "TRUE" | "True" => Some(true),
         "0" | "f" | "F" | "false" | "FALSE" | "False" => Some(false),
@@ -165,67 +179,80 @@ fn truth(word: &str) -> Option<bool> {
     }
 }
 
-fn hinted<'c>(fault: Fault, name: &str, all: impl Iterator<Item = &'c str>) -> Fault {
-    match suggest::nearest(name, all) {
-        Some(near) => fault.hint(format!("did you mean {near}?")),
-        None => fault.hint("remove it from the config"),
+fn with_suggestion<'c>(
+    error: ValueError,
+    name: &str,
+    all: impl Iterator<Item = &'c str>,
+) -> ValueError {
+    match suggest::closest_match(name, all) {
+        Some(suggestion) => error.hint(format!("did you mean {suggestion}?")),
+        None => error.hint("remove it from the config"),
     }
 }
 
 /// Checks a `--feature-gates` value such as `NAME=true,OTHER=false` for this Kubernetes version.
-pub(super) fn gates(value: &str, version: KubernetesVersion) -> Result<(), Fault> {
-    for one in value
+pub(super) fn check_feature_gates_flag(
+    value: &str,
+    version: KubernetesVersion,
+) -> Result<(), ValueError> {
+    for entry in value
         .split(',')
         .map(str::trim)
-        .filter(|one| !one.is_empty())
+        .filter(|entry| !entry.is_empty())
     {
-        let pair = one.split_once('=');
-        let pair = pair.and_then(|(name, word)| Some((name, truth(word.trim())?)));
+        let pair = entry.split_once('=');
+        let pair = pair.and_then(|(name, word)| Some((name, parse_go_bool(word.trim())?)));
         let Some((name, on)) = pair else {
-            let fault = Fault::new("is not a valid list of feature gates");
-            return Err(fault.hint("write the list like NodeSwap=true,UserNamespacesSupport=false"));
+            let error = ValueError::new("is not a valid list of feature gates");
+            return Err(error.hint("write the list like NodeSwap=true,UserNamespacesSupport=false"));
         };
-        gate(name.trim(), on, version)?;
+        check_feature_gate(name.trim(), on, version)?;
     }
     Ok(())
 }
 
 /// Validates the `featureGates` field of a component's configuration.
-pub(super) fn switches(
+pub(super) fn validate_feature_gates(
     config: &Map<String, Value>,
-    at: &Path,
+    at: &DocumentPath,
     version: KubernetesVersion,
-    report: &mut Report<'_>,
+    report: &mut ProblemReport<'_>,
 ) {
     let gates = config.get("featureGates").and_then(Value::as_object);
     for (name, on) in gates.into_iter().flatten() {
-        if let Some(Err(fault)) = on.as_bool().map(|on| gate(name, on, version)) {
-            report.later(&at.key("featureGates").key(name), fault);
+        if let Some(Err(error)) = on.as_bool().map(|on| check_feature_gate(name, on, version)) {
+            report.reject_unless_stored(&at.key("featureGates").key(name), error);
         }
     }
 }
 
 /// Checks that the feature gate exists in this Kubernetes version and is not locked to the opposite
 /// value.
-fn gate(name: &str, on: bool, version: KubernetesVersion) -> Result<(), Fault> {
+fn check_feature_gate(name: &str, on: bool, version: KubernetesVersion) -> Result<(), ValueError> {
     // The name may have a `component:` prefix.
     let name = name.rsplit_once(':').map_or(name, |(_, name)| name);
-    if !covers(version) {
+    if !is_in_tables(version) {
         return Ok(());
     }
-    let here = KNOWN_GATES
+    let this_version = KNOWN_GATES
         .iter()
         .filter(|(_, minors)| minors.contains(&version.minor()));
-    let here: Vec<(&str, &str)> = here.map(|(key, _)| *key).collect();
-    match here.iter().find(|(gate, _)| *gate == name) {
-        Some((_, lock)) if *lock == FREE || *lock == on.to_string() => Ok(()),
+    let this_version: Vec<(&str, &str)> = this_version.map(|(key, _)| *key).collect();
+    match this_version.iter().find(|(gate, _)| *gate == name) {
+        Some((_, lock)) if *lock == UNLOCKED || *lock == on.to_string() => Ok(()),
         Some((_, lock)) => {
-            let fault = Fault::new(format!("the feature gate {name} is locked to {lock} in Kubernetes {version}"));
-            Err(fault.hint("remove the feature gate"))
+            let error = ValueError::new(format!(
+                "the feature gate {name} is locked to {lock} in Kubernetes {version}"
+            ));
+            Err(error.hint("remove the feature gate"))
         }
         None => {
-            let fault = Fault::new(format!("Kubernetes {version} has no feature gate {name}"));
-            Err(hinted(fault, name, here.iter().map(|(gate, _)| *gate)))
+            let error = ValueError::new(format!("Kubernetes {version} has no feature gate {name}"));
+            Err(with_suggestion(
+                error,
+                name,
+                this_version.iter().map(|(gate, _)| *gate),
+            ))
         }
     }
 }
@@ -234,27 +261,32 @@ fn gate(name: &str, on: bool, version: KubernetesVersion) -> Result<(), Fault> {
 mod tests {
     use super::*;
 
-    const NOW: &str = "v1.37.3";
+    const CURRENT_VERSION: &str = "v1.37.3";
 
     #[test]
-    fn a_gate_is_judged_by_its_version() {
-        let said = |value: &str, version: &str| {
-            let found = gates(value, version.parse().unwrap());
+    fn feature_gates_are_validated_against_the_kubernetes_version() {
+        let error = |value: &str, version: &str| {
+            let found = check_feature_gates_flag(value, version.parse().unwrap());
             found.map_or_else(|fault| fault.message, |()| String::new())
         };
         assert_eq!(
-            said("AllAlpha=false, NodeSwap=true,kube:NodeSwap=true", NOW),
+            error(
+                "AllAlpha=false, NodeSwap=true,kube:NodeSwap=true",
+                CURRENT_VERSION
+            ),
             ""
         );
         assert_eq!(
-            said("NoSuchGate=true", "v1.24.17"),
+            error("NoSuchGate=true", "v1.24.17"),
             "",
             "the tables do not cover this version"
         );
-        assert_eq!(said("APIServerTracing=true", "v1.36.0"), "");
-        assert!(said("APIServerTracing=false", "v1.36.0").contains("is locked to true"));
-        assert!(said("APIServerTracing=true", NOW).contains("has no feature gate"));
-        assert!(said("NodeSwap", NOW).contains("is not a valid list of feature gates"));
+        assert_eq!(error("APIServerTracing=true", "v1.36.0"), "");
+        assert!(error("APIServerTracing=false", "v1.36.0").contains("is locked to true"));
+        assert!(error("APIServerTracing=true", CURRENT_VERSION).contains("has no feature gate"));
+        assert!(
+            error("NodeSwap", CURRENT_VERSION).contains("is not a valid list of feature gates")
+        );
     }
 
     mod real {
@@ -264,7 +296,7 @@ mod tests {
 
         use super::*;
 
-        fn program(name: &str) -> Command {
+        fn kubernetes_binary(name: &str) -> Command {
             let folder = std::env::var_os("KUBERNETES_BINARIES").unwrap();
             Command::new(PathBuf::from(folder).join(name))
         }
@@ -278,7 +310,7 @@ mod tests {
         }
 
         #[test]
-        fn the_tables_are_what_the_programs_say() {
+        fn flag_table_matches_the_help_output_of_the_kubernetes_binaries() {
             let minor = version().minor();
             for name in [
                 "kube-apiserver",
@@ -286,7 +318,7 @@ mod tests {
                 "kube-scheduler",
                 "kubelet",
             ] {
-                let help = program(name).arg("--help").output().unwrap();
+                let help = kubernetes_binary(name).arg("--help").output().unwrap();
                 let help = String::from_utf8([help.stdout, help.stderr].concat()).unwrap();
                 let flag = |line: &str| {
                     let rest = line.trim_start();
@@ -300,32 +332,32 @@ mod tests {
                     let end = name.find(|c: char| !(c.is_alphanumeric() || "-._".contains(c)));
                     Some(name[..end.unwrap_or(name.len())].to_owned())
                 };
-                let says: BTreeSet<String> = help.lines().filter_map(flag).collect();
+                let in_help: BTreeSet<String> = help.lines().filter_map(flag).collect();
                 let rows = KNOWN_FLAGS[name]
                     .iter()
                     .filter(|(_, minors)| minors.contains(&minor));
                 let known: BTreeSet<String> =
                     rows.map(|((flag, _), _)| (*flag).to_owned()).collect();
-                let missing: Vec<_> = says.difference(&known).collect();
+                let missing: Vec<_> = in_help.difference(&known).collect();
                 assert!(
                     missing.is_empty(),
                     "{name}: run image/flags.sh: {missing:?}"
                 );
                 // Flags that are hidden from the help output must still be accepted.
-                let takes = |flag: &str| {
+                let accepts = |flag: &str| {
                     let words = [format!("--{flag}=x"), "--version".to_owned()];
-                    let ran = program(name).args(words).output().unwrap();
-                    !String::from_utf8_lossy(&ran.stderr).contains("unknown flag")
+                    let output = kubernetes_binary(name).args(words).output().unwrap();
+                    !String::from_utf8_lossy(&output.stderr).contains("unknown flag")
                 };
-                for flag in known.difference(&says) {
-                    assert!(takes(flag), "{name}: run image/flags.sh: {flag}");
+                for flag in known.difference(&in_help) {
+                    assert!(accepts(flag), "{name}: run image/flags.sh: {flag}");
                 }
-                assert!(!takes("no-such-flag"));
+                assert!(!accepts("no-such-flag"));
             }
         }
 
         #[test]
-        fn every_gate_that_passes_is_one() {
+        fn kube_apiserver_accepts_every_feature_gate_in_the_table() {
             let minor = version().minor();
             let rows = KNOWN_GATES
                 .iter()
@@ -336,21 +368,21 @@ mod tests {
             let all: Vec<String> = rows.map(set).collect();
             assert!(all.len() > 100, "{all:?}");
             let gates = format!("--feature-gates={}", all.join(","));
-            let ran = program("kube-apiserver")
+            let output = kubernetes_binary("kube-apiserver")
                 .args([&gates, "--version"])
                 .output()
                 .unwrap();
             assert!(
-                ran.status.success(),
+                output.status.success(),
                 "{}",
-                String::from_utf8_lossy(&ran.stderr)
+                String::from_utf8_lossy(&output.stderr)
             );
             let wrong = format!("{gates},NoSuchGate=true");
-            let ran = program("kube-apiserver")
+            let output = kubernetes_binary("kube-apiserver")
                 .args([&wrong, "--version"])
                 .output()
                 .unwrap();
-            assert!(!ran.status.success());
+            assert!(!output.status.success());
         }
     }
 }

@@ -5,147 +5,165 @@ use std::net::IpAddr;
 
 use serde_json::{Map, Value};
 
-use super::args::{self, Program};
-use super::gates::{FIELDS_SINCE, LATER_FIELDS, OWNED_FIELDS};
+use super::args::{self, ComponentKind};
+use super::flag_tables::{
+    KUBELET_FIELDS_SINCE, MANAGED_KUBELET_FIELDS, NEWER_KUBELET_FIELDS_SINCE,
+};
 use super::{fields, known, kubelet_fields, kubelet_values, labels, sections};
 use crate::document::{ArgSection, KubeletSection, TaintSection};
-use crate::path::Path;
-use crate::problem::Fault;
-use crate::report::Report;
-use crate::types::{Kubelet, KubernetesVersion, Role, Taint};
+use crate::path::DocumentPath;
+use crate::problem::ValueError;
+use crate::report::ProblemReport;
+use crate::types::{KubeletSettings, KubernetesVersion, Role, Taint};
 
-pub(super) fn judge(
+pub(super) fn validate(
     section: KubeletSection,
-    at: &Path,
+    at: &DocumentPath,
     role: Role,
     version: Option<KubernetesVersion>,
-    report: &mut Report<'_>,
-) -> Kubelet {
-    extra_config(
+    report: &mut ProblemReport<'_>,
+) -> KubeletSettings {
+    validate_extra_config(
         &section.extra_config,
         &at.key("extraConfig"),
         version,
         report,
     );
-    let by_flags = |arg: &ArgSection| {
+    let reserves_resources = |arg: &ArgSection| {
         let named = ["kube-reserved", "system-reserved", "reserved-cpus"];
         named.contains(&arg.name.as_str()) && !arg.value.is_empty()
     };
-    kubelet_values::judge(
+    kubelet_values::validate(
         &section.extra_config,
-        section.extra_args.iter().any(by_flags),
+        section.extra_args.iter().any(reserves_resources),
         &at.key("extraConfig"),
         report,
     );
     for (key, value) in &section.node_labels {
         let at = at.key("nodeLabels").key(key);
-        if let Err(fault) = labels::key(key).and_then(|()| labels::may_be_asked_for(key, role)) {
-            report.key(&at, fault);
+        if let Err(error) =
+            labels::check_key(key).and_then(|()| labels::check_node_label_allowed(key, role))
+        {
+            report.reject_key(&at, error);
         }
-        if let Err(fault) = labels::value(value) {
-            report.value(&at, fault);
+        if let Err(error) = labels::check_value(value) {
+            report.reject_value(&at, error);
         }
     }
-    annotations(
+    validate_annotations(
         &section.node_annotations,
         &at.key("nodeAnnotations"),
         report,
     );
     let node_ip = match section.node_ip.as_str() {
         "" => None,
-        text => node_ip(text, &at.key("nodeIP"), report),
+        text => validate_node_ip(text, &at.key("nodeIP"), report),
     };
     let args_at = at.key("extraArgs");
-    let extra_args = args::judge(
+    let extra_args = args::validate(
         section.extra_args,
-        Program::Kubelet,
+        ComponentKind::Kubelet,
         &args_at,
         version,
         report,
     );
-    let kept = |path: &std::path::Path| path.starts_with("/var");
-    args::files(
+    let is_persistent = |path: &std::path::Path| path.starts_with("/var");
+    args::validate_file_args(
         &extra_args,
-        Program::Kubelet,
+        ComponentKind::Kubelet,
         &args_at,
-        kept,
+        is_persistent,
         "put the file under /var, the only persistent directory on a machine",
         report,
     );
-    Kubelet {
+    KubeletSettings {
         extra_args,
         extra_config: section.extra_config,
         labels: section.node_labels,
         annotations: section.node_annotations,
-        taints: taints(section.taints, &at.key("taints"), report),
+        taints: validate_taints(section.taints, &at.key("taints"), report),
         node_ip,
     }
 }
 
 /// The API server's limit on the total size of an object's annotations, in bytes.
-const ANNOTATIONS: usize = 256 << 10;
+const MAX_ANNOTATIONS_BYTES: usize = 256 << 10;
 
-fn annotations(annotations: &BTreeMap<String, String>, at: &Path, report: &mut Report<'_>) {
+fn validate_annotations(
+    annotations: &BTreeMap<String, String>,
+    at: &DocumentPath,
+    report: &mut ProblemReport<'_>,
+) {
     for key in annotations.keys() {
         // Kubernetes validates annotation keys case-insensitively, and some have upper-case letters
         // in their prefix.
-        if let Err(fault) = labels::key(&key.to_ascii_lowercase()) {
-            report.key(&at.key(key), fault);
+        if let Err(error) = labels::check_key(&key.to_ascii_lowercase()) {
+            report.reject_key(&at.key(key), error);
         }
     }
     let size = |(key, value): (&String, &String)| key.len() + value.len();
-    let all: usize = annotations.iter().map(size).sum();
+    let total_bytes: usize = annotations.iter().map(size).sum();
     // Leave half of the limit for annotations from other sources.
-    if all > ANNOTATIONS / 2 {
-        let fault = Fault::new(format!(
-            "the annotations total {all} bytes, and share a node's limit of 256 KiB with those from other sources"
+    if total_bytes > MAX_ANNOTATIONS_BYTES / 2 {
+        let error = ValueError::new(format!(
+            "the annotations total {total_bytes} bytes, and share a node's limit of 256 KiB with those from other sources"
         ));
-        report.value(at, fault.hint("use at most 128 KiB"));
+        report.reject_value(at, error.hint("use at most 128 KiB"));
     }
 }
 
-fn node_ip(text: &str, at: &Path, report: &mut Report<'_>) -> Option<IpAddr> {
-    let fault = match text.parse::<IpAddr>() {
+fn validate_node_ip(
+    text: &str,
+    at: &DocumentPath,
+    report: &mut ProblemReport<'_>,
+) -> Option<IpAddr> {
+    let error = match text.parse::<IpAddr>() {
         Ok(ip) if ip.is_unspecified() || ip.is_loopback() || ip.is_multicast() => {
-            Fault::new(format!("{ip} cannot be used as a node IP"))
+            ValueError::new(format!("{ip} cannot be used as a node IP"))
         }
         Ok(ip) => return Some(ip),
-        Err(_) => Fault::new("is not an IP address"),
+        Err(_) => ValueError::new("is not an IP address"),
     };
-    report.value(
+    report.reject_value(
         at,
-        fault.hint("use one of the machine's addresses, such as 10.0.2.15"),
+        error.hint("use one of the machine's addresses, such as 10.0.2.15"),
     );
     None
 }
 
-fn taints(sections: Vec<TaintSection>, at: &Path, report: &mut Report<'_>) -> Vec<Taint> {
+fn validate_taints(
+    sections: Vec<TaintSection>,
+    at: &DocumentPath,
+    report: &mut ProblemReport<'_>,
+) -> Vec<Taint> {
     let mut seen = BTreeSet::new();
     let mut taints = Vec::with_capacity(sections.len());
     for (index, TaintSection { key, value, effect }) in sections.into_iter().enumerate() {
         let at = at.index(index);
-        if let Err(fault) = labels::key(&key) {
-            report.value(&at.key("key"), fault);
+        if let Err(error) = labels::check_key(&key) {
+            report.reject_value(&at.key("key"), error);
         }
-        if let Err(fault) = labels::value(&value) {
-            report.value(&at.key("value"), fault);
+        if let Err(error) = labels::check_value(&value) {
+            report.reject_value(&at.key("value"), error);
         }
-        if report.whole(&at) && !seen.insert((key.clone(), effect.as_str())) {
-            let fault = Fault::new(format!("another taint has the same key and the effect {effect}"));
-            report.value(&at, fault.hint("remove the duplicate"));
+        if report.is_subtree_valid(&at) && !seen.insert((key.clone(), effect.as_str())) {
+            let error = ValueError::new(format!(
+                "another taint has the same key and the effect {effect}"
+            ));
+            report.reject_value(&at, error.hint("remove the duplicate"));
         }
         taints.push(Taint { key, value, effect });
     }
     taints
 }
 
-fn extra_config(
+fn validate_extra_config(
     config: &Map<String, Value>,
-    at: &Path,
+    at: &DocumentPath,
     version: Option<KubernetesVersion>,
-    report: &mut Report<'_>,
+    report: &mut ProblemReport<'_>,
 ) {
-    for (fields, instead) in OWNED_FIELDS {
+    for (fields, hint) in MANAGED_KUBELET_FIELDS {
         let mut value = fields.first().and_then(|field| config.get(*field));
         for field in fields.iter().skip(1) {
             value = value.and_then(|found| found.get(field));
@@ -154,21 +172,25 @@ fn extra_config(
             .iter()
             .fold(at.clone(), |path, field| path.key(field));
         if value.is_some() {
-            report.key(&path, Fault::new("is managed by the agent and cannot be set").hint(*instead));
+            report.reject_key(
+                &path,
+                ValueError::new("is managed by the agent and cannot be set").hint(*hint),
+            );
         }
     }
     for (field, value) in config {
-        if let Err((entry, fault)) = fields::judge(kubelet_fields::FIELDS, "kubelet", field, value)
+        if let Err((entry, error)) =
+            fields::check_field(kubelet_fields::KUBELET_FIELDS, "kubelet", field, value)
         {
             let at = at.key(field);
             let at = entry.map_or(at.clone(), |entry| at.key(&entry));
-            report.value(&at, fault);
-        } else if let Some(fault) = kubelet_fields::unknown(field) {
-            report.later(&at.key(field), fault);
+            report.reject_value(&at, error);
+        } else if let Some(error) = kubelet_fields::unknown_kubelet_field(field) {
+            report.reject_unless_stored(&at.key(field), error);
         }
     }
-    sections::judge(
-        kubelet_fields::SECTIONS,
+    sections::reject_unknown_fields(
+        kubelet_fields::KUBELET_SECTIONS,
         "kubelet",
         config,
         at,
@@ -176,21 +198,22 @@ fn extra_config(
         report,
     );
     let Some(version) = version else { return };
-    known::switches(config, at, version, report);
-    let new = |table: &'static [(u16, &[&str])]| {
+    known::validate_feature_gates(config, at, version, report);
+    let too_new = |table: &'static [(u16, &[&str])]| {
         let fields = table
             .iter()
             .flat_map(|(since, fields)| fields.iter().map(|field| (*since, *field)));
         fields.filter(|(since, field)| !version.at_least(*since) && config.contains_key(*field))
     };
-    let fault = |since: u16| {
-        let message = format!("kubelet {version} does not support this field (added in v1.{since})");
-        Fault::new(message).hint("remove the field")
+    let error = |since: u16| {
+        let message =
+            format!("kubelet {version} does not support this field (added in v1.{since})");
+        ValueError::new(message).hint("remove the field")
     };
-    for (since, field) in new(FIELDS_SINCE) {
-        report.key(&at.key(field), fault(since));
+    for (since, field) in too_new(KUBELET_FIELDS_SINCE) {
+        report.reject_key(&at.key(field), error(since));
     }
-    for (since, field) in new(LATER_FIELDS) {
-        report.later(&at.key(field), fault(since));
+    for (since, field) in too_new(NEWER_KUBELET_FIELDS_SINCE) {
+        report.reject_unless_stored(&at.key(field), error(since));
     }
 }

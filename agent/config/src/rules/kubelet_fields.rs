@@ -1,19 +1,21 @@
 //! The fields of `KubeletConfiguration` and their types.
 
-use super::fields::Kind::{Bool, Duration, Float, Int, List, Map, Switches, Text, Texts};
-use super::fields::{self, Fields};
-use super::gates::OWNED_FIELDS;
-use super::sections::Sections;
-use crate::problem::Fault;
+use super::fields::FieldType::{Bool, BoolMap, Duration, Float, Int, List, Map, StringMap, Text};
+use super::fields::{self, FieldTable};
+use super::flag_tables::MANAGED_KUBELET_FIELDS;
+use super::sections::SectionTable;
+use crate::problem::ValueError;
 
 /// Whether `KubeletConfiguration` has a field of that name.
 pub(crate) fn is_kubelet_field(name: &str) -> bool {
-    FIELDS.iter().any(|(_, names)| names.contains(&name))
+    KUBELET_FIELDS
+        .iter()
+        .any(|(_, names)| names.contains(&name))
 }
 
 /// The top-level fields of `kubelet.config.k8s.io/v1beta1`, grouped by type.
 #[rustfmt::skip]
-pub(super) const FIELDS: Fields = &[
+pub(super) const KUBELET_FIELDS: FieldTable = &[
     (Bool, &["failSwapOn", "serializeImagePulls", "protectKernelDefaults", "makeIPTablesUtilChains",
         "enableControllerAttachDetach", "enableContentionProfiling", "enableDebuggingHandlers", "enableServer",
         "enableSystemLogHandler", "enableSystemLogQuery", "enableProfilingHandler", "enableDebugFlagsHandler",
@@ -43,15 +45,15 @@ pub(super) const FIELDS: Fields = &[
         "preloadedImagesVerificationAllowlist", "tlsCurvePreferences"]),
     (Map, &["authentication", "authorization", "logging", "tracing", "memorySwap", "crashLoopBackOff",
         "userNamespaces", "staticPodURLHeader"]),
-    (Switches, &["featureGates"]),
-    (Texts, &["evictionHard", "evictionSoft", "evictionSoftGracePeriod", "evictionMinimumReclaim",
+    (BoolMap, &["featureGates"]),
+    (StringMap, &["evictionHard", "evictionSoft", "evictionSoftGracePeriod", "evictionMinimumReclaim",
         "systemReserved", "kubeReserved", "qosReserved", "cpuManagerPolicyOptions",
         "topologyManagerPolicyOptions", "defaultPodSysctls"]),
 ];
 
 /// The nested fields of `KubeletConfiguration`. `logging` is omitted, because its fields differ in
 /// each version.
-pub(super) const SECTIONS: Sections = &[
+pub(super) const KUBELET_SECTIONS: SectionTable = &[
     (&["authentication"], &["x509", "webhook", "anonymous"]),
     (&["authentication", "webhook"], &["enabled", "cacheTTL"]),
     (&["authentication", "anonymous"], &["enabled"]),
@@ -72,20 +74,23 @@ pub(super) const SECTIONS: Sections = &[
 ];
 
 /// Returns an error if `KubeletConfiguration` has no field of this name.
-pub fn unknown(field: &str) -> Option<Fault> {
-    fields::unknown(FIELDS, OWNED_FIELDS, "kubelet", field)
+pub fn unknown_kubelet_field(field: &str) -> Option<ValueError> {
+    fields::unknown_field_error(KUBELET_FIELDS, MANAGED_KUBELET_FIELDS, "kubelet", field)
 }
 
 #[cfg(test)]
 mod tests {
     use serde_json::json;
 
-    use super::super::fields::judge;
+    use super::super::fields::check_field;
     use super::*;
 
     #[test]
-    fn every_field_is_named_once() {
-        let mut all: Vec<_> = FIELDS.iter().flat_map(|(_, fields)| *fields).collect();
+    fn kubelet_field_table_has_no_duplicates() {
+        let mut all: Vec<_> = KUBELET_FIELDS
+            .iter()
+            .flat_map(|(_, fields)| *fields)
+            .collect();
         let count = all.len();
         all.sort_unstable();
         all.dedup();
@@ -93,7 +98,7 @@ mod tests {
     }
 
     #[test]
-    fn wrong_kinds_are_told() {
+    fn rejects_kubelet_config_values_of_the_wrong_type() {
         for (field, value) in [
             ("maxPods", json!("110")),
             ("failSwapOn", json!("no")),
@@ -106,7 +111,7 @@ mod tests {
             ("tlsMinVersion", json!(12)),
         ] {
             assert!(
-                judge(FIELDS, "kubelet", field, &value).is_err(),
+                check_field(KUBELET_FIELDS, "kubelet", field, &value).is_err(),
                 "{field}: {value}"
             );
         }
@@ -119,7 +124,7 @@ mod tests {
             ("clusterDNS", json!(null)),
         ] {
             assert!(
-                judge(FIELDS, "kubelet", field, &value).is_ok(),
+                check_field(KUBELET_FIELDS, "kubelet", field, &value).is_ok(),
                 "{field}: {value}"
             );
         }

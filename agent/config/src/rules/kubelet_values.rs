@@ -5,12 +5,12 @@ use std::net::IpAddr;
 
 use serde_json::{Map, Value};
 
-use crate::path::Path;
-use crate::problem::Fault;
-use crate::report::Report;
+use crate::path::DocumentPath;
+use crate::problem::ValueError;
+use crate::report::ProblemReport;
 
 /// The enum fields, each with its allowed values.
-const WORDS: [(&str, &[&str]); 6] = [
+const ENUM_FIELDS: [(&str, &[&str]); 6] = [
     ("cpuManagerPolicy", &["none", "static"]),
     ("memoryManagerPolicy", &["None", "Static"]),
     (
@@ -34,7 +34,7 @@ const WORDS: [(&str, &[&str]); 6] = [
 ];
 
 /// The eviction signals that kubelet supports.
-const SIGNALS: [&str; 9] = [
+const EVICTION_SIGNALS: [&str; 9] = [
     "memory.available",
     "nodefs.available",
     "nodefs.inodesFree",
@@ -47,47 +47,48 @@ const SIGNALS: [&str; 9] = [
 ];
 
 /// The resources that `systemReserved` and `kubeReserved` can reserve.
-const RESERVED: [&str; 4] = ["cpu", "memory", "ephemeral-storage", "pid"];
+const RESERVABLE_RESOURCES: [&str; 4] = ["cpu", "memory", "ephemeral-storage", "pid"];
 
-const QUANTITY: &str = "use a quantity such as 500Mi or 2G, without a trailing B";
+const QUANTITY_HINT: &str = "use a quantity such as 500Mi or 2G, without a trailing B";
 
 /// A field's name, the key of its invalid map entry if there is one, and the error.
-type Wrong = (&'static str, Option<String>, Fault);
+type KubeletFieldError = (&'static str, Option<String>, ValueError);
 
 /// Validates the values in kubelet's `extraConfig`. `reserved_by_flags` is true if kubelet's
 /// arguments reserve CPUs.
-pub(super) fn judge(
+pub(super) fn validate(
     config: &Map<String, Value>,
-    by_flags: bool,
-    at: &Path,
-    report: &mut Report<'_>,
+    reserved_by_flags: bool,
+    at: &DocumentPath,
+    report: &mut ProblemReport<'_>,
 ) {
-    let mut wrong = words(config);
-    wrong.extend(authorization(config));
-    wrong.extend(evictions(config));
-    wrong.extend(amounts(config));
-    wrong.extend(processors(config, by_flags));
-    wrong.extend(thresholds(config));
-    wrong.extend(of_pods(config));
-    for (field, entry, fault) in wrong {
+    let mut errors = enum_errors(config);
+    errors.extend(authorization_error(config));
+    errors.extend(eviction_errors(config));
+    errors.extend(quantity_errors(config));
+    errors.extend(cpu_reservation_error(config, reserved_by_flags));
+    errors.extend(image_gc_threshold_error(config));
+    errors.extend(pod_errors(config));
+    for (field, entry, error) in errors {
         let at = at.key(field);
         let at = entry.map_or(at.clone(), |entry| at.key(&entry));
-        report.later(&at, fault);
+        report.reject_unless_stored(&at, error);
     }
     let servers = config.get("clusterDNS").and_then(Value::as_array);
     for (index, server) in servers.into_iter().flatten().enumerate() {
         let address = server.as_str().and_then(|text| text.parse::<IpAddr>().ok());
         if address.is_none() {
-            let fault = Fault::new("is not an IP address, so pods could not resolve names");
-            let fault =
-                fault.hint("use an address such as 169.254.20.10, or remove the field to use the cluster DNS");
-            report.later(&at.key("clusterDNS").index(index), fault);
+            let error = ValueError::new("is not an IP address, so pods could not resolve names");
+            let error = error.hint(
+                "use an address such as 169.254.20.10, or remove the field to use the cluster DNS",
+            );
+            report.reject_unless_stored(&at.key("clusterDNS").index(index), error);
         }
     }
 }
 
 /// The `resolv.conf` files that exist on every machine.
-const RESOLVERS: [&str; 4] = [
+const RESOLV_CONF_PATHS: [&str; 4] = [
     "/etc/resolv.conf",
     "/run/systemd/resolve/resolv.conf",
     "/run/systemd/resolve/stub-resolv.conf",
@@ -95,31 +96,33 @@ const RESOLVERS: [&str; 4] = [
 ];
 
 /// Finds values that kubelet accepts, but that prevent pods from starting or from resolving names.
-fn of_pods(config: &Map<String, Value>) -> Vec<Wrong> {
-    let mut wrong = Vec::new();
+fn pod_errors(config: &Map<String, Value>) -> Vec<KubeletFieldError> {
+    let mut errors = Vec::new();
     let field = "maxPods";
     if config.get(field).and_then(Value::as_i64) == Some(0) {
-        let fault = Fault::new("must not be 0: no pods could run, including the control plane's");
-        wrong.push((field, None, fault.hint("use a limit such as 110")));
+        let error =
+            ValueError::new("must not be 0: no pods could run, including the control plane's");
+        errors.push((field, None, error.hint("use a limit such as 110")));
     }
     let field = "resolvConf";
-    let there =
-        |path: &str| path.is_empty() || RESOLVERS.contains(&path) || path.starts_with("/var/");
-    if text(config, field).is_some_and(|path| !there(path)) {
-        let fault = Fault::new("the file does not exist on machines, so pods would not start");
+    let exists = |path: &str| {
+        path.is_empty() || RESOLV_CONF_PATHS.contains(&path) || path.starts_with("/var/")
+    };
+    if string_field(config, field).is_some_and(|path| !exists(path)) {
+        let error = ValueError::new("the file does not exist on machines, so pods would not start");
         let hint = "use /run/systemd/resolve/resolv.conf, or a file under /var";
-        wrong.push((field, None, fault.hint(hint)));
+        errors.push((field, None, error.hint(hint)));
     }
-    wrong
+    errors
 }
 
-fn text<'c>(config: &'c Map<String, Value>, field: &str) -> Option<&'c str> {
+fn string_field<'c>(config: &'c Map<String, Value>, field: &str) -> Option<&'c str> {
     config.get(field)?.as_str()
 }
 
 /// Returns the entries of a map field that have string values. The type check reports the other
 /// entries.
-fn entries<'c>(
+fn string_entries<'c>(
     config: &'c Map<String, Value>,
     field: &str,
 ) -> impl Iterator<Item = (&'c String, &'c str)> {
@@ -129,112 +132,125 @@ fn entries<'c>(
 }
 
 /// Checks the authorization mode of kubelet's API.
-fn authorization(config: &Map<String, Value>) -> Option<Wrong> {
-    let mut modes = entries(config, "authorization").filter(|(name, _)| *name == "mode");
+fn authorization_error(config: &Map<String, Value>) -> Option<KubeletFieldError> {
+    let mut modes = string_entries(config, "authorization").filter(|(name, _)| *name == "mode");
     let (name, mode) = modes.next()?;
-    let strange = !["", "AlwaysAllow", "Webhook"].contains(&mode);
-    strange.then(|| {
-        let fault = Fault::new("is not a valid kubelet authorization mode").hint("use AlwaysAllow or Webhook");
-        ("authorization", Some(name.clone()), fault)
+    let is_unknown = !["", "AlwaysAllow", "Webhook"].contains(&mode);
+    is_unknown.then(|| {
+        let error = ValueError::new("is not a valid kubelet authorization mode")
+            .hint("use AlwaysAllow or Webhook");
+        ("authorization", Some(name.clone()), error)
     })
 }
 
-fn words(config: &Map<String, Value>) -> Vec<Wrong> {
-    let judged = WORDS.into_iter().filter_map(|(field, words)| {
+fn enum_errors(config: &Map<String, Value>) -> Vec<KubeletFieldError> {
+    let checked = ENUM_FIELDS.into_iter().filter_map(|(field, words)| {
         // An empty string selects the default.
-        let word = text(config, field).filter(|word| !word.is_empty())?;
-        let fault = Fault::new("is not a value that kubelet supports");
-        let fault = fault.hint(format!("use one of {}", words.join(", ")));
-        (!words.contains(&word)).then_some((field, None, fault))
+        let word = string_field(config, field).filter(|word| !word.is_empty())?;
+        let error = ValueError::new("is not a value that kubelet supports");
+        let error = error.hint(format!("use one of {}", words.join(", ")));
+        (!words.contains(&word)).then_some((field, None, error))
     });
-    judged.collect()
+    checked.collect()
 }
 
-fn evictions(config: &Map<String, Value>) -> Vec<Wrong> {
+fn eviction_errors(config: &Map<String, Value>) -> Vec<KubeletFieldError> {
     const GRACE: &str = "evictionSoftGracePeriod";
-    let mut wrong = Vec::new();
+    let mut errors = Vec::new();
     for field in [
         "evictionHard",
         "evictionSoft",
         "evictionMinimumReclaim",
         GRACE,
     ] {
-        for (signal, value) in entries(config, field) {
-            let fault = if !SIGNALS.contains(&signal.as_str()) {
-                let fault = Fault::new("is not a kubelet eviction signal");
-                fault.hint(format!("use one of {}", SIGNALS.join(", ")))
-            } else if field != GRACE && !is_part(value) && !is_quantity(value) {
-                Fault::new("must be a quantity or a percentage").hint("use a value such as 500Mi or 10%")
+        for (signal, value) in string_entries(config, field) {
+            let error = if !EVICTION_SIGNALS.contains(&signal.as_str()) {
+                let error = ValueError::new("is not a kubelet eviction signal");
+                error.hint(format!("use one of {}", EVICTION_SIGNALS.join(", ")))
+            } else if field != GRACE && !is_percentage(value) && !is_quantity(value) {
+                ValueError::new("must be a quantity or a percentage")
+                    .hint("use a value such as 500Mi or 10%")
             } else if field == "evictionSoft"
-                && entries(config, GRACE).all(|(known, _)| known != signal)
+                && string_entries(config, GRACE).all(|(known, _)| known != signal)
             {
-                let fault = Fault::new(format!("the soft eviction threshold has no grace period in {GRACE}"));
-                fault.hint(format!("add {signal}: 1m to {GRACE}"))
+                let error = ValueError::new(format!(
+                    "the soft eviction threshold has no grace period in {GRACE}"
+                ));
+                error.hint(format!("add {signal}: 1m to {GRACE}"))
             } else {
                 continue;
             };
-            wrong.push((field, Some(signal.clone()), fault));
+            errors.push((field, Some(signal.clone()), error));
         }
     }
-    wrong
+    errors
 }
 
-fn amounts(config: &Map<String, Value>) -> Vec<Wrong> {
-    let no_amount = || Fault::new("is not a valid Kubernetes quantity").hint(QUANTITY);
-    let mut wrong = Vec::new();
+fn quantity_errors(config: &Map<String, Value>) -> Vec<KubeletFieldError> {
+    let invalid_quantity =
+        || ValueError::new("is not a valid Kubernetes quantity").hint(QUANTITY_HINT);
+    let mut errors = Vec::new();
     for field in ["systemReserved", "kubeReserved"] {
-        for (name, value) in entries(config, field) {
-            let fault = if !RESERVED.contains(&name.as_str()) {
-                let fault = Fault::new("is not a resource that kubelet can reserve");
-                fault.hint(format!("use one of {}", RESERVED.join(", ")))
+        for (name, value) in string_entries(config, field) {
+            let error = if !RESERVABLE_RESOURCES.contains(&name.as_str()) {
+                let error = ValueError::new("is not a resource that kubelet can reserve");
+                error.hint(format!("use one of {}", RESERVABLE_RESOURCES.join(", ")))
             } else if !is_quantity(value) {
-                no_amount()
+                invalid_quantity()
             } else {
                 continue;
             };
-            wrong.push((field, Some(name.clone()), fault));
+            errors.push((field, Some(name.clone()), error));
         }
     }
     let field = "containerLogMaxSize";
-    if text(config, field).is_some_and(|size| !is_quantity(size)) {
-        wrong.push((field, None, no_amount()));
+    if string_field(config, field).is_some_and(|size| !is_quantity(size)) {
+        errors.push((field, None, invalid_quantity()));
     }
-    wrong
+    errors
 }
 
-fn processors(config: &Map<String, Value>, by_flags: bool) -> Option<Wrong> {
+fn cpu_reservation_error(
+    config: &Map<String, Value>,
+    reserved_by_flags: bool,
+) -> Option<KubeletFieldError> {
     const RESERVED: &str = "reservedSystemCPUs";
-    let set = text(config, RESERVED).unwrap_or_default();
-    if !set.is_empty() && !is_set(set) {
-        let fault = Fault::new("is not a valid CPU set").hint("use a CPU list such as 0-3,8");
-        return Some((RESERVED, None, fault));
+    let set = string_field(config, RESERVED).unwrap_or_default();
+    if !set.is_empty() && !is_cpu_set(set) {
+        let error = ValueError::new("is not a valid CPU set").hint("use a CPU list such as 0-3,8");
+        return Some((RESERVED, None, error));
     }
-    let kept = |field: &str| {
+    let reserves_cpu = |field: &str| {
         let some = |amount: &str| !amount.trim_matches(['0', '.', 'm']).is_empty();
-        entries(config, field).any(|(name, amount)| name == "cpu" && some(amount))
+        string_entries(config, field).any(|(name, amount)| name == "cpu" && some(amount))
     };
-    let kept = by_flags || !set.is_empty() || kept("systemReserved") || kept("kubeReserved");
+    let reserves_cpu = reserved_by_flags
+        || !set.is_empty()
+        || reserves_cpu("systemReserved")
+        || reserves_cpu("kubeReserved");
     let field = "cpuManagerPolicy";
-    (text(config, field) == Some("static") && !kept).then(|| {
-        let fault = Fault::new("the static CPU manager policy requires reserved CPUs");
-        (field, None, fault.hint("add kubeReserved: {cpu: 200m}"))
+    (string_field(config, field) == Some("static") && !reserves_cpu).then(|| {
+        let error = ValueError::new("the static CPU manager policy requires reserved CPUs");
+        (field, None, error.hint("add kubeReserved: {cpu: 200m}"))
     })
 }
 
-fn thresholds(config: &Map<String, Value>) -> Option<Wrong> {
+fn image_gc_threshold_error(config: &Map<String, Value>) -> Option<KubeletFieldError> {
     const LOW: &str = "imageGCLowThresholdPercent";
     const HIGH: &str = "imageGCHighThresholdPercent";
-    let percent = |field, otherwise| config.get(field).map_or(Some(otherwise), Value::as_i64);
+    let percent = |field, fallback| config.get(field).map_or(Some(fallback), Value::as_i64);
     let (low, high) = (percent(LOW, 80)?, percent(HIGH, 85)?);
     let field = if config.contains_key(LOW) { LOW } else { HIGH };
     (low >= high).then(|| {
-        let fault = Fault::new("the low image garbage collection threshold must be less than the high threshold");
+        let error = ValueError::new(
+            "the low image garbage collection threshold must be less than the high threshold",
+        );
         let hint = "the defaults are 80 for the low threshold and 85 for the high threshold";
-        (field, None, fault.hint(hint))
+        (field, None, error.hint(hint))
     })
 }
 
-fn is_part(text: &str) -> bool {
+fn is_percentage(text: &str) -> bool {
     let number = text.strip_suffix('%').and_then(|text| text.parse().ok());
     number.is_some_and(|part: f64| (0.0..=100.0).contains(&part))
 }
@@ -252,7 +268,7 @@ fn is_quantity(text: &str) -> bool {
 }
 
 /// Whether `text` is a CPU set, such as `0-3,8`.
-fn is_set(text: &str) -> bool {
+fn is_cpu_set(text: &str) -> bool {
     let number = |text: &str| text.parse::<u16>().ok();
     text.split(',').all(|part| match part.split_once('-') {
         Some((first, last)) => number(first)
@@ -267,14 +283,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn amounts_parts_and_sets_are_read_as_kubelet_does() {
+    fn parses_quantities_percentages_and_cpu_sets_like_kubelet() {
         for right in ["500Mi", "2G", "0.5", "250m", "1e3", "10", "1.5Gi"] {
             assert!(is_quantity(right), "{right}");
         }
         for wrong in ["1GB", "50MB", "", "Mi", "1 Gi", "-1", "1.2.3", "e3"] {
             assert!(!is_quantity(wrong), "{wrong}");
         }
-        assert!(is_part("10%") && is_part("7.5%") && !is_part("110%") && !is_part("10"));
-        assert!(is_set("0-3,8") && !is_set("0..3") && !is_set("3-1") && !is_set("1,"));
+        assert!(
+            is_percentage("10%")
+                && is_percentage("7.5%")
+                && !is_percentage("110%")
+                && !is_percentage("10")
+        );
+        assert!(
+            is_cpu_set("0-3,8") && !is_cpu_set("0..3") && !is_cpu_set("3-1") && !is_cpu_set("1,")
+        );
     }
 }

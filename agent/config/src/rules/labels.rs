@@ -1,45 +1,46 @@
 //! Checks the Kubernetes syntax of label and taint keys and values.
 
-use crate::problem::Fault;
-use crate::types::{Role, WORKER_ROLE, check_subdomain};
+use crate::problem::ValueError;
+use crate::types::{Role, WORKER_ROLE_LABEL, check_dns_subdomain};
 
 /// Checks a label or taint key, which has the form `[prefix/]name`.
-pub(super) fn key(key: &str) -> Result<(), Fault> {
-    const SHAPE: &str = "write the key as name or domain/name, for example example.com/disk";
+pub(super) fn check_key(key: &str) -> Result<(), ValueError> {
+    const HINT: &str = "write the key as name or domain/name, for example example.com/disk";
     let (prefix, name) = match key.split_once('/') {
         Some((prefix, name)) => (Some(prefix), name),
         None => (None, key),
     };
     if let Some(prefix) = prefix
-        && let Err(fault) = check_subdomain(prefix)
+        && let Err(error) = check_dns_subdomain(prefix)
     {
-        let message = format!("the key's domain prefix is invalid: {}", fault.message);
-        return Err(Fault::new(message).hint(SHAPE));
+        let message = format!("the key's domain prefix is invalid: {}", error.message);
+        return Err(ValueError::new(message).hint(HINT));
     }
-    if name.is_empty() || !is_word(name) {
+    if name.is_empty() || !is_label_name(name) {
         let message = "the key's name must be 1 to 63 letters, digits, -, _ and ., starting and ending with a letter or digit";
-        return Err(Fault::new(message).hint(SHAPE));
+        return Err(ValueError::new(message).hint(HINT));
     }
     Ok(())
 }
 
 /// Checks a label or taint value, which is empty or has the same syntax as a key's name.
-pub(super) fn value(value: &str) -> Result<(), Fault> {
-    if value.is_empty() || is_word(value) {
+pub(super) fn check_value(value: &str) -> Result<(), ValueError> {
+    if value.is_empty() || is_label_name(value) {
         return Ok(());
     }
     let message = "is not a valid label value";
-    Err(Fault::new(message)
-        .hint("use at most 63 letters, digits, -, _ and ., starting and ending with a letter or digit"))
+    Err(ValueError::new(message).hint(
+        "use at most 63 letters, digits, -, _ and ., starting and ending with a letter or digit",
+    ))
 }
 
 /// Whether `text` is a valid Kubernetes label value.
 #[must_use]
 pub fn is_label_value(text: &str) -> bool {
-    value(text).is_ok()
+    check_value(text).is_ok()
 }
 
-fn is_word(text: &str) -> bool {
+fn is_label_name(text: &str) -> bool {
     let inner = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_' | b'.');
     let edge = |byte: Option<u8>| byte.is_some_and(|byte| byte.is_ascii_alphanumeric());
     text.len() <= 63
@@ -51,39 +52,45 @@ fn is_word(text: &str) -> bool {
 /// Checks that a config may set this node label. Under `kubernetes.io` and `k8s.io`, it may set
 /// only the labels that kubelet is allowed to set, and the role labels that a control plane's agent
 /// applies.
-pub(super) fn may_be_asked_for(key: &str, role: Role) -> Result<(), Fault> {
+pub(super) fn check_node_label_allowed(key: &str, role: Role) -> Result<(), ValueError> {
     let Some((prefix, name)) = key.split_once('/') else {
         return Ok(());
     };
-    let below = |domain: &str| {
+    let is_under = |domain: &str| {
         prefix == domain
             || prefix
                 .strip_suffix(domain)
                 .is_some_and(|rest| rest.ends_with('.'))
     };
     if prefix == "node-role.kubernetes.io" {
-        let refused = "a node may not assign this role label to itself";
+        let message = "a node may not assign this role label to itself";
         return match name {
             "control-plane" | "master" => {
-                Err(Fault::new(refused).hint("the agent labels control plane machines automatically"))
+                Err(ValueError::new(message).hint("the agent labels control plane machines automatically"))
             }
             // A control plane's agent can label any node. It applies the roles in its own config,
             // and the worker role to workers.
-            _ if role.is_control_plane() || key == WORKER_ROLE => Ok(()),
-            _ => Err(Fault::new(refused).hint(format!(
-                "after the node has joined, run kubectl label node NAME {key}=; the only role label that a worker's config may set is {WORKER_ROLE}"
+            _ if role.is_control_plane() || key == WORKER_ROLE_LABEL => Ok(()),
+            _ => Err(ValueError::new(message).hint(format!(
+                "after the node has joined, run kubectl label node NAME {key}=; the only role label that a worker's config may set is {WORKER_ROLE_LABEL}"
             ))),
         };
     }
     match key {
         "kubernetes.io/hostname" => {
-            return Err(Fault::new("kubelet sets this label, so the config cannot").hint("use machine.hostname"));
+            return Err(
+                ValueError::new("kubelet sets this label, so the config cannot")
+                    .hint("use machine.hostname"),
+            );
         }
         "kubernetes.io/os"
         | "kubernetes.io/arch"
         | "beta.kubernetes.io/os"
         | "beta.kubernetes.io/arch" => {
-            return Err(Fault::new("kubelet sets this label, so the config cannot").hint("remove the label"));
+            return Err(
+                ValueError::new("kubelet sets this label, so the config cannot")
+                    .hint("remove the label"),
+            );
         }
         "beta.kubernetes.io/instance-type"
         | "topology.kubernetes.io/region"
@@ -92,14 +99,14 @@ pub(super) fn may_be_asked_for(key: &str, role: Role) -> Result<(), Fault> {
         | "failure-domain.beta.kubernetes.io/zone" => return Ok(()),
         _ => {}
     }
-    if below("kubelet.kubernetes.io") || below("node.kubernetes.io") {
+    if is_under("kubelet.kubernetes.io") || is_under("node.kubernetes.io") {
         return Ok(());
     }
-    if below("kubernetes.io") || below("k8s.io") {
-        return Err(
-            Fault::new("a node may not set its own labels under kubernetes.io or k8s.io")
-                .hint("use the prefix node.kubernetes.io/ or your own domain"),
-        );
+    if is_under("kubernetes.io") || is_under("k8s.io") {
+        return Err(ValueError::new(
+            "a node may not set its own labels under kubernetes.io or k8s.io",
+        )
+        .hint("use the prefix node.kubernetes.io/ or your own domain"));
     }
     Ok(())
 }
@@ -109,10 +116,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_role_is_asked_for_only_where_a_control_plane_can_answer_for_it() {
+    fn allowed_node_role_labels_depend_on_the_machine_role() {
         let refused = |name: &str, role| {
             let key = format!("node-role.kubernetes.io/{name}");
-            may_be_asked_for(&key, role).is_err()
+            check_node_label_allowed(&key, role).is_err()
         };
         for (name, on_worker, on_control_plane) in [
             ("worker", false, false),

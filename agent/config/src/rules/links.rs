@@ -1,39 +1,42 @@
 //! Validates interface selectors and virtual interfaces: bonds, VLANs, bridges and VRFs.
 
-use super::network::covers;
+use super::network::shadowing_pattern;
 use crate::document::{InterfaceSection, MemberSection};
-use crate::path::Path;
-use crate::problem::Fault;
-use crate::report::Report;
-use crate::types::{Bond, BondMode, Interface, InterfaceSelector, Made};
+use crate::path::DocumentPath;
+use crate::problem::ValueError;
+use crate::report::ProblemReport;
+use crate::types::{Bond, BondMode, Interface, InterfaceSelector, VirtualLink};
 
 /// The MTU of a NIC whose config sets none.
-const MTU: u32 = 1500;
+const DEFAULT_MTU: u32 = 1500;
 
 /// Validates an interface selector, which must set exactly one of name, MAC address and driver.
-pub(super) fn selector(
-    chosen: [&Option<String>; 3],
-    at: &Path,
-    report: &mut Report<'_>,
+pub(super) fn validate_selector(
+    selectors: [&Option<String>; 3],
+    at: &DocumentPath,
+    report: &mut ProblemReport<'_>,
 ) -> Option<InterfaceSelector> {
-    const ONE: &str = "set exactly one of name, hardwareAddress and driver";
-    match chosen.iter().filter(|choice| choice.is_some()).count() {
+    const HINT: &str = "set exactly one of name, hardwareAddress and driver";
+    match selectors.iter().filter(|choice| choice.is_some()).count() {
         1 => {}
         // A selector may be present but invalid, which is already reported.
-        _ if !report.whole(at) => return None,
+        _ if !report.is_subtree_valid(at) => return None,
         0 => {
-            report.value(at, Fault::new("does not select an interface").hint(ONE));
+            report.reject_value(
+                at,
+                ValueError::new("does not select an interface").hint(HINT),
+            );
             return None;
         }
         _ => {
-            report.value(
+            report.reject_value(
                 at,
-                Fault::new("has more than one interface selector").hint(ONE),
+                ValueError::new("has more than one interface selector").hint(HINT),
             );
             return None;
         }
     }
-    let [name, address, driver] = chosen;
+    let [name, address, driver] = selectors;
     if let Some(name) = name {
         // The kernel limits names to 15 bytes. systemd treats the name as a glob pattern.
         let allowed = |c: char| c.is_ascii_graphic() && !matches!(c, '/' | ':' | '"' | '\\' | '!');
@@ -42,10 +45,10 @@ pub(super) fn selector(
             || !name.chars().all(allowed)
             || matches!(name.as_str(), "lo" | "." | ".." | "all" | "default")
         {
-            let fault = Fault::new("is not a valid interface name");
-            report.value(
+            let error = ValueError::new("is not a valid interface name");
+            report.reject_value(
                 &at.key("name"),
-                fault.hint("use 1 to 15 characters, for example eth0"),
+                error.hint("use 1 to 15 characters, for example eth0"),
             );
         }
         return Some(InterfaceSelector::Name(name.clone()));
@@ -54,18 +57,18 @@ pub(super) fn selector(
         let octet = |part: &str| part.len() == 2 && part.bytes().all(|b| b.is_ascii_hexdigit());
         let parts = address.split(':').collect::<Vec<_>>();
         if parts.len() != 6 || !parts.iter().all(|part| octet(part)) {
-            let fault = Fault::new("is not a valid MAC address");
-            report.value(
+            let error = ValueError::new("is not a valid MAC address");
+            report.reject_value(
                 &at.key("hardwareAddress"),
-                fault.hint("write the address like 52:54:00:12:34:56"),
+                error.hint("write the address like 52:54:00:12:34:56"),
             );
         } else if address == "00:00:00:00:00:00"
             || u8::from_str_radix(parts[0], 16).is_ok_and(|first| first & 1 == 1)
         {
-            let fault = Fault::new("must not be an all-zero or multicast MAC address");
-            report.value(
+            let error = ValueError::new("must not be an all-zero or multicast MAC address");
+            report.reject_value(
                 &at.key("hardwareAddress"),
-                fault.hint("use the NIC's own address, as ip link shows it"),
+                error.hint("use the NIC's own address, as ip link shows it"),
             );
         }
         return Some(InterfaceSelector::HardwareAddress(
@@ -75,15 +78,22 @@ pub(super) fn selector(
     let driver = driver.as_ref()?;
     let allowed = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'_' | b'-');
     if driver.is_empty() || driver.len() > 64 || !driver.bytes().all(allowed) {
-        let fault = Fault::new("is not a valid driver name");
-        report.value(&at.key("driver"), fault.hint("use a kernel driver such as virtio_net"));
+        let error = ValueError::new("is not a valid driver name");
+        report.reject_value(
+            &at.key("driver"),
+            error.hint("use a kernel driver such as virtio_net"),
+        );
     }
     Some(InterfaceSelector::Driver(driver.clone()))
 }
 
 /// Validates an entry's `bond`, `vlan`, `bridge` or `vrf` settings. Returns `None` for a physical
 /// interface.
-pub(super) fn made(section: &InterfaceSection, at: &Path, report: &mut Report<'_>) -> Option<Made> {
+pub(super) fn validate_virtual_interface(
+    section: &InterfaceSection,
+    at: &DocumentPath,
+    report: &mut ProblemReport<'_>,
+) -> Option<VirtualLink> {
     let InterfaceSection {
         name,
         bond,
@@ -92,31 +102,31 @@ pub(super) fn made(section: &InterfaceSection, at: &Path, report: &mut Report<'_
         vrf,
         ..
     } = section;
-    let ways = [
+    let type_count = [
         bond.is_some(),
         vlan.is_some(),
         bridge.is_some(),
         vrf.is_some(),
     ];
-    let ways = ways.into_iter().filter(|way| *way).count();
-    if ways == 0 {
-        nobodys(name.as_deref(), at, report);
+    let type_count = type_count.into_iter().filter(|way| *way).count();
+    if type_count == 0 {
+        reject_undefined_virtual(name.as_deref(), at, report);
         return None;
     }
-    if ways > 1 {
-        let fault = Fault::new("has more than one virtual interface type");
-        report.value(at, fault.hint("set only one of bond, vlan, bridge and vrf"));
+    if type_count > 1 {
+        let error = ValueError::new("has more than one virtual interface type");
+        report.reject_value(at, error.hint("set only one of bond, vlan, bridge and vrf"));
         return None;
     }
     let plain = |name: &String| {
         let allowed = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'_' | b'-' | b'.');
         name.bytes().all(allowed)
     };
-    if !name.as_ref().is_some_and(plain) && report.whole(at) {
-        let fault = Fault::new("a virtual interface needs a valid name");
-        report.value(
+    if !name.as_ref().is_some_and(plain) && report.is_subtree_valid(at) {
+        let error = ValueError::new("a virtual interface needs a valid name");
+        report.reject_value(
             at,
-            fault.hint("set name, using only letters, digits, -, _ and ."),
+            error.hint("set name, using only letters, digits, -, _ and ."),
         );
     }
     if let Some(bond) = bond {
@@ -124,21 +134,24 @@ pub(super) fn made(section: &InterfaceSection, at: &Path, report: &mut Report<'_
         // The kernel supports these options only in some bond modes.
         let lacp = bond.mode == BondMode::Lacp;
         let hashes = lacp || matches!(bond.mode, BondMode::BalanceXor | BondMode::BalanceTlb);
-        for (key, said) in [
+        for (key, is_set) in [
             ("lacpRate", bond.lacp_rate.is_some() && !lacp),
             (
                 "transmitHashPolicy",
                 bond.transmit_hash_policy.is_some() && !hashes,
             ),
         ] {
-            if said {
-                let fault = Fault::new(format!("has no effect in bond mode {}", bond.mode));
-                report.value(&at.key(key), fault.hint("remove the field, or use mode 802.3ad"));
+            if is_set {
+                let error = ValueError::new(format!("has no effect in bond mode {}", bond.mode));
+                report.reject_value(
+                    &at.key(key),
+                    error.hint("remove the field, or use mode 802.3ad"),
+                );
             }
         }
-        return Some(Made::Bond(Bond {
+        return Some(VirtualLink::Bond(Bond {
             mode: bond.mode,
-            interfaces: members(&bond.interfaces, &at, report),
+            interfaces: validate_members(&bond.interfaces, &at, report),
             hash_policy: bond.transmit_hash_policy,
             lacp_rate: bond.lacp_rate,
         }));
@@ -147,41 +160,51 @@ pub(super) fn made(section: &InterfaceSection, at: &Path, report: &mut Report<'_
         // A bridge may have no ports, for example if virtual machines attach to it later.
         let listed = bridge.interfaces.iter().enumerate();
         let at = at.key("bridge").key("interfaces");
-        let all = listed.filter_map(|(index, one)| member(one, &at.index(index), report));
-        return Some(Made::Bridge(all.collect()));
+        let all = listed.filter_map(|(index, one)| validate_member(one, &at.index(index), report));
+        return Some(VirtualLink::Bridge(all.collect()));
     }
     if let Some(vrf) = vrf {
         let at = at.key("vrf");
-        table(vrf.table, &at, report);
-        return Some(Made::Vrf {
+        validate_routing_table(vrf.table, &at, report);
+        return Some(VirtualLink::Vrf {
             table: vrf.table,
-            interfaces: members(&vrf.interfaces, &at, report),
+            interfaces: validate_members(&vrf.interfaces, &at, report),
         });
     }
     let vlan = vlan.as_ref()?;
     if !(1..=4094).contains(&vlan.id) {
-        let fault = Fault::new(format!("{} is not a valid VLAN ID", vlan.id));
-        report.value(&at.key("vlan").key("id"), fault.hint("use an ID from 1 to 4094"));
+        let error = ValueError::new(format!("{} is not a valid VLAN ID", vlan.id));
+        report.reject_value(
+            &at.key("vlan").key("id"),
+            error.hint("use an ID from 1 to 4094"),
+        );
     }
     let link = if vlan.link.contains(':') {
         InterfaceSelector::HardwareAddress(vlan.link.to_ascii_lowercase())
     } else {
         InterfaceSelector::Name(vlan.link.clone())
     };
-    Some(Made::Vlan { id: vlan.id, link })
+    Some(VirtualLink::Vlan { id: vlan.id, link })
 }
 
 /// Rejects routing table 0 and the kernel's reserved tables: default, main and local (253 to 255).
-pub(super) fn table(table: u32, at: &Path, report: &mut Report<'_>) {
+pub(super) fn validate_routing_table(
+    table: u32,
+    at: &DocumentPath,
+    report: &mut ProblemReport<'_>,
+) {
     if table == 0 || (253..=255).contains(&table) {
-        let fault = Fault::new(format!("routing table {table} is reserved by the kernel"));
-        report.value(&at.key("table"), fault.hint("use another table, such as 100"));
+        let error = ValueError::new(format!("routing table {table} is reserved by the kernel"));
+        report.reject_value(
+            &at.key("table"),
+            error.hint("use another table, such as 100"),
+        );
     }
 }
 
 /// Rejects a name such as `bond0` or `eth0.100` if the entry does not create that interface. The
 /// machine would have no network.
-fn nobodys(name: Option<&str>, at: &Path, report: &mut Report<'_>) {
+fn reject_undefined_virtual(name: Option<&str>, at: &DocumentPath, report: &mut ProblemReport<'_>) {
     let Some(name) = name.filter(|name| !name.contains(['*', '?'])) else {
         return;
     };
@@ -203,139 +226,159 @@ fn nobodys(name: Option<&str>, at: &Path, report: &mut Report<'_>) {
         None if numbered("vlan") => "add vlan: with its id and its link".to_owned(),
         None => return,
     };
-    let fault = Fault::new("looks like a virtual interface, but the entry does not create one");
-    report.later(&at.key("name"), fault.hint(hint));
+    let error =
+        ValueError::new("looks like a virtual interface, but the entry does not create one");
+    report.reject_unless_stored(&at.key("name"), error.hint(hint));
 }
 
-fn members(listed: &[MemberSection], at: &Path, report: &mut Report<'_>) -> Vec<InterfaceSelector> {
+fn validate_members(
+    listed: &[MemberSection],
+    at: &DocumentPath,
+    report: &mut ProblemReport<'_>,
+) -> Vec<InterfaceSelector> {
     let at = at.key("interfaces");
     if listed.is_empty() {
-        let fault = Fault::new("must list at least one interface");
-        report.value(&at, fault.hint("list the interfaces, for example - name: eth0"));
+        let error = ValueError::new("must list at least one interface");
+        report.reject_value(
+            &at,
+            error.hint("list the interfaces, for example - name: eth0"),
+        );
     }
     let listed = listed.iter().enumerate();
-    let all = listed.filter_map(|(index, one)| member(one, &at.index(index), report));
+    let all = listed.filter_map(|(index, one)| validate_member(one, &at.index(index), report));
     all.collect()
 }
 
-fn member(
+fn validate_member(
     section: &MemberSection,
-    at: &Path,
-    report: &mut Report<'_>,
+    at: &DocumentPath,
+    report: &mut ProblemReport<'_>,
 ) -> Option<InterfaceSelector> {
-    let chosen = [&section.name, &section.hardware_address, &section.driver];
-    selector(chosen, at, report)
+    let selectors = [&section.name, &section.hardware_address, &section.driver];
+    validate_selector(selectors, at, report)
 }
 
 /// Validates the relationships between interfaces: VLAN parents, membership in bonds, bridges and
 /// VRFs, and cycles.
-pub(super) fn together(all: &[Interface], places: &[Path], report: &mut Report<'_>) {
-    let (mut taken, mut vlans) = (Vec::new(), Vec::new());
-    for (interface, at) in all.iter().zip(places) {
-        let carries = all.iter().any(|other| match &other.made {
-            Some(Made::Vlan { link, .. }) => *link == interface.selector,
+pub(super) fn validate_topology(
+    all: &[Interface],
+    paths: &[DocumentPath],
+    report: &mut ProblemReport<'_>,
+) {
+    let (mut claimed, mut vlans) = (Vec::new(), Vec::new());
+    for (interface, at) in all.iter().zip(paths) {
+        let is_used = all.iter().any(|other| match &other.virtual_link {
+            Some(VirtualLink::Vlan { link, .. }) => *link == interface.selector,
             Some(made) => made.members().contains(&interface.selector),
             None => false,
         });
-        let silent = !interface.dhcp && interface.addresses.is_empty();
-        let bare = matches!(
-            interface.made,
-            Some(Made::Bridge(_) | Made::Vlan { .. } | Made::Vrf { .. })
+        let unaddressed = !interface.dhcp && interface.addresses.is_empty();
+        let may_be_unaddressed = matches!(
+            interface.virtual_link,
+            Some(VirtualLink::Bridge(_) | VirtualLink::Vlan { .. } | VirtualLink::Vrf { .. })
         );
-        if silent && !carries && !bare && report.whole(at) {
-            let fault = Fault::new("the interface has neither dhcp nor addresses");
-            report.value(at, fault.hint("set dhcp: true, or list addresses"));
+        if unaddressed && !is_used && !may_be_unaddressed && report.is_subtree_valid(at) {
+            let error = ValueError::new("the interface has neither dhcp nor addresses");
+            report.reject_value(at, error.hint("set dhcp: true, or list addresses"));
         }
-        let Some(made) = &interface.made else {
+        let Some(made) = &interface.virtual_link else {
             continue;
         };
-        if let Made::Vlan { id, link } = made {
-            carried(interface, link, all, at, report);
+        if let VirtualLink::Vlan { id, link } = made {
+            validate_vlan_parent(interface, link, all, at, report);
             if vlans.contains(&(id, link)) {
-                let fault = Fault::new("another entry creates the same VLAN").hint("use one entry for each VLAN ID on a parent interface");
-                report.value(&at.key("vlan"), fault);
+                let error = ValueError::new("another entry creates the same VLAN")
+                    .hint("use one entry for each VLAN ID on a parent interface");
+                report.reject_value(&at.key("vlan"), error);
             }
             vlans.push((id, link));
         }
         for member in made.members() {
-            let domain = matches!(made, Made::Vrf { .. });
-            match misplaced(member, all, &taken, domain) {
-                Some(fault) => report.value(at, fault),
-                None => taken.push(member),
+            let is_vrf = matches!(made, VirtualLink::Vrf { .. });
+            match membership_error(member, all, &claimed, is_vrf) {
+                Some(error) => report.reject_value(at, error),
+                None => claimed.push(member),
             }
         }
-        if circles(interface, all) {
-            let fault = Fault::new("the interface depends on itself").hint("remove the cycle in vlan.link and interfaces");
-            report.value(at, fault);
+        if has_cycle(interface, all) {
+            let error = ValueError::new("the interface depends on itself")
+                .hint("remove the cycle in vlan.link and interfaces");
+            report.reject_value(at, error);
         }
     }
 }
 
 /// Checks that a VLAN has exactly one parent interface, whose MTU is at least the VLAN's.
-fn carried(
+fn validate_vlan_parent(
     vlan: &Interface,
     link: &InterfaceSelector,
     all: &[Interface],
-    at: &Path,
-    report: &mut Report<'_>,
+    at: &DocumentPath,
+    report: &mut ProblemReport<'_>,
 ) {
     let below = at.key("vlan").key("link");
-    let carrier = all.iter().find(|other| other.selector == *link);
-    let most = carrier.and_then(|carrier| carrier.mtu).unwrap_or(MTU);
+    let parent = all.iter().find(|other| other.selector == *link);
+    let parent_mtu = parent.and_then(|parent| parent.mtu).unwrap_or(DEFAULT_MTU);
     if matches!(link, InterfaceSelector::Name(name) if name.contains(['*', '?'])) {
-        let fault = Fault::new("the VLAN's parent must not contain wildcards");
-        report.value(&below, fault.hint("name exactly one interface"));
-    } else if carrier.is_none() && report.whole(at) {
-        let fault = Fault::new("the VLAN's parent is not an entry in interfaces");
+        let error = ValueError::new("the VLAN's parent must not contain wildcards");
+        report.reject_value(&below, error.hint("name exactly one interface"));
+    } else if parent.is_none() && report.is_subtree_valid(at) {
+        let error = ValueError::new("the VLAN's parent is not an entry in interfaces");
         let hint = "add an entry with this name or hardwareAddress";
-        report.value(&below, fault.hint(hint));
-    } else if vlan.mtu.is_some_and(|mtu| mtu > most) {
-        let fault = Fault::new(format!("exceeds the parent interface's MTU of {most}"));
-        report.value(&at.key("mtu"), fault.hint("raise the parent interface's mtu too"));
+        report.reject_value(&below, error.hint(hint));
+    } else if vlan.mtu.is_some_and(|mtu| mtu > parent_mtu) {
+        let error = ValueError::new(format!(
+            "exceeds the parent interface's MTU of {parent_mtu}"
+        ));
+        report.reject_value(
+            &at.key("mtu"),
+            error.hint("raise the parent interface's mtu too"),
+        );
     }
 }
 
 /// Returns an error if the interface cannot be a member of a bond, bridge or VRF.
-fn misplaced(
+fn membership_error(
     member: &InterfaceSelector,
     all: &[Interface],
-    taken: &[&InterfaceSelector],
-    domain: bool,
-) -> Option<Fault> {
-    if taken.contains(&member) {
-        let fault = Fault::new("a member interface already belongs to another bond, bridge or VRF");
-        return Some(fault.hint("add each interface to only one bond, bridge or VRF"));
+    claimed: &[&InterfaceSelector],
+    is_vrf: bool,
+) -> Option<ValueError> {
+    if claimed.contains(&member) {
+        let error =
+            ValueError::new("a member interface already belongs to another bond, bridge or VRF");
+        return Some(error.hint("add each interface to only one bond, bridge or VRF"));
     }
-    let same = |other: &&Interface| match other.made {
+    let same = |other: &&Interface| match other.virtual_link {
         Some(_) => other.selector == *member,
-        None => other.selector == *member || covers(member, &other.selector).is_some(),
+        None => other.selector == *member || shadowing_pattern(member, &other.selector).is_some(),
     };
-    let own = all.iter().find(same);
-    if domain {
-        let fault = || Fault::new("a member of the VRF has no entry in interfaces");
-        return match own {
+    let own_entry = all.iter().find(same);
+    if is_vrf {
+        let error = || ValueError::new("a member of the VRF has no entry in interfaces");
+        return match own_entry {
             Some(_) => None,
-            None => Some(fault().hint("add an entry for the member, with its addresses")),
+            None => Some(error().hint("add an entry for the member, with its addresses")),
         };
     }
-    let own = own?;
-    if own.made.is_none() {
-        let fault = Fault::new("a member NIC also has its own entry in interfaces");
-        return Some(fault.hint("remove the NIC's entry, and move its settings to this entry"));
+    let own_entry = own_entry?;
+    if own_entry.virtual_link.is_none() {
+        let error = ValueError::new("a member NIC also has its own entry in interfaces");
+        return Some(error.hint("remove the NIC's entry, and move its settings to this entry"));
     }
-    (own.dhcp || !own.addresses.is_empty()).then(|| {
-        Fault::new("a member interface has its own addresses or uses DHCP")
+    (own_entry.dhcp || !own_entry.addresses.is_empty()).then(|| {
+        ValueError::new("a member interface has its own addresses or uses DHCP")
             .hint("configure addresses on the top-level interface only")
     })
 }
 
 /// Whether an interface depends on itself through VLAN parents or members.
-fn circles(from: &Interface, all: &[Interface]) -> bool {
-    let mut ahead = vec![from];
+fn has_cycle(from: &Interface, all: &[Interface]) -> bool {
+    let mut pending = vec![from];
     let mut seen = Vec::new();
-    while let Some(made) = ahead.pop().and_then(|one| one.made.as_ref()) {
+    while let Some(made) = pending.pop().and_then(|one| one.virtual_link.as_ref()) {
         let link = match made {
-            Made::Vlan { link, .. } => std::slice::from_ref(link),
+            VirtualLink::Vlan { link, .. } => std::slice::from_ref(link),
             other => other.members(),
         };
         for below in link {
@@ -344,11 +387,11 @@ fn circles(from: &Interface, all: &[Interface]) -> bool {
             }
             if !seen.contains(&below) {
                 seen.push(below);
-                ahead.extend(all.iter().filter(|other| other.selector == *below));
+                pending.extend(all.iter().filter(|other| other.selector == *below));
             }
         }
-        while ahead.last().is_some_and(|one| one.made.is_none()) {
-            ahead.pop();
+        while pending.last().is_some_and(|one| one.virtual_link.is_none()) {
+            pending.pop();
         }
     }
     false

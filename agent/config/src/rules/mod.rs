@@ -1,11 +1,15 @@
 //! Semantic validation: the rules that a document must satisfy after it has passed the schema
 //! check.
 
+mod api_server_files;
 mod apis;
+mod arg_files;
+mod arg_values;
 mod args;
 mod backup;
 mod cluster;
 mod collisions;
+mod component_files;
 mod components;
 mod containerd;
 mod duration;
@@ -13,10 +17,8 @@ mod egress;
 mod embedded;
 mod etcd;
 mod fields;
-mod files;
 mod firewall;
-mod flags;
-mod gates;
+mod flag_tables;
 mod hardware;
 mod host;
 mod install;
@@ -28,8 +30,7 @@ mod labels;
 mod links;
 mod manifests;
 mod network;
-mod program_files;
-mod program_texts;
+mod newer_flag_tables;
 mod proxy;
 mod proxy_values;
 mod runtime;
@@ -38,58 +39,66 @@ mod sections;
 mod subnets;
 mod swap;
 mod syslog;
-mod values;
 mod virtual_ip;
 mod volumes;
 
 pub use apis::{RemovedApi, removed_apis};
-pub use args::is_owned;
-pub(crate) use backup::POST_QUANTUM;
-pub use cluster::is_start_timeout;
-pub use duration::parse as go_duration;
-pub use files::{is_there, reads_missing};
-pub use known::ETCD_GATES;
+pub use arg_files::{exists_on_machine, refers_to_missing_file};
+pub use arg_values::normalized_list_value;
+pub use args::is_managed_flag;
+pub(crate) use backup::AGE_POST_QUANTUM_PREFIX;
+pub use cluster::is_valid_start_timeout;
+pub use duration::parse as parse_go_duration;
+pub use known::ETCD_FEATURE_GATES;
 pub(crate) use kubelet_fields::is_kubelet_field;
-pub use kubelet_fields::unknown as unknown_to_kubelet;
+pub use kubelet_fields::unknown_kubelet_field;
 pub use labels::is_label_value;
-pub(crate) use manifests::holds_secret;
-pub use proxy::unknown as unknown_to_proxy;
-pub use runtime::registry_host;
-pub use secrets::is_pair;
-pub(crate) use secrets::{Holder, judge as secrets};
-pub use values::without_spaces;
-pub use volumes::OWN_VOLUMES;
+pub(crate) use manifests::contains_secret;
+pub use proxy::unknown_proxy_field;
+pub use runtime::check_registry_host;
+pub use secrets::is_pem_certificate_and_key;
+pub(crate) use secrets::{SecretsRecipient, validate as secrets};
+pub use volumes::RESERVED_VOLUME_NAMES;
 
 use crate::document::MachineDocument;
 use crate::machine::MachineConfig;
-use crate::path::Path;
-use crate::problem::Fault;
-use crate::report::Report;
-use crate::types::{ComponentSource, Hardware, Hostname, KubernetesVersion, Role};
+use crate::path::DocumentPath;
+use crate::problem::ValueError;
+use crate::report::ProblemReport;
+use crate::types::{ComponentSource, HardwareSettings, Hostname, KubernetesVersion, Role};
 
 /// Returns the machine's role, or `None` if that field is invalid.
-pub(crate) fn role(document: &MachineDocument, report: &Report<'_>) -> Option<Role> {
-    let path = Path::root().key("machine").key("role");
-    report.sound(&path).then_some(document.machine.role)
+pub(crate) fn valid_role(document: &MachineDocument, report: &ProblemReport<'_>) -> Option<Role> {
+    let path = DocumentPath::root().key("machine").key("role");
+    report.is_valid(&path).then_some(document.machine.role)
 }
 
 /// Returns the machine's hostname, or `None` if that field is invalid.
-pub(crate) fn hostname(document: &MachineDocument, report: &Report<'_>) -> Option<String> {
-    let path = Path::root().key("machine").key("hostname");
+pub(crate) fn valid_hostname(
+    document: &MachineDocument,
+    report: &ProblemReport<'_>,
+) -> Option<String> {
+    let path = DocumentPath::root().key("machine").key("hostname");
     let name = &document.machine.hostname;
-    report.sound(&path).then(|| name.clone())
+    report.is_valid(&path).then(|| name.clone())
 }
 
 /// Returns whether the config uses an external etcd, or `None` if that field is invalid.
-pub(crate) fn external_etcd(document: &MachineDocument, report: &Report<'_>) -> Option<bool> {
-    let path = Path::root().key("cluster").key("etcd").key("external");
+pub(crate) fn uses_external_etcd(
+    document: &MachineDocument,
+    report: &ProblemReport<'_>,
+) -> Option<bool> {
+    let path = DocumentPath::root()
+        .key("cluster")
+        .key("etcd")
+        .key("external");
     report
-        .sound(&path)
+        .is_valid(&path)
         .then_some(document.cluster.etcd.external.is_some())
 }
 
 /// Whether the machine uploads etcd backups to S3, and therefore needs S3 credentials.
-pub(crate) fn sends_backups(document: &MachineDocument) -> bool {
+pub(crate) fn uploads_backups(document: &MachineDocument) -> bool {
     let etcd = &document.cluster.etcd;
     let has_member = match document.machine.role {
         Role::ControlPlane => etcd.members.is_empty() && etcd.external.is_none(),
@@ -105,48 +114,56 @@ pub(crate) fn sends_backups(document: &MachineDocument) -> bool {
 
 /// Validates a whole `MachineConfig` document and reports all problems. The result is usable only
 /// if no problem was reported.
-pub(crate) fn machine(document: MachineDocument, report: &mut Report<'_>) -> Option<MachineConfig> {
+pub(crate) fn validate_machine_config(
+    document: MachineDocument,
+    report: &mut ProblemReport<'_>,
+) -> Option<MachineConfig> {
     let MachineDocument {
         machine, cluster, ..
     } = document;
-    etcd::of_role(&machine, &cluster, report);
-    let at = Path::root().key("machine");
+    etcd::validate_etcd_role(&machine, &cluster, report);
+    let at = DocumentPath::root().key("machine");
     let hostname = report.parse::<Hostname>(&at.key("hostname"), &machine.hostname);
-    let install_disk = install::disk(machine.install.disk, &at.key("install").key("disk"), report);
-    let volumes = install::volumes(
+    let install_disk = install::validate_disk_selector(
+        machine.install.disk,
+        &at.key("install").key("disk"),
+        report,
+    );
+    let volumes = install::validate_volumes(
         machine.volumes,
         machine.role != Role::Worker,
         &at.key("volumes"),
         report,
     );
-    let network = network::judge(machine.network, &at.key("network"), report);
-    let node_ip_subnets = network::ranges(
+    let network = network::validate(machine.network, &at.key("network"), report);
+    let node_ip_subnets = network::validate_cidrs(
         &machine.node_address.subnets,
         &at.key("nodeAddress").key("subnets"),
         report,
     );
-    let containerd = runtime::judge(machine.containerd, &at.key("containerd"), report);
-    let trusted_cas = egress::authorities(machine.trusted_cas, &at.key("trustedCAs"), report);
+    let containerd = runtime::validate(machine.containerd, &at.key("containerd"), report);
+    let trusted_cas =
+        egress::validate_trusted_cas(machine.trusted_cas, &at.key("trustedCAs"), report);
     for (index, key) in machine.release_keys.iter().enumerate() {
-        if let Err(fault) = egress::release_key(key) {
-            report.value(&at.key("releaseKeys").index(index), fault);
+        if let Err(error) = egress::check_release_key(key) {
+            report.reject_value(&at.key("releaseKeys").index(index), error);
         }
     }
     let outgoing_proxy = machine
         .proxy
-        .and_then(|proxy| egress::proxy(proxy, &at.key("proxy"), report));
-    let syslog = syslog::judge(machine.syslog, &at.key("syslog"), report);
-    host::sysctls(&machine.sysctls, &at.key("sysctls"), report);
+        .and_then(|proxy| egress::validate_proxy(proxy, &at.key("proxy"), report));
+    let syslog = syslog::validate(machine.syslog, &at.key("syslog"), report);
+    host::validate_sysctls(&machine.sysctls, &at.key("sysctls"), report);
     let (kernel_modules, module_parameters) =
-        host::modules(machine.kernel_modules, &at.key("kernelModules"), report);
-    hardware::udev_rules(&machine.udev_rules, &at.key("udevRules"), report);
-    hardware::kernel_arguments(
+        host::validate_kernel_modules(machine.kernel_modules, &at.key("kernelModules"), report);
+    hardware::validate_udev_rules(&machine.udev_rules, &at.key("udevRules"), report);
+    hardware::validate_kernel_arguments(
         &machine.kernel_arguments,
         &at.key("kernelArguments"),
         report,
     );
-    let watchdog = hardware::watchdog(machine.watchdog, &at.key("watchdog"), report);
-    let iscsi_initiator = hardware::iscsi(
+    let watchdog = hardware::validate_watchdog(machine.watchdog, &at.key("watchdog"), report);
+    let iscsi_initiator = hardware::validate_iscsi(
         machine.iscsi,
         &cluster.id,
         &machine.hostname,
@@ -155,32 +172,36 @@ pub(crate) fn machine(document: MachineDocument, report: &mut Report<'_>) -> Opt
     );
     let cert_sans = report.parse_all(&at.key("certSANs"), &machine.cert_sans);
 
-    let version_at = Path::root().key("cluster").key("kubernetesVersion");
-    let minor = KubernetesVersion::of_minor(&cluster.kubernetes_version);
+    let version_at = DocumentPath::root().key("cluster").key("kubernetesVersion");
+    let minor = KubernetesVersion::parse_minor(&cluster.kubernetes_version);
     let version = minor.or_else(|| report.parse(&version_at, &cluster.kubernetes_version));
-    let kubelet = kubelet::judge(
+    let kubelet = kubelet::validate(
         machine.kubelet,
         &at.key("kubelet"),
         machine.role,
         version,
         report,
     );
-    let hardware = Hardware {
+    let hardware = HardwareSettings {
         kernel_arguments: machine.kernel_arguments,
         udev_rules: machine.udev_rules,
         watchdog,
-        swap: swap::judge(machine.swap, &at, &kubelet, version, report),
+        swap: swap::validate(machine.swap, &at, &kubelet, version, report),
         iscsi_initiator,
     };
-    let mut cluster = cluster::judge(cluster, version, report);
-    collisions::judge(&network, &kubelet, &cluster, report);
-    embedded::judge(&kubelet, &cluster, report);
+    let mut cluster = cluster::validate(cluster, version, report);
+    collisions::validate(&network, &kubelet, &cluster, report);
+    embedded::validate(&kubelet, &cluster, report);
     if let (Some(version), Some(ComponentSource::Registry(_))) = (minor, &cluster.component_source)
     {
-        let fault = Fault::new("must include the patch version if the images come from a registry");
-        report.later(&version_at, fault.hint(format!("use a full version such as {version}")));
+        let error =
+            ValueError::new("must include the patch version if the images come from a registry");
+        report.reject_unless_stored(
+            &version_at,
+            error.hint(format!("use a full version such as {version}")),
+        );
     }
-    program_files::drop_anonymous(&mut cluster.api_server.extra_args, version);
+    component_files::remove_anonymous_auth_flag(&mut cluster.api_server.extra_args, version);
 
     Some(MachineConfig {
         role: machine.role,
@@ -208,7 +229,7 @@ pub(crate) fn machine(document: MachineDocument, report: &mut Report<'_>) -> Opt
         node_load_balancer: cluster.node_load_balancer,
         start_timeout: cluster.start_timeout,
         kubernetes_version: version?,
-        any_patch: minor.is_some(),
+        allows_any_patch: minor.is_some(),
         image_version: None,
         pod_subnets: cluster.pod_subnets,
         service_subnets: cluster.service_subnets,

@@ -2,20 +2,20 @@
 
 use serde_json::{Map, Value};
 
-use super::fields::Kind::{Bool, Duration, Float, Int, List, Map as Section, Switches, Text};
-use super::fields::{self, Fields};
-use super::sections::{self, Sections};
+use super::fields::FieldType::{Bool, BoolMap, Duration, Float, Int, List, Map as Section, Text};
+use super::fields::{self, FieldTable};
+use super::sections::{self, SectionTable};
 use super::{known, proxy_values};
 use crate::document::ProxySection;
-use crate::path::Path;
-use crate::problem::Fault;
-use crate::report::Report;
-use crate::types::{KubernetesVersion, Proxy, ProxyMode};
+use crate::path::DocumentPath;
+use crate::problem::ValueError;
+use crate::report::ProblemReport;
+use crate::types::{KubeProxySettings, KubernetesVersion, ProxyMode};
 
 /// The fields of `kubeproxy.config.k8s.io/v1alpha1`, grouped by type. Nested fields are included,
 /// because fields of the same name always have the same type.
 #[rustfmt::skip]
-const FIELDS: Fields = &[
+const PROXY_FIELDS: FieldTable = &[
     (Bool, &["bindAddressHardFail", "enableProfiling", "masqueradeAll", "localhostNodePorts", "strictARP",
         "tcpBeLiberal", "windowsRunAsService"]),
     (Float, &["qps"]),
@@ -27,12 +27,12 @@ const FIELDS: Fields = &[
         "udpStreamTimeout", "tcpEstablishedTimeout", "tcpCloseWaitTimeout", "udpIdleTimeout"]),
     (List, &["nodePortAddresses", "excludeCIDRs"]),
     (Section, &["iptables", "ipvs", "nftables", "conntrack", "clientConnection", "detectLocal", "logging", "winkernel"]),
-    (Switches, &["featureGates"]),
+    (BoolMap, &["featureGates"]),
 ];
 
 /// The sections of `KubeProxyConfiguration`, each with its fields.
 #[rustfmt::skip]
-const SECTIONS: Sections = &[
+const PROXY_SECTIONS: SectionTable = &[
     (
         &[],
         &[
@@ -70,14 +70,17 @@ const SECTIONS: Sections = &[
 ];
 
 /// The kube-proxy fields that the agent manages, each with a hint for the user.
-const OWNED: &[(&[&str], &str)] = &[
+const MANAGED_FIELDS: &[(&[&str], &str)] = &[
     (
         &["apiVersion"],
         "apiVersion is always kubeproxy.config.k8s.io/v1alpha1",
     ),
     (&["kind"], "kind is always KubeProxyConfiguration"),
     (&["mode"], "use cluster.proxy.mode"),
-    (&["hostnameOverride"], "each node's name is always its machine.hostname"),
+    (
+        &["hostnameOverride"],
+        "each node's name is always its machine.hostname",
+    ),
     (
         &["clientConnection", "kubeconfig"],
         "the agent configures kube-proxy's connection to the API servers",
@@ -85,72 +88,88 @@ const OWNED: &[(&[&str], &str)] = &[
 ];
 
 /// The first Kubernetes minor version in which the nftables mode needs no feature gate.
-const NFTABLES: u16 = 31;
+const NFTABLES_SINCE: u16 = 31;
 
 /// Returns an error if `KubeProxyConfiguration` has no field of this name.
-pub fn unknown(field: &str) -> Option<Fault> {
-    fields::unknown(FIELDS, OWNED, "kube-proxy", field)
+pub fn unknown_proxy_field(field: &str) -> Option<ValueError> {
+    fields::unknown_field_error(PROXY_FIELDS, MANAGED_FIELDS, "kube-proxy", field)
 }
 
-pub(super) fn judge(
+pub(super) fn validate(
     section: ProxySection,
-    at: &Path,
+    at: &DocumentPath,
     version: Option<KubernetesVersion>,
-    report: &mut Report<'_>,
-) -> Proxy {
-    if let Some(version) = version.filter(|version| !version.at_least(NFTABLES))
+    report: &mut ProblemReport<'_>,
+) -> KubeProxySettings {
+    if let Some(version) = version.filter(|version| !version.at_least(NFTABLES_SINCE))
         && section.mode == ProxyMode::Nftables
     {
-        let fault = Fault::new(format!("kube-proxy {version} does not support the nftables mode"));
-        let hint = format!("nftables requires v1.{NFTABLES} or later; use iptables");
-        report.value(&at.key("mode"), fault.hint(hint));
+        let error = ValueError::new(format!(
+            "kube-proxy {version} does not support the nftables mode"
+        ));
+        let hint = format!("nftables requires v1.{NFTABLES_SINCE} or later; use iptables");
+        report.reject_value(&at.key("mode"), error.hint(hint));
     }
     let extra = at.key("extraConfig");
-    extra_config(&section.extra_config, &extra, report);
+    validate_extra_config(&section.extra_config, &extra, report);
     if let Some(version) = version {
-        known::switches(&section.extra_config, &extra, version, report);
+        known::validate_feature_gates(&section.extra_config, &extra, version, report);
     }
-    Proxy {
+    KubeProxySettings {
         enabled: section.enabled,
         mode: section.mode,
         extra_config: section.extra_config,
     }
 }
 
-fn extra_config(config: &Map<String, Value>, at: &Path, report: &mut Report<'_>) {
-    for (path, instead) in OWNED {
+fn validate_extra_config(
+    config: &Map<String, Value>,
+    at: &DocumentPath,
+    report: &mut ProblemReport<'_>,
+) {
+    for (path, hint) in MANAGED_FIELDS {
         let mut value = path.first().and_then(|field| config.get(*field));
         for field in path.iter().skip(1) {
             value = value.and_then(|found| found.get(field));
         }
         if value.is_some() {
             let at = path.iter().fold(at.clone(), |at, field| at.key(field));
-            report.key(&at, Fault::new("is managed by the agent and cannot be set").hint(*instead));
+            report.reject_key(
+                &at,
+                ValueError::new("is managed by the agent and cannot be set").hint(*hint),
+            );
         }
     }
     for (field, value) in config {
         let at = at.key(field);
-        check(field, value, &at, report);
+        validate_field(field, value, &at, report);
         let is_section = |path: &[&str]| path == [field.as_str()];
-        let below = value
+        let nested = value
             .as_object()
-            .filter(|_| SECTIONS.iter().any(|(path, _)| is_section(path)));
-        for (field, value) in below.into_iter().flatten() {
-            check(field, value, &at.key(field), report);
+            .filter(|_| PROXY_SECTIONS.iter().any(|(path, _)| is_section(path)));
+        for (field, value) in nested.into_iter().flatten() {
+            validate_field(field, value, &at.key(field), report);
         }
     }
     // Fields with wrong capitalization are already reported.
-    let told = |name: &str| {
-        let mut all = FIELDS.iter().flat_map(|(_, fields)| *fields);
+    let already_reported = |name: &str| {
+        let mut all = PROXY_FIELDS.iter().flat_map(|(_, fields)| *fields);
         all.any(|known| *known != name && known.eq_ignore_ascii_case(name))
     };
-    sections::judge(SECTIONS, "kube-proxy", config, at, told, report);
-    proxy_values::judge(config, at, report);
+    sections::reject_unknown_fields(
+        PROXY_SECTIONS,
+        "kube-proxy",
+        config,
+        at,
+        already_reported,
+        report,
+    );
+    proxy_values::validate(config, at, report);
 }
 
-fn check(field: &str, value: &Value, at: &Path, report: &mut Report<'_>) {
-    if let Err((entry, fault)) = fields::judge(FIELDS, "kube-proxy", field, value) {
+fn validate_field(field: &str, value: &Value, at: &DocumentPath, report: &mut ProblemReport<'_>) {
+    if let Err((entry, error)) = fields::check_field(PROXY_FIELDS, "kube-proxy", field, value) {
         let at = entry.map_or_else(|| at.clone(), |entry| at.key(&entry));
-        report.value(&at, fault);
+        report.reject_value(&at, error);
     }
 }

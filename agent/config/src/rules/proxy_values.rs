@@ -6,11 +6,11 @@ use std::net::{IpAddr, SocketAddr};
 use ipnet::IpNet;
 use serde_json::{Map, Value};
 
-use crate::path::Path;
-use crate::problem::Fault;
-use crate::report::Report;
+use crate::path::DocumentPath;
+use crate::problem::ValueError;
+use crate::report::ProblemReport;
 
-const MODES: [&str; 4] = [
+const DETECT_LOCAL_MODES: [&str; 4] = [
     "ClusterCIDR",
     "NodeCIDR",
     "BridgeInterface",
@@ -18,14 +18,18 @@ const MODES: [&str; 4] = [
 ];
 
 /// The kernel's IPVS schedulers.
-const SCHEDULERS: [&str; 14] = [
+const IPVS_SCHEDULERS: [&str; 14] = [
     "rr", "wrr", "lc", "wlc", "lblc", "lblcr", "sh", "dh", "sed", "nq", "mh", "fo", "ovf", "twos",
 ];
 
 /// Validates the values in kube-proxy's `extraConfig`.
-pub(super) fn judge(config: &Map<String, Value>, at: &Path, report: &mut Report<'_>) {
-    let mut wrong = |path: Path, why: &str, hint: &str| {
-        report.later(&path, Fault::new(why).hint(hint));
+pub(super) fn validate(
+    config: &Map<String, Value>,
+    at: &DocumentPath,
+    report: &mut ProblemReport<'_>,
+) {
+    let mut reject = |path: DocumentPath, why: &str, hint: &str| {
+        report.reject_unless_stored(&path, ValueError::new(why).hint(hint));
     };
     let text = |map: &Map<String, Value>, field: &str| {
         let text = map.get(field).and_then(Value::as_str);
@@ -33,17 +37,17 @@ pub(super) fn judge(config: &Map<String, Value>, at: &Path, report: &mut Report<
         text.filter(|text| !text.is_empty()).map(str::to_owned)
     };
     if text(config, "bindAddress").is_some_and(|text| text.parse::<IpAddr>().is_err()) {
-        wrong(
+        reject(
             at.key("bindAddress"),
             "is not an IP address",
             "use an address such as 0.0.0.0",
         );
     }
     for field in ["healthzBindAddress", "metricsBindAddress"] {
-        let right =
+        let is_valid =
             |text: &str| text.parse::<SocketAddr>().is_ok() || text.parse::<IpAddr>().is_ok();
-        if text(config, field).is_some_and(|text| !right(&text)) {
-            wrong(
+        if text(config, field).is_some_and(|text| !is_valid(&text)) {
+            reject(
                 at.key(field),
                 "is not a valid IP address and port",
                 "use an address such as 0.0.0.0:10249",
@@ -52,29 +56,31 @@ pub(super) fn judge(config: &Map<String, Value>, at: &Path, report: &mut Report<
     }
     let subnets = |text: &str| {
         text.split(',')
-            .all(|one| one.trim().parse::<IpNet>().is_ok())
+            .all(|entry| entry.trim().parse::<IpNet>().is_ok())
     };
     if text(config, "clusterCIDR").is_some_and(|text| !subnets(&text)) {
-        wrong(
+        reject(
             at.key("clusterCIDR"),
             "is not a valid CIDR range",
             "use a range such as 10.244.0.0/16",
         );
     }
-    if text(config, "detectLocalMode").is_some_and(|text| !MODES.contains(&text.as_str())) {
-        let hint = format!("use one of {}", MODES.join(", "));
-        wrong(
+    if text(config, "detectLocalMode")
+        .is_some_and(|text| !DETECT_LOCAL_MODES.contains(&text.as_str()))
+    {
+        let hint = format!("use one of {}", DETECT_LOCAL_MODES.join(", "));
+        reject(
             at.key("detectLocalMode"),
             "is not a mode that kube-proxy supports",
             &hint,
         );
     }
-    let below = |section: &str| config.get(section).and_then(Value::as_object);
-    if let Some(scheduler) = below("ipvs").and_then(|ipvs| text(ipvs, "scheduler"))
-        && !SCHEDULERS.contains(&scheduler.as_str())
+    let subsection = |section: &str| config.get(section).and_then(Value::as_object);
+    if let Some(scheduler) = subsection("ipvs").and_then(|ipvs| text(ipvs, "scheduler"))
+        && !IPVS_SCHEDULERS.contains(&scheduler.as_str())
     {
-        let hint = format!("use one of {}", SCHEDULERS.join(", "));
-        wrong(
+        let hint = format!("use one of {}", IPVS_SCHEDULERS.join(", "));
+        reject(
             at.key("ipvs").key("scheduler"),
             "is not a valid IPVS scheduler",
             &hint,
@@ -82,30 +88,34 @@ pub(super) fn judge(config: &Map<String, Value>, at: &Path, report: &mut Report<
     }
     let lists = [
         (Some(config), at.clone(), "nodePortAddresses"),
-        (below("ipvs"), at.key("ipvs"), "excludeCIDRs"),
+        (subsection("ipvs"), at.key("ipvs"), "excludeCIDRs"),
     ];
     for (section, at, field) in lists {
         let list = section.and_then(|section| section.get(field)?.as_array());
-        for (index, one) in list.into_iter().flatten().enumerate() {
-            let one = one.as_str().unwrap_or_default();
+        for (index, entry) in list.into_iter().flatten().enumerate() {
+            let entry = entry.as_str().unwrap_or_default();
             // `primary` selects only the node's primary address.
-            let primary = one == "primary" && field == "nodePortAddresses";
-            if !primary && one.parse::<IpNet>().is_err() {
+            let primary = entry == "primary" && field == "nodePortAddresses";
+            if !primary && entry.parse::<IpNet>().is_err() {
                 let hint = "use a range such as 10.0.0.0/8";
-                wrong(at.key(field).index(index), "is not a valid CIDR range", hint);
+                reject(
+                    at.key(field).index(index),
+                    "is not a valid CIDR range",
+                    hint,
+                );
             }
         }
     }
     let ranges = [
         (Some(config), at.clone(), "oomScoreAdj", -1000..=1000),
         (
-            below("iptables"),
+            subsection("iptables"),
             at.key("iptables"),
             "masqueradeBit",
             0..=31,
         ),
         (
-            below("nftables"),
+            subsection("nftables"),
             at.key("nftables"),
             "masqueradeBit",
             0..=31,
@@ -115,7 +125,7 @@ pub(super) fn judge(config: &Map<String, Value>, at: &Path, report: &mut Report<
         let number = section.and_then(|section| section.get(field)?.as_i64());
         if number.is_some_and(|number| !range.contains(&number)) {
             let hint = format!("use a value from {} to {}", range.start(), range.end());
-            wrong(at.key(field), "the value is out of range", &hint);
+            reject(at.key(field), "the value is out of range", &hint);
         }
     }
 }

@@ -8,75 +8,78 @@ mod encryption;
 mod etcd;
 mod identity;
 
-pub use clients::is_pair;
+pub use clients::is_pem_certificate_and_key;
 
 use std::collections::HashMap;
 
 use machine_pki::{
-    Authority, AuthorityKind, CertificateFacts, PkiError, Secret, ServiceAccountKey, inspect,
+    CaKind, CertificateAuthority, CertificateFacts, PkiError, Secret, ServiceAccountKey,
+    inspect_certificate,
 };
 
 use crate::document::{CaSection, SecretsDocument, ServiceAccountSection};
-use crate::path::Path;
-use crate::problem::Fault;
-use crate::report::Report;
-use crate::secrets::{CaPair, ClusterSecrets, EncryptionKeys, EtcdClient, ServiceAccount};
+use crate::path::DocumentPath;
+use crate::problem::ValueError;
+use crate::report::ProblemReport;
+use crate::secrets::{
+    CaPair, ClusterSecrets, EncryptionKeys, ExternalEtcdCredentials, ServiceAccountKeyPair,
+};
 use crate::types::Role;
 
 /// The machine that will receive the secrets. A field is `None` if its config value is invalid or
 /// unknown.
 #[derive(Default)]
-pub(crate) struct Holder {
+pub(crate) struct SecretsRecipient {
     pub(crate) role: Option<Role>,
     pub(crate) hostname: Option<String>,
     /// Whether the machine's cluster uses an external etcd.
     pub(crate) external_etcd: Option<bool>,
     /// Whether the machine uploads etcd backups to S3.
-    pub(crate) sends_backups: bool,
+    pub(crate) uploads_backups: bool,
 }
 
 /// Validates the secrets for the given machine. If its role is unknown, only the secrets that are
 /// present are checked.
-pub(crate) fn judge(
+pub(crate) fn validate(
     document: SecretsDocument,
-    holder: &Holder,
-    report: &mut Report<'_>,
+    recipient: &SecretsRecipient,
+    report: &mut ProblemReport<'_>,
 ) -> Option<ClusterSecrets> {
-    let root = Path::root();
-    let (role, hostname) = (holder.role, holder.hostname.as_deref());
-    etcd::whose(&document, holder, report);
+    let root = DocumentPath::root();
+    let (role, hostname) = (recipient.role, recipient.hostname.as_deref());
+    etcd::validate_presence(&document, recipient, report);
     let external_etcd = document.external_etcd.map(|section| {
-        etcd::judge(&section, report);
-        EtcdClient {
+        etcd::validate_client(&section, report);
+        ExternalEtcdCredentials {
             ca: section.ca,
             certificate: section.certificate,
             key: section.key,
         }
     });
     let mut seen = HashMap::new();
-    let mut ca = |section: Option<CaSection>, kind: AuthorityKind, report: &mut Report<'_>| {
-        let at = root.key(field(kind));
+    let mut ca = |section: Option<CaSection>, kind: CaKind, report: &mut ProblemReport<'_>| {
+        let at = root.key(ca_field_name(kind));
         // `etcd::validate_presence` checks whether the etcd CA may be missing.
-        if (kind != AuthorityKind::Etcd || section.is_some())
-            && !wanted(section.is_some(), kind, role, &at, report)
+        if (kind != CaKind::Etcd || section.is_some())
+            && !check_ca_presence(section.is_some(), kind, role, &at, report)
         {
             return None;
         }
         let section = section?;
-        let facts = judge_ca(&section, kind, role, &at, report);
+        let facts = validate_ca(&section, kind, role, &at, report);
         if let Some(facts) = facts {
             // If two CAs shared a key, the clients of one could authenticate to the other's
             // servers.
             match seen.get(&facts.spki_sha256) {
                 Some(other) => {
-                    let fault = Fault::new(format!("this CA has the same key as {other}"));
-                    report.value(
+                    let error = ValueError::new(format!("this CA has the same key as {other}"));
+                    report.reject_value(
                         &at.key("certificate"),
-                        fault.hint("use a separate key for each CA"),
+                        error.hint("use a separate key for each CA"),
                     );
                 }
                 None => {
-                    seen.insert(facts.spki_sha256, field(kind));
+                    seen.insert(facts.spki_sha256, ca_field_name(kind));
                 }
             }
         }
@@ -85,26 +88,31 @@ pub(crate) fn judge(
             key: section.key,
         })
     };
-    let machine_ca = ca(Some(document.machine_ca), AuthorityKind::Machine, report);
-    let kubernetes_ca = ca(document.kubernetes_ca, AuthorityKind::Kubernetes, report);
-    let etcd_ca = ca(document.etcd_ca, AuthorityKind::Etcd, report);
-    let front_proxy_ca = ca(document.front_proxy_ca, AuthorityKind::FrontProxy, report);
-    let service_account = service_account(document.service_account, role, report);
+    let machine_ca = ca(Some(document.machine_ca), CaKind::Machine, report);
+    let kubernetes_ca = ca(document.kubernetes_ca, CaKind::Kubernetes, report);
+    let etcd_ca = ca(document.etcd_ca, CaKind::Etcd, report);
+    let front_proxy_ca = ca(document.front_proxy_ca, CaKind::FrontProxy, report);
+    let service_account = validate_service_account(document.service_account, role, report);
     let machine_identity = document.machine_identity.map(|section| {
-        let authority = machine_ca.as_ref().map(|ca| ca.certificate.as_str());
-        identity::judge(section, authority, role, hostname, report)
+        let ca_certificate = machine_ca.as_ref().map(|ca| ca.certificate.as_str());
+        identity::validate(section, ca_certificate, role, hostname, report)
     });
-    let proves = machine_identity.is_some() || document.bootstrap_token.is_some();
-    if role == Some(Role::Worker) && !proves {
-        let fault = Fault::new("is missing, and so is bootstrapToken: the worker needs one of them to join");
-        report.value(&root.key("machineIdentity"), fault.hint(WORKERS_PART));
+    let can_join = machine_identity.is_some() || document.bootstrap_token.is_some();
+    if role == Some(Role::Worker) && !can_join {
+        let error = ValueError::new(
+            "is missing, and so is bootstrapToken: the worker needs one of them to join",
+        );
+        report.reject_value(
+            &root.key("machineIdentity"),
+            error.hint(WORKER_SECRETS_HINT),
+        );
     }
     if let Some(token) = &document.bootstrap_token {
         let at = root.key("bootstrapToken");
         if role == Some(Role::Etcd) {
-            report.key(&at, not_for(Role::Etcd));
-        } else if let Err(fault) = check_token(token) {
-            report.value(&at, fault);
+            report.reject_key(&at, forbidden_for_role(Role::Etcd));
+        } else if let Err(error) = check_token(token) {
+            report.reject_value(&at, error);
         }
     }
     let encryption = EncryptionKeys {
@@ -112,10 +120,10 @@ pub(crate) fn judge(
         next: document.next_encryption_key,
         previous: document.previous_encryption_key,
     };
-    encryption::judge(&encryption, role, report);
-    let registries = clients::registries(document.registries, role, report);
-    let proxy = clients::proxy(document.proxy, report);
-    let backup_store = clients::backup_store(document.backup_store, holder, report);
+    encryption::validate(&encryption, role, report);
+    let registries = clients::validate_registries(document.registries, role, report);
+    let proxy = clients::validate_proxy(document.proxy, report);
+    let backup_store = clients::validate_backup_store(document.backup_store, recipient, report);
     Some(ClusterSecrets {
         registries,
         proxy,
@@ -132,100 +140,111 @@ pub(crate) fn judge(
     })
 }
 
-fn field(kind: AuthorityKind) -> &'static str {
+fn ca_field_name(kind: CaKind) -> &'static str {
     match kind {
-        AuthorityKind::Machine => "machineCA",
-        AuthorityKind::Kubernetes => "kubernetesCA",
-        AuthorityKind::Etcd => "etcdCA",
-        AuthorityKind::FrontProxy => "frontProxyCA",
+        CaKind::Machine => "machineCA",
+        CaKind::Kubernetes => "kubernetesCA",
+        CaKind::Etcd => "etcdCA",
+        CaKind::FrontProxy => "frontProxyCA",
     }
 }
 
 /// The hint for wrong worker secrets. It does not suggest editing, because the input may be the
 /// only copy of the cluster's secrets.
-const WORKERS_PART: &str = "machinectl gen config generates the subset of the secrets that a worker needs";
+const WORKER_SECRETS_HINT: &str =
+    "machinectl gen config generates the subset of the secrets that a worker needs";
 
-fn not_for(role: Role) -> Fault {
+fn forbidden_for_role(role: Role) -> ValueError {
     match role {
-        Role::Etcd => Fault::new("a machine of role etcd must not have this secret")
-            .hint("machinectl gen config generates the subset of the secrets that an etcd machine needs"),
+        Role::Etcd => ValueError::new("a machine of role etcd must not have this secret").hint(
+            "machinectl gen config generates the subset of the secrets that an etcd machine needs",
+        ),
         Role::Worker | Role::ControlPlane => {
-            Fault::new("a worker must not have this secret").hint(WORKERS_PART)
+            ValueError::new("a worker must not have this secret").hint(WORKER_SECRETS_HINT)
         }
     }
 }
 
 /// Returns whether a CA is present and allowed for the role. Reports a required CA that is missing,
 /// and a forbidden CA that is present.
-fn wanted(
+fn check_ca_presence(
     present: bool,
-    kind: AuthorityKind,
+    kind: CaKind,
     role: Option<Role>,
-    at: &Path,
-    report: &mut Report<'_>,
+    at: &DocumentPath,
+    report: &mut ProblemReport<'_>,
 ) -> bool {
-    use AuthorityKind::{Etcd, FrontProxy, Kubernetes, Machine};
+    use CaKind::{Etcd, FrontProxy, Kubernetes, Machine};
     match (role, kind) {
         (Some(role @ Role::Worker), Etcd | FrontProxy)
         | (Some(role @ Role::Etcd), Kubernetes | FrontProxy)
             if present =>
         {
-            report.key(at, not_for(role));
+            report.reject_key(at, forbidden_for_role(role));
         }
         (Some(Role::Etcd), Kubernetes | FrontProxy) => return false,
-        (Some(role @ Role::ControlPlane), _) if !present => report.value(at, missing(role)),
+        (Some(role @ Role::ControlPlane), _) if !present => {
+            report.reject_value(at, missing_for_role(role))
+        }
         // All remaining roles trust these two CAs, and the cluster's secrets file must have them
         // too.
-        (_, Machine | Kubernetes) if !present => report.value(at, Fault::new("this required CA is missing")),
+        (_, Machine | Kubernetes) if !present => {
+            report.reject_value(at, ValueError::new("this required CA is missing"))
+        }
         _ => return present,
     }
     false
 }
 
-fn missing(role: Role) -> Fault {
-    let fault = Fault::new("this required secret is missing");
+fn missing_for_role(role: Role) -> ValueError {
+    let error = ValueError::new("this required secret is missing");
     match role {
-        Role::Etcd => fault.hint("a machine of role etcd needs this secret"),
-        Role::ControlPlane | Role::Worker => fault.hint("a control plane machine needs this secret"),
+        Role::Etcd => error.hint("a machine of role etcd needs this secret"),
+        Role::ControlPlane | Role::Worker => {
+            error.hint("a control plane machine needs this secret")
+        }
     }
 }
 
-fn judge_ca(
+fn validate_ca(
     section: &CaSection,
-    kind: AuthorityKind,
+    kind: CaKind,
     role: Option<Role>,
-    at: &Path,
-    report: &mut Report<'_>,
+    at: &DocumentPath,
+    report: &mut ProblemReport<'_>,
 ) -> Option<CertificateFacts> {
     let (certificate_at, key_at) = (at.key("certificate"), at.key("key"));
-    let facts = match check_certificate(&section.certificate) {
+    let facts = match check_ca_certificate(&section.certificate) {
         Ok(facts) => Some(facts),
         Err(fault) => {
-            report.wrong(&certificate_at, fault);
+            report.reject_subtree(&certificate_at, fault);
             None
         }
     };
     match (&section.key, role) {
         (Some(_), Some(Role::Worker)) => {
-            let fault = Fault::new("a worker must not have CA private keys");
-            report.key(&key_at, fault.hint(WORKERS_PART));
+            let fault = ValueError::new("a worker must not have CA private keys");
+            report.reject_key(&key_at, fault.hint(WORKER_SECRETS_HINT));
         }
         (None, Some(role @ (Role::ControlPlane | Role::Etcd))) => {
-            report.value(&key_at, missing(role));
+            report.reject_value(&key_at, missing_for_role(role));
         }
         (Some(key), _) if facts.is_some() => {
-            if let Err(error) = Authority::from_pem(kind, &section.certificate, key) {
+            if let Err(error) = CertificateAuthority::from_pem(kind, &section.certificate, key) {
                 let (at, fault) = match error {
-                    PkiError::NotAnAuthority { .. } | PkiError::Unusable { .. } => {
-                        (certificate_at, Fault::new("the certificate cannot be used to sign other certificates"))
-                    }
+                    PkiError::NotACa { .. } | PkiError::UnsupportedCa { .. } => (
+                        certificate_at,
+                        ValueError::new(
+                            "the certificate cannot be used to sign other certificates",
+                        ),
+                    ),
                     PkiError::KeyMismatch { .. } => (
                         key_at,
-                        Fault::new("the private key does not match the CA certificate"),
+                        ValueError::new("the private key does not match the CA certificate"),
                     ),
-                    _ => (key_at, unreadable_key()),
+                    _ => (key_at, invalid_key_error()),
                 };
-                report.value(&at, fault);
+                report.reject_value(&at, fault);
             }
         }
         _ => {}
@@ -233,79 +252,91 @@ fn judge_ca(
     facts
 }
 
-fn unreadable_key() -> Fault {
-    Fault::new("is not a valid private key in PEM")
+fn invalid_key_error() -> ValueError {
+    ValueError::new("is not a valid private key in PEM")
         .hint("write the key as a YAML block after \"|\", including its BEGIN and END lines")
 }
 
-fn check_certificate(pem: &str) -> Result<CertificateFacts, Fault> {
-    const SHAPE: &str = "write the certificate as a YAML block after \"|\", including its BEGIN and END CERTIFICATE lines";
+fn check_ca_certificate(pem: &str) -> Result<CertificateFacts, ValueError> {
+    const HINT: &str = "write the certificate as a YAML block after \"|\", including its BEGIN and END CERTIFICATE lines";
     if pem.contains("PRIVATE KEY") {
-        return Err(Fault::new("the certificate field must not contain a private key").hint("put the private key in the key field"));
+        return Err(
+            ValueError::new("the certificate field must not contain a private key")
+                .hint("put the private key in the key field"),
+        );
     }
-    only_section(pem, "CERTIFICATE")?;
-    let facts = inspect(pem).map_err(|_| Fault::new("is not a PEM certificate").hint(SHAPE))?;
+    check_single_pem_block(pem, "CERTIFICATE")?;
+    let facts = inspect_certificate(pem)
+        .map_err(|_| ValueError::new("is not a PEM certificate").hint(HINT))?;
     if !facts.is_ca {
-        let fault = Fault::new("is not a CA certificate");
-        return Err(fault.hint("the certificate's basic constraints must have CA:TRUE"));
+        let error = ValueError::new("is not a CA certificate");
+        return Err(error.hint("the certificate's basic constraints must have CA:TRUE"));
     }
     Ok(facts)
 }
 
 /// Rejects any text around the single PEM block. The field is not redacted, and wrong indentation
 /// could make the next line, perhaps a token, part of it.
-fn only_section(pem: &str, label: &str) -> Result<(), Fault> {
+fn check_single_pem_block(pem: &str, label: &str) -> Result<(), ValueError> {
     let (begin, end) = (
         format!("-----BEGIN {label}-----"),
         format!("-----END {label}-----"),
     );
     if pem.matches(&begin).count() > 1 {
-        return Err(Fault::new("contains several PEM blocks").hint("include exactly one PEM block"));
+        return Err(
+            ValueError::new("contains several PEM blocks").hint("include exactly one PEM block")
+        );
     }
     let text = pem.trim();
     if text.contains(&begin) && !(text.starts_with(&begin) && text.ends_with(&end)) {
-        let fault = Fault::new("contains text outside of the PEM block");
-        return Err(fault.hint(format!("include only the lines from {begin} to {end}")));
+        let error = ValueError::new("contains text outside of the PEM block");
+        return Err(error.hint(format!("include only the lines from {begin} to {end}")));
     }
     Ok(())
 }
 
-fn service_account(
+fn validate_service_account(
     section: Option<ServiceAccountSection>,
     role: Option<Role>,
-    report: &mut Report<'_>,
-) -> Option<ServiceAccount> {
-    let at = Path::root().key("serviceAccount");
+    report: &mut ProblemReport<'_>,
+) -> Option<ServiceAccountKeyPair> {
+    let at = DocumentPath::root().key("serviceAccount");
     let Some(section) = section else {
         if role == Some(Role::ControlPlane) {
-            report.value(&at, missing(Role::ControlPlane));
+            report.reject_value(&at, missing_for_role(Role::ControlPlane));
         }
         return None;
     };
     if let Some(role @ (Role::Worker | Role::Etcd)) = role {
-        report.key(&at, not_for(role));
+        report.reject_key(&at, forbidden_for_role(role));
         return None;
     }
-    if let Err(fault) = only_section(&section.public, "PUBLIC KEY") {
-        report.wrong(&at.key("public"), fault);
+    if let Err(error) = check_single_pem_block(&section.public, "PUBLIC KEY") {
+        report.reject_subtree(&at.key("public"), error);
     }
     match section.key.as_ref().map(ServiceAccountKey::from_pem) {
-        Some(Ok(pair)) if pair.matches(&section.public) => {}
+        Some(Ok(pair)) if pair.matches_public_key(&section.public) => {}
         Some(Ok(_)) => {
-            let fault = Fault::new("the public key does not match the service account's private key");
-            report.value(&at.key("public"), fault.hint("use the matching PUBLIC KEY block in PEM"));
+            let error =
+                ValueError::new("the public key does not match the service account's private key");
+            report.reject_value(
+                &at.key("public"),
+                error.hint("use the matching PUBLIC KEY block in PEM"),
+            );
         }
-        Some(Err(_)) => report.value(&at.key("key"), unreadable_key()),
-        None if role.is_some() => report.value(&at.key("key"), missing(Role::ControlPlane)),
+        Some(Err(_)) => report.reject_value(&at.key("key"), invalid_key_error()),
+        None if role.is_some() => {
+            report.reject_value(&at.key("key"), missing_for_role(Role::ControlPlane))
+        }
         None => {}
     }
-    Some(ServiceAccount {
+    Some(ServiceAccountKeyPair {
         key: section.key,
         public: section.public,
     })
 }
 
-fn check_token(token: &Secret) -> Result<(), Fault> {
+fn check_token(token: &Secret) -> Result<(), ValueError> {
     let word = |part: &str, length: usize| {
         part.len() == length
             && part
@@ -314,7 +345,7 @@ fn check_token(token: &Secret) -> Result<(), Fault> {
     };
     match token.expose().split_once('.') {
         Some((id, secret)) if word(id, 6) && word(secret, 16) => Ok(()),
-        _ => Err(Fault::new("is not a valid bootstrap token")
+        _ => Err(ValueError::new("is not a valid bootstrap token")
             .hint("a token is 6 characters, a dot and 16 characters, all of a-z and 0-9; machinectl gen secrets generates one")),
     }
 }

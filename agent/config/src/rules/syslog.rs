@@ -1,67 +1,69 @@
 //! Validates the settings for forwarding logs to a syslog server.
 
-use super::egress::authority;
+use super::egress::check_ca_bundle;
 use crate::document::SyslogSection;
-use crate::path::Path;
-use crate::problem::Fault;
-use crate::report::Report;
-use crate::types::{Endpoint, Syslog};
+use crate::path::DocumentPath;
+use crate::problem::ValueError;
+use crate::report::ProblemReport;
+use crate::types::{Endpoint, SyslogSettings};
 
 /// The supported syslog protocols, each with its default port.
 const PROTOCOLS: [(&str, u16); 3] = [("tls", 6514), ("tcp", 514), ("udp", 514)];
 
 /// Validates `machine.syslog`.
-pub(super) fn judge(
+pub(super) fn validate(
     section: Option<SyslogSection>,
-    at: &Path,
-    report: &mut Report<'_>,
-) -> Option<Syslog> {
+    at: &DocumentPath,
+    report: &mut ProblemReport<'_>,
+) -> Option<SyslogSettings> {
     let SyslogSection { server, ca } = section?;
-    if let Some(Err(fault)) = ca.as_deref().map(authority) {
-        report.value(&at.key("ca"), fault);
+    if let Some(Err(error)) = ca.as_deref().map(check_ca_bundle) {
+        report.reject_value(&at.key("ca"), error);
     }
-    let (protocol, server) = match read(&server) {
+    let (protocol, server) = match parse_server_url(&server) {
         Ok(read) => read,
-        Err(fault) => {
-            report.value(&at.key("server"), fault);
+        Err(error) => {
+            report.reject_value(&at.key("server"), error);
             return None;
         }
     };
     match (protocol, &ca) {
         ("tls", None) => {
-            let fault = Fault::new("is required with tls://, to verify the syslog server's certificate");
-            report.value(
+            let error = ValueError::new(
+                "is required with tls://, to verify the syslog server's certificate",
+            );
+            report.reject_value(
                 &at.key("ca"),
-                fault.hint("use the certificate of the CA that signed the server's certificate"),
+                error.hint("use the certificate of the CA that signed the server's certificate"),
             );
         }
         ("tls", Some(_)) | (_, None) => {}
         (_, Some(_)) => {
-            let fault = Fault::new(format!("a CA certificate has no effect with {protocol}"));
-            report.value(
+            let error = ValueError::new(format!("a CA certificate has no effect with {protocol}"));
+            report.reject_value(
                 &at.key("ca"),
-                fault.hint("use a tls:// server URL, or remove ca"),
+                error.hint("use a tls:// server URL, or remove ca"),
             );
         }
     }
-    Some(Syslog {
+    Some(SyslogSettings {
         protocol,
         server,
         ca,
     })
 }
 
-fn read(text: &str) -> Result<(&'static str, String), Fault> {
-    const SHAPE: &str = "write the URL as tls://HOST:PORT, tcp://HOST:PORT or udp://HOST:PORT";
+fn parse_server_url(text: &str) -> Result<(&'static str, String), ValueError> {
+    const HINT: &str = "write the URL as tls://HOST:PORT, tcp://HOST:PORT or udp://HOST:PORT";
     let known = PROTOCOLS.into_iter().find_map(|(protocol, port)| {
         let rest = text.strip_prefix(protocol)?.strip_prefix("://")?;
         Some((protocol, port, rest.trim_end_matches('/')))
     });
     let (protocol, port, rest) =
-        known.ok_or_else(|| Fault::new("is not a valid syslog server URL").hint(SHAPE))?;
+        known.ok_or_else(|| ValueError::new("is not a valid syslog server URL").hint(HINT))?;
     let server: Endpoint = rest
         .parse()
-        .map_err(|_| Fault::new("is not a valid syslog server URL").hint(SHAPE))?;
+        .map_err(|_| ValueError::new("is not a valid syslog server URL").hint(HINT))?;
     let host = match server.host() {
         host if host.contains(':') => format!("[{host}]"),
         host => host.to_owned(),
@@ -76,10 +78,10 @@ fn read(text: &str) -> Result<(&'static str, String), Fault> {
 
 #[cfg(test)]
 mod tests {
-    use super::read;
+    use super::parse_server_url;
 
     #[test]
-    fn a_server_has_a_way_a_host_and_a_port() {
+    fn parses_syslog_url_into_protocol_host_and_port() {
         for (text, expected) in [
             ("tls://logs.lan", Some(("tls", "logs.lan:6514"))),
             ("tcp://192.0.2.5:1514/", Some(("tcp", "192.0.2.5:1514"))),
@@ -93,7 +95,7 @@ mod tests {
             ("https://logs.lan", None),
             ("logs.lan:514", None),
         ] {
-            let read = read(text).ok();
+            let read = parse_server_url(text).ok();
             let read = read
                 .as_ref()
                 .map(|(protocol, server)| (*protocol, server.as_str()));

@@ -2,16 +2,16 @@
 
 use std::collections::BTreeSet;
 
-use super::args::Program;
-use super::files::is_there;
+use super::arg_files::exists_on_machine;
+use super::args::ComponentKind;
 use crate::document::VolumeSection;
-use crate::path::Path;
-use crate::problem::Fault;
-use crate::report::Report;
-use crate::types::{HostVolume, check_label};
+use crate::path::DocumentPath;
+use crate::problem::ValueError;
+use crate::report::ProblemReport;
+use crate::types::{HostVolume, check_dns_label};
 
 /// The volume names that the agent uses in its static pods, which extra volumes must not reuse.
-pub const OWN_VOLUMES: &[&str] = &[
+pub const RESERVED_VOLUME_NAMES: &[&str] = &[
     "k8s-certs",
     "ca-certs",
     "kubeconfig",
@@ -23,69 +23,70 @@ pub const OWN_VOLUMES: &[&str] = &[
 
 /// Returns the mount paths of the agent's volumes in a component's pod. Kubernetes rejects a pod
 /// with two volumes at one path.
-const fn own_mounts(program: Program) -> &'static [&'static str] {
-    const MANAGER: &str = "/etc/kubernetes/controller-manager.conf";
-    const SCHEDULER: &str = "/etc/kubernetes/scheduler.conf";
+const fn reserved_mount_paths(program: ComponentKind) -> &'static [&'static str] {
+    const MANAGER_KUBECONFIG: &str = "/etc/kubernetes/controller-manager.conf";
+    const SCHEDULER_KUBECONFIG: &str = "/etc/kubernetes/scheduler.conf";
     match program {
-        Program::ApiServer => &["/usr", "/etc/kubernetes/pki", "/etc/ssl/certs"],
-        Program::ControllerManager => &[
+        ComponentKind::ApiServer => &["/usr", "/etc/kubernetes/pki", "/etc/ssl/certs"],
+        ComponentKind::ControllerManager => &[
             "/usr",
             "/etc/kubernetes/pki",
             "/etc/ssl/certs",
             "/var/lib/kubelet/volumeplugins",
-            MANAGER,
+            MANAGER_KUBECONFIG,
         ],
-        Program::Scheduler => &["/usr", SCHEDULER],
-        Program::Etcd => &["/usr", "/etc/kubernetes/pki/etcd", "/var/lib/etcd"],
-        Program::Containerd | Program::Kubelet => &[],
+        ComponentKind::Scheduler => &["/usr", SCHEDULER_KUBECONFIG],
+        ComponentKind::Etcd => &["/usr", "/etc/kubernetes/pki/etcd", "/var/lib/etcd"],
+        ComponentKind::Containerd | ComponentKind::Kubelet => &[],
     }
 }
 
-pub(super) fn judge(
+pub(super) fn validate(
     sections: Vec<VolumeSection>,
-    program: Program,
-    at: &Path,
-    report: &mut Report<'_>,
+    program: ComponentKind,
+    at: &DocumentPath,
+    report: &mut ProblemReport<'_>,
 ) -> Vec<HostVolume> {
     let mut names = BTreeSet::new();
     let mut mounts = BTreeSet::new();
     let mut volumes = Vec::with_capacity(sections.len());
     for (index, section) in sections.into_iter().enumerate() {
         let at = at.index(index);
-        if let Err(fault) = check_label(&section.name) {
-            report.value(&at.key("name"), fault);
-        } else if OWN_VOLUMES.contains(&section.name.as_str()) {
-            let fault = Fault::new("the name is reserved for a volume that the agent adds");
-            report.value(&at.key("name"), fault.hint("choose another name"));
+        if let Err(error) = check_dns_label(&section.name) {
+            report.reject_value(&at.key("name"), error);
+        } else if RESERVED_VOLUME_NAMES.contains(&section.name.as_str()) {
+            let error = ValueError::new("the name is reserved for a volume that the agent adds");
+            report.reject_value(&at.key("name"), error.hint("choose another name"));
         } else if !names.insert(section.name.clone()) {
-            let fault = Fault::new("another volume has the same name");
-            report.value(&at.key("name"), fault.hint("choose another name"));
+            let error = ValueError::new("another volume has the same name");
+            report.reject_value(&at.key("name"), error.hint("choose another name"));
         }
         for (key, path) in [
             ("hostPath", &section.host_path),
             ("mountPath", &section.mount_path),
         ] {
-            if let Err(fault) = absolute(path) {
-                report.value(&at.key(key), fault);
+            if let Err(error) = check_absolute_path(path) {
+                report.reject_value(&at.key(key), error);
             }
         }
         let host = std::path::Path::new(&section.host_path);
-        if host.starts_with("/usr") && !is_there(host) {
-            let fault = Fault::new("the path does not exist on the machine, and /usr is read-only");
+        if host.starts_with("/usr") && !exists_on_machine(host) {
+            let error =
+                ValueError::new("the path does not exist on the machine, and /usr is read-only");
             let hint = if section.host_path.contains("cert") {
                 "to trust extra CA certificates, use machine.trustedCAs"
             } else {
                 "use a directory under /var"
             };
-            report.later(&at.key("hostPath"), fault.hint(hint));
+            report.reject_unless_stored(&at.key("hostPath"), error.hint(hint));
         }
         let mount = section.mount_path.trim_end_matches('/').to_owned();
-        if own_mounts(program).contains(&mount.as_str()) {
-            let fault = Fault::new("the agent already mounts a volume at this path");
-            report.value(&at.key("mountPath"), fault.hint("choose another path"));
+        if reserved_mount_paths(program).contains(&mount.as_str()) {
+            let error = ValueError::new("the agent already mounts a volume at this path");
+            report.reject_value(&at.key("mountPath"), error.hint("choose another path"));
         } else if !mounts.insert(mount) {
-            let fault = Fault::new("another volume is mounted at this path");
-            report.value(&at.key("mountPath"), fault.hint("choose another path"));
+            let error = ValueError::new("another volume is mounted at this path");
+            report.reject_value(&at.key("mountPath"), error.hint("choose another path"));
         }
         volumes.push(HostVolume {
             name: section.name,
@@ -98,16 +99,25 @@ pub(super) fn judge(
     volumes
 }
 
-fn absolute(path: &str) -> Result<(), Fault> {
-    let climbs = path.split('/').any(|part| matches!(part, ".." | "."));
-    if !path.starts_with('/') || climbs || path.len() > 4096 || path.chars().any(char::is_control) {
-        return Err(Fault::new("must be an absolute path").hint("start the path with /, and do not use . or .. in it"));
+fn check_absolute_path(path: &str) -> Result<(), ValueError> {
+    let has_dot_segment = path.split('/').any(|part| matches!(part, ".." | "."));
+    if !path.starts_with('/')
+        || has_dot_segment
+        || path.len() > 4096
+        || path.chars().any(char::is_control)
+    {
+        return Err(ValueError::new("must be an absolute path")
+            .hint("start the path with /, and do not use . or .. in it"));
     }
     if path.contains(':') {
-        return Err(Fault::new("the path must not contain a colon, which Kubernetes rejects"));
+        return Err(ValueError::new(
+            "the path must not contain a colon, which Kubernetes rejects",
+        ));
     }
     if path.trim_end_matches('/').is_empty() {
-        return Err(Fault::new("the path must not be the root directory").hint("use a subdirectory"));
+        return Err(
+            ValueError::new("the path must not be the root directory").hint("use a subdirectory")
+        );
     }
     Ok(())
 }

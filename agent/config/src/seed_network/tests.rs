@@ -18,7 +18,7 @@ config:
 ";
 
 /// Returns the network settings of a machine config whose `machine.network` is `section`.
-fn of_config(section: &str) -> Network {
+fn config_network(section: &str) -> NetworkSettings {
     let text = format!(
         "apiVersion: machined/v1\nkind: MachineConfig\nmachine: {{role: worker, hostname: w1, network: {section}}}\n\
          cluster: {{name: demo, id: 0123456789abcdef, controlPlaneEndpoint: 192.0.2.10, kubernetesVersion: v1.37.0}}\n"
@@ -31,8 +31,8 @@ fn of_config(section: &str) -> Network {
 }
 
 #[test]
-fn a_proxmox_seed_means_the_same_as_the_matching_machine_config() {
-    let expected = of_config(
+fn proxmox_network_config_equals_the_matching_machine_config() {
+    let expected = config_network(
         "{interfaces: [{hardwareAddress: 'bc:24:11:00:00:01', addresses: [192.0.2.11/24], routes: [{to: default, via: 192.0.2.1}]}], \
          nameservers: [192.0.2.1], searchDomains: [example]}",
     );
@@ -54,7 +54,7 @@ fn a_proxmox_seed_means_the_same_as_the_matching_machine_config() {
 }
 
 #[test]
-fn dhcp_ipv6_routes_and_a_gateway_outside_the_subnet_are_read() {
+fn parses_dhcp_ipv6_routes_and_a_gateway_outside_the_subnet() {
     let seed = "version: 1
 config:
 - {type: physical, name: ens18, mtu: 9000, subnets: [{type: dhcp4}, {type: ipv6_slaac}]}
@@ -66,7 +66,7 @@ config:
     address: '2001:db8::7/64'
     routes: [{network: '2001:db8:1::', prefix: 48, gateway: '2001:db8::1', metric: 5}]
 ";
-    let expected = of_config(
+    let expected = config_network(
         "{interfaces: [{name: ens18, dhcp: true, mtu: 9000}, {name: ens19, addresses: [198.51.100.7/32, '2001:db8::7/64'], \
          routes: [{to: default, via: 198.51.100.1, onLink: true}, {to: '2001:db8:1::/48', via: '2001:db8::1', metric: 5}]}], \
          nameservers: [198.51.100.53]}",
@@ -75,7 +75,7 @@ config:
 }
 
 #[test]
-fn an_invalid_or_unsupported_value_is_refused_with_its_place() {
+fn invalid_network_config_value_is_rejected_with_line_and_column() {
     for (old, new, expected) in [
         ("version: 1", "version: 2", "1:10 only version 1"),
         (
@@ -96,23 +96,23 @@ fn an_invalid_or_unsupported_value_is_refused_with_its_place() {
         ),
     ] {
         let text = PROXMOX.replacen(old, new, 1);
-        let refused = read_seed_network(text.as_bytes()).unwrap_err().to_string();
-        assert!(refused.contains(expected), "{refused}");
+        let error = read_seed_network(text.as_bytes()).unwrap_err().to_string();
+        assert!(error.contains(expected), "{error}");
     }
     assert!(read_seed_network(b"").is_err());
 }
 
 #[test]
-fn the_machine_config_takes_precedence_over_the_seed() {
+fn machine_config_takes_precedence_over_cloud_init_network_config() {
     let seed = read_seed_network(PROXMOX.as_bytes()).unwrap();
-    assert_eq!(of_config("{}").or_seed(&seed), seed);
-    let own_dns = of_config("{nameservers: [192.0.2.53], timeServers: [192.0.2.9]}");
-    let merged = own_dns.or_seed(&seed);
+    assert_eq!(config_network("{}").with_seed_fallback(&seed), seed);
+    let own_dns = config_network("{nameservers: [192.0.2.53], timeServers: [192.0.2.9]}");
+    let merged = own_dns.with_seed_fallback(&seed);
     assert_eq!(merged.interfaces, seed.interfaces);
     assert_eq!(
         (&merged.nameservers, &merged.time_servers),
         (&own_dns.nameservers, &own_dns.time_servers)
     );
-    let own_interface = of_config("{interfaces: [{name: eth0, dhcp: true}]}");
-    assert_eq!(own_interface.or_seed(&seed), own_interface);
+    let own_interface = config_network("{interfaces: [{name: eth0, dhcp: true}]}");
+    assert_eq!(own_interface.with_seed_fallback(&seed), own_interface);
 }

@@ -2,16 +2,16 @@
 
 use serde_json::Value;
 
-use super::required;
-use crate::schema::{resolve, words};
+use super::required_fields;
+use crate::schema::{enum_values, resolve_ref};
 
 /// Returns the minimal value that matches `schema`, to replace a value that was reported as
 /// invalid.
 pub(super) fn placeholder(schema: &Value) -> Value {
-    let schema = resolve(schema);
+    let schema = resolve_ref(schema);
     match schema.get("type").and_then(Value::as_str) {
         Some("object") => {
-            let fields = required(schema)
+            let fields = required_fields(schema)
                 .map(|name| (name.to_owned(), placeholder(&schema["properties"][name])));
             Value::Object(fields.collect())
         }
@@ -19,7 +19,7 @@ pub(super) fn placeholder(schema: &Value) -> Value {
         Some("boolean") => Value::Bool(false),
         Some("integer") => Value::from(schema.get("minimum").and_then(Value::as_u64).unwrap_or(0)),
         _ => {
-            let word = words(schema).and_then(|words| words.first().map(|(word, _)| *word));
+            let word = enum_values(schema).and_then(|words| words.first().map(|(word, _)| *word));
             Value::String(word.unwrap_or_default().to_owned())
         }
     }

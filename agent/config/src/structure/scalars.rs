@@ -2,28 +2,28 @@
 
 use serde_json::Value;
 
-use super::Walk;
+use super::SchemaWalker;
 use crate::foreign_names;
-use crate::path::{Path, quote};
-use crate::problem::Fault;
+use crate::path::{DocumentPath, quote};
+use crate::problem::ValueError;
 use crate::scalar;
-use crate::suggest::nearest;
+use crate::suggest::closest_match;
 use crate::typography;
-use crate::yaml::{Body, Node};
+use crate::yaml::{YamlNode, YamlValue};
 
-impl Walk<'_, '_> {
-    pub(super) fn word(
+impl SchemaWalker<'_, '_> {
+    pub(super) fn enum_value(
         &mut self,
-        node: &Node,
+        node: &YamlNode,
         words: &[(&str, &str)],
-        path: &Path,
+        path: &DocumentPath,
     ) -> Option<Value> {
         let text = self.text(node, path)?;
         if words.iter().any(|(word, _)| *word == text) {
             return Some(Value::String(text));
         }
-        if let Some(fault) = typography::fault(&text) {
-            self.report.broken(node.place, path, fault);
+        if let Some(fault) = typography::check_pasted_chars(&text) {
+            self.report.reject_subtree_at(node.place, path, fault);
             return None;
         }
         let all = words
@@ -32,25 +32,26 @@ impl Walk<'_, '_> {
             .collect::<Vec<_>>()
             .join(", ");
         let known = || words.iter().map(|(word, _)| *word);
-        let near = foreign_names::word(&text, known()).or_else(|| nearest(&text, known()));
-        let fault = Fault {
+        let suggestion = foreign_names::equivalent_value(&text, known())
+            .or_else(|| closest_match(&text, known()));
+        let fault = ValueError {
             message: format!("invalid value {}; expected one of {all}", quote(&text)),
-            hint: near.map(|near| format!("did you mean {near}?")),
+            hint: suggestion.map(|suggestion| format!("did you mean {suggestion}?")),
             conflicts_with_pod_subnet: false,
         };
-        self.report.broken(node.place, path, fault);
+        self.report.reject_subtree_at(node.place, path, fault);
         None
     }
 
-    pub(super) fn boolean(&mut self, node: &Node, path: &Path) -> Option<Value> {
+    pub(super) fn boolean(&mut self, node: &YamlNode, path: &DocumentPath) -> Option<Value> {
         let written = match &node.body {
-            Body::Scalar { text, plain: true } => scalar::plain(text),
+            YamlValue::Scalar { text, plain: true } => scalar::parse_yaml12_scalar(text),
             _ => None,
         };
         match written {
             Some(Value::Bool(word)) => Some(Value::Bool(word)),
             _ => {
-                self.wrong(
+                self.report_wrong_type(
                     node,
                     path,
                     "true or false",
@@ -61,31 +62,41 @@ impl Walk<'_, '_> {
         }
     }
 
-    pub(super) fn integer(&mut self, node: &Node, schema: &Value, path: &Path) -> Option<Value> {
+    pub(super) fn integer(
+        &mut self,
+        node: &YamlNode,
+        schema: &Value,
+        path: &DocumentPath,
+    ) -> Option<Value> {
         let bound = |name: &str| schema.get(name).and_then(Value::as_u64);
-        let (least, most) = (
+        let (min, max) = (
             bound("minimum").unwrap_or(0),
             bound("maximum").unwrap_or(u64::MAX),
         );
         let number = match &node.body {
-            Body::Scalar { text, plain: true }
+            YamlValue::Scalar { text, plain: true }
                 if !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit()) =>
             {
                 text.parse::<u64>()
                     .ok()
-                    .filter(|number| (least..=most).contains(number))
+                    .filter(|number| (min..=max).contains(number))
             }
             _ => None,
         };
         if number.is_none() {
-            let wanted = format!("an integer between {least} and {most}");
-            let written = node.text().filter(|_| node.describe() == "a number");
+            let expected = format!("an integer between {min} and {max}");
+            let written = node.text().filter(|_| node.describe_type() == "a number");
             match written {
                 Some(text) => {
-                    let fault = Fault::new(format!("must be {wanted}, but is {text}"));
-                    self.report.broken(node.place, path, fault);
+                    let fault = ValueError::new(format!("must be {expected}, but is {text}"));
+                    self.report.reject_subtree_at(node.place, path, fault);
                 }
-                None => self.wrong(node, path, &wanted, "write decimal digits, without quotes"),
+                None => self.report_wrong_type(
+                    node,
+                    path,
+                    &expected,
+                    "write decimal digits, without quotes",
+                ),
             }
         }
         number.map(Value::from)

@@ -4,23 +4,33 @@
 use serde_json::Value;
 
 use crate::scalar;
-use crate::schema::{SWITCH, TEXT_IS, is_text, resolve};
-use crate::yaml::{Body, Key, Node};
+use crate::schema::{
+    BOOL_SHORTHAND_FIELD, STRING_SHORTHAND_KEYWORD, is_string_schema, resolve_ref,
+};
+use crate::yaml::{YamlKey, YamlNode, YamlValue};
 
 /// Expands a scalar or list into mapping entries. Returns `None` if the schema allows no such
 /// shorthand.
-pub(super) fn entries(node: &Node, schema: &Value) -> Option<Vec<(Key, Node)>> {
+pub(super) fn expand_shorthand(
+    node: &YamlNode,
+    schema: &Value,
+) -> Option<Vec<(YamlKey, YamlNode)>> {
     match &node.body {
-        Body::Scalar { text, plain } if !node.is_nothing() => {
-            let switch = *plain && matches!(scalar::plain(text), Some(Value::Bool(_)));
-            if switch && schema["properties"].get(SWITCH).is_some() {
-                return Some(vec![entry(node, SWITCH, text, true)]);
+        YamlValue::Scalar { text, plain } if !node.is_null() => {
+            let switch =
+                *plain && matches!(scalar::parse_yaml12_scalar(text), Some(Value::Bool(_)));
+            if switch && schema["properties"].get(BOOL_SHORTHAND_FIELD).is_some() {
+                return Some(vec![entry(node, BOOL_SHORTHAND_FIELD, text, true)]);
             }
-            parts(schema.get(TEXT_IS)?.as_str()?, node, text)
+            split_by_pattern(schema.get(STRING_SHORTHAND_KEYWORD)?.as_str()?, node, text)
         }
         // A list of `name=value` strings, the syntax of sysctl files and kubectl labels.
-        Body::List(items) if schema.get("additionalProperties").is_some_and(is_text) => {
-            let pair = |item: &Node| {
+        YamlValue::List(items)
+            if schema
+                .get("additionalProperties")
+                .is_some_and(is_string_schema) =>
+        {
+            let pair = |item: &YamlNode| {
                 let (name, value) = item.text()?.split_once('=')?;
                 Some(entry(item, name.trim(), value.trim(), false))
             };
@@ -32,7 +42,7 @@ pub(super) fn entries(node: &Node, schema: &Value) -> Option<Vec<(Key, Node)>> {
 
 /// Splits `text` into fields according to a pattern such as `key=value:effect`, in which `=value`
 /// is optional. A pattern without separators names one field that takes the whole text.
-fn parts(form: &str, node: &Node, text: &str) -> Option<Vec<(Key, Node)>> {
+fn split_by_pattern(form: &str, node: &YamlNode, text: &str) -> Option<Vec<(YamlKey, YamlNode)>> {
     let Some((front, last)) = form.split_once(':') else {
         return Some(vec![entry(node, form, text, false)]);
     };
@@ -49,24 +59,26 @@ fn parts(form: &str, node: &Node, text: &str) -> Option<Vec<(Key, Node)>> {
     Some(entries)
 }
 
-fn entry(at: &Node, name: &str, text: &str, plain: bool) -> (Key, Node) {
-    let key = Key {
+fn entry(at: &YamlNode, name: &str, text: &str, plain: bool) -> (YamlKey, YamlNode) {
+    let key = YamlKey {
         text: Some(name.to_owned()),
         place: at.place,
     };
     let text = text.to_owned();
-    let body = Body::Scalar { text, plain };
+    let body = YamlValue::Scalar { text, plain };
     let (place, bytes) = (at.place, at.bytes.clone());
-    (key, Node { place, bytes, body })
+    (key, YamlNode { place, bytes, body })
 }
 
 /// Returns a hint on how to write the mapping. The hint lists the fields if there are at most
 /// eight.
-pub(super) fn hint(schema: &Value) -> String {
-    const FEW: usize = 8;
-    let known = resolve(schema).get("properties").and_then(Value::as_object);
+pub(super) fn mapping_hint(schema: &Value) -> String {
+    const MAX_LISTED_FIELDS: usize = 8;
+    let known = resolve_ref(schema)
+        .get("properties")
+        .and_then(Value::as_object);
     match known {
-        Some(known) if known.len() <= FEW => {
+        Some(known) if known.len() <= MAX_LISTED_FIELDS => {
             let names: Vec<_> = known.keys().map(String::as_str).collect();
             let names = names.join(", ");
             format!("write the fields indented on the following lines: {names}")

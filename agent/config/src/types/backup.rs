@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 /// Settings for the etcd backups that machines take automatically.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct EtcdBackup {
+pub struct EtcdBackupSettings {
     /// The time between two backups.
     pub interval: Duration,
     /// The number of backups that each machine keeps locally.

@@ -6,14 +6,14 @@ use std::fmt;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::San;
+use super::SubjectAltName;
 
 /// The directory in a control plane pod that contains the component's `files` from the config.
-pub const PROGRAM_FILES: &str = "/etc/kubernetes/files";
+pub const COMPONENT_FILES_DIR: &str = "/etc/kubernetes/files";
 
 /// The extra arguments, volumes, files and certificate SANs of one control plane component.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Component {
+pub struct ComponentSettings {
     /// Extra command line arguments. Each replaces all default arguments with the same name.
     pub extra_args: Vec<Arg>,
     /// Host paths to mount into the component's pod.
@@ -21,11 +21,11 @@ pub struct Component {
     /// The contents of the files in [`COMPONENT_FILES_DIR`], by file name.
     pub files: BTreeMap<String, String>,
     /// Extra SANs for the API server's certificate. Empty for other components.
-    pub cert_sans: Vec<San>,
+    pub cert_sans: Vec<SubjectAltName>,
     /// Extra SANs for etcd's server certificate. Empty for other components.
-    pub server_cert_sans: Vec<San>,
+    pub server_cert_sans: Vec<SubjectAltName>,
     /// Extra SANs for etcd's peer certificate. Empty for other components.
-    pub peer_cert_sans: Vec<San>,
+    pub peer_cert_sans: Vec<SubjectAltName>,
 }
 
 /// One command line argument, `--name=value`. A name may occur several times.
@@ -149,7 +149,7 @@ impl NetworkAddon {
     /// Whether the pod network may use host ports for traffic between nodes, for example for
     /// tunnels.
     #[must_use]
-    pub const fn has_ports_between_nodes(&self) -> bool {
+    pub const fn needs_ports_between_nodes(&self) -> bool {
         match self {
             Self::Bridge => false,
             Self::None | Self::Manifests(_) => true,

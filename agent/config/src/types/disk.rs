@@ -5,8 +5,8 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-use crate::pattern::matches;
-use crate::problem::Fault;
+use crate::pattern::glob_matches;
+use crate::problem::ValueError;
 
 /// Selects a disk by its properties. A disk must match every field that is set.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -26,16 +26,17 @@ pub struct DiskSelector {
 impl DiskSelector {
     /// Whether the selector has a globally unique identifier: a serial number or a WWN.
     #[must_use]
-    pub fn names_one(&self) -> bool {
+    pub fn has_unique_id(&self) -> bool {
         self.serial.is_some() || self.wwn.is_some()
     }
 
     /// Whether `model` matches the selector's model pattern. Also true if the selector has no
     /// model.
     #[must_use]
-    pub fn model_fits(&self, model: &str) -> bool {
+    pub fn matches_model(&self, model: &str) -> bool {
         // Some disks pad the model name with spaces.
-        let fits = |wish: &String| matches(wish.trim().as_bytes(), model.trim().as_bytes());
+        let fits =
+            |pattern: &String| glob_matches(pattern.trim().as_bytes(), model.trim().as_bytes());
         self.model.as_ref().is_none_or(fits)
     }
 
@@ -49,17 +50,17 @@ impl DiskSelector {
 impl fmt::Display for DiskSelector {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let size = self.size.as_ref().map(ToString::to_string);
-        let said = [
+        let fields = [
             ("serial", &self.serial),
             ("wwn", &self.wwn),
             ("model", &self.model),
             ("size", &size),
             ("path", &self.path),
         ];
-        let said = said
+        let fields = fields
             .into_iter()
             .filter_map(|(key, value)| Some((key, value.as_ref()?)));
-        for (index, (key, value)) in said.enumerate() {
+        for (index, (key, value)) in fields.enumerate() {
             let comma = if index > 0 { ", " } else { "" };
             write!(f, "{comma}{key} {value}")?;
         }
@@ -101,7 +102,7 @@ pub struct DiskSize {
 }
 
 /// An exact size matches within 1/100 of its value, because the size on a disk's label is rounded.
-const ROUNDED: u64 = 100;
+const SIZE_TOLERANCE_DIVISOR: u64 = 100;
 
 const UNITS: [(&str, u64); 8] = [
     ("mb", 1_000_000),
@@ -118,22 +119,22 @@ const UNITS: [(&str, u64); 8] = [
 impl DiskSize {
     /// Returns the size in bytes, or `None` if this is a limit such as `>= 1TB`.
     #[must_use]
-    pub fn exactly(&self) -> Option<u64> {
+    pub fn exact_bytes(&self) -> Option<u64> {
         let bounded = self.text.starts_with(['<', '>']);
         (!bounded).then(|| self.least.midpoint(self.most))
     }
 
     /// Whether a disk of `bytes` bytes matches this size or limit.
     #[must_use]
-    pub fn fits(&self, bytes: u64) -> bool {
+    pub fn matches_size(&self, bytes: u64) -> bool {
         (self.least..=self.most).contains(&bytes)
     }
 }
 
 impl TryFrom<String> for DiskSize {
-    type Error = Fault;
+    type Error = ValueError;
 
-    fn try_from(text: String) -> Result<Self, Fault> {
+    fn try_from(text: String) -> Result<Self, ValueError> {
         text.parse()
     }
 }
@@ -145,14 +146,15 @@ impl From<DiskSize> for String {
 }
 
 impl FromStr for DiskSize {
-    type Err = Fault;
+    type Err = ValueError;
 
-    fn from_str(text: &str) -> Result<Self, Fault> {
+    fn from_str(text: &str) -> Result<Self, ValueError> {
         let fault = || {
-            Fault::new("is not a valid disk size").hint("write a size such as 480GB, 8GiB or \">= 1TB\"")
+            ValueError::new("is not a valid disk size")
+                .hint("write a size such as 480GB, 8GiB or \">= 1TB\"")
         };
         let rest = text.trim_start_matches(['<', '>', '=']);
-        let bound = &text[..text.len() - rest.len()];
+        let operator = &text[..text.len() - rest.len()];
         let rest = rest.trim().to_ascii_lowercase();
         let digits = rest.trim_end_matches(|c: char| c.is_ascii_alphabetic());
         let unit = UNITS
@@ -170,8 +172,11 @@ impl FromStr for DiskSize {
         let number = |text: &str| text.parse::<u64>().map_err(|_| fault());
         let scale = 10_u64.pow(u32::try_from(part.len()).map_err(|_| fault())?);
         let bytes = number(whole)? * unit + number(part)? * unit / scale;
-        let (least, most) = match bound {
-            "" | "=" => (bytes - bytes / ROUNDED, bytes + bytes / ROUNDED),
+        let (min_bytes, max_bytes) = match operator {
+            "" | "=" => (
+                bytes - bytes / SIZE_TOLERANCE_DIVISOR,
+                bytes + bytes / SIZE_TOLERANCE_DIVISOR,
+            ),
             ">=" => (bytes, u64::MAX),
             ">" => (bytes + 1, u64::MAX),
             "<=" => (0, bytes),
@@ -179,7 +184,11 @@ impl FromStr for DiskSize {
             _ => return Err(fault()),
         };
         let text = text.to_owned();
-        Ok(Self { text, least, most })
+        Ok(Self {
+            text,
+            least: min_bytes,
+            most: max_bytes,
+        })
     }
 }
 
@@ -194,7 +203,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sizes_are_what_is_printed_on_disks_or_bounds() {
+    fn disk_size_selector_matches_nominal_sizes_and_comparisons() {
         for (text, bytes, fits) in [
             ("480GB", 480_103_981_056, true),
             ("3.84TB", 3_840_755_982_336, true),
@@ -208,7 +217,7 @@ mod tests {
             ("<= 1TB", 1_000_000_000_000, true),
         ] {
             assert_eq!(
-                text.parse::<DiskSize>().unwrap().fits(bytes),
+                text.parse::<DiskSize>().unwrap().matches_size(bytes),
                 fits,
                 "{text} {bytes}"
             );

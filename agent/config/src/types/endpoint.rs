@@ -4,8 +4,8 @@ use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::str::FromStr;
 
-use super::check_subdomain;
-use crate::problem::Fault;
+use super::check_dns_subdomain;
+use crate::problem::ValueError;
 
 /// The endpoint of the Kubernetes API: a DNS name or IP address, and a port.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -43,29 +43,35 @@ impl Endpoint {
 }
 
 impl FromStr for Endpoint {
-    type Err = Fault;
+    type Err = ValueError;
 
-    fn from_str(text: &str) -> Result<Self, Fault> {
-        const SHAPE: &str = "write host:port, for example 10.0.2.15:6443 or [fd00::1]:6443";
+    fn from_str(text: &str) -> Result<Self, ValueError> {
+        const FORMAT_HINT: &str = "write host:port, for example 10.0.2.15:6443 or [fd00::1]:6443";
         if text.contains("://") || text.contains('/') {
-            let hint = spelled(text).unwrap_or_else(|| SHAPE.to_owned());
-            return Err(Fault::new("must be host:port, not a URL").hint(hint));
+            let hint = hint_for_url(text).unwrap_or_else(|| FORMAT_HINT.to_owned());
+            return Err(ValueError::new("must be host:port, not a URL").hint(hint));
         }
         let (host, port) = if let Some(rest) = text.strip_prefix('[') {
-            let (host, after) = rest
-                .split_once(']')
-                .ok_or_else(|| Fault::new("has no closing bracket after the IPv6 address").hint(SHAPE))?;
-            host.parse::<Ipv6Addr>()
-                .map_err(|_| Fault::new("must have a valid IPv6 address between the brackets").hint(SHAPE))?;
+            let (host, after) = rest.split_once(']').ok_or_else(|| {
+                ValueError::new("has no closing bracket after the IPv6 address").hint(FORMAT_HINT)
+            })?;
+            host.parse::<Ipv6Addr>().map_err(|_| {
+                ValueError::new("must have a valid IPv6 address between the brackets")
+                    .hint(FORMAT_HINT)
+            })?;
             match after.strip_prefix(':') {
                 Some(port) => (host, Some(port)),
                 None if after.is_empty() => (host, None),
-                None => return Err(Fault::new("must have the form host:port").hint(SHAPE)),
+                None => {
+                    return Err(ValueError::new("must have the form host:port").hint(FORMAT_HINT));
+                }
             }
         } else if text.parse::<Ipv6Addr>().is_ok() {
             // Ambiguous: the last group could be part of the address or the port.
             if text.ends_with(":6443") {
-                return Err(Fault::new("is an IPv6 address without brackets").hint(SHAPE));
+                return Err(
+                    ValueError::new("is an IPv6 address without brackets").hint(FORMAT_HINT)
+                );
             }
             (text, None)
         } else {
@@ -80,22 +86,30 @@ impl FromStr for Endpoint {
                 .parse()
                 .ok()
                 .filter(|number| *number > 0 && port.bytes().all(|byte| byte.is_ascii_digit()))
-                .ok_or_else(|| Fault::new("has an invalid port").hint("use a port between 1 and 65535"))?,
+                .ok_or_else(|| {
+                    ValueError::new("has an invalid port").hint("use a port between 1 and 65535")
+                })?,
         };
         let host = match host.parse::<IpAddr>() {
             Ok(IpAddr::V6(ip)) if ip.to_ipv4_mapped().is_some() => {
-                return Err(Fault::new("must not be an IPv4-mapped IPv6 address").hint(SHAPE));
+                return Err(
+                    ValueError::new("must not be an IPv4-mapped IPv6 address").hint(FORMAT_HINT)
+                );
             }
             Ok(ip) if ip.is_unspecified() || ip.is_multicast() || ip == Ipv4Addr::BROADCAST => {
-                return Err(Fault::new("must not be an unspecified, multicast or broadcast address").hint(SHAPE));
+                return Err(ValueError::new(
+                    "must not be an unspecified, multicast or broadcast address",
+                )
+                .hint(FORMAT_HINT));
             }
             Ok(ip) => ip.to_string(),
             Err(_) if looks_like_ipv4(host) => {
-                return Err(Fault::new("is not a valid IPv4 address").hint(SHAPE));
+                return Err(ValueError::new("is not a valid IPv4 address").hint(FORMAT_HINT));
             }
             Err(_) => {
-                check_subdomain(host).map_err(|fault| {
-                    Fault::new(format!("has a hostname that {}", fault.message)).hint(SHAPE)
+                check_dns_subdomain(host).map_err(|fault| {
+                    ValueError::new(format!("has a hostname that {}", fault.message))
+                        .hint(FORMAT_HINT)
                 })?;
                 host.to_owned()
             }
@@ -106,7 +120,7 @@ impl FromStr for Endpoint {
 
 /// Returns a hint that shows how to write `url` as `host:port`, or `None` if the URL cannot be
 /// converted.
-fn spelled(url: &str) -> Option<String> {
+fn hint_for_url(url: &str) -> Option<String> {
     let rest = url
         .strip_prefix("https://")
         .or_else(|| url.strip_prefix("http://"));
@@ -115,8 +129,8 @@ fn spelled(url: &str) -> Option<String> {
         return None;
     }
     let endpoint = rest.parse::<Endpoint>().ok()?;
-    let said = rest.ends_with(&format!(":{}", endpoint.port));
-    Some(if said {
+    let has_port = rest.ends_with(&format!(":{}", endpoint.port));
+    Some(if has_port {
         format!("write {endpoint} instead")
     } else {
         format!("write {endpoint}, or use port 443 if the URL refers to the default HTTPS port")

@@ -10,14 +10,14 @@ use serde::{Deserialize, Serialize};
 /// The host firewall settings. The ports that the machine's role needs are allowed in addition to
 /// these rules.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Firewall {
+pub struct FirewallSettings {
     /// Whether the machine blocks incoming traffic that no rule allows.
     pub enabled: bool,
     /// Additional rules that allow incoming traffic.
-    pub ingress: Vec<Ingress>,
+    pub ingress: Vec<IngressRule>,
 }
 
-impl Default for Firewall {
+impl Default for FirewallSettings {
     fn default() -> Self {
         Self {
             enabled: true,
@@ -28,7 +28,7 @@ impl Default for Firewall {
 
 /// A firewall rule that allows incoming traffic to a set of ports.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Ingress {
+pub struct IngressRule {
     /// A name that describes the rule's purpose, as an RFC 1123 label.
     pub name: String,
     pub protocol: Transport,

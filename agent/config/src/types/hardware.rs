@@ -4,7 +4,7 @@ use std::time::Duration;
 
 /// The validated hardware settings of a machine.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Hardware {
+pub struct HardwareSettings {
     /// Arguments that are appended to the kernel command line.
     pub kernel_arguments: Vec<String>,
     /// Extra udev rules, one rule per entry.

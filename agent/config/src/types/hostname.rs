@@ -3,7 +3,7 @@
 use std::fmt;
 use std::str::FromStr;
 
-use crate::problem::Fault;
+use crate::problem::ValueError;
 
 /// The machine's hostname, which is also its Kubernetes node name.
 ///
@@ -20,19 +20,24 @@ impl Hostname {
 }
 
 impl FromStr for Hostname {
-    type Err = Fault;
+    type Err = ValueError;
 
-    fn from_str(text: &str) -> Result<Self, Fault> {
+    fn from_str(text: &str) -> Result<Self, ValueError> {
         if text.len() > 63 {
-            return Err(Fault::new(format!("is too long: {} characters", text.len()))
-                .hint("a hostname can have at most 63 characters"));
+            return Err(
+                ValueError::new(format!("is too long: {} characters", text.len()))
+                    .hint("a hostname can have at most 63 characters"),
+            );
         }
-        check_subdomain(text)?;
+        check_dns_subdomain(text)?;
         if text.parse::<std::net::IpAddr>().is_ok() {
-            return Err(Fault::new("must be a hostname, not an IP address").hint("use a hostname such as cp1"));
+            return Err(ValueError::new("must be a hostname, not an IP address")
+                .hint("use a hostname such as cp1"));
         }
         if text == "localhost" {
-            return Err(Fault::new("must not be localhost").hint("use a unique hostname such as cp1"));
+            return Err(
+                ValueError::new("must not be localhost").hint("use a unique hostname such as cp1")
+            );
         }
         Ok(Self(text.to_owned()))
     }
@@ -52,41 +57,44 @@ impl AsRef<str> for Hostname {
 
 /// Checks that `text` is an RFC 1123 label: 1 to 63 characters from `a-z0-9-`, with no `-` at
 /// either end.
-pub fn check_label(text: &str) -> Result<(), Fault> {
-    const HINT: &str = "use 1 to 63 characters from a-z, 0-9 and -, starting and ending with a letter or digit";
+pub fn check_dns_label(text: &str) -> Result<(), ValueError> {
+    const HINT: &str =
+        "use 1 to 63 characters from a-z, 0-9 and -, starting and ending with a letter or digit";
     if text.is_empty() {
-        return Err(Fault::new("must not be empty").hint(HINT));
+        return Err(ValueError::new("must not be empty").hint(HINT));
     }
-    let strange = text
+    let invalid_char = text
         .chars()
         .find(|c| !c.is_ascii_alphanumeric() && *c != '-');
-    if text.len() > 63 || strange.is_some() {
-        let which = match strange {
+    if text.len() > 63 || invalid_char.is_some() {
+        let detail = match invalid_char {
             Some(' ') => ": spaces are not allowed".to_owned(),
             Some(c) if c.is_alphanumeric() || c.is_ascii_graphic() => {
                 format!(": the character {c:?} is not allowed")
             }
             _ => String::new(),
         };
-        return Err(Fault::new(format!("is not a valid RFC 1123 label{which}")).hint(HINT));
+        return Err(ValueError::new(format!("is not a valid RFC 1123 label{detail}")).hint(HINT));
     }
     if text.bytes().any(|byte| byte.is_ascii_uppercase()) {
-        return Err(Fault::new("must not contain upper-case letters").hint("write the name in lower case"));
+        return Err(ValueError::new("must not contain upper-case letters")
+            .hint("write the name in lower case"));
     }
     if text.starts_with('-') || text.ends_with('-') {
-        return Err(Fault::new("must not start or end with a hyphen").hint(HINT));
+        return Err(ValueError::new("must not start or end with a hyphen").hint(HINT));
     }
     Ok(())
 }
 
 /// Checks that `text` consists of dot-separated RFC 1123 labels and has at most 253 characters.
-pub(crate) fn check_subdomain(text: &str) -> Result<(), Fault> {
+pub(crate) fn check_dns_subdomain(text: &str) -> Result<(), ValueError> {
     if text.len() > 253 {
-        return Err(Fault::new("is longer than 253 characters"));
+        return Err(ValueError::new("is longer than 253 characters"));
     }
     if !text.is_empty() && text.split('.').any(str::is_empty) {
-        let fault = Fault::new("must not start or end with a dot, or contain two dots in a row");
+        let fault =
+            ValueError::new("must not start or end with a dot, or contain two dots in a row");
         return Err(fault.hint("write DNS names without the trailing dot"));
     }
-    text.split('.').try_for_each(check_label)
+    text.split('.').try_for_each(check_dns_label)
 }

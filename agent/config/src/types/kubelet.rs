@@ -11,7 +11,7 @@ use super::Arg;
 
 /// The kubelet settings from the config, which are applied on top of the defaults.
 #[derive(Debug, Clone, PartialEq, Default)]
-pub struct Kubelet {
+pub struct KubeletSettings {
     /// Extra command line arguments for kubelet.
     pub extra_args: Vec<Arg>,
     /// Fields that override the generated `KubeletConfiguration`.
@@ -28,7 +28,7 @@ pub struct Kubelet {
 
 /// The node role label for workers. A kubelet is not allowed to set this label, so a control
 /// plane's agent sets it on request.
-pub const WORKER_ROLE: &str = "node-role.kubernetes.io/worker";
+pub const WORKER_ROLE_LABEL: &str = "node-role.kubernetes.io/worker";
 
 /// A Kubernetes node taint.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -9,7 +9,7 @@ use super::InterfaceSelector;
 
 /// The type and settings of a virtual network interface that the machine creates.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Made {
+pub enum VirtualLink {
     /// A bond of several NICs.
     Bond(Bond),
     /// An 802.1Q VLAN interface.
@@ -30,7 +30,7 @@ pub enum Made {
     },
 }
 
-impl Made {
+impl VirtualLink {
     /// Returns the member interfaces of a bond, bridge or VRF. Only members of a VRF can have their
     /// own addresses.
     #[must_use]

@@ -2,6 +2,7 @@
 
 mod backup;
 mod component;
+mod component_kind;
 mod disk;
 mod endpoint;
 mod etcd;
@@ -12,7 +13,6 @@ mod image_versions;
 mod kubelet;
 mod link;
 mod network;
-mod program;
 mod proxy;
 mod role;
 mod runtime;
@@ -21,27 +21,32 @@ mod syslog;
 mod version;
 mod virtual_ip;
 
-pub use backup::{BackupStore, EtcdBackup};
-pub use component::{Arg, Component, HostVolume, NetworkAddon, PROGRAM_FILES, PathType};
+pub use backup::{BackupStore, EtcdBackupSettings};
+pub use component::{
+    Arg, COMPONENT_FILES_DIR, ComponentSettings, HostVolume, NetworkAddon, PathType,
+};
+pub use component_kind::ComponentKind;
 pub use disk::{DataVolume, DiskSelector, DiskSize, is_system_partition};
 pub use endpoint::Endpoint;
 pub use etcd::EtcdRunAs;
-pub use firewall::{Firewall, Ingress, Transport};
-pub use hardware::Hardware;
+pub use firewall::{FirewallSettings, IngressRule, Transport};
+pub use hardware::HardwareSettings;
 pub use hostname::Hostname;
 pub use image_versions::ImageVersions;
-pub use kubelet::{Kubelet, Taint, TaintEffect, WORKER_ROLE};
-pub use link::{Bond, BondMode, HashPolicy, LacpRate, Made};
+pub use kubelet::{KubeletSettings, Taint, TaintEffect, WORKER_ROLE_LABEL};
+pub use link::{Bond, BondMode, HashPolicy, LacpRate, VirtualLink};
 pub use network::is_link_local;
-pub use network::{Cidr, Interface, InterfaceSelector, Network, Route, RoutingRule};
-pub use program::Program;
-pub use proxy::{Proxy, ProxyMode};
+pub use network::{Cidr, Interface, InterfaceSelector, NetworkSettings, Route, RoutingRule};
+pub use proxy::{KubeProxySettings, ProxyMode};
 pub use role::Role;
-pub use runtime::{ComponentSource, Containerd, EMBEDDED_IMAGE, Mirror, OutgoingProxy, Registry};
-pub use san::San;
-pub use syslog::Syslog;
+pub use runtime::{
+    ComponentSource, ContainerdSettings, EMBEDDED_IMAGE, OutgoingProxy, RegistryMirror,
+    RegistryTlsSettings,
+};
+pub use san::SubjectAltName;
+pub use syslog::SyslogSettings;
 pub use version::KubernetesVersion;
 pub use virtual_ip::VirtualIp;
 
-pub use hostname::check_label;
-pub(crate) use hostname::check_subdomain;
+pub use hostname::check_dns_label;
+pub(crate) use hostname::check_dns_subdomain;

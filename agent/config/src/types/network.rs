@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use ipnet::IpNet;
 
-use super::{Firewall, Made};
+use super::{FirewallSettings, VirtualLink};
 
 /// An address range such as `10.0.2.0/24`.
 pub type Cidr = IpNet;
@@ -19,7 +19,7 @@ pub fn is_link_local(ip: IpAddr) -> bool {
 
 /// The host network settings of a machine.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Network {
+pub struct NetworkSettings {
     /// The configured interfaces. If empty, every Ethernet interface uses DHCP.
     pub interfaces: Vec<Interface>,
     /// The DNS servers. If empty, the servers from DHCP are used.
@@ -30,14 +30,14 @@ pub struct Network {
     pub hosts: Vec<(IpAddr, Vec<String>)>,
     /// The NTP servers, as hostnames or addresses. If empty, the servers from DHCP are used.
     pub time_servers: Vec<String>,
-    pub firewall: Firewall,
+    pub firewall: FirewallSettings,
 }
 
-impl Network {
+impl NetworkSettings {
     /// Returns these settings, with the network of a NoCloud seed filled in if no interface is
     /// configured. Configured DNS settings take precedence over the seed's.
     #[must_use]
-    pub fn or_seed(&self, seed: &Self) -> Self {
+    pub fn with_seed_fallback(&self, seed: &Self) -> Self {
         let mut merged = self.clone();
         if self.interfaces.is_empty() {
             merged.interfaces.clone_from(&seed.interfaces);
@@ -54,7 +54,7 @@ impl Network {
     /// Returns the machine's static addresses, or `None` if there are none or any interface uses
     /// DHCP.
     #[must_use]
-    pub fn fixed_addresses(&self) -> Option<Vec<IpAddr>> {
+    pub fn static_addresses(&self) -> Option<Vec<IpAddr>> {
         let all = self.interfaces.iter().flat_map(|i| &i.addresses);
         let all: Vec<_> = all.map(IpNet::addr).collect();
         let known = !all.is_empty() && self.interfaces.iter().all(|i| !i.dhcp);
@@ -68,7 +68,7 @@ pub struct Interface {
     /// Selects the interface. For a virtual interface, this is the name to create it with.
     pub selector: InterfaceSelector,
     /// The bond, VLAN, bridge or VRF to create. `None` for a physical NIC.
-    pub made: Option<Made>,
+    pub virtual_link: Option<VirtualLink>,
     /// Whether addresses come from DHCP.
     pub dhcp: bool,
     /// Whether DHCP is used for IPv4. Only a seed's `network-config` can turn this off.

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 /// The settings of kube-proxy, which forwards Service traffic to pods.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Proxy {
+pub struct KubeProxySettings {
     /// Whether kube-proxy is deployed in the cluster.
     pub enabled: bool,
     pub mode: ProxyMode,

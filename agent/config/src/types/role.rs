@@ -37,13 +37,13 @@ impl Role {
 
     /// Whether machines with this role run kubelet and register as Kubernetes nodes.
     #[must_use]
-    pub fn has_node(self) -> bool {
+    pub fn is_kubernetes_node(self) -> bool {
         self != Self::Etcd
     }
 
     /// Whether machines with this role hold CA keys and sign their own certificates.
     #[must_use]
-    pub fn holds_keys(self) -> bool {
+    pub fn holds_ca_keys(self) -> bool {
         self != Self::Worker
     }
 }

@@ -10,11 +10,11 @@ pub const EMBEDDED_IMAGE: &str = "localhost/machined/embedded:1";
 
 /// The containerd settings from the config, which are applied on top of the defaults.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Containerd {
+pub struct ContainerdSettings {
     /// The registry mirrors, by registry host. The key `*` matches all other registries.
-    pub registry_mirrors: BTreeMap<String, Mirror>,
+    pub registry_mirrors: BTreeMap<String, RegistryMirror>,
     /// The TLS verification settings of registries and mirrors, by host.
-    pub registries: BTreeMap<String, Registry>,
+    pub registries: BTreeMap<String, RegistryTlsSettings>,
     /// The pod sandbox (pause) image. Defaults to [`EMBEDDED_IMAGE`].
     pub sandbox_image: String,
     /// Whether containerd confines containers with AppArmor.
@@ -23,7 +23,7 @@ pub struct Containerd {
     pub extra_config: Map<String, Value>,
 }
 
-impl Default for Containerd {
+impl Default for ContainerdSettings {
     fn default() -> Self {
         Self {
             registry_mirrors: BTreeMap::new(),
@@ -37,7 +37,7 @@ impl Default for Containerd {
 
 /// How the TLS certificate of a container registry is verified.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Registry {
+pub struct RegistryTlsSettings {
     /// The CA certificate that verifies the registry, in PEM format.
     pub ca: Option<String>,
     /// Whether to skip verification of the registry's TLS certificate.
@@ -58,7 +58,7 @@ pub struct OutgoingProxy {
 
 /// The mirrors from which the images of one container registry are pulled.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Mirror {
+pub struct RegistryMirror {
     /// The `http://` or `https://` URLs of the mirrors, which are tried in order.
     pub endpoints: Vec<String>,
     /// Whether each URL's path is used exactly as written.

@@ -4,42 +4,44 @@ use std::fmt;
 use std::net::IpAddr;
 use std::str::FromStr;
 
-use super::{check_subdomain, endpoint::looks_like_ipv4};
-use crate::problem::Fault;
+use super::{check_dns_subdomain, endpoint::looks_like_ipv4};
+use crate::problem::ValueError;
 
 /// A subject alternative name (SAN) of a certificate.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum San {
+pub enum SubjectAltName {
     /// A DNS name, which may start with the wildcard `*.`.
     Dns(String),
     Ip(IpAddr),
 }
 
-impl FromStr for San {
-    type Err = Fault;
+impl FromStr for SubjectAltName {
+    type Err = ValueError;
 
-    fn from_str(text: &str) -> Result<Self, Fault> {
-        const SHAPE: &str = "write a DNS name or an IP address, without a port";
+    fn from_str(text: &str) -> Result<Self, ValueError> {
+        const FORMAT_HINT: &str = "write a DNS name or an IP address, without a port";
         if let Ok(ip) = text.parse() {
             return Ok(Self::Ip(ip));
         }
         if text.contains("://") {
             return Err(
-                Fault::new("must be a DNS name or IP address, not a URL").hint("write only the hostname, without https:// and the port")
+                ValueError::new("must be a DNS name or IP address, not a URL")
+                    .hint("write only the hostname, without https:// and the port"),
             );
         }
         let name = text.strip_prefix("*.").unwrap_or(text);
         if looks_like_ipv4(name) {
-            return Err(Fault::new("is not a valid IPv4 address").hint(SHAPE));
+            return Err(ValueError::new("is not a valid IPv4 address").hint(FORMAT_HINT));
         }
-        check_subdomain(name).map_err(|fault| {
-            Fault::new(fault.message).hint(fault.hint.unwrap_or_else(|| SHAPE.to_owned()))
+        check_dns_subdomain(name).map_err(|fault| {
+            ValueError::new(fault.message)
+                .hint(fault.hint.unwrap_or_else(|| FORMAT_HINT.to_owned()))
         })?;
         Ok(Self::Dns(text.to_owned()))
     }
 }
 
-impl fmt::Display for San {
+impl fmt::Display for SubjectAltName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Dns(name) => f.write_str(name),

@@ -2,7 +2,7 @@
 
 /// The remote syslog server that a machine forwards its logs to.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Syslog {
+pub struct SyslogSettings {
     /// The transport: `"tls"`, `"tcp"` or `"udp"`.
     pub protocol: &'static str,
     /// The syslog server's address as `HOST:PORT`.

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::str::FromStr;
 
-use crate::problem::Fault;
+use crate::problem::ValueError;
 
 /// A Kubernetes version that this build can run: any patch release of v1.20 to v1.37.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -32,7 +32,7 @@ impl KubernetesVersion {
     /// Parses a version without a patch number, such as `v1.37`. The patch number is that of
     /// [`Self::NEWEST`] for the newest minor version, and 0 otherwise.
     #[must_use]
-    pub fn of_minor(text: &str) -> Option<Self> {
+    pub fn parse_minor(text: &str) -> Option<Self> {
         let minor = text.strip_prefix("v1.")?;
         if minor.is_empty() || !minor.bytes().all(|byte| byte.is_ascii_digit()) {
             return None;
@@ -47,12 +47,12 @@ impl KubernetesVersion {
 
     /// Formats the version without the patch number, such as `v1.37`.
     #[must_use]
-    pub fn minor_alone(self) -> String {
+    pub fn to_minor_string(self) -> String {
         format!("v{}.{}", self.major, self.minor)
     }
 
     /// Returns the range of accepted versions as text for messages.
-    pub(crate) fn known() -> String {
+    pub(crate) fn known_range() -> String {
         format!("v1.{} to v1.{}", Self::OLDEST_MINOR, Self::NEWEST_MINOR)
     }
 
@@ -81,24 +81,26 @@ impl KubernetesVersion {
 }
 
 impl FromStr for KubernetesVersion {
-    type Err = Fault;
+    type Err = ValueError;
 
-    fn from_str(text: &str) -> Result<Self, Fault> {
-        let shape =
-            || Fault::new("is not a valid Kubernetes version").hint(format!("write a version such as {}", Self::NEWEST));
+    fn from_str(text: &str) -> Result<Self, ValueError> {
+        let format_error = || {
+            ValueError::new("is not a valid Kubernetes version")
+                .hint(format!("write a version such as {}", Self::NEWEST))
+        };
         let numbers = text.strip_prefix('v').unwrap_or(text);
         // Suffixes such as `-rc.1` are rejected: pre-releases are short-lived, and checks by minor
         // version would be wrong for them.
         let parts: Vec<&str> = numbers.split('.').collect();
         let [major, minor, patch] = parts.as_slice() else {
-            return Err(shape());
+            return Err(format_error());
         };
-        let number = |part: &str| -> Result<u16, Fault> {
+        let number = |part: &str| -> Result<u16, ValueError> {
             let plain = part.bytes().all(|byte| byte.is_ascii_digit());
             if !plain || part.is_empty() || (part.len() > 1 && part.starts_with('0')) {
-                return Err(shape());
+                return Err(format_error());
             }
-            part.parse().map_err(|_| shape())
+            part.parse().map_err(|_| format_error())
         };
         let version = Self {
             major: number(major)?,
@@ -106,14 +108,16 @@ impl FromStr for KubernetesVersion {
             patch: number(patch)?,
         };
         if !text.starts_with('v') {
-            return Err(Fault::new("the version must start with v").hint(format!("write v{numbers}")));
+            return Err(
+                ValueError::new("the version must start with v").hint(format!("write v{numbers}"))
+            );
         }
         let known = Self::OLDEST_MINOR..=Self::NEWEST_MINOR;
         if version.major != 1 || !known.contains(&version.minor) {
-            return Err(
-                Fault::new(format!("Kubernetes {version} is not supported by this build"))
-                    .hint(format!("use a version from {}", Self::known())),
-            );
+            return Err(ValueError::new(format!(
+                "Kubernetes {version} is not supported by this build"
+            ))
+            .hint(format!("use a version from {}", Self::known_range())));
         }
         Ok(version)
     }

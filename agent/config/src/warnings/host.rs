@@ -8,33 +8,33 @@ use ipnet::IpNet;
 use crate::machine::MachineConfig;
 use crate::types::is_link_local;
 
-pub(super) fn warnings(config: &MachineConfig) -> impl Iterator<Item = String> {
+pub(super) fn host_warnings(config: &MachineConfig) -> impl Iterator<Item = String> {
     let all = [
-        unnamed(config),
-        unrouted(config),
-        outside(config),
-        unresolved(config),
-        unmirrored(config),
-        beside(config),
-        pages(config),
-        one_family(config),
+        missing_nameservers(config),
+        missing_default_route(config),
+        no_matching_node_address(config),
+        cluster_dns_outside_services(config),
+        wrong_docker_hub_name(config),
+        mirror_path_without_v2(config),
+        hugepages_before_size(config),
+        ipv6_disabled_but_used(config),
     ];
     all.into_iter().flatten()
 }
 
 /// Warns if the machine has no DNS server. DNS servers come only from DHCP or the config.
-fn unnamed(config: &MachineConfig) -> Option<String> {
+fn missing_nameservers(config: &MachineConfig) -> Option<String> {
     let network = config.network();
-    let none = network.nameservers.is_empty() && network.fixed_addresses().is_some();
+    let none = network.nameservers.is_empty() && network.static_addresses().is_some();
     none.then(|| {
         "machine.network has static addresses but no nameservers: the hostnames of registries and time servers cannot be resolved"
             .to_owned()
     })
 }
 
-fn unrouted(config: &MachineConfig) -> Option<String> {
+fn missing_default_route(config: &MachineConfig) -> Option<String> {
     let network = config.network();
-    network.fixed_addresses()?;
+    network.static_addresses()?;
     let mut routes = network.interfaces.iter().flat_map(|i| &i.routes);
     (!routes.any(|route| route.to.prefix_len() == 0)).then(|| {
         "machine.network has static addresses but no default route: the machine can reach only its local networks"
@@ -42,9 +42,9 @@ fn unrouted(config: &MachineConfig) -> Option<String> {
     })
 }
 
-fn outside(config: &MachineConfig) -> Option<String> {
-    let fixed = config.network().fixed_addresses()?;
-    let none = !fixed.iter().any(|ip| config.node_ip_allowed(*ip));
+fn no_matching_node_address(config: &MachineConfig) -> Option<String> {
+    let fixed = config.network().static_addresses()?;
+    let none = !fixed.iter().any(|ip| config.is_allowed_node_ip(*ip));
     (none && config.kubelet().node_ip.is_none()).then(|| {
         "machine.nodeAddress.subnets matches none of the machine's addresses: the node will have no IP address".to_owned()
     })
@@ -52,19 +52,19 @@ fn outside(config: &MachineConfig) -> Option<String> {
 
 /// Warns if `clusterDNS` is neither a Service address nor the link-local address of a node-local
 /// DNS cache.
-fn unresolved(config: &MachineConfig) -> Option<String> {
-    let asked = config
+fn cluster_dns_outside_services(config: &MachineConfig) -> Option<String> {
+    let dns_servers = config
         .kubelet()
         .extra_config
         .get("clusterDNS")?
         .as_array()?;
-    let asked = asked
+    let dns_servers = dns_servers
         .iter()
         .filter_map(|ip| ip.as_str()?.parse::<IpAddr>().ok());
     let services = config.service_subnets();
-    let mut strange =
-        asked.filter(|ip| !is_link_local(*ip) && !services.iter().any(|net| net.contains(ip)));
-    let ip = strange.next()?;
+    let mut outside_services = dns_servers
+        .filter(|ip| !is_link_local(*ip) && !services.iter().any(|net| net.contains(ip)));
+    let ip = outside_services.next()?;
     let nets: Vec<_> = services.iter().map(IpNet::to_string).collect();
     Some(format!(
         "clusterDNS {ip} in machine.kubelet.extraConfig is outside the service subnet ({}): pods on this node may be unable to resolve names",
@@ -74,7 +74,7 @@ fn unresolved(config: &MachineConfig) -> Option<String> {
 
 /// Warns about Docker Hub hostnames that never match. containerd looks up settings by the registry
 /// in the image name, which is `docker.io`.
-fn unmirrored(config: &MachineConfig) -> Option<String> {
+fn wrong_docker_hub_name(config: &MachineConfig) -> Option<String> {
     let containerd = config.containerd();
     let mirrors = containerd.registry_mirrors.keys();
     let mut named = mirrors.chain(containerd.registries.keys());
@@ -87,18 +87,18 @@ fn unmirrored(config: &MachineConfig) -> Option<String> {
 
 /// URL path prefixes under which registry servers such as Nexus and Artifactory do serve the
 /// registry API.
-const PATHS: [&str; 3] = ["repository/", "artifactory/", "api/"];
+const REGISTRY_PATH_PREFIXES: [&str; 3] = ["repository/", "artifactory/", "api/"];
 
 /// Warns about a mirror URL that looks like a Harbor project without `/v2`. Harbor serves projects
 /// at `/v2/PROJECT`, and returns a web page for `/PROJECT/v2`.
-fn beside(config: &MachineConfig) -> Option<String> {
+fn mirror_path_without_v2(config: &MachineConfig) -> Option<String> {
     let mirrors = config.containerd().registry_mirrors.values();
     let mut urls = mirrors.flat_map(|mirror| &mirror.endpoints);
     urls.find_map(|url| {
         let (scheme, rest) = url.split_once("://")?;
         let (host, path) = rest.trim_end_matches('/').split_once('/')?;
         let known = path == "v2" || path.starts_with("v2/") || path.contains("/v2/");
-        (!known && !PATHS.iter().any(|known| path.starts_with(known))).then(|| {
+        (!known && !REGISTRY_PATH_PREFIXES.iter().any(|known| path.starts_with(known))).then(|| {
             format!(
                 "containerd will query the mirror {url} in machine.containerd.registryMirrors at /{path}/v2: for a Harbor project, use {scheme}://{host}/v2/{path}"
             )
@@ -106,7 +106,7 @@ fn beside(config: &MachineConfig) -> Option<String> {
     })
 }
 
-fn pages(config: &MachineConfig) -> Option<String> {
+fn hugepages_before_size(config: &MachineConfig) -> Option<String> {
     let arguments = &config.hardware().kernel_arguments;
     let first = |name: &str| arguments.iter().position(|one| one.starts_with(name));
     let (count, size) = (first("hugepages=")?, first("hugepagesz=")?);
@@ -115,7 +115,7 @@ fn pages(config: &MachineConfig) -> Option<String> {
     })
 }
 
-fn one_family(config: &MachineConfig) -> Option<String> {
+fn ipv6_disabled_but_used(config: &MachineConfig) -> Option<String> {
     let mut settings = config.sysctls().iter();
     let off = |(name, value): &(&String, &String)| {
         let name = name.replace('/', ".");
@@ -136,7 +136,7 @@ fn one_family(config: &MachineConfig) -> Option<String> {
 #[cfg(test)]
 mod tests {
     #[test]
-    fn a_machine_that_would_miss_something_is_one_to_warn_of() {
+    fn warns_about_incomplete_network_and_ineffective_host_settings() {
         let warned = |machine: &str| {
             let text = format!(
                 "apiVersion: machined/v1\nkind: MachineConfig\n\
@@ -161,7 +161,7 @@ mod tests {
         assert!(warned(&network(route, ", nameservers: [10.0.0.1]")).contains("no timeServers"));
         assert!(warned(&network("", names)).contains("no default route"));
         assert_eq!(warned(&network(", dhcp: true", "")), "");
-        for (machine, words) in [
+        for (machine, expected) in [
             (
                 "nodeAddress: {subnets: [10.9.0.0/16]}",
                 "none of the machine's addresses",
@@ -183,10 +183,10 @@ mod tests {
                 "hugepages= before",
             ),
         ] {
-            let said = warned(&format!("{whole}\n  {machine}"));
+            let output = warned(&format!("{whole}\n  {machine}"));
             assert!(
-                said.contains(words) && said.lines().count() == 1,
-                "{machine}: {said}"
+                output.contains(expected) && output.lines().count() == 1,
+                "{machine}: {output}"
             );
         }
         for machine in [

@@ -8,28 +8,29 @@ use ipnet::IpNet;
 use super::last_argument;
 use crate::machine::MachineConfig;
 use crate::types::{
-    Component, Interface, InterfaceSelector, Made, Network, Route, Transport, is_link_local,
+    ComponentSettings, Interface, InterfaceSelector, NetworkSettings, Route, Transport,
+    VirtualLink, is_link_local,
 };
 
 /// The default metric of routes from DHCP and router advertisements, and the kernel's default for
 /// other IPv6 routes.
-const USUAL_METRIC: u32 = 1024;
+const DEFAULT_ROUTE_METRIC: u32 = 1024;
 
-pub(super) fn warnings(config: &MachineConfig) -> impl Iterator<Item = String> {
+pub(super) fn network_warnings(config: &MachineConfig) -> impl Iterator<Item = String> {
     let all = [
-        untimed(config),
-        undecided(config),
-        elsewhere(config),
-        unknown(config),
-        kept_out(config),
+        missing_time_servers(config),
+        ambiguous_default_route(config),
+        cluster_on_other_interface(config),
+        dhcp_with_generated_mac(config),
+        firewalled_metrics_ports(config),
     ];
     all.into_iter().flatten()
 }
 
 /// Warns if the machine has no time server. Time servers come only from DHCP or the config.
-fn untimed(config: &MachineConfig) -> Option<String> {
+fn missing_time_servers(config: &MachineConfig) -> Option<String> {
     let network = config.network();
-    let none = network.time_servers.is_empty() && network.fixed_addresses().is_some();
+    let none = network.time_servers.is_empty() && network.static_addresses().is_some();
     none.then(|| {
         "machine.network has static addresses but no timeServers: the machine's clock will not be synchronized"
             .to_owned()
@@ -38,10 +39,13 @@ fn untimed(config: &MachineConfig) -> Option<String> {
 
 /// Warns if several default routes have the same metric. The kernel then uses the route that was
 /// added first.
-fn undecided(config: &MachineConfig) -> Option<String> {
-    let out = outward(config.network(), ipv4_nodes(config));
-    (out.len() > 1 && !chosen(config)).then(|| {
-        let names: Vec<_> = out.iter().map(|one| name(&one.selector)).collect();
+fn ambiguous_default_route(config: &MachineConfig) -> Option<String> {
+    let out = default_route_interfaces(config.network(), nodes_use_ipv4(config));
+    (out.len() > 1 && !selects_node_address(config)).then(|| {
+        let names: Vec<_> = out
+            .iter()
+            .map(|interface| selector_text(&interface.selector))
+            .collect();
         format!(
             "machine.network has default routes with the same metric on {}: the node's address \
              depends on which interface is ready first at boot. Set dhcpOptions.routeMetric or \
@@ -53,91 +57,100 @@ fn undecided(config: &MachineConfig) -> Option<String> {
 
 /// Warns if the cluster is reached through an interface other than the one with the default route,
 /// which provides the node's address.
-fn elsewhere(config: &MachineConfig) -> Option<String> {
-    let (network, ipv4) = (config.network(), ipv4_nodes(config));
-    let shared = config.virtual_ip().map(|shared| shared.address);
+fn cluster_on_other_interface(config: &MachineConfig) -> Option<String> {
+    let (network, ipv4) = (config.network(), nodes_use_ipv4(config));
+    let vip = config.virtual_ip().map(|vip| vip.address);
     let endpoint = config.control_plane_endpoint().ip();
     let others = config.control_planes().iter().copied();
-    let mut known = shared.into_iter().chain(endpoint).chain(others);
+    let mut known = vip.into_iter().chain(endpoint).chain(others);
     let cluster =
         known.find(|ip| ip.is_ipv4() == ipv4 && !ip.is_loopback() && !is_link_local(*ip))?;
-    let &[out] = outward(network, ipv4).as_slice() else {
+    let &[out] = default_route_interfaces(network, ipv4).as_slice() else {
         return None;
     };
-    let toward = toward(network, cluster)?;
-    (toward.selector != out.selector && !chosen(config)).then(|| {
+    let toward = interface_for_destination(network, cluster)?;
+    (toward.selector != out.selector && !selects_node_address(config)).then(|| {
         format!(
             "machine.network has its default route on {}, whose address becomes the node's \
              address, but reaches the cluster ({cluster}) through {}: set \
              machine.nodeAddress.subnets to choose the node's network",
-            name(&out.selector),
-            name(&toward.selector)
+            selector_text(&out.selector),
+            selector_text(&toward.selector)
         )
     })
 }
 
 /// Warns if a bond or bridge uses DHCP with a generated MAC address. networkd generates one unless
 /// it is given a NIC's MAC address.
-fn unknown(config: &MachineConfig) -> Option<String> {
+fn dhcp_with_generated_mac(config: &MachineConfig) -> Option<String> {
     let all = &config.network().interfaces;
-    let is_card = |member: &&InterfaceSelector| !all.iter().any(|one| one.selector == **member);
-    let (own, card) = all.iter().filter(|one| one.dhcp).find_map(|one| {
-        let made = one.made.as_ref()?;
-        let first = made.members().first().filter(is_card)?;
-        let known = matches!(first, InterfaceSelector::HardwareAddress(_));
-        (!known && !matches!(made, Made::Vrf { .. })).then_some((&one.selector, first))
-    })?;
-    let (own, card) = (name(own), name(card));
+    let is_nic =
+        |member: &&InterfaceSelector| !all.iter().any(|interface| interface.selector == **member);
+    let (own, nic) = all
+        .iter()
+        .filter(|interface| interface.dhcp)
+        .find_map(|interface| {
+            let virtual_link = interface.virtual_link.as_ref()?;
+            let first = virtual_link.members().first().filter(is_nic)?;
+            let known = matches!(first, InterfaceSelector::HardwareAddress(_));
+            (!known && !matches!(virtual_link, VirtualLink::Vrf { .. }))
+                .then_some((&interface.selector, first))
+        })?;
+    let (own, nic) = (selector_text(own), selector_text(nic));
     Some(format!(
         "interface {own} in machine.network gets a generated MAC address that the DHCP server \
-         does not know: select {card} by hardwareAddress so that {own} uses that NIC's MAC \
+         does not know: select {nic} by hardwareAddress so that {own} uses that NIC's MAC \
          address"
     ))
 }
 
 /// Whether the config selects the node's address, with `nodeIP` or `nodeAddress.subnets`.
-fn chosen(config: &MachineConfig) -> bool {
+fn selects_node_address(config: &MachineConfig) -> bool {
     config.kubelet().node_ip.is_some() || !config.node_ip_subnets().is_empty()
 }
 
 /// Whether node addresses are IPv4. They use the IP family of the first pod subnet.
-fn ipv4_nodes(config: &MachineConfig) -> bool {
+fn nodes_use_ipv4(config: &MachineConfig) -> bool {
     let pods = config.pod_subnets().first();
     pods.is_none_or(|net| net.addr().is_ipv4())
 }
 
 /// Returns the interfaces whose default route has the lowest metric. There are several if the
 /// metrics are equal.
-fn outward(network: &Network, ipv4: bool) -> Vec<&Interface> {
+fn default_route_interfaces(network: &NetworkSettings, ipv4: bool) -> Vec<&Interface> {
     let all = network.interfaces.iter();
-    let ways = all.filter(|one| !is_apart(one, network));
-    let ways = ways.filter_map(|one| Some((metric(one, ipv4)?, one)));
-    let ways: Vec<_> = ways.collect();
-    let best = ways.iter().map(|(metric, _)| *metric).min();
-    let best = ways.iter().filter(|(metric, _)| Some(*metric) == best);
-    best.map(|(_, one)| *one).collect()
+    let candidates = all.filter(|interface| !is_in_vrf(interface, network));
+    let candidates = candidates
+        .filter_map(|interface| Some((default_route_metric(interface, ipv4)?, interface)));
+    let candidates: Vec<_> = candidates.collect();
+    let best = candidates.iter().map(|(metric, _)| *metric).min();
+    let best = candidates
+        .iter()
+        .filter(|(metric, _)| Some(*metric) == best);
+    best.map(|(_, interface)| *interface).collect()
 }
 
 /// Whether the interface is a member of a VRF.
-fn is_apart(interface: &Interface, network: &Network) -> bool {
-    let mut made = network
+fn is_in_vrf(interface: &Interface, network: &NetworkSettings) -> bool {
+    let mut virtual_link = network
         .interfaces
         .iter()
-        .filter_map(|one| one.made.as_ref());
-    made.any(|made| {
-        matches!(made, Made::Vrf { .. }) && made.members().contains(&interface.selector)
+        .filter_map(|one| one.virtual_link.as_ref());
+    virtual_link.any(|virtual_link| {
+        matches!(virtual_link, VirtualLink::Vrf { .. })
+            && virtual_link.members().contains(&interface.selector)
     })
 }
 
 /// Returns the metric of the interface's default route, or `None` if it has no default route.
-fn metric(interface: &Interface, ipv4: bool) -> Option<u32> {
-    let asks = interface.dhcp && (ipv4 || interface.dhcp_ipv6);
-    let told = asks.then(|| interface.dhcp_metric.unwrap_or(USUAL_METRIC));
-    let usual = if ipv4 { 0 } else { USUAL_METRIC };
+fn default_route_metric(interface: &Interface, ipv4: bool) -> Option<u32> {
+    let uses_dhcp = interface.dhcp && (ipv4 || interface.dhcp_ipv6);
+    let configured = uses_dhcp.then(|| interface.dhcp_metric.unwrap_or(DEFAULT_ROUTE_METRIC));
+    let default = if ipv4 { 0 } else { DEFAULT_ROUTE_METRIC };
     let own = main_routes(interface)
         .filter(|route| route.to.prefix_len() == 0 && route.to.addr().is_ipv4() == ipv4)
-        .map(|route| route.metric.unwrap_or(usual));
-    own.chain(told).min()
+        .map(|route| route.metric.unwrap_or(default));
+    own.chain(configured).min()
 }
 
 fn main_routes(interface: &Interface) -> impl Iterator<Item = &Route> {
@@ -148,19 +161,21 @@ fn main_routes(interface: &Interface) -> impl Iterator<Item = &Route> {
 }
 
 /// Returns the interface with the most specific route to `ip`. Default routes are ignored.
-fn toward(network: &Network, ip: IpAddr) -> Option<&Interface> {
+fn interface_for_destination(network: &NetworkSettings, ip: IpAddr) -> Option<&Interface> {
     let all = network.interfaces.iter();
-    let near = all.filter(|one| !is_apart(one, network)).flat_map(|one| {
-        let routes = main_routes(one).map(|route| route.to);
-        let nets = one.addresses.iter().map(IpNet::trunc).chain(routes);
-        nets.map(move |net| (one, net))
-    });
+    let near = all
+        .filter(|interface| !is_in_vrf(interface, network))
+        .flat_map(|interface| {
+            let routes = main_routes(interface).map(|route| route.to);
+            let nets = interface.addresses.iter().map(IpNet::trunc).chain(routes);
+            nets.map(move |net| (interface, net))
+        });
     let near = near.filter(|(_, net)| net.prefix_len() > 0 && net.contains(&ip));
     let nearest = near.max_by_key(|(_, net)| net.prefix_len());
-    nearest.map(|(one, _)| one)
+    nearest.map(|(interface, _)| interface)
 }
 
-fn name(selector: &InterfaceSelector) -> &str {
+fn selector_text(selector: &InterfaceSelector) -> &str {
     match selector {
         InterfaceSelector::Name(text)
         | InterfaceSelector::HardwareAddress(text)
@@ -170,48 +185,50 @@ fn name(selector: &InterfaceSelector) -> &str {
 
 /// Warns about metrics ports that listen on a non-loopback address, but that the firewall opens
 /// only to pods.
-fn kept_out(config: &MachineConfig) -> Option<String> {
+fn firewalled_metrics_ports(config: &MachineConfig) -> Option<String> {
     let firewall = &config.network().firewall;
-    let admitted = |port: &u16| {
+    let is_allowed = |port: &u16| {
         let mut entries = firewall.ingress.iter();
         entries.any(|entry| {
             entry.protocol == Transport::Tcp && entry.ports.iter().any(|ports| ports.contains(port))
         })
     };
     let control_plane = config.role().is_control_plane();
-    let bound = |component: &Component, usual: u16| {
+    let listen_port = |component: &ComponentSettings, default: u16| {
         let ip: IpAddr = last_argument(component, "bind-address")?.parse().ok()?;
         let port = last_argument(component, "secure-port").and_then(|port| port.parse().ok());
-        (control_plane && !ip.is_loopback()).then(|| port.unwrap_or(usual))
+        (control_plane && !ip.is_loopback()).then(|| port.unwrap_or(default))
     };
     let ports = [
-        bound(config.controller_manager(), 10257),
-        bound(config.scheduler(), 10259),
-        proxy_metrics(config),
-        etcd_metrics(config),
+        listen_port(config.controller_manager(), 10257),
+        listen_port(config.scheduler(), 10259),
+        proxy_metrics_port(config),
+        etcd_metrics_port(config),
     ];
-    let kept = ports.into_iter().flatten().filter(|port| !admitted(port));
-    let kept: Vec<_> = kept.map(|port| port.to_string()).collect();
-    (firewall.enabled && !kept.is_empty()).then(|| {
+    let blocked = ports.into_iter().flatten().filter(|port| !is_allowed(port));
+    let blocked: Vec<_> = blocked.map(|port| port.to_string()).collect();
+    (firewall.enabled && !blocked.is_empty()).then(|| {
         format!(
             "the firewall allows only pods to reach the metrics ports {}: add a rule to machine.network.firewall.ingress to allow other clients",
-            kept.join(", ")
+            blocked.join(", ")
         )
     })
 }
 
-fn proxy_metrics(config: &MachineConfig) -> Option<u16> {
+fn proxy_metrics_port(config: &MachineConfig) -> Option<u16> {
     let proxy = config.proxy();
-    let told = proxy.extra_config.get("metricsBindAddress")?.as_str()?;
-    let address = told.parse::<SocketAddr>().ok();
-    let address = address.or_else(|| Some(SocketAddr::new(told.parse().ok()?, 10249)))?;
-    let runs = proxy.enabled && config.role().has_node();
+    let configured = proxy.extra_config.get("metricsBindAddress")?.as_str()?;
+    let address = configured.parse::<SocketAddr>().ok();
+    let address = address.or_else(|| Some(SocketAddr::new(configured.parse().ok()?, 10249)))?;
+    let runs = proxy.enabled && config.role().is_kubernetes_node();
     (runs && !address.ip().is_loopback()).then(|| address.port())
 }
 
-fn etcd_metrics(config: &MachineConfig) -> Option<u16> {
-    let told = last_argument(config.etcd(), "listen-metrics-urls")?;
-    let addresses = told.split(',').filter_map(|url| url.split_once("://"));
+fn etcd_metrics_port(config: &MachineConfig) -> Option<u16> {
+    let configured = last_argument(config.etcd(), "listen-metrics-urls")?;
+    let addresses = configured
+        .split(',')
+        .filter_map(|url| url.split_once("://"));
     let mut addresses = addresses.filter_map(|(_, rest)| rest.trim().parse::<SocketAddr>().ok());
     let open = addresses.find(|address| !address.ip().is_loopback())?;
     config.has_etcd_member().then(|| open.port())
@@ -219,7 +236,7 @@ fn etcd_metrics(config: &MachineConfig) -> Option<u16> {
 
 #[cfg(test)]
 mod tests {
-    fn warned(role: &str, network: &str, cluster: &str) -> String {
+    fn warning_text(role: &str, network: &str, cluster: &str) -> String {
         let text = format!(
             "apiVersion: machined/v1\nkind: MachineConfig\n\
              machine:\n  role: {role}\n  hostname: n1\n  network: {{timeServers: [10.0.0.1]{network}}}\n\
@@ -229,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_whose_address_is_not_the_clusters_is_one_to_warn_of() {
+    fn warns_if_the_default_route_and_the_cluster_use_different_interfaces() {
         // A management NIC uses DHCP, and the default route is on another NIC.
         let two = |first: &str, more: &str| {
             format!(
@@ -238,11 +255,11 @@ mod tests {
             )
         };
         let endpoint = |at: &str| format!("controlPlaneEndpoint: {at}:6443");
-        let said = warned("worker", &two("", ", metric: 1"), &endpoint("10.1.1.10"));
+        let output = warning_text("worker", &two("", ", metric: 1"), &endpoint("10.1.1.10"));
         assert!(
-            said.contains("has its default route on ens20")
-                && said.contains("reaches the cluster (10.1.1.10) through ens18"),
-            "{said}"
+            output.contains("has its default route on ens20")
+                && output.contains("reaches the cluster (10.1.1.10) through ens18"),
+            "{output}"
         );
         for (network, at) in [
             (two("", ", metric: 2048"), "10.1.1.10"),
@@ -255,7 +272,7 @@ mod tests {
             (two("", ""), "api.example"),
         ] {
             assert_eq!(
-                warned("worker", &network, &endpoint(at)),
+                warning_text("worker", &network, &endpoint(at)),
                 "",
                 "{at}: {network}"
             );
@@ -263,76 +280,90 @@ mod tests {
     }
 
     #[test]
-    fn a_virtual_ip_on_a_vlan_wants_the_nodes_addresses_there() {
+    fn warns_if_the_virtual_ip_is_on_a_vlan_but_the_node_address_is_not() {
         let network = ", nameservers: [10.0.0.1], interfaces: [\
             {name: eno1, addresses: [203.0.113.47/26], routes: [{to: default, via: 203.0.113.1}]}, \
             {name: eno1.4000, vlan: {id: 4000, link: eno1}, mtu: 1400, addresses: [192.168.100.2/24]}]";
         let cluster = "controlPlaneEndpoint: 192.168.100.10\n  virtualIP: 192.168.100.10";
-        let said = warned("controlplane", network, cluster);
+        let output = warning_text("controlplane", network, cluster);
         assert!(
-            said.contains("reaches the cluster (192.168.100.10) through eno1.4000"),
-            "{said}"
+            output.contains("reaches the cluster (192.168.100.10) through eno1.4000"),
+            "{output}"
         );
     }
 
     #[test]
-    fn two_ways_out_that_are_alike_are_one_to_warn_of() {
+    fn warns_about_two_default_routes_with_the_same_metric() {
         let network = |options: &str| {
             format!(
                 ", interfaces: [{{name: eno1, dhcp: true}}, {{name: eno2, dhcp: true{options}}}]"
             )
         };
-        let said = warned("worker", &network(""), "controlPlaneEndpoint: api.example");
-        assert!(said.contains("the same metric on eno1 and eno2"), "{said}");
+        let output = warning_text("worker", &network(""), "controlPlaneEndpoint: api.example");
+        assert!(
+            output.contains("the same metric on eno1 and eno2"),
+            "{output}"
+        );
         let decided = network(", dhcpOptions: {routeMetric: 2048}");
         assert_eq!(
-            warned("worker", &decided, "controlPlaneEndpoint: api.example"),
+            warning_text("worker", &decided, "controlPlaneEndpoint: api.example"),
             ""
         );
     }
 
     #[test]
-    fn a_bridge_that_dhcp_does_not_know_is_one_to_warn_of() {
-        let said = |card: &str| {
+    fn warns_if_a_bridge_uses_dhcp_with_a_generated_mac_address() {
+        let bridge_warnings = |nic: &str| {
             let network = format!(
-                ", interfaces: [{{name: br0, bridge: {{interfaces: [{card}]}}, dhcp: true}}]"
+                ", interfaces: [{{name: br0, bridge: {{interfaces: [{nic}]}}, dhcp: true}}]"
             );
-            warned("worker", &network, "controlPlaneEndpoint: api.example")
+            warning_text("worker", &network, "controlPlaneEndpoint: api.example")
         };
-        assert!(said("eth0").contains("select eth0 by hardwareAddress so that br0 uses that NIC's MAC address"));
-        assert_eq!(said("{hardwareAddress: '6c:4b:90:00:00:01'}"), "");
+        assert!(
+            bridge_warnings("eth0")
+                .contains("select eth0 by hardwareAddress so that br0 uses that NIC's MAC address")
+        );
+        assert_eq!(
+            bridge_warnings("{hardwareAddress: '6c:4b:90:00:00:01'}"),
+            ""
+        );
         let above = ", interfaces: [{name: eth0}, {name: eth0.5, vlan: {id: 5, link: eth0}}, \
             {name: br0, bridge: {interfaces: [eth0.5]}, dhcp: true}]";
         assert_eq!(
-            warned("worker", above, "controlPlaneEndpoint: api.example"),
+            warning_text("worker", above, "controlPlaneEndpoint: api.example"),
             ""
         );
     }
 
     #[test]
-    fn metrics_that_are_opened_and_not_admitted_are_one_to_warn_of() {
+    fn warns_if_the_firewall_blocks_exposed_metrics_ports() {
         let cluster = "controlPlaneEndpoint: api.example\n  \
             controllerManager: {extraArgs: {bind-address: 0.0.0.0}}\n  \
             scheduler: {extraArgs: {bind-address: 0.0.0.0}}\n  \
             proxy: {extraConfig: {metricsBindAddress: '0.0.0.0:10249'}}\n  \
             etcd: {extraArgs: {listen-metrics-urls: 'http://0.0.0.0:2381'}}";
-        let said = |role: &str, ports: &str| {
+        let with_open_ports = |role: &str, ports: &str| {
             let entry = format!(", firewall: {{ingress: [{{name: metrics, ports: [{ports}]}}]}}");
-            warned(role, &entry, cluster)
+            warning_text(role, &entry, cluster)
         };
-        let all = warned("controlplane", "", cluster);
+        let all = warning_text("controlplane", "", cluster);
         assert!(
             all.contains("metrics ports 10257, 10259, 10249, 2381:"),
             "{all}"
         );
-        assert!(said("controlplane", "10257-10259, 2381").contains("metrics ports 10249:"));
-        assert_eq!(said("controlplane", "10249, 10257-10259, 2381"), "");
-        assert!(said("worker", "'80'").contains("metrics ports 10249:"));
+        assert!(
+            with_open_ports("controlplane", "10257-10259, 2381").contains("metrics ports 10249:")
+        );
         assert_eq!(
-            warned("controlplane", ", firewall: {enabled: false}", cluster),
+            with_open_ports("controlplane", "10249, 10257-10259, 2381"),
+            ""
+        );
+        assert!(with_open_ports("worker", "'80'").contains("metrics ports 10249:"));
+        assert_eq!(
+            warning_text("controlplane", ", firewall: {enabled: false}", cluster),
             ""
         );
         let own = cluster.replace("0.0.0.0", "127.0.0.1");
-        assert_eq!(warned("controlplane", "", &own), "");
+        assert_eq!(warning_text("controlplane", "", &own), "");
     }
 }

@@ -1,16 +1,16 @@
-use super::members;
+use super::etcd_size_warning;
 
 /// Returns the warnings for a config with an old Kubernetes version, except the warning that the
 /// version is unsupported.
-fn of_old(config: &crate::MachineConfig) -> String {
-    let mut said = super::warnings(config);
-    let age = said.pop().unwrap();
+fn old_version_warnings(config: &crate::MachineConfig) -> String {
+    let mut messages = super::warnings(config);
+    let age = messages.pop().unwrap();
     assert!(age.ends_with("the images contain v1.35 to v1.37"), "{age}");
-    said.join("\n")
+    messages.join("\n")
 }
 
 #[test]
-fn a_machine_of_role_etcd_that_nobody_looks_for_is_one_to_warn_of() {
+fn warns_if_an_etcd_machine_is_missing_from_the_etcd_member_list() {
     let warned = |role: &str, interface: &str| {
         let text = format!(
             "apiVersion: machined/v1\nkind: MachineConfig\n\
@@ -20,9 +20,9 @@ fn a_machine_of_role_etcd_that_nobody_looks_for_is_one_to_warn_of() {
              etcd: {{members: [10.0.2.21]}}\n"
         );
         let bundle = crate::read(text.as_bytes()).unwrap();
-        let mut said = super::warnings(&bundle.config);
-        said.retain(|text| text.contains("etcd"));
-        said
+        let mut messages = super::warnings(&bundle.config);
+        messages.retain(|text| text.contains("etcd"));
+        messages
     };
     let elsewhere = "{name: eth0, addresses: [10.0.2.22/24]}";
     assert!(warned("etcd", elsewhere)[0].contains("cluster.etcd.members"));
@@ -40,7 +40,7 @@ fn a_machine_of_role_etcd_that_nobody_looks_for_is_one_to_warn_of() {
 }
 
 #[test]
-fn what_leads_nowhere_or_is_of_another_family_is_valid_and_one_to_warn_of() {
+fn warns_about_unreachable_endpoints_and_risky_component_settings() {
     let warned = |endpoint: &str, more: &str| {
         let text = format!(
             "apiVersion: machined/v1\nkind: MachineConfig\n\
@@ -79,7 +79,7 @@ fn what_leads_nowhere_or_is_of_another_family_is_valid_and_one_to_warn_of() {
              cluster:\n  name: demo\n  id: 0123456789abcdef\n  kubernetesVersion: v1.20.2\n  \
              controlPlaneEndpoint: api.example\n{more}"
         );
-        of_old(&crate::read(text.as_bytes()).unwrap().config)
+        old_version_warnings(&crate::read(text.as_bytes()).unwrap().config)
     };
     let dual = "  networking: {podSubnet: '10.244.0.0/16,fd00:10:244::/56', \
                 serviceSubnet: '10.96.0.0/16,fd00:10:96::/112'}\n";
@@ -92,7 +92,7 @@ fn what_leads_nowhere_or_is_of_another_family_is_valid_and_one_to_warn_of() {
              cluster:\n  name: demo\n  id: 0123456789abcdef\n  kubernetesVersion: v1.20.2\n  \
              controlPlaneEndpoint: api.example\n"
         );
-        of_old(&crate::read(text.as_bytes()).unwrap().config)
+        old_version_warnings(&crate::read(text.as_bytes()).unwrap().config)
     };
     assert!(kubelet("").contains("kubelet 1.20 will not start unless"));
     assert_eq!(kubelet(", featureGates: {GracefulNodeShutdown: true}"), "");
@@ -108,7 +108,7 @@ fn what_leads_nowhere_or_is_of_another_family_is_valid_and_one_to_warn_of() {
 }
 
 #[test]
-fn controllers_that_nobody_leads_are_one_to_warn_of_where_there_are_several() {
+fn warns_if_leader_election_is_off_with_several_control_planes() {
     let warned = |control_planes: &str| {
         let text = format!(
             "apiVersion: machined/v1\nkind: MachineConfig\n\
@@ -125,30 +125,35 @@ fn controllers_that_nobody_leads_are_one_to_warn_of_where_there_are_several() {
 }
 
 #[test]
-fn odd_counts_up_to_seven_are_nobodys_mistake() {
-    for (count, words) in [
+fn warns_if_the_etcd_member_count_is_even_or_above_seven() {
+    for (count, expected) in [
         (0, None),
         (1, None),
         (2, Some("2 members tolerates no failure")),
         (3, None),
-        (4, Some("the loss of only 1, the same as 3 members: use 3 or 5")),
+        (
+            4,
+            Some("the loss of only 1, the same as 3 members: use 3 or 5"),
+        ),
         (5, None),
         (6, Some("the loss of only 2, the same as 5 members")),
         (7, None),
         (8, Some("the loss of only 3")),
         (9, Some("larger than the recommended 7")),
     ] {
-        let said = members(count);
-        assert_eq!(said.is_some(), words.is_some(), "{said:?}");
+        let messages = etcd_size_warning(count);
+        assert_eq!(messages.is_some(), expected.is_some(), "{messages:?}");
         assert!(
-            said.unwrap_or_default().contains(words.unwrap_or_default()),
+            messages
+                .unwrap_or_default()
+                .contains(expected.unwrap_or_default()),
             "{count}"
         );
     }
 }
 
 #[test]
-fn what_is_sent_can_be_read_by_whoever_keeps_it() {
+fn warns_if_s3_backups_are_unencrypted_or_not_post_quantum_secure() {
     let warned = |recipients: &str| {
         let text = format!(
             "apiVersion: machined/v1\nkind: MachineConfig\nmachine: {{role: controlplane, hostname: n1}}\n\
@@ -159,6 +164,6 @@ fn what_is_sent_can_be_read_by_whoever_keeps_it() {
         super::warnings(&crate::read(text.as_bytes()).unwrap().config)
     };
     assert!(warned("")[0].contains("every Secret"));
-    let before = "age1ql3z7hjy54pw3hyww5ayyfg7zqgvc7w3j2elw8zmrj2kg5sfn9aqmcac8p";
-    assert!(warned(&format!(", recipients: [{before}]"))[0].contains("age-keygen -pq"));
+    let classic_key = "age1ql3z7hjy54pw3hyww5ayyfg7zqgvc7w3j2elw8zmrj2kg5sfn9aqmcac8p";
+    assert!(warned(&format!(", recipients: [{classic_key}]"))[0].contains("age-keygen -pq"));
 }

@@ -2,16 +2,16 @@
 
 use std::collections::HashMap;
 
-use super::{Body, Key, Node, Place};
+use super::{SourcePosition, YamlKey, YamlNode, YamlValue};
 
 /// The values that have a YAML anchor, by anchor ID.
 #[derive(Default)]
-pub(super) struct Anchors(HashMap<usize, Node>);
+pub(super) struct Anchors(HashMap<usize, YamlNode>);
 
 impl Anchors {
     /// Stores a completely parsed value under its anchor ID. The ID 0 means that there is no
     /// anchor.
-    pub(super) fn keep(&mut self, anchor: usize, node: &Node) {
+    pub(super) fn store(&mut self, anchor: usize, node: &YamlNode) {
         if anchor != 0 {
             self.0.insert(anchor, node.clone());
         }
@@ -24,16 +24,16 @@ impl Anchors {
     }
 
     /// Returns a copy of the anchored value, with `place` as its source position.
-    pub(super) fn at(&self, anchor: usize, place: Place) -> Option<Node> {
+    pub(super) fn resolve_at(&self, anchor: usize, place: SourcePosition) -> Option<YamlNode> {
         let node = self.0.get(&anchor)?.clone();
-        Some(Node { place, ..node })
+        Some(YamlNode { place, ..node })
     }
 }
 
-fn size(node: &Node) -> usize {
+fn size(node: &YamlNode) -> usize {
     let below: usize = match &node.body {
-        Body::List(entries) => entries.iter().map(size).sum(),
-        Body::Map(entries) => entries.iter().map(|(_, node)| 1 + size(node)).sum(),
+        YamlValue::List(entries) => entries.iter().map(size).sum(),
+        YamlValue::Map(entries) => entries.iter().map(|(_, node)| 1 + size(node)).sum(),
         _ => 0,
     };
     1 + below
@@ -41,8 +41,8 @@ fn size(node: &Node) -> usize {
 
 /// Expands the `<<` merge keys of a mapping. The mapping's own keys take precedence over merged
 /// keys.
-pub(super) fn merged(entries: Vec<(Key, Node)>) -> Vec<(Key, Node)> {
-    let is_merge = |key: &Key| key.text.as_deref() == Some("<<");
+pub(super) fn expand_merge_keys(entries: Vec<(YamlKey, YamlNode)>) -> Vec<(YamlKey, YamlNode)> {
+    let is_merge = |key: &YamlKey| key.text.as_deref() == Some("<<");
     if !entries.iter().any(|(key, _)| is_merge(key)) {
         return entries;
     }
@@ -50,11 +50,11 @@ pub(super) fn merged(entries: Vec<(Key, Node)>) -> Vec<(Key, Node)> {
         entries.into_iter().partition(|(key, _)| is_merge(key));
     for (key, node) in merges {
         let maps = match node.body {
-            Body::List(entries) => entries,
+            YamlValue::List(entries) => entries,
             _ => vec![node],
         };
         for map in maps {
-            let Body::Map(entries) = map.body else {
+            let YamlValue::Map(entries) = map.body else {
                 // Keep the invalid merge key, so that it is reported as an unknown field later.
                 own.push((key.clone(), map));
                 continue;

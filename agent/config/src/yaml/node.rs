@@ -4,39 +4,39 @@ use std::ops::Range;
 
 use serde_json::Value;
 
-use crate::path::{Path, Step};
+use crate::path::{DocumentPath, DocumentPathSegment};
 use crate::scalar;
 
 /// A line and column in the source text, both counted from 1.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Place {
+pub struct SourcePosition {
     pub line: usize,
     pub column: usize,
 }
 
 /// A key of a YAML mapping, with its source position.
 #[derive(Debug, Clone)]
-pub struct Key {
+pub struct YamlKey {
     /// The key's text. `None` if the key is not a plain scalar, which the parser has already
     /// reported.
     pub text: Option<String>,
     /// The position at which the key starts.
-    pub place: Place,
+    pub place: SourcePosition,
 }
 
 /// A parsed YAML value, with its source position.
 #[derive(Debug, Clone)]
-pub struct Node {
+pub struct YamlNode {
     /// The position at which the value starts.
-    pub place: Place,
+    pub place: SourcePosition,
     /// The byte range of a scalar in the source text, including quotes and the block indicator.
     pub bytes: Range<usize>,
-    pub body: Body,
+    pub body: YamlValue,
 }
 
 /// The content of a YAML node: a scalar, a list or a mapping.
 #[derive(Debug, Clone)]
-pub enum Body {
+pub enum YamlValue {
     /// A string, number or boolean.
     Scalar {
         /// The scalar's text, with quotes removed and escapes decoded.
@@ -45,18 +45,18 @@ pub enum Body {
         plain: bool,
     },
     /// A YAML sequence.
-    List(Vec<Node>),
+    List(Vec<YamlNode>),
     /// A YAML mapping, with its entries in source order.
-    Map(Vec<(Key, Node)>),
+    Map(Vec<(YamlKey, YamlNode)>),
     /// An unsupported YAML construct, such as a tag or alias, that the parser has already reported.
-    Refused,
+    Unsupported,
 }
 
-impl Node {
+impl YamlNode {
     /// Whether the value is YAML null: empty, `~` or `null`.
-    pub fn is_nothing(&self) -> bool {
+    pub fn is_null(&self) -> bool {
         match &self.body {
-            Body::Scalar { text, plain: true } => {
+            YamlValue::Scalar { text, plain: true } => {
                 matches!(text.as_str(), "" | "~" | "null" | "Null" | "NULL")
             }
             _ => false,
@@ -64,30 +64,30 @@ impl Node {
     }
 
     /// Returns the value's type for error messages, such as "a list".
-    pub fn describe(&self) -> &'static str {
+    pub fn describe_type(&self) -> &'static str {
         match &self.body {
-            _ if self.is_nothing() => "nothing",
-            Body::Scalar { text, plain: true }
-                if matches!(scalar::plain(text), Some(Value::Bool(_))) =>
+            _ if self.is_null() => "nothing",
+            YamlValue::Scalar { text, plain: true }
+                if matches!(scalar::parse_yaml12_scalar(text), Some(Value::Bool(_))) =>
             {
                 "true or false"
             }
-            Body::Scalar { text, plain: true }
-                if matches!(scalar::plain(text), Some(Value::Number(_))) =>
+            YamlValue::Scalar { text, plain: true }
+                if matches!(scalar::parse_yaml12_scalar(text), Some(Value::Number(_))) =>
             {
                 "a number"
             }
-            Body::Scalar { .. } => "text",
-            Body::List(_) => "a list",
-            Body::Map(_) => "a mapping",
-            Body::Refused => "an unsupported YAML value",
+            YamlValue::Scalar { .. } => "text",
+            YamlValue::List(_) => "a list",
+            YamlValue::Map(_) => "a mapping",
+            YamlValue::Unsupported => "an unsupported YAML value",
         }
     }
 
     /// Returns the value for `key`, or `None` if this is not a mapping or the key is missing.
-    pub fn get(&self, key: &str) -> Option<&Node> {
+    pub fn get(&self, key: &str) -> Option<&YamlNode> {
         match &self.body {
-            Body::Map(entries) => entries
+            YamlValue::Map(entries) => entries
                 .iter()
                 .find(|(found, _)| found.text.as_deref() == Some(key))
                 .map(|(_, node)| node),
@@ -96,35 +96,39 @@ impl Node {
     }
 
     /// Returns the nested value at `path`, which is relative to this node.
-    pub fn at(&self, path: &Path) -> Option<&Node> {
-        path.steps()
+    pub fn get_path(&self, path: &DocumentPath) -> Option<&YamlNode> {
+        path.segments()
             .iter()
             .try_fold(self, |node, step| match (&node.body, step) {
-                (_, Step::Key(key)) => node.get(key),
-                (Body::List(entries), Step::Index(index)) => entries.get(*index),
+                (_, DocumentPathSegment::Key(key)) => node.get(key),
+                (YamlValue::List(entries), DocumentPathSegment::Index(index)) => {
+                    entries.get(*index)
+                }
                 _ => None,
             })
     }
 
     /// Returns the list's entries, or an empty slice if this is not a list.
-    pub fn entries(&self) -> &[Node] {
+    pub fn entries(&self) -> &[YamlNode] {
         match &self.body {
-            Body::List(entries) => entries,
+            YamlValue::List(entries) => entries,
             _ => &[],
         }
     }
 
     /// Adds `lines` to the line number of this node and of all nested keys and values.
-    pub fn lower(&mut self, lines: usize) {
+    pub fn shift_lines(&mut self, lines: usize) {
         self.place.line += lines;
         match &mut self.body {
-            Body::Map(entries) => {
+            YamlValue::Map(entries) => {
                 for (key, child) in entries {
                     key.place.line += lines;
-                    child.lower(lines);
+                    child.shift_lines(lines);
                 }
             }
-            Body::List(entries) => entries.iter_mut().for_each(|child| child.lower(lines)),
+            YamlValue::List(entries) => entries
+                .iter_mut()
+                .for_each(|child| child.shift_lines(lines)),
             _ => {}
         }
     }
@@ -132,7 +136,7 @@ impl Node {
     /// Returns the scalar's text, or `None` if this is not a scalar.
     pub fn text(&self) -> Option<&str> {
         match &self.body {
-            Body::Scalar { text, .. } => Some(text),
+            YamlValue::Scalar { text, .. } => Some(text),
             _ => None,
         }
     }

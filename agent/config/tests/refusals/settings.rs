@@ -8,28 +8,28 @@ pub fn settings() -> Vec<String> {
     let schema = json_schema();
     let mut all = Vec::new();
     let root = schema.pointer("/$defs/MachineConfig").unwrap();
-    below(&schema, root, "", &mut all);
+    collect_settings(&schema, root, "", &mut all);
     assert!(all.len() > 60, "{all:?}");
     all
 }
 
-fn below(schema: &Value, part: &Value, path: &str, all: &mut Vec<String>) {
+fn collect_settings(schema: &Value, part: &Value, path: &str, all: &mut Vec<String>) {
     let part = match part["$ref"].as_str() {
         Some(to) => schema.pointer(to.trim_start_matches('#')).unwrap(),
         None => part,
     };
     // If a setting has a short form, the long form is listed first.
     if let Some(forms) = part.get("anyOf") {
-        return below(schema, &forms[0], path, all);
+        return collect_settings(schema, &forms[0], path, all);
     }
     if let Some(items) = part.get("items") {
-        return below(schema, items, path, all);
+        return collect_settings(schema, items, path, all);
     }
     match part["properties"].as_object() {
         Some(fields) => {
             for (name, field) in fields {
                 let path = format!("{path}.{name}");
-                below(schema, field, path.trim_start_matches('.'), all);
+                collect_settings(schema, field, path.trim_start_matches('.'), all);
             }
         }
         None => all.push(path.to_owned()),

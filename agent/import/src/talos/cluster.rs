@@ -3,17 +3,21 @@
 use machine_config::Endpoint;
 use serde_json::json;
 
-use super::super::Words;
-use super::super::account::Account;
-use super::super::draft::at;
-use super::super::input::{Item, Origin, Section};
-use super::link::number;
-use super::machine::keys;
-use super::{programs, word};
+use super::super::ImportOptions;
+use super::super::draft::field_path;
+use super::super::input::{InputSection, InputValue, ValueOrigin};
+use super::super::state::ImportState;
+use super::link::positive_integer;
+use super::machine::skip_keys;
+use super::{components, field_text};
 
-pub(super) fn cluster(item: Option<Item>, words: &Words, account: &mut Account) {
-    let to = at(&["cluster"]);
-    account.section(item, |account, section| {
+pub(super) fn import_cluster(
+    item: Option<InputValue>,
+    options: &ImportOptions,
+    state: &mut ImportState,
+) {
+    let to = field_path(&["cluster"]);
+    state.with_section(item, |state, section| {
         for name in [
             "id",
             "secret",
@@ -25,40 +29,40 @@ pub(super) fn cluster(item: Option<Item>, words: &Words, account: &mut Account) 
             "aescbcEncryptionSecret",
             "secretboxEncryptionSecret",
         ] {
-            keys(section.take(name), account);
+            skip_keys(section.take(name), state);
         }
-        account.carry(section.take("clusterName"), to.key("name"));
+        state.copy_string(section.take("clusterName"), to.key("name"));
         let control = section.take("controlPlane");
-        account.section(control, |account, section| {
-            endpoint(section.take("endpoint"), account);
-            api_port(section.take("localAPIServerPort"), account);
+        state.with_section(control, |state, section| {
+            import_endpoint(section.take("endpoint"), state);
+            skip_api_port(section.take("localAPIServerPort"), state);
         });
         let net = section.take("network");
-        account.section(net, |account, section| {
-            ranges(section, account);
-            cni(section.take("cni"), words, account);
+        state.with_section(net, |state, section| {
+            import_subnets(section, state);
+            import_cni(section.take("cni"), options, state);
         });
-        programs::programs(section, account);
+        components::import_components(section, state);
         for name in ["allowSchedulingOnControlPlanes", "allowSchedulingOnMasters"] {
             if let Some(item) = section.take(name)
-                && account.flag(&item) == Some(true)
+                && state.boolean(&item) == Some(true)
             {
                 let path = to.key("allowSchedulingOnControlPlanes");
-                account.draft.set(path, true, item.origin);
+                state.draft.set(path, true, item.origin);
             }
         }
-        for manifest in account.entries(section.take("inlineManifests")) {
-            account.section(Some(manifest), |account, section| {
+        for manifest in state.entries(section.take("inlineManifests")) {
+            state.with_section(Some(manifest), |state, section| {
                 let _ = section.take("name");
-                self::manifest(section.take("contents"), account);
+                self::import_manifest(section.take("contents"), state);
             });
         }
-        for url in account.entries(section.take("extraManifests")) {
-            external_manifest(Some(url), account);
+        for url in state.entries(section.take("extraManifests")) {
+            skip_manifest_url(Some(url), state);
         }
         let provider = section.take("externalCloudProvider");
-        account.section(provider, |account, section| {
-            cloud_provider(section, account)
+        state.with_section(provider, |state, section| {
+            skip_cloud_provider(section, state)
         });
         for (name, why, instead) in [
             (
@@ -77,23 +81,23 @@ pub(super) fn cluster(item: Option<Item>, words: &Words, account: &mut Account) 
                 "remove this setting",
             ),
         ] {
-            account.leave_unless(section.take(name), &[], why, instead);
+            state.skip_unless_default(section.take(name), &[], why, instead);
         }
     });
 }
 
 /// Imports the control plane endpoint. Talos uses a URL, so a missing port means 443.
-pub(super) fn endpoint(item: Option<Item>, account: &mut Account) {
+pub(super) fn import_endpoint(item: Option<InputValue>, state: &mut ImportState) {
     let Some(item) = item else { return };
-    let Some(text) = account.text(&item).filter(|text| !text.is_empty()) else {
+    let Some(text) = state.text(&item).filter(|text| !text.is_empty()) else {
         return;
     };
-    if let Some((_, Origin::Flag(flag))) = &account.endpoint {
+    if let Some((_, ValueOrigin::Flag(flag))) = &state.endpoint {
         let flag = *flag;
-        return account.give_way(&item.origin, flag);
+        return state.skip_overridden(&item.origin, flag);
     }
     let Some(rest) = text.strip_prefix("https://") else {
-        account.endpoint = Some((text, item.origin));
+        state.endpoint = Some((text, item.origin));
         return;
     };
     let host = rest.trim_end_matches('/');
@@ -103,78 +107,82 @@ pub(super) fn endpoint(item: Option<Item>, account: &mut Account) {
     };
     let whole = format!("{host}:443");
     if bare && whole.parse::<Endpoint>().is_ok() {
-        let what = format!("is a URL without a port, so it is imported with the HTTPS default as {whole}");
-        account.note(
+        let what =
+            format!("is a URL without a port, so it is imported with the HTTPS default as {whole}");
+        state.note(
             &item.origin,
             &what,
             "pass --endpoint HOST:6443 to use the default Kubernetes API port",
         );
-        account.endpoint = Some((whole, item.origin));
+        state.endpoint = Some((whole, item.origin));
     } else {
-        account.endpoint = Some((host.to_owned(), item.origin));
+        state.endpoint = Some((host.to_owned(), item.origin));
     }
 }
 
-pub(super) fn api_port(item: Option<Item>, account: &mut Account) {
+pub(super) fn skip_api_port(item: Option<InputValue>, state: &mut ImportState) {
     let why = "the API server always listens on port 6443";
-    let instead = "point your load balancer at port 6443; the control plane endpoint can use another port";
-    account.leave_unless(item, &["6443", "0"], why, instead);
+    let instead =
+        "point your load balancer at port 6443; the control plane endpoint can use another port";
+    state.skip_unless_default(item, &["6443", "0"], why, instead);
 }
 
 /// Imports the pod and service subnets, the node CIDR mask sizes and the DNS domain.
-pub(super) fn ranges(section: &mut Section, account: &mut Account) {
-    let to = at(&["cluster", "networking"]);
-    account.carry(section.take("dnsDomain"), to.key("dnsDomain"));
-    for (theirs, ours) in [
+pub(super) fn import_subnets(section: &mut InputSection, state: &mut ImportState) {
+    let to = field_path(&["cluster", "networking"]);
+    state.copy_string(section.take("dnsDomain"), to.key("dnsDomain"));
+    for (talos_field, config_field) in [
         ("podSubnets", "podSubnet"),
         ("serviceSubnets", "serviceSubnet"),
     ] {
-        let Some(list) = section.take(theirs).filter(|list| !list.is_empty()) else {
+        let Some(list) = section.take(talos_field).filter(|list| !list.is_empty()) else {
             continue;
         };
         let origin = list.origin.clone();
-        let entries = account.entries(Some(list));
-        let texts: Vec<_> = entries.iter().filter_map(|one| account.text(one)).collect();
-        account.draft.set(to.key(ours), texts.join(","), origin);
+        let entries = state.entries(Some(list));
+        let texts: Vec<_> = entries.iter().filter_map(|one| state.text(one)).collect();
+        state
+            .draft
+            .set(to.key(config_field), texts.join(","), origin);
     }
-    for (theirs, flag, usual) in [
+    for (talos_field, flag, default) in [
         ("nodeCIDRMaskSizeIPv4", "node-cidr-mask-size-ipv4", 24),
         ("nodeCIDRMaskSizeIPv6", "node-cidr-mask-size-ipv6", 64),
     ] {
-        let item = section.take(theirs);
+        let item = section.take(talos_field);
         let origin = item.as_ref().map(|item| item.origin.clone());
-        let size = number(item, account).filter(|size| *size != usual);
+        let size = positive_integer(item, state).filter(|size| *size != default);
         if let (Some(size), Some(origin)) = (size, origin) {
-            let to = at(&["cluster", "controllerManager", "extraArgs"]);
+            let to = field_path(&["cluster", "controllerManager", "extraArgs"]);
             let arg = json!({ "name": flag, "value": size.to_string() });
-            account.draft.try_add(to, arg, origin);
+            state.draft.add_if_valid(to, arg, origin);
         }
     }
 }
 
-fn cni(item: Option<Item>, words: &Words, account: &mut Account) {
+fn import_cni(item: Option<InputValue>, options: &ImportOptions, state: &mut ImportState) {
     let Some(cni) = item else { return };
-    let kind = word(&cni, "name").unwrap_or_default().to_owned();
-    if matches!(kind.as_str(), "none" | "custom") && words.network_addon.is_none() {
-        account.draft.set(
-            at(&["cluster", "networkAddon", "type"]),
+    let kind = field_text(&cni, "name").unwrap_or_default().to_owned();
+    if matches!(kind.as_str(), "none" | "custom") && options.network_addon.is_none() {
+        state.draft.set(
+            field_path(&["cluster", "networkAddon", "type"]),
             "none",
             cni.origin.clone(),
         );
     }
     if kind == "custom" {
-        account.leave(
+        state.skip(
             &cni.origin,
             "machines do not download CNI manifests",
             "install the pod network with kubectl or cluster.extraManifests",
         );
     } else if kind == "flannel" {
-        flannel(&cni, account);
+        skip_flannel(&cni, state);
     }
 }
 
-pub(super) fn flannel(item: &Item, account: &mut Account) {
-    account.leave(
+pub(super) fn skip_flannel(item: &InputValue, state: &mut ImportState) {
+    state.skip(
         &item.origin,
         "Flannel is replaced by the built-in pod network",
         "pass --network-addon none if you install another pod network",
@@ -182,31 +190,30 @@ pub(super) fn flannel(item: &Item, account: &mut Account) {
 }
 
 /// Adds an inline manifest to `cluster.extraManifests`.
-pub(super) fn manifest(item: Option<Item>, account: &mut Account) {
+pub(super) fn import_manifest(item: Option<InputValue>, state: &mut ImportState) {
     let Some(item) = item else { return };
-    if let Some(text) = account.text(&item).filter(|text| !text.trim().is_empty()) {
-        let to = at(&["cluster", "extraManifests"]);
-        account.draft.try_add(to, text.into(), item.origin);
+    if let Some(text) = state.text(&item).filter(|text| !text.trim().is_empty()) {
+        let to = field_path(&["cluster", "extraManifests"]);
+        state.draft.add_if_valid(to, text.into(), item.origin);
     }
 }
 
-pub(super) fn external_manifest(item: Option<Item>, account: &mut Account) {
-    let instead =
-        "paste the manifest into cluster.extraManifests, or use machinectl gen config --manifest FILE";
-    account.leave_unless(item, &[], "machines do not download manifests", instead);
+pub(super) fn skip_manifest_url(item: Option<InputValue>, state: &mut ImportState) {
+    let instead = "paste the manifest into cluster.extraManifests, or use machinectl gen config --manifest FILE";
+    state.skip_unless_default(item, &[], "machines do not download manifests", instead);
 }
 
 /// Reports `externalCloudProvider` as skipped. The equivalent is a `cloud-provider` argument on
 /// each component.
-fn cloud_provider(section: &mut Section, account: &mut Account) {
+fn skip_cloud_provider(section: &mut InputSection, state: &mut ImportState) {
     let enabled = section.take("enabled");
-    account.leave_unless(
+    state.skip_unless_default(
         enabled,
         &["false"],
         "an external cloud provider must be configured on each component",
         "add cloud-provider: external to extraArgs of machine.kubelet and cluster.controllerManager",
     );
-    for url in account.entries(section.take("manifests")) {
-        external_manifest(Some(url), account);
+    for url in state.entries(section.take("manifests")) {
+        skip_manifest_url(Some(url), state);
     }
 }

@@ -1,179 +1,201 @@
 //! Imports the separate config documents that replace the `machine` and `cluster` sections in newer
 //! Talos releases.
 
-use machine_config::syntax::{Node, Step};
+use machine_config::syntax::{DocumentPathSegment, YamlNode};
 
-use super::super::account::Account;
-use super::super::draft::at;
-use super::super::input::{Item, Origin, Section};
-use super::kubernetes::{CONTROL_PLANE, NO_LOAD_BALANCER};
-use super::links::Links;
-use super::others::without_counterpart;
-use super::patches::Gone;
-use super::{cluster, environment, install, kubelet, kubernetes, machine, programs};
-use super::{registries, rules, storage, system, wires};
+use super::super::draft::field_path;
+use super::super::input::{InputSection, InputValue, ValueOrigin};
+use super::super::state::ImportState;
+use super::kubernetes::{CONTROL_PLANE_KEY, EXCLUDE_FROM_LB_LABEL};
+use super::links::InterfaceDrafts;
+use super::patches::UnmatchedDeletion;
+use super::unsupported::skip_unsupported_document;
+use super::{cluster, components, environment, install, kubelet, kubernetes, machine};
+use super::{network_documents, registries, rules, storage, system};
 
 /// Settings that are collected from several documents and imported together at the end.
 #[derive(Default)]
-pub(super) struct Parts {
-    pub(super) links: Links,
+pub(super) struct CollectedSettings {
+    pub(super) links: InterfaceDrafts,
     /// The admission plugin configs, one per document.
-    pub(super) plugins: Vec<Item>,
+    pub(super) plugins: Vec<InputValue>,
     /// The `KubeNetworkConfig` document, if any. With this format, the pod network is a separate
     /// document.
-    pub(super) network: Option<Item>,
+    pub(super) network: Option<InputValue>,
     pub(super) flannel: bool,
     /// The origin of a patch that deletes the Flannel document that Talos generates.
-    unplugged: Option<Origin>,
+    flannel_deletion: Option<ValueOrigin>,
 }
 
-type Read = fn(&mut Section, &mut Parts, &mut Account);
+type DocumentImporter = fn(&mut InputSection, &mut CollectedSettings, &mut ImportState);
 
 /// Document kinds that are imported first, because other documents depend on them.
-const FIRST: [(&str, Read); 2] = [
-    ("KubeClusterConfig", kubernetes::cluster),
+const EARLY_IMPORTERS: [(&str, DocumentImporter); 2] = [
+    ("KubeClusterConfig", kubernetes::import_cluster_document),
     ("KubeNetworkConfig", |section, _, account| {
-        cluster::ranges(section, account);
+        cluster::import_subnets(section, account);
     }),
 ];
 
 /// The importer for each remaining document kind that has an equivalent in a `MachineConfig`.
-const READ: [(&str, Read); 43] = [
-    ("HostnameConfig", wires::hostname),
-    ("LinkAliasConfig", wires::alias),
-    ("LinkConfig", wires::link),
-    ("BondConfig", wires::bond),
-    ("BridgeConfig", wires::bridge),
-    ("VLANConfig", wires::vlan),
-    ("VRFConfig", wires::vrf),
-    ("RoutingRuleConfig", rules::read),
-    ("DHCPv4Config", wires::dhcp4),
-    ("DHCPv6Config", wires::dhcp6),
-    ("Layer2VIPConfig", wires::virtual_ip),
-    ("StaticHostConfig", wires::host),
-    ("ResolverConfig", wires::resolver),
-    ("TimeSyncConfig", wires::time),
-    ("NetworkDefaultActionConfig", wires::default_action),
-    ("NetworkRuleConfig", wires::rule),
+const IMPORTERS: [(&str, DocumentImporter); 43] = [
+    (
+        "HostnameConfig",
+        network_documents::import_hostname_document,
+    ),
+    ("LinkAliasConfig", network_documents::import_link_alias),
+    ("LinkConfig", network_documents::import_link),
+    ("BondConfig", network_documents::import_bond),
+    ("BridgeConfig", network_documents::import_bridge),
+    ("VLANConfig", network_documents::import_vlan),
+    ("VRFConfig", network_documents::import_vrf),
+    ("RoutingRuleConfig", rules::import_routing_rule),
+    ("DHCPv4Config", network_documents::import_dhcp4),
+    ("DHCPv6Config", network_documents::import_dhcp6),
+    ("Layer2VIPConfig", network_documents::import_virtual_ip),
+    ("StaticHostConfig", network_documents::import_static_host),
+    ("ResolverConfig", network_documents::import_resolver),
+    ("TimeSyncConfig", network_documents::import_time_sync),
+    (
+        "NetworkDefaultActionConfig",
+        network_documents::import_default_action,
+    ),
+    ("NetworkRuleConfig", network_documents::import_firewall_rule),
     ("RegistryMirrorConfig", |section, _, account| {
-        let host = name(section, account);
-        registries::mirror(&host, section, account);
+        let host = take_name(section, account);
+        registries::import_mirror(&host, section, account);
     }),
     ("RegistryTLSConfig", |section, _, account| {
-        let host = name(section, account);
-        registries::tls(&host, section, account);
+        let host = take_name(section, account);
+        registries::import_tls(&host, section, account);
     }),
     ("RegistryAuthConfig", |section, _, account| {
-        let host = name(section, account);
-        registries::auth(&host, section, account);
+        let host = take_name(section, account);
+        registries::import_auth(&host, section, account);
     }),
-    ("TrustedRootsConfig", system::trusted_roots),
-    ("WatchdogTimerConfig", system::watchdog),
+    ("TrustedRootsConfig", system::import_trusted_roots),
+    ("WatchdogTimerConfig", system::import_watchdog),
     ("EnvironmentConfig", |section, _, account| {
-        environment::variables(section.take("variables"), account);
+        environment::import_env_vars(section.take("variables"), account);
     }),
     ("KernelModuleConfig", |section, _, account| {
-        machine::kernel_module(section, account);
+        machine::import_kernel_module(section, account);
     }),
     ("SysctlConfig", |section, _, account| {
-        machine::texts(section.take("params"), &["machine", "sysctls"], account);
+        machine::import_string_map(section.take("params"), &["machine", "sysctls"], account);
     }),
     ("UdevRulesConfig", |section, _, account| {
-        machine::udev_rules(section, account);
+        machine::import_udev_rules(section, account);
     }),
-    ("EtcFileConfig", system::file),
+    ("EtcFileConfig", system::skip_etc_file),
     ("UnattendedInstallConfig", |section, _, account| {
-        install::unattended(section, account);
+        install::import_unattended_install(section, account);
     }),
-    ("SwapVolumeConfig", storage::swap),
-    ("UserVolumeConfig", storage::volume),
-    ("KubeNodeConfig", kubernetes::node),
+    ("SwapVolumeConfig", storage::import_swap),
+    ("UserVolumeConfig", storage::import_user_volume),
+    ("KubeNodeConfig", kubernetes::import_node_document),
     ("KubeletConfig", |section, _, account| {
-        kubelet::kubelet(section, account);
+        kubelet::import_kubelet(section, account);
     }),
-    ("KubePrismConfig", kubernetes::load_balancer),
+    ("KubePrismConfig", kubernetes::import_kube_prism),
     ("KubeAPIServerConfig", |section, _, account| {
-        programs::api_server(section, account);
+        components::import_api_server(section, account);
     }),
     ("KubeControllerManagerConfig", |section, _, account| {
-        programs::controller_manager(section, account);
+        components::import_controller_manager(section, account);
     }),
     ("KubeSchedulerConfig", |section, _, account| {
-        programs::scheduler(section, account);
+        components::import_scheduler(section, account);
     }),
     ("EtcdMemberConfig", |section, _, account| {
-        programs::etcd(section, account);
+        components::import_etcd(section, account);
     }),
     ("KubeProxyConfig", |section, _, account| {
-        programs::kube_proxy(section, account);
+        components::import_kube_proxy(section, account);
     }),
     ("KubeCoreDNSConfig", |section, _, account| {
-        programs::core_dns(section, account);
+        components::import_core_dns(section, account);
     }),
-    ("KubeAuditPolicyConfig", kubernetes::audit_policy),
-    ("KubeAuthenticationConfig", kubernetes::authentication),
+    ("KubeAuditPolicyConfig", kubernetes::import_audit_policy),
+    (
+        "KubeAuthenticationConfig",
+        kubernetes::import_authentication,
+    ),
     ("KubeInlineManifestConfig", |section, _, account| {
         let _ = section.take("name");
-        cluster::manifest(section.take("manifest"), account);
+        cluster::import_manifest(section.take("manifest"), account);
     }),
     ("KubeExternalManifestConfig", |section, _, account| {
         let _ = section.take("name");
-        cluster::external_manifest(section.take("url"), account);
+        cluster::skip_manifest_url(section.take("url"), account);
     }),
-    ("KubeAuthorizerConfig", kubernetes::authorizer),
+    ("KubeAuthorizerConfig", kubernetes::skip_authorizer),
 ];
 
 /// The Talos documents that have not been imported yet, each with its kind.
 #[derive(Default)]
-pub(super) struct Documents(Vec<(String, Item)>);
+pub(super) struct TalosDocuments(Vec<(String, InputValue)>);
 
-impl Documents {
-    pub(super) fn push(&mut self, item: Item) {
-        let kind = item.node.get("kind").and_then(Node::text);
+impl TalosDocuments {
+    pub(super) fn push(&mut self, item: InputValue) {
+        let kind = item.node.get("kind").and_then(YamlNode::text);
         let kind = kind.unwrap_or_default().to_owned();
         self.0.push((kind, item));
     }
 
     /// Imports the documents that all other settings depend on.
-    pub(super) fn first(&mut self, parts: &mut Parts, account: &mut Account) {
+    pub(super) fn import_early(
+        &mut self,
+        collected: &mut CollectedSettings,
+        state: &mut ImportState,
+    ) {
         if let Some((_, item)) = self.0.iter().find(|(kind, _)| kind == "KubeNetworkConfig") {
             let (origin, node) = (item.origin.clone(), item.node.clone());
-            parts.network = Some(Item { origin, node });
+            collected.network = Some(InputValue { origin, node });
         }
-        self.read(&FIRST, parts, account);
+        self.run_importers(&EARLY_IMPORTERS, collected, state);
     }
 
     /// Imports all remaining documents, and reports those without an equivalent as skipped.
-    pub(super) fn rest(mut self, parts: &mut Parts, account: &mut Account) {
+    pub(super) fn import_remaining(
+        mut self,
+        collected: &mut CollectedSettings,
+        state: &mut ImportState,
+    ) {
         self.0.retain(|(kind, item)| {
             let flannel = kind == "KubeFlannelCNIConfig";
             if flannel {
-                parts.flannel = true;
-                cluster::flannel(&item.of("KubeFlannelCNIConfig"), account);
+                collected.flannel = true;
+                cluster::skip_flannel(&item.with_kind("KubeFlannelCNIConfig"), state);
             }
             !flannel
         });
-        self.read(&READ, parts, account);
+        self.run_importers(&IMPORTERS, collected, state);
         for (kind, item) in self.0 {
             if kind == "KubeAdmissionControlConfig" {
-                parts.plugins.push(item);
+                collected.plugins.push(item);
             } else {
-                without_counterpart(&kind, &item, account);
+                skip_unsupported_document(&kind, &item, state);
             }
         }
     }
 
-    fn read(&mut self, known: &[(&'static str, Read)], parts: &mut Parts, account: &mut Account) {
+    fn run_importers(
+        &mut self,
+        known: &[(&'static str, DocumentImporter)],
+        collected: &mut CollectedSettings,
+        state: &mut ImportState,
+    ) {
         for (name, read) in known {
             let (own, others) = std::mem::take(&mut self.0)
                 .into_iter()
                 .partition(|(kind, _)| kind == name);
             self.0 = others;
-            let own: Vec<(String, Item)> = own;
+            let own: Vec<(String, InputValue)> = own;
             for (_, item) in own {
-                account.section(Some(item.of(name)), |account, section| {
+                state.with_section(Some(item.with_kind(name)), |state, section| {
                     let _ = (section.take("apiVersion"), section.take("kind"));
-                    read(section, parts, account);
+                    read(section, collected, state);
                 });
             }
         }
@@ -182,65 +204,73 @@ impl Documents {
 
 /// Handles patches that delete Talos defaults. Each deletion is converted to a setting or reported
 /// as skipped.
-pub(super) fn without(gone: Vec<Gone>, parts: &mut Parts, account: &mut Account) {
-    let controls = account.draft.text(&["machine", "role"]) == Some("controlplane");
-    for Gone { kind, path, origin } in gone {
-        let keys = path.steps().iter().rev().map(|step| match step {
-            Step::Key(key) => key.as_str(),
-            Step::Index(_) => "",
+pub(super) fn import_deletions(
+    deletions: Vec<UnmatchedDeletion>,
+    collected: &mut CollectedSettings,
+    state: &mut ImportState,
+) {
+    let is_control_plane = state.draft.text(&["machine", "role"]) == Some("controlplane");
+    for UnmatchedDeletion { kind, path, origin } in deletions {
+        let keys = path.segments().iter().rev().map(|step| match step {
+            DocumentPathSegment::Key(key) => key.as_str(),
+            DocumentPathSegment::Index(_) => "",
         });
         let mut keys = keys.chain([""]);
         let (last, above) = (keys.next(), keys.next());
         match (last.unwrap_or_default(), above) {
-            ("", None) if kind == "KubeFlannelCNIConfig" => parts.unplugged = Some(origin),
-            (CONTROL_PLANE, Some("taints" | "nodeTaints")) | ("taints", Some("")) if controls => {
-                let path = at(&["cluster", "allowSchedulingOnControlPlanes"]);
-                account.draft.set(path, true, origin);
+            ("", None) if kind == "KubeFlannelCNIConfig" => collected.flannel_deletion = Some(origin),
+            (CONTROL_PLANE_KEY, Some("taints" | "nodeTaints")) | ("taints", Some("")) if is_control_plane => {
+                let path = field_path(&["cluster", "allowSchedulingOnControlPlanes"]);
+                state.draft.set(path, true, origin);
             }
-            (NO_LOAD_BALANCER, _) if controls => account.leave(
+            (EXCLUDE_FROM_LB_LABEL, _) if is_control_plane => state.skip(
                 &origin,
                 "control planes always have this label, so cloud load balancers and MetalLB exclude them",
                 "for MetalLB, set ignoreExcludeLB in the Helm chart's values",
             ),
             _ => {
-                let what = if path.steps().is_empty() {
+                let what = if path.segments().is_empty() {
 kind
 } else {
 path.to_string()
 };
                 let why = format!("deletes {what}, which the imported config does not contain");
-                account.leave(&origin, &why, "no action is needed");
+                state.skip(&origin, &why, "no action is needed");
             }
         }
     }
 }
 
 /// Takes the document's `name` field. Returns an empty string if it is missing.
-pub(super) fn name(section: &mut Section, account: &mut Account) -> String {
-    let name = section.take("name").and_then(|item| account.text(&item));
+pub(super) fn take_name(section: &mut InputSection, state: &mut ImportState) -> String {
+    let name = section.take("name").and_then(|item| state.text(&item));
     name.unwrap_or_default()
 }
 
 /// Imports the settings that combine several documents: admission plugins, the pod network and
 /// interfaces.
-pub(super) fn together(parts: Parts, has_addon: bool, account: &mut Account) {
-    let Parts {
+pub(super) fn import_collected(
+    collected: CollectedSettings,
+    has_addon: bool,
+    state: &mut ImportState,
+) {
+    let CollectedSettings {
         links,
         plugins,
         network,
         flannel,
-        unplugged,
-    } = parts;
-    kubernetes::admission(plugins, account);
-    let controls = account.draft.text(&["machine", "role"]) == Some("controlplane");
+        flannel_deletion: unplugged,
+    } = collected;
+    kubernetes::import_admission_plugins(plugins, state);
+    let is_control_plane = state.draft.text(&["machine", "role"]) == Some("controlplane");
     let bare = network.map(|network| network.origin).or(unplugged);
     if let Some(origin) = bare
-        && controls
+        && is_control_plane
         && !flannel
         && !has_addon
     {
-        let path = at(&["cluster", "networkAddon", "type"]);
-        account.draft.set(path, "none", origin);
+        let path = field_path(&["cluster", "networkAddon", "type"]);
+        state.draft.set(path, "none", origin);
     }
-    links.finish(account);
+    links.finish(state);
 }

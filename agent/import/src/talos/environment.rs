@@ -1,21 +1,21 @@
 //! Imports the proxy environment variables into `machine.proxy`, and reports all other variables as
 //! skipped.
 
-use super::super::account::Account;
-use super::super::draft::at;
-use super::super::input::Item;
+use super::super::draft::field_path;
+use super::super::input::InputValue;
+use super::super::state::ImportState;
 
-pub(super) fn variables(item: Option<Item>, account: &mut Account) {
+pub(super) fn import_env_vars(item: Option<InputValue>, state: &mut ImportState) {
     let Some(item) = item else { return };
-    let to = at(&["machine", "proxy"]);
-    for (name, value) in account.fields(item) {
+    let to = field_path(&["machine", "proxy"]);
+    for (name, value) in state.fields(item) {
         let field = match name.to_ascii_lowercase().as_str() {
             "http_proxy" => "http",
             "https_proxy" => "https",
             "no_proxy" => "exceptions",
             _ => {
                 let why = "environment variables other than the proxy variables are not supported";
-                account.leave_unless(
+                state.skip_unless_default(
                     Some(value),
                     &[],
                     why,
@@ -24,32 +24,36 @@ pub(super) fn variables(item: Option<Item>, account: &mut Account) {
                 continue;
             }
         };
-        let Some(text) = account.text(&value) else {
+        let Some(text) = state.text(&value) else {
             continue;
         };
         if field == "exceptions" {
-            for one in text.split(',').map(str::trim).filter(|one| !one.is_empty()) {
-                account
+            for host in text
+                .split(',')
+                .map(str::trim)
+                .filter(|host| !host.is_empty())
+            {
+                state
                     .draft
-                    .try_add(to.key(field), one.into(), value.origin.clone());
+                    .add_if_valid(to.key(field), host.into(), value.origin.clone());
             }
         } else if !text.is_empty() {
-            let url = account.credentials.proxy(&text);
+            let url = state.credentials.extract_proxy_user(&text);
             match &url {
                 Ok(url) if *url == text => {}
-                Ok(_) => account.note(
+                Ok(_) => state.note(
                     &value.origin,
                     "contains a username and password, which are stored under proxy in the ClusterSecrets instead of in the config",
                     "no action is needed",
                 ),
-                Err(_) => account.leave(
+                Err(_) => state.skip(
                     &value.origin,
                     "contains a proxy username and password that cannot be imported",
                     "set proxy in the ClusterSecrets, which has one username and password for all requests",
                 ),
             }
             let url = url.unwrap_or_else(|bare| bare);
-            account.draft.try_set(to.key(field), url, value.origin);
+            state.draft.set_if_valid(to.key(field), url, value.origin);
         }
     }
 }

@@ -2,13 +2,13 @@
 //! are joined by `&&` are supported. An unsupported condition is dropped only if the remaining
 //! conditions still select the same device.
 
-use machine_config::Fault;
+use machine_config::ValueError;
 use serde_json::{Map, Value};
 
-use super::links::{ANY_CARD, Chosen};
+use super::links::{ANY_ETHERNET_NIC, NicSelection};
 
 /// The CEL disk properties that have a disk selector field, as (property, field).
-const DISK: [(&str, &str); 4] = [
+const DISK_PROPERTIES: [(&str, &str); 4] = [
     ("disk.serial", "serial"),
     ("disk.wwid", "wwn"),
     ("disk.model", "model"),
@@ -17,7 +17,7 @@ const DISK: [(&str, &str); 4] = [
 
 /// Properties that are the same for all disks of one model. Conditions on them can be dropped if
 /// the model is specified.
-const KINDS: [&str; 9] = [
+const MODEL_WIDE_PROPERTIES: [&str; 9] = [
     "disk.transport",
     "disk.sub_system",
     "disk.rotational",
@@ -30,34 +30,34 @@ const KINDS: [&str; 9] = [
 ];
 
 /// The CEL link properties that have an interface selector field, as (property, field).
-const LINK: [(&str, &str); 3] = [
+const LINK_PROPERTIES: [(&str, &str); 3] = [
     ("mac(link.permanent_addr)", "hardwareAddress"),
     ("mac(link.hardware_addr)", "hardwareAddress"),
     ("link.driver", "driver"),
 ];
 
 /// The fields of a disk selector, and the redundant conditions that were dropped.
-pub(super) type Disk = (Map<String, Value>, Vec<String>);
+pub(super) type ParsedDiskSelector = (Map<String, Value>, Vec<String>);
 
 /// Converts a CEL expression to a disk selector. Returns `None` if the result could select a
 /// different disk.
-pub(super) fn disk(text: &str) -> Option<Disk> {
+pub(super) fn parse_disk_selector(text: &str) -> Option<ParsedDiskSelector> {
     let (mut fields, mut rest) = (Map::new(), Vec::new());
-    for term in terms(text)? {
+    for term in split_conjunction(text)? {
         // These conditions always hold: volumes never use the system disk, a read-only disk or a
         // CD-ROM.
         if matches!(term, "!system_disk" | "!disk.readonly" | "!disk.cdrom") {
             continue;
         }
-        let said = word(term, &DISK)
-            .or_else(|| pattern(term))
-            .or_else(|| size(term));
-        let Some((field, text)) = said else {
+        let parsed = parse_equality(term, &DISK_PROPERTIES)
+            .or_else(|| parse_model_pattern(term))
+            .or_else(|| parse_size_comparison(term));
+        let Some((field, text)) = parsed else {
             rest.push(term.to_owned());
             continue;
         };
         let text = match field {
-            "wwn" => super::install::wwn(&text)?,
+            "wwn" => super::install::wwid_to_wwn(&text)?,
             _ => text,
         };
         if fields.insert(field.to_owned(), text.into()).is_some() {
@@ -65,34 +65,36 @@ pub(super) fn disk(text: &str) -> Option<Disk> {
         }
     }
     let has = |names: &[&str]| names.iter().any(|name| fields.contains_key(*name));
-    let of_kind = |term: &String| {
+    let is_model_wide = |term: &String| {
         let term = term.trim_start_matches('!');
-        KINDS.iter().any(|kind| term.starts_with(kind))
+        MODEL_WIDE_PROPERTIES
+            .iter()
+            .any(|kind| term.starts_with(kind))
     };
     let enough = if rest.is_empty() || has(&["serial", "wwn", "path"]) {
         !fields.is_empty()
     } else {
-        has(&["model"]) && rest.iter().all(of_kind)
+        has(&["model"]) && rest.iter().all(is_model_wide)
     };
     enough.then_some((fields, rest))
 }
 
 /// Converts a CEL expression to a NIC selector. Also returns the conditions that were dropped.
-pub(super) fn link(text: &str) -> (Chosen, Vec<String>) {
+pub(super) fn parse_link_selector(text: &str) -> (NicSelection, Vec<String>) {
     let (mut address, mut driver, mut rest) = (None, None, Vec::new());
-    let terms = terms(text);
+    let terms = split_conjunction(text);
     if text.trim() == "true" {
-        return (Ok(("name", ANY_CARD.to_owned())), rest);
+        return (Ok(("name", ANY_ETHERNET_NIC.to_owned())), rest);
     }
     for term in terms.iter().flatten() {
-        match word(term, &LINK).or_else(|| plain_glob(term)) {
+        match parse_equality(term, &LINK_PROPERTIES).or_else(|| parse_literal_glob(term)) {
             Some(("driver", text)) if driver.is_none() => driver = Some(text),
             Some(("hardwareAddress", text)) if address.is_none() => address = Some(text),
             _ => rest.push((*term).to_owned()),
         }
     }
     let fault = || {
-        let fault = Fault::new("refers to a NIC whose selector expression is not supported");
+        let fault = ValueError::new("refers to a NIC whose selector expression is not supported");
         fault.hint("select the NIC by name, by link.driver == alone, or by mac(link.permanent_addr) == with the full MAC address")
     };
     let chosen = match (address, driver) {
@@ -108,7 +110,7 @@ pub(super) fn link(text: &str) -> (Chosen, Vec<String>) {
 }
 
 /// Splits an expression at `&&`. Returns `None` if it contains `||`.
-fn terms(text: &str) -> Option<Vec<&str>> {
+fn split_conjunction(text: &str) -> Option<Vec<&str>> {
     let terms = text.split("&&").map(|term| {
         let term = term.trim();
         let inner = term
@@ -122,10 +124,10 @@ fn terms(text: &str) -> Option<Vec<&str>> {
 
 /// Parses `property == "value"`, in either order, for one of the `known` properties. Returns the
 /// selector field and the value.
-fn word(term: &str, known: &[(&str, &'static str)]) -> Option<(&'static str, String)> {
+fn parse_equality(term: &str, known: &[(&str, &'static str)]) -> Option<(&'static str, String)> {
     let (left, right) = term.split_once("==")?;
     let (left, right) = (left.trim(), right.trim());
-    let (left, right) = match (quoted(left), quoted(right)) {
+    let (left, right) = match (unquote(left), unquote(right)) {
         (None, Some(word)) => (left, word),
         (Some(word), None) => (right, word),
         _ => return None,
@@ -136,52 +138,55 @@ fn word(term: &str, known: &[(&str, &'static str)]) -> Option<(&'static str, Str
 
 /// Converts `glob("WD*", disk.model)`, `startsWith`, `endsWith` or `contains` to a wildcard pattern
 /// for the model.
-fn pattern(term: &str) -> Option<(&'static str, String)> {
+fn parse_model_pattern(term: &str) -> Option<(&'static str, String)> {
     let inner = |head: &str| term.strip_prefix(head)?.strip_suffix(')');
     let plain = |text: &&str| !text.contains(['*', '?', '[', '{', '\\']);
     let text = if let Some(inner) = inner("glob(") {
         let (pattern, of) = inner.rsplit_once(',')?;
-        let pattern = quoted(pattern.trim()).filter(|text| !text.contains(['[', '{', '\\']))?;
+        let pattern = unquote(pattern.trim()).filter(|text| !text.contains(['[', '{', '\\']))?;
         (of.trim() == "disk.model").then(|| pattern.to_owned())?
     } else if let Some(inner) = inner("disk.model.startsWith(") {
-        format!("{}*", quoted(inner.trim()).filter(plain)?)
+        format!("{}*", unquote(inner.trim()).filter(plain)?)
     } else if let Some(inner) = inner("disk.model.endsWith(") {
-        format!("*{}", quoted(inner.trim()).filter(plain)?)
+        format!("*{}", unquote(inner.trim()).filter(plain)?)
     } else {
         let inner = inner("disk.model.contains(")?;
-        format!("*{}*", quoted(inner.trim()).filter(plain)?)
+        format!("*{}*", unquote(inner.trim()).filter(plain)?)
     };
     Some(("model", text))
 }
 
 /// Parses a `glob` without wildcards, such as `glob("00:1a:2b:3c:4d:5e",
 /// mac(link.permanent_addr))`, which config generators emit.
-fn plain_glob(term: &str) -> Option<(&'static str, String)> {
+fn parse_literal_glob(term: &str) -> Option<(&'static str, String)> {
     let (pattern, of) = term
         .strip_prefix("glob(")?
         .strip_suffix(')')?
         .split_once(',')?;
     let pattern =
-        quoted(pattern.trim()).filter(|text| !text.contains(['*', '?', '[', '{', '\\']))?;
-    let (_, field) = LINK.iter().find(|(known, _)| *known == of.trim())?;
+        unquote(pattern.trim()).filter(|text| !text.contains(['*', '?', '[', '{', '\\']))?;
+    let (_, field) = LINK_PROPERTIES
+        .iter()
+        .find(|(known, _)| *known == of.trim())?;
     Some((field, pattern.to_owned()))
 }
 
 /// Parses a size comparison such as `disk.size > 100u * GB`.
-fn size(term: &str) -> Option<(&'static str, String)> {
+fn parse_size_comparison(term: &str) -> Option<(&'static str, String)> {
     let rest = term.strip_prefix("disk.size")?.trim();
-    let bound = rest.find(|c: char| !matches!(c, '<' | '>' | '='))?;
-    let (bound, rest) = rest.split_at(bound);
+    let operator = rest.find(|c: char| !matches!(c, '<' | '>' | '='))?;
+    let (operator, rest) = rest.split_at(operator);
     let (number, unit) = rest.split_once('*')?;
     let number = number.trim().trim_end_matches('u');
     let whole = !number.is_empty() && number.bytes().all(|byte| byte.is_ascii_digit());
     let known = ["GB", "TB", "MB", "GiB", "TiB", "MiB"].contains(&unit.trim());
-    let bounds = ["<", ">", "<=", ">="].contains(&bound);
-    (whole && known && bounds).then(|| ("size", format!("{bound} {number}{}", unit.trim())))
+    let is_comparison = ["<", ">", "<=", ">="].contains(&operator);
+    (whole && known && is_comparison)
+        .then(|| ("size", format!("{operator} {number}{}", unit.trim())))
 }
 
 /// Returns the content of a non-empty string literal in single or double quotes.
-fn quoted(text: &str) -> Option<&str> {
+fn unquote(text: &str) -> Option<&str> {
     let marks = ['"', '\''];
     let mut found = marks
         .iter()
@@ -195,10 +200,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn conditions_hold_together_or_not_at_all() {
-        let disk =
-            |text| disk(text).map(|(fields, rest)| format!("{} {rest:?}", Value::from(fields)));
-        for (text, made) in [
+    fn converts_cel_selectors_only_if_they_identify_the_same_disk_or_nic() {
+        let disk = |text| {
+            parse_disk_selector(text)
+                .map(|(fields, rest)| format!("{} {rest:?}", Value::from(fields)))
+        };
+        for (text, expected) in [
             (
                 r#"disk.dev_path == "/dev/vda""#,
                 r#"{"path":"/dev/vda"} []"#,
@@ -219,7 +226,7 @@ mod tests {
             (r#"glob("WD*", disk.model)"#, r#"{"model":"WD*"} []"#),
             (r#"disk.model.contains('870')"#, r#"{"model":"*870*"} []"#),
         ] {
-            assert_eq!(disk(text).as_deref(), Some(made), "{text}");
+            assert_eq!(disk(text).as_deref(), Some(expected), "{text}");
         }
         for text in [
             r#"disk.transport == "nvme""#,
@@ -237,7 +244,7 @@ mod tests {
             assert_eq!(disk(text), None, "{text}");
         }
         let address = r#"mac(link.permanent_addr) == "00:1a:2b:3c:4d:5e""#;
-        let chosen = |text: &str| link(text).0.ok();
+        let chosen = |text: &str| parse_link_selector(text).0.ok();
         let whole = Some(("hardwareAddress", "00:1a:2b:3c:4d:5e".to_owned()));
         assert_eq!(chosen(address), whole);
         assert_eq!(

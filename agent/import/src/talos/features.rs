@@ -1,38 +1,38 @@
 //! Imports the `machine.features` section of a Talos config.
 
-use super::super::account::Account;
-use super::super::draft::at;
-use super::super::input::{Item, Section};
+use super::super::draft::field_path;
+use super::super::input::{InputSection, InputValue};
+use super::super::state::ImportState;
 
-pub(super) fn features(section: &mut Section, account: &mut Account) {
+pub(super) fn import_features(section: &mut InputSection, state: &mut ImportState) {
     let prism = section.take("kubePrism");
-    account.section(prism, |account, section| {
+    state.with_section(prism, |state, section| {
         if let Some(item) = section.take("enabled")
-            && let Some(on) = account.flag(&item)
+            && let Some(on) = state.boolean(&item)
         {
-            let path = at(&["cluster", "nodeLoadBalancer"]);
-            account.draft.set(path, on, item.origin);
+            let path = field_path(&["cluster", "nodeLoadBalancer"]);
+            state.draft.set(path, on, item.origin);
         }
-        port(section.take("port"), account);
+        skip_kube_prism_port(section.take("port"), state);
     });
     let dns = section.take("hostDNS");
-    account.section(dns, |account, section| host_dns(section, account));
+    state.with_section(dns, |state, section| skip_host_dns(section, state));
     let access = section.take("kubernetesTalosAPIAccess");
-    account.leave_unless(
+    state.skip_unless_default(
         access,
         &[],
         "pods cannot be given access to the machine API: client certificates are issued only to users",
         "remove this setting",
     );
     let cache = section.take("imageCache");
-    account.leave_unless(
+    state.skip_unless_default(
         cache,
         &[],
         "there is no image cache: the Kubernetes components are already in the OS image",
         "machine.containerd.registryMirrors",
     );
     let sorted = section.take("nodeAddressSortAlgorithm");
-    account.leave_unless(
+    state.skip_unless_default(
         sorted,
         &[],
         "the node's address is taken from the interface with the default route",
@@ -49,15 +49,20 @@ pub(super) fn features(section: &mut Section, account: &mut Account) {
     }
 }
 
-pub(super) fn port(item: Option<Item>, account: &mut Account) {
+pub(super) fn skip_kube_prism_port(item: Option<InputValue>, state: &mut ImportState) {
     let why = "each node's API server load balancer always listens on 127.0.0.1:7445";
-    account.leave_unless(item, &["7445"], why, "point the clients of the load balancer at port 7445");
+    state.skip_unless_default(
+        item,
+        &["7445"],
+        why,
+        "point the clients of the load balancer at port 7445",
+    );
 }
 
-pub(super) fn host_dns(section: &mut Section, account: &mut Account) {
+pub(super) fn skip_host_dns(section: &mut InputSection, state: &mut ImportState) {
     for name in ["enabled", "forwardKubeDNSToHost", "resolveMemberNames"] {
-        let item: Option<Item> = section.take(name);
+        let item: Option<InputValue> = section.take(name);
         let why = "there is no host DNS cache: CoreDNS runs on every node and forwards to the machine's DNS servers";
-        account.leave_unless(item, &["false"], why, "no action is needed");
+        state.skip_unless_default(item, &["false"], why, "no action is needed");
     }
 }

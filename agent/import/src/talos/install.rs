@@ -3,87 +3,99 @@
 use machine_config::DiskSize;
 use serde_json::{Map, Value};
 
-use super::super::account::Account;
-use super::super::draft::at;
-use super::super::input::{Item, Section};
+use super::super::draft::field_path;
+use super::super::input::{InputSection, InputValue};
+use super::super::state::ImportState;
 use super::expression;
 
-pub(super) fn install(section: &mut Section, account: &mut Account) {
-    let to = at(&["machine", "install", "disk"]);
-    account.carry(section.take("disk"), to.key("path"));
+pub(super) fn import_install(section: &mut InputSection, state: &mut ImportState) {
+    let to = field_path(&["machine", "install", "disk"]);
+    state.copy_string(section.take("disk"), to.key("path"));
     let selector = section.take("diskSelector");
-    account.section(selector, |account, section| {
-        account.carry(section.take("model"), to.key("model"));
+    state.with_section(selector, |state, section| {
+        state.copy_string(section.take("model"), to.key("model"));
         if let Some(item) = section.take("size")
-            && let Some(text) = account.text(&item)
+            && let Some(text) = state.text(&item)
         {
             let text = match text.parse::<DiskSize>() {
                 Ok(_) => text,
                 Err(_) => text.replacen("==", "", 1).replace(' ', ""),
             };
-            account.draft.set(to.key("size"), text, item.origin);
+            state.draft.set(to.key("size"), text, item.origin);
         }
-        for (theirs, ours) in [("serial", "serial"), ("wwid", "wwn")] {
-            let Some(item) = section.take(theirs) else {
+        for (talos_field, config_field) in [("serial", "serial"), ("wwid", "wwn")] {
+            let Some(item) = section.take(talos_field) else {
                 continue;
             };
-            let text = account.text(&item).unwrap_or_default();
-            let one = match theirs {
-                "wwid" => wwn(&text),
+            let text = state.text(&item).unwrap_or_default();
+            let exact_id = match talos_field {
+                "wwid" => wwid_to_wwn(&text),
                 _ => Some(text).filter(|text| !text.contains(['*', '?'])),
             };
-            match one {
+            match exact_id {
                 Some(text) if text.is_empty() => {}
-                Some(text) => account.draft.set(to.key(ours), text, item.origin),
-                None => account.leave(
+                Some(text) => state.draft.set(to.key(config_field), text, item.origin),
+                None => state.skip(
                     &item.origin,
                     "is a wildcard pattern or an unsupported disk ID, not an exact identifier",
-                    format!("set {ours} to the value that machinectl install shows"),
+                    format!("set {config_field} to the value that machinectl install shows"),
                 ),
             }
         }
         for name in ["type", "busPath", "name", "modalias", "uuid"] {
             let why = "disks cannot be selected by this property";
             let instead = "use serial, wwn, model or size in machine.install.disk";
-            account.leave_unless(section.take(name), &[], why, instead);
+            state.skip_unless_default(section.take(name), &[], why, instead);
         }
     });
-    for argument in account.entries(section.take("extraKernelArgs")) {
-        let Some(text) = account.text(&argument) else {
+    for argument in state.entries(section.take("extraKernelArgs")) {
+        let Some(text) = state.text(&argument) else {
             continue;
         };
         if text.starts_with('-') || text.starts_with("talos.") {
             // In Talos, a leading dash removes one of its image's default kernel arguments.
-            account.leave_unless(
+            state.skip_unless_default(
                 Some(argument),
                 &[],
                 "this kernel argument applies only to the Talos image",
                 "no action is needed",
             )
         } else {
-            let to = at(&["machine", "kernelArguments"]);
-            account.draft.try_add(to, text.into(), argument.origin);
+            let to = field_path(&["machine", "kernelArguments"]);
+            state.draft.add_if_valid(to, text.into(), argument.origin);
         }
     }
-    wipe(section.take("wipe"), account);
-    for (name, same, why) in [
-        ("image", "", "the OS is installed from the machined installer image"),
-        ("bootloader", "true", "the boot loader is installed from the machined installer image"),
+    skip_wipe(section.take("wipe"), state);
+    for (name, default, why) in [
+        (
+            "image",
+            "",
+            "the OS is installed from the machined installer image",
+        ),
+        (
+            "bootloader",
+            "true",
+            "the boot loader is installed from the machined installer image",
+        ),
         ("legacyBIOSSupport", "false", "machines boot only with UEFI"),
-        ("grubUseUKICmdline", "true", "the boot loader is installed from the machined installer image"),
+        (
+            "grubUseUKICmdline",
+            "true",
+            "the boot loader is installed from the machined installer image",
+        ),
         (
             "extensions",
             "",
             "system extensions are not supported: the OS image is immutable",
         ),
     ] {
-        account.leave_unless(section.take(name), &[same], why, "remove this setting");
+        state.skip_unless_default(section.take(name), &[default], why, "remove this setting");
     }
 }
 
 /// Converts a kernel WWID to the WWN that udev reports. Returns `None` for patterns and for `t10.`
 /// IDs, which have no WWN.
-pub(super) fn wwn(wwid: &str) -> Option<String> {
+pub(super) fn wwid_to_wwn(wwid: &str) -> Option<String> {
     let known = !wwid.contains(['*', '?', ' ']) && !wwid.starts_with("t10.");
     known.then(|| match wwid.strip_prefix("naa.") {
         Some(digits) => format!("0x{digits}"),
@@ -91,54 +103,59 @@ pub(super) fn wwn(wwid: &str) -> Option<String> {
     })
 }
 
-fn wipe(item: Option<Item>, account: &mut Account) {
+fn skip_wipe(item: Option<InputValue>, state: &mut ImportState) {
     let why = "a disk that contains data is overwritten only if it is selected by serial or wwn";
-    account.leave_unless(item, &["false"], why, "set serial or wwn in machine.install.disk");
+    state.skip_unless_default(
+        item,
+        &["false"],
+        why,
+        "set serial or wwn in machine.install.disk",
+    );
 }
 
 /// Imports an `UnattendedInstallConfig`, which replaces `machine.install` in newer Talos releases.
-pub(super) fn unattended(section: &mut Section, account: &mut Account) {
+pub(super) fn import_unattended_install(section: &mut InputSection, state: &mut ImportState) {
     let installer = section.take("installer");
-    account.section(installer, |account, section| {
+    state.with_section(installer, |state, section| {
         let why = "the OS is installed from the machined installer image";
-        account.leave_unless(section.take("image"), &[], why, "remove this setting");
+        state.skip_unless_default(section.take("image"), &[], why, "remove this setting");
     });
     let _ = section.take("reboot");
     let provisioning = section.take("provisioning");
-    account.section(provisioning, |account, section| {
-        wipe(section.take("wipe"), account);
-        let Some((disk, item)) = disk(section, account) else {
+    state.with_section(provisioning, |state, section| {
+        skip_wipe(section.take("wipe"), state);
+        let Some((disk, item)) = read_disk_selector(section, state) else {
             return;
         };
-        let to = at(&["machine", "install", "disk"]);
+        let to = field_path(&["machine", "install", "disk"]);
         for (field, text) in disk {
-            account.draft.set(to.key(&field), text, item.origin.clone());
+            state.draft.set(to.key(&field), text, item.origin.clone());
         }
     });
 }
 
 /// Converts a CEL `diskSelector` to selector fields, and returns them with the input value. Reports
 /// unsupported conditions as skipped.
-pub(super) fn disk(
-    section: &mut Section,
-    account: &mut Account,
-) -> Option<(Map<String, Value>, Item)> {
+pub(super) fn read_disk_selector(
+    section: &mut InputSection,
+    state: &mut ImportState,
+) -> Option<(Map<String, Value>, InputValue)> {
     let mut found = None;
     let selector = section.take("diskSelector");
-    account.section(selector, |account, section| {
+    state.with_section(selector, |state, section| {
         let Some(item) = section.take("match") else {
             return;
         };
-        let text = account.text(&item).unwrap_or_default();
-        match expression::disk(&text) {
+        let text = state.text(&item).unwrap_or_default();
+        match expression::parse_disk_selector(&text) {
             Some((disk, rest)) => {
                 for term in rest {
                     let why = format!("the condition {term} is ignored: the other conditions identify the disk");
-                    account.leave(&item.origin, &why, "check that they select the right disk");
+                    state.skip(&item.origin, &why, "check that they select the right disk");
                 }
                 found = Some((disk, item));
             }
-            None => account.leave(
+            None => state.skip(
                 &item.origin,
                 "this disk selector expression is not supported",
                 "select the disk by serial, wwn, model, size or path, as machinectl install shows them",

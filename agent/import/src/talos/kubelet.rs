@@ -1,43 +1,43 @@
 //! Imports Talos's `machine.kubelet` section and the `KubeletConfig` document that replaces it.
 
-use super::super::account::Account;
-use super::super::draft::at;
-use super::super::input::{Item, Section};
-use super::super::{kubelet, resolvers};
+use super::super::draft::field_path;
+use super::super::input::{InputSection, InputValue};
+use super::super::state::ImportState;
+use super::super::{cluster_dns, kubelet};
 use super::images;
 
-pub(super) fn kubelet(section: &mut Section, account: &mut Account) {
-    images::version(section.take("image"), account);
-    kubelet::arguments(section.take("extraArgs"), account);
+pub(super) fn import_kubelet(section: &mut InputSection, state: &mut ImportState) {
+    images::import_version_from_tag(section.take("image"), state);
+    kubelet::import_kubelet_args(section.take("extraArgs"), state);
     let config = section.take("extraConfig").or(section.take("config"));
-    kubelet::configuration(config, account);
-    node_ip(section.take("nodeIP"), account);
+    kubelet::import_kubelet_config(config, state);
+    import_node_ip_subnets(section.take("nodeIP"), state);
     if let Some(item) = section.take("defaultRuntimeSeccompProfileEnabled")
-        && let Some(flag) = account.flag(&item)
+        && let Some(flag) = state.boolean(&item)
     {
-        let path = at(&["machine", "kubelet", "extraConfig", "seccompDefault"]);
-        account.draft.set(path, flag, item.origin);
+        let path = field_path(&["machine", "kubelet", "extraConfig", "seccompDefault"]);
+        state.draft.set(path, flag, item.origin);
     }
     if let Some(addresses) = section.take("clusterDNS") {
-        let to = at(&["machine", "kubelet", "extraConfig", "clusterDNS"]);
-        resolvers::carry(addresses, &to, account);
+        let to = field_path(&["machine", "kubelet", "extraConfig", "clusterDNS"]);
+        cluster_dns::import_cluster_dns(addresses, &to, state);
     }
-    registration(section, account);
+    skip_registration_options(section, state);
     let folder = section.take("disableManifestsDirectory");
     let why = "static pods are used only for the control plane";
-    account.leave_unless(
+    state.skip_unless_default(
         folder,
         &["true"],
         why,
         "use a DaemonSet in cluster.extraManifests instead",
     );
-    account.leave_unless(
+    state.skip_unless_default(
         section.take("extraMounts"),
         &[],
         "kubelet runs on the host, so directories under /var need no extra mount",
         "remove this setting",
     );
-    account.leave_unless(
+    state.skip_unless_default(
         section.take("credentialProviderConfig"),
         &[],
         "the OS image contains no kubelet credential provider plugins",
@@ -46,14 +46,14 @@ pub(super) fn kubelet(section: &mut Section, account: &mut Account) {
 }
 
 /// Reports Talos's node registration options as skipped, unless they are off.
-pub(super) fn registration(section: &mut Section, account: &mut Account) {
-    account.leave_unless(
+pub(super) fn skip_registration_options(section: &mut InputSection, state: &mut ImportState) {
+    state.skip_unless_default(
         section.take("registerWithFQDN"),
         &["false"],
         "the node name is always the machine's hostname",
         "pass --hostname with the fully qualified name",
     );
-    account.leave_unless(
+    state.skip_unless_default(
         section.take("skipNodeRegistration"),
         &["false"],
         "kubelet always registers its node",
@@ -63,19 +63,19 @@ pub(super) fn registration(section: &mut Section, account: &mut Account) {
 
 /// Imports `validSubnets`, which select the node's address. Exclusions, which start with `!`, are
 /// skipped.
-pub(super) fn node_ip(item: Option<Item>, account: &mut Account) {
-    account.section(item, |account, section| {
-        let to = at(&["machine", "nodeAddress", "subnets"]);
-        for entry in account.entries(section.take("validSubnets")) {
-            let Some(text) = account.text(&entry) else {
+pub(super) fn import_node_ip_subnets(item: Option<InputValue>, state: &mut ImportState) {
+    state.with_section(item, |state, section| {
+        let to = field_path(&["machine", "nodeAddress", "subnets"]);
+        for entry in state.entries(section.take("validSubnets")) {
+            let Some(text) = state.text(&entry) else {
                 continue;
             };
             if text.starts_with('!') {
                 let why = format!("{text} excludes a subnet, which is not supported");
                 let instead = "set the node's address directly with machine.kubelet.nodeIP";
-                account.leave(&entry.origin, &why, instead);
+                state.skip(&entry.origin, &why, instead);
             } else {
-                account.draft.add(to.clone(), text.into(), entry.origin);
+                state.draft.add(to.clone(), text.into(), entry.origin);
             }
         }
     });

@@ -1,14 +1,14 @@
 //! Imports the settings of one network interface, in both the older and the newer Talos format.
 
-use machine_config::Fault;
+use machine_config::ValueError;
 use serde_json::{Map, Value, json};
 
-use super::super::account::Account;
-use super::super::input::{Item, Section};
-use super::links::{ANY_CARD, Chosen, Link, Links};
+use super::super::input::{InputSection, InputValue};
+use super::super::state::ImportState;
+use super::links::{ANY_ETHERNET_NIC, InterfaceDraft, InterfaceDrafts, NicSelection};
 
 /// Talos bond options that cannot be configured, with the value that machines always use.
-const BOND: [(&str, &str); 28] = [
+const FIXED_BOND_OPTIONS: [(&str, &str); 28] = [
     ("miimon", "100"),
     ("updelay", "0"),
     ("downdelay", "0"),
@@ -39,23 +39,27 @@ const BOND: [(&str, &str); 28] = [
     ("missedMax", "2"),
 ];
 
-pub(super) fn texts(item: Option<Item>, account: &mut Account) -> Vec<String> {
-    let entries = account.entries(item);
-    entries.iter().filter_map(|one| account.text(one)).collect()
+pub(super) fn string_list(item: Option<InputValue>, state: &mut ImportState) -> Vec<String> {
+    let entries = state.entries(item);
+    entries.iter().filter_map(|one| state.text(one)).collect()
 }
 
 /// Imports the settings that all interface types have: addresses, MTU and routes.
-pub(super) fn shared(section: &mut Section, link: &mut Link, account: &mut Account) {
+pub(super) fn import_common_settings(
+    section: &mut InputSection,
+    link: &mut InterfaceDraft,
+    state: &mut ImportState,
+) {
     let mut addresses = Vec::new();
-    for entry in account.entries(section.take("addresses")) {
+    for entry in state.entries(section.take("addresses")) {
         if entry.text().is_some() {
-            address(Some(entry), &mut addresses, account);
+            add_address(Some(entry), &mut addresses, state);
             continue;
         }
-        account.section(Some(entry), |account, section| {
-            address(section.take("address"), &mut addresses, account);
+        state.with_section(Some(entry), |state, section| {
+            add_address(section.take("address"), &mut addresses, state);
             let why = "a route metric cannot be set on an address";
-            account.leave_unless(
+            state.skip_unless_default(
                 section.take("routePriority"),
                 &["1024"],
                 why,
@@ -63,65 +67,77 @@ pub(super) fn shared(section: &mut Section, link: &mut Link, account: &mut Accou
             );
         });
     }
-    let single = section.take("cidr").and_then(|item| account.text(&item));
+    let single = section.take("cidr").and_then(|item| state.text(&item));
     addresses.extend(single.filter(|text| !text.is_empty()));
     let fields = &mut link.fields;
     if !addresses.is_empty() {
         fields.insert("addresses".to_owned(), addresses.into());
     }
-    if let Some(mtu) = number(section.take("mtu"), account) {
+    if let Some(mtu) = positive_integer(section.take("mtu"), state) {
         fields.insert("mtu".to_owned(), mtu.into());
     }
     let mut routes = Vec::new();
-    for entry in account.entries(section.take("routes")) {
-        account.section(Some(entry), |account, section| {
-            routes.push(Value::from(route(section, account)));
+    for entry in state.entries(section.take("routes")) {
+        state.with_section(Some(entry), |state, section| {
+            routes.push(Value::from(read_route(section, state)));
         });
     }
     if !routes.is_empty() {
         fields.insert("routes".to_owned(), routes.into());
     }
-    let down = "configured interfaces are always brought up";
-    account.leave_unless(
+    let down_reason = "configured interfaces are always brought up";
+    state.skip_unless_default(
         section.take("up"),
         &["true"],
-        down,
+        down_reason,
         "remove the interface from the config",
     );
-    let kernels = "the multicast setting always keeps the kernel's default";
-    account.leave_unless(section.take("multicast"), &["true"], kernels, "remove this setting");
+    let multicast_reason = "the multicast setting always keeps the kernel's default";
+    state.skip_unless_default(
+        section.take("multicast"),
+        &["true"],
+        multicast_reason,
+        "remove this setting",
+    );
 }
 
 /// Adds an address to `all`. A duplicate, such as from a patch that was applied twice, is skipped.
-fn address(item: Option<Item>, all: &mut Vec<String>, account: &mut Account) {
+fn add_address(item: Option<InputValue>, all: &mut Vec<String>, state: &mut ImportState) {
     let Some(item) = item else { return };
-    let Some(text) = account.text(&item) else {
+    let Some(text) = state.text(&item) else {
         return;
     };
     if all.contains(&text) {
-        account.leave(&item.origin, "this address is listed twice", "remove one of the duplicates")
+        state.skip(
+            &item.origin,
+            "this address is listed twice",
+            "remove one of the duplicates",
+        )
     } else {
         all.push(text)
     }
 }
 
 /// Parses a positive integer. Returns `None` for 0, which means unset in Talos.
-pub(super) fn number(item: Option<Item>, account: &mut Account) -> Option<u32> {
+pub(super) fn positive_integer(item: Option<InputValue>, state: &mut ImportState) -> Option<u32> {
     let item = item?;
-    let text = account.text(&item)?;
+    let text = state.text(&item)?;
     match text.parse::<u32>() {
         Ok(number) => Some(number).filter(|number| *number > 0),
         Err(_) => {
-            account.refuse(&item.origin, Fault::new("must be a non-negative integer"));
+            state.reject(
+                &item.origin,
+                ValueError::new("must be a non-negative integer"),
+            );
             None
         }
     }
 }
 
-fn route(section: &mut Section, account: &mut Account) -> Map<String, Value> {
+fn read_route(section: &mut InputSection, state: &mut ImportState) -> Map<String, Value> {
     let to = section.take("network").or(section.take("destination"));
-    let to = to.and_then(|item| account.text(&item));
-    let via = section.take("gateway").and_then(|item| account.text(&item));
+    let to = to.and_then(|item| state.text(&item));
+    let via = section.take("gateway").and_then(|item| state.text(&item));
     let via = via.filter(|via| !via.is_empty());
     let all = if via.as_ref().is_some_and(|via| via.contains(':')) {
         "::/0"
@@ -134,20 +150,20 @@ fn route(section: &mut Section, account: &mut Account) -> Map<String, Value> {
     if let Some(via) = via {
         route.insert("via".to_owned(), via.into());
     }
-    if let Some(metric) = number(section.take("metric"), account) {
+    if let Some(metric) = positive_integer(section.take("metric"), state) {
         route.insert("metric".to_owned(), metric.into());
     }
     if let Some(table) = section.take("table") {
         match table.text() {
             Some("main" | "254" | "unspec" | "0") => {}
             _ => {
-                let table = number(Some(table), account);
+                let table = positive_integer(Some(table), state);
                 route.extend(table.map(|table| ("table".to_owned(), table.into())));
             }
         }
     }
     for name in ["source", "mtu"] {
-        account.leave_unless(
+        state.skip_unless_default(
             section.take(name),
             &["0"],
             "a source address or MTU cannot be set on a route",
@@ -159,11 +175,14 @@ fn route(section: &mut Section, account: &mut Account) -> Map<String, Value> {
 
 /// Converts a Talos `deviceSelector`, whose conditions must all match. An unsupported condition is
 /// skipped only if the others identify a single NIC.
-pub(super) fn chosen(section: &mut Section, account: &mut Account) -> Chosen {
+pub(super) fn read_device_selector(
+    section: &mut InputSection,
+    state: &mut ImportState,
+) -> NicSelection {
     let mut text = |name| {
         section
             .take(name)
-            .and_then(|item| Some((account.text(&item)?, item)))
+            .and_then(|item| Some((state.text(&item)?, item)))
     };
     let (hardware, permanent) = (text("hardwareAddr"), text("permanentAddr"));
     let (driver, bus) = (text("driver"), text("busPath"));
@@ -177,11 +196,11 @@ pub(super) fn chosen(section: &mut Section, account: &mut Account) -> Chosen {
         Some((path, _)) if any(&path) => (true, None),
         bus => (physical, bus),
     };
-    let is_whole = |text: &str| text.len() == 17 && !text.contains(['*', '?', '[']);
+    let is_full_mac = |text: &str| text.len() == 17 && !text.contains(['*', '?', '[']);
     let address = hardware.or(permanent);
     let rest = || [&bus, &product].into_iter().flatten();
-    let (chosen, rest): (_, Vec<&Item>) = match (&address, &driver) {
-        (Some((address, _)), driver) if is_whole(address) => {
+    let (chosen, rest): (_, Vec<&InputValue>) = match (&address, &driver) {
+        (Some((address, _)), driver) if is_full_mac(address) => {
             let rest = driver.iter().chain(rest());
             (
                 ("hardwareAddress", address.clone()),
@@ -192,83 +211,94 @@ pub(super) fn chosen(section: &mut Section, account: &mut Account) -> Chosen {
             (("driver", driver.clone()), Vec::new())
         }
         (None, None) if any && rest().next().is_none() => {
-            (("name", ANY_CARD.to_owned()), Vec::new())
+            (("name", ANY_ETHERNET_NIC.to_owned()), Vec::new())
         }
         _ => {
-            let fault = Fault::new("this NIC selector is not supported");
+            let fault = ValueError::new("this NIC selector is not supported");
             let hint = "select the NIC by name with interface:, or by its full hardwareAddr";
             return Err(fault.hint(hint));
         }
     };
     for item in rest {
-        let why = format!("is ignored, because {} already identifies the NIC", chosen.0);
-        account.leave(&item.origin, &why, "check that the right NIC is selected");
+        let why = format!(
+            "is ignored, because {} already identifies the NIC",
+            chosen.0
+        );
+        state.skip(&item.origin, &why, "check that the right NIC is selected");
     }
     Ok(chosen)
 }
 
 /// Converts interface names to the member selectors of a bond or bridge.
-fn members(names: Vec<String>) -> Vec<Value> {
+fn member_selectors(names: Vec<String>) -> Vec<Value> {
     let names = names.into_iter();
     names.map(|name| json!({ "name": name })).collect()
 }
 
-pub(super) fn bond(section: &mut Section, link: &mut Link, account: &mut Account) {
+pub(super) fn import_bond_settings(
+    section: &mut InputSection,
+    link: &mut InterfaceDraft,
+    state: &mut ImportState,
+) {
     let mut bond = Map::new();
     let mode = section.take("mode").or(section.take("bondMode"));
-    let mode = mode.and_then(|item| account.text(&item));
+    let mode = mode.and_then(|item| state.text(&item));
     let mode = mode.unwrap_or_else(|| "balance-rr".to_owned());
     bond.insert("mode".to_owned(), mode.into());
     let names = ["interfaces", "links", "parentLinks"].map(|name| section.take(name));
     let names = names.into_iter().flatten().next();
-    let mut cards = members(texts(names, account));
-    for selector in account.entries(section.take("deviceSelectors")) {
-        account.section(Some(selector), |account, section| {
-            match chosen(section, account) {
-                Ok((field, text)) => cards.push(json!({ field: text })),
-                Err(fault) => link.unclear = Some(fault),
-            }
+    let mut nics = member_selectors(string_list(names, state));
+    for selector in state.entries(section.take("deviceSelectors")) {
+        state.with_section(Some(selector), |state, section| match read_device_selector(
+            section, state,
+        ) {
+            Ok((field, text)) => nics.push(json!({ field: text })),
+            Err(fault) => link.selector_error = Some(fault),
         });
     }
-    bond.insert("interfaces".to_owned(), cards.into());
-    for (theirs, ours) in [
+    bond.insert("interfaces".to_owned(), nics.into());
+    for (talos_field, config_field) in [
         ("xmitHashPolicy", "transmitHashPolicy"),
         ("lacpRate", "lacpRate"),
     ] {
-        if let Some(text) = section.take(theirs).and_then(|item| account.text(&item)) {
-            bond.insert(ours.to_owned(), text.into());
+        if let Some(text) = section.take(talos_field).and_then(|item| state.text(&item)) {
+            bond.insert(config_field.to_owned(), text.into());
         }
     }
-    for (name, same) in BOND {
+    for (name, default) in FIXED_BOND_OPTIONS {
         let why = "this bond option cannot be configured";
-        account.leave_unless(section.take(name), &[same], why, "remove this setting");
+        state.skip_unless_default(section.take(name), &[default], why, "remove this setting");
     }
     let why = "this bond option cannot be configured";
     for name in ["peerNotifyDelay", "peerNotifDelay"] {
-        account.leave_unless(section.take(name), &["0"], why, "remove this setting");
+        state.skip_unless_default(section.take(name), &["0"], why, "remove this setting");
     }
     link.fields.insert("bond".to_owned(), bond.into());
 }
 
-pub(super) fn bridge(section: &mut Section, link: &mut Link, account: &mut Account) {
+pub(super) fn import_bridge_settings(
+    section: &mut InputSection,
+    link: &mut InterfaceDraft,
+    state: &mut ImportState,
+) {
     let names = section.take("interfaces").or(section.take("links"));
-    let cards = members(texts(names, account));
+    let nics = member_selectors(string_list(names, state));
     link.fields
-        .insert("bridge".to_owned(), json!({ "interfaces": cards }));
+        .insert("bridge".to_owned(), json!({ "interfaces": nics }));
     for (name, field) in [("stp", "enabled"), ("vlan", "filtering")] {
         let part = section.take(name);
-        account.section(part, |account, section| {
+        state.with_section(part, |state, section| {
             let old = section.take("vlanFiltering");
             let flag = section.take(field).or(old);
             let why = "STP and VLAN filtering cannot be enabled on bridges";
-            account.leave_unless(flag, &["false"], why, "remove this setting");
+            state.skip_unless_default(flag, &["false"], why, "remove this setting");
         });
     }
 }
 
 /// Enables DHCP on the interface, with the given route metric and IPv6 setting. Called for each
 /// part of the input that configures DHCP.
-pub(super) fn options(link: &mut Link, metric: Option<u32>, ipv6: bool) {
+pub(super) fn enable_dhcp(link: &mut InterfaceDraft, metric: Option<u32>, ipv6: bool) {
     link.fields.insert("dhcp".to_owned(), true.into());
     let mut options = Map::new();
     if let Some(metric) = metric {
@@ -284,16 +314,20 @@ pub(super) fn options(link: &mut Link, metric: Option<u32>, ipv6: bool) {
 
 /// Imports an interface's `vip`. Talos's cloud provider integrations for the virtual IP are
 /// skipped.
-pub(super) fn virtual_ip(item: Option<Item>, links: &mut Links, account: &mut Account) {
-    account.section(item, |account, section| {
+pub(super) fn import_vip(
+    item: Option<InputValue>,
+    links: &mut InterfaceDrafts,
+    state: &mut ImportState,
+) {
+    state.with_section(item, |state, section| {
         if let Some(ip) = section.take("ip")
-            && let Some(text) = account.text(&ip)
+            && let Some(text) = state.text(&ip)
         {
-            links.virtual_ip(text, ip.origin);
+            links.add_virtual_ip(text, ip.origin);
         }
         for name in ["equinixMetal", "hcloud"] {
             let why = "the virtual IP is not registered with any cloud provider";
-            account.leave_unless(section.take(name), &[], why, "remove this setting");
+            state.skip_unless_default(section.take(name), &[], why, "remove this setting");
         }
     });
 }

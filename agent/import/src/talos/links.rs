@@ -4,20 +4,20 @@
 use std::net::IpAddr;
 
 use ipnet::IpNet;
-use machine_config::{Endpoint, Fault};
+use machine_config::{Endpoint, ValueError};
 use serde_json::{Map, Value, json};
 
-use super::super::account::Account;
-use super::super::draft::{Fate, at};
-use super::super::input::Origin;
-use super::rules::{self, Rule};
+use super::super::draft::{OnInvalid, field_path};
+use super::super::input::ValueOrigin;
+use super::super::state::ImportState;
+use super::rules::{self, PendingRoutingRule};
 
 /// A NIC selector as (config field, value), or the reason why the Talos selector cannot be
 /// converted.
-pub(super) type Chosen = Result<(&'static str, String), Fault>;
+pub(super) type NicSelection = Result<(&'static str, String), ValueError>;
 
 /// Interface fields that are dropped if invalid, because the interface works without them.
-const LESS: &[&str] = &[
+const OPTIONAL_FIELDS: &[&str] = &[
     "mtu",
     "dhcpOptions",
     "bond.lacpRate",
@@ -25,50 +25,53 @@ const LESS: &[&str] = &[
 ];
 
 /// The name pattern that matches all Ethernet NICs, with both kernel and udev names.
-pub(super) const ANY_CARD: &str = "e*";
+pub(super) const ANY_ETHERNET_NIC: &str = "e*";
 
 /// The config fields of virtual interfaces that have a list of member interfaces.
-const MADE: [&str; 3] = ["bond", "bridge", "vrf"];
+const KINDS_WITH_MEMBERS: [&str; 3] = ["bond", "bridge", "vrf"];
 
 /// The config fields of one network interface, as collected so far.
-pub(super) struct Link {
+pub(super) struct InterfaceDraft {
     pub(super) fields: Map<String, Value>,
-    pub(super) origin: Origin,
+    pub(super) origin: ValueOrigin,
     /// The error if the interface's NIC selector cannot be converted.
-    pub(super) unclear: Option<Fault>,
+    pub(super) selector_error: Option<ValueError>,
 }
 
-impl Link {
-    pub(super) fn new(origin: Origin) -> Self {
+impl InterfaceDraft {
+    pub(super) fn new(origin: ValueOrigin) -> Self {
         Self {
             fields: Map::new(),
             origin,
-            unclear: None,
+            selector_error: None,
         }
     }
 
     /// Sets the interface's NIC selector, or records why it cannot be converted.
-    pub(super) fn choose(&mut self, chosen: Chosen) {
-        match chosen {
+    pub(super) fn set_selector(&mut self, selection: NicSelection) {
+        match selection {
             Ok((field, text)) => {
                 // Put the selector first, as in a hand-written config.
                 self.fields.shift_insert(0, field.to_owned(), text.into());
             }
-            Err(fault) => self.unclear = Some(fault),
+            Err(fault) => self.selector_error = Some(fault),
         }
     }
 
-    pub(super) fn is_made(&self) -> bool {
-        self.fields.contains_key("vlan") || MADE.iter().any(|made| self.fields.contains_key(*made))
+    pub(super) fn is_virtual(&self) -> bool {
+        self.fields.contains_key("vlan")
+            || KINDS_WITH_MEMBERS
+                .iter()
+                .any(|made| self.fields.contains_key(*made))
     }
 
     /// Returns the name or MAC address by which other interfaces refer to this interface.
-    fn called(&self) -> Option<&str> {
+    fn reference_name(&self) -> Option<&str> {
         let name = self.fields.get("name");
         name.or(self.fields.get("hardwareAddress"))?.as_str()
     }
 
-    pub(super) fn asks(&self) -> bool {
+    pub(super) fn uses_dhcp(&self) -> bool {
         self.fields.get("dhcp") == Some(&Value::Bool(true))
     }
 
@@ -78,39 +81,46 @@ impl Link {
 
     /// Returns the strings in the list `list`. If an entry is a mapping, returns the string in its
     /// `field`.
-    pub(super) fn texts<'l>(&'l self, list: &str, field: &'l str) -> impl Iterator<Item = &'l str> {
+    pub(super) fn list_strings<'l>(
+        &'l self,
+        list: &str,
+        field: &'l str,
+    ) -> impl Iterator<Item = &'l str> {
         let entries = self.fields.get(list).and_then(Value::as_array);
         let entries = entries.into_iter().flatten();
         entries.filter_map(move |entry| entry.get(field).unwrap_or(entry).as_str())
     }
 
     /// Whether the interface has a default route or uses DHCP.
-    fn leads(&self) -> bool {
-        let mut to = self.texts("routes", "to");
-        self.asks() || to.any(|to| to.ends_with("/0"))
+    fn has_default_route(&self) -> bool {
+        let mut to = self.list_strings("routes", "to");
+        self.uses_dhcp() || to.any(|to| to.ends_with("/0"))
     }
 
     /// Whether the interface has only link-local addresses and no gateway, so that the machine is
     /// not managed through it.
-    fn is_between_neighbours(&self) -> bool {
+    fn is_link_local_only(&self) -> bool {
         let local = |text: &str| match text.parse::<IpNet>().map(|net| net.addr()) {
             Ok(IpAddr::V4(ip)) => ip.is_link_local(),
             Ok(IpAddr::V6(ip)) => ip.is_unicast_link_local(),
             Err(_) => false,
         };
-        let leads = self.texts("routes", "via").next().is_some();
+        let leads = self.list_strings("routes", "via").next().is_some();
         let fixed = self.fields.contains_key("addresses");
-        fixed && !leads && self.texts("addresses", "").all(local) && !self.asks()
+        fixed && !leads && self.list_strings("addresses", "").all(local) && !self.uses_dhcp()
     }
 
     /// Sets `onLink` on routes whose gateway is outside the interface's subnets, as is common with
     /// hosting providers.
-    fn gateways(&mut self) {
+    fn mark_on_link_gateways(&mut self) {
         let parsed = |text: &str| text.parse::<IpNet>().ok();
-        let mut near: Vec<IpNet> = self.texts("addresses", "").filter_map(parsed).collect();
-        let asks = self.asks();
+        let mut near: Vec<IpNet> = self
+            .list_strings("addresses", "")
+            .filter_map(parsed)
+            .collect();
+        let uses_dhcp = self.uses_dhcp();
         let routes = self.fields.get_mut("routes").and_then(Value::as_array_mut);
-        let Some(routes) = routes.filter(|_| !asks) else {
+        let Some(routes) = routes.filter(|_| !uses_dhcp) else {
             return;
         };
         let direct = routes.iter().filter(|route| route.get("via").is_none());
@@ -131,128 +141,156 @@ impl Link {
 
 /// All network interfaces of the input, with their aliases, virtual IPs and routing rules.
 #[derive(Default)]
-pub(super) struct Links {
-    links: Vec<Link>,
-    aliases: Vec<(String, Chosen)>,
-    virtual_ips: Vec<(String, Origin)>,
-    rules: Vec<Rule>,
+pub(super) struct InterfaceDrafts {
+    links: Vec<InterfaceDraft>,
+    aliases: Vec<(String, NicSelection)>,
+    virtual_ips: Vec<(String, ValueOrigin)>,
+    rules: Vec<PendingRoutingRule>,
     /// Whether the input uses separate link documents. Talos then leaves NICs that no document
     /// names unconfigured.
-    apart: bool,
+    has_link_documents: bool,
 }
 
-impl Links {
+impl InterfaceDrafts {
     /// Returns the interface with this name, and creates it if necessary.
-    pub(super) fn named(&mut self, name: &str, origin: &Origin) -> &mut Link {
-        self.apart = true;
-        let known = |link: &Link| link.fields.get("name").and_then(Value::as_str) == Some(name);
+    pub(super) fn get_or_insert(
+        &mut self,
+        name: &str,
+        origin: &ValueOrigin,
+    ) -> &mut InterfaceDraft {
+        self.has_link_documents = true;
+        let known =
+            |link: &InterfaceDraft| link.fields.get("name").and_then(Value::as_str) == Some(name);
         let index = self.links.iter().position(known);
         let index = index.unwrap_or_else(|| {
-            let mut link = Link::new(origin.clone());
-            link.choose(Ok(("name", name.to_owned())));
+            let mut link = InterfaceDraft::new(origin.clone());
+            link.set_selector(Ok(("name", name.to_owned())));
             self.links.push(link);
             self.links.len() - 1
         });
         &mut self.links[index]
     }
 
-    pub(super) fn push(&mut self, link: Link) {
+    pub(super) fn push(&mut self, link: InterfaceDraft) {
         self.links.push(link);
     }
 
     /// Registers an alias for a NIC.
-    pub(super) fn alias(&mut self, name: String, chosen: Chosen) {
-        self.aliases.push((name, chosen));
+    pub(super) fn add_alias(&mut self, name: String, selection: NicSelection) {
+        self.aliases.push((name, selection));
     }
 
     /// Registers a policy routing rule.
-    pub(super) fn rule(&mut self, rule: Rule) {
+    pub(super) fn add_rule(&mut self, rule: PendingRoutingRule) {
         self.rules.push(rule);
     }
 
     /// Registers a virtual IP of the control planes.
-    pub(super) fn virtual_ip(&mut self, address: String, origin: Origin) {
+    pub(super) fn add_virtual_ip(&mut self, address: String, origin: ValueOrigin) {
         self.virtual_ips.push((address, origin));
     }
 
     /// Adds the interfaces to the draft. An invalid interface with static addresses fails the
     /// import, because skipping it could make the machine unreachable.
-    pub(super) fn finish(mut self, account: &mut Account) {
-        self.resolve();
-        self.carriers();
-        self.members(account);
+    pub(super) fn finish(mut self, state: &mut ImportState) {
+        self.resolve_aliases();
+        self.add_vlan_parents();
+        self.remove_member_entries(state);
         self.links.retain(|link| {
-            let own = link.called() == Some("lo");
-            if own {
+            let is_loopback = link.reference_name() == Some("lo");
+            if is_loopback {
                 let why = "the loopback interface lo cannot be configured";
-                account.leave(&link.origin, why, "put the address on a NIC instead");
+                state.skip(&link.origin, why, "put the address on a NIC instead");
             }
-            !own
+            !is_loopback
         });
         let any = !self.links.is_empty();
         let (unclear, mut links): (Vec<_>, Vec<_>) = std::mem::take(&mut self.links)
             .into_iter()
-            .partition(|link| link.unclear.is_some());
+            .partition(|link| link.selector_error.is_some());
         for link in unclear {
-            let fault = link.unclear.clone().unwrap_or_else(|| Fault::new(""));
-            if (link.has_addresses() || link.is_made()) && !link.is_between_neighbours() {
-                account.refuse(&link.origin, fault);
+            let fault = link
+                .selector_error
+                .clone()
+                .unwrap_or_else(|| ValueError::new(""));
+            if (link.has_addresses() || link.is_virtual()) && !link.is_link_local_only() {
+                state.reject(&link.origin, fault);
             } else {
                 let instead = fault.hint.unwrap_or_default();
-                account.leave(&link.origin, &fault.message, instead);
+                state.skip(&link.origin, &fault.message, instead);
             }
         }
         if any && links.is_empty() {
-            account.note(
-                &Origin::Nowhere("machine.network.interfaces"),
+            state.note(
+                &ValueOrigin::Implicit("machine.network.interfaces"),
                 "no interface could be imported, so the machine uses DHCP on every NIC",
                 "to change this, add an interface with the NIC's name or hardwareAddress",
             );
         }
-        if !self.apart && !links.is_empty() && !links.iter().any(Link::leads) {
-            let cards = Origin::Nowhere("machine.network.interfaces");
-            let what = "no interface has a default route, so all unlisted NICs use DHCP, as in Talos";
-            account.note(&cards, what, "to change this, set dhcp or routes on the intended interface");
-            let mut rest = Link::new(cards);
-            rest.choose(Ok(("name", ANY_CARD.to_owned())));
+        if !self.has_link_documents
+            && !links.is_empty()
+            && !links.iter().any(InterfaceDraft::has_default_route)
+        {
+            let origin_label = ValueOrigin::Implicit("machine.network.interfaces");
+            let what =
+                "no interface has a default route, so all unlisted NICs use DHCP, as in Talos";
+            state.note(
+                &origin_label,
+                what,
+                "to change this, set dhcp or routes on the intended interface",
+            );
+            let mut rest = InterfaceDraft::new(origin_label);
+            rest.set_selector(Ok(("name", ANY_ETHERNET_NIC.to_owned())));
             rest.fields.insert("dhcp".to_owned(), true.into());
             links.push(rest);
         }
         // Wildcard entries go last, so that they match only the NICs that no other entry names.
-        links.sort_by_key(|link| link.called().is_some_and(|name| name.contains('*')));
-        links.iter_mut().for_each(Link::gateways);
-        rules::place(self.rules, &mut links, account);
-        let to = at(&["machine", "network", "interfaces"]);
-        let carrying = carrying(links.iter().filter(|one| one.has_addresses() || one.asks()));
+        links.sort_by_key(|link| link.reference_name().is_some_and(|name| name.contains('*')));
+        links
+            .iter_mut()
+            .for_each(InterfaceDraft::mark_on_link_gateways);
+        rules::assign_to_interfaces(self.rules, &mut links, state);
+        let to = field_path(&["machine", "network", "interfaces"]);
+        let parents = vlan_parents(
+            links
+                .iter()
+                .filter(|one| one.has_addresses() || one.uses_dhcp()),
+        );
         for link in links {
             // A VLAN without an address, such as one for a secondary pod network, can be skipped
             // safely.
-            let asks = link.is_made() && link.asks();
-            let carries = link
-                .called()
-                .is_some_and(|name| carrying.iter().any(|one| one == name));
-            let fate = if link.has_addresses() || asks || carries {
-                Fate::Without(LESS)
+            let uses_dhcp = link.is_virtual() && link.uses_dhcp();
+            let is_vlan_parent = link
+                .reference_name()
+                .is_some_and(|name| parents.iter().any(|one| one == name));
+            let on_invalid = if link.has_addresses() || uses_dhcp || is_vlan_parent {
+                OnInvalid::SkipFields(OPTIONAL_FIELDS)
             } else {
-                Fate::MayGo
+                OnInvalid::Skip
             };
             let (fields, origin) = (link.fields.into(), link.origin);
-            account.draft.put(to.clone(), true, fields, origin, fate);
+            state
+                .draft
+                .put(to.clone(), true, fields, origin, on_invalid);
         }
-        addresses(self.virtual_ips, account);
+        import_virtual_ips(self.virtual_ips, state);
     }
 
     /// Replaces NIC aliases with the selectors that they stand for.
-    fn resolve(&mut self) {
+    fn resolve_aliases(&mut self) {
         let aliases = std::mem::take(&mut self.aliases);
         let find = |name: &Value| {
             let name = name.as_str()?;
             let alias = aliases.iter().find(|(alias, _)| alias == name);
-            let counted = || aliases.iter().find(|(alias, _)| is_counted(alias, name));
-            let chosen = alias.map(|(_, chosen)| chosen.clone());
-            chosen.or_else(|| {
+            let counted = || {
+                aliases
+                    .iter()
+                    .find(|(alias, _)| matches_numbered_alias(alias, name))
+            };
+            let selection = alias.map(|(_, selection)| selection.clone());
+            selection.or_else(|| {
                 let (alias, _) = counted()?;
-                let fault = Fault::new(format!(
+                let fault = ValueError::new(format!(
                     "uses the numbered alias {alias}, whose order depends on the NICs' MAC addresses"
                 ));
                 Some(Err(fault.hint(
@@ -261,28 +299,30 @@ impl Links {
             })
         };
         for link in &mut self.links {
-            if !link.is_made()
-                && let Some(chosen) = link.fields.get("name").and_then(find)
+            if !link.is_virtual()
+                && let Some(selection) = link.fields.get("name").and_then(find)
             {
                 link.fields.shift_remove("name");
-                link.choose(chosen);
+                link.set_selector(selection);
             }
-            for made in MADE {
+            for made in KINDS_WITH_MEMBERS {
                 let members = link.fields.get_mut(made);
                 let members = members.and_then(|made| made["interfaces"].as_array_mut());
                 for member in members.into_iter().flatten() {
                     match find(&member["name"]) {
                         Some(Ok((field, text))) => *member = json!({ field: text }),
-                        Some(Err(fault)) => link.unclear = Some(fault),
+                        Some(Err(fault)) => link.selector_error = Some(fault),
                         None => {}
                     }
                 }
             }
-            if let Some(below) = link.fields.get_mut("vlan") {
-                match find(&below["link"]) {
-                    Some(Ok(("driver" | "name", _))) => link.unclear = Some(by_driver()),
-                    Some(Ok((_, text))) => below["link"] = text.into(),
-                    Some(Err(fault)) => link.unclear = Some(fault),
+            if let Some(parent) = link.fields.get_mut("vlan") {
+                match find(&parent["link"]) {
+                    Some(Ok(("driver" | "name", _))) => {
+                        link.selector_error = Some(ambiguous_vlan_parent())
+                    }
+                    Some(Ok((_, text))) => parent["link"] = text.into(),
+                    Some(Err(fault)) => link.selector_error = Some(fault),
                     None => {}
                 }
             }
@@ -290,55 +330,55 @@ impl Links {
     }
 
     /// Adds an entry for each VLAN's parent interface if the input has none.
-    fn carriers(&mut self) {
+    fn add_vlan_parents(&mut self) {
         let mut index = 0;
         while let Some(link) = self.links.get(index) {
-            let below = link
+            let parent = link
                 .fields
                 .get("vlan")
                 .and_then(|vlan| vlan["link"].as_str());
-            let missing = below.filter(|below| {
-                let there = |other: &Link| other.called() == Some(below);
-                link.unclear.is_none() && !self.links.iter().any(there)
+            let missing = parent.filter(|parent| {
+                let there = |other: &InterfaceDraft| other.reference_name() == Some(parent);
+                link.selector_error.is_none() && !self.links.iter().any(there)
             });
-            if let Some(below) = missing.map(str::to_owned) {
-                let field = if below.contains(':') {
+            if let Some(parent) = missing.map(str::to_owned) {
+                let field = if parent.contains(':') {
                     "hardwareAddress"
                 } else {
                     "name"
                 };
-                let mut carrier = Link::new(link.origin.clone());
-                carrier.choose(Ok((field, below)));
-                self.links.insert(index, carrier);
+                let mut parent_link = InterfaceDraft::new(link.origin.clone());
+                parent_link.set_selector(Ok((field, parent)));
+                self.links.insert(index, parent_link);
                 index += 1;
             }
             index += 1;
         }
-        let carrying = carrying(self.links.iter());
+        let parents = vlan_parents(self.links.iter());
         for link in &mut self.links {
-            let carries = link
-                .called()
-                .is_some_and(|name| carrying.iter().any(|one| one == name));
+            let is_vlan_parent = link
+                .reference_name()
+                .is_some_and(|name| parents.iter().any(|one| one == name));
             let bare = !link.fields.contains_key("dhcp") && !link.fields.contains_key("addresses");
-            if carries && bare && !link.is_made() {
+            if is_vlan_parent && bare && !link.is_virtual() {
                 link.fields.insert("dhcp".to_owned(), false.into());
             }
         }
     }
 
     /// Removes the entries of NICs that are members of a bond or bridge.
-    fn members(&mut self, account: &mut Account) {
+    fn remove_member_entries(&mut self, state: &mut ImportState) {
         let made = self.links.iter().flat_map(|link| {
             let made = ["bond", "bridge"].into_iter();
             made.filter_map(|made| link.fields.get(made)?["interfaces"].as_array().cloned())
         });
         let members: Vec<Value> = made.flatten().collect();
         self.links.retain(|link| {
-            let chosen = link.fields.iter().next();
-            let chosen = chosen.map(|(field, text)| json!({ field: text }));
-            let member = !link.is_made() && chosen.is_some_and(|one| members.contains(&one));
+            let selection = link.fields.iter().next();
+            let selection = selection.map(|(field, text)| json!({ field: text }));
+            let member = !link.is_virtual() && selection.is_some_and(|one| members.contains(&one));
             if member && link.fields.len() > 1 {
-                account.leave(
+                state.skip(
                     &link.origin,
                     "configures a NIC that is a member of a bond or bridge",
                     "move the settings to the bond or bridge",
@@ -350,7 +390,7 @@ impl Links {
 }
 
 /// Whether `name` is an instance of a numbered alias such as `net%d`.
-fn is_counted(alias: &str, name: &str) -> bool {
+fn matches_numbered_alias(alias: &str, name: &str) -> bool {
     let number = || {
         let (before, after) = alias.split_once("%d")?;
         name.strip_prefix(before)?.strip_suffix(after)
@@ -361,25 +401,26 @@ fn is_counted(alias: &str, name: &str) -> bool {
 }
 
 /// Returns the parent interfaces of the VLANs in `links`.
-fn carrying<'l>(links: impl Iterator<Item = &'l Link>) -> Vec<String> {
-    let below = |link: &Link| Some(link.fields.get("vlan")?["link"].as_str()?.to_owned());
-    links.filter_map(below).collect()
+fn vlan_parents<'l>(links: impl Iterator<Item = &'l InterfaceDraft>) -> Vec<String> {
+    let parent =
+        |link: &InterfaceDraft| Some(link.fields.get("vlan")?["link"].as_str()?.to_owned());
+    links.filter_map(parent).collect()
 }
 
 /// Returns the error for a VLAN whose parent is selected by driver. A VLAN needs exactly one parent
 /// NIC.
-pub(super) fn by_driver() -> Fault {
-    Fault::new("the VLAN's parent NIC is selected by driver, which may match several NICs")
+pub(super) fn ambiguous_vlan_parent() -> ValueError {
+    ValueError::new("the VLAN's parent NIC is selected by driver, which may match several NICs")
         .hint("select the parent NIC by interface or hardwareAddr")
 }
 
 /// Imports at most one virtual IP per IP family. The address that the control plane endpoint points
 /// to becomes the primary one.
-fn addresses(mut all: Vec<(String, Origin)>, account: &mut Account) {
-    let endpoint = account.endpoint.as_ref();
+fn import_virtual_ips(mut all: Vec<(String, ValueOrigin)>, state: &mut ImportState) {
+    let endpoint = state.endpoint.as_ref();
     let endpoint = endpoint.and_then(|(text, _)| text.parse::<Endpoint>().ok());
     // The endpoint's hostname may be resolved by an entry in `machine.network.hosts`.
-    let hosts = account.draft.values(&["machine", "network", "hosts"]);
+    let hosts = state.draft.values(&["machine", "network", "hosts"]);
     let lines: Vec<Value> = hosts.cloned().collect();
     let leads = |text: &str| {
         let Some(host) = endpoint.as_ref().map(Endpoint::host) else {
@@ -402,15 +443,19 @@ fn addresses(mut all: Vec<(String, Origin)>, account: &mut Account) {
         if another && fields.get("secondAddress").is_none() {
             fields["secondAddress"] = text.into();
         } else if text != first {
-            account.leave(
+            state.skip(
                 &origin,
                 "is an additional virtual IP, but control planes hold only one per IP family",
                 "expose Services with an in-cluster load balancer instead",
             );
         }
     }
-    let to = at(&["cluster", "virtualIP"]);
-    account
-        .draft
-        .put(to, false, fields, origin, Fate::Without(&["secondAddress"]));
+    let to = field_path(&["cluster", "virtualIP"]);
+    state.draft.put(
+        to,
+        false,
+        fields,
+        origin,
+        OnInvalid::SkipFields(&["secondAddress"]),
+    );
 }

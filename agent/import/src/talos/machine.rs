@@ -1,14 +1,14 @@
 //! Imports the `machine` section of a Talos config.
 
-use machine_config::syntax::Node;
-use machine_config::{Fault, Role};
+use machine_config::syntax::YamlNode;
+use machine_config::{Role, ValueError};
 use serde_json::json;
 
-use super::super::Words;
-use super::super::account::Account;
-use super::super::draft::at;
-use super::super::input::{Item, Origin, Section};
-use super::links::Links;
+use super::super::ImportOptions;
+use super::super::draft::field_path;
+use super::super::input::{InputSection, InputValue, ValueOrigin};
+use super::super::state::ImportState;
+use super::links::InterfaceDrafts;
 use super::{environment, features, install, kubelet, network, registries};
 
 /// Name prefixes of kernel modules that come from Talos system extensions and are not in the OS
@@ -27,73 +27,84 @@ const EXTENSION_MODULES: [&str; 11] = [
     "zfs",
 ];
 
-pub(super) const KEYS: &str = "contains secrets of the Talos cluster; the new cluster has its own keys";
+pub(super) const OLD_KEYS_MESSAGE: &str =
+    "contains secrets of the Talos cluster; the new cluster has its own keys";
 
 /// Reports Talos keys and tokens as skipped. They all produce the same finding, so that it appears
 /// only once.
-pub(super) fn keys(item: Option<Item>, account: &mut Account) {
+pub(super) fn skip_keys(item: Option<InputValue>, state: &mut ImportState) {
     if item.is_some_and(|item| !item.is_empty()) {
-        let all = Origin::Nowhere("keys and tokens");
+        let all = ValueOrigin::Implicit("keys and tokens");
         let why = "belong to the Talos cluster; the new cluster has its own keys and tokens";
-        account.leave(&all, why, "no action is needed");
+        state.skip(&all, why, "no action is needed");
     }
 }
 
-pub(super) fn machine(item: Option<Item>, words: &Words, links: &mut Links, account: &mut Account) {
-    account.section(item, |account, section| {
-        role(section.take("type"), words, account);
+pub(super) fn import_machine_section(
+    item: Option<InputValue>,
+    options: &ImportOptions,
+    links: &mut InterfaceDrafts,
+    state: &mut ImportState,
+) {
+    state.with_section(item, |state, section| {
+        import_role(section.take("type"), options, state);
         for name in ["token", "ca", "acceptedCAs"] {
-            keys(section.take(name), account);
+            skip_keys(section.take(name), state);
         }
-        account.carry_list(section.take("certSANs"), &at(&["machine", "certSANs"]));
+        state.copy_list(
+            section.take("certSANs"),
+            &field_path(&["machine", "certSANs"]),
+        );
         let own = section.take("kubelet");
-        account.section(own, |account, section| kubelet::kubelet(section, account));
-        network::network(section.take("network"), links, account);
+        state.with_section(own, |state, section| {
+            kubelet::import_kubelet(section, state)
+        });
+        network::import_network(section.take("network"), links, state);
         let install = section.take("install");
-        account.section(install, |account, section| {
-            install::install(section, account)
+        state.with_section(install, |state, section| {
+            install::import_install(section, state)
         });
         let registries = section.take("registries");
-        account.section(registries, |account, section| {
-            registries::registries(section, account);
+        state.with_section(registries, |state, section| {
+            registries::import_registries(section, state);
         });
         let time = section.take("time");
-        account.section(time, |account, section| self::time(section, account));
-        texts(section.take("sysctls"), &["machine", "sysctls"], account);
-        texts(
+        state.with_section(time, |state, section| self::import_time(section, state));
+        import_string_map(section.take("sysctls"), &["machine", "sysctls"], state);
+        import_string_map(
             section.take("nodeLabels"),
             &["machine", "kubelet", "nodeLabels"],
-            account,
+            state,
         );
         let annotations = section.take("nodeAnnotations");
-        texts(
+        import_string_map(
             annotations,
             &["machine", "kubelet", "nodeAnnotations"],
-            account,
+            state,
         );
-        taints(section.take("nodeTaints"), account);
+        import_taint_map(section.take("nodeTaints"), state);
         let kernel = section.take("kernel");
-        account.section(kernel, |account, section| {
-            for module in account.entries(section.take("modules")) {
-                account.section(Some(module), |account, section| {
-                    kernel_module(section, account);
+        state.with_section(kernel, |state, section| {
+            for module in state.entries(section.take("modules")) {
+                state.with_section(Some(module), |state, section| {
+                    import_kernel_module(section, state);
                 });
             }
         });
         let udev = section.take("udev");
-        account.section(udev, |account, section| udev_rules(section, account));
-        environment::variables(section.take("env"), account);
+        state.with_section(udev, |state, section| import_udev_rules(section, state));
+        environment::import_env_vars(section.take("env"), state);
         let features = section.take("features");
-        account.section(features, |account, section| {
-            features::features(section, account);
+        state.with_section(features, |state, section| {
+            features::import_features(section, state);
         });
-        files(section.take("files"), account);
-        others(section, account);
+        import_files(section.take("files"), state);
+        skip_unsupported_fields(section, state);
     });
 }
 
 /// Reports the `machine` fields that have no equivalent as skipped.
-fn others(section: &mut Section, account: &mut Account) {
+fn skip_unsupported_fields(section: &mut InputSection, state: &mut ImportState) {
     for (name, why, instead) in [
         (
             "baseRuntimeSpecOverrides",
@@ -136,72 +147,79 @@ fn others(section: &mut Section, account: &mut Account) {
             "remove this setting",
         ),
     ] {
-        account.leave_unless(section.take(name), &[], why, instead);
+        state.skip_unless_default(section.take(name), &[], why, instead);
     }
 }
 
-fn role(item: Option<Item>, words: &Words, account: &mut Account) {
-    let path = at(&["machine", "role"]);
-    if let Some(role) = words.role {
-        return account
+fn import_role(item: Option<InputValue>, options: &ImportOptions, state: &mut ImportState) {
+    let path = field_path(&["machine", "role"]);
+    if let Some(role) = options.role {
+        return state
             .draft
-            .set(path, role.as_str(), Origin::Flag("--role"));
+            .set(path, role.as_str(), ValueOrigin::Flag("--role"));
     }
     let Some(item) = item else { return };
-    let Some(text) = account.text(&item) else {
+    let Some(text) = state.text(&item) else {
         return;
     };
     let role = match text.to_ascii_lowercase().as_str() {
         "controlplane" | "init" => Role::ControlPlane,
         "worker" | "join" => Role::Worker,
         _ => {
-            let fault = Fault::new("is not a valid Talos machine type").hint("use controlplane or worker");
-            return account.refuse(&item.origin, fault);
+            let fault = ValueError::new("is not a valid Talos machine type")
+                .hint("use controlplane or worker");
+            return state.reject(&item.origin, fault);
         }
     };
-    account.draft.set(path, role.as_str(), item.origin);
+    state.draft.set(path, role.as_str(), item.origin);
 }
 
-fn time(section: &mut Section, account: &mut Account) {
-    account.carry_list(
+fn import_time(section: &mut InputSection, state: &mut ImportState) {
+    state.copy_list(
         section.take("servers"),
-        &at(&["machine", "network", "timeServers"]),
+        &field_path(&["machine", "network", "timeServers"]),
     );
-    clock(section.take("disabled"), "false", account);
-    boot_timeout(section.take("bootTimeout"), account);
+    skip_disabled_time_sync(section.take("disabled"), "false", state);
+    skip_boot_timeout(section.take("bootTimeout"), state);
 }
 
-pub(super) fn clock(item: Option<Item>, same: &str, account: &mut Account) {
+pub(super) fn skip_disabled_time_sync(
+    item: Option<InputValue>,
+    default: &str,
+    state: &mut ImportState,
+) {
     let why = "time sync cannot be disabled: certificates and etcd need a correct clock";
-    account.leave_unless(
+    state.skip_unless_default(
         item,
-        &[same],
+        &[default],
         why,
         "list reachable NTP servers in machine.network.timeServers",
     );
 }
 
-pub(super) fn boot_timeout(item: Option<Item>, account: &mut Account) {
+pub(super) fn skip_boot_timeout(item: Option<InputValue>, state: &mut ImportState) {
     let why = "booting does not wait for time sync";
-    account.leave_unless(item, &["0s", "0"], why, "no action is needed");
+    state.skip_unless_default(item, &["0s", "0"], why, "no action is needed");
 }
 
 /// Copies a mapping of arbitrary keys to strings, such as sysctls or labels, to the config path
 /// `to`.
-pub(super) fn texts(item: Option<Item>, to: &[&str], account: &mut Account) {
+pub(super) fn import_string_map(item: Option<InputValue>, to: &[&str], state: &mut ImportState) {
     let Some(item) = item else { return };
-    for (key, value) in account.fields(item) {
-        if let Some(text) = account.text(&value) {
-            account.draft.try_set(at(to).key(&key), text, value.origin);
+    for (key, value) in state.fields(item) {
+        if let Some(text) = state.text(&value) {
+            state
+                .draft
+                .set_if_valid(field_path(to).key(&key), text, value.origin);
         }
     }
 }
 
 /// Imports taints written as `key: value:Effect`, `key: :Effect` or `key: Effect`.
-pub(super) fn taints(item: Option<Item>, account: &mut Account) {
+pub(super) fn import_taint_map(item: Option<InputValue>, state: &mut ImportState) {
     let Some(item) = item else { return };
-    for (key, taint) in account.fields(item) {
-        let Some(text) = account.text(&taint) else {
+    for (key, taint) in state.fields(item) {
+        let Some(text) = state.text(&taint) else {
             continue;
         };
         let (value, effect) = text.rsplit_once(':').unwrap_or(("", &text));
@@ -209,88 +227,92 @@ pub(super) fn taints(item: Option<Item>, account: &mut Account) {
         if !value.is_empty() {
             entry["value"] = value.into();
         }
-        account
-            .draft
-            .try_add(at(&["machine", "kubelet", "taints"]), entry, taint.origin);
+        state.draft.add_if_valid(
+            field_path(&["machine", "kubelet", "taints"]),
+            entry,
+            taint.origin,
+        );
     }
 }
 
-pub(super) fn kernel_module(section: &mut Section, account: &mut Account) {
-    let parameters = account.entries(section.take("parameters"));
+pub(super) fn import_kernel_module(section: &mut InputSection, state: &mut ImportState) {
+    let parameters = state.entries(section.take("parameters"));
     if let Some(name) = section.take("name")
-        && let Some(text) = account.text(&name)
+        && let Some(text) = state.text(&name)
     {
-        let of_extension = |family: &&str| text.split(['_', '-']).next() == Some(*family);
-        if EXTENSION_MODULES.iter().any(of_extension) {
+        let is_in_family = |family: &&str| text.split(['_', '-']).next() == Some(*family);
+        if EXTENSION_MODULES.iter().any(is_in_family) {
             let why = format!("the kernel module {text} is not in the OS image");
-            return account.leave(
+            return state.skip(
                 &name.origin,
                 &why,
                 "workloads that need this driver cannot run on the imported machine",
             );
         }
-        let words = parameters.iter().filter_map(|one| account.text(one));
-        let words: Vec<_> = std::iter::once(text).chain(words).collect();
-        let to = at(&["machine", "kernelModules"]);
-        account
+        let options = parameters.iter().filter_map(|one| state.text(one));
+        let options: Vec<_> = std::iter::once(text).chain(options).collect();
+        let to = field_path(&["machine", "kernelModules"]);
+        state
             .draft
-            .try_add(to, words.join(" ").into(), name.origin);
+            .add_if_valid(to, options.join(" ").into(), name.origin);
     }
 }
 
-pub(super) fn udev_rules(section: &mut Section, account: &mut Account) {
-    for rule in account.entries(section.take("rules")) {
-        let text = account.text(&rule).unwrap_or_default();
+pub(super) fn import_udev_rules(section: &mut InputSection, state: &mut ImportState) {
+    for rule in state.entries(section.take("rules")) {
+        let text = state.text(&rule).unwrap_or_default();
         // One entry may contain a whole rules file, including comments.
         let lines = text.replace("\\\n", " ");
         let lines = lines.lines().map(str::trim);
         for line in lines.filter(|line| !line.is_empty() && !line.starts_with('#')) {
-            let to = at(&["machine", "udevRules"]);
-            account.draft.try_add(to, line.into(), rule.origin.clone());
+            let to = field_path(&["machine", "udevRules"]);
+            state
+                .draft
+                .add_if_valid(to, line.into(), rule.origin.clone());
         }
     }
 }
 
 /// Imports CA certificates from `machine.files`, and reports all other files as skipped.
-fn files(item: Option<Item>, account: &mut Account) {
-    for entry in account.entries(item) {
+fn import_files(item: Option<InputValue>, state: &mut ImportState) {
+    for entry in state.entries(item) {
         let text = |name| {
             entry
                 .node
                 .get(name)
-                .and_then(Node::text)
+                .and_then(YamlNode::text)
                 .unwrap_or_default()
         };
         let (path, content) = (text("path"), text("content"));
         if path.starts_with("/etc/ssl") && content.contains("-----BEGIN CERTIFICATE-----") {
-            let to = at(&["machine", "trustedCAs"]);
-            account
+            let to = field_path(&["machine", "trustedCAs"]);
+            state
                 .draft
-                .try_add(to, content.into(), entry.origin.clone());
+                .add_if_valid(to, content.into(), entry.origin.clone());
             continue;
         }
-        let (why, instead) = file(path);
-        account.leave(&entry.origin, why, instead);
+        let (why, instead) = file_skip_reason(path);
+        state.skip(&entry.origin, why, instead);
     }
 }
 
-pub(super) fn file(path: &str) -> (&'static str, &'static str) {
-    const SYSTEM: &str = "a machine config cannot write system files";
+pub(super) fn file_skip_reason(path: &str) -> (&'static str, &'static str) {
+    const READ_ONLY_MESSAGE: &str = "a machine config cannot write system files";
     match path {
         path if path.starts_with("/etc/cri/conf.d") => (
             "containerd config files are not imported",
             "move the settings to machine.containerd.extraConfig",
         ),
-        path if path.contains("iscsi") => (SYSTEM, "machine.iscsi"),
+        path if path.contains("iscsi") => (READ_ONLY_MESSAGE, "machine.iscsi"),
         path if path.starts_with("/etc/ssl") || path.contains("ca-certificates") => {
-            (SYSTEM, "machine.trustedCAs")
+            (READ_ONLY_MESSAGE, "machine.trustedCAs")
         }
         path if path.starts_with("/var/") => (
             "a machine config cannot write files under /var, but pods can",
             "write the file with a DaemonSet in cluster.extraManifests",
         ),
         _ => (
-            SYSTEM,
+            READ_ONLY_MESSAGE,
             "for a file of the API server, controller manager or scheduler, use its files field, such as cluster.apiServer.files",
         ),
     }

@@ -2,37 +2,43 @@
 
 use serde_json::{Map, Value, json};
 
-use super::super::account::Account;
-use super::super::draft::at;
-use super::super::input::{Item, Section};
-use super::link::{self, number, texts};
-use super::links::{Link, Links, by_driver};
+use super::super::draft::field_path;
+use super::super::input::{InputSection, InputValue};
+use super::super::state::ImportState;
+use super::link::{self, positive_integer, string_list};
+use super::links::{InterfaceDraft, InterfaceDrafts, ambiguous_vlan_parent};
 use super::names;
 
-pub(super) fn network(item: Option<Item>, links: &mut Links, account: &mut Account) {
-    let to = at(&["machine", "network"]);
-    account.section(item, |account, section| {
-        names::hostname(section.take("hostname"), account);
+pub(super) fn import_network(
+    item: Option<InputValue>,
+    links: &mut InterfaceDrafts,
+    state: &mut ImportState,
+) {
+    let to = field_path(&["machine", "network"]);
+    state.with_section(item, |state, section| {
+        names::import_hostname(section.take("hostname"), state);
         for name in ["nameservers", "searchDomains"] {
-            account.carry_list(section.take(name), &to.key(name));
+            state.copy_list(section.take(name), &to.key(name));
         }
         // Machines never derive a search domain from the hostname.
         let _ = section.take("disableSearchDomain");
-        for entry in account.entries(section.take("extraHostEntries")) {
+        for entry in state.entries(section.take("extraHostEntries")) {
             let origin = entry.origin.clone();
             let mut host = Map::new();
-            account.section(Some(entry), |account, section| {
-                let ip = section.take("ip").and_then(|ip| account.text(&ip));
+            state.with_section(Some(entry), |state, section| {
+                let ip = section.take("ip").and_then(|ip| state.text(&ip));
                 host.insert("ip".to_owned(), ip.into());
-                let aliases = texts(section.take("aliases"), account);
+                let aliases = string_list(section.take("aliases"), state);
                 host.insert("names".to_owned(), aliases.into());
             });
-            account.draft.try_add(to.key("hosts"), host.into(), origin);
+            state
+                .draft
+                .add_if_valid(to.key("hosts"), host.into(), origin);
         }
-        for entry in account.entries(section.take("interfaces")) {
-            interface(entry, links, account);
+        for entry in state.entries(section.take("interfaces")) {
+            import_interface(entry, links, state);
         }
-        account.leave_unless(
+        state.skip_unless_default(
             section.take("kubespan"),
             &[],
             "KubeSpan is not supported: there is no encrypted mesh between machines",
@@ -41,32 +47,32 @@ pub(super) fn network(item: Option<Item>, links: &mut Links, account: &mut Accou
     });
 }
 
-fn interface(item: Item, links: &mut Links, account: &mut Account) {
-    let mut link = Link::new(item.origin.clone());
-    let (mut vlans, mut none) = (Vec::new(), false);
-    account.section(Some(item), |account, section| {
+fn import_interface(item: InputValue, links: &mut InterfaceDrafts, state: &mut ImportState) {
+    let mut link = InterfaceDraft::new(item.origin.clone());
+    let (mut vlans, mut unsupported) = (Vec::new(), false);
+    state.with_section(Some(item), |state, section| {
         let name = section.take("interface");
-        let name = name.and_then(|name| account.text(&name));
+        let name = name.and_then(|name| state.text(&name));
         if let Some(name) = name.filter(|name| !name.is_empty()) {
-            link.choose(Ok(("name", name)));
+            link.set_selector(Ok(("name", name)));
         }
         let selector = section.take("deviceSelector");
-        account.section(selector, |account, section| {
-            let chosen = link::chosen(section, account);
-            link.choose(chosen);
+        state.with_section(selector, |state, section| {
+            let selection = link::read_device_selector(section, state);
+            link.set_selector(selection);
         });
-        addressed(section, &mut link, links, account);
+        import_addressing(section, &mut link, links, state);
         let bond = section.take("bond");
-        account.section(bond, |account, section| {
-            link::bond(section, &mut link, account);
+        state.with_section(bond, |state, section| {
+            link::import_bond_settings(section, &mut link, state);
         });
         let bridge = section.take("bridge");
-        account.section(bridge, |account, section| {
-            link::bridge(section, &mut link, account);
+        state.with_section(bridge, |state, section| {
+            link::import_bridge_settings(section, &mut link, state);
         });
         let port = section.take("bridgePort");
-        account.leave_unless(port, &[], "bridge membership is configured on the bridge, not on the port", "add this NIC to the bridge's interfaces");
-        vlans = account.entries(section.take("vlans"));
+        state.skip_unless_default(port, &[], "bridge membership is configured on the bridge, not on the port", "add this NIC to the bridge's interfaces");
+        vlans = state.entries(section.take("vlans"));
         for (name, why, instead) in [
             (
                 "ignore",
@@ -77,25 +83,26 @@ fn interface(item: Item, links: &mut Links, account: &mut Account) {
             ("wireguard", "WireGuard interfaces are not supported", "set up WireGuard from a pod"),
         ] {
             let item = section.take(name);
-            none |= item.as_ref().is_some_and(|item| !item.is_empty() && item.text() != Some("false"));
-            account.leave_unless(item, &["false"], why, instead);
+            unsupported |= item.as_ref().is_some_and(|item| !item.is_empty() && item.text() != Some("false"));
+            state.skip_unless_default(item, &["false"], why, instead);
         }
     });
-    if none {
+    if unsupported {
         return;
     }
     // The name or MAC address by which VLANs refer to this interface.
-    let chosen = link
+    let selection = link
         .fields
         .get("name")
         .or(link.fields.get("hardwareAddress"));
     let one = |name: &&Value| !name.as_str().is_some_and(|name| name.contains('*'));
-    let (below, unclear) = (chosen.filter(one).cloned(), link.unclear.clone());
+    let (parent, selector_error) = (selection.filter(one).cloned(), link.selector_error.clone());
     links.push(link);
     for vlan in vlans {
-        let mut vlan = self::vlan(vlan, below.as_ref(), links, account);
-        if below.is_none() {
-            vlan.unclear = Some(unclear.clone().unwrap_or_else(by_driver));
+        let mut vlan = self::import_vlan(vlan, parent.as_ref(), links, state);
+        if parent.is_none() {
+            vlan.selector_error =
+                Some(selector_error.clone().unwrap_or_else(ambiguous_vlan_parent));
         }
         links.push(vlan);
     }
@@ -103,42 +110,52 @@ fn interface(item: Item, links: &mut Links, account: &mut Account) {
 
 /// Imports the settings that NICs and VLANs have in common: addresses, routes, DHCP and the virtual
 /// IP.
-fn addressed(section: &mut Section, link: &mut Link, links: &mut Links, account: &mut Account) {
-    link::shared(section, link, account);
-    let dhcp = section.take("dhcp").and_then(|item| account.flag(&item));
+fn import_addressing(
+    section: &mut InputSection,
+    link: &mut InterfaceDraft,
+    links: &mut InterfaceDrafts,
+    state: &mut ImportState,
+) {
+    link::import_common_settings(section, link, state);
+    let dhcp = section.take("dhcp").and_then(|item| state.boolean(&item));
     let (mut metric, mut ipv6) = (None, true);
     let options = section.take("dhcpOptions");
-    account.section(options, |account, section| {
-        metric = number(section.take("routeMetric"), account);
+    state.with_section(options, |state, section| {
+        metric = positive_integer(section.take("routeMetric"), state);
         if let Some(item) = section.take("ipv6") {
-            ipv6 = account.flag(&item) != Some(false);
+            ipv6 = state.boolean(&item) != Some(false);
         }
         let why = "IPv4 cannot be turned off on an interface that uses DHCP";
-        account.leave_unless(section.take("ipv4"), &["true"], why, "remove this setting");
+        state.skip_unless_default(section.take("ipv4"), &["true"], why, "remove this setting");
         let why = "the machine generates its own DHCPv6 DUID";
-        account.leave_unless(section.take("duidv6"), &[], why, "remove this setting");
+        state.skip_unless_default(section.take("duidv6"), &[], why, "remove this setting");
     });
     if dhcp == Some(true) {
-        link::options(link, metric, ipv6);
+        link::enable_dhcp(link, metric, ipv6);
     }
-    link::virtual_ip(section.take("vip"), links, account);
+    link::import_vip(section.take("vip"), links, state);
 }
 
-fn vlan(item: Item, below: Option<&Value>, links: &mut Links, account: &mut Account) -> Link {
-    let mut link = Link::new(item.origin.clone());
-    account.section(Some(item), |account, section| {
-        let id = number(section.take("vlanId"), account).unwrap_or_default();
+fn import_vlan(
+    item: InputValue,
+    parent: Option<&Value>,
+    links: &mut InterfaceDrafts,
+    state: &mut ImportState,
+) -> InterfaceDraft {
+    let mut link = InterfaceDraft::new(item.origin.clone());
+    state.with_section(Some(item), |state, section| {
+        let id = positive_integer(section.take("vlanId"), state).unwrap_or_default();
         let text = id.to_string();
-        let below = below.cloned().unwrap_or_default();
+        let parent = parent.cloned().unwrap_or_default();
         // Linux interface names have at most 15 characters.
-        let card = below
+        let nic = parent
             .as_str()
             .filter(|name| !name.contains(':') && name.len() + text.len() < 15);
-        let name = card.map_or_else(|| format!("vlan{id}"), |card| format!("{card}.{id}"));
-        link.choose(Ok(("name", name)));
-        let vlan = json!({ "id": id, "link": below });
+        let name = nic.map_or_else(|| format!("vlan{id}"), |nic| format!("{nic}.{id}"));
+        link.set_selector(Ok(("name", name)));
+        let vlan = json!({ "id": id, "link": parent });
         link.fields.insert("vlan".to_owned(), vlan);
-        addressed(section, &mut link, links, account);
+        import_addressing(section, &mut link, links, state);
     });
     link
 }

@@ -3,18 +3,20 @@
 
 use std::collections::{HashMap, HashSet};
 
-use machine_config::Fault;
-use machine_config::syntax::{Body, Key, Node, Path, Place, Step, quote};
+use machine_config::ValueError;
+use machine_config::syntax::{
+    DocumentPath, DocumentPathSegment, SourcePosition, YamlKey, YamlNode, YamlValue, quote,
+};
 
-use super::super::account::Account;
-use super::super::input::Origin;
+use super::super::input::ValueOrigin;
+use super::super::state::ImportState;
 
 /// The mapping key that holds a patch directive. It is not part of the patched data.
-const DIRECTIVE: &str = "$patch";
+const DIRECTIVE_KEY: &str = "$patch";
 
 /// Fields that a patch replaces instead of merging, as (document kind, field). An empty kind means
 /// the main config.
-const REPLACED: [(&str, &str); 9] = [
+const REPLACED_FIELDS: [(&str, &str); 9] = [
     ("", "auditPolicy"),
     ("", "podSubnets"),
     ("", "serviceSubnets"),
@@ -27,7 +29,7 @@ const REPLACED: [(&str, &str); 9] = [
 ];
 
 /// Lists whose entries are merged by key, as (list field, identifying fields).
-const KEYED: [(&str, &[&str]); 3] = [
+const MERGE_KEYS: [(&str, &[&str]); 3] = [
     ("interfaces", &["interface", "deviceSelector"]),
     ("vlans", &["vlanId"]),
     ("admissionControl", &["name"]),
@@ -35,76 +37,81 @@ const KEYED: [(&str, &[&str]); 3] = [
 
 /// Each file's line numbers are offset by a multiple of this value, so that a position still
 /// identifies its file after merging. No file has this many lines.
-const FILE: usize = 1 << 40;
+const LINES_PER_FILE: usize = 1 << 40;
 
 /// Encodes the file number, counted from 1, in all line numbers of a document.
-pub(super) fn mark(node: &mut Node, file: usize) {
-    node.lower(file * FILE);
+pub(super) fn encode_file_number(node: &mut YamlNode, file: usize) {
+    node.shift_lines(file * LINES_PER_FILE);
 }
 
 /// Splits an encoded line number into the file number and the real line. The file number is 0 if
 /// none was encoded.
-pub(crate) fn unmarked(line: usize) -> (usize, usize) {
-    (line / FILE, line % FILE)
+pub(crate) fn decode_line(line: usize) -> (usize, usize) {
+    (line / LINES_PER_FILE, line % LINES_PER_FILE)
 }
 
 /// A patch's deletion of a value that is not in the input. It refers to a default that Talos
 /// generates.
-pub(super) struct Gone {
+pub(super) struct UnmatchedDeletion {
     /// The document kind. Empty for the main config.
     pub(super) kind: String,
-    pub(super) path: Path,
-    pub(super) origin: Origin,
+    pub(super) path: DocumentPath,
+    pub(super) origin: ValueOrigin,
 }
 
 /// Merges patches into documents of one kind.
 pub(super) struct Patcher<'a> {
     pub(super) kind: &'a str,
-    pub(super) origin: &'a Origin,
-    pub(super) gone: &'a mut Vec<Gone>,
-    pub(super) account: &'a mut Account,
+    pub(super) origin: &'a ValueOrigin,
+    pub(super) deletions: &'a mut Vec<UnmatchedDeletion>,
+    pub(super) state: &'a mut ImportState,
 }
 
 impl Patcher<'_> {
     /// Applies `patch` to `base`. Returns `None` if the patch deletes the document.
-    pub(super) fn document(&mut self, base: Option<Node>, patch: Node) -> Option<Node> {
-        self.merged(base, patch, &Path::root())
+    pub(super) fn apply(&mut self, base: Option<YamlNode>, patch: YamlNode) -> Option<YamlNode> {
+        self.merge_node(base, patch, &DocumentPath::root())
     }
 
-    fn merged(&mut self, base: Option<Node>, patch: Node, path: &Path) -> Option<Node> {
-        if base.is_none() && !is_directed(&patch) {
+    fn merge_node(
+        &mut self,
+        base: Option<YamlNode>,
+        patch: YamlNode,
+        path: &DocumentPath,
+    ) -> Option<YamlNode> {
+        if base.is_none() && !contains_directive(&patch) {
             return Some(patch);
         }
         let place = patch.place;
         match patch.body {
-            Body::Map(entries) => {
-                let (entries, word) = self.directed(entries, path);
+            YamlValue::Map(entries) => {
+                let (entries, word) = self.take_directive(entries, path);
                 let base = match word {
-                    Some(Directive::Delete) => {
+                    Some(PatchDirective::Delete) => {
                         if base.is_none() {
-                            self.gone(path, place);
+                            self.record_deletion(path, place);
                         }
                         return None;
                     }
-                    Some(Directive::Replace) => None,
+                    Some(PatchDirective::Replace) => None,
                     None => base,
                 };
-                self.mapping(base, entries, place, path)
+                self.merge_mapping(base, entries, place, path)
             }
-            Body::List(entries) => {
+            YamlValue::List(entries) => {
                 let (old, place) = match base {
-                    Some(Node {
-                        body: Body::List(old),
+                    Some(YamlNode {
+                        body: YamlValue::List(old),
                         place,
                         ..
                     }) if !self.is_replaced(path) => (old, place),
                     _ => (Vec::new(), place),
                 };
-                Some(self.list(old, entries, place, path))
+                Some(self.merge_list(old, entries, place, path))
             }
             // Null or an empty string in a patch keeps the base value.
-            Body::Scalar { ref text, .. }
-                if base.is_some() && (patch.is_nothing() || text.is_empty()) =>
+            YamlValue::Scalar { ref text, .. }
+                if base.is_some() && (patch.is_null() || text.is_empty()) =>
             {
                 base
             }
@@ -112,17 +119,17 @@ impl Patcher<'_> {
         }
     }
 
-    fn mapping(
+    fn merge_mapping(
         &mut self,
-        base: Option<Node>,
-        entries: Vec<(Key, Node)>,
-        place: Place,
-        path: &Path,
-    ) -> Option<Node> {
+        base: Option<YamlNode>,
+        entries: Vec<(YamlKey, YamlNode)>,
+        place: SourcePosition,
+        path: &DocumentPath,
+    ) -> Option<YamlNode> {
         let whole = self.is_replaced(path);
         let (old, place, is_new) = match base {
-            Some(Node {
-                body: Body::Map(old),
+            Some(YamlNode {
+                body: YamlValue::Map(old),
                 place,
                 ..
             }) if !whole => (old, place, false),
@@ -132,17 +139,17 @@ impl Patcher<'_> {
         let known = known.filter_map(|(index, (key, _))| Some((key.text.clone()?, index)));
         let known: HashMap<String, usize> = known.collect();
         let mut own: Vec<_> = old.into_iter().map(Some).collect();
-        let said = !entries.is_empty();
+        let has_entries = !entries.is_empty();
         // In `extraArgs`, the last patch replaces an argument's values instead of appending to
         // them.
-        let arguments = is_last(path, "extraArgs");
+        let arguments = ends_with_key(path, "extraArgs");
         for (key, value) in entries {
             let name = key.text.as_deref().unwrap_or_default();
             let index = known.get(name).copied();
             let before = index.and_then(|index| own[index].take());
             let before = before.map(|(_, node)| node);
-            let before = before.filter(|_| !arguments || is_directed(&value));
-            let node = self.merged(before, value, &path.key(name));
+            let before = before.filter(|_| !arguments || contains_directive(&value));
+            let node = self.merge_node(before, value, &path.key(name));
             match (node, index) {
                 (Some(node), Some(index)) => own[index] = Some((key, node)),
                 (Some(node), None) => own.push(Some((key, node))),
@@ -151,165 +158,180 @@ impl Patcher<'_> {
         }
         let own: Vec<_> = own.into_iter().flatten().collect();
         // A new mapping that contains only deletions must not create an empty mapping.
-        let silent = own.is_empty() && said && is_new;
-        (!silent).then(|| node(place, Body::Map(own)))
+        let only_deletions = own.is_empty() && has_entries && is_new;
+        (!only_deletions).then(|| synthetic_node(place, YamlValue::Map(own)))
     }
 
-    fn list(&mut self, mut old: Vec<Node>, new: Vec<Node>, place: Place, path: &Path) -> Node {
-        let keys = KEYED.iter().find(|(name, _)| is_last(path, name));
+    fn merge_list(
+        &mut self,
+        mut old: Vec<YamlNode>,
+        new: Vec<YamlNode>,
+        place: SourcePosition,
+        path: &DocumentPath,
+    ) -> YamlNode {
+        let keys = MERGE_KEYS
+            .iter()
+            .find(|(name, _)| ends_with_key(path, name));
         let keys = keys.map_or(&[][..], |(_, keys)| *keys);
         let texts = old.iter().filter_map(|one| one.text().map(str::to_owned));
         let mut texts: HashSet<String> = texts.collect();
         for (index, entry) in new.into_iter().enumerate() {
             let at = path.index(index);
             match directive(&entry) {
-                Some("replace") if entry_of(&entry).is_none() => {
+                Some("replace") if identifying_field(&entry).is_none() => {
                     old.clear();
                     texts.clear();
                     continue;
                 }
                 Some("delete") => {
-                    self.without(&mut old, &entry, &at);
+                    self.delete_entry(&mut old, &entry, &at);
                     continue;
                 }
                 _ => {}
             }
-            let same = |other: &&mut Node| {
+            let same = |other: &&mut YamlNode| {
                 let key = keys.iter().find(|key| entry.get(key).is_some());
-                key.is_some_and(|key| alike(other.get(key), entry.get(key)))
+                key.is_some_and(|key| nodes_equal(other.get(key), entry.get(key)))
             };
             if let Some(known) = old.iter_mut().find(same) {
-                let base = std::mem::replace(known, node(entry.place, Body::Refused));
-                if let Some(merged) = self.merged(Some(base), entry, &at) {
+                let base =
+                    std::mem::replace(known, synthetic_node(entry.place, YamlValue::Unsupported));
+                if let Some(merged) = self.merge_node(Some(base), entry, &at) {
                     *known = merged;
                 }
             } else if !entry.text().is_some_and(|text| texts.contains(text)) {
-                old.extend(self.merged(None, entry, &at));
+                old.extend(self.merge_node(None, entry, &at));
             }
         }
-        node(place, Body::List(old))
+        synthetic_node(place, YamlValue::List(old))
     }
 
     /// Deletes the list entry whose first field matches that of `entry`.
-    fn without(&mut self, old: &mut Vec<Node>, entry: &Node, at: &Path) {
-        let Some((key, value)) = entry_of(entry) else {
-            let fault = Fault::new("the patch does not identify the list entry to delete");
+    fn delete_entry(&mut self, old: &mut Vec<YamlNode>, entry: &YamlNode, at: &DocumentPath) {
+        let Some((key, value)) = identifying_field(entry) else {
+            let fault = ValueError::new("the patch does not identify the list entry to delete");
             let hint = "add a field that identifies the entry next to $patch: delete";
-            return self.refuse(at, entry.place, fault.hint(hint));
+            return self.reject(at, entry.place, fault.hint(hint));
         };
-        let same = |one: &Node| alike(one.get(key), Some(value));
+        let same = |one: &YamlNode| nodes_equal(one.get(key), Some(value));
         match old.iter().position(same) {
             Some(index) => drop(old.remove(index)),
-            None => self.gone(at, entry.place),
+            None => self.record_deletion(at, entry.place),
         }
     }
 
     /// Removes the `$patch` key from a mapping. Returns the other entries and the directive.
-    fn directed(
+    fn take_directive(
         &mut self,
-        mut entries: Vec<(Key, Node)>,
-        path: &Path,
-    ) -> (Vec<(Key, Node)>, Option<Directive>) {
-        let is_directive = |(key, _): &(Key, Node)| key.text.as_deref() == Some(DIRECTIVE);
+        mut entries: Vec<(YamlKey, YamlNode)>,
+        path: &DocumentPath,
+    ) -> (Vec<(YamlKey, YamlNode)>, Option<PatchDirective>) {
+        let is_directive =
+            |(key, _): &(YamlKey, YamlNode)| key.text.as_deref() == Some(DIRECTIVE_KEY);
         let Some(index) = entries.iter().position(is_directive) else {
             return (entries, None);
         };
         let (key, value) = entries.remove(index);
         let word = match value.text().unwrap_or_default() {
-            "delete" => Some(Directive::Delete),
-            "replace" => Some(Directive::Replace),
+            "delete" => Some(PatchDirective::Delete),
+            "replace" => Some(PatchDirective::Replace),
             "merge" => None,
             other => {
-                let fault = Fault::new(format!("unknown $patch directive {}", quote(other)));
+                let fault = ValueError::new(format!("unknown $patch directive {}", quote(other)));
                 let hint = "use delete to remove the value, or replace to overwrite it";
-                self.refuse(&path.key(DIRECTIVE), key.place, fault.hint(hint));
+                self.reject(&path.key(DIRECTIVE_KEY), key.place, fault.hint(hint));
                 None
             }
         };
         (entries, word)
     }
 
-    fn is_replaced(&self, path: &Path) -> bool {
-        REPLACED
+    fn is_replaced(&self, path: &DocumentPath) -> bool {
+        REPLACED_FIELDS
             .iter()
-            .any(|(kind, field)| *kind == self.kind && is_last(path, field))
+            .any(|(kind, field)| *kind == self.kind && ends_with_key(path, field))
     }
 
-    fn gone(&mut self, path: &Path, place: Place) {
-        self.gone.push(Gone {
+    fn record_deletion(&mut self, path: &DocumentPath, place: SourcePosition) {
+        self.deletions.push(UnmatchedDeletion {
             kind: self.kind.to_owned(),
             path: path.clone(),
-            origin: self.origin.elsewhere(path, place),
+            origin: self.origin.with_path(path, place),
         });
     }
 
-    fn refuse(&mut self, path: &Path, place: Place, fault: Fault) {
-        self.account
-            .refuse(&self.origin.elsewhere(path, place), fault);
+    fn reject(&mut self, path: &DocumentPath, place: SourcePosition, fault: ValueError) {
+        self.state
+            .reject(&self.origin.with_path(path, place), fault);
     }
 }
 
-enum Directive {
+enum PatchDirective {
     Delete,
     Replace,
 }
 
 /// Returns the value of a mapping's `$patch` key.
-fn directive(node: &Node) -> Option<&str> {
-    node.get(DIRECTIVE)?.text()
+fn directive(node: &YamlNode) -> Option<&str> {
+    node.get(DIRECTIVE_KEY)?.text()
 }
 
 /// Whether the node has a `$patch` key at any depth.
-fn is_directed(node: &Node) -> bool {
+fn contains_directive(node: &YamlNode) -> bool {
     match &node.body {
-        Body::Map(entries) => {
+        YamlValue::Map(entries) => {
             let mut entries = entries.iter();
-            entries.any(|(key, child)| key.text.as_deref() == Some(DIRECTIVE) || is_directed(child))
+            entries.any(|(key, child)| {
+                key.text.as_deref() == Some(DIRECTIVE_KEY) || contains_directive(child)
+            })
         }
-        Body::List(entries) => entries.iter().any(is_directed),
+        YamlValue::List(entries) => entries.iter().any(contains_directive),
         _ => false,
     }
 }
 
 /// Returns the first field of a mapping other than `$patch`.
-fn entry_of(entry: &Node) -> Option<(&str, &Node)> {
-    let Body::Map(fields) = &entry.body else {
+fn identifying_field(entry: &YamlNode) -> Option<(&str, &YamlNode)> {
+    let YamlValue::Map(fields) = &entry.body else {
         return None;
     };
     let mut fields = fields
         .iter()
         .filter_map(|(key, value)| Some((key.text.as_deref()?, value)));
-    fields.find(|(key, _)| *key != DIRECTIVE)
+    fields.find(|(key, _)| *key != DIRECTIVE_KEY)
 }
 
 /// Whether both nodes are present and have equal content.
-fn alike(one: Option<&Node>, other: Option<&Node>) -> bool {
+fn nodes_equal(one: Option<&YamlNode>, other: Option<&YamlNode>) -> bool {
     let (Some(one), Some(other)) = (one, other) else {
         return false;
     };
     match (&one.body, &other.body) {
-        (Body::Scalar { text: one, .. }, Body::Scalar { text: other, .. }) => one == other,
-        (Body::Map(entries), Body::Map(others)) => {
-            let same = |(key, value): &(Key, Node)| {
+        (YamlValue::Scalar { text: one, .. }, YamlValue::Scalar { text: other, .. }) => {
+            one == other
+        }
+        (YamlValue::Map(entries), YamlValue::Map(others)) => {
+            let same = |(key, value): &(YamlKey, YamlNode)| {
                 let key = key.text.as_deref().unwrap_or_default();
-                alike(Some(value), other.get(key))
+                nodes_equal(Some(value), other.get(key))
             };
             entries.len() == others.len() && entries.iter().all(same)
         }
-        (Body::List(entries), Body::List(others)) => {
+        (YamlValue::List(entries), YamlValue::List(others)) => {
             let mut pairs = entries.iter().zip(others);
-            entries.len() == others.len() && pairs.all(|(one, other)| alike(Some(one), Some(other)))
+            entries.len() == others.len()
+                && pairs.all(|(one, other)| nodes_equal(Some(one), Some(other)))
         }
         _ => false,
     }
 }
 
-fn is_last(path: &Path, name: &str) -> bool {
-    matches!(path.steps().last(), Some(Step::Key(last)) if last == name)
+fn ends_with_key(path: &DocumentPath, name: &str) -> bool {
+    matches!(path.segments().last(), Some(DocumentPathSegment::Key(last)) if last == name)
 }
 
-fn node(place: Place, body: Body) -> Node {
-    Node {
+fn synthetic_node(place: SourcePosition, body: YamlValue) -> YamlNode {
+    YamlNode {
         place,
         bytes: 0..0,
         body,

@@ -1,84 +1,91 @@
 //! Imports Talos's `machine.registries` section and the registry documents that replace it.
 
 use data_encoding::BASE64;
-use machine_config::syntax::Path;
+use machine_config::syntax::DocumentPath;
 use machine_pki::Secret;
 
-use super::super::account::Account;
 use super::super::credentials;
-use super::super::draft::at;
-use super::super::input::{Origin, Section};
+use super::super::draft::field_path;
+use super::super::input::{InputSection, ValueOrigin};
+use super::super::state::ImportState;
 
-const SECRET: &str = "these registry credentials cannot be imported; they belong under registries in the ClusterSecrets";
+const UNUSABLE_AUTH_MESSAGE: &str = "these registry credentials cannot be imported; they belong under registries in the ClusterSecrets";
 
-pub(super) fn registries(section: &mut Section, account: &mut Account) {
+pub(super) fn import_registries(section: &mut InputSection, state: &mut ImportState) {
     if let Some(mirrors) = section.take("mirrors") {
-        for (host, mirror) in account.fields(mirrors) {
-            account.section(Some(mirror), |account, section| {
-                self::mirror(&host, section, account);
+        for (host, mirror) in state.fields(mirrors) {
+            state.with_section(Some(mirror), |state, section| {
+                self::import_mirror(&host, section, state);
             });
         }
     }
     let Some(configs) = section.take("config") else {
         return;
     };
-    for (host, config) in account.fields(configs) {
-        account.section(Some(config), |account, section| {
+    for (host, config) in state.fields(configs) {
+        state.with_section(Some(config), |state, section| {
             let tls = section.take("tls");
-            account.section(tls, |account, section| self::tls(&host, section, account));
+            state.with_section(tls, |state, section| {
+                self::import_tls(&host, section, state)
+            });
             let auth = section.take("auth");
-            account.section(auth, |account, section| self::auth(&host, section, account));
+            state.with_section(auth, |state, section| {
+                self::import_auth(&host, section, state)
+            });
         });
     }
 }
 
-fn containerd(part: &str, host: &str) -> Path {
-    at(&["machine", "containerd", part]).key(host)
+fn containerd_path(part: &str, host: &str) -> DocumentPath {
+    field_path(&["machine", "containerd", part]).key(host)
 }
 
 /// Imports the mirror of one registry. Each endpoint is either a URL or a mapping with a `url`
 /// field.
-pub(super) fn mirror(host: &str, section: &mut Section, account: &mut Account) {
-    let mirror = containerd("registryMirrors", host);
+pub(super) fn import_mirror(host: &str, section: &mut InputSection, state: &mut ImportState) {
+    let mirror = containerd_path("registryMirrors", host);
     let to = mirror.key("endpoints");
     let mut endpoints = Vec::new();
-    for entry in account.entries(section.take("endpoints")) {
+    for entry in state.entries(section.take("endpoints")) {
         if let Some(text) = entry.text().map(str::to_owned) {
             endpoints.push((text, false, entry.origin));
             continue;
         }
-        account.section(Some(entry), |account, section| {
-            let whole = is_whole(section, account);
+        state.with_section(Some(entry), |state, section| {
+            let overrides_path = take_override_path(section, state);
             if let Some(url) = section.take("url")
-                && let Some(text) = account.text(&url)
+                && let Some(text) = state.text(&url)
             {
-                endpoints.push((text, whole, url.origin));
+                endpoints.push((text, overrides_path, url.origin));
             }
         });
     }
-    let all = is_whole(section, account);
-    let all = all || endpoints.iter().all(|(_, whole, _)| *whole);
-    for (url, whole, origin) in endpoints {
+    let all = take_override_path(section, state);
+    let all = all
+        || endpoints
+            .iter()
+            .all(|(_, overrides_path, _)| *overrides_path);
+    for (url, overrides_path, origin) in endpoints {
         let path = url
             .split_once("://")
             .and_then(|(_, rest)| rest.split_once('/'));
         let path = path.map(|(_, path)| path.trim_end_matches('/'));
-        let below = path.is_some_and(|path| path != "v2" && !format!("/{path}/").contains("/v2/"));
-        if below && all {
+        let has_custom_path =
+            path.is_some_and(|path| path != "v2" && !format!("/{path}/").contains("/v2/"));
+        if has_custom_path && all {
             let flag = mirror.key("overridePath");
-            account.draft.set(flag, true, origin.clone());
-        } else if below && whole {
-            let what =
-                "gets /v2 appended, because overridePath can only be set for all endpoints of a mirror";
-            account.note(
+            state.draft.set(flag, true, origin.clone());
+        } else if has_custom_path && overrides_path {
+            let what = "gets /v2 appended, because overridePath can only be set for all endpoints of a mirror";
+            state.note(
                 &origin,
                 what,
                 "write every endpoint's full path, and set overridePath: true",
             );
         }
-        account.draft.add(to.clone(), url.into(), origin);
+        state.draft.add(to.clone(), url.into(), origin);
     }
-    account.leave_unless(
+    state.skip_unless_default(
         section.take("skipFallback"),
         &["false"],
         "containerd always falls back to the upstream registry after the mirrors",
@@ -88,26 +95,26 @@ pub(super) fn mirror(host: &str, section: &mut Section, account: &mut Account) {
 
 /// Takes `overridePath`, and returns whether the URL's path is the complete path of the registry
 /// API.
-fn is_whole(section: &mut Section, account: &mut Account) -> bool {
+fn take_override_path(section: &mut InputSection, state: &mut ImportState) -> bool {
     let item = section.take("overridePath");
-    item.is_some_and(|item| account.flag(&item) == Some(true))
+    item.is_some_and(|item| state.boolean(&item) == Some(true))
 }
 
-pub(super) fn tls(host: &str, section: &mut Section, account: &mut Account) {
-    let to = containerd("registries", host);
+pub(super) fn import_tls(host: &str, section: &mut InputSection, state: &mut ImportState) {
+    let to = containerd_path("registries", host);
     if let Some(ca) = section.take("ca") {
-        let text = account.text(&ca).unwrap_or_default();
+        let text = state.text(&ca).unwrap_or_default();
         let packed: String = text.split_whitespace().collect();
         let pem = BASE64.decode(packed.as_bytes()).ok();
         let pem = pem.and_then(|pem| String::from_utf8(pem).ok());
-        account
+        state
             .draft
             .set(to.key("ca"), pem.unwrap_or(text), ca.origin);
     }
     if let Some(skip) = section.take("insecureSkipVerify")
-        && account.flag(&skip) == Some(true)
+        && state.boolean(&skip) == Some(true)
     {
-        account
+        state
             .draft
             .set(to.key("insecureSkipVerify"), true, skip.origin);
     }
@@ -116,10 +123,10 @@ pub(super) fn tls(host: &str, section: &mut Section, account: &mut Account) {
     };
     let origin = identity.origin.clone();
     let mut pair = None;
-    account.section(Some(identity), |account, section| {
+    state.with_section(Some(identity), |state, section| {
         let mut text = |name| {
             let item = section.take(name)?;
-            let text = account.text(&item)?;
+            let text = state.text(&item)?;
             let packed: String = text.split_whitespace().collect();
             let plain = BASE64.decode(packed.as_bytes()).ok();
             Some(
@@ -133,37 +140,42 @@ pub(super) fn tls(host: &str, section: &mut Section, account: &mut Account) {
         pair = certificate.zip(key.map(Secret::new));
     });
     if pair.is_some() {
-        let known = account.credentials.registry(host, None, pair);
-        placed(known, &origin, account);
+        let stored = state.credentials.add_registry(host, None, pair);
+        report_credentials(stored, &origin, state);
     }
 }
 
 /// Imports the username and password for one registry.
-pub(super) fn auth(host: &str, section: &mut Section, account: &mut Account) {
+pub(super) fn import_auth(host: &str, section: &mut InputSection, state: &mut ImportState) {
     let names = ["username", "password", "auth", "identityToken"];
     let mut origin = None;
-    let [username, password, both, token] = names.map(|name| {
+    let [username, password, basic_auth, token] = names.map(|name| {
         let item = section.take(name)?;
-        let text = account.text(&item).filter(|text| !text.is_empty())?;
+        let text = state.text(&item).filter(|text| !text.is_empty())?;
         origin.get_or_insert(item.origin);
         Some(text)
     });
     let Some(origin) = origin else { return };
-    let user = credentials::user(username, password, both.as_deref());
-    let known = token.is_none() && user.is_some() && account.credentials.registry(host, user, None);
-    placed(known, &origin, account);
+    let user = credentials::parse_user_credentials(username, password, basic_auth.as_deref());
+    let stored =
+        token.is_none() && user.is_some() && state.credentials.add_registry(host, user, None);
+    report_credentials(stored, &origin, state);
 }
 
 /// Reports that the credentials were moved to the cluster secrets, or that the user must add them
 /// there.
-fn placed(known: bool, origin: &Origin, account: &mut Account) {
-    if known {
-        account.note(
+fn report_credentials(stored: bool, origin: &ValueOrigin, state: &mut ImportState) {
+    if stored {
+        state.note(
             origin,
             "these credentials are stored under registries in the ClusterSecrets instead of in the config",
             "no action is needed",
         )
     } else {
-        account.leave(origin, SECRET, "add the username and password to the ClusterSecrets")
+        state.skip(
+            origin,
+            UNUSABLE_AUTH_MESSAGE,
+            "add the username and password to the ClusterSecrets",
+        )
     }
 }

@@ -2,59 +2,61 @@
 
 use std::collections::HashMap;
 
-use machine_config::syntax::Node;
-use machine_config::{Fault, foreign_files};
+use machine_config::syntax::YamlNode;
+use machine_config::{ValueError, foreign_files};
 
-use super::super::account::Account;
-use super::super::documents::{own, roots};
-use super::super::input::{Item, Origin};
-use super::super::{Finding, Imported, Refused, Source};
-use super::documents::Documents;
-use super::patches::{self, Gone, Patcher};
+use super::super::documents::{already_imported_error, read_talos_documents};
+use super::super::input::{InputValue, ValueOrigin};
+use super::super::state::ImportState;
+use super::super::{Finding, ImportError, ImportedConfig, InputFile};
+use super::documents::TalosDocuments;
+use super::patches::{self, Patcher, UnmatchedDeletion};
 
 /// Identifies a Talos document as (kind, name). Both are empty for the main config.
-type Identity = (String, String);
+type DocumentId = (String, String);
 
 /// Returns the patched main config, the other documents, and the deletions that refer to Talos
 /// defaults.
-pub(super) fn sorted(
-    sources: &[Source],
-    account: &mut Account,
-) -> (Option<Item>, Documents, Vec<Gone>) {
+pub(super) fn read_and_merge(
+    sources: &[InputFile],
+    state: &mut ImportState,
+) -> (Option<InputValue>, TalosDocuments, Vec<UnmatchedDeletion>) {
     let mut files = Vec::new();
     for (index, source) in sources.iter().enumerate() {
-        let mut items = roots(source, account);
+        let mut items = read_talos_documents(source, state);
         for item in &mut items {
-            patches::mark(&mut item.node, index + 1);
-            item.origin = item
-                .origin
-                .elsewhere(&machine_config::syntax::Path::root(), item.node.place);
+            patches::encode_file_number(&mut item.node, index + 1);
+            item.origin = item.origin.with_path(
+                &machine_config::syntax::DocumentPath::root(),
+                item.node.place,
+            );
         }
         files.push(items);
     }
     // Move the complete config to the front, because a patch may be listed before it.
-    let whole = |items: &Vec<Item>| items.iter().any(|item| is_whole(&item.node));
+    let whole = |items: &Vec<InputValue>| items.iter().any(|item| is_complete_config(&item.node));
     if let Some(index) = files.iter().position(whole) {
         files[..=index].rotate_right(1);
     }
-    let mut places: HashMap<Identity, usize> = HashMap::new();
-    let mut all: Vec<(Identity, Option<Item>)> = Vec::new();
-    let mut gone = Vec::new();
+    let mut indexes: HashMap<DocumentId, usize> = HashMap::new();
+    let mut all: Vec<(DocumentId, Option<InputValue>)> = Vec::new();
+    let mut deletions = Vec::new();
     for item in files.into_iter().flatten() {
-        let Some(identity) = identity(&item, account) else {
+        let Some(identity) = document_id(&item, state) else {
             continue;
         };
-        let index = *places.entry(identity.clone()).or_insert(all.len());
+        let index = *indexes.entry(identity.clone()).or_insert(all.len());
         if index == all.len() {
             all.push((identity.clone(), None));
         }
         let before = all[index].1.take();
         if let Some(before) = &before
-            && is_whole(&before.node)
-            && is_whole(&item.node)
+            && is_complete_config(&before.node)
+            && is_complete_config(&item.node)
         {
-            let fault = Fault::new("the input has a second complete machine config").hint("import one machine at a time");
-            account.refuse(&item.origin, fault);
+            let fault = ValueError::new("the input has a second complete machine config")
+                .hint("import one machine at a time");
+            state.reject(&item.origin, fault);
         }
         let origin = before
             .as_ref()
@@ -63,13 +65,13 @@ pub(super) fn sorted(
         let mut patcher = Patcher {
             kind: &identity.0,
             origin: &origin,
-            gone: &mut gone,
-            account: &mut *account,
+            deletions: &mut deletions,
+            state: &mut *state,
         };
-        let node = patcher.document(before.map(|before| before.node), item.node);
-        all[index].1 = node.map(|node| Item { origin, node });
+        let node = patcher.apply(before.map(|before| before.node), item.node);
+        all[index].1 = node.map(|node| InputValue { origin, node });
     }
-    let (mut config, mut documents) = (None, Documents::default());
+    let (mut config, mut documents) = (None, TalosDocuments::default());
     for ((kind, _), item) in all {
         match (kind.as_str(), item) {
             (_, None) => {}
@@ -77,69 +79,69 @@ pub(super) fn sorted(
             (_, Some(item)) => documents.push(item),
         }
     }
-    if config.is_none() && account.problems.is_empty() {
-        let fault = Fault::new("the input contains no Talos machine config");
-        account.refuse(
-            &Origin::Nowhere(""),
+    if config.is_none() && state.problems.is_empty() {
+        let fault = ValueError::new("the input contains no Talos machine config");
+        state.reject(
+            &ValueOrigin::Implicit(""),
             fault.hint(
                 "also pass the file that has machine: and cluster:, together with any patches",
             ),
         );
     }
-    (config, documents, gone)
+    (config, documents, deletions)
 }
 
 /// Returns the document's kind and name. Records an error and returns `None` if it is not a Talos
 /// document.
-fn identity(item: &Item, account: &mut Account) -> Option<Identity> {
-    let text = |key| item.node.get(key).and_then(Node::text);
+fn document_id(item: &InputValue, state: &mut ImportState) -> Option<DocumentId> {
+    let text = |key| item.node.get(key).and_then(YamlNode::text);
     let has = |key| item.node.get(key).is_some();
     let version = text("apiVersion");
     let others = ["trustdinfo", "sops", "talosVersion"]
         .iter()
         .any(|key| has(key));
     if version.is_none() && (has("machine") || has("cluster")) && !others {
-        return Some(Identity::default());
+        return Some(DocumentId::default());
     }
     if let (Some("v1alpha1"), Some(kind), false) = (version, text("kind"), others) {
         let name = text("name").unwrap_or_default();
         return Some((kind.to_owned(), name.to_owned()));
     }
     let fault = match version {
-        Some(machine_config::syntax::API_VERSION) => own(),
-        _ if is_json_patch(&item.node) => Fault::new("is a JSON patch, which cannot be imported").hint(
+        Some(machine_config::syntax::API_VERSION) => already_imported_error(),
+        _ if is_json_patch(&item.node) => ValueError::new("is a JSON patch, which cannot be imported").hint(
             "apply it first with talosctl machineconfig patch CONFIG --patch @FILE, or rewrite it as a strategic merge patch",
         ),
-        _ => foreign_files::of(&item.node).unwrap_or_else(|| {
-            let fault = Fault::new("is not a Talos machine config");
+        _ => foreign_files::foreign_document_error(&item.node).unwrap_or_else(|| {
+            let fault = ValueError::new("is not a Talos machine config");
             fault.hint("pass a file that has machine: and cluster:")
         }),
     };
-    account.refuse(&item.origin, fault);
+    state.reject(&item.origin, fault);
     None
 }
 
 /// Whether a document is a complete machine config instead of a patch.
-fn is_whole(node: &Node) -> bool {
+fn is_complete_config(node: &YamlNode) -> bool {
     let machine = node.get("machine").filter(|_| node.get("kind").is_none());
     let has = |key| machine.and_then(|machine| machine.get(key)).is_some();
     let endpoint = node.get("cluster").and_then(|one| one.get("controlPlane"));
     has("type") && (has("token") || endpoint.is_some())
 }
 
-fn is_json_patch(node: &Node) -> bool {
+fn is_json_patch(node: &YamlNode) -> bool {
     let first = node.entries().first();
     first.is_some_and(|entry| entry.get("op").is_some() && entry.get("path").is_some())
 }
 
 /// Decodes the line number of each finding, and sets the name of the file that it refers to.
-pub(super) fn named(
-    made: Result<Imported, Refused>,
-    sources: &[Source],
-) -> Result<Imported, Refused> {
+pub(super) fn resolve_file_names(
+    result: Result<ImportedConfig, ImportError>,
+    sources: &[InputFile],
+) -> Result<ImportedConfig, ImportError> {
     let named = |findings: &mut Vec<Finding>| {
         for finding in findings.iter_mut() {
-            let (file, line) = patches::unmarked(finding.problem.line);
+            let (file, line) = patches::decode_line(finding.problem.line);
             finding.problem.line = line;
             let source = file.checked_sub(1).and_then(|index| sources.get(index));
             if let Some(source) = source {
@@ -148,15 +150,15 @@ pub(super) fn named(
         }
         findings.sort();
     };
-    match made {
-        Ok(mut made) => {
-            named(&mut made.left);
-            named(&mut made.notes);
-            Ok(made)
+    match result {
+        Ok(mut result) => {
+            named(&mut result.skipped);
+            named(&mut result.notes);
+            Ok(result)
         }
-        Err(mut refused) => {
-            named(&mut refused.problems);
-            Err(refused)
+        Err(mut error) => {
+            named(&mut error.problems);
+            Err(error)
         }
     }
 }

@@ -2,37 +2,46 @@
 
 use serde_json::{Value, json};
 
-use super::super::account::Account;
-use super::super::draft::at;
-use super::super::input::{Item, Section};
-use super::documents::{Parts, name};
+use super::super::draft::field_path;
+use super::super::input::{InputSection, InputValue};
+use super::super::state::ImportState;
+use super::documents::{CollectedSettings, take_name};
 use super::install;
 
-const ENCRYPTED: &str = "disk encryption is not supported";
+const NO_ENCRYPTION_MESSAGE: &str = "disk encryption is not supported";
 
 /// The directory under which Talos mounts user volumes.
-const MOUNTS: &str = "/var/mnt";
+const USER_VOLUME_DIR: &str = "/var/mnt";
 
-fn size(section: &mut Section, account: &mut Account) -> Option<(String, Item)> {
-    let (least, most) = (section.take("minSize"), section.take("maxSize"));
-    let item = most.or(least)?;
-    Some((account.text(&item)?, item))
+fn take_size(section: &mut InputSection, state: &mut ImportState) -> Option<(String, InputValue)> {
+    let (min_size, max_size) = (section.take("minSize"), section.take("maxSize"));
+    let item = max_size.or(min_size)?;
+    Some((state.text(&item)?, item))
 }
 
-pub(super) fn swap(section: &mut Section, _: &mut Parts, account: &mut Account) {
+pub(super) fn import_swap(
+    section: &mut InputSection,
+    _: &mut CollectedSettings,
+    state: &mut ImportState,
+) {
     let _ = section.take("name");
     let provisioning = section.take("provisioning");
-    account.section(provisioning, |account, section| {
-        if let Some((size, item)) = size(section, account) {
-            let to = at(&["machine", "swap", "size"]);
-            account.draft.try_set(to, size, item.origin);
+    state.with_section(provisioning, |state, section| {
+        if let Some((size, item)) = take_size(section, state) {
+            let to = field_path(&["machine", "swap", "size"]);
+            state.draft.set_if_valid(to, size, item.origin);
         }
         let _ = section.take("grow");
         let why = "swap is always a file on the system disk";
-        account.leave_unless(section.take("diskSelector"), &[], why, "no action is needed");
+        state.skip_unless_default(
+            section.take("diskSelector"),
+            &[],
+            why,
+            "no action is needed",
+        );
     });
     let why = "swap is not encrypted, so swapped pod memory is stored in plain text";
-    account.leave_unless(
+    state.skip_unless_default(
         section.take("encryption"),
         &[],
         why,
@@ -40,62 +49,76 @@ pub(super) fn swap(section: &mut Section, _: &mut Parts, account: &mut Account) 
     );
 }
 
-pub(super) fn volume(section: &mut Section, _: &mut Parts, account: &mut Account) {
+pub(super) fn import_user_volume(
+    section: &mut InputSection,
+    _: &mut CollectedSettings,
+    state: &mut ImportState,
+) {
     let origin = section.origin("name");
-    let name = name(section, account).to_ascii_lowercase();
+    let name = take_name(section, state).to_ascii_lowercase();
     let mut volume = json!({ "name": name });
-    let mut known = false;
+    let mut has_disk = false;
     let provisioning = section.take("provisioning");
     let selector = provisioning
         .as_ref()
         .and_then(|item| item.node.get("diskSelector")?.get("match")?.text());
     let on_system_disk =
         selector.is_some_and(|text| text.split("&&").any(|term| term.trim() == "system_disk"));
-    account.section(provisioning, |account, section| {
+    state.with_section(provisioning, |state, section| {
         if on_system_disk {
             let _ = section.take("diskSelector");
-        } else if let Some((disk, _)) = install::disk(section, account) {
+        } else if let Some((disk, _)) = install::read_disk_selector(section, state) {
             volume["disk"] = Value::Object(disk);
-            known = true;
+            has_disk = true;
         }
         // Without `maxSize`, the volume uses the whole disk.
-        let (least, most) = (section.take("minSize"), section.take("maxSize"));
-        if let Some(size) = most.and_then(|item| account.text(&item)) {
+        let (min_size, max_size) = (section.take("minSize"), section.take("maxSize"));
+        if let Some(size) = max_size.and_then(|item| state.text(&item)) {
             volume["size"] = size.into();
         }
-        let _ = (least, section.take("grow"));
+        let _ = (min_size, section.take("grow"));
     });
-    volume["mountPath"] = format!("{MOUNTS}/{name}").into();
+    volume["mountPath"] = format!("{USER_VOLUME_DIR}/{name}").into();
     let kind = section.take("volumeType");
     let why = "a volume is always a disk partition";
-    account.leave_unless(
+    state.skip_unless_default(
         kind,
         &["partition", "disk"],
         why,
         "use a directory under /var, which needs no volume",
     );
     let system = section.take("filesystem");
-    account.section(system, |account, section| {
+    state.with_section(system, |state, section| {
         let why = "volumes always use ext4 with default options";
-        account.leave_unless(section.take("type"), &["ext4"], why, "no action is needed");
+        state.skip_unless_default(section.take("type"), &["ext4"], why, "no action is needed");
         let quota = section.take("projectQuotaSupport");
-        account.leave_unless(quota, &["false"], why, "remove this setting");
+        state.skip_unless_default(quota, &["false"], why, "remove this setting");
     });
-    account.leave_unless(section.take("encryption"), &[], ENCRYPTED, "remove this setting");
+    state.skip_unless_default(
+        section.take("encryption"),
+        &[],
+        NO_ENCRYPTION_MESSAGE,
+        "remove this setting",
+    );
     let Some(origin) = origin else { return };
-    if known {
-        account
+    if has_disk {
+        state
             .draft
-            .try_add(at(&["machine", "volumes"]), volume, origin);
+            .add_if_valid(field_path(&["machine", "volumes"]), volume, origin);
     } else if on_system_disk {
-        let why = "volumes on the system disk are not supported, because its free space belongs to /var";
-        account.leave(
+        let why =
+            "volumes on the system disk are not supported, because its free space belongs to /var";
+        state.skip(
             &origin,
             why,
-            format!("use the directory {MOUNTS}/{name}, which needs no volume"),
+            format!("use the directory {USER_VOLUME_DIR}/{name}, which needs no volume"),
         );
     } else {
         let why = "the volume's disk selector is missing or cannot be converted";
-        account.leave(&origin, why, "add the volume to machine.volumes with the disk's serial");
+        state.skip(
+            &origin,
+            why,
+            "add the volume to machine.volumes with the disk's serial",
+        );
     }
 }

@@ -1,35 +1,43 @@
 //! Imports Talos's documents for trusted CAs, the watchdog and files in `/etc`.
 
-use super::super::account::Account;
-use super::super::draft::at;
-use super::super::input::Section;
-use super::documents::Parts;
+use super::super::draft::field_path;
+use super::super::input::InputSection;
+use super::super::state::ImportState;
+use super::documents::CollectedSettings;
 use super::machine;
 
-pub(super) fn trusted_roots(section: &mut Section, _: &mut Parts, account: &mut Account) {
+pub(super) fn import_trusted_roots(
+    section: &mut InputSection,
+    _: &mut CollectedSettings,
+    state: &mut ImportState,
+) {
     let _ = section.take("name");
     if let Some(item) = section.take("certificates")
-        && let Some(text) = account.text(&item)
+        && let Some(text) = state.text(&item)
     {
-        let to = at(&["machine", "trustedCAs"]);
-        account.draft.try_add(to, text.into(), item.origin);
+        let to = field_path(&["machine", "trustedCAs"]);
+        state.draft.add_if_valid(to, text.into(), item.origin);
     }
 }
 
-pub(super) fn watchdog(section: &mut Section, _: &mut Parts, account: &mut Account) {
+pub(super) fn import_watchdog(
+    section: &mut InputSection,
+    _: &mut CollectedSettings,
+    state: &mut ImportState,
+) {
     let device = section.take("device");
-    let to = at(&["machine", "watchdog", "timeout"]);
+    let to = field_path(&["machine", "watchdog", "timeout"]);
     let timeout = section.take("timeout").and_then(|item| {
-        let text = account.text(&item)?;
+        let text = state.text(&item)?;
         Some((text, item.origin))
     });
     // In Talos, a device without a timeout also enables the watchdog.
     let timeout = timeout.or_else(|| Some(("1m".to_owned(), device.as_ref()?.origin.clone())));
     if let Some((text, origin)) = timeout {
-        account.draft.try_set(to, text, origin);
+        state.draft.set_if_valid(to, text, origin);
     }
     let why = "the machine always uses its first watchdog device";
-    account.leave_unless(
+    state.skip_unless_default(
         device,
         &["/dev/watchdog", "/dev/watchdog0"],
         why,
@@ -37,11 +45,15 @@ pub(super) fn watchdog(section: &mut Section, _: &mut Parts, account: &mut Accou
     );
 }
 
-pub(super) fn file(section: &mut Section, _: &mut Parts, account: &mut Account) {
+pub(super) fn skip_etc_file(
+    section: &mut InputSection,
+    _: &mut CollectedSettings,
+    state: &mut ImportState,
+) {
     let _ = (section.take("mode"), section.take("contents"));
     if let Some(item) = section.take("name") {
-        let path = format!("/etc/{}", account.text(&item).unwrap_or_default());
-        let (why, instead) = machine::file(&path);
-        account.leave(&item.origin, why, instead);
+        let path = format!("/etc/{}", state.text(&item).unwrap_or_default());
+        let (why, instead) = machine::file_skip_reason(&path);
+        state.skip(&item.origin, why, instead);
     }
 }

@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use clap::{Args, ValueEnum, ValueHint};
 
-use super::Output;
-use crate::time::duration;
+use super::OutputArgs;
+use crate::time::parse_duration;
 
 /// When a config takes effect.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
-pub enum Mode {
+pub enum ApplyModeArg {
     /// Apply the config immediately.
     #[default]
     Auto,
@@ -31,9 +31,9 @@ pub struct ApplyArgs {
     pub secrets: Option<PathBuf>,
     /// When the config takes effect.
     #[arg(long, value_name = "MODE", default_value = "auto")]
-    pub mode: Mode,
+    pub mode: ApplyModeArg,
     /// With --mode try, the time until the config is reverted (default 5m). With --wait, the maximum time to wait (default 15m).
-    #[arg(long, value_name = "DURATION", value_parser = duration)]
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     pub timeout: Option<Duration>,
     /// Validate the config and show the changes, without applying them.
     #[arg(long, conflicts_with = "wait")]
@@ -56,5 +56,5 @@ pub struct ApplyArgs {
     pub at_once: bool,
     /// Output format.
     #[command(flatten)]
-    pub output: Output,
+    pub output: OutputArgs,
 }

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand, ValueEnum, ValueHint};
 
-use super::Output;
-use crate::time::lifetime;
+use super::OutputArgs;
+use crate::time::parse_lifetime;
 
 /// A client's role in the machine API, from least to most privileged.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
@@ -23,11 +23,11 @@ pub enum ClientRole {
 impl ClientRole {
     /// Returns the X.509 organization that grants this role, such as `machined:admin`.
     pub fn organization(self) -> String {
-        format!("machined:{}", self.word())
+        format!("machined:{}", self.as_str())
     }
 
     /// Returns the role's name, as used on the command line.
-    pub fn word(self) -> &'static str {
+    pub fn as_str(self) -> &'static str {
         match self {
             Self::Reader => "reader",
             Self::Operator => "operator",
@@ -36,7 +36,7 @@ impl ClientRole {
     }
 
     /// Returns the most privileged role that a certificate's organizations grant.
-    pub fn of(organizations: &[String]) -> Option<Self> {
+    pub fn from_organizations(organizations: &[String]) -> Option<Self> {
         [Self::Admin, Self::Operator, Self::Reader]
             .into_iter()
             .find(|role| organizations.contains(&role.organization()))
@@ -50,7 +50,7 @@ pub enum ContextCommand {
     List {
         /// Output format.
         #[command(flatten)]
-        output: Output,
+        output: OutputArgs,
     },
     /// Switch the current context.
     Use {
@@ -63,7 +63,7 @@ pub enum ContextCommand {
         name: Option<String>,
         /// Output format.
         #[command(flatten)]
-        output: Output,
+        output: OutputArgs,
     },
     /// Add a context, from certificate files or from the cluster's secrets.
     ///
@@ -101,7 +101,7 @@ pub struct AddContextArgs {
     #[arg(long, value_name = "NAME", env = "USER", default_value = "admin")]
     pub user: String,
     /// With --secrets, the validity of the certificate.
-    #[arg(long, value_name = "DURATION", default_value = "365d", value_parser = lifetime)]
+    #[arg(long, value_name = "DURATION", default_value = "365d", value_parser = parse_lifetime)]
     pub lifetime: Duration,
     /// Overwrite another cluster's context that has the same name.
     #[arg(long)]

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand, ValueEnum, ValueHint};
 
-use super::Output;
+use super::OutputArgs;
 
 /// Subcommands of `machinectl etcd`.
 #[derive(Debug, Subcommand)]
@@ -13,19 +13,19 @@ pub enum EtcdCommand {
     Members {
         /// Output format.
         #[command(flatten)]
-        output: Output,
+        output: OutputArgs,
     },
     /// Show each member's version, database size and Raft index. Works without quorum.
     Status {
         /// Output format.
         #[command(flatten)]
-        output: Output,
+        output: OutputArgs,
     },
     /// Check etcd's health, and suggest a safe next step for each problem. Exits with 0 if etcd is healthy.
     Health {
         /// Output format.
         #[command(flatten)]
-        output: Output,
+        output: OutputArgs,
     },
     /// List or disarm etcd alarms.
     Alarms(AlarmsArgs),
@@ -67,7 +67,7 @@ pub enum EtcdCommand {
 
 /// The action that `machinectl etcd alarms` performs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
-pub enum AlarmsVerb {
+pub enum AlarmsAction {
     /// List the alarms.
     #[default]
     List,
@@ -80,13 +80,13 @@ pub enum AlarmsVerb {
 pub struct AlarmsArgs {
     /// Whether to list or disarm the alarms.
     #[arg(value_name = "VERB", default_value = "list")]
-    pub verb: AlarmsVerb,
+    pub verb: AlarmsAction,
     /// Disarm the alarms even if their cause remains.
     #[arg(long)]
     pub force: bool,
     /// Output format.
     #[command(flatten)]
-    pub output: Output,
+    pub output: OutputArgs,
 }
 
 /// Arguments of `machinectl etcd snapshot`.
@@ -109,7 +109,7 @@ pub struct BackupsArgs {
     pub command: Option<BackupsCommand>,
     /// Output format.
     #[command(flatten)]
-    pub output: Output,
+    pub output: OutputArgs,
 }
 
 /// Subcommands of `machinectl etcd backups`.

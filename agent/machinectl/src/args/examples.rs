@@ -7,10 +7,10 @@ use clap::{Command, CommandFactory, FromArgMatches};
 use super::Cli;
 
 /// A subcommand path, such as `config get`, and its example command lines.
-type Examples = (&'static str, &'static [&'static str]);
+type CommandExamples = (&'static str, &'static [&'static str]);
 
 #[rustfmt::skip]
-const ALL: &[Examples] = &[
+const EXAMPLES: &[CommandExamples] = &[
     ("", &["machinectl cluster create --image machined-image.tar.gz", "machinectl status", "machinectl health"]),
     ("gen", &["machinectl gen config --name demo --endpoint 192.0.2.10 --control-planes cp1=192.0.2.10"]),
     ("gen secrets", &["machinectl gen secrets -o secrets.yaml"]),
@@ -119,41 +119,43 @@ const ALL: &[Examples] = &[
 ];
 
 /// Returns the clap definition of the CLI, with examples appended to each command's help.
-pub fn command() -> Command {
-    told(Cli::command(), "")
+pub fn command_with_examples() -> Command {
+    append_examples(Cli::command(), "")
 }
 
 /// Parses the command line, using the definition whose `--help` includes the examples.
-pub fn parsed(words: impl IntoIterator<Item = OsString>) -> Result<Cli, clap::Error> {
-    let mut command = command();
-    let mut matches = command.try_get_matches_from_mut(words)?;
+pub fn parse_command_line(
+    arguments: impl IntoIterator<Item = OsString>,
+) -> Result<Cli, clap::Error> {
+    let mut command = command_with_examples();
+    let mut matches = command.try_get_matches_from_mut(arguments)?;
     Cli::from_arg_matches_mut(&mut matches).map_err(|error| error.format(&mut command))
 }
 
 /// Returns the example command lines for a subcommand path, such as `config get`.
-pub fn of(words: &str) -> &'static [&'static str] {
-    let found = ALL.iter().find(|(name, _)| *name == words);
+pub fn for_command(path: &str) -> &'static [&'static str] {
+    let found = EXAMPLES.iter().find(|(name, _)| *name == path);
     found.map_or(&[], |(_, examples)| examples)
 }
 
-fn told(mut command: Command, words: &str) -> Command {
+fn append_examples(mut command: Command, path: &str) -> Command {
     let inner: Vec<_> = command
         .get_subcommands()
         .map(|c| c.get_name().to_owned())
         .collect();
     for name in inner {
-        let words = format!("{words} {name}");
-        command = command.mut_subcommand(name, |inner| told(inner, words.trim_start()));
+        let path = format!("{path} {name}");
+        command = command.mut_subcommand(name, |inner| append_examples(inner, path.trim_start()));
     }
     let heading = *command.get_styles().get_header();
     let mut text = format!("{heading}Examples:{heading:#}");
-    for line in of(words) {
+    for line in for_command(path) {
         text.push_str("\n  ");
         text.push_str(line);
     }
-    match of(words) {
+    match for_command(path) {
         [] => command,
-        _ => command.after_help(crate::name::told(text)),
+        _ => command.after_help(crate::name::adapt_commands(text)),
     }
 }
 
@@ -163,10 +165,10 @@ mod tests {
 
     use super::*;
 
-    fn every(command: &Command, words: &str, found: &mut Vec<String>) {
+    fn collect_commands(command: &Command, words: &str, found: &mut Vec<String>) {
         found.push(words.to_owned());
         for inner in command.get_subcommands().filter(|c| !c.is_hide_set()) {
-            every(
+            collect_commands(
                 inner,
                 format!("{words} {}", inner.get_name()).trim_start(),
                 found,
@@ -175,7 +177,7 @@ mod tests {
     }
 
     /// Parses an example line and returns the subcommand that it invokes, such as `config get`.
-    fn meant(line: &str) -> Result<String, String> {
+    fn subcommand_of(line: &str) -> Result<String, String> {
         let typed = line.split(" > ").next().unwrap();
         let words = || typed.split(' ');
         Cli::try_parse_from(words()).map_err(|error| error.to_string())?;
@@ -189,36 +191,40 @@ mod tests {
     }
 
     #[test]
-    fn every_command_has_examples_that_are_commands_of_its_own() {
+    fn every_command_has_valid_examples_that_invoke_it() {
         let mut all = Vec::new();
-        every(&Cli::command(), "", &mut all);
+        collect_commands(&Cli::command(), "", &mut all);
         assert!(all.len() > 50, "only {} commands", all.len());
         for words in &all {
-            assert!(!of(words).is_empty(), "`{words}` has no example");
-            for line in of(words) {
+            assert!(!for_command(words).is_empty(), "`{words}` has no example");
+            for line in for_command(words) {
                 // Longer lines are wrapped in the help text, and then cannot be copied.
                 assert!(line.len() <= 96, "{line} is too long");
-                let meant = meant(line).unwrap_or_else(|why| panic!("{line}: {why}"));
-                assert!(meant.starts_with(words.as_str()), "{line} does not invoke {words}");
+                let meant = subcommand_of(line).unwrap_or_else(|why| panic!("{line}: {why}"));
+                assert!(
+                    meant.starts_with(words.as_str()),
+                    "{line} does not invoke {words}"
+                );
             }
         }
-        for (words, _) in ALL {
+        for (words, _) in EXAMPLES {
             assert!(
                 all.iter().any(|name| name == words),
                 "the command `{words}` has examples but does not exist"
             );
         }
-        assert!(meant("machinectl config got -n cp1").is_err());
+        assert!(subcommand_of("machinectl config got -n cp1").is_err());
     }
 
     #[test]
-    fn help_ends_with_them() {
-        let mut command = command();
+    fn command_help_ends_with_its_examples() {
+        let mut command = command_with_examples();
         let inner = command.find_subcommand_mut("config").unwrap();
         let inner = inner.find_subcommand_mut("get").unwrap();
         let help = inner.render_help().to_string();
         assert!(
-            help.trim_end().ends_with(of("config get").last().unwrap()),
+            help.trim_end()
+                .ends_with(for_command("config get").last().unwrap()),
             "{help}"
         );
     }

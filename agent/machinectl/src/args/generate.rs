@@ -7,28 +7,28 @@ use std::time::Duration;
 use clap::{Args, Subcommand, ValueHint};
 use machine_config::KubernetesVersion;
 
-use crate::time::lifetime;
+use crate::time::parse_lifetime;
 
 /// Subcommands of `machinectl gen`.
 #[derive(Debug, Subcommand)]
 pub enum GenerateCommand {
     /// Generate the CAs, keys and tokens for a new cluster. Store the file securely.
-    Secrets(SecretsArgs),
+    Secrets(GenSecretsArgs),
     /// Generate a cluster's machine configs, its secrets and an admin context.
-    Config(Box<ConfigArgs>),
+    Config(Box<GenConfigArgs>),
     /// Generate an enrolment bundle, so that a machine can be enrolled without its console code.
     ///
     /// Pass the bundle to the machine at boot, as the systemd credential machined.enrolment.
-    Enrolment(EnrolmentArgs),
+    Enrolment(GenEnrolmentArgs),
     /// Print the JSON Schema of machine configs, for editors.
-    Schema(SchemaArgs),
+    Schema(GenSchemaArgs),
     /// Generate a Prometheus config, alert rules, and a client certificate with the reader role.
-    Prometheus(PrometheusArgs),
+    Prometheus(GenPrometheusArgs),
 }
 
 /// Arguments of `machinectl gen prometheus`.
 #[derive(Debug, Args)]
-pub struct PrometheusArgs {
+pub struct GenPrometheusArgs {
     /// Cluster secrets file.
     #[arg(long, value_name = "FILE", default_value = "secrets.yaml", value_hint = ValueHint::FilePath)]
     pub secrets: PathBuf,
@@ -36,13 +36,13 @@ pub struct PrometheusArgs {
     #[arg(short, long, value_name = "DIR", default_value = "monitoring", value_hint = ValueHint::DirPath)]
     pub output: PathBuf,
     /// Validity of the certificate, such as 90d.
-    #[arg(long, value_name = "TIME", default_value = "365d", value_parser = lifetime)]
+    #[arg(long, value_name = "TIME", default_value = "365d", value_parser = parse_lifetime)]
     pub lifetime: Duration,
 }
 
 /// Arguments of `machinectl gen secrets`.
 #[derive(Debug, Args)]
-pub struct SecretsArgs {
+pub struct GenSecretsArgs {
     /// Output file. Use `-` for stdout.
     #[arg(short, long, value_name = "FILE", default_value = "secrets.yaml", value_hint = ValueHint::FilePath)]
     pub output: PathBuf,
@@ -62,7 +62,7 @@ pub struct SecretsArgs {
 
 /// Arguments of `machinectl gen schema`.
 #[derive(Debug, Args)]
-pub struct SchemaArgs {
+pub struct GenSchemaArgs {
     /// Output file. Use `-` for stdout.
     #[arg(short, long, value_name = "FILE", default_value = "-", value_hint = ValueHint::FilePath)]
     pub output: PathBuf,
@@ -70,7 +70,7 @@ pub struct SchemaArgs {
 
 /// Arguments of `machinectl gen enrolment`.
 #[derive(Debug, Args)]
-pub struct EnrolmentArgs {
+pub struct GenEnrolmentArgs {
     /// Hostname that the machine's config will set.
     #[arg(value_name = "NAME")]
     pub name: String,
@@ -81,7 +81,7 @@ pub struct EnrolmentArgs {
     #[arg(long, value_name = "ADDRESS", value_delimiter = ',')]
     pub ip: Vec<IpAddr>,
     /// Validity of the bundle.
-    #[arg(long, value_name = "DURATION", default_value = "7d", value_parser = lifetime)]
+    #[arg(long, value_name = "DURATION", default_value = "7d", value_parser = parse_lifetime)]
     pub ttl: Duration,
     /// Output file. Defaults to NAME.enrolment. Use `-` for stdout.
     #[arg(short, long, value_name = "FILE", value_hint = ValueHint::FilePath)]
@@ -93,7 +93,7 @@ pub struct EnrolmentArgs {
 
 /// Arguments of `machinectl gen config`.
 #[derive(Debug, Args)]
-pub struct ConfigArgs {
+pub struct GenConfigArgs {
     /// Cluster name.
     #[arg(long, value_name = "NAME")]
     pub name: String,

@@ -12,12 +12,12 @@ pub enum ImportCommand {
     ///
     /// Reads InitConfiguration, JoinConfiguration, ClusterConfiguration (v1beta1 to v1beta4) and KubeletConfiguration. Each setting that
     /// cannot be converted is listed on stderr, with its location, the reason and an alternative.
-    Kubeadm(Box<KubeadmArgs>),
+    Kubeadm(Box<ImportKubeadmArgs>),
     /// Convert a Talos machine config, and list the settings that cannot be converted.
     ///
     /// Reads the v1alpha1 document that `talosctl gen config` writes, and the other documents in its file. Patches may be separate files.
     /// Keys and tokens are not imported, so the result is for a new cluster.
-    Talos(Box<TalosArgs>),
+    Talos(Box<ImportTalosArgs>),
 }
 
 /// The role of a machine whose kubeadm configuration is imported.
@@ -31,7 +31,7 @@ pub enum MachineRole {
 
 /// Options that select the output directory and the cluster secrets for an imported config.
 #[derive(Debug, Args)]
-pub struct PlaceArgs {
+pub struct ImportOutputArgs {
     /// Cluster secrets file. Defaults to the secrets in the output directory. For a control plane, missing secrets are generated.
     #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath)]
     pub secrets: Option<PathBuf>,
@@ -45,7 +45,7 @@ pub struct PlaceArgs {
 
 /// Arguments of `machinectl import talos`.
 #[derive(Debug, Args)]
-pub struct TalosArgs {
+pub struct ImportTalosArgs {
     /// Talos machine config, followed by its patches in the order in which they apply. Use `-` for stdin.
     #[arg(required = true, value_name = "FILE", value_hint = ValueHint::FilePath)]
     pub files: Vec<PathBuf>,
@@ -66,11 +66,11 @@ pub struct TalosArgs {
     pub network_addon: Option<String>,
     /// The output directory and the cluster secrets.
     #[command(flatten)]
-    pub place: PlaceArgs,
+    pub place: ImportOutputArgs,
 }
 
-impl From<TalosArgs> for KubeadmArgs {
-    fn from(args: TalosArgs) -> Self {
+impl From<ImportTalosArgs> for ImportKubeadmArgs {
+    fn from(args: ImportTalosArgs) -> Self {
         Self {
             files: args.files,
             hostname: args.hostname,
@@ -90,7 +90,7 @@ impl From<TalosArgs> for KubeadmArgs {
 
 /// Arguments of `machinectl import kubeadm`.
 #[derive(Debug, Args)]
-pub struct KubeadmArgs {
+pub struct ImportKubeadmArgs {
     /// kubeadm configuration files for one machine. Use `-` for stdin.
     #[arg(required = true, value_name = "FILE", value_hint = ValueHint::FilePath)]
     pub files: Vec<PathBuf>,
@@ -132,5 +132,5 @@ pub struct KubeadmArgs {
     pub brought: Vec<String>,
     /// The output directory and the cluster secrets.
     #[command(flatten)]
-    pub place: PlaceArgs,
+    pub place: ImportOutputArgs,
 }

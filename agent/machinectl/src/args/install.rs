@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use clap::{Args, ValueHint};
 
-use super::Output;
-use crate::time::{duration, lifetime};
+use super::OutputArgs;
+use crate::time::{parse_duration, parse_lifetime};
 
 /// Arguments of `machinectl install`.
 #[derive(Debug, Args)]
@@ -39,11 +39,11 @@ pub struct InstallArgs {
     #[arg(long, requires = "files")]
     pub wait: bool,
     /// Maximum time to wait for the install and, with --wait, for the first boot.
-    #[arg(long, value_name = "DURATION", default_value = "30m", value_parser = duration)]
+    #[arg(long, value_name = "DURATION", default_value = "30m", value_parser = parse_duration)]
     pub timeout: Duration,
     /// Output format.
     #[command(flatten)]
-    pub output: Output,
+    pub output: OutputArgs,
 }
 
 /// Arguments of `machinectl media`, which creates an installer image.
@@ -59,7 +59,7 @@ pub struct MediaArgs {
     #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath)]
     pub secrets: Option<PathBuf>,
     /// Validity of the enrolment bundle.
-    #[arg(long, value_name = "DURATION", default_value = "7d", value_parser = lifetime, requires = "secrets")]
+    #[arg(long, value_name = "DURATION", default_value = "7d", value_parser = parse_lifetime, requires = "secrets")]
     pub ttl: Duration,
     /// Machine config for an unattended install. With several configs, append each machine's serial number, UUID or MAC address, as in
     /// FILE=SERIAL.

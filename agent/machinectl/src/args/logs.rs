@@ -2,7 +2,7 @@
 
 use clap::Args;
 
-use super::Output;
+use super::OutputArgs;
 
 /// Arguments of `machinectl events`.
 #[derive(Debug, Args)]
@@ -18,7 +18,7 @@ pub struct EventsArgs {
     pub kind: Option<String>,
     /// Output format. `json` prints one object per line.
     #[command(flatten)]
-    pub output: Output,
+    pub output: OutputArgs,
 }
 
 /// Arguments of `machinectl logs`.

@@ -6,7 +6,7 @@ use std::time::Duration;
 use clap::Args;
 use machine_plan::drain::DrainLimits;
 
-use crate::time::{duration, patience};
+use crate::time::{parse_duration, parse_timeout};
 
 const DEFAULT_DRAIN_SECONDS: u32 = 60;
 const DEFAULT_BUDGET_SECONDS: u32 = 600;
@@ -16,14 +16,14 @@ const DEFAULT_BUDGET_SECONDS: u32 = 600;
 pub struct DrainArgs {
     /// Minimum time that each pod gets to stop. Without --budget-timeout or --max-grace-period this is a hard limit: the machine then goes
     /// down regardless of PodDisruptionBudgets and grace periods. [default: 1m, not a hard limit]
-    #[arg(long, value_name = "DURATION", value_parser = duration)]
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     pub drain_timeout: Option<Duration>,
     /// How much longer than --drain-timeout to retry evictions that a PodDisruptionBudget or a webhook refuses. After that the
     /// operation is cancelled and the machine stays up. [default: 10m]
-    #[arg(long, value_name = "DURATION", value_parser = patience)]
+    #[arg(long, value_name = "DURATION", value_parser = parse_timeout)]
     pub budget_timeout: Option<Duration>,
     /// The longest terminationGracePeriodSeconds to wait for, counted from each pod's eviction. [default: 30m]
-    #[arg(long, value_name = "DURATION", value_parser = patience)]
+    #[arg(long, value_name = "DURATION", value_parser = parse_timeout)]
     pub max_grace_period: Option<Duration>,
 }
 
@@ -60,7 +60,7 @@ impl DrainArgs {
             self.budget_seconds(),
             self.max_grace_seconds(),
         );
-        given.unwrap_or(limits.longest() + after_drain)
+        given.unwrap_or(limits.max_duration() + after_drain)
     }
 
     /// Formats the drain options that the user gave as flags, each with a leading space, for use in
@@ -119,7 +119,7 @@ pub struct RebootArgs {
     #[arg(long, conflicts_with = "force")]
     pub wait: bool,
     /// How long to wait for each machine. [default: the longest possible drain plus 15m]
-    #[arg(long, value_name = "DURATION", value_parser = duration)]
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     pub timeout: Option<Duration>,
 }
 
@@ -140,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_drain_timeout_on_its_own_is_a_hard_limit() {
+    fn drain_timeout_is_a_hard_limit_only_without_other_drain_flags() {
         for (flags, request) in [
             ("", (60, 600, 0)),
             ("--drain-timeout 90s", (90, 0, 0)),

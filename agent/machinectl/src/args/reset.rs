@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use clap::{Args, ValueEnum};
 
-use crate::time::duration;
+use crate::time::parse_duration;
 
 /// The data that a reset wipes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub enum Wiped {
+pub enum WipeTarget {
     /// Configs, keys, logs, containers and local backups.
     State,
     /// etcd's data, on any disk. The machine first leaves etcd, and its Node object is deleted.
@@ -27,7 +27,7 @@ pub struct ResetArgs {
         value_delimiter = ',',
         default_value = "state,etcd"
     )]
-    pub wipe: Vec<Wiped>,
+    pub wipe: Vec<WipeTarget>,
     /// Also wipe this whole disk, given by serial number or WWN. May be repeated.
     #[arg(long = "disk", value_name = "SERIAL", value_delimiter = ',')]
     pub disks: Vec<String>,
@@ -47,9 +47,9 @@ pub struct ResetArgs {
     #[arg(long)]
     pub force: bool,
     /// How long to wait for each machine to go down. [default: the longest possible drain plus 20m]
-    #[arg(long, value_name = "DURATION", value_parser = duration)]
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     pub timeout: Option<Duration>,
     /// Output format.
     #[command(flatten)]
-    pub output: super::Output,
+    pub output: super::OutputArgs,
 }

@@ -4,11 +4,11 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Subcommand, ValueHint};
-use machine_plan::minors::Part;
-use machine_plan::rollout::{Bound, Gate, Hours};
+use machine_plan::minor_versions::VersionedComponent;
+use machine_plan::rollout::{Gate, MaintenanceWindow, MaxUnavailable};
 
-use super::Output;
-use crate::time::{duration, patience};
+use super::OutputArgs;
+use crate::time::{parse_duration, parse_timeout};
 
 /// Subcommands of `machinectl rollout`.
 #[derive(Debug, Subcommand)]
@@ -21,10 +21,10 @@ pub enum RolloutCommand {
     Status {
         /// Output format.
         #[command(flatten)]
-        output: Output,
+        output: OutputArgs,
         /// Whether to wait for the rollout to finish.
         #[command(flatten)]
-        follow: Follow,
+        follow: RolloutWaitArgs,
     },
     /// Pause the rollout. Machines that are already upgrading finish.
     Pause,
@@ -35,7 +35,7 @@ pub enum RolloutCommand {
         retry: bool,
         /// Whether to wait for the rollout to finish.
         #[command(flatten)]
-        follow: Follow,
+        follow: RolloutWaitArgs,
     },
     /// Abort the rollout. Machines keep their current versions, and drains in progress are cancelled.
     Abort,
@@ -43,12 +43,12 @@ pub enum RolloutCommand {
 
 /// The `--wait` and `--timeout` options of commands that can wait for a rollout.
 #[derive(Clone, Copy, Debug, Args)]
-pub struct Follow {
+pub struct RolloutWaitArgs {
     /// Print progress to stderr until the rollout finishes or needs your attention. The rollout continues if you disconnect.
     #[arg(long)]
     pub wait: bool,
     /// Maximum time to wait.
-    #[arg(long, value_name = "DURATION", default_value = "24h", value_parser = duration, requires = "wait")]
+    #[arg(long, value_name = "DURATION", default_value = "24h", value_parser = parse_duration, requires = "wait")]
     pub timeout: Duration,
 }
 
@@ -59,10 +59,10 @@ pub struct StartRolloutArgs {
     #[arg(value_name = "RELEASE", value_hint = ValueHint::FilePath, required_unless_present_any = ["kubernetes", "etcd"])]
     pub release: Option<PathBuf>,
     /// Then upgrade Kubernetes to this minor version, such as v1.37, one minor version at a time. This cannot be undone.
-    #[arg(long, value_name = "MINOR", value_parser = |text: &str| minor(Part::ApiServer, text))]
+    #[arg(long, value_name = "MINOR", value_parser = |text: &str| parse_minor_version(VersionedComponent::ApiServer, text))]
     pub kubernetes: Option<String>,
     /// Then back up etcd and upgrade it to this minor version, such as 3.7. This cannot be undone.
-    #[arg(long, value_name = "MINOR", value_parser = |text: &str| minor(Part::Etcd, text))]
+    #[arg(long, value_name = "MINOR", value_parser = |text: &str| parse_minor_version(VersionedComponent::Etcd, text))]
     pub etcd: Option<String>,
     /// Expected SHA-256 of the release file. Required with a URL.
     #[arg(long, value_name = "SHA256", requires = "release")]
@@ -72,33 +72,33 @@ pub struct StartRolloutArgs {
     pub dry_run: bool,
     /// Maximum number of unavailable workers, as a number or a percentage such as 10%. Other machines are upgraded one at a time.
     #[arg(long, value_name = "N", default_value = "1")]
-    pub max_unavailable: Bound,
+    pub max_unavailable: MaxUnavailable,
     /// Upgrade the first machine of each role alone, and require it to stay healthy for this long.
-    #[arg(long, value_name = "DURATION", value_parser = patience)]
+    #[arg(long, value_name = "DURATION", value_parser = parse_timeout)]
     pub canary: Option<Duration>,
     /// Time that each machine must stay healthy before the next machine starts.
-    #[arg(long, value_name = "DURATION", value_parser = duration)]
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     pub pause: Option<Duration>,
     /// Wait for this gate before each machine: 'RESOURCE[/NAME] [-n NAMESPACE] [-l SELECTOR] [--where TEST] [--none] TEST'. TEST is
     /// condition=TYPE, .FIELD=VALUE, .FIELD!=VALUE, or the --for option of kubectl wait. May be repeated.
-    #[arg(long, value_name = "GATE", allow_hyphen_values = true, value_parser = gate)]
+    #[arg(long, value_name = "GATE", allow_hyphen_values = true, value_parser = parse_gate)]
     pub wait_for: Vec<Gate>,
     /// Maintenance window in which a machine's upgrade may start, such as 'Mon-Fri 22:00-06:00 +01:00'. Times without an offset are UTC.
     /// May be repeated.
     #[arg(long, value_name = "HOURS")]
-    pub hours: Vec<Hours>,
+    pub hours: Vec<MaintenanceWindow>,
     /// Minimum time that each pod gets to stop after its eviction.
-    #[arg(long, value_name = "DURATION", default_value = "1m", value_parser = patience)]
+    #[arg(long, value_name = "DURATION", default_value = "1m", value_parser = parse_timeout)]
     pub drain_timeout: Duration,
     /// How much longer than --drain-timeout a PodDisruptionBudget may block an eviction. After that the machine stays up, and the rollout
     /// stops.
-    #[arg(long, value_name = "DURATION", default_value = "10m", value_parser = patience)]
+    #[arg(long, value_name = "DURATION", default_value = "10m", value_parser = parse_timeout)]
     pub budget_timeout: Duration,
     /// The longest terminationGracePeriodSeconds to wait for, counted from each pod's eviction. [default: 30m]
-    #[arg(long, value_name = "DURATION", value_parser = patience)]
+    #[arg(long, value_name = "DURATION", value_parser = parse_timeout)]
     pub max_grace_period: Option<Duration>,
     /// Stop the rollout if a machine is unreachable or unhealthy for this long after its reboot.
-    #[arg(long, value_name = "DURATION", default_value = "30m", value_parser = patience)]
+    #[arg(long, value_name = "DURATION", default_value = "30m", value_parser = parse_timeout)]
     pub machine_timeout: Duration,
     /// Comma-separated workers to leave out.
     #[arg(long, value_name = "NODE", value_delimiter = ',')]
@@ -111,14 +111,15 @@ pub struct StartRolloutArgs {
     pub downgrade: bool,
     /// Whether to wait for the rollout to finish.
     #[command(flatten)]
-    pub follow: Follow,
+    pub follow: RolloutWaitArgs,
 }
 
-fn minor(part: Part, text: &str) -> Result<String, String> {
-    part.minor(text).map(|minor| part.version(minor))
+fn parse_minor_version(part: VersionedComponent, text: &str) -> Result<String, String> {
+    part.parse_minor(text)
+        .map(|minor| part.format_version(minor))
 }
 
-fn gate(text: &str) -> Result<Gate, String> {
+fn parse_gate(text: &str) -> Result<Gate, String> {
     let gate: Gate = text.parse()?;
-    gate.mistake().map_or(Ok(gate), Err)
+    gate.likely_mistake().map_or(Ok(gate), Err)
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use clap::{Args, ValueHint};
 
-use crate::time::patience;
+use crate::time::parse_timeout;
 
 /// Arguments of `machinectl support`, which creates a support bundle.
 #[derive(Debug, Args)]
@@ -17,6 +17,6 @@ pub struct SupportArgs {
     #[arg(long, value_name = "WHEN", default_value = "24h")]
     pub since: String,
     /// Total time limit for each machine. --request-timeout limits each request.
-    #[arg(long, value_name = "DURATION", default_value = "3m", value_parser = patience)]
+    #[arg(long, value_name = "DURATION", default_value = "3m", value_parser = parse_timeout)]
     pub timeout: Duration,
 }

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand, ValueEnum};
 
-use super::Output;
-use crate::time::duration;
+use super::OutputArgs;
+use crate::time::parse_duration;
 
 /// Subcommands of `machinectl token`.
 #[derive(Debug, Subcommand)]
@@ -16,7 +16,7 @@ pub enum TokenCommand {
     List {
         /// Output format.
         #[command(flatten)]
-        output: Output,
+        output: OutputArgs,
     },
     /// Delete bootstrap tokens. Nodes that have already joined are not affected.
     Delete {
@@ -37,7 +37,7 @@ pub enum TokenUsage {
 
 impl TokenUsage {
     /// Returns the name that Kubernetes uses for this token usage.
-    pub fn word(self) -> &'static str {
+    pub fn as_str(self) -> &'static str {
         match self {
             Self::Signing => "signing",
             Self::Authentication => "authentication",
@@ -53,7 +53,7 @@ pub struct CreateTokenArgs {
     #[arg(value_name = "TOKEN")]
     pub token: Option<String>,
     /// Time until the token expires. With 0 it never expires, and anyone who finds it can join nodes indefinitely.
-    #[arg(long, value_name = "DURATION", default_value = "24h", value_parser = duration)]
+    #[arg(long, value_name = "DURATION", default_value = "24h", value_parser = parse_duration)]
     pub ttl: Duration,
     /// Description of the token's purpose.
     #[arg(long, value_name = "TEXT", default_value = "")]
@@ -69,5 +69,5 @@ pub struct CreateTokenArgs {
     pub print_join_command: bool,
     /// Output format. `table` prints only the token or the command.
     #[command(flatten)]
-    pub output: Output,
+    pub output: OutputArgs,
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use clap::{Args, ValueHint};
 
 use super::PowerArgs;
-use crate::time::duration;
+use crate::time::parse_duration;
 
 /// Arguments of `machinectl upgrade`.
 #[derive(Debug, Clone, Args)]
@@ -27,7 +27,7 @@ pub struct UpgradeArgs {
     #[command(flatten)]
     pub power: PowerArgs,
     /// How long each machine may take to drain, reboot and pass its health checks. [default: the longest possible drain plus 30m]
-    #[arg(long, value_name = "DURATION", value_parser = duration)]
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     pub timeout: Option<Duration>,
 }
 
@@ -41,6 +41,6 @@ pub struct RollbackArgs {
     #[command(flatten)]
     pub power: PowerArgs,
     /// How long each machine may take to drain, reboot and pass its health checks. [default: the longest possible drain plus 30m]
-    #[arg(long, value_name = "DURATION", value_parser = duration)]
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     pub timeout: Option<Duration>,
 }

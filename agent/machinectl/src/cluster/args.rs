@@ -5,13 +5,13 @@ use std::path::PathBuf;
 use clap::{Args, Subcommand, ValueHint};
 use serde::{Deserialize, Serialize};
 
-use crate::args::Output;
+use crate::args::OutputArgs;
 
 /// Subcommands of `machinectl cluster`.
 #[derive(Debug, Subcommand)]
 pub enum ClusterCommand {
     /// Create a local cluster, and wait until all nodes are Ready.
-    Create(CreateArgs),
+    Create(CreateClusterArgs),
     /// Power off one or all machines of a local cluster, without a clean shutdown.
     Stop {
         /// Cluster name.
@@ -22,12 +22,12 @@ pub enum ClusterCommand {
         machine: Option<String>,
     },
     /// Power on the machines of a local cluster.
-    Start(StartArgs),
+    Start(StartClusterArgs),
     /// List local clusters.
     List {
         /// Output format.
         #[command(flatten)]
-        output: Output,
+        output: OutputArgs,
     },
     /// Delete a local cluster, with its virtual machines, disks, secrets and context.
     #[command(aliases = ["delete", "remove", "rm"])]
@@ -40,7 +40,7 @@ pub enum ClusterCommand {
 
 /// Arguments of `machinectl cluster create`.
 #[derive(Debug, Args)]
-pub struct CreateArgs {
+pub struct CreateClusterArgs {
     /// Name of the cluster and of its context.
     #[arg(value_name = "NAME", default_value = "local")]
     pub name: String,
@@ -61,13 +61,13 @@ pub struct CreateArgs {
     pub kubernetes_version: Option<String>,
     /// The virtual hardware of each machine.
     #[command(flatten)]
-    pub size: Size,
+    pub size: VmHardware,
 }
 
 /// The virtual hardware of each machine in a local cluster: memory, CPUs, disk and firmware.
 #[derive(Clone, Debug, PartialEq, Eq, Args, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
-pub struct Size {
+pub struct VmHardware {
     /// Memory per machine, in MiB.
     #[arg(long, value_name = "MIB", default_value_t = 4096, value_parser = clap::value_parser!(u32).range(1024..))]
     pub memory: u32,
@@ -87,7 +87,7 @@ pub struct Size {
 
 /// Arguments of `machinectl cluster start`.
 #[derive(Debug, Args)]
-pub struct StartArgs {
+pub struct StartClusterArgs {
     /// Cluster name.
     #[arg(value_name = "NAME")]
     pub name: String,

@@ -7,103 +7,115 @@ use std::time::{Duration, Instant};
 use machine_pki::Secret;
 use machined_proto::v1::{BootstrapRequest, KubeconfigRequest};
 
-use super::args::CreateArgs;
-use super::image::{self, Image};
-use super::papers::{self, Papers};
+use super::args::CreateClusterArgs;
+use super::image::{self, NodeImage};
 use super::plan;
-use super::probe::{self, Speed};
-use super::state::{self, Boots, Machine, State};
-use super::vm::{self, Place, Start};
-use crate::args::Common;
+use super::probe::{self, HostSpeed};
+use super::setup::{self, ClusterSetup};
+use super::state::{self, BootSettings, LocalCluster, VirtualMachine};
+use super::vm::{self, VmFiles, VmOptions};
+use crate::args::GlobalArgs;
 use crate::command;
-use crate::commands::has_begun;
+use crate::commands::is_bootstrapped;
 use crate::enrol;
-use crate::failure::{Failure, Kind};
-use crate::files::{self, Access};
+use crate::failure::{Failure, FailureKind};
+use crate::files::{self, FileAccess};
 use crate::fleet;
 use crate::identity;
 use crate::kubeconfig;
 use crate::session::{self, Session};
 use crate::target::{self, Target};
-use crate::wait::{self, Goal, Progress};
+use crate::wait::{self, Progress, WaitGoal};
 
 /// The validity of a new virtual machine's enrolment bundle.
-pub(super) const BUNDLE: Duration = Duration::from_secs(7 * 24 * 3600);
+pub(super) const ENROLMENT_BUNDLE_LIFETIME: Duration = Duration::from_secs(7 * 24 * 3600);
 /// How long a machine may take from power-on until its API responds, on typical hardware.
-const ENROL_SECONDS: u64 = 60;
+const ENROL_TIMEOUT_SECONDS: u64 = 60;
 /// How long a machine may take from accepting its config until it serves the machine API with its
 /// own certificate.
-const ACCEPT_SECONDS: u64 = 60;
+const API_READY_TIMEOUT_SECONDS: u64 = 60;
 /// How long each machine may take from the bootstrap request until its node is Ready.
-const READY_SECONDS: u64 = 300;
+const NODE_READY_TIMEOUT_SECONDS: u64 = 300;
 
 /// The state needed to bring up the machines of a local cluster.
-pub(super) struct Making<'a> {
+pub(super) struct ClusterBringUp<'a> {
     pub(super) folder: &'a Path,
-    pub(super) state: State,
+    pub(super) state: LocalCluster,
     pub(super) session: Session,
-    pub(super) speed: Speed,
-    pub(super) began: Instant,
+    pub(super) speed: HostSpeed,
+    pub(super) started: Instant,
 }
 
 /// Creates a local cluster, or resumes a creation that was interrupted.
-pub(super) async fn run(common: &Common, args: &CreateArgs) -> Result<(), Failure> {
-    let began = Instant::now();
-    let mut progress = Progress::since(&args.name, began);
-    let folder = &state::folder(&args.name)?;
-    let _alone = papers::lock(&args.name)?;
-    let papers = match papers::left(folder, args)? {
-        Some(papers) => {
-            progress.tell("folder", "the cluster's directory already exists: resuming the interrupted creation");
-            papers
+pub(super) async fn run(common: &GlobalArgs, args: &CreateClusterArgs) -> Result<(), Failure> {
+    let started = Instant::now();
+    let mut progress = Progress::since(&args.name, started);
+    let folder = &state::cluster_dir(&args.name)?;
+    let _lock = setup::lock_cluster(&args.name)?;
+    let cluster_files = match setup::load_interrupted(folder, args)? {
+        Some(cluster_files) => {
+            progress.update(
+                "folder",
+                "the cluster's directory already exists: resuming the interrupted creation",
+            );
+            cluster_files
         }
-        None => new(folder, args, &mut progress).await?,
+        None => prepare_cluster(folder, args, &mut progress).await?,
     };
-    let boots = papers.state.boots.clone();
-    let boots = boots.ok_or_else(|| Failure::failed("the local cluster's state file does not record how to boot its machines"))?;
-    let (image, speed) = (&Image::open(&boots.image)?, boots.speed);
-    progress.tell("folder", &folder.display().to_string());
+    let boot_settings = cluster_files.state.boots.clone();
+    let boot_settings = boot_settings.ok_or_else(|| {
+        Failure::failed("the local cluster's state file does not record how to boot its machines")
+    })?;
+    let (image, speed) = (&NodeImage::open(&boot_settings.image)?, boot_settings.speed);
+    progress.update("folder", &folder.display().to_string());
 
     // Slow responses are expected here, so the overall deadlines are longer than the timeout of a
     // call.
-    let making = Making {
+    let cluster = ClusterBringUp {
         folder,
-        session: Session::of(papers.context, session::limits(common)),
-        state: papers.state,
+        session: Session::from_context(cluster_files.context, session::timeouts_from_args(common)),
+        state: cluster_files.state,
         speed,
-        began,
+        started,
     };
-    let start = Start {
+    let start = VmOptions {
         image,
         speed,
-        size: &boots.size,
-        shared_port: making.state.shared_port,
+        size: &boot_settings.size,
+        shared_port: cluster.state.shared_port,
     };
     // Without KVM, start one machine at a time. Emulated machines compete for CPU, and services
     // that start too slowly time out and restart, so this is faster overall.
-    let machines = making.state.machines.as_slice();
-    let together = if speed.kvm { machines.len() } else { 1 };
-    for some in machines.chunks(together.max(1)) {
-        for machine in some {
-            let place = making.place(machine);
-            if place.process().is_some() {
+    let machines = cluster.state.machines.as_slice();
+    let batch_size = if speed.kvm { machines.len() } else { 1 };
+    for batch in machines.chunks(batch_size.max(1)) {
+        for machine in batch {
+            let vm_files = cluster.vm_files(machine);
+            if vm_files.running_pid().is_some() {
                 continue;
             }
-            if !place.is_made() {
-                let bundle =
-                    identity::enrolment_bundle(&papers.secrets, &machine.name, &[], BUNDLE)?;
-                vm::make(&place, &bundle, &start).await?;
+            if !vm_files.is_created() {
+                let bundle = identity::enrolment_bundle(
+                    &cluster_files.secrets,
+                    &machine.name,
+                    &[],
+                    ENROLMENT_BUNDLE_LIFETIME,
+                )?;
+                vm::create_disk(&vm_files, &bundle, &start).await?;
             }
-            vm::start(&place, machine, &start).await?;
-            progress.tell(
+            vm::start(&vm_files, machine, &start).await?;
+            progress.update(
                 &machine.name,
-                &format!("virtual machine started; console log: {}", place.console().display()),
+                &format!(
+                    "virtual machine started; console log: {}",
+                    vm_files.console_log().display()
+                ),
             );
         }
-        making.bring_up(some, &papers.documents).await?;
+        cluster.bring_up(batch, &cluster_files.configs).await?;
     }
-    let path = making.kubeconfig().await?;
-    progress.tell("cluster", "Ready");
+    let path = cluster.write_kubeconfig().await?;
+    progress.update("cluster", "Ready");
     files::print(&command!(
         "export KUBECONFIG={}\nkubectl get nodes\nmachinectl status\n\
          machinectl cluster destroy {}\n",
@@ -114,27 +126,34 @@ pub(super) async fn run(common: &Common, args: &CreateArgs) -> Result<(), Failur
 
 /// Plans a new cluster, measures the host's speed, and writes the cluster's state, secrets and
 /// configs to `folder`.
-async fn new(folder: &Path, args: &CreateArgs, progress: &mut Progress) -> Result<Papers, Failure> {
-    let image = image::unpacked(&args.image, args.image_digest.as_deref())?;
-    let image = Image::open(&image)?;
-    let version = image.kubernetes(args.kubernetes_version.as_deref())?;
-    let state = plan::machines(args)?;
-    progress.tell("speed", "booting a small test machine to measure this host's speed");
-    let probing = progress.during("the speed test", probe::measure(&image));
+async fn prepare_cluster(
+    folder: &Path,
+    args: &CreateClusterArgs,
+    progress: &mut Progress,
+) -> Result<ClusterSetup, Failure> {
+    let image = image::ensure_unpacked(&args.image, args.image_digest.as_deref())?;
+    let image = NodeImage::open(&image)?;
+    let version = image.select_kubernetes_version(args.kubernetes_version.as_deref())?;
+    let state = plan::initial_state(args)?;
+    progress.update(
+        "speed",
+        "booting a small test machine to measure this host's speed",
+    );
+    let probing = progress.with_reminders("the speed test", probe::measure_host_speed(&image));
     let speed = probing.await?;
-    progress.tell("speed", &described(speed));
-    let state = State {
-        boots: Some(Boots {
+    progress.update("speed", &describe_speed(speed));
+    let state = LocalCluster {
+        boots: Some(BootSettings {
             image: image.folder().to_owned(),
             size: args.size.clone(),
             speed,
         }),
         ..state
     };
-    papers::write(state, args, &version, speed, folder)
+    setup::generate_and_write(state, args, &version, speed, folder)
 }
 
-fn described(speed: Speed) -> String {
+fn describe_speed(speed: HostSpeed) -> String {
     let how = if speed.kvm {
         "machines run with KVM acceleration"
     } else {
@@ -146,19 +165,23 @@ fn described(speed: Speed) -> String {
     )
 }
 
-impl Making<'_> {
-    fn place(&self, machine: &Machine) -> Place {
-        Place::new(self.folder, machine)
+impl ClusterBringUp<'_> {
+    fn vm_files(&self, machine: &VirtualMachine) -> VmFiles {
+        VmFiles::new(self.folder, machine)
     }
 
     fn targets(&self) -> Result<Vec<Target>, Failure> {
-        target::choose(&[], &self.session.context.nodes)
+        target::resolve_targets(&[], &self.session.context.nodes)
     }
 
-    async fn bring_up(&self, machines: &[Machine], documents: &[Secret]) -> Result<(), Failure> {
+    async fn bring_up(
+        &self,
+        machines: &[VirtualMachine],
+        configs: &[Secret],
+    ) -> Result<(), Failure> {
         let mut targets = self.targets()?;
         targets.retain(|target| machines.iter().any(|m| m.name == target.label()));
-        let outcomes = fleet::ask(targets, |target| async move {
+        let outcomes = fleet::run_concurrently(targets, |target| async move {
             let index = self
                 .state
                 .machines
@@ -168,19 +191,22 @@ impl Making<'_> {
                 self.state
                     .machines
                     .get(index)
-                    .zip(documents.get(index))
+                    .zip(configs.get(index))
                     .map(|pair| (index, pair))
             });
-            let (index, (machine, document)) =
-                found.ok_or_else(|| Failure::failed(format!("no config was generated for machine {target}")))?;
-            let mut progress = Progress::since(&machine.name, self.began);
-            let done = self.one(&target, document, index == 0, &mut progress).await;
-            done.map_err(|failure| self.with_console(machine, failure))
+            let (index, (machine, config)) = found.ok_or_else(|| {
+                Failure::failed(format!("no config was generated for machine {target}"))
+            })?;
+            let mut progress = Progress::since(&machine.name, self.started);
+            let done = self
+                .bring_up_machine(&target, config, index == 0, &mut progress)
+                .await;
+            done.map_err(|failure| self.with_console_log(machine, failure))
         })
         .await;
-        fleet::conclude(outcomes).map_err(|failure| match failure.next {
+        fleet::report_failures(outcomes).map_err(|failure| match failure.next {
             Some(_) => failure,
-            None => failure.next(command!(
+            None => failure.with_next_step(command!(
                 "the virtual machines were kept for debugging: inspect them with machinectl health, then remove them with machinectl cluster destroy {}",
                 self.state.name
             )),
@@ -189,22 +215,24 @@ impl Making<'_> {
 
     /// Enrols a machine that was just powered on, and waits until its node is Ready. The `first`
     /// machine also bootstraps the cluster; the others wait for it automatically.
-    pub(super) async fn one(
+    pub(super) async fn bring_up_machine(
         &self,
         target: &Target,
-        document: &Secret,
+        config: &Secret,
         first: bool,
         progress: &mut Progress,
     ) -> Result<(), Failure> {
-        self.enrol(target, document, progress).await?;
+        self.enrol(target, config, progress).await?;
         if first {
             self.bootstrap(target, progress).await?;
         }
         // Scale the deadline, because control planes join one at a time and all machines share this
         // host's CPUs.
         let machines = u64::try_from(self.state.machines.len()).unwrap_or(1);
-        let deadline = self.speed.deadline(READY_SECONDS * machines);
-        wait::follow(&self.session, target, Goal::Ready, deadline, progress)
+        let deadline = self
+            .speed
+            .scaled_timeout(NODE_READY_TIMEOUT_SECONDS * machines);
+        wait::until_with_progress(&self.session, target, WaitGoal::Ready, deadline, progress)
             .await
             .map(drop)
     }
@@ -212,7 +240,7 @@ impl Making<'_> {
     async fn enrol(
         &self,
         target: &Target,
-        document: &Secret,
+        config: &Secret,
         progress: &mut Progress,
     ) -> Result<(), Failure> {
         let try_once = async || {
@@ -220,51 +248,61 @@ impl Making<'_> {
             if !link.awaits_enrolment() {
                 return Ok(None);
             }
-            let enrolled = enrol::by_credential(&link, document.expose().as_bytes(), false);
+            let enrolled = enrol::enrol_with_certificate(&link, config.expose().as_bytes(), false);
             enrolled.await.map(Some)
         };
-        let deadline = self.speed.deadline(ENROL_SECONDS);
-        progress.tell("enrolment", "waiting for the machine to respond");
-        let enrolling = Box::pin(self.insist(target, deadline, "enrol", try_once));
-        let told = match progress.during("the machine to boot", enrolling).await? {
+        let deadline = self.speed.scaled_timeout(ENROL_TIMEOUT_SECONDS);
+        progress.update("enrolment", "waiting for the machine to respond");
+        let enrolling = Box::pin(self.retry_until_deadline(target, deadline, "enrol", try_once));
+        let message = match progress
+            .with_reminders("the machine to boot", enrolling)
+            .await?
+        {
             Some(generation) => format!("config accepted as generation {generation}"),
             None => "the machine already has its config".to_owned(),
         };
-        progress.tell("enrolment", &told);
+        progress.update("enrolment", &message);
         Ok(())
     }
 
     async fn bootstrap(&self, target: &Target, progress: &mut Progress) -> Result<(), Failure> {
         let try_once = async || {
             let link = self.session.connect(target).await?;
-            if has_begun(&link).await {
+            if is_bootstrapped(&link).await {
                 return Ok(None);
             }
-            let answer = link
-                .call("bootstrap", link.machine().bootstrap(BootstrapRequest {}))
+            let response = link
+                .call(
+                    "bootstrap",
+                    link.machine_client().bootstrap(BootstrapRequest {}),
+                )
                 .await?;
-            Ok(Some(answer.order))
+            Ok(Some(response.order))
         };
-        let deadline = self.speed.deadline(ACCEPT_SECONDS);
-        let ordering = Box::pin(self.insist(target, deadline, "bootstrap", try_once));
-        let told = match progress.during("the machine API", ordering).await? {
-            Some(order) => format!("requested (operation {order})"),
+        let deadline = self.speed.scaled_timeout(API_READY_TIMEOUT_SECONDS);
+        let requesting =
+            Box::pin(self.retry_until_deadline(target, deadline, "bootstrap", try_once));
+        let message = match progress
+            .with_reminders("the machine API", requesting)
+            .await?
+        {
+            Some(operation_id) => format!("requested (operation {operation_id})"),
             None => "already requested".to_owned(),
         };
-        progress.tell("bootstrap", &told);
+        progress.update("bootstrap", &message);
         Ok(())
     }
 
     /// Retries `try_once` while the machine is unreachable or is switching certificates. Gives up
     /// at the deadline, or if the machine's QEMU process has exited.
-    async fn insist<T>(
+    async fn retry_until_deadline<T>(
         &self,
         target: &Target,
         deadline: Duration,
-        verb: &str,
+        operation: &str,
         try_once: impl AsyncFn() -> Result<T, Failure>,
     ) -> Result<T, Failure> {
-        let began = Instant::now();
+        let started = Instant::now();
         let machine = self
             .state
             .machines
@@ -275,21 +313,23 @@ impl Making<'_> {
                 Ok(done) => return Ok(done),
                 Err(failure) => failure,
             };
-            let passing = matches!(failure.kind, Kind::Unreachable | Kind::NotPermitted)
-                || failure.unimplemented;
-            if !passing {
+            let transient = matches!(
+                failure.kind,
+                FailureKind::Unreachable | FailureKind::NotPermitted
+            ) || failure.unimplemented;
+            if !transient {
                 return Err(failure);
             }
-            if machine.is_some_and(|machine| self.place(machine).process().is_none()) {
+            if machine.is_some_and(|machine| self.vm_files(machine).running_pid().is_none()) {
                 return Err(Failure::failed(format!(
-                    "{verb}: the QEMU process of machine {target} has exited"
+                    "{operation}: the QEMU process of machine {target} has exited"
                 )));
             }
-            if began.elapsed() > deadline {
+            if started.elapsed() > deadline {
                 return Err(Failure {
                     message: format!(
-                        "{verb}: gave up after {}: {}",
-                        crate::time::span(deadline),
+                        "{operation}: gave up after {}: {}",
+                        crate::time::format_duration(deadline),
                         failure.message
                     ),
                     ..failure
@@ -301,14 +341,14 @@ impl Making<'_> {
 
     /// Appends the last lines of the machine's console log to `failure`, because they usually show
     /// the cause.
-    fn with_console(&self, machine: &Machine, failure: Failure) -> Failure {
-        let place = self.place(machine);
+    fn with_console_log(&self, machine: &VirtualMachine, failure: Failure) -> Failure {
+        let vm_files = self.vm_files(machine);
         Failure {
             message: format!(
                 "{}\n  last lines of {}:\n    {}",
                 failure.message,
-                place.console().display(),
-                place.last_lines(15)
+                vm_files.console_log().display(),
+                vm_files.console_tail(15)
             ),
             next: None,
             ..failure
@@ -317,7 +357,7 @@ impl Making<'_> {
 
     /// Writes a kubeconfig that reaches the API server through this host's forwarded port, and
     /// returns its path.
-    async fn kubeconfig(&self) -> Result<String, Failure> {
+    async fn write_kubeconfig(&self) -> Result<String, Failure> {
         let targets = self.targets()?;
         let target = targets
             .first()
@@ -326,12 +366,12 @@ impl Making<'_> {
         let request = KubeconfigRequest {
             lifetime_seconds: 0,
         };
-        let answer = link
-            .call("kubeconfig", link.machine().kubeconfig(request))
+        let response = link
+            .call("kubeconfig", link.machine_client().kubeconfig(request))
             .await?;
-        let made = kubeconfig::fetched(target, answer)?;
+        let text = kubeconfig::from_response(target, response)?;
         let path = self.folder.join("kubeconfig");
-        files::write(&path, made.as_bytes(), Access::Owner)?;
+        files::write(&path, text.as_bytes(), FileAccess::Owner)?;
         Ok(path.display().to_string())
     }
 }

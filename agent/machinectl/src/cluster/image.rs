@@ -9,33 +9,38 @@ use machine_config::KubernetesVersion;
 use crate::failure::Failure;
 use crate::files;
 
-pub(super) use archive::unpacked;
+pub(super) use archive::ensure_unpacked;
 
 /// A directory with the files of a node image: `vmlinuz`, `initrd`, `disk.raw` and `cmdline`.
 #[derive(Clone, Debug)]
-pub(super) struct Image {
+pub(super) struct NodeImage {
     folder: PathBuf,
     /// The kernel command line, from the image's `cmdline` file.
-    pub(super) arguments: String,
+    pub(super) kernel_cmdline: String,
 }
 
-impl Image {
+impl NodeImage {
     /// Opens the image in `folder`, and checks that all required files exist.
     pub(super) fn open(folder: &Path) -> Result<Self, Failure> {
-        let told = |what: String| {
+        let unusable = |what: String| {
             Failure::usage(format!("cannot use node image {}: {what}", folder.display()))
-                .next("build an image with `just image` and pass its directory, or pass an archive from `just archive`: --image IMAGE")
+                .with_next_step("build an image with `just image` and pass its directory, or pass an archive from `just archive`: --image IMAGE")
         };
         let folder = folder
             .canonicalize()
-            .map_err(|error| told(files::plain(&error)))?;
-        for part in ["vmlinuz", "initrd", "disk.raw", "cmdline"] {
-            if !folder.join(part).is_file() {
-                return Err(told(format!("the image directory has no file {part}")));
+            .map_err(|error| unusable(files::describe_io_error(&error)))?;
+        for file_name in ["vmlinuz", "initrd", "disk.raw", "cmdline"] {
+            if !folder.join(file_name).is_file() {
+                return Err(unusable(format!(
+                    "the image directory has no file {file_name}"
+                )));
             }
         }
         let arguments = files::read_text(&folder.join("cmdline"))?.trim().to_owned();
-        Ok(Self { folder, arguments })
+        Ok(Self {
+            folder,
+            kernel_cmdline: arguments,
+        })
     }
 
     /// Returns the image's directory.
@@ -45,40 +50,46 @@ impl Image {
 
     /// Returns the Kubernetes version for a new cluster: `requested` if the image includes it, or
     /// by default the image's newest. `requested` may be a full version or a minor version.
-    pub(super) fn kubernetes(&self, said: Option<&str>) -> Result<String, Failure> {
-        let path = self.part("manifest");
+    pub(super) fn select_kubernetes_version(
+        &self,
+        requested: Option<&str>,
+    ) -> Result<String, Failure> {
+        let path = self.file_path("manifest");
         // Older images have no manifest that lists their versions.
         let manifest = if path.is_file() {
             files::read_text(&path)?
         } else {
             String::new()
         };
-        let has: Vec<_> = manifest
+        let included: Vec<_> = manifest
             .lines()
             .filter_map(|line| line.split_once(' '))
             .filter(|(name, _)| matches!(*name, "kubernetes" | "older-kubernetes"))
             .map(|(_, version)| version.trim())
             .collect();
-        let Some(said) = said else {
+        let Some(requested) = requested else {
             let newest = KubernetesVersion::NEWEST.to_string();
-            return Ok(has.first().map_or(newest, |&own| own.to_owned()));
+            return Ok(included.first().map_or(newest, |&own| own.to_owned()));
         };
-        let fits = |own: &&str| {
-            *own == said || own.rsplit_once('.').is_some_and(|(minor, _)| minor == said)
+        let is_match = |own: &&str| {
+            *own == requested
+                || own
+                    .rsplit_once('.')
+                    .is_some_and(|(minor, _)| minor == requested)
         };
-        if has.is_empty() || has.iter().any(fits) {
-            return Ok(said.to_owned());
+        if included.is_empty() || included.iter().any(is_match) {
+            return Ok(requested.to_owned());
         }
         Err(Failure::usage(format!(
-            "node image {} includes Kubernetes {}, not {said}",
+            "node image {} includes Kubernetes {}, not {requested}",
             self.folder.display(),
-            has.join(" or ")
+            included.join(" or ")
         ))
-        .next("omit --kubernetes-version, or use an image that includes that version"))
+        .with_next_step("omit --kubernetes-version, or use an image that includes that version"))
     }
 
     /// Returns the path of the file `name` in the image's directory.
-    pub(super) fn part(&self, name: &str) -> PathBuf {
+    pub(super) fn file_path(&self, name: &str) -> PathBuf {
         self.folder.join(name)
     }
 }
@@ -87,46 +98,60 @@ impl Image {
 mod tests {
     use super::*;
 
-    fn image_in(folder: &Path) -> Image {
+    fn image_in(folder: &Path) -> NodeImage {
         for part in ["vmlinuz", "initrd", "disk.raw", "cmdline"] {
             std::fs::File::create(folder.join(part)).unwrap();
         }
-        Image::open(folder).unwrap()
+        NodeImage::open(folder).unwrap()
     }
 
     #[test]
-    fn a_cluster_may_begin_with_an_older_minor_of_its_image() {
+    fn cluster_can_use_the_older_kubernetes_version_in_the_image() {
         let folder = tempfile::tempdir().unwrap();
         let image = image_in(folder.path());
         let manifest =
             "kubernetes v1.37.3\netcd v3.7.4\nolder-kubernetes v1.36.8\nolder-etcd v3.6.9\n";
-        let path = image.part("manifest");
-        files::write(&path, manifest.as_bytes(), files::Access::Everyone).unwrap();
-        assert_eq!(image.kubernetes(None).unwrap(), "v1.37.3");
-        for said in ["v1.37.3", "v1.37", "v1.36.8", "v1.36"] {
-            assert_eq!(image.kubernetes(Some(said)).unwrap(), said);
+        let path = image.file_path("manifest");
+        files::write(&path, manifest.as_bytes(), files::FileAccess::Everyone).unwrap();
+        assert_eq!(image.select_kubernetes_version(None).unwrap(), "v1.37.3");
+        for version in ["v1.37.3", "v1.37", "v1.36.8", "v1.36"] {
+            assert_eq!(
+                image.select_kubernetes_version(Some(version)).unwrap(),
+                version
+            );
         }
-        for said in ["v1.35", "v1.36.7", "v1.3", "v1", "1.36", "v3.6", ""] {
-            let refused = image.kubernetes(Some(said)).unwrap_err().message;
-            let expected = format!("includes Kubernetes v1.37.3 or v1.36.8, not {said}");
+        for version in ["v1.35", "v1.36.7", "v1.3", "v1", "1.36", "v3.6", ""] {
+            let refused = image
+                .select_kubernetes_version(Some(version))
+                .unwrap_err()
+                .message;
+            let expected = format!("includes Kubernetes v1.37.3 or v1.36.8, not {version}");
             assert!(refused.ends_with(&expected), "{refused}");
         }
     }
 
     #[test]
-    fn a_cluster_gets_the_kubernetes_that_its_image_has() {
+    fn kubernetes_version_defaults_to_the_version_in_the_image() {
         let folder = tempfile::tempdir().unwrap();
         let image = image_in(folder.path());
         let newest = KubernetesVersion::NEWEST.to_string();
-        assert_eq!(image.kubernetes(None).unwrap(), newest);
-        assert_eq!(image.kubernetes(Some("v1.20.2")).unwrap(), "v1.20.2");
+        assert_eq!(image.select_kubernetes_version(None).unwrap(), newest);
+        assert_eq!(
+            image.select_kubernetes_version(Some("v1.20.2")).unwrap(),
+            "v1.20.2"
+        );
 
         let manifest = "kubernetes v1.36.8\nusr 300M, hash tree 3M\n";
         let path = folder.path().join("manifest");
-        files::write(&path, manifest.as_bytes(), files::Access::Everyone).unwrap();
-        assert_eq!(image.kubernetes(None).unwrap(), "v1.36.8");
-        assert_eq!(image.kubernetes(Some("v1.36.8")).unwrap(), "v1.36.8");
-        let refused = image.kubernetes(Some("v1.37.3")).unwrap_err();
+        files::write(&path, manifest.as_bytes(), files::FileAccess::Everyone).unwrap();
+        assert_eq!(image.select_kubernetes_version(None).unwrap(), "v1.36.8");
+        assert_eq!(
+            image.select_kubernetes_version(Some("v1.36.8")).unwrap(),
+            "v1.36.8"
+        );
+        let refused = image
+            .select_kubernetes_version(Some("v1.37.3"))
+            .unwrap_err();
         assert!(
             refused
                 .message

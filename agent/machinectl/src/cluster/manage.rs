@@ -4,27 +4,27 @@ use std::path::{Path, PathBuf};
 
 use serde_json::json;
 
-use super::state::{self, Machine, State};
-use super::vm::{self, Place};
-use crate::args::Output;
+use super::state::{self, LocalCluster, VirtualMachine};
+use super::vm::{self, VmFiles};
+use crate::args::OutputArgs;
 use crate::command;
 use crate::failure::Failure;
 use crate::files;
-use crate::output::{self, table};
+use crate::output::{self, format_table};
 use crate::session;
 
 /// Prints the machines of all local clusters, including clusters whose creation was interrupted.
-pub(super) fn list(output: Output) -> Result<(), Failure> {
+pub(super) fn list(output: OutputArgs) -> Result<(), Failure> {
     let mut found = Vec::new();
-    for (folder, state) in state::all()? {
+    for (folder, state) in state::load_all_clusters()? {
         match state {
             Ok(state) => found.push((folder, state)),
             // The state file is written first, so a directory without one holds no cluster.
-            Err(_) if !state::described(&folder) => {}
+            Err(_) if !state::has_state_file(&folder) => {}
             Err(failure) => {
                 let name = folder.file_name().unwrap_or_default().to_string_lossy();
-                let removed = command!("machinectl cluster destroy {}", name);
-                crate::tell!("{failure}: remove the cluster with {removed}");
+                let destroy_command = command!("machinectl cluster destroy {}", name);
+                crate::tell!("{failure}: remove the cluster with {destroy_command}");
             }
         }
     }
@@ -33,7 +33,7 @@ pub(super) fn list(output: Output) -> Result<(), Failure> {
         let machines = state.machines.iter().map(|machine| {
             json!({
                 "name": machine.name,
-                "running": Place::new(folder, machine).process().is_some(),
+                "running": VmFiles::new(folder, machine).running_pid().is_some(),
                 "machineApi": format!("127.0.0.1:{}", machine.api_port),
                 "kubernetesApi": format!("127.0.0.1:{}", machine.kubernetes_port),
             })
@@ -45,10 +45,10 @@ pub(super) fn list(output: Output) -> Result<(), Failure> {
         })
     });
     let value = value.collect();
-    output::show(output.format, &value, || {
+    output::print_result(output.format, &value, || {
         let rows = found.iter().flat_map(|(folder, state)| {
             state.machines.iter().map(move |machine| {
-                let running = Place::new(folder, machine).process().is_some();
+                let running = VmFiles::new(folder, machine).running_pid().is_some();
                 vec![
                     state.name.clone(),
                     machine.name.clone(),
@@ -62,7 +62,7 @@ pub(super) fn list(output: Output) -> Result<(), Failure> {
                 ]
             })
         });
-        table(
+        format_table(
             &[
                 "CLUSTER",
                 "MACHINE",
@@ -76,18 +76,18 @@ pub(super) fn list(output: Output) -> Result<(), Failure> {
 }
 
 /// Returns the directory and the stored state of the local cluster `name`.
-pub(super) fn known(name: &str) -> Result<(PathBuf, State), Failure> {
-    let folder = state::folder(name)?;
+pub(super) fn load_cluster(name: &str) -> Result<(PathBuf, LocalCluster), Failure> {
+    let folder = state::cluster_dir(name)?;
     if folder.symlink_metadata().is_err() {
         return Err(Failure::usage(format!("there is no local cluster {name}"))
-            .next("machinectl cluster list"));
+            .with_next_step("machinectl cluster list"));
     }
-    let state = State::load(&folder)?;
+    let state = LocalCluster::load(&folder)?;
     Ok((folder, state))
 }
 
 /// Returns the cluster's machine with the given name, or an error that lists the valid names.
-fn machine<'a>(state: &'a State, name: &str) -> Result<&'a Machine, Failure> {
+fn find_machine<'a>(state: &'a LocalCluster, name: &str) -> Result<&'a VirtualMachine, Failure> {
     let found = state.machines.iter().find(|machine| machine.name == name);
     found.ok_or_else(|| {
         let names: Vec<_> = state.machines.iter().map(|m| m.name.as_str()).collect();
@@ -95,68 +95,71 @@ fn machine<'a>(state: &'a State, name: &str) -> Result<&'a Machine, Failure> {
             "local cluster {} has no machine {name}",
             state.name
         ))
-        .next(format!("use one of these machine names: {}", names.join(", ")))
+        .with_next_step(format!(
+            "use one of these machine names: {}",
+            names.join(", ")
+        ))
     })
 }
 
 /// Returns the machine named `which`, or all machines of the cluster if it is `None`.
-pub(super) fn meant<'a>(
-    state: &'a State,
+pub(super) fn select_machines<'a>(
+    state: &'a LocalCluster,
     which: Option<&str>,
-) -> Result<Vec<&'a Machine>, Failure> {
+) -> Result<Vec<&'a VirtualMachine>, Failure> {
     match which {
-        Some(name) => Ok(vec![machine(state, name)?]),
+        Some(name) => Ok(vec![find_machine(state, name)?]),
         None => Ok(state.machines.iter().collect()),
     }
 }
 
 /// Powers off one or all machines of a local cluster, without a clean shutdown.
 pub(super) async fn stop(name: &str, which: Option<&str>) -> Result<(), Failure> {
-    let (folder, state) = known(name)?;
-    for machine in meant(&state, which)? {
-        let place = Place::new(&folder, machine);
-        let told = match place.process() {
+    let (folder, state) = load_cluster(name)?;
+    for machine in select_machines(&state, which)? {
+        let vm_files = VmFiles::new(&folder, machine);
+        let message = match vm_files.running_pid() {
             Some(_) => "powered off",
             None => "already powered off",
         };
-        vm::stop(&place).await?;
-        crate::tell!("{}: {told}", machine.name);
+        vm::stop(&vm_files).await?;
+        crate::tell!("{}: {message}", machine.name);
     }
     Ok(())
 }
 
 /// Stops a local cluster's machines, and deletes its directory and its context.
 pub(super) async fn destroy(name: &str) -> Result<(), Failure> {
-    let folder = state::folder(name)?;
+    let folder = state::cluster_dir(name)?;
     if folder.symlink_metadata().is_err() {
         return Err(Failure::usage(format!("there is no local cluster {name}"))
-            .next("machinectl cluster list"));
+            .with_next_step("machinectl cluster list"));
     }
     // No machine is started before the state file is written. If the file is unreadable, the
     // machines are found by their files in the directory.
-    let places = match State::load(&folder) {
+    let all_vm_files = match LocalCluster::load(&folder) {
         Ok(state) => {
             let machines = state.machines.iter();
             machines
-                .map(|machine| Place::new(&folder, machine))
+                .map(|machine| VmFiles::new(&folder, machine))
                 .collect()
         }
-        Err(failure) if state::described(&folder) => {
+        Err(failure) if state::has_state_file(&folder) => {
             crate::tell!("{failure}");
-            Place::left(&folder)
+            VmFiles::from_pid_files(&folder)
         }
         Err(_) => Vec::new(),
     };
-    for place in &places {
-        vm::stop(place).await?;
-        crate::tell!("{}: stopped", place.name());
+    for vm_files in &all_vm_files {
+        vm::stop(vm_files).await?;
+        crate::tell!("{}: stopped", vm_files.name());
     }
     remove_context(name, &folder)?;
     std::fs::remove_dir_all(&folder).map_err(|error| {
         Failure::failed(format!(
             "cannot remove {}: {}",
             folder.display(),
-            files::plain(&error)
+            files::describe_io_error(&error)
         ))
     })?;
     crate::tell!("removed {}", folder.display());
@@ -169,7 +172,7 @@ fn remove_context(name: &str, folder: &Path) -> Result<(), Failure> {
     let Ok(secrets) = crate::documents::read_secrets(&folder.join("secrets.yaml")) else {
         return Ok(());
     };
-    let mut contexts = session::contexts_to_change()?;
+    let mut contexts = session::load_contexts_for_update()?;
     let ours = contexts
         .find(name)
         .is_some_and(|context| context.ca.trim() == secrets.machine_ca.certificate.trim());

@@ -8,23 +8,23 @@ mod create;
 mod forwarded;
 mod image;
 mod manage;
-mod papers;
 mod plan;
 mod probe;
 mod process;
+mod setup;
 mod start;
 mod state;
 mod tpm;
 mod vm;
 
 use args::ClusterCommand;
-pub(crate) use forwarded::kubernetes_api;
+pub(crate) use forwarded::forwarded_api_url;
 
-use crate::args::Common;
+use crate::args::GlobalArgs;
 use crate::failure::Failure;
 
 /// Runs a `machinectl cluster` subcommand.
-pub async fn run(common: &Common, command: ClusterCommand) -> Result<(), Failure> {
+pub async fn run(common: &GlobalArgs, command: ClusterCommand) -> Result<(), Failure> {
     match command {
         ClusterCommand::Create(args) => create::run(common, &args).await,
         ClusterCommand::Stop { name, machine } => manage::stop(&name, machine.as_deref()).await,

@@ -7,22 +7,22 @@ use machine_config::{ClusterSecrets, KubernetesVersion, Role};
 use machine_pki::Secret;
 use serde_json::{Value, json};
 
-use super::args::CreateArgs;
-use super::probe::Speed;
-use super::state::{Machine, State};
+use super::args::CreateClusterArgs;
+use super::probe::HostSpeed;
+use super::state::{LocalCluster, VirtualMachine};
 use crate::failure::Failure;
 use crate::files;
-use crate::target::Node;
+use crate::target::ContextNode;
 
 /// The address that QEMU's user-mode network assigns to its only guest.
-const ALONE: &str = "10.0.2.15";
+const SINGLE_NODE_ADDRESS: &str = "10.0.2.15";
 /// The first three octets of the network between the machines. The range is reserved for
 /// documentation, so it hides no real network.
-const SHARED: &str = "198.51.100";
+const SHARED_NETWORK_PREFIX: &str = "198.51.100";
 /// Longer timeouts, by component, for several emulated control planes on one host. etcd's values
 /// are in milliseconds and keep its ratio of ten heartbeats per election timeout; the leader
 /// election leases outlast a slow renewal.
-const LATE: [(&str, &[(&str, &str)]); 4] = [
+const EMULATED_HA_EXTRA_ARGS: [(&str, &[(&str, &str)]); 4] = [
     // The load balancer's health check is a TLS handshake, which takes seconds while another
     // machine boots.
     ("apiServer", &[("shutdown-delay-duration", "15s")]),
@@ -33,45 +33,46 @@ const LATE: [(&str, &[(&str, &str)]); 4] = [
             ("election-timeout", "10000"),
         ],
     ),
-    ("controllerManager", LEASES),
-    ("scheduler", LEASES),
+    ("controllerManager", LONG_LEASE_ARGS),
+    ("scheduler", LONG_LEASE_ARGS),
 ];
-const LEASES: &[(&str, &str)] = &[
+const LONG_LEASE_ARGS: &[(&str, &str)] = &[
     ("leader-elect-lease-duration", "120s"),
     ("leader-elect-renew-deadline", "90s"),
     ("leader-elect-retry-period", "15s"),
 ];
 /// The VRRP advertisement interval for emulated machines, whose advertisements are sometimes late.
-const EMULATED_INTERVAL: u32 = 1000;
+const EMULATED_VRRP_INTERVAL_MS: u32 = 1000;
 /// The virtual IP of a local cluster with several control planes.
-const VIRTUAL: &str = "198.51.100.10";
+const VIRTUAL_IP: &str = "198.51.100.10";
 
 /// Returns the machines' hostnames: control planes (`cp1`, …), then workers (`w1`, …).
-pub(super) fn names(args: &CreateArgs) -> impl Iterator<Item = String> {
+pub(super) fn machine_names(args: &CreateClusterArgs) -> impl Iterator<Item = String> {
     let control_planes = (1..=args.control_planes).map(|number| format!("cp{number}"));
     control_planes.chain((1..=args.workers).map(|number| format!("w{number}")))
 }
 
 /// Builds the state of a new cluster, with an ID, free host ports and an address for each machine.
-pub(super) fn machines(args: &CreateArgs) -> Result<State, Failure> {
-    let count = names(args).count();
+pub(super) fn initial_state(args: &CreateClusterArgs) -> Result<LocalCluster, Failure> {
+    let count = machine_names(args).count();
     let shared = count > 1;
     let ports = free_ports(2 * count + 1)?;
-    let (shared_port, rest) = ports.split_first().ok_or_else(no_port)?;
+    let (shared_port, rest) = ports.split_first().ok_or_else(no_free_port_error)?;
     let mut machines = Vec::new();
-    for (index, (name, pair)) in names(args).zip(rest.chunks_exact(2)).enumerate() {
-        let id = machine_pki::random_id()
-            .map_err(|error| Failure::failed(format!("cannot generate an ID for machine {name}: {error}")))?;
-        machines.push(Machine {
+    for (index, (name, pair)) in machine_names(args).zip(rest.chunks_exact(2)).enumerate() {
+        let id = machine_pki::random_id().map_err(|error| {
+            Failure::failed(format!("cannot generate an ID for machine {name}: {error}"))
+        })?;
+        machines.push(VirtualMachine {
             name,
             api_port: pair[0],
             kubernetes_port: pair[1],
             id,
-            address: shared.then(|| format!("{SHARED}.{}", 11 + index)),
+            address: shared.then(|| format!("{SHARED_NETWORK_PREFIX}.{}", 11 + index)),
         });
     }
     let shared_port = shared.then_some(*shared_port);
-    Ok(State {
+    Ok(LocalCluster {
         name: args.name.clone(),
         shared_port,
         machines,
@@ -79,7 +80,7 @@ pub(super) fn machines(args: &CreateArgs) -> Result<State, Failure> {
     })
 }
 
-fn no_port() -> Failure {
+fn no_free_port_error() -> Failure {
     Failure::failed("this host has no free TCP port")
 }
 
@@ -89,18 +90,25 @@ fn free_ports(count: usize) -> Result<Vec<u16>, Failure> {
     let held: Result<Vec<_>, _> = (0..count)
         .map(|_| TcpListener::bind("127.0.0.1:0"))
         .collect();
-    let told = |error: std::io::Error| {
-        Failure::failed(format!("cannot find a free TCP port: {}", files::plain(&error)))
+    let port_error = |error: std::io::Error| {
+        Failure::failed(format!(
+            "cannot find a free TCP port: {}",
+            files::describe_io_error(&error)
+        ))
     };
-    let held = held.map_err(told)?;
+    let held = held.map_err(port_error)?;
     held.iter()
-        .map(|held| held.local_addr().map(|addr| addr.port()).map_err(told))
+        .map(|held| {
+            held.local_addr()
+                .map(|addr| addr.port())
+                .map_err(port_error)
+        })
         .collect()
 }
 
 /// Returns the context entries for the machines, with their forwarded API ports on localhost.
-pub(super) fn nodes(state: &State) -> Vec<Node> {
-    let node = |machine: &Machine| Node {
+pub(super) fn context_nodes(state: &LocalCluster) -> Vec<ContextNode> {
+    let node = |machine: &VirtualMachine| ContextNode {
         name: machine.name.clone(),
         address: format!("127.0.0.1:{}", machine.api_port),
     };
@@ -108,11 +116,11 @@ pub(super) fn nodes(state: &State) -> Vec<Node> {
 }
 
 /// Generates each machine's config, including its secrets, in the order of `state.machines`.
-pub(super) fn documents(
-    state: &State,
+pub(super) fn generate_configs(
+    state: &LocalCluster,
     secrets: &ClusterSecrets,
-    (args, version): (&CreateArgs, &str),
-    speed: Speed,
+    (args, version): (&CreateClusterArgs, &str),
+    speed: HostSpeed,
 ) -> Result<Vec<Secret>, Failure> {
     let first = state
         .machines
@@ -120,46 +128,61 @@ pub(super) fn documents(
         .and_then(|first| first.address.as_deref());
     let control_planes = state.machines.iter();
     let control_planes = control_planes.take(usize::from(args.control_planes));
-    let virtual_ip = (args.control_planes > 1).then_some(VIRTUAL);
-    let described = state
-        .machines
-        .iter()
-        .enumerate()
-        .map(|(index, machine)| NodeDescription {
-            hostname: machine.name.clone(),
-            role: if index < usize::from(args.control_planes) {
-                Role::ControlPlane
-            } else {
-                Role::Worker
-            },
-        });
+    let virtual_ip = (args.control_planes > 1).then_some(VIRTUAL_IP);
+    let node_descriptions =
+        state
+            .machines
+            .iter()
+            .enumerate()
+            .map(|(index, machine)| NodeDescription {
+                hostname: machine.name.clone(),
+                role: if index < usize::from(args.control_planes) {
+                    Role::ControlPlane
+                } else {
+                    Role::Worker
+                },
+            });
     let description = ClusterDescription {
         name: state.name.clone(),
-        endpoint: format!("{}:6443", virtual_ip.or(first).unwrap_or(ALONE)),
+        endpoint: format!(
+            "{}:6443",
+            virtual_ip.or(first).unwrap_or(SINGLE_NODE_ADDRESS)
+        ),
         control_planes: control_planes.filter_map(|m| m.address.clone()).collect(),
         virtual_ip: virtual_ip.map(str::to_owned),
         kubernetes_version: match (&args.kubernetes_version, version.parse()) {
-            (None, Ok(version)) => KubernetesVersion::minor_alone(version),
+            (None, Ok(version)) => KubernetesVersion::to_minor_string(version),
             _ => version.to_owned(),
         },
-        nodes: described.collect(),
+        nodes: node_descriptions.collect(),
         // This host reaches the APIs through forwarded ports on localhost.
         cert_sans: vec!["127.0.0.1".into()],
-        node_subnets: first.iter().map(|_| format!("{SHARED}.0/24")).collect(),
+        node_subnets: first
+            .iter()
+            .map(|_| format!("{SHARED_NETWORK_PREFIX}.0/24"))
+            .collect(),
         // Otherwise a cluster without workers could not run any workload.
         allow_scheduling_on_control_planes: args.workers == 0,
         ..ClusterDescription::default()
     };
-    let made = generate::documents(&description, secrets, std::time::SystemTime::now())
+    let generated = generate::node_documents(&description, secrets, std::time::SystemTime::now())
         .map_err(|error| Failure::refused(error.to_string()))?;
-    let spared = spared((args, version), speed);
-    let streams = made
+    let disabled_flags = flags_to_disable((args, version), speed);
+    let streams = generated
         .iter()
         .zip(&state.machines)
         .map(|(documents, machine)| {
-            let config = fitted(&documents.config, machine, &spared, patience(state, speed));
+            let config = adapt_config(
+                &documents.config,
+                machine,
+                &disabled_flags,
+                emulated_start_timeout(state, speed),
+            );
             let config = config.map_err(|error| {
-                Failure::failed(format!("cannot generate the config of machine {}: {error}", machine.name))
+                Failure::failed(format!(
+                    "cannot generate the config of machine {}: {error}",
+                    machine.name
+                ))
             })?;
             Ok(Secret::new(format!(
                 "{config}---\n{}",
@@ -172,7 +195,10 @@ pub(super) fn documents(
 /// Returns the flags to set to `false` without KVM, as pairs of component and flag. They disable
 /// features that an emulated machine is too slow for and a small cluster does not need
 /// (docs/decisions/0008).
-fn spared((args, version): (&CreateArgs, &str), speed: Speed) -> Vec<(&'static str, &'static str)> {
+fn flags_to_disable(
+    (args, version): (&CreateClusterArgs, &str),
+    speed: HostSpeed,
+) -> Vec<(&'static str, &'static str)> {
     if speed.kvm {
         return Vec::new();
     }
@@ -191,40 +217,41 @@ fn spared((args, version): (&CreateArgs, &str), speed: Speed) -> Vec<(&'static s
 
 /// Returns the control plane's startup timeout in seconds, or `None` with KVM. It is kubeadm's four
 /// minutes, scaled by the host's slowness and by the number of machines that share its CPUs.
-fn patience(state: &State, speed: Speed) -> Option<u64> {
+fn emulated_start_timeout(state: &LocalCluster, speed: HostSpeed) -> Option<u64> {
     let machines = u64::try_from(state.machines.len()).unwrap_or(1);
-    let seconds = speed.deadline(240 * machines).as_secs();
+    let seconds = speed.scaled_timeout(240 * machines).as_secs();
     (!speed.kvm).then(|| seconds.clamp(240, 3600))
 }
 
 /// Adapts a generated config to this virtual machine: its NICs, disabled flags and longer timeouts.
-fn fitted(
+fn adapt_config(
     config: &str,
-    machine: &Machine,
-    spared: &[(&str, &str)],
-    patience: Option<u64>,
+    machine: &VirtualMachine,
+    disabled_flags: &[(&str, &str)],
+    start_timeout: Option<u64>,
 ) -> Result<String, String> {
     let mut value: Value = serde_saphyr::from_str(config).map_err(|error| error.to_string())?;
     // Two NICs: one to this host, and one to the other machines.
     if let Some(address) = &machine.address {
         value["machine"]["network"] = json!({
             "interfaces": [
-                { "hardwareAddress": machine.mac(0), "dhcp": true },
-                { "hardwareAddress": machine.mac(1), "addresses": [format!("{address}/24")] },
+                { "hardwareAddress": machine.mac_address(0), "dhcp": true },
+                { "hardwareAddress": machine.mac_address(1), "addresses": [format!("{address}/24")] },
             ],
         });
     }
     if value["machine"]["role"] == "controlplane" {
-        for (component, name) in spared {
+        for (component, name) in disabled_flags {
             value["cluster"][component]["extraArgs"] = json!([{ "name": name, "value": "false" }]);
         }
-        if let Some(seconds) = patience {
+        if let Some(seconds) = start_timeout {
             value["cluster"]["apiServer"]["timeoutForControlPlane"] = format!("{seconds}s").into();
         }
         // Several emulated control planes receive each other's messages late.
-        if value["cluster"]["virtualIP"].is_object() && patience.is_some() {
-            value["cluster"]["virtualIP"]["advertIntervalMilliseconds"] = EMULATED_INTERVAL.into();
-            for (component, arguments) in LATE {
+        if value["cluster"]["virtualIP"].is_object() && start_timeout.is_some() {
+            value["cluster"]["virtualIP"]["advertIntervalMilliseconds"] =
+                EMULATED_VRRP_INTERVAL_MS.into();
+            for (component, arguments) in EMULATED_HA_EXTRA_ARGS {
                 let arguments = arguments
                     .iter()
                     .map(|(name, value)| json!({ "name": name, "value": value }));
@@ -245,18 +272,18 @@ fn fitted(
 
 #[cfg(test)]
 mod tests {
-    use super::super::args::Size;
+    use super::super::args::VmHardware;
     use super::*;
 
-    fn args(control_planes: u8, workers: u8) -> CreateArgs {
-        CreateArgs {
+    fn args(control_planes: u8, workers: u8) -> CreateClusterArgs {
+        CreateClusterArgs {
             control_planes,
             name: "local".into(),
             image: "image".into(),
             image_digest: None,
             workers,
             kubernetes_version: None,
-            size: Size {
+            size: VmHardware {
                 memory: 4096,
                 cpus: None,
                 disk: 12,
@@ -266,19 +293,22 @@ mod tests {
     }
 
     #[test]
-    fn only_emulated_machines_are_spared() {
-        let speed = |kvm| Speed { kvm, factor: 1.0 };
+    fn costly_features_are_disabled_only_on_emulated_machines() {
+        let speed = |kvm| HostSpeed { kvm, factor: 1.0 };
         let (one, three) = (args(1, 0), args(3, 0));
         let fairness = ("apiServer", "enable-priority-and-fairness");
-        assert_eq!(spared((&one, "v1.20.2"), speed(false)).len(), 3);
-        assert_eq!(spared((&one, "v1.20.2"), speed(true)), []);
-        assert_eq!(spared((&one, "v1.25.0"), speed(false)).len(), 2);
-        assert_eq!(spared((&three, "v1.20.2"), speed(false)), [fairness]);
+        assert_eq!(flags_to_disable((&one, "v1.20.2"), speed(false)).len(), 3);
+        assert_eq!(flags_to_disable((&one, "v1.20.2"), speed(true)), []);
+        assert_eq!(flags_to_disable((&one, "v1.25.0"), speed(false)).len(), 2);
+        assert_eq!(
+            flags_to_disable((&three, "v1.20.2"), speed(false)),
+            [fairness]
+        );
     }
 
     #[test]
-    fn every_machines_document_is_valid() {
-        let text = generate::secrets(std::time::SystemTime::now()).unwrap();
+    fn generated_config_of_every_local_machine_is_valid() {
+        let text = generate::new_secrets(std::time::SystemTime::now()).unwrap();
         let secrets = machine_config::read_secrets(text.expose().as_bytes()).unwrap();
         for (control_planes, workers, kvm) in [
             (1, 0, true),
@@ -290,11 +320,11 @@ mod tests {
         ] {
             let args = args(control_planes, workers);
             let count = usize::from(control_planes + workers);
-            let state = machines(&args).unwrap();
-            let speed = Speed { kvm, factor: 1.0 };
+            let state = initial_state(&args).unwrap();
+            let speed = HostSpeed { kvm, factor: 1.0 };
             let newest = KubernetesVersion::NEWEST.to_string();
             let args = (&args, newest.as_str());
-            let documents = documents(&state, &secrets, args, speed).unwrap();
+            let documents = generate_configs(&state, &secrets, args, speed).unwrap();
             assert_eq!(documents.len(), count);
             for (document, machine) in documents.iter().zip(&state.machines) {
                 let bundle = machine_config::read(document.expose().as_bytes()).unwrap();
@@ -303,15 +333,15 @@ mod tests {
                 let config: Value = serde_saphyr::from_str(config).unwrap();
                 let control_plane = bundle.config.role().is_control_plane();
                 assert_eq!(control_plane, machine.name.starts_with("cp"));
-                let emulated = Speed {
+                let emulated = HostSpeed {
                     kvm: false,
                     ..speed
                 };
-                for (component, name) in spared(args, emulated) {
+                for (component, name) in flags_to_disable(args, emulated) {
                     let no = json!({ "name": name, "value": "false" });
                     let given = config["cluster"][component]["extraArgs"].as_array();
-                    let said = given.is_some_and(|given| given.contains(&no));
-                    assert_eq!(said, !kvm && control_plane, "{component}");
+                    let disabled = given.is_some_and(|given| given.contains(&no));
+                    assert_eq!(disabled, !kvm && control_plane, "{component}");
                 }
                 assert_eq!(
                     bundle.config.network().interfaces.len(),

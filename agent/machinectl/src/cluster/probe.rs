@@ -7,45 +7,45 @@ use std::path::Path;
 use std::process::Stdio;
 use std::time::{Duration, Instant};
 
-use machine_kvm::Host;
+use machine_kvm::KvmProbeCache;
 use serde::{Deserialize, Serialize};
 use tokio::process::Command;
 
-use super::image::Image;
+use super::image::NodeImage;
 use super::vm;
 use crate::failure::Failure;
 
 /// The timeout for the test boot under emulation (QEMU's TCG), allowing for a busy host.
-const TCG_DEADLINE: Duration = Duration::from_secs(180);
+const EMULATED_PROBE_TIMEOUT: Duration = Duration::from_secs(180);
 /// How long the test boot takes on typical hardware, in seconds.
-const NOMINAL: f64 = 1.5;
+const NOMINAL_BOOT_SECONDS: f64 = 1.5;
 
 /// The QEMU CPU model for emulated machines. It omits AVX, with which Go takes code paths that are
 /// slow to emulate. The listed features speed up hashing and encryption; an older QEMU ignores
 /// those it does not support.
-const EMULATED: &str = "qemu64,+ssse3,+sse4.1,+sse4.2,+popcnt,+cx16,+aes,+pclmulqdq,+sha-ni,+bmi1,\
+const EMULATED_CPU_MODEL: &str = "qemu64,+ssse3,+sse4.1,+sse4.2,+popcnt,+cx16,+aes,+pclmulqdq,+sha-ni,+bmi1,\
     +bmi2,+movbe,+abm,+rdrand,+rdseed";
 
 /// The measured speed of virtual machines on this host, and whether they use KVM.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
-pub(super) struct Speed {
+pub(super) struct HostSpeed {
     /// Whether machines run with KVM acceleration rather than software emulation.
     pub(super) kvm: bool,
     /// How many times slower this host is than typical hardware. Timeouts are multiplied by this.
     pub(super) factor: f64,
 }
 
-impl Speed {
+impl HostSpeed {
     /// Scales a timeout of `seconds` on typical hardware to this host's speed.
-    pub(super) fn deadline(self, seconds: u64) -> Duration {
+    pub(super) fn scaled_timeout(self, seconds: u64) -> Duration {
         Duration::from_secs(seconds).mul_f64(self.factor)
     }
 
     /// Returns QEMU's accelerator and CPU arguments. An emulated machine gets a virtual clock of
     /// one nanosecond per instruction (docs/decisions/0016), so a busy host causes no timeouts in
     /// the guest.
-    pub(super) fn arguments(self) -> &'static [&'static str] {
+    pub(super) fn qemu_arguments(self) -> &'static [&'static str] {
         if self.kvm {
             &["-accel", "kvm", "-cpu", "host"]
         } else {
@@ -55,67 +55,71 @@ impl Speed {
                 "-icount",
                 "shift=0,sleep=on,align=off",
                 "-cpu",
-                EMULATED,
+                EMULATED_CPU_MODEL,
             ]
         }
     }
 
     /// Returns the default number of CPUs per machine. Emulated CPUs share one thread, so a second
     /// would only add overhead.
-    pub(super) fn processors(self) -> u8 {
+    pub(super) fn default_cpus(self) -> u8 {
         if self.kvm { 2 } else { 1 }
     }
 
-    fn measured(kvm: bool, took: Duration) -> Self {
+    fn from_boot_time(kvm: bool, boot_time: Duration) -> Self {
         // Emulation slows user programs down more than the kernel's boot time suggests.
-        let least = if kvm { 1.0 } else { 5.0 };
+        let min_factor = if kvm { 1.0 } else { 5.0 };
         Self {
             kvm,
-            factor: (took.as_secs_f64() / NOMINAL).clamp(least, 40.0),
+            factor: (boot_time.as_secs_f64() / NOMINAL_BOOT_SECONDS).clamp(min_factor, 40.0),
         }
     }
 }
 
 /// Measures the host's speed by booting only the image's kernel: with KVM if that works, otherwise
 /// emulated.
-pub(super) async fn measure(image: &Image) -> Result<Speed, Failure> {
-    let host = Host::of(vm::QEMU);
-    let known = host.as_ref().is_some_and(Host::runs_none);
-    if Path::new("/dev/kvm").exists() && !known {
-        let speed = Speed {
+pub(super) async fn measure_host_speed(image: &NodeImage) -> Result<HostSpeed, Failure> {
+    let kvm_cache = KvmProbeCache::for_program(vm::QEMU);
+    let kvm_known_broken = kvm_cache
+        .as_ref()
+        .is_some_and(KvmProbeCache::is_known_broken);
+    if Path::new("/dev/kvm").exists() && !kvm_known_broken {
+        let speed = HostSpeed {
             kvm: true,
             factor: 1.0,
         };
-        if let Some(took) = boots(image, speed, machine_kvm::PATIENCE).await? {
-            return Ok(Speed::measured(true, took));
+        if let Some(boot_time) =
+            time_kernel_boot(image, speed, machine_kvm::KVM_PROBE_TIMEOUT).await?
+        {
+            return Ok(HostSpeed::from_boot_time(true, boot_time));
         }
     }
-    let speed = Speed {
+    let speed = HostSpeed {
         kvm: false,
         factor: 1.0,
     };
-    match boots(image, speed, TCG_DEADLINE).await? {
-        Some(took) => {
-            if let Some(host) = host.filter(|_| !known) {
-                host.remember(took);
+    match time_kernel_boot(image, speed, EMULATED_PROBE_TIMEOUT).await? {
+        Some(boot_time) => {
+            if let Some(kvm_cache) = kvm_cache.filter(|_| !kvm_known_broken) {
+                kvm_cache.record_failure(boot_time);
             }
-            Ok(Speed::measured(false, took))
+            Ok(HostSpeed::from_boot_time(false, boot_time))
         }
-        None => Err(
-            Failure::failed("the image's kernel does not boot in QEMU, even with emulation")
-                .next("check that the image is intact, and that QEMU is version 7 or later"),
-        ),
+        None => Err(Failure::failed(
+            "the image's kernel does not boot in QEMU, even with emulation",
+        )
+        .with_next_step("check that the image is intact, and that QEMU is version 7 or later")),
     }
 }
 
 /// Boots the kernel without a disk, and returns the time until it panics over the missing root file
 /// system. Returns `None` if it does not get that far.
-async fn boots(
-    image: &Image,
-    speed: Speed,
+async fn time_kernel_boot(
+    image: &NodeImage,
+    speed: HostSpeed,
     deadline: Duration,
 ) -> Result<Option<Duration>, Failure> {
-    let began = Instant::now();
+    let started = Instant::now();
     let mut command = Command::new(vm::QEMU);
     command
         .args([
@@ -126,7 +130,7 @@ async fn boots(
             "-nodefaults",
             "-no-user-config",
         ])
-        .args(speed.arguments())
+        .args(speed.qemu_arguments())
         .args([
             "-display",
             "none",
@@ -138,16 +142,16 @@ async fn boots(
         // `panic=-1` reboots immediately on a panic, which makes QEMU exit.
         .arg("console=ttyS0 panic=-1")
         .arg("-kernel")
-        .arg(image.part("vmlinuz"))
+        .arg(image.file_path("vmlinuz"))
         .stdin(Stdio::null())
         .stderr(Stdio::null())
         .kill_on_drop(true);
     match tokio::time::timeout(deadline, command.output()).await {
         Err(_) => Ok(None),
-        Ok(Err(error)) => Err(vm::no_qemu(vm::QEMU, &error)),
+        Ok(Err(error)) => Err(vm::qemu_spawn_error(vm::QEMU, &error)),
         Ok(Ok(output)) => {
             let panicked = String::from_utf8_lossy(&output.stdout).contains("Kernel panic");
-            Ok((output.status.success() && panicked).then(|| began.elapsed()))
+            Ok((output.status.success() && panicked).then(|| started.elapsed()))
         }
     }
 }
@@ -157,12 +161,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn deadlines_grow_with_the_measured_time_and_never_shrink() {
-        let fast = Speed::measured(true, Duration::from_millis(300));
-        assert_eq!(fast.deadline(60), Duration::from_secs(60));
-        let slow = Speed::measured(false, Duration::from_secs(15));
-        assert_eq!(slow.deadline(60), Duration::from_secs(600));
-        let emulated = Speed::measured(false, Duration::from_secs(2));
-        assert_eq!(emulated.deadline(60), Duration::from_secs(300));
+    fn deadlines_scale_up_on_slow_hosts_and_never_shrink() {
+        let fast = HostSpeed::from_boot_time(true, Duration::from_millis(300));
+        assert_eq!(fast.scaled_timeout(60), Duration::from_secs(60));
+        let slow = HostSpeed::from_boot_time(false, Duration::from_secs(15));
+        assert_eq!(slow.scaled_timeout(60), Duration::from_secs(600));
+        let emulated = HostSpeed::from_boot_time(false, Duration::from_secs(2));
+        assert_eq!(emulated.scaled_timeout(60), Duration::from_secs(300));
     }
 }

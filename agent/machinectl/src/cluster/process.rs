@@ -14,7 +14,7 @@ const EXIT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Returns the process that a PID file names, if that process is still running.
 ///
 /// PIDs are reused, so a process counts only if its command line contains the PID file's path.
-pub(super) fn find(pid_file: &Path) -> Option<Pid> {
+pub(super) fn find_running(pid_file: &Path) -> Option<Pid> {
     let text = std::fs::read_to_string(pid_file).ok()?;
     let pid = Pid::from_raw(text.trim().parse().ok()?)?;
     let ours = command_line(pid)?.contains(pid_file.to_str()?);
@@ -44,18 +44,21 @@ fn command_line(pid: Pid) -> Option<String> {
 /// Stops the process that a PID file names, with SIGTERM and then SIGKILL. `name` is for error
 /// messages.
 pub(super) async fn stop(pid_file: &Path, name: &str) -> Result<(), Failure> {
-    let Some(pid) = find(pid_file) else {
+    let Some(pid) = find_running(pid_file) else {
         return Ok(());
     };
     let failed = |error: rustix::io::Errno| {
-        Failure::failed(format!("cannot stop {name}: {}", files::plain(&error.into())))
+        Failure::failed(format!(
+            "cannot stop {name}: {}",
+            files::describe_io_error(&error.into())
+        ))
     };
     for signal in [Signal::TERM, Signal::KILL] {
         match kill_process(pid, signal) {
             Err(rustix::io::Errno::SRCH) => return Ok(()),
             other => other.map_err(failed)?,
         }
-        if tokio::time::timeout(EXIT_TIMEOUT, exited(pid))
+        if tokio::time::timeout(EXIT_TIMEOUT, wait_for_exit(pid))
             .await
             .is_ok()
         {
@@ -68,7 +71,7 @@ pub(super) async fn stop(pid_file: &Path, name: &str) -> Result<(), Failure> {
     )))
 }
 
-async fn exited(pid: Pid) {
+async fn wait_for_exit(pid: Pid) {
     while test_kill_process(pid).is_ok() {
         tokio::time::sleep(Duration::from_millis(50)).await;
     }

@@ -6,14 +6,14 @@ use std::time::Instant;
 
 use machine_pki::Secret;
 
-use super::args::StartArgs;
-use super::create::{BUNDLE, Making};
-use super::image::Image;
+use super::args::StartClusterArgs;
+use super::create::{ClusterBringUp, ENROLMENT_BUNDLE_LIFETIME};
+use super::image::NodeImage;
 use super::manage;
-use super::probe::Speed;
-use super::state::{Machine, State};
-use super::vm::{self, Place, Start};
-use crate::args::Common;
+use super::probe::HostSpeed;
+use super::state::{LocalCluster, VirtualMachine};
+use super::vm::{self, VmFiles, VmOptions};
+use crate::args::GlobalArgs;
 use crate::command;
 use crate::documents;
 use crate::failure::Failure;
@@ -25,79 +25,93 @@ use crate::wait::Progress;
 
 /// Powers on stopped machines. With `--wipe`, also enrols the machine again and waits until its
 /// node is Ready.
-pub(super) async fn run(common: &Common, args: &StartArgs) -> Result<(), Failure> {
-    let (folder, state) = manage::known(&args.name)?;
-    let mut machines = manage::meant(&state, args.machine.as_deref())?;
-    machines.retain(|machine| Place::new(&folder, machine).process().is_none());
+pub(super) async fn run(common: &GlobalArgs, args: &StartClusterArgs) -> Result<(), Failure> {
+    let (folder, state) = manage::load_cluster(&args.name)?;
+    let mut machines = manage::select_machines(&state, args.machine.as_deref())?;
+    machines.retain(|machine| VmFiles::new(&folder, machine).running_pid().is_none());
     if machines.is_empty() {
         let which = args.machine.as_deref();
-        let runs = which.map_or_else(
+        let message = which.map_or_else(
             || "all machines of the cluster are already running".to_owned(),
             |name| format!("machine {name} is already running"),
         );
         let stop = command!("machinectl cluster stop {}", args.name);
         let stop = which.map_or_else(|| stop.clone(), |name| command!("{stop} {}", name));
-        return Err(Failure::usage(runs).next(stop));
+        return Err(Failure::usage(message).with_next_step(stop));
     }
-    let boots = state.boots.clone().ok_or_else(|| {
+    let boot_settings = state.boots.clone().ok_or_else(|| {
         Failure::usage(format!(
             "local cluster {} was created by an older machinectl, which did not record how to boot its machines",
             args.name
         ))
     })?;
-    let image = Image::open(&boots.image)?;
-    let start = Start {
+    let image = NodeImage::open(&boot_settings.image)?;
+    let start = VmOptions {
         image: &image,
-        speed: boots.speed,
-        size: &boots.size,
+        speed: boot_settings.speed,
+        size: &boot_settings.size,
         shared_port: state.shared_port,
     };
     for machine in machines {
-        let place = Place::new(&folder, machine);
+        let vm_files = VmFiles::new(&folder, machine);
         if args.wipe {
             let secrets = documents::read_secrets(&folder.join("secrets.yaml"))?;
-            let bundle = identity::enrolment_bundle(&secrets, &machine.name, &[], BUNDLE)?;
-            vm::make(&place, &bundle, &start).await?;
+            let bundle = identity::enrolment_bundle(
+                &secrets,
+                &machine.name,
+                &[],
+                ENROLMENT_BUNDLE_LIFETIME,
+            )?;
+            vm::create_disk(&vm_files, &bundle, &start).await?;
         }
-        vm::start(&place, machine, &start).await?;
-        let console = place.console();
-        crate::tell!("{}: virtual machine started; console log: {}", machine.name, console.display());
+        vm::start(&vm_files, machine, &start).await?;
+        let console = vm_files.console_log();
+        crate::tell!(
+            "{}: virtual machine started; console log: {}",
+            machine.name,
+            console.display()
+        );
         if args.wipe {
-            enrolled_again(common, &folder, &state, machine, boots.speed).await?;
+            enrol_again(common, &folder, &state, machine, boot_settings.speed).await?;
         }
     }
     Ok(())
 }
 
 /// Applies a wiped machine's stored config again, and waits until its node is Ready.
-async fn enrolled_again(
-    common: &Common,
+async fn enrol_again(
+    common: &GlobalArgs,
     folder: &Path,
-    state: &State,
-    machine: &Machine,
-    speed: Speed,
+    state: &LocalCluster,
+    machine: &VirtualMachine,
+    speed: HostSpeed,
 ) -> Result<(), Failure> {
     let path = folder.join(format!("{}.yaml", machine.name));
-    let document = Secret::new(files::read_text(&path)?);
-    let contexts = session::contexts()?;
+    let config = Secret::new(files::read_text(&path)?);
+    let contexts = session::load_contexts()?;
     let context = contexts.find(&state.name).cloned().ok_or_else(|| {
         Failure::usage(format!("context {} does not exist", state.name))
-            .next("the cluster's context was removed: run machinectl cluster destroy, and create the cluster again")
+            .with_next_step("the cluster's context was removed: run machinectl cluster destroy, and create the cluster again")
     })?;
-    let nodes = target::choose(&[], &context.nodes)?;
+    let nodes = target::resolve_targets(&[], &context.nodes)?;
     let target = nodes.iter().find(|node| node.label() == machine.name);
     let target = target.ok_or_else(|| {
-        Failure::usage(format!("context {} has no node named {}", state.name, machine.name))
+        Failure::usage(format!(
+            "context {} has no node named {}",
+            state.name, machine.name
+        ))
     })?;
-    let began = Instant::now();
-    let making = Making {
+    let started = Instant::now();
+    let cluster = ClusterBringUp {
         folder,
         state: state.clone(),
-        session: Session::of(context, session::limits(common)),
+        session: Session::from_context(context, session::timeouts_from_args(common)),
         speed,
-        began,
+        started,
     };
     // The cluster already exists, so the machine joins it instead of bootstrapping.
-    let mut progress = Progress::since(&machine.name, began);
-    making.one(target, &document, false, &mut progress).await
+    let mut progress = Progress::since(&machine.name, started);
+    cluster
+        .bring_up_machine(target, &config, false, &mut progress)
+        .await
 }

@@ -5,44 +5,44 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
-use super::args::Size;
-use super::probe::Speed;
-use crate::context::user_folder;
+use super::args::VmHardware;
+use super::probe::HostSpeed;
+use crate::context::xdg_dir;
 use crate::failure::Failure;
-use crate::files::{self, Access};
+use crate::files::{self, FileAccess};
 
 /// The stored description of a local cluster: the content of its `cluster.json`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
-pub(super) struct State {
+pub(super) struct LocalCluster {
     /// The name of the cluster and of its context.
     pub(super) name: String,
     /// The loopback port that carries the network between the machines. `None` for a single
     /// machine.
     pub(super) shared_port: Option<u16>,
     /// The cluster's machines. The first one bootstraps the cluster.
-    pub(super) machines: Vec<Machine>,
+    pub(super) machines: Vec<VirtualMachine>,
     /// The settings for booting the machines. `None` if an older machinectl created the cluster.
     #[serde(default)]
-    pub(super) boots: Option<Boots>,
+    pub(super) boots: Option<BootSettings>,
 }
 
 /// The image, hardware and acceleration with which a local cluster's machines are booted.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
-pub(super) struct Boots {
+pub(super) struct BootSettings {
     /// The directory of the node image.
     pub(super) image: PathBuf,
     /// The virtual hardware of each machine.
-    pub(super) size: Size,
+    pub(super) size: VmHardware,
     /// The host's measured speed, and whether KVM is used.
-    pub(super) speed: Speed,
+    pub(super) speed: HostSpeed,
 }
 
 /// The stored description of one virtual machine in a local cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
-pub(super) struct Machine {
+pub(super) struct VirtualMachine {
     /// The machine's hostname, which is also its node name.
     pub(super) name: String,
     /// The port on this host that is forwarded to the machine API.
@@ -57,12 +57,12 @@ pub(super) struct Machine {
 }
 
 /// Returns the directory that contains all local clusters.
-pub(super) fn root() -> Result<PathBuf, Failure> {
-    Ok(user_folder("XDG_STATE_HOME", ".local/state")?.join("machinectl/clusters"))
+pub(super) fn clusters_dir() -> Result<PathBuf, Failure> {
+    Ok(xdg_dir("XDG_STATE_HOME", ".local/state")?.join("machinectl/clusters"))
 }
 
 /// Validates a cluster name and returns that cluster's directory, which may not exist.
-pub(super) fn folder(name: &str) -> Result<PathBuf, Failure> {
+pub(super) fn cluster_dir(name: &str) -> Result<PathBuf, Failure> {
     // The name becomes part of paths, so allow only the characters of a hostname.
     let plain = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-';
     if name.is_empty() || name.len() > 40 || !name.chars().all(plain) || name.starts_with('-') {
@@ -70,17 +70,17 @@ pub(super) fn folder(name: &str) -> Result<PathBuf, Failure> {
             "invalid cluster name `{name}`: use lowercase letters, digits and `-`"
         )));
     }
-    Ok(root()?.join(name))
+    Ok(clusters_dir()?.join(name))
 }
 
-const FILE: &str = "cluster.json";
+const STATE_FILE: &str = "cluster.json";
 
 /// A cluster's directory, and the result of loading its state file.
-type Found = (PathBuf, Result<State, Failure>);
+type ClusterEntry = (PathBuf, Result<LocalCluster, Failure>);
 
 /// Returns every local cluster's directory, with the result of loading its state file.
-pub(super) fn all() -> Result<Vec<Found>, Failure> {
-    let entries = std::fs::read_dir(root()?);
+pub(super) fn load_all_clusters() -> Result<Vec<ClusterEntry>, Failure> {
+    let entries = std::fs::read_dir(clusters_dir()?);
     let folders = entries
         .into_iter()
         .flatten()
@@ -88,34 +88,34 @@ pub(super) fn all() -> Result<Vec<Found>, Failure> {
         .map(|entry| entry.path());
     Ok(folders
         .map(|folder| {
-            let state = State::load(&folder);
+            let state = LocalCluster::load(&folder);
             (folder, state)
         })
         .collect())
 }
 
 /// Whether `folder` contains a cluster state file, valid or not.
-pub(super) fn described(folder: &Path) -> bool {
-    folder.join(FILE).symlink_metadata().is_ok()
+pub(super) fn has_state_file(folder: &Path) -> bool {
+    folder.join(STATE_FILE).symlink_metadata().is_ok()
 }
 
-impl State {
+impl LocalCluster {
     /// Writes the cluster's state file into `folder`.
     pub(super) fn save(&self, folder: &Path) -> Result<(), Failure> {
         let text = serde_json::to_vec_pretty(self)
-            .map_err(|error| Failure::failed(format!("cannot write {FILE}: {error}")))?;
-        files::write(&folder.join(FILE), &text, Access::Owner)
+            .map_err(|error| Failure::failed(format!("cannot write {STATE_FILE}: {error}")))?;
+        files::write(&folder.join(STATE_FILE), &text, FileAccess::Owner)
     }
 
     /// Reads the cluster's state file from `folder`.
     pub(super) fn load(folder: &Path) -> Result<Self, Failure> {
-        let path = folder.join(FILE);
+        let path = folder.join(STATE_FILE);
         serde_json::from_slice(&files::read(&path)?)
             .map_err(|error| Failure::failed(format!("cannot parse {}: {error}", path.display())))
     }
 }
 
-impl Machine {
+impl VirtualMachine {
     /// Formats the machine's ID as a version 4 UUID, for its DMI data.
     pub(super) fn uuid(&self) -> String {
         let id = format!("{:0<32}", self.id);
@@ -130,9 +130,9 @@ impl Machine {
     }
 
     /// Returns the MAC address of the machine's NIC 0 or 1, from QEMU's address range.
-    pub(super) fn mac(&self, card: u8) -> String {
+    pub(super) fn mac_address(&self, nic: u8) -> String {
         let id = format!("{:0<32}", self.id);
-        format!("52:54:0{card}:{}:{}:{}", &id[..2], &id[2..4], &id[4..6])
+        format!("52:54:0{nic}:{}:{}:{}", &id[..2], &id[2..4], &id[4..6])
     }
 }
 
@@ -140,8 +140,8 @@ impl Machine {
 mod tests {
     use super::*;
 
-    fn machine() -> Machine {
-        Machine {
+    fn machine() -> VirtualMachine {
+        VirtualMachine {
             name: "cp1".into(),
             api_port: 1,
             kubernetes_port: 2,
@@ -151,28 +151,28 @@ mod tests {
     }
 
     #[test]
-    fn identities_have_the_shape_that_firmware_wants() {
+    fn machine_id_yields_a_valid_uuid_and_mac_address() {
         assert_eq!(machine().uuid(), "00112233-4455-4677-8899-aabbccddeeff");
-        assert_eq!(machine().mac(1), "52:54:01:00:11:22");
+        assert_eq!(machine().mac_address(1), "52:54:01:00:11:22");
     }
 
     #[test]
-    fn a_name_cannot_leave_the_folder() {
+    fn unsafe_cluster_names_are_rejected() {
         for name in ["", "..", "a/b", "-a", "A", "a b", "ä"] {
-            assert!(folder(name).is_err(), "{name}");
+            assert!(cluster_dir(name).is_err(), "{name}");
         }
     }
 
     #[test]
-    fn what_is_saved_is_loaded() {
+    fn cluster_state_survives_save_and_load() {
         let dir = tempfile::tempdir().unwrap();
-        let state = State {
+        let state = LocalCluster {
             name: "local".into(),
             shared_port: Some(3),
             machines: vec![machine()],
             boots: None,
         };
         state.save(dir.path()).unwrap();
-        assert_eq!(State::load(dir.path()).unwrap(), state);
+        assert_eq!(LocalCluster::load(dir.path()).unwrap(), state);
     }
 }

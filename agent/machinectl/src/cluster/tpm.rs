@@ -8,7 +8,7 @@ use tokio::process::{Child, Command};
 
 use super::process;
 use crate::failure::Failure;
-use crate::files::{self, Access};
+use crate::files::{self, FileAccess};
 
 /// How long swtpm has to create its control socket.
 const START_TIMEOUT: Duration = Duration::from_secs(20);
@@ -46,7 +46,7 @@ impl<'a> Tpm<'a> {
     /// If swtpm is not installed or does not start, prints a warning and returns no arguments.
     pub(super) async fn start(&self) -> Result<Vec<String>, Failure> {
         self.stop().await?;
-        files::folder(&self.directory(), Access::Owner)?;
+        files::create_dirs(&self.directory(), FileAccess::Owner)?;
         if let Err(reason) = self.run_swtpm().await {
             crate::tell!(
                 "{}: warning: starting without a TPM: {reason}. UEFI firmware waits for the missing TPM, \
@@ -74,7 +74,7 @@ impl<'a> Tpm<'a> {
             std::io::ErrorKind::NotFound => {
                 "swtpm is not installed (apt install swtpm, or brew install swtpm)".to_owned()
             }
-            _ => format!("cannot run swtpm: {}", files::plain(&error)),
+            _ => format!("cannot run swtpm: {}", files::describe_io_error(&error)),
         })?;
         let ready = tokio::time::timeout(START_TIMEOUT, self.wait_for_socket(&mut child)).await;
         let ready = ready.unwrap_or_else(|_| {
@@ -106,7 +106,7 @@ impl<'a> Tpm<'a> {
     }
 
     async fn wait_for_socket(&self, child: &mut Child) -> Result<(), String> {
-        while !self.file("socket").exists() || process::find(&self.file("pid")).is_none() {
+        while !self.file("socket").exists() || process::find_running(&self.file("pid")).is_none() {
             if let Ok(Some(status)) = child.try_wait() {
                 let log = self.file("log");
                 return Err(format!("swtpm failed ({status}), see {}", log.display()));
@@ -118,7 +118,11 @@ impl<'a> Tpm<'a> {
 
     /// Stops swtpm if it is running, and keeps the TPM's state.
     pub(super) async fn stop(&self) -> Result<(), Failure> {
-        process::stop(&self.file("pid"), &format!("swtpm of machine {}", self.machine)).await
+        process::stop(
+            &self.file("pid"),
+            &format!("swtpm of machine {}", self.machine),
+        )
+        .await
     }
 
     /// Discards the TPM's state, for a machine that replaces an earlier one of the same name.
@@ -129,7 +133,7 @@ impl<'a> Tpm<'a> {
                 Err(Failure::failed(format!(
                     "cannot remove {}: {}",
                     self.directory().display(),
-                    files::plain(&error)
+                    files::describe_io_error(&error)
                 )))
             }
             _ => Ok(()),

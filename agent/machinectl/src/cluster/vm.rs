@@ -8,21 +8,21 @@ use machine_pki::Secret;
 use rustix::process::Pid;
 use tokio::process::Command;
 
-use super::args::Size;
-use super::image::Image;
-use super::probe::Speed;
+use super::args::VmHardware;
+use super::image::NodeImage;
+use super::probe::HostSpeed;
 use super::process;
-use super::state::Machine;
+use super::state::VirtualMachine;
 use super::tpm::Tpm;
 use crate::failure::Failure;
-use crate::files::{self, Access};
+use crate::files::{self, FileAccess};
 
 /// The QEMU binary. The node image is built for x86-64.
 pub(super) const QEMU: &str = "qemu-system-x86_64";
 
 /// The paths at which distributions install UEFI firmware for QEMU, as pairs of the firmware code
 /// and its initial variable store.
-const FIRMWARE: [(&str, &str); 4] = [
+const UEFI_FIRMWARE_PATHS: [(&str, &str); 4] = [
     (
         "/usr/share/OVMF/OVMF_CODE_4M.fd",
         "/usr/share/OVMF/OVMF_VARS_4M.fd",
@@ -43,14 +43,14 @@ const FIRMWARE: [(&str, &str); 4] = [
 
 /// The paths of one virtual machine's files, such as its disk, PID file and console log.
 #[derive(Clone, Debug)]
-pub(super) struct Place {
+pub(super) struct VmFiles {
     folder: PathBuf,
     name: String,
 }
 
-impl Place {
+impl VmFiles {
     /// Returns the file paths of `machine` in its cluster's directory.
-    pub(super) fn new(folder: &Path, machine: &Machine) -> Self {
+    pub(super) fn new(folder: &Path, machine: &VirtualMachine) -> Self {
         Self {
             folder: folder.to_owned(),
             name: machine.name.clone(),
@@ -59,18 +59,18 @@ impl Place {
 
     /// Finds every machine that has been started in the cluster directory `folder`, by its PID
     /// file.
-    pub(super) fn left(folder: &Path) -> Vec<Self> {
+    pub(super) fn from_pid_files(folder: &Path) -> Vec<Self> {
         let files = std::fs::read_dir(folder).into_iter().flatten().flatten();
         let names = files.filter_map(|file| {
             let name = file.file_name();
             Some(name.to_str()?.strip_suffix(".pid")?.to_owned())
         });
         let folder = folder.to_owned();
-        let place = |name| Self {
+        let vm_files = |name| Self {
             folder: folder.clone(),
             name,
         };
-        names.map(place).collect()
+        names.map(vm_files).collect()
     }
 
     /// Returns the machine's name.
@@ -83,18 +83,18 @@ impl Place {
     }
 
     /// Whether [`create_disk`] has completed for this machine, so that its disk must be kept.
-    pub(super) fn is_made(&self) -> bool {
+    pub(super) fn is_created(&self) -> bool {
         self.file("smbios").is_file()
     }
 
     /// Returns the path of the machine's serial console log.
-    pub(super) fn console(&self) -> PathBuf {
+    pub(super) fn console_log(&self) -> PathBuf {
         self.file("console.log")
     }
 
     /// Returns the last `count` lines of the console log, indented and without control characters.
-    pub(super) fn last_lines(&self, count: usize) -> String {
-        let text = std::fs::read(self.console()).unwrap_or_default();
+    pub(super) fn console_tail(&self, count: usize) -> String {
+        let text = std::fs::read(self.console_log()).unwrap_or_default();
         let text = String::from_utf8_lossy(&text);
         let lines: Vec<&str> = text.lines().collect();
         let from = lines.len().saturating_sub(count);
@@ -107,8 +107,8 @@ impl Place {
     }
 
     /// Returns the PID of the machine's QEMU process, if it is still running.
-    pub(super) fn process(&self) -> Option<Pid> {
-        process::find(&self.file("pid"))
+    pub(super) fn running_pid(&self) -> Option<Pid> {
+        process::find_running(&self.file("pid"))
     }
 
     fn tpm(&self) -> Tpm<'_> {
@@ -117,56 +117,67 @@ impl Place {
 }
 
 /// Builds the error for a QEMU binary that could not be run, with an install hint if it is missing.
-pub(super) fn no_qemu(program: &str, error: &std::io::Error) -> Failure {
-    let failure = Failure::failed(format!("cannot run {program}: {}", files::plain(error)));
+pub(super) fn qemu_spawn_error(program: &str, error: &std::io::Error) -> Failure {
+    let failure = Failure::failed(format!(
+        "cannot run {program}: {}",
+        files::describe_io_error(error)
+    ));
     match error.kind() {
-        std::io::ErrorKind::NotFound => failure
-            .next("install QEMU: apt install qemu-system-x86 qemu-utils, or brew install qemu"),
+        std::io::ErrorKind::NotFound => failure.with_next_step(
+            "install QEMU: apt install qemu-system-x86 qemu-utils, or brew install qemu",
+        ),
         _ => failure,
     }
 }
 
-async fn done(mut command: Command, program: &str) -> Result<(), Failure> {
+async fn run_to_success(mut command: Command, program: &str) -> Result<(), Failure> {
     let output = command
         .output()
         .await
-        .map_err(|error| no_qemu(program, &error))?;
+        .map_err(|error| qemu_spawn_error(program, &error))?;
     if output.status.success() {
         return Ok(());
     }
-    let said = String::from_utf8_lossy(&output.stderr).trim().to_owned();
-    Err(Failure::failed(format!("{program} failed: {said}")))
+    let stderr = String::from_utf8_lossy(&output.stderr).trim().to_owned();
+    Err(Failure::failed(format!("{program} failed: {stderr}")))
 }
 
 /// The QEMU settings that all machines of a local cluster share.
-pub(super) struct Start<'a> {
+pub(super) struct VmOptions<'a> {
     /// The node image that the machines boot.
-    pub(super) image: &'a Image,
+    pub(super) image: &'a NodeImage,
     /// The host's speed, and whether KVM is used.
-    pub(super) speed: Speed,
+    pub(super) speed: HostSpeed,
     /// The virtual hardware of each machine.
-    pub(super) size: &'a Size,
+    pub(super) size: &'a VmHardware,
     /// The loopback port of the network between the machines, if there are several.
     pub(super) shared_port: Option<u16>,
 }
 
 /// Creates a machine's disk, UEFI variables and enrolment credential, replacing any existing ones.
-pub(super) async fn make(place: &Place, bundle: &Secret, start: &Start<'_>) -> Result<(), Failure> {
-    let disk = place.file("qcow2");
+pub(super) async fn create_disk(
+    vm_files: &VmFiles,
+    bundle: &Secret,
+    options: &VmOptions<'_>,
+) -> Result<(), Failure> {
+    let disk = vm_files.file("qcow2");
     let mut command = Command::new("qemu-img");
     command.args(["create", "-q", "-f", "qcow2", "-F", "raw", "-b"]);
     command
-        .arg(start.image.part("disk.raw"))
+        .arg(options.image.file_path("disk.raw"))
         .arg(&disk)
-        .arg(format!("{}G", start.size.disk));
-    done(command, "qemu-img").await?;
-    if start.size.firmware {
-        let (_, variables) = firmware()?;
+        .arg(format!("{}G", options.size.disk));
+    run_to_success(command, "qemu-img").await?;
+    if options.size.firmware {
+        let (_, variables) = find_uefi_firmware()?;
         let first = std::fs::read(variables).map_err(|error| {
-            Failure::failed(format!("cannot read {variables}: {}", files::plain(&error)))
+            Failure::failed(format!(
+                "cannot read {variables}: {}",
+                files::describe_io_error(&error)
+            ))
         })?;
-        files::write(&place.file("vars"), &first, Access::Owner)?;
-        place.tpm().erase().await?;
+        files::write(&vm_files.file("vars"), &first, FileAccess::Owner)?;
+        vm_files.tpm().erase().await?;
     }
 
     // Pass the credential in a file, because every user can see command lines.
@@ -175,55 +186,55 @@ pub(super) async fn make(place: &Place, bundle: &Secret, start: &Start<'_>) -> R
         "io.systemd.credential.binary:machined.enrolment={encoded}"
     ));
     files::write(
-        &place.file("smbios"),
+        &vm_files.file("smbios"),
         credential.expose().as_bytes(),
-        Access::Owner,
+        FileAccess::Owner,
     )
 }
 
-fn firmware() -> Result<(&'static str, &'static str), Failure> {
-    let there = |(code, variables): &(&str, &str)| {
+fn find_uefi_firmware() -> Result<(&'static str, &'static str), Failure> {
+    let is_installed = |(code, variables): &(&str, &str)| {
         Path::new(code).is_file() && Path::new(variables).is_file()
     };
-    FIRMWARE.into_iter().find(there).ok_or_else(|| {
+    UEFI_FIRMWARE_PATHS.into_iter().find(is_installed).ok_or_else(|| {
         Failure::failed("no UEFI firmware for QEMU is installed on this host")
-            .next("install the firmware with apt install ovmf or dnf install edk2-ovmf, or omit --firmware")
+            .with_next_step("install the firmware with apt install ovmf or dnf install edk2-ovmf, or omit --firmware")
     })
 }
 
 /// Starts the machine's QEMU process in the background.
 pub(super) async fn start(
-    place: &Place,
-    machine: &Machine,
-    start: &Start<'_>,
+    vm_files: &VmFiles,
+    machine: &VirtualMachine,
+    options: &VmOptions<'_>,
 ) -> Result<(), Failure> {
     let mut command = Command::new(QEMU);
     // A socket path is limited to 107 bytes, so use paths relative to the cluster's directory.
     command
-        .current_dir(&place.folder)
-        .args(start.speed.arguments());
-    command.args(arguments(place, machine, start));
-    command.args(started_by(place, start)?);
-    if start.size.firmware {
-        command.args(place.tpm().start().await?);
+        .current_dir(&vm_files.folder)
+        .args(options.speed.qemu_arguments());
+    command.args(machine_arguments(vm_files, machine, options));
+    command.args(boot_arguments(vm_files, options)?);
+    if options.size.firmware {
+        command.args(vm_files.tpm().start().await?);
     }
-    let started = done(command, QEMU).await;
+    let started = run_to_success(command, QEMU).await;
     if started.is_err() {
         // swtpm exits when QEMU disconnects, but this QEMU may never have connected.
-        place.tpm().stop().await?;
+        vm_files.tpm().stop().await?;
     }
     started
 }
 
 /// Escapes a path for a QEMU option by doubling its commas, which would otherwise start the next
 /// option.
-fn escaped(path: &Path) -> OsString {
+fn escape_path(path: &Path) -> OsString {
     OsString::from(path.to_string_lossy().replace(',', ",,"))
 }
 
-fn with(prefix: &str, path: &Path, suffix: &str) -> OsString {
+fn option_with_path(prefix: &str, path: &Path, suffix: &str) -> OsString {
     let mut text = OsString::from(prefix);
-    text.push(escaped(path));
+    text.push(escape_path(path));
     text.push(suffix);
     text
 }
@@ -231,7 +242,7 @@ fn with(prefix: &str, path: &Path, suffix: &str) -> OsString {
 /// A systemd unit that keeps setting an emulated machine's clock from its RTC, which follows the
 /// host's clock. The guest's own time runs slower, so newly issued certificates would otherwise not
 /// be valid yet.
-const CLOCK: &str = "[Unit]
+const HOST_CLOCK_UNIT: &str = "[Unit]
 Description=Clock after the hardware clock
 DefaultDependencies=no
 [Service]
@@ -241,7 +252,7 @@ Restart=always
 
 /// Returns the kernel command line. Without KVM, it enables the clock unit and disables CPU
 /// mitigations, because an emulated CPU does not speculate.
-fn appended(arguments: &str, speed: Speed) -> String {
+fn kernel_cmdline(arguments: &str, speed: HostSpeed) -> String {
     if speed.kvm {
         return arguments.to_owned();
     }
@@ -250,15 +261,19 @@ fn appended(arguments: &str, speed: Speed) -> String {
 
 /// Returns the SMBIOS string that passes the clock unit to an emulated machine as a systemd
 /// credential. It contains no secret.
-fn told(speed: Speed) -> Option<String> {
-    let unit = data_encoding::BASE64.encode(CLOCK.as_bytes());
+fn clock_unit_credential(speed: HostSpeed) -> Option<String> {
+    let unit = data_encoding::BASE64.encode(HOST_CLOCK_UNIT.as_bytes());
     (!speed.kvm).then(|| {
         format!("type=11,value=io.systemd.credential.binary:systemd.extra-unit.host-clock.service={unit}")
     })
 }
 
-fn arguments(place: &Place, machine: &Machine, start: &Start<'_>) -> Vec<OsString> {
-    let size = start.size;
+fn machine_arguments(
+    vm_files: &VmFiles,
+    machine: &VirtualMachine,
+    options: &VmOptions<'_>,
+) -> Vec<OsString> {
+    let size = options.size;
     let forward = format!(
         "user,id=host,restrict=on,hostfwd=tcp:127.0.0.1:{}-:50000,hostfwd=tcp:127.0.0.1:{}-:6443",
         machine.api_port, machine.kubernetes_port
@@ -268,7 +283,7 @@ fn arguments(place: &Place, machine: &Machine, start: &Start<'_>) -> Vec<OsStrin
         "-no-user-config".into(),
         "-daemonize".into(),
         "-pidfile".into(),
-        place.file("pid").into(),
+        vm_files.file("pid").into(),
         "-name".into(),
         machine.name.clone().into(),
         "-uuid".into(),
@@ -278,7 +293,7 @@ fn arguments(place: &Place, machine: &Machine, start: &Start<'_>) -> Vec<OsStrin
         "q35,sata=off,smbus=off,i8042=off,vmport=off".into(),
         "-smp".into(),
         size.cpus
-            .unwrap_or(start.speed.processors())
+            .unwrap_or(options.speed.default_cpus())
             .to_string()
             .into(),
         "-m".into(),
@@ -286,28 +301,28 @@ fn arguments(place: &Place, machine: &Machine, start: &Start<'_>) -> Vec<OsStrin
         "-display".into(),
         "none".into(),
         "-serial".into(),
-        with("file:", &place.console(), ""),
+        option_with_path("file:", &vm_files.console_log(), ""),
         "-qmp".into(),
         format!("unix:{}.qmp,server=on,wait=off", machine.name).into(),
         "-drive".into(),
-        with(
+        option_with_path(
             "if=virtio,format=qcow2,discard=unmap,file=",
-            &place.file("qcow2"),
+            &vm_files.file("qcow2"),
             "",
         ),
         "-device".into(),
         "virtio-rng-pci".into(),
         "-smbios".into(),
-        with("type=11,path=", &place.file("smbios"), ""),
+        option_with_path("type=11,path=", &vm_files.file("smbios"), ""),
         "-netdev".into(),
         forward.into(),
         "-device".into(),
-        format!("virtio-net-pci,netdev=host,mac={}", machine.mac(0)).into(),
+        format!("virtio-net-pci,netdev=host,mac={}", machine.mac_address(0)).into(),
     ];
-    if let Some(credential) = told(start.speed) {
+    if let Some(credential) = clock_unit_credential(options.speed) {
         all.extend(["-smbios".into(), credential.into()]);
     }
-    if let Some(port) = start.shared_port {
+    if let Some(port) = options.shared_port {
         // The machines' network is multicast on this host's loopback interface, on a port reserved
         // for this cluster.
         let network = format!("socket,id=lan,mcast=239.255.80.79:{port},localaddr=127.0.0.1");
@@ -315,7 +330,7 @@ fn arguments(place: &Place, machine: &Machine, start: &Start<'_>) -> Vec<OsStrin
             "-netdev".into(),
             network.into(),
             "-device".into(),
-            format!("virtio-net-pci,netdev=lan,mac={}", machine.mac(1)).into(),
+            format!("virtio-net-pci,netdev=lan,mac={}", machine.mac_address(1)).into(),
         ]);
     }
     all
@@ -323,31 +338,35 @@ fn arguments(place: &Place, machine: &Machine, start: &Start<'_>) -> Vec<OsStrin
 
 /// Returns QEMU's boot arguments: either a direct kernel boot, or UEFI firmware that boots from the
 /// disk.
-fn started_by(place: &Place, start: &Start<'_>) -> Result<Vec<OsString>, Failure> {
-    if !start.size.firmware {
+fn boot_arguments(vm_files: &VmFiles, options: &VmOptions<'_>) -> Result<Vec<OsString>, Failure> {
+    if !options.size.firmware {
         return Ok(vec![
             "-kernel".into(),
-            start.image.part("vmlinuz").into(),
+            options.image.file_path("vmlinuz").into(),
             "-initrd".into(),
-            start.image.part("initrd").into(),
+            options.image.file_path("initrd").into(),
             "-append".into(),
-            appended(&start.image.arguments, start.speed).into(),
+            kernel_cmdline(&options.image.kernel_cmdline, options.speed).into(),
         ]);
     }
-    let (code, _) = firmware()?;
-    let more = appended("", start.speed);
+    let (code, _) = find_uefi_firmware()?;
+    let more = kernel_cmdline("", options.speed);
     Ok(vec![
         "-drive".into(),
         format!("if=pflash,format=raw,unit=0,readonly=on,file={code}").into(),
         "-drive".into(),
-        with("if=pflash,format=raw,unit=1,file=", &place.file("vars"), ""),
+        option_with_path(
+            "if=pflash,format=raw,unit=1,file=",
+            &vm_files.file("vars"),
+            "",
+        ),
         "-smbios".into(),
         format!("type=11,value=io.systemd.stub.kernel-cmdline-extra={more}").into(),
     ])
 }
 
 /// Stops a machine's QEMU and swtpm processes, if they are running.
-pub(super) async fn stop(place: &Place) -> Result<(), Failure> {
-    process::stop(&place.file("pid"), &place.name).await?;
-    place.tpm().stop().await
+pub(super) async fn stop(vm_files: &VmFiles) -> Result<(), Failure> {
+    process::stop(&vm_files.file("pid"), &vm_files.name).await?;
+    vm_files.tpm().stop().await
 }

@@ -1,7 +1,7 @@
 //! `machinectl apply-config`: matches config files to machines, applies them, and enrols machines
 //! that have no config yet.
 
-mod together;
+mod key_rotation;
 
 use std::io::Write;
 use std::time::Duration;
@@ -11,87 +11,88 @@ use machine_pki::code::EnrolmentCode;
 use machined_proto::v1::{ApplyConfigRequest, ApplyConfigResponse, ApplyMode};
 use serde_json::{Value, json};
 
-use crate::args::{ApplyArgs, Common, Mode};
-use crate::client::Limits;
-use crate::documents::{self, Document};
+use crate::args::{ApplyArgs, ApplyModeArg, GlobalArgs};
+use crate::client::ClientTimeouts;
+use crate::documents::{self, ConfigDocument};
 use crate::enrol;
 use crate::failure::Failure;
-use crate::fleet::{self, Outcome};
-use crate::output::{self, table, yes};
+use crate::fleet::{self, MachineOutcome};
+use crate::output::{self, format_table, yes_or_no};
 use crate::session::{self, Session};
-use crate::target::{self, Node, Target};
+use crate::target::{self, ContextNode, Target};
 use crate::time;
-use crate::wait::{self, Goal, Reached};
+use crate::wait::{self, WaitGoal, WaitOutcome};
 
 /// The default `--timeout` for `--mode try`, after which the config is reverted. It matches the
 /// agent's default.
-const TRY: Duration = Duration::from_secs(300);
+const DEFAULT_TRY_TIMEOUT: Duration = Duration::from_secs(300);
 /// The default `--timeout` for `--wait`.
-const WAIT: Duration = Duration::from_secs(900);
+const DEFAULT_WAIT_TIMEOUT: Duration = Duration::from_secs(900);
 
-struct Applied {
+struct ApplyConfigResult {
     enrolled: bool,
-    answer: ApplyConfigResponse,
+    response: ApplyConfigResponse,
     /// The state that the machine reached, if `--wait` was given.
-    reached: Option<Reached>,
+    reached: Option<WaitOutcome>,
 }
 
 /// Runs `machinectl apply-config`.
-pub(super) async fn run(common: &Common, args: ApplyArgs) -> Result<(), Failure> {
-    let documents = documents::read(&args.files, args.secrets.as_deref())?;
+pub(super) async fn run(common: &GlobalArgs, args: ApplyArgs) -> Result<(), Failure> {
+    let documents = documents::read_configs(&args.files, args.secrets.as_deref())?;
     if let Some(code) = &args.code {
-        let outcomes = vec![with_code(common, &args, documents, code).await?];
-        show(&args, &outcomes, &[])?;
-        return fleet::conclude(outcomes);
+        let outcomes = vec![enrol_with_code(common, &args, documents, code).await?];
+        print_results(&args, &outcomes, &[])?;
+        return fleet::report_failures(outcomes);
     }
     let session = &Session::open(common)?;
-    let pairs = &pair(&common.node, session, documents, args.rename)?;
+    let pairs = &match_configs_to_machines(&common.node, session, documents, args.rename)?;
     let targets: Vec<_> = pairs.iter().map(|(target, _)| target.clone()).collect();
     let work = |target: Target| {
         let mut documents = pairs.iter().filter(move |(other, _)| *other == target);
         let args = &args;
         async move {
             let document = documents.next();
-            let (target, document) = document.ok_or_else(|| Failure::failed("no config was found for the target machine"))?;
-            one(session, target, document, args).await
+            let (target, document) = document
+                .ok_or_else(|| Failure::failed("no config was found for the target machine"))?;
+            apply_to_machine(session, target, document, args).await
         }
     };
-    if args.mode == Mode::Try && args.wait && !args.at_once && targets.len() > 1 {
+    if args.mode == ApplyModeArg::Try && args.wait && !args.at_once && targets.len() > 1 {
         let message = "--mode try --wait supports only one machine: the first machine would revert its config while the command waits for the others";
         return Err(Failure::usage(message)
-            .next("try the config on one machine and then apply it to the others, or use --at-once to update all machines in parallel"));
+            .with_next_step("try the config on one machine and then apply it to the others, or use --at-once to update all machines in parallel"));
     }
     if !args.dry_run {
-        together::read_what_is_written(session, pairs).await?;
+        key_rotation::check_key_rotation(session, pairs).await?;
     }
     // Apply to one machine at a time, so that a component that the config restarts is not down
     // everywhere at once.
     if args.wait && !args.at_once && targets.len() > 1 {
-        let done = fleet::one_by_one(targets, work).await;
-        show(&args, &done.outcomes, &done.left)?;
-        return done.conclude(Some(
+        let done = fleet::run_sequentially(targets, work).await;
+        print_results(&args, &done.outcomes, &done.not_started)?;
+        return done.into_result(Some(
             "when the failed machine is healthy, run the same command again: machines that already have their config are not changed"
                 .to_owned(),
         ));
     }
-    let outcomes = fleet::ask(targets, work).await;
-    show(&args, &outcomes, &[])?;
-    fleet::conclude(outcomes)
+    let outcomes = fleet::run_concurrently(targets, work).await;
+    print_results(&args, &outcomes, &[])?;
+    fleet::report_failures(outcomes)
 }
 
 /// Matches each config to its target machine by hostname. A hostname that differs from the
 /// machine's name usually means the wrong file, so it is an error unless `rename` is set.
-pub(super) fn pair(
-    asked: &[String],
+pub(super) fn match_configs_to_machines(
+    node_args: &[String],
     session: &Session,
-    mut documents: Vec<Document>,
+    mut documents: Vec<ConfigDocument>,
     rename: bool,
-) -> Result<Vec<(Target, Document)>, Failure> {
+) -> Result<Vec<(Target, ConfigDocument)>, Failure> {
     let known = &session.context.nodes;
-    let targets = match asked {
+    let targets = match node_args {
         // Without -n, the configs' hostnames select the machines.
         [] => {
-            let names: Vec<String> = documents.iter().map(Document::hostname).collect();
+            let names: Vec<String> = documents.iter().map(ConfigDocument::hostname).collect();
             if let Some(name) = names
                 .iter()
                 .find(|name| !known.iter().any(|n| n.name == **name))
@@ -100,11 +101,11 @@ pub(super) fn pair(
                     "context {} has no node named {name}",
                     session.context.name
                 ))
-                .next(format!("specify the machine's address: -n {name}=ADDRESS")));
+                .with_next_step(format!("specify the machine's address: -n {name}=ADDRESS")));
             }
-            target::choose(&names, known)?
+            target::resolve_targets(&names, known)?
         }
-        asked => target::choose(asked, known)?,
+        node_args => target::resolve_targets(node_args, known)?,
     };
     if targets.len() != documents.len() {
         return Err(Failure::usage(format!(
@@ -112,10 +113,10 @@ pub(super) fn pair(
             documents.len(),
             targets.len()
         ))
-        .next("give one config per machine, because each has its own hostname"));
+        .with_next_step("give one config per machine, because each has its own hostname"));
     }
     if let ([target], [document]) = (targets.as_slice(), documents.as_slice()) {
-        check_name(target, known, document, rename)?;
+        check_hostname_matches(target, known, document, rename)?;
         return Ok(targets.into_iter().zip(documents).collect());
     }
     let mut pairs = Vec::new();
@@ -134,10 +135,10 @@ pub(super) fn pair(
     Ok(pairs)
 }
 
-pub(super) fn check_name(
+pub(super) fn check_hostname_matches(
     target: &Target,
-    known: &[Node],
-    document: &Document,
+    known: &[ContextNode],
+    document: &ConfigDocument,
     rename: bool,
 ) -> Result<(), Failure> {
     let hostname = document.hostname();
@@ -152,7 +153,7 @@ pub(super) fn check_name(
                 at.address(),
                 target.address()
             ))
-            .next(format!(
+            .with_next_step(format!(
                 "check that this is the right config file; if {hostname} has moved, use -n {hostname}={}",
                 target.host
             ))),
@@ -166,56 +167,60 @@ pub(super) fn check_name(
         "config {} is for machine {hostname}, not for {name}",
         document.path.display()
     ))
-    .next("check that this is the right config file; to rename the machine, add --rename"))
+    .with_next_step(
+        "check that this is the right config file; to rename the machine, add --rename",
+    ))
 }
 
-async fn one(
+async fn apply_to_machine(
     session: &Session,
     target: &Target,
-    document: &Document,
+    document: &ConfigDocument,
     args: &ApplyArgs,
-) -> Result<Applied, Failure> {
+) -> Result<ApplyConfigResult, Failure> {
     let link = session.connect(target).await?;
     let stream = document.stream.expose().as_bytes();
     let enrolled = link.awaits_enrolment();
-    let answer = if enrolled {
-        for_good(args)?;
-        let generation = enrol::by_credential(&link, stream, args.dry_run).await?;
+    let response = if enrolled {
+        require_auto_mode(args)?;
+        let generation = enrol::enrol_with_certificate(&link, stream, args.dry_run).await?;
         ApplyConfigResponse {
             generation,
             changed: !args.dry_run,
             ..Default::default()
         }
     } else {
-        let mut machine = link.machine();
+        let mut machine = link.machine_client();
         let call = machine.apply_config(request(args, stream));
         link.call("apply-config", call).await?
     };
     // The machine closes this connection when it leaves maintenance mode.
     drop(link);
-    finish(session, target, args, answer, enrolled).await
+    wait_if_requested(session, target, args, response, enrolled).await
 }
 
 /// Rejects `--mode try` and `--mode staged` for a machine's first config, because there is no
 /// earlier config to use instead.
-fn for_good(args: &ApplyArgs) -> Result<(), Failure> {
+fn require_auto_mode(args: &ApplyArgs) -> Result<(), Failure> {
     match args.mode {
-        Mode::Auto => Ok(()),
+        ApplyModeArg::Auto => Ok(()),
         _ => Err(Failure::usage(
             "a machine's first config always takes effect immediately and permanently, because there is no earlier config to revert to",
         )
-        .next("omit --mode")),
+        .with_next_step("omit --mode")),
     }
 }
 
 fn request(args: &ApplyArgs, document: &[u8]) -> machined_proto::v1::ApplyConfigRequest {
     let mode = match args.mode {
-        Mode::Auto => ApplyMode::Auto,
-        Mode::Staged => ApplyMode::Staged,
-        Mode::Try => ApplyMode::Try,
+        ApplyModeArg::Auto => ApplyMode::Auto,
+        ApplyModeArg::Staged => ApplyMode::Staged,
+        ApplyModeArg::Try => ApplyMode::Try,
     };
     let seconds = match args.mode {
-        Mode::Try => u32::try_from(args.timeout.unwrap_or(TRY).as_secs()).unwrap_or(u32::MAX),
+        ApplyModeArg::Try => {
+            u32::try_from(args.timeout.unwrap_or(DEFAULT_TRY_TIMEOUT).as_secs()).unwrap_or(u32::MAX)
+        }
         _ => 0,
     };
     ApplyConfigRequest {
@@ -228,95 +233,99 @@ fn request(args: &ApplyArgs, document: &[u8]) -> machined_proto::v1::ApplyConfig
     }
 }
 
-async fn finish(
+async fn wait_if_requested(
     session: &Session,
     target: &Target,
     args: &ApplyArgs,
-    answer: ApplyConfigResponse,
+    response: ApplyConfigResponse,
     enrolled: bool,
-) -> Result<Applied, Failure> {
-    let mut applied = Applied {
+) -> Result<ApplyConfigResult, Failure> {
+    let mut applied = ApplyConfigResult {
         enrolled,
-        answer,
+        response,
         reached: None,
     };
-    if args.wait && args.mode != Mode::Staged {
-        let goal = Goal::Applied(applied.answer.generation);
-        let timeout = args.timeout.unwrap_or(WAIT);
+    if args.wait && args.mode != ApplyModeArg::Staged {
+        let goal = WaitGoal::Applied(applied.response.generation);
+        let timeout = args.timeout.unwrap_or(DEFAULT_WAIT_TIMEOUT);
         applied.reached = Some(wait::until(session, target, goal, timeout).await?);
     }
     Ok(applied)
 }
 
-async fn with_code(
-    common: &Common,
+async fn enrol_with_code(
+    common: &GlobalArgs,
     args: &ApplyArgs,
-    documents: Vec<Document>,
+    documents: Vec<ConfigDocument>,
     code: &str,
-) -> Result<Outcome<Applied>, Failure> {
+) -> Result<MachineOutcome<ApplyConfigResult>, Failure> {
     // Enrolment by code needs no client certificate, so the context is optional.
     let session = Session::open(common);
     let known = session
         .as_ref()
         .map_or(&[][..], |session| session.context.nodes.as_slice());
-    let target = target::choose_one(&common.node, known, "apply-config --code CODE")?;
+    let target = target::resolve_single_target(&common.node, known, "apply-config --code CODE")?;
     let [document] = documents.as_slice() else {
         return Err(Failure::usage(
             "an enrolment code belongs to one machine, so --code requires exactly one config",
         ));
     };
-    check_name(&target, known, document, args.rename)?;
-    for_good(args)?;
-    let code = enrol_code(code)?;
-    let limits: Limits = session::limits(common);
+    check_hostname_matches(&target, known, document, args.rename)?;
+    require_auto_mode(args)?;
+    let code = read_enrolment_code(code)?;
+    let limits: ClientTimeouts = session::timeouts_from_args(common);
     let stream = document.stream.expose().as_bytes();
-    let generation = enrol::by_code(&target, &code, stream, args.dry_run, limits).await?;
-    let answer = ApplyConfigResponse {
+    let generation = enrol::enrol_with_code(&target, &code, stream, args.dry_run, limits).await?;
+    let response = ApplyConfigResponse {
         generation,
         changed: !args.dry_run,
         ..Default::default()
     };
     let result = match session {
-        Ok(session) => finish(&session, &target, args, answer, true).await,
+        Ok(session) => wait_if_requested(&session, &target, args, response, true).await,
         Err(failure) if args.wait => Err(failure),
-        Err(_) => Ok(Applied {
+        Err(_) => Ok(ApplyConfigResult {
             enrolled: true,
-            answer,
+            response,
             reached: None,
         }),
     };
-    Ok(Outcome { target, result })
+    Ok(MachineOutcome { target, result })
 }
 
-pub(super) fn enrol_code(text: &str) -> Result<EnrolmentCode, Failure> {
+pub(super) fn read_enrolment_code(text: &str) -> Result<EnrolmentCode, Failure> {
     if text != "-" {
-        return enrol::code(text);
+        return enrol::parse_code(text);
     }
-    let told = |error| Failure::usage(format!("cannot read the enrolment code: {error}"));
+    let read_error = |error| Failure::usage(format!("cannot read the enrolment code: {error}"));
     let mut out = std::io::stderr();
-    write!(out, "enrolment code from the machine's console: ").map_err(told)?;
-    out.flush().map_err(told)?;
+    write!(out, "enrolment code from the machine's console: ").map_err(read_error)?;
+    out.flush().map_err(read_error)?;
     let mut line = String::new();
-    std::io::stdin().read_line(&mut line).map_err(told)?;
-    enrol::code(line.trim())
+    std::io::stdin().read_line(&mut line).map_err(read_error)?;
+    enrol::parse_code(line.trim())
 }
 
-fn show(args: &ApplyArgs, outcomes: &[Outcome<Applied>], left: &[Target]) -> Result<(), Failure> {
-    let mut value = fleet::as_value(outcomes, shape);
-    let entries = left
+fn print_results(
+    args: &ApplyArgs,
+    outcomes: &[MachineOutcome<ApplyConfigResult>],
+    skipped: &[Target],
+) -> Result<(), Failure> {
+    let mut value = fleet::outcomes_to_json(outcomes, to_json);
+    let entries = skipped
         .iter()
         .map(|t| json!({ "node": t.label(), "notBegun": true }));
     if let Some(all) = value.as_array_mut() {
         all.extend(entries);
     }
-    output::show(args.output.format, &value, || {
+    output::print_result(args.output.format, &value, || {
         let header = ["NODE", "GENERATION", "CHANGED", "RESULT"];
-        let rows = fleet::good(outcomes).map(|(node, applied)| {
+        let rows = fleet::successes(outcomes).map(|(node, applied)| {
             vec![
                 node.to_owned(),
-                applied.answer.generation.to_string(),
-                yes(applied.answer.changed),
-                result(args, applied),
+                applied.response.generation.to_string(),
+                yes_or_no(applied.response.changed),
+                describe_result(args, applied),
             ]
         });
         let unknown = |node: &Target, result: &str| {
@@ -327,55 +336,55 @@ fn show(args: &ApplyArgs, outcomes: &[Outcome<Applied>], left: &[Target]) -> Res
         // table shows them all.
         let failed = outcomes
             .iter()
-            .filter(|o| !left.is_empty() && o.result.is_err());
+            .filter(|o| !skipped.is_empty() && o.result.is_err());
         let failed = failed.map(|o| unknown(&o.target, "failed"));
-        let left = left.iter().map(|target| unknown(target, "not started"));
-        let mut text = table(&header, rows.chain(failed).chain(left));
-        for (node, applied) in fleet::good(outcomes) {
-            if !applied.answer.diff.is_empty() {
-                text.push_str(&format!("\n{node}:\n{}", applied.answer.diff));
+        let skipped = skipped.iter().map(|target| unknown(target, "not started"));
+        let mut text = format_table(&header, rows.chain(failed).chain(skipped));
+        for (node, applied) in fleet::successes(outcomes) {
+            if !applied.response.diff.is_empty() {
+                text.push_str(&format!("\n{node}:\n{}", applied.response.diff));
             }
         }
         text
     })
 }
 
-fn result(args: &ApplyArgs, applied: &Applied) -> String {
-    let answer = &applied.answer;
+fn describe_result(args: &ApplyArgs, applied: &ApplyConfigResult) -> String {
+    let response = &applied.response;
     if args.dry_run {
         return "config is valid; nothing was changed (dry run)".into();
     }
-    if answer.revert_at_ms != 0 {
+    if response.revert_at_ms != 0 {
         return format!(
             "config is applied until {}, then reverted unless you run machinectl confirm",
-            time::shown(answer.revert_at_ms)
+            time::format_timestamp(response.revert_at_ms)
         );
     }
     match applied.reached {
-        Some(Reached::NeedsBootstrap) => {
+        Some(WaitOutcome::NeedsBootstrap) => {
             return "config applied; to start the cluster, run machinectl bootstrap".into();
         }
-        Some(Reached::NextBoot) => {
+        Some(WaitOutcome::NextBoot) => {
             return "config applied, but some settings need a reboot: see machinectl status".into();
         }
-        Some(Reached::Goal) | None => {}
+        Some(WaitOutcome::Complete) | None => {}
     }
     match (applied.enrolled, args.mode, args.wait) {
-        (_, Mode::Staged, _) => "config accepted; takes effect at the next boot".into(),
+        (_, ApplyModeArg::Staged, _) => "config accepted; takes effect at the next boot".into(),
         (_, _, true) => "config applied".into(),
         (true, _, _) => "enrolled".into(),
         _ => "accepted".into(),
     }
 }
 
-fn shape(applied: &Applied) -> Value {
+fn to_json(applied: &ApplyConfigResult) -> Value {
     json!({
-        "generation": applied.answer.generation,
-        "changed": applied.answer.changed,
+        "generation": applied.response.generation,
+        "changed": applied.response.changed,
         "enrolled": applied.enrolled,
-        "diff": applied.answer.diff,
-        "revertAt": time::shown(applied.answer.revert_at_ms),
-        "needsBootstrap": applied.reached == Some(Reached::NeedsBootstrap),
-        "nextBoot": applied.reached == Some(Reached::NextBoot),
+        "diff": applied.response.diff,
+        "revertAt": time::format_timestamp(applied.response.revert_at_ms),
+        "needsBootstrap": applied.reached == Some(WaitOutcome::NeedsBootstrap),
+        "nextBoot": applied.reached == Some(WaitOutcome::NextBoot),
     })
 }

@@ -8,18 +8,18 @@ use machined_proto::v1::{
 use serde_json::{Value, json};
 use similar::TextDiff;
 
-use crate::args::{Common, ConfigCommand, Format, Output};
-use crate::client::Link;
+use crate::args::{ConfigCommand, GlobalArgs, OutputArgs, OutputFormat};
+use crate::client::ApiConnection;
 use crate::documents;
 use crate::failure::Failure;
 use crate::files;
-use crate::fleet::{self, Outcome};
-use crate::output::{self, table, yes};
+use crate::fleet::{self, MachineOutcome};
+use crate::output::{self, format_table, yes_or_no};
 use crate::session::Session;
 use crate::time;
 
 /// Runs a `config` subcommand.
-pub(super) async fn run(common: &Common, command: ConfigCommand) -> Result<(), Failure> {
+pub(super) async fn run(common: &GlobalArgs, command: ConfigCommand) -> Result<(), Failure> {
     let session = Session::open(common)?;
     match command {
         ConfigCommand::Get { generation, output } => get(&session, generation, output).await,
@@ -38,72 +38,81 @@ pub(super) async fn run(common: &Common, command: ConfigCommand) -> Result<(), F
 }
 
 /// Confirms a config that was applied in `try` mode, so that the machine does not revert it.
-pub(super) async fn confirm(common: &Common, generation: u64) -> Result<(), Failure> {
+pub(super) async fn confirm(common: &GlobalArgs, generation: u64) -> Result<(), Failure> {
     let session = &Session::open(common)?;
-    let outcomes = fleet::ask(session.named_targets("confirm")?, |target| async move {
-        let link = session.connect(&target).await?;
-        let request = ConfirmConfigRequest { generation };
-        Ok(link
-            .call("confirm", link.machine().confirm_config(request))
-            .await?
-            .generation)
-    })
-    .await;
-    tell(outcomes, |generation| {
+    let outcomes =
+        fleet::run_concurrently(session.named_targets("confirm")?, |target| async move {
+            let link = session.connect(&target).await?;
+            let request = ConfirmConfigRequest { generation };
+            Ok(link
+                .call("confirm", link.machine_client().confirm_config(request))
+                .await?
+                .generation)
+        })
+        .await;
+    print_outcomes(outcomes, |generation| {
         format!("generation {generation} confirmed")
     })
 }
 
-fn tell<T>(outcomes: Vec<Outcome<T>>, line: impl Fn(&T) -> String) -> Result<(), Failure> {
-    let lines: String = fleet::good(&outcomes)
+fn print_outcomes<T>(
+    outcomes: Vec<MachineOutcome<T>>,
+    line: impl Fn(&T) -> String,
+) -> Result<(), Failure> {
+    let lines: String = fleet::successes(&outcomes)
         .map(|(node, good)| format!("{node}: {}\n", line(good)))
         .collect();
     files::print(&lines)?;
-    fleet::conclude(outcomes)
+    fleet::report_failures(outcomes)
 }
 
-pub(super) async fn document(link: &Link, generation: u64) -> Result<GetConfigResponse, Failure> {
+pub(super) async fn fetch_config(
+    link: &ApiConnection,
+    generation: u64,
+) -> Result<GetConfigResponse, Failure> {
     let request = GetConfigRequest { generation };
-    link.call("config get", link.machine().get_config(request))
+    link.call("config get", link.machine_client().get_config(request))
         .await
 }
 
-async fn get(session: &Session, generation: u64, output: Output) -> Result<(), Failure> {
-    let outcomes = fleet::ask(session.targets()?, |target| async move {
-        document(&session.connect(&target).await?, generation).await
+async fn get(session: &Session, generation: u64, output: OutputArgs) -> Result<(), Failure> {
+    let outcomes = fleet::run_concurrently(session.targets()?, |target| async move {
+        fetch_config(&session.connect(&target).await?, generation).await
     })
     .await;
-    if output.format == Format::Table {
+    if output.format == OutputFormat::Table {
         let several = outcomes.len() > 1;
-        for (node, answer) in fleet::good(&outcomes) {
+        for (node, answer) in fleet::successes(&outcomes) {
             if several {
                 files::print(&format!("# {node}: generation {}\n", answer.generation))?;
             }
             files::print(&answer.document)?;
         }
     } else {
-        let value = fleet::as_value(
+        let value = fleet::outcomes_to_json(
             &outcomes,
             |answer| json!({ "generation": answer.generation, "document": answer.document }),
         );
         files::print(&output::encode(&value, output.format)?)?;
     }
-    fleet::conclude(outcomes)
+    fleet::report_failures(outcomes)
 }
 
-pub(super) async fn generations(link: &Link) -> Result<Vec<Generation>, Failure> {
-    let mut machine = link.machine();
+pub(super) async fn list_generations(link: &ApiConnection) -> Result<Vec<Generation>, Failure> {
+    let mut machine = link.machine_client();
     let call = machine.list_generations(ListGenerationsRequest {});
     Ok(link.call("config history", call).await?.generations)
 }
 
-async fn history(session: &Session, output: Output) -> Result<(), Failure> {
-    let outcomes = fleet::ask(session.targets()?, |target| async move {
-        generations(&session.connect(&target).await?).await
+async fn history(session: &Session, output: OutputArgs) -> Result<(), Failure> {
+    let outcomes = fleet::run_concurrently(session.targets()?, |target| async move {
+        list_generations(&session.connect(&target).await?).await
     })
     .await;
-    let value = fleet::as_value(&outcomes, |kept| kept.iter().map(shape).collect());
-    output::show(output.format, &value, || {
+    let value = fleet::outcomes_to_json(&outcomes, |stored| {
+        stored.iter().map(generation_to_json).collect()
+    });
+    output::print_result(output.format, &value, || {
         let header = [
             "NODE",
             "GENERATION",
@@ -113,37 +122,37 @@ async fn history(session: &Session, output: Output) -> Result<(), Failure> {
             "BY",
             "DIGEST",
         ];
-        let rows = fleet::good(&outcomes).flat_map(|(node, kept)| {
-            kept.iter().map(move |one| {
+        let rows = fleet::successes(&outcomes).flat_map(|(node, stored)| {
+            stored.iter().map(move |one| {
                 vec![
                     node.to_owned(),
                     one.number.to_string(),
-                    yes(one.current),
+                    yes_or_no(one.current),
                     one.state.clone(),
-                    time::shown(one.accepted_ms),
+                    time::format_timestamp(one.accepted_ms),
                     one.by.clone(),
                     one.digest.chars().take(19).collect(),
                 ]
             })
         });
-        table(&header, rows)
+        format_table(&header, rows)
     })?;
-    fleet::conclude(outcomes)
+    fleet::report_failures(outcomes)
 }
 
-pub(super) fn shape(one: &Generation) -> Value {
+pub(super) fn generation_to_json(generation: &Generation) -> Value {
     json!({
-        "number": one.number,
-        "current": one.current,
-        "state": one.state,
-        "accepted": time::shown(one.accepted_ms),
-        "by": one.by,
-        "digest": one.digest,
+        "number": generation.number,
+        "current": generation.current,
+        "state": generation.state,
+        "accepted": time::format_timestamp(generation.accepted_ms),
+        "by": generation.by,
+        "digest": generation.digest,
     })
 }
 
 async fn rollback(session: &Session, generation: u64, expected: u64) -> Result<(), Failure> {
-    let outcomes = fleet::ask(
+    let outcomes = fleet::run_concurrently(
         session.named_targets("config rollback")?,
         |target| async move {
             let link = session.connect(&target).await?;
@@ -152,46 +161,53 @@ async fn rollback(session: &Session, generation: u64, expected: u64) -> Result<(
                 expected_generation: expected,
             };
             Ok(link
-                .call("config rollback", link.machine().rollback_config(request))
+                .call(
+                    "config rollback",
+                    link.machine_client().rollback_config(request),
+                )
                 .await?
                 .generation)
         },
     )
     .await;
-    tell(outcomes, |new| {
-        format!("rolled back to config generation {generation}, which is now active as generation {new}")
+    print_outcomes(outcomes, |new| {
+        format!(
+            "rolled back to config generation {generation}, which is now active as generation {new}"
+        )
     })
 }
 
 async fn diff(session: &Session, old: Option<u64>, new: Option<u64>) -> Result<(), Failure> {
-    let outcomes = fleet::ask(session.targets()?, |target| async move {
+    let outcomes = fleet::run_concurrently(session.targets()?, |target| async move {
         let link = session.connect(&target).await?;
-        let newer = document(&link, new.unwrap_or(0)).await?;
+        let newer = fetch_config(&link, new.unwrap_or(0)).await?;
         let older = match old {
             Some(old) => old,
-            None => before(&generations(&link).await?, newer.generation).ok_or_else(|| {
-                Failure::failed(format!(
-                    "{}: no config older than generation {} is stored",
-                    target.label(),
-                    newer.generation
-                ))
-            })?,
+            None => previous_generation(&list_generations(&link).await?, newer.generation)
+                .ok_or_else(|| {
+                    Failure::failed(format!(
+                        "{}: no config older than generation {} is stored",
+                        target.label(),
+                        newer.generation
+                    ))
+                })?,
         };
-        let older = document(&link, older).await?;
-        Ok(unified(&older, &newer))
+        let older = fetch_config(&link, older).await?;
+        Ok(unified_diff(&older, &newer))
     })
     .await;
     show_diffs(outcomes)
 }
 
-fn before(kept: &[Generation], number: u64) -> Option<u64> {
-    kept.iter()
+fn previous_generation(stored: &[Generation], number: u64) -> Option<u64> {
+    stored
+        .iter()
         .map(|one| one.number)
         .filter(|older| *older < number)
         .max()
 }
 
-fn unified(older: &GetConfigResponse, newer: &GetConfigResponse) -> String {
+fn unified_diff(older: &GetConfigResponse, newer: &GetConfigResponse) -> String {
     let diff = TextDiff::from_lines(older.document.as_str(), newer.document.as_str());
     let names = (
         format!("generation {}", older.generation),
@@ -207,31 +223,34 @@ async fn diff_file(
     file: &std::path::Path,
     secrets: Option<&std::path::Path>,
 ) -> Result<(), Failure> {
-    let documents = documents::read(&[file.to_owned()], secrets)?;
+    let documents = documents::read_configs(&[file.to_owned()], secrets)?;
     let stream = documents
         .first()
         .map(|document| document.stream.expose().as_bytes().to_vec());
     let stream = &stream.unwrap_or_default();
-    let outcomes = fleet::ask(vec![session.target("config diff")?], |target| async move {
-        let link = session.connect(&target).await?;
-        let request = ApplyConfigRequest {
-            document: stream.clone(),
-            mode: ApplyMode::Auto.into(),
-            dry_run: true,
-            ..Default::default()
-        };
-        Ok(link
-            .call("config diff", link.machine().apply_config(request))
-            .await?
-            .diff)
-    })
+    let outcomes = fleet::run_concurrently(
+        vec![session.single_target("config diff")?],
+        |target| async move {
+            let link = session.connect(&target).await?;
+            let request = ApplyConfigRequest {
+                document: stream.clone(),
+                mode: ApplyMode::Auto.into(),
+                dry_run: true,
+                ..Default::default()
+            };
+            Ok(link
+                .call("config diff", link.machine_client().apply_config(request))
+                .await?
+                .diff)
+        },
+    )
     .await;
     show_diffs(outcomes)
 }
 
-fn show_diffs(outcomes: Vec<Outcome<String>>) -> Result<(), Failure> {
+fn show_diffs(outcomes: Vec<MachineOutcome<String>>) -> Result<(), Failure> {
     let several = outcomes.len() > 1;
-    for (node, diff) in fleet::good(&outcomes) {
+    for (node, diff) in fleet::successes(&outcomes) {
         if several {
             files::print(&format!("# {node}\n"))?;
         }
@@ -240,7 +259,7 @@ fn show_diffs(outcomes: Vec<Outcome<String>>) -> Result<(), Failure> {
             crate::tell!("{node}: no difference");
         }
     }
-    fleet::conclude(outcomes)
+    fleet::report_failures(outcomes)
 }
 
 #[cfg(test)]
@@ -248,11 +267,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_generation_before_may_not_be_the_number_before() {
+    fn previous_generation_is_found_despite_gaps_in_the_numbers() {
         let kept = [1, 4, 9].map(|number| Generation {
             number,
             ..Default::default()
         });
-        assert_eq!((before(&kept, 9), before(&kept, 1)), (Some(4), None));
+        assert_eq!(
+            (previous_generation(&kept, 9), previous_generation(&kept, 1)),
+            (Some(4), None)
+        );
     }
 }

@@ -6,23 +6,23 @@ use std::path::Path;
 use machine_pki::{CertificateFacts, Secret};
 use serde_json::{Value, json};
 
-use crate::args::{AddContextArgs, Common, ContextCommand};
+use crate::args::{AddContextArgs, ContextCommand, GlobalArgs};
 use crate::command;
 use crate::context::Context;
 use crate::documents;
 use crate::failure::Failure;
 use crate::files;
-use crate::identity::{self, Client};
-use crate::output::{self, table};
+use crate::identity::{self, ClientCertSpec};
+use crate::output::{self, format_table};
 use crate::session;
-use crate::target::{Node, Target};
+use crate::target::{ContextNode, Target};
 use crate::time;
 
 /// Runs a `context` subcommand.
-pub(super) fn run(common: &Common, command: ContextCommand) -> Result<(), Failure> {
+pub(super) fn run(common: &GlobalArgs, command: ContextCommand) -> Result<(), Failure> {
     let mut contexts = match command {
-        ContextCommand::List { .. } | ContextCommand::Show { .. } => session::contexts()?,
-        _ => session::contexts_to_change()?,
+        ContextCommand::List { .. } | ContextCommand::Show { .. } => session::load_contexts()?,
+        _ => session::load_contexts_for_update()?,
     };
     match command {
         ContextCommand::List { output } => {
@@ -30,11 +30,11 @@ pub(super) fn run(common: &Common, command: ContextCommand) -> Result<(), Failur
             let value = contexts
                 .all()
                 .iter()
-                .map(|context| shape(context, current == Some(&context.name)))
+                .map(|context| context_to_json(context, current == Some(&context.name)))
                 .collect();
-            output::show(output.format, &value, || {
+            output::print_result(output.format, &value, || {
                 let rows = contexts.all().iter().map(|context| row(context, current));
-                table(
+                format_table(
                     &["CURRENT", "NAME", "NODES", "USER", "ROLE", "EXPIRES"],
                     rows,
                 )
@@ -47,12 +47,13 @@ pub(super) fn run(common: &Common, command: ContextCommand) -> Result<(), Failur
             Ok(())
         }
         ContextCommand::Show { name, output } => {
-            let context = contexts.choose(name.as_deref().or(session::asked(common)))?;
-            let value = shape(context, contexts.current() == Some(&context.name));
+            let context =
+                contexts.select(name.as_deref().or(session::requested_context(common)))?;
+            let value = context_to_json(context, contexts.current() == Some(&context.name));
             files::print(&output::encode(&value, output.format)?)
         }
         ContextCommand::Add(args) => {
-            let context = made(common, &args)?;
+            let context = build_context(common, &args)?;
             contexts.add(context, args.force)?;
             let current = !args.keep_current || contexts.current().is_none();
             if current {
@@ -81,12 +82,12 @@ pub(super) fn run(common: &Common, command: ContextCommand) -> Result<(), Failur
     }
 }
 
-fn made(common: &Common, args: &AddContextArgs) -> Result<Context, Failure> {
-    let nodes = nodes(&common.node)?;
+fn build_context(common: &GlobalArgs, args: &AddContextArgs) -> Result<Context, Failure> {
+    let nodes = parse_nodes(&common.node)?;
     if let Some(path) = &args.secrets {
-        let client = Client {
+        let client = ClientCertSpec {
             user: match args.user.as_str() {
-                "" => Client::admin().user,
+                "" => ClientCertSpec::admin().user,
                 user => user.to_owned(),
             },
             role: args.role,
@@ -106,19 +107,19 @@ fn made(common: &Common, args: &AddContextArgs) -> Result<Context, Failure> {
         certificate: files::read_text(certificate)?,
         key: Secret::new(files::read_text(key)?),
     };
-    checked(context, ca, certificate, key)
+    validate_credentials(context, ca, certificate, key)
 }
 
 /// Checks that the CA, certificate and key belong together. A mismatch would otherwise show up
 /// later as an obscure TLS error.
-fn checked(
+fn validate_credentials(
     context: Context,
     ca: &Path,
     certificate: &Path,
     key: &Path,
 ) -> Result<Context, Failure> {
     let facts = |path: &Path, pem: &str| {
-        machine_pki::inspect(pem)
+        machine_pki::inspect_certificate(pem)
             .map_err(|error| Failure::usage(format!("{}: {error}", path.display())))
     };
     if !facts(ca, &context.ca)?.is_ca {
@@ -128,14 +129,14 @@ fn checked(
         )));
     }
     facts(certificate, &context.certificate)?;
-    if !machine_pki::issued_by(&context.certificate, &context.ca) {
+    if !machine_pki::is_issued_by(&context.certificate, &context.ca) {
         return Err(Failure::usage(format!(
             "certificate {} was not issued by the CA {}",
             certificate.display(),
             ca.display()
         )));
     }
-    if !machine_pki::key_matches(&context.certificate, &context.key) {
+    if !machine_pki::key_matches_certificate(&context.certificate, &context.key) {
         return Err(Failure::usage(format!(
             "key {} does not match the certificate {}",
             key.display(),
@@ -145,26 +146,26 @@ fn checked(
     Ok(context)
 }
 
-pub(super) fn nodes(asked: &[String]) -> Result<Vec<Node>, Failure> {
-    let targets: Result<Vec<Target>, String> = asked.iter().map(|text| text.parse()).collect();
+pub(super) fn parse_nodes(node_args: &[String]) -> Result<Vec<ContextNode>, Failure> {
+    let targets: Result<Vec<Target>, String> = node_args.iter().map(|text| text.parse()).collect();
     let targets = targets.map_err(Failure::usage)?;
-    let mut nodes: Vec<Node> = Vec::with_capacity(targets.len());
-    for node in targets.iter().map(Target::as_node) {
+    let mut nodes: Vec<ContextNode> = Vec::with_capacity(targets.len());
+    for node in targets.iter().map(Target::to_context_node) {
         if nodes.iter().any(|other| other.name == node.name) {
             let message = format!("duplicate node name {}", node.name);
-            return Err(Failure::usage(message).next("give each -n a unique name"));
+            return Err(Failure::usage(message).with_next_step("give each -n a unique name"));
         }
         nodes.push(node);
     }
     Ok(nodes)
 }
 
-fn facts(context: &Context) -> Option<CertificateFacts> {
-    machine_pki::inspect(&context.certificate).ok()
+fn certificate_facts(context: &Context) -> Option<CertificateFacts> {
+    machine_pki::inspect_certificate(&context.certificate).ok()
 }
 
 fn row(context: &Context, current: Option<&str>) -> Vec<String> {
-    let facts = facts(context);
+    let facts = certificate_facts(context);
     let facts = facts.as_ref();
     let mark = if current == Some(&context.name) {
         "*"
@@ -185,7 +186,7 @@ fn row(context: &Context, current: Option<&str>) -> Vec<String> {
             .unwrap_or_default(),
         facts.map(role).unwrap_or_default(),
         facts
-            .map(|facts| time::shown(facts.not_after.saturating_mul(1000)))
+            .map(|facts| time::format_timestamp(facts.not_after.saturating_mul(1000)))
             .unwrap_or_default(),
     ]
 }
@@ -195,8 +196,8 @@ fn role(facts: &CertificateFacts) -> String {
     organizations.join(",").replace("machined:", "")
 }
 
-fn shape(context: &Context, current: bool) -> Value {
-    let facts = facts(context);
+fn context_to_json(context: &Context, current: bool) -> Value {
+    let facts = certificate_facts(context);
     let facts = facts.as_ref();
     let nodes = context.nodes.iter();
     let nodes = nodes.map(|node| json!({ "name": node.name, "address": node.address }));
@@ -206,6 +207,6 @@ fn shape(context: &Context, current: bool) -> Value {
         "nodes": nodes.collect::<Vec<_>>(),
         "user": facts.map(|facts| facts.common_name.clone()),
         "role": facts.map(role),
-        "expires": facts.map(|facts| time::shown(facts.not_after.saturating_mul(1000))),
+        "expires": facts.map(|facts| time::format_timestamp(facts.not_after.saturating_mul(1000))),
     })
 }

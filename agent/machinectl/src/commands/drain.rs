@@ -5,7 +5,7 @@ use machined_proto::v1::{PreviewDrainRequest, PreviewDrainResponse};
 use crate::args::DrainArgs;
 use crate::failure::Failure;
 use crate::files;
-use crate::fleet::{self, Outcome};
+use crate::fleet::{self, MachineOutcome};
 use crate::session::Session;
 use crate::target::Target;
 
@@ -15,9 +15,9 @@ pub(super) async fn dry_run(
     targets: Vec<Target>,
     drain: DrainArgs,
 ) -> Result<(), Failure> {
-    let previews = previews(session, targets, drain.max_grace_seconds()).await;
+    let previews = fetch_previews(session, targets, drain.max_grace_seconds()).await;
     let mut text = String::new();
-    for Outcome { target, result } in &previews {
+    for MachineOutcome { target, result } in &previews {
         let Ok(preview) = result else { continue };
         let name = target.label();
         text += &format!("{name}: pods to evict: {}\n", preview.pods.len());
@@ -30,7 +30,7 @@ pub(super) async fn dry_run(
         );
     }
     files::print(&text)?;
-    fleet::conclude(previews)
+    fleet::report_failures(previews)
 }
 
 /// Prints the drain's warnings to standard error, as a part of another command's dry run.
@@ -41,7 +41,9 @@ pub(super) async fn warn_about_pods(
     targets: Vec<Target>,
     max_grace_seconds: u32,
 ) {
-    for Outcome { target, result } in previews(session, targets, max_grace_seconds).await {
+    for MachineOutcome { target, result } in
+        fetch_previews(session, targets, max_grace_seconds).await
+    {
         let warnings = match result {
             Ok(preview) => preview.warnings,
             Err(failure) => vec![format!("the pods were not checked: {}", failure.message)],
@@ -63,16 +65,19 @@ pub(super) fn warn_about_hard_limit(drain: DrainArgs, force: bool) {
     }
 }
 
-async fn previews(
+async fn fetch_previews(
     session: &Session,
     targets: Vec<Target>,
     max_grace_seconds: u32,
-) -> Vec<Outcome<PreviewDrainResponse>> {
-    fleet::ask(targets, |target| async move {
+) -> Vec<MachineOutcome<PreviewDrainResponse>> {
+    fleet::run_concurrently(targets, |target| async move {
         let link = session.connect(&target).await?;
         let request = PreviewDrainRequest { max_grace_seconds };
-        link.call("drain preview", link.machine().preview_drain(request))
-            .await
+        link.call(
+            "drain preview",
+            link.machine_client().preview_drain(request),
+        )
+        .await
     })
     .await
 }

@@ -2,9 +2,9 @@
 //! `snapshot`; the submodules implement the rest.
 
 mod backups;
-pub(super) mod care;
-mod orders;
-mod whose;
+mod ca_scanner;
+pub(super) mod maintenance;
+mod operations;
 
 use std::time::{Duration, Instant};
 
@@ -17,23 +17,23 @@ use serde_json::json;
 use tonic::transport::Channel;
 use tonic::{Response, Status, Streaming};
 
-use crate::args::{Common, EtcdCommand, Output, SnapshotArgs};
-use crate::client::Link;
+use crate::args::{EtcdCommand, GlobalArgs, OutputArgs, SnapshotArgs};
+use crate::client::ApiConnection;
 use crate::failure::Failure;
-use crate::files::{self, NewFile};
+use crate::files::{self, AtomicFile};
 use crate::fleet;
-use crate::output::{self, table, yes};
+use crate::output::{self, format_table, yes_or_no};
 use crate::session::Session;
 use crate::time;
-use machine_plan::snapshot::Checked;
+use machine_plan::snapshot::SnapshotVerifier;
 
 /// How often the progress of a snapshot download is printed.
-const TOLD: Duration = Duration::from_secs(2);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 
 const MIB: u64 = 1 << 20;
 
 /// Runs an `etcd` subcommand.
-pub(super) async fn run(common: &Common, command: EtcdCommand) -> Result<(), Failure> {
+pub(super) async fn run(common: &GlobalArgs, command: EtcdCommand) -> Result<(), Failure> {
     let session = Session::open(common)?;
     match command {
         EtcdCommand::Members { output } => members(&session, output).await,
@@ -41,35 +41,35 @@ pub(super) async fn run(common: &Common, command: EtcdCommand) -> Result<(), Fai
         EtcdCommand::ForfeitLeadership => forfeit(&session).await,
         EtcdCommand::Snapshot(args) => snapshot(common, &session, &args).await,
         EtcdCommand::Backups(args) => backups::run(common, &session, args).await,
-        EtcdCommand::Status { output } => care::status(&session, output).await,
-        EtcdCommand::Health { output } => care::health(&session, output).await,
-        EtcdCommand::Alarms(args) => care::alarms(&session, &args).await,
-        EtcdCommand::Defrag { force } => care::defrag(common, &session, force).await,
-        EtcdCommand::Leave { discard, force } => orders::leave(&session, discard, force).await,
-        EtcdCommand::Join => orders::join(&session).await,
-        EtcdCommand::Recover(args) => orders::recover(common, &session, &args).await,
+        EtcdCommand::Status { output } => maintenance::status(&session, output).await,
+        EtcdCommand::Health { output } => maintenance::health(&session, output).await,
+        EtcdCommand::Alarms(args) => maintenance::alarms(&session, &args).await,
+        EtcdCommand::Defrag { force } => maintenance::defrag(common, &session, force).await,
+        EtcdCommand::Leave { discard, force } => operations::leave(&session, discard, force).await,
+        EtcdCommand::Join => operations::join(&session).await,
+        EtcdCommand::Recover(args) => operations::recover(common, &session, &args).await,
     }
 }
 
-type Machine = MachineServiceClient<Channel>;
+type MachineClient = MachineServiceClient<Channel>;
 
 /// Calls the targets one by one and returns the first response that `accept` approves, or else the
 /// last response. If no machine responds, returns the first failure.
-async fn any<T>(
+async fn call_any_member<T>(
     session: &Session,
     verb: &str,
-    call: impl AsyncFn(Machine) -> Result<Response<T>, Status>,
-    taken: impl Fn(&T) -> bool,
-) -> Result<(Link, T), Failure> {
+    call: impl AsyncFn(MachineClient) -> Result<Response<T>, Status>,
+    accept: impl Fn(&T) -> bool,
+) -> Result<(ApiConnection, T), Failure> {
     let (mut first, mut last) = (None, None);
     for target in session.targets()? {
         let answer = async {
             let link = session.connect(&target).await?;
-            let answer = link.call(verb, call(link.machine())).await?;
+            let answer = link.call(verb, call(link.machine_client())).await?;
             Ok::<_, Failure>((link, answer))
         };
         match answer.await {
-            Ok(found) if taken(&found.1) => return Ok(found),
+            Ok(found) if accept(&found.1) => return Ok(found),
             Ok(found) => last = Some(found),
             Err(failure) => first = first.or(Some(failure)),
         }
@@ -78,16 +78,19 @@ async fn any<T>(
     last.ok_or_else(none)
 }
 
-async fn listed(session: &Session, verb: &str) -> Result<(Link, Vec<EtcdMember>), Failure> {
-    let call = async |mut machine: Machine| machine.etcd_members(EtcdMembersRequest {}).await;
-    let (link, response) = any(session, verb, call, |_| true).await?;
+async fn fetch_members(
+    session: &Session,
+    verb: &str,
+) -> Result<(ApiConnection, Vec<EtcdMember>), Failure> {
+    let call = async |mut machine: MachineClient| machine.etcd_members(EtcdMembersRequest {}).await;
+    let (link, response) = call_any_member(session, verb, call, |_| true).await?;
     Ok((link, response.members))
 }
 
-async fn members(session: &Session, output: Output) -> Result<(), Failure> {
-    let (_, members) = listed(session, "etcd members").await?;
-    let value = json!({ "members": members.iter().map(shape).collect::<Vec<_>>() });
-    output::show(output.format, &value, || {
+async fn members(session: &Session, output: OutputArgs) -> Result<(), Failure> {
+    let (_, members) = fetch_members(session, "etcd members").await?;
+    let value = json!({ "members": members.iter().map(member_to_json).collect::<Vec<_>>() });
+    output::print_result(output.format, &value, || {
         let header = [
             "NAME",
             "ID",
@@ -99,10 +102,10 @@ async fn members(session: &Session, output: Output) -> Result<(), Failure> {
         ];
         let rows = members.iter().map(|member| {
             vec![
-                shown(member),
+                member_name(member),
                 format!("{:x}", member.id),
-                yes(!member.learner),
-                yes(member.leader),
+                yes_or_no(!member.learner),
+                yes_or_no(member.leader),
                 match member.silent.as_str() {
                     "" => member.applied_index.to_string(),
                     _ => "-".to_owned(),
@@ -111,11 +114,11 @@ async fn members(session: &Session, output: Output) -> Result<(), Failure> {
                 member.silent.clone(),
             ]
         });
-        table(&header, rows)
+        format_table(&header, rows)
     })
 }
 
-fn shape(member: &EtcdMember) -> serde_json::Value {
+fn member_to_json(member: &EtcdMember) -> serde_json::Value {
     json!({
         "id": format!("{:x}", member.id),
         "name": member.name,
@@ -127,7 +130,7 @@ fn shape(member: &EtcdMember) -> serde_json::Value {
     })
 }
 
-fn shown(member: &EtcdMember) -> String {
+fn member_name(member: &EtcdMember) -> String {
     match member.name.as_str() {
         "" => "(not started)".to_owned(),
         name => name.to_owned(),
@@ -136,101 +139,117 @@ fn shown(member: &EtcdMember) -> String {
 
 async fn remove(session: &Session, wanted: &str, force: bool) -> Result<(), Failure> {
     let verb = "etcd remove";
-    let (link, members) = listed(session, verb).await?;
+    let (link, members) = fetch_members(session, verb).await?;
     let is = |member: &&EtcdMember| member.name == wanted || format!("{:x}", member.id) == wanted;
     let found: Vec<_> = members.iter().filter(is).collect();
     let [member] = found.as_slice() else {
         let names: Vec<_> = members
             .iter()
-            .map(|m| format!("{} ({:x})", shown(m), m.id))
+            .map(|m| format!("{} ({:x})", member_name(m), m.id))
             .collect();
         let what = match found.len() {
             0 => "no etcd member is named",
             _ => "several etcd members are named",
         };
-        return Err(Failure::usage(format!("{what} {wanted}"))
-            .next(format!("specify one of these members by name or ID: {}", names.join(", "))));
+        return Err(
+            Failure::usage(format!("{what} {wanted}")).with_next_step(format!(
+                "specify one of these members by name or ID: {}",
+                names.join(", ")
+            )),
+        );
     };
     let request = EtcdRemoveMemberRequest {
         id: member.id,
         force,
     };
-    let mut machine = link.machine();
+    let mut machine = link.machine_client();
     link.call(verb, machine.etcd_remove_member(request)).await?;
-    files::print(&format!("removed etcd member {} ({:x})\n", shown(member), member.id))
+    files::print(&format!(
+        "removed etcd member {} ({:x})\n",
+        member_name(member),
+        member.id
+    ))
 }
 
 async fn forfeit(session: &Session) -> Result<(), Failure> {
     let verb = "etcd forfeit-leadership";
-    let outcomes = fleet::ask(session.named_targets(verb)?, |target| async move {
+    let outcomes = fleet::run_concurrently(session.named_targets(verb)?, |target| async move {
         let link = session.connect(&target).await?;
-        let mut machine = link.machine();
+        let mut machine = link.machine_client();
         let call = machine.etcd_forfeit_leadership(EtcdForfeitLeadershipRequest {});
         Ok(link.call(verb, call).await?.leader)
     })
     .await;
-    let lines: String = fleet::good(&outcomes)
+    let lines: String = fleet::successes(&outcomes)
         .map(|(node, leader)| match leader.as_str() {
             "" => format!("{node}: etcd leadership was not transferred: this member is not the leader, or no other member can take over\n"),
             leader => format!("{node}: {leader} is now the etcd leader\n"),
         })
         .collect();
     files::print(&lines)?;
-    fleet::conclude(outcomes)
+    fleet::report_failures(outcomes)
 }
 
-async fn snapshot(common: &Common, session: &Session, args: &SnapshotArgs) -> Result<(), Failure> {
+async fn snapshot(
+    common: &GlobalArgs,
+    session: &Session,
+    args: &SnapshotArgs,
+) -> Result<(), Failure> {
     let verb = "etcd snapshot";
-    let began = Instant::now();
-    let mut file = NewFile::open(&args.file, args.force)?;
-    let (link, _) = listed(session, verb).await?;
-    let mut machine = link.machine();
+    let started = Instant::now();
+    let mut file = AtomicFile::open(&args.file, args.force)?;
+    let (link, _) = fetch_members(session, verb).await?;
+    let mut machine = link.machine_client();
     let call = machine.etcd_snapshot(EtcdSnapshotRequest {});
     let stream = link.call(verb, call).await?;
-    let (size, digest) = receive(common, &link, verb, stream, |part| file.write(part)).await?;
-    file.keep()?;
+    let (size, digest) =
+        receive_snapshot(common, &link, verb, stream, |part| file.write(part)).await?;
+    file.commit()?;
     files::print(&format!(
         "{}: {size} bytes, sha256 {digest}, in {}\n",
         args.file.display(),
-        time::span(began.elapsed())
+        time::format_duration(started.elapsed())
     ))
 }
 
 /// Receives a snapshot stream and passes each chunk to `write`. Returns the size and SHA-256
 /// digest, or an error if the snapshot is incomplete.
-async fn receive(
-    common: &Common,
-    link: &Link,
+async fn receive_snapshot(
+    common: &GlobalArgs,
+    link: &ApiConnection,
     verb: &str,
     mut stream: Streaming<EtcdSnapshotResponse>,
     mut write: impl FnMut(&[u8]) -> Result<(), Failure>,
 ) -> Result<(u64, String), Failure> {
-    let (mut checked, mut told) = (Checked::default(), Instant::now());
+    let (mut checked, mut last_report) = (SnapshotVerifier::default(), Instant::now());
     loop {
         let part = tokio::time::timeout(common.request_timeout, stream.message()).await;
         let part = part.map_err(|_| {
-            let waited = time::span(common.request_timeout);
+            let waited = time::format_duration(common.request_timeout);
             Failure::unreachable(format!(
                 "{}: {verb}: the download stalled: no data received for {waited}",
                 link.target()
             ))
         })?;
-        let Some(part) = part.map_err(|status| link.told(verb, &status))? else {
+        let Some(part) = part.map_err(|status| link.explain_status(verb, &status))? else {
             break;
         };
         checked.push(&part.blob);
         write(&part.blob)?;
-        if told.elapsed() >= TOLD {
-            told = Instant::now();
+        if last_report.elapsed() >= PROGRESS_INTERVAL {
+            last_report = Instant::now();
             let all = checked.size() + part.remaining_bytes;
-            let (came, all) = (checked.size() / MIB, all.div_ceil(MIB));
-            crate::tell!("received {came} of {all} MiB");
+            let (received_mib, all) = (checked.size() / MIB, all.div_ceil(MIB));
+            crate::tell!("received {received_mib} of {all} MiB");
         }
     }
     let size = checked.size();
     let digest = checked.finish().map_err(|why| {
-        Failure::failed(format!("{}: {verb}: {why}; the download was discarded", link.target()))
-            .next("try again, or choose another machine with -n NODE")
+        Failure::failed(format!(
+            "{}: {verb}: {why}; the download was discarded",
+            link.target()
+        ))
+        .with_next_step("try again, or choose another machine with -n NODE")
     })?;
     Ok((size, digest))
 }

@@ -3,14 +3,14 @@
 use machined_proto::v1::{Event, EventsRequest};
 use serde_json::{Value, json};
 
-use crate::args::{Common, EventsArgs, Format};
+use crate::args::{EventsArgs, GlobalArgs, OutputFormat};
 use crate::failure::Failure;
 use crate::session::Session;
 use crate::streams;
 use crate::time;
 
 /// Prints the events of all selected machines as they arrive.
-pub(super) async fn run(common: &Common, args: EventsArgs) -> Result<(), Failure> {
+pub(super) async fn run(common: &GlobalArgs, args: EventsArgs) -> Result<(), Failure> {
     let session = &Session::open(common)?;
     let request = EventsRequest {
         from: args.from,
@@ -18,7 +18,7 @@ pub(super) async fn run(common: &Common, args: EventsArgs) -> Result<(), Failure
     };
     let format = args.output.format;
     let kind = args.kind.as_deref();
-    streams::show(
+    streams::print_streams(
         session,
         session.targets()?,
         "events",
@@ -26,31 +26,33 @@ pub(super) async fn run(common: &Common, args: EventsArgs) -> Result<(), Failure
         |node, event: &Event| {
             let wanted = kind.is_none_or(|kind| kind == event.kind);
             wanted.then(|| match format {
-                Format::Table => line(node, event),
-                Format::Json | Format::Yaml => format!("{}\n", shape(node, event)),
+                OutputFormat::Table => format_event(node, event),
+                OutputFormat::Json | OutputFormat::Yaml => {
+                    format!("{}\n", event_to_json(node, event))
+                }
             })
         },
     )
     .await
 }
 
-pub(super) fn line(node: Option<&str>, event: &Event) -> String {
+pub(super) fn format_event(node: Option<&str>, event: &Event) -> String {
     let node = node.map(|node| format!("{node} ")).unwrap_or_default();
     format!(
         "{node}{} {} {} {}: {}\n",
         event.number,
-        time::shown(event.time_ms),
+        time::format_timestamp(event.time_ms),
         event.kind,
         event.object,
         event.message
     )
 }
 
-fn shape(node: Option<&str>, event: &Event) -> Value {
+fn event_to_json(node: Option<&str>, event: &Event) -> Value {
     json!({
         "node": node,
         "number": event.number,
-        "time": time::shown(event.time_ms),
+        "time": time::format_timestamp(event.time_ms),
         "kind": event.kind,
         "object": event.object,
         "message": event.message,

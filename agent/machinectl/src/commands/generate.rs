@@ -11,17 +11,17 @@ use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use machine_config::generate::{self as make, GenerateError};
-use machine_config::{ClusterSecrets, EtcdClient, Hostname};
-use machine_pki::{AuthorityKind, Secret};
+use machine_config::{ClusterSecrets, ExternalEtcdCredentials, Hostname};
+use machine_pki::{CaKind, Secret};
 
-use crate::args::{Common, EnrolmentArgs, GenerateCommand, SchemaArgs, SecretsArgs};
+use crate::args::{GenEnrolmentArgs, GenSchemaArgs, GenSecretsArgs, GenerateCommand, GlobalArgs};
 use crate::documents;
 use crate::failure::Failure;
-use crate::files::{self, Access};
+use crate::files::{self, FileAccess};
 use crate::identity;
 
 /// Runs a `gen` subcommand.
-pub(super) fn run(common: &Common, command: GenerateCommand) -> Result<(), Failure> {
+pub(super) fn run(common: &GlobalArgs, command: GenerateCommand) -> Result<(), Failure> {
     match command {
         GenerateCommand::Secrets(args) => secrets(&args),
         GenerateCommand::Config(args) => config::run(&args),
@@ -31,16 +31,16 @@ pub(super) fn run(common: &Common, command: GenerateCommand) -> Result<(), Failu
     }
 }
 
-pub(super) fn told(error: GenerateError) -> Failure {
+pub(super) fn to_failure(error: GenerateError) -> Failure {
     match error {
-        GenerateError::Refused { .. }
-        | GenerateError::SameName { .. }
-        | GenerateError::Patch { .. } => {
+        GenerateError::InvalidConfig { .. }
+        | GenerateError::DuplicateHostname { .. }
+        | GenerateError::InvalidPatch { .. } => {
             Failure::refused(error.to_string())
         }
-        GenerateError::Incomplete { .. } => Failure::refused(error.to_string())
-            .next(match &error {
-                GenerateError::Incomplete {
+        GenerateError::IncompleteSecrets { .. } => Failure::refused(error.to_string())
+            .with_next_step(match &error {
+                GenerateError::IncompleteSecrets {
                     missing: "externalEtcd",
                 } => "generate secrets that include the external etcd credentials: gen secrets --etcd-ca FILE --etcd-certificate FILE --etcd-key FILE",
                 _ => "use a secrets file created by `gen secrets` or `gen config`",
@@ -49,22 +49,22 @@ pub(super) fn told(error: GenerateError) -> Failure {
     }
 }
 
-fn secrets(args: &SecretsArgs) -> Result<(), Failure> {
+fn secrets(args: &GenSecretsArgs) -> Result<(), Failure> {
     let client = external_etcd(args)?;
-    let text = make::secrets_with(client, SystemTime::now()).map_err(told)?;
+    let text = make::new_secrets_with_etcd(client, SystemTime::now()).map_err(to_failure)?;
     machine_config::read_secrets(text.expose().as_bytes())
         .map_err(|problems| Failure::refused(problems.to_string()))?;
-    nobodys(&args.output)?;
+    ensure_secrets_unused(&args.output)?;
     if args.force && args.output != Path::new("-") {
-        files::set_aside(&args.output, text.expose().as_bytes())?;
+        files::back_up_if_changed(&args.output, text.expose().as_bytes())?;
     }
-    hand_out(&args.output, &text, args.force)
+    write_secret(&args.output, &text, args.force)
 }
 
 /// Refuses to replace a secrets file if a machine config in the same directory belongs to its
 /// cluster. No machine can be added to a cluster without its secrets, and this file may be the only
 /// copy.
-fn nobodys(path: &Path) -> Result<(), Failure> {
+fn ensure_secrets_unused(path: &Path) -> Result<(), Failure> {
     let Ok(old) = files::read(path).map(|old| machine_config::read_secrets(&old)) else {
         return Ok(());
     };
@@ -72,20 +72,20 @@ fn nobodys(path: &Path) -> Result<(), Failure> {
     let id = old
         .map(|old| make::cluster_id(&old).unwrap_or_default())
         .unwrap_or_default();
-    let ours = checks::configs(folder.unwrap_or(Path::new(".")))
+    let dependent = checks::read_configs(folder.unwrap_or(Path::new(".")))
         .find(|(_, bundle)| bundle.config.cluster_id() == id);
-    match ours {
+    match dependent {
         Some((config, _)) => Err(Failure::usage(format!(
             "refusing to replace {}: it holds the secrets of the cluster that {} belongs to, and no machine can be added to that cluster without them",
             path.display(),
             config.display()
         ))
-        .next("choose another file name or directory with -o FILE")),
+        .with_next_step("choose another file name or directory with -o FILE")),
         None => Ok(()),
     }
 }
 
-fn external_etcd(args: &SecretsArgs) -> Result<Option<EtcdClient>, Failure> {
+fn external_etcd(args: &GenSecretsArgs) -> Result<Option<ExternalEtcdCredentials>, Failure> {
     let (Some(ca), Some(certificate), Some(key)) =
         (&args.etcd_ca, &args.etcd_certificate, &args.etcd_key)
     else {
@@ -95,7 +95,7 @@ fn external_etcd(args: &SecretsArgs) -> Result<Option<EtcdClient>, Failure> {
         let text = String::from_utf8(files::read(path)?);
         text.map_err(|_| Failure::refused(format!("{} is not valid UTF-8", path.display())))
     };
-    Ok(Some(EtcdClient {
+    Ok(Some(ExternalEtcdCredentials {
         ca: text(ca)?,
         certificate: text(certificate)?,
         key: Secret::new(text(key)?),
@@ -103,36 +103,38 @@ fn external_etcd(args: &SecretsArgs) -> Result<Option<EtcdClient>, Failure> {
 }
 
 /// Writes a secret to a file that only its owner can read, or to standard output if `path` is `-`.
-fn hand_out(path: &Path, text: &Secret, force: bool) -> Result<(), Failure> {
+fn write_secret(path: &Path, text: &Secret, force: bool) -> Result<(), Failure> {
     if path == Path::new("-") {
         return files::print(text.expose());
     }
-    files::write_new(path, text.expose().as_bytes(), Access::Owner, force)?;
+    files::write_new(path, text.expose().as_bytes(), FileAccess::Owner, force)?;
     crate::tell!("wrote {}", path.display());
     Ok(())
 }
 
-fn schema(args: &SchemaArgs) -> Result<(), Failure> {
+fn schema(args: &GenSchemaArgs) -> Result<(), Failure> {
     let mut text = serde_json::to_string_pretty(&machine_config::json_schema())
         .map_err(|error| Failure::failed(format!("cannot serialize the config schema: {error}")))?;
     text.push('\n');
     if args.output == Path::new("-") {
         return files::print(&text);
     }
-    files::write(&args.output, text.as_bytes(), Access::Everyone)?;
+    files::write(&args.output, text.as_bytes(), FileAccess::Everyone)?;
     crate::tell!("wrote {}", args.output.display());
     Ok(())
 }
 
-fn enrolment(args: &EnrolmentArgs) -> Result<(), Failure> {
-    if let Err(fault) = args.name.parse::<Hostname>() {
-        let hint = fault.hint.unwrap_or_default();
-        return Err(Failure::usage(format!("name {} {}", args.name, fault.message)).next(hint));
+fn enrolment(args: &GenEnrolmentArgs) -> Result<(), Failure> {
+    if let Err(problem) = args.name.parse::<Hostname>() {
+        let hint = problem.hint.unwrap_or_default();
+        return Err(
+            Failure::usage(format!("name {} {}", args.name, problem.message)).with_next_step(hint),
+        );
     }
     let secrets = documents::read_secrets(&args.secrets)?;
     let bundle = identity::enrolment_bundle(&secrets, &args.name, &args.ip, args.ttl)?;
     let default = PathBuf::from(format!("{}.enrolment", args.name));
-    hand_out(
+    write_secret(
         args.output.as_ref().unwrap_or(&default),
         &bundle,
         args.force,
@@ -142,20 +144,21 @@ fn enrolment(args: &EnrolmentArgs) -> Result<(), Failure> {
 /// Loads the cluster secrets from `given` or from an existing file at `default_path`, which is
 /// never replaced. Otherwise generates new secrets and also returns their text for the caller to
 /// save.
-pub(super) fn cluster_secrets(
+pub(super) fn load_or_generate_secrets(
     given: Option<&Path>,
-    kept: &Path,
+    default_path: &Path,
 ) -> Result<(Option<Secret>, ClusterSecrets), Failure> {
     if let Some(path) = given {
         return Ok((None, documents::read_secrets(path)?));
     }
-    if kept.symlink_metadata().is_ok() {
-        crate::tell!("using the existing secrets in {}", kept.display());
-        return Ok((None, documents::read_secrets(kept)?));
+    if default_path.symlink_metadata().is_ok() {
+        crate::tell!("using the existing secrets in {}", default_path.display());
+        return Ok((None, documents::read_secrets(default_path)?));
     }
-    let text = make::secrets(SystemTime::now()).map_err(told)?;
-    let secrets = machine_config::read_secrets(text.expose().as_bytes())
-        .map_err(|problems| Failure::failed(format!("cannot parse the generated secrets: {problems}")))?;
-    debug_assert!(secrets.authority(AuthorityKind::Machine).is_some());
+    let text = make::new_secrets(SystemTime::now()).map_err(to_failure)?;
+    let secrets = machine_config::read_secrets(text.expose().as_bytes()).map_err(|problems| {
+        Failure::failed(format!("cannot parse the generated secrets: {problems}"))
+    })?;
+    debug_assert!(secrets.signing_ca(CaKind::Machine).is_some());
     Ok((Some(text), secrets))
 }

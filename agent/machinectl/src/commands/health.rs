@@ -2,7 +2,7 @@
 //! only the first.
 
 use machine_plan::api_states::StageVerdict;
-use machine_plan::rollout::Phase;
+use machine_plan::rollout::RolloutPhase;
 use std::fmt;
 
 use machined_proto::v1::{
@@ -11,13 +11,13 @@ use machined_proto::v1::{
 };
 use serde_json::json;
 
-use super::rollout::shown;
-use crate::args::{Common, Format, Output};
-use crate::client::Link;
+use super::rollout::display;
+use crate::args::{GlobalArgs, OutputArgs, OutputFormat};
+use crate::client::ApiConnection;
 use crate::command;
-use crate::failure::{Failure, Kind};
+use crate::failure::{Failure, FailureKind};
 use crate::files;
-use crate::fleet::{self, Outcome};
+use crate::fleet::{self, MachineOutcome};
 use crate::identity;
 use crate::name;
 use crate::output;
@@ -27,20 +27,20 @@ use crate::time;
 use crate::wait;
 
 /// The name of the stage that waits for the Kubernetes node to become Ready.
-const READY: &str = "ready";
+const READY_STAGE: &str = "ready";
 
 /// The status, version and services that one machine reported for the health check.
-pub(super) struct Heard {
+pub(super) struct MachineReport {
     pub(super) status: StatusResponse,
     pub(super) version: VersionResponse,
     pub(super) services: Vec<Service>,
     /// The IDs of the etcd members that the machine knows.
-    members: Vec<u64>,
+    etcd_member_ids: Vec<u64>,
 }
 
 /// A problem that a health check found, with its cause and the suggested next step.
 #[derive(Debug, PartialEq)]
-pub(super) struct Finding {
+pub(super) struct HealthFinding {
     pub(super) node: String,
     pub(super) check: String,
     pub(super) cause: String,
@@ -49,7 +49,7 @@ pub(super) struct Finding {
 
 /// Formats a finding as a paragraph rather than a table row, because causes are long and a
 /// suggested command must stay on one line.
-impl fmt::Display for Finding {
+impl fmt::Display for HealthFinding {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let cause = self.cause.trim_end().replace('\n', "\n    ");
         writeln!(f, "{}: {}: {cause}", self.node, self.check)?;
@@ -60,7 +60,7 @@ impl fmt::Display for Finding {
     }
 }
 
-impl Finding {
+impl HealthFinding {
     fn new(node: &str, check: impl Into<String>, cause: impl Into<String>) -> Self {
         let (check, cause) = (check.into(), cause.into());
         Self {
@@ -71,232 +71,280 @@ impl Finding {
         }
     }
 
-    fn next(mut self, step: impl Into<String>) -> Self {
+    fn with_next_step(mut self, step: impl Into<String>) -> Self {
         self.next = step.into();
         self
     }
 }
 
 /// Runs the health checks on all selected machines.
-pub(super) async fn run(common: &Common, output: Output) -> Result<(), Failure> {
+pub(super) async fn run(common: &GlobalArgs, output: OutputArgs) -> Result<(), Failure> {
     let session = &Session::open(common)?;
     let targets = session.targets()?;
-    let outcomes = fleet::ask(targets, |target| hear(session, target)).await;
-    let findings = found(session, &outcomes);
+    let outcomes =
+        fleet::run_concurrently(targets, |target| connect_and_fetch_report(session, target)).await;
+    let findings = collect_findings(session, &outcomes);
     // A change that waits for the next boot is reported, but is not a problem.
-    for (node, heard) in fleet::good(&outcomes) {
-        for change in &heard.status.next_boot {
+    for (node, report) in fleet::successes(&outcomes) {
+        for change in &report.status.next_boot {
             crate::tell!("{node}: next boot: {change}");
         }
     }
-    report(&findings, outcomes.len(), output).map_err(|failure| match nobody(&outcomes) {
-        Some(kind) => Failure { kind, ..failure },
-        None => failure,
+    print_findings(&findings, outcomes.len(), output).map_err(|failure| {
+        match kind_if_all_failed(&outcomes) {
+            Some(kind) => Failure { kind, ..failure },
+            None => failure,
+        }
     })
 }
 
 /// Collects the findings for the client certificate, each machine and the cluster as a whole.
-pub(super) fn found(session: &Session, outcomes: &[Outcome<Heard>]) -> Vec<Finding> {
-    let mut findings = own_certificate(session);
-    let of_machine = |outcome: &Outcome<Heard>| of_machine(outcome, &session.said(&outcome.target));
-    findings.extend(outcomes.iter().flat_map(of_machine));
-    findings.extend(of_cluster(outcomes));
+pub(super) fn collect_findings(
+    session: &Session,
+    outcomes: &[MachineOutcome<MachineReport>],
+) -> Vec<HealthFinding> {
+    let mut findings = check_client_certificate(session);
+    let for_machine = |outcome: &MachineOutcome<MachineReport>| {
+        machine_findings(outcome, &session.node_arg(&outcome.target))
+    };
+    findings.extend(outcomes.iter().flat_map(for_machine));
+    findings.extend(cluster_findings(outcomes));
     findings
 }
 
 /// Returns the failure kind for the exit code if no machine responded at all.
-pub(super) fn nobody<T>(outcomes: &[Outcome<T>]) -> Option<Kind> {
+pub(super) fn kind_if_all_failed<T>(outcomes: &[MachineOutcome<T>]) -> Option<FailureKind> {
     let kinds = outcomes
         .iter()
         .map(|o| o.result.as_ref().err().map(|f| f.kind));
-    let kinds: Option<Vec<Kind>> = kinds.collect();
+    let kinds: Option<Vec<FailureKind>> = kinds.collect();
     kinds?.into_iter().max()
 }
 
-async fn hear(session: &Session, target: Target) -> Result<Heard, Failure> {
-    heard(&session.connect_to_waiting(&target).await?).await
+async fn connect_and_fetch_report(
+    session: &Session,
+    target: Target,
+) -> Result<MachineReport, Failure> {
+    fetch_report(&session.connect_allow_unconfigured(&target).await?).await
 }
 
 /// Queries a machine's status, version, services and etcd members over an existing connection.
-pub(super) async fn heard(link: &Link) -> Result<Heard, Failure> {
+pub(super) async fn fetch_report(link: &ApiConnection) -> Result<MachineReport, Failure> {
     if link.awaits_enrolment() {
         return Err(
-            Failure::failed("the machine is in maintenance mode and has no config yet").next(command!(
-                "machinectl apply-config -n {} -f FILE",
-                link.target().label()
-            )),
+            Failure::failed("the machine is in maintenance mode and has no config yet")
+                .with_next_step(command!(
+                    "machinectl apply-config -n {} -f FILE",
+                    link.target().label()
+                )),
         );
     }
     let status = link
-        .call("status", link.machine().status(StatusRequest {}))
+        .call("status", link.machine_client().status(StatusRequest {}))
         .await?;
     let version = link
-        .call("version", link.machine().version(VersionRequest {}))
+        .call("version", link.machine_client().version(VersionRequest {}))
         .await?;
-    let mut machine = link.machine();
+    let mut machine = link.machine_client();
     let call = machine.list_services(ListServicesRequest {});
     let services = link.call("services", call).await?.services;
     // If the machine has no etcd member, or the member does not respond, the list stays empty.
     let members = match version.role.as_str() {
         "worker" => None,
         _ => link
-            .machine()
+            .machine_client()
             .etcd_members(EtcdMembersRequest {})
             .await
             .ok(),
     };
     let members = members.map(|list| list.into_inner().members);
-    Ok(Heard {
+    Ok(MachineReport {
         status,
         version,
         services,
-        members: members.into_iter().flatten().map(|m| m.id).collect(),
+        etcd_member_ids: members.into_iter().flatten().map(|m| m.id).collect(),
     })
 }
 
-fn own_certificate(session: &Session) -> Vec<Finding> {
-    let Ok(facts) = machine_pki::inspect(&session.context.certificate) else {
+fn check_client_certificate(session: &Session) -> Vec<HealthFinding> {
+    let Ok(facts) = machine_pki::inspect_certificate(&session.context.certificate) else {
         return Vec::new();
     };
-    if !identity::ends_soon(&facts, jiff::Timestamp::now().as_second()) {
+    if !identity::expires_soon(&facts, jiff::Timestamp::now().as_second()) {
         return Vec::new();
     }
-    let when = time::shown(facts.not_after.saturating_mul(1000));
-    let finding = Finding::new(
+    let when = time::format_timestamp(facts.not_after.saturating_mul(1000));
+    let finding = HealthFinding::new(
         "(you)",
         "client certificate",
         format!("the client certificate expires on {when}"),
     );
-    vec![finding.next(identity::renewal(&session.context, &facts))]
+    vec![finding.with_next_step(identity::renewal_hint(&session.context, &facts))]
 }
 
 /// Returns the findings for one machine. `node_arg` is the machine's `-n` value for suggested
 /// commands.
-fn of_machine(outcome: &Outcome<Heard>, said: &str) -> Vec<Finding> {
+fn machine_findings(outcome: &MachineOutcome<MachineReport>, node_arg: &str) -> Vec<HealthFinding> {
     let node = outcome.target.label();
-    let heard = match &outcome.result {
-        Ok(heard) => heard,
+    let report = match &outcome.result {
+        Ok(report) => report,
         Err(failure) => {
-            let finding = Finding::new(node, "connection", failure.message.clone());
-            return vec![finding.next(failure.next.clone().unwrap_or_default())];
+            let finding = HealthFinding::new(node, "connection", failure.message.clone());
+            return vec![finding.with_next_step(failure.next.clone().unwrap_or_default())];
         }
     };
-    let mut findings = of_conditions(node, &heard.status);
-    findings.extend(of_stages(node, said, &heard.status));
-    findings.extend(of_services(node, said, &heard.services));
+    let mut findings = condition_findings(node, &report.status);
+    findings.extend(stage_findings(node, node_arg, &report.status));
+    findings.extend(service_findings(node, node_arg, &report.services));
     // A blocked `ready` stage already explains why the node is not Ready.
-    let told = |stage: &Stage| stage.name == READY && stage.verdict == StageVerdict::Blocked;
-    let told = heard.status.stages.iter().any(told);
-    if wait::is_node(&heard.status) && !heard.status.node_ready && !told {
-        let finding = Finding::new(node, "node", "Kubernetes does not report the node as Ready");
-        findings.push(finding.next(command!("machinectl logs kubelet --tail 50 -n {}", said)));
+    let explained =
+        |stage: &Stage| stage.name == READY_STAGE && stage.verdict == StageVerdict::Blocked;
+    let explained = report.status.stages.iter().any(explained);
+    if wait::is_kubernetes_node(&report.status) && !report.status.node_ready && !explained {
+        let finding =
+            HealthFinding::new(node, "node", "Kubernetes does not report the node as Ready");
+        findings.push(finding.with_next_step(command!(
+            "machinectl logs kubelet --tail 50 -n {}",
+            node_arg
+        )));
     }
-    if heard.status.revert_at_ms != 0 {
-        let at = time::shown(heard.status.revert_at_ms);
-        let finding = Finding::new(node, "try", format!("the unconfirmed config will be reverted at {at}"));
-        findings.push(finding.next(command!("to keep the config: machinectl confirm -n {}", said)));
-    }
-    findings
-}
-
-fn of_conditions(node: &str, status: &StatusResponse) -> Vec<Finding> {
-    let conditions = status.conditions.iter().map(|condition| {
-        let check = format!("{} {}", condition.name, condition.object)
-            .trim_end()
-            .to_owned();
-        let (cause, next) = output::cause_and_next(&condition.message, &condition.next_step);
-        Finding::new(node, check, cause).next(next)
-    });
-    conditions.collect()
-}
-
-fn of_stages(node: &str, said: &str, status: &StatusResponse) -> Vec<Finding> {
-    // Skip held stages: each waits for another stage, which is reported instead.
-    let open = status.stages.iter().filter(|stage| {
-        !matches!(
-            StageVerdict::parse(&stage.verdict),
-            Some(StageVerdict::Settled | StageVerdict::Held)
-        )
-    });
-    let findings = open.map(|stage| {
-        // If the stage needs manual action, the machine reports the next step.
-        let (message, told) = output::cause_and_next(&stage.message, &stage.next_step);
-        let next = match (told.is_empty(), StageVerdict::parse(&stage.verdict)) {
-            (false, _) => told,
-            (true, Some(StageVerdict::Acting)) => {
-                command!("wait for the stage to finish: machinectl status --wait -n {}", said)
-            }
-            (true, _) if stage.name == READY => {
-                command!("machinectl logs kubelet --tail 50 -n {}", said)
-            }
-            (true, _) => command!("machinectl events -n {}", said),
-        };
-        let cause = format!("{}: {message}", stage.verdict);
-        Finding::new(node, format!("stage {}", stage.name), cause).next(next)
-    });
-    findings.collect()
-}
-
-fn of_services(node: &str, said: &str, services: &[Service]) -> Vec<Finding> {
-    let failed = services
-        .iter()
-        .filter(|service| service.active_state == "failed");
-    let findings = failed.map(|service| {
-        let cause = format!("{} ({})", service.active_state, service.result);
-        Finding::new(node, format!("service {}", service.name), cause).next(command!(
-            "machinectl logs {} --tail 50 -n {}",
-            service.name,
-            said
-        ))
-    });
-    findings.collect()
-}
-
-fn of_cluster(outcomes: &[Outcome<Heard>]) -> Vec<Finding> {
-    let mut findings = Vec::new();
-    let heard: Vec<_> = fleet::good(outcomes).collect();
-    let rollout = shown::latest(heard.iter().map(|(_, heard)| &heard.status));
-    if let Some(stopped) = rollout.filter(|rollout| rollout.state == Phase::Stopped) {
-        let finding = Finding::new("(cluster)", "rollout", shown::line(stopped));
-        findings.push(finding.next(&stopped.next_step));
-    }
-    let alike = match rollout.map(|rollout| Phase::parse(&rollout.state)) {
-        None | Some(Some(Phase::Done | Phase::Aborted)) => "upgrade all nodes to the same version",
-        Some(_) => "a rollout has not finished; check it with: machinectl rollout status",
-    };
-    let mut differ = |what: &str, of: &dyn Fn(&VersionResponse) -> String| {
-        let mut seen: Vec<String> = heard.iter().map(|(_, heard)| of(&heard.version)).collect();
-        seen.sort();
-        seen.dedup();
-        if seen.len() > 1 {
-            findings.push(
-                Finding::new("(cluster)", format!("{what} versions"), seen.join(", ")).next(alike),
-            );
-        }
-    };
-    differ("machined", &|version| version.version.clone());
-    differ("Kubernetes", &|version| version.kubernetes_version.clone());
-    let (mut lists, mut first) = (heard.iter().filter(|(_, h)| !h.members.is_empty()), None);
-    let apart = lists.find_map(|(node, heard)| {
-        let (one, members) = *first.get_or_insert((*node, &heard.members));
-        let strangers = heard.members.iter().all(|id| !members.contains(id));
-        strangers.then_some((one, *node))
-    });
-    if let Some((one, other)) = apart {
-        let cause = format!(
-            "{one} and {other} have no etcd member in common: two separate clusters were bootstrapped with the same secrets"
+    if report.status.revert_at_ms != 0 {
+        let at = time::format_timestamp(report.status.revert_at_ms);
+        let finding = HealthFinding::new(
+            node,
+            "try",
+            format!("the unconfirmed config will be reverted at {at}"),
         );
-        findings.push(Finding::new("(cluster)", "etcd", cause).next(command!(
-            "keep the cluster that has your data; on each machine of the other cluster run \
-             machinectl etcd leave --discard -n {}, and that machine then joins the remaining \
-             cluster",
-            other
+        findings.push(finding.with_next_step(command!(
+            "to keep the config: machinectl confirm -n {}",
+            node_arg
         )));
     }
     findings
 }
 
-fn report(findings: &[Finding], asked: usize, output: Output) -> Result<(), Failure> {
+fn condition_findings(node: &str, status: &StatusResponse) -> Vec<HealthFinding> {
+    let conditions = status.conditions.iter().map(|condition| {
+        let check = format!("{} {}", condition.name, condition.object)
+            .trim_end()
+            .to_owned();
+        let (cause, next) =
+            output::split_cause_and_next_step(&condition.message, &condition.next_step);
+        HealthFinding::new(node, check, cause).with_next_step(next)
+    });
+    conditions.collect()
+}
+
+fn stage_findings(node: &str, node_arg: &str, status: &StatusResponse) -> Vec<HealthFinding> {
+    // Skip held stages: each waits for another stage, which is reported instead.
+    let unsettled = status.stages.iter().filter(|stage| {
+        !matches!(
+            StageVerdict::parse(&stage.verdict),
+            Some(StageVerdict::Settled | StageVerdict::Held)
+        )
+    });
+    let findings = unsettled.map(|stage| {
+        // If the stage needs manual action, the machine reports the next step.
+        let (message, reported_next) =
+            output::split_cause_and_next_step(&stage.message, &stage.next_step);
+        let next = match (
+            reported_next.is_empty(),
+            StageVerdict::parse(&stage.verdict),
+        ) {
+            (false, _) => reported_next,
+            (true, Some(StageVerdict::Acting)) => {
+                command!(
+                    "wait for the stage to finish: machinectl status --wait -n {}",
+                    node_arg
+                )
+            }
+            (true, _) if stage.name == READY_STAGE => {
+                command!("machinectl logs kubelet --tail 50 -n {}", node_arg)
+            }
+            (true, _) => command!("machinectl events -n {}", node_arg),
+        };
+        let cause = format!("{}: {message}", stage.verdict);
+        HealthFinding::new(node, format!("stage {}", stage.name), cause).with_next_step(next)
+    });
+    findings.collect()
+}
+
+fn service_findings(node: &str, node_arg: &str, services: &[Service]) -> Vec<HealthFinding> {
+    let failed = services
+        .iter()
+        .filter(|service| service.active_state == "failed");
+    let findings = failed.map(|service| {
+        let cause = format!("{} ({})", service.active_state, service.result);
+        HealthFinding::new(node, format!("service {}", service.name), cause).with_next_step(
+            command!("machinectl logs {} --tail 50 -n {}", service.name, node_arg),
+        )
+    });
+    findings.collect()
+}
+
+fn cluster_findings(outcomes: &[MachineOutcome<MachineReport>]) -> Vec<HealthFinding> {
+    let mut findings = Vec::new();
+    let report: Vec<_> = fleet::successes(outcomes).collect();
+    let rollout = display::newest_rollout(report.iter().map(|(_, report)| &report.status));
+    if let Some(stopped) = rollout.filter(|rollout| rollout.state == RolloutPhase::Stopped) {
+        let finding = HealthFinding::new("(cluster)", "rollout", display::summary_line(stopped));
+        findings.push(finding.with_next_step(&stopped.next_step));
+    }
+    let version_hint = match rollout.map(|rollout| RolloutPhase::parse(&rollout.state)) {
+        None | Some(Some(RolloutPhase::Done | RolloutPhase::Aborted)) => {
+            "upgrade all nodes to the same version"
+        }
+        Some(_) => "a rollout has not finished; check it with: machinectl rollout status",
+    };
+    let mut differ = |what: &str, of: &dyn Fn(&VersionResponse) -> String| {
+        let mut versions: Vec<String> = report
+            .iter()
+            .map(|(_, report)| of(&report.version))
+            .collect();
+        versions.sort();
+        versions.dedup();
+        if versions.len() > 1 {
+            findings.push(
+                HealthFinding::new("(cluster)", format!("{what} versions"), versions.join(", "))
+                    .with_next_step(version_hint),
+            );
+        }
+    };
+    differ("machined", &|version| version.version.clone());
+    differ("Kubernetes", &|version| version.kubernetes_version.clone());
+    let (mut lists, mut first) = (
+        report.iter().filter(|(_, h)| !h.etcd_member_ids.is_empty()),
+        None,
+    );
+    let split_pair = lists.find_map(|(node, report)| {
+        let (one, members) = *first.get_or_insert((*node, &report.etcd_member_ids));
+        let disjoint = report
+            .etcd_member_ids
+            .iter()
+            .all(|id| !members.contains(id));
+        disjoint.then_some((one, *node))
+    });
+    if let Some((one, other)) = split_pair {
+        let cause = format!(
+            "{one} and {other} have no etcd member in common: two separate clusters were bootstrapped with the same secrets"
+        );
+        findings.push(
+            HealthFinding::new("(cluster)", "etcd", cause).with_next_step(command!(
+                "keep the cluster that has your data; on each machine of the other cluster run \
+             machinectl etcd leave --discard -n {}, and that machine then joins the remaining \
+             cluster",
+                other
+            )),
+        );
+    }
+    findings
+}
+
+fn print_findings(
+    findings: &[HealthFinding],
+    node_count: usize,
+    output: OutputArgs,
+) -> Result<(), Failure> {
     let entries = findings.iter().map(|finding| {
         json!({
             "node": finding.node,
@@ -307,14 +355,16 @@ fn report(findings: &[Finding], asked: usize, output: Output) -> Result<(), Fail
     });
     let value = json!({
         "healthy": findings.is_empty(),
-        "nodes": asked,
+        "nodes": node_count,
         "findings": entries.collect::<Vec<_>>(),
     });
     match (output.format, findings.is_empty()) {
-        (Format::Table, true) => files::print(&format!("all {asked} nodes are healthy\n"))?,
-        (Format::Table, false) => {
-            let texts: String = findings.iter().map(Finding::to_string).collect();
-            files::print(&name::told(texts))?;
+        (OutputFormat::Table, true) => {
+            files::print(&format!("all {node_count} nodes are healthy\n"))?
+        }
+        (OutputFormat::Table, false) => {
+            let texts: String = findings.iter().map(HealthFinding::to_string).collect();
+            files::print(&name::adapt_commands(texts))?;
         }
         (format, _) => files::print(&output::encode(&value, format)?)?,
     }

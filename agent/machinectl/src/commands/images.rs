@@ -4,34 +4,40 @@ use std::collections::BTreeSet;
 use std::time::SystemTime;
 
 use machine_config::{EMBEDDED_IMAGE, generate};
-use machine_plan::desired::Desired;
+use machine_plan::desired::DesiredState;
 use machine_plan::facts::HostFacts;
 use serde_json::Value;
 
-use super::generate::told;
-use super::render::NOBODYS;
-use crate::args::{Documents, Format, Output};
+use super::generate::to_failure;
+use super::render::PLACEHOLDER_IP;
+use crate::args::{ConfigFileArgs, OutputArgs, OutputFormat};
 use crate::documents;
 use crate::failure::Failure;
 use crate::{files, output};
 
 /// Prints the container images that the given configs need, for mirroring to a private registry.
-pub(super) fn run(args: &Documents, output: Output) -> Result<(), Failure> {
+pub(super) fn run(args: &ConfigFileArgs, output: OutputArgs) -> Result<(), Failure> {
     let mut images = BTreeSet::new();
-    for document in documents::read(&args.all(), args.secrets.as_deref())? {
+    for document in documents::read_configs(&args.all_files(), args.secrets.as_deref())? {
         let config = &document.bundle.config;
         let secrets = match document.bundle.secrets {
             Some(secrets) => secrets,
             // The image list does not depend on the secrets, so throwaway secrets are enough.
             None => {
-                let text = generate::secrets(SystemTime::now()).map_err(told)?;
+                let text = generate::new_secrets(SystemTime::now()).map_err(to_failure)?;
                 machine_config::read_secrets(text.expose().as_bytes())
                     .map_err(|problems| Failure::failed(problems.to_string()))?
             }
         };
-        let desired = Desired::new(config, &secrets, &HostFacts::at(NOBODYS), None, None);
+        let desired = DesiredState::new(
+            config,
+            &secrets,
+            &HostFacts::with_node_ip(PLACEHOLDER_IP),
+            None,
+            None,
+        );
         for object in &desired.objects.wanted {
-            collect(object, &mut images);
+            collect_images(object, &mut images);
         }
         let manifests = desired
             .etcd
@@ -40,33 +46,39 @@ pub(super) fn run(args: &Documents, output: Output) -> Result<(), Failure> {
             .chain(&desired.api_server)
             .chain(&desired.controllers);
         for manifest in manifests {
-            let object = machine_plan::yaml::read_one(manifest.content.expose());
-            collect(&object.unwrap_or_default(), &mut images);
+            let object = machine_plan::yaml::parse_single_document(manifest.content.expose());
+            collect_images(&object.unwrap_or_default(), &mut images);
         }
         images.insert(config.containerd().sandbox_image.clone());
     }
     images.remove(EMBEDDED_IMAGE);
     if images.is_empty() {
-        crate::tell!("note: all container images are embedded in the OS image, so nothing is pulled from a registry");
+        crate::tell!(
+            "note: all container images are embedded in the OS image, so nothing is pulled from a registry"
+        );
     }
     let lines: Vec<_> = images.into_iter().collect();
     files::print(&match output.format {
-        Format::Table => lines.iter().map(|line| format!("{line}\n")).collect(),
+        OutputFormat::Table => lines.iter().map(|line| format!("{line}\n")).collect(),
         format => output::encode(&Value::from(lines), format)?,
     })
 }
 
 /// Adds the `image` of every container found at any depth of `value` to `images`.
-fn collect(value: &Value, images: &mut BTreeSet<String>) {
+fn collect_images(value: &Value, images: &mut BTreeSet<String>) {
     match value {
         Value::Object(fields) => {
             let image = fields.get("image").and_then(Value::as_str);
             if let Some(image) = image.filter(|_| fields.contains_key("name")) {
                 images.insert(image.to_owned());
             }
-            fields.values().for_each(|value| collect(value, images));
+            fields
+                .values()
+                .for_each(|value| collect_images(value, images));
         }
-        Value::Array(entries) => entries.iter().for_each(|value| collect(value, images)),
+        Value::Array(entries) => entries
+            .iter()
+            .for_each(|value| collect_images(value, images)),
         _ => {}
     }
 }

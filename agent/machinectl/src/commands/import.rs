@@ -4,7 +4,7 @@
 //! corrected command to suggest after a failed import.
 
 mod folder;
-mod next;
+mod retry;
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -13,112 +13,121 @@ use std::time::SystemTime;
 
 use machine_config::generate as make;
 use machine_config::{ClusterSecrets, KubernetesVersion, MachineConfig, NetworkAddon, Role};
-use machine_import::{Imported, Refused, Source, Words};
+use machine_import::{ImportError, ImportOptions, ImportedConfig, InputFile};
 
-use self::folder::Folder;
-use self::next::{asked, wanted, whole_command};
-use super::generate::{checks, cluster_secrets, told};
-use crate::args::{ImportCommand, KubeadmArgs, MachineRole};
+use self::folder::ExistingConfigs;
+use self::retry::{corrected_command, missing_secrets, suggested_flags};
+use super::generate::{checks, load_or_generate_secrets, to_failure};
+use crate::args::{ImportCommand, ImportKubeadmArgs, MachineRole};
 use crate::command;
 use crate::documents;
 use crate::failure::Failure;
-use crate::files::{self, Access};
+use crate::files::{self, FileAccess};
 
 /// Runs an `import` subcommand.
 pub(super) fn run(command: ImportCommand) -> Result<(), Failure> {
     match command {
-        ImportCommand::Kubeadm(args) => one(&args, &KUBEADM),
-        ImportCommand::Talos(args) => one(&(*args).into(), &TALOS),
+        ImportCommand::Kubeadm(args) => import_machine(&args, &KUBEADM),
+        ImportCommand::Talos(args) => import_machine(&(*args).into(), &TALOS),
     }
 }
 
 /// A tool whose config can be imported: kubeadm or Talos.
-struct Tool {
+struct SourceTool {
     name: &'static str,
-    documents: &'static str,
-    import: fn(&[Source], &Words) -> Result<Imported, Refused>,
+    input_label: &'static str,
+    import: fn(&[InputFile], &ImportOptions) -> Result<ImportedConfig, ImportError>,
 }
 
-const KUBEADM: Tool = Tool {
+const KUBEADM: SourceTool = SourceTool {
     name: "kubeadm",
-    documents: "the kubeadm config",
-    import: machine_import::kubeadm,
+    input_label: "the kubeadm config",
+    import: machine_import::import_kubeadm,
 };
-const TALOS: Tool = Tool {
+const TALOS: SourceTool = SourceTool {
     name: "talos",
-    documents: "the Talos machine config",
-    import: machine_import::talos,
+    input_label: "the Talos machine config",
+    import: machine_import::import_talos,
 };
 
 /// Imports the config of one machine and writes it to the output directory, or to standard output.
-fn one(args: &KubeadmArgs, tool: &Tool) -> Result<(), Failure> {
-    let sources = sources(&args.files)?;
+fn import_machine(args: &ImportKubeadmArgs, tool: &SourceTool) -> Result<(), Failure> {
+    let sources = read_sources(&args.files)?;
     if args.place.output.as_deref() == Some(Path::new("-")) {
         let Some(path) = &args.place.secrets else {
             return Err(Failure::usage("printing the config to standard output requires the cluster's secrets, because the cluster ID is derived from them")
-                .next("add --secrets FILE; create the file with machinectl gen secrets"));
+                .with_next_step("add --secrets FILE; create the file with machinectl gen secrets"));
         };
-        let imported = imported(
+        let imported = import_with_secrets(
             &sources,
             args,
             tool,
             &documents::read_secrets(path)?,
-            &Folder::default(),
+            &ExistingConfigs::default(),
         )?;
-        list(&imported);
+        print_import_findings(&imported);
         return files::print(&imported.config);
     }
     // Import once with a placeholder cluster ID, to report problems before any secrets or files are
     // created.
-    let nobodys = || "00000000".to_owned();
+    let placeholder_id = || "00000000".to_owned();
     let folder = match &args.place.output {
         Some(folder) => folder.clone(),
         None => {
-            let words = words(args, nobodys(), &Folder::default())?;
-            named_after((tool.import)(&sources, &words))
+            let options = import_options(args, placeholder_id(), &ExistingConfigs::default())?;
+            default_folder((tool.import)(&sources, &options))
         }
     };
-    let others = Folder::read(&folder, args.hostname.as_deref());
-    let first = read(&sources, args, tool, nobodys(), &others)?;
-    let config = config(&first)?;
+    let existing = ExistingConfigs::read(&folder, args.hostname.as_deref());
+    let first = import_with_cluster_id(&sources, args, tool, placeholder_id(), &existing)?;
+    let config = parse_imported_config(&first)?;
     let (hostname, role) = (config.hostname().as_str(), config.role());
     if hostname == "secrets" {
-        let message = "a machine cannot be named `secrets`: its config would overwrite secrets.yaml";
-        return Err(Failure::usage(message).next("choose another name with --hostname"));
+        let message =
+            "a machine cannot be named `secrets`: its config would overwrite secrets.yaml";
+        return Err(Failure::usage(message).with_next_step("choose another name with --hostname"));
     }
     let path = folder.join(format!("{hostname}.yaml"));
     if !args.place.force && path.symlink_metadata().is_ok() {
-        return Err(Failure::usage(format!("{} already exists", path.display()))
-            .next("choose another directory with -o, or pass --force to replace the file"));
+        return Err(
+            Failure::usage(format!("{} already exists", path.display())).with_next_step(
+                "choose another directory with -o, or pass --force to replace the file",
+            ),
+        );
     }
-    if let Some(wanted) = wanted(args, &first.membership, &others) {
-        let next = whole_command(args, tool, &[], &wanted);
-        return Err(Failure::usage(wanted.why).next(next));
+    if let Some(missing) = missing_secrets(args, &first.membership, &existing) {
+        let next = corrected_command(args, tool, &[], &missing);
+        return Err(Failure::usage(missing.why).with_next_step(next));
     }
-    let kept = folder.join("secrets.yaml");
-    let (text, mut secrets) = cluster_secrets(args.place.secrets.as_deref(), &kept)?;
-    let imported = imported(&sources, args, tool, &secrets, &others)?;
+    let secrets_path = folder.join("secrets.yaml");
+    let (text, mut secrets) =
+        load_or_generate_secrets(args.place.secrets.as_deref(), &secrets_path)?;
+    let imported = import_with_secrets(&sources, args, tool, &secrets, &existing)?;
     let added = imported.credentials.add_to(&mut secrets);
     let text = text.map(|_| make::write_secrets(&secrets));
     let config_text = imported.config.clone();
-    let documents = make::with_secrets(config_text, &secrets, SystemTime::now()).map_err(told)?;
+    let documents =
+        make::attach_secrets(config_text, &secrets, SystemTime::now()).map_err(to_failure)?;
     // Print the skipped settings first: they may explain why a later check fails.
-    list(&imported);
+    print_import_findings(&imported);
     for warning in machine_config::warnings(&config) {
         crate::tell!("warning: {warning}");
     }
     let version = config.configured_version();
     if !version.at_least(KubernetesVersion::OLDEST_SUPPORTED_MINOR) {
-        let today = [format!(
+        let version_flag = [format!(
             "--kubernetes-version {}",
             KubernetesVersion::NEWEST
         )];
-        let again = whole_command(args, tool, &today, &next::Wanted::default());
+        let retry_command =
+            corrected_command(args, tool, &version_flag, &retry::MissingSecrets::default());
         let force = if args.place.force { "" } else { " --force" };
-        crate::tell!("note: to use a Kubernetes version that the OS images include: {again}{force}");
+        crate::tell!(
+            "note: to use a Kubernetes version that the OS images include: {retry_command}{force}"
+        );
     }
     if text.is_none() && !added.is_empty() {
-        let named = args.place.secrets.as_ref().unwrap_or(&kept);
+        let named = args.place.secrets.as_ref().unwrap_or(&secrets_path);
         crate::tell!(
             "note: {} in the ClusterSecrets came from the input and were added only to the config of {hostname}; add them to {} so that other machines get them too",
             added.join(" and "),
@@ -126,26 +135,31 @@ fn one(args: &KubeadmArgs, tool: &Tool) -> Result<(), Failure> {
         );
     }
     if text.is_some() || args.place.secrets.is_some() {
-        decided(args, tool, &config);
+        print_default_notes(args, tool, &config);
     }
-    checks::of_one_cluster(&folder, std::slice::from_ref(&documents), args.place.force)?;
-    files::folder(&folder, Access::Owner)?;
+    checks::ensure_same_cluster(&folder, std::slice::from_ref(&documents), args.place.force)?;
+    files::create_dirs(&folder, FileAccess::Owner)?;
     if let Some(text) = &text {
-        files::write_new(&kept, text.expose().as_bytes(), Access::Owner, false)?;
+        files::write_new(
+            &secrets_path,
+            text.expose().as_bytes(),
+            FileAccess::Owner,
+            false,
+        )?;
         crate::tell!(
             "wrote {} (keep it safe: it gives full control of the cluster)",
-            kept.display()
+            secrets_path.display()
         );
     }
-    let stream = documents.stream();
-    files::set_aside(&path, stream.expose().as_bytes())?;
-    files::write(&path, stream.expose().as_bytes(), Access::Owner)?;
+    let stream = documents.to_yaml_stream();
+    files::back_up_if_changed(&path, stream.expose().as_bytes())?;
+    files::write(&path, stream.expose().as_bytes(), FileAccess::Owner)?;
     crate::tell!("wrote {} ({role})", path.display());
     if text.is_some() {
         let add = command!(
             "machinectl context add {} --secrets {} -n {}=ADDRESS",
             config.cluster_name(),
-            kept.display(),
+            secrets_path.display(),
             hostname
         );
         crate::tell!("next: {add}");
@@ -153,9 +167,9 @@ fn one(args: &KubeadmArgs, tool: &Tool) -> Result<(), Failure> {
     Ok(())
 }
 
-fn sources(files: &[PathBuf]) -> Result<Vec<Source>, Failure> {
+fn read_sources(files: &[PathBuf]) -> Result<Vec<InputFile>, Failure> {
     let read = |path: &PathBuf| {
-        Ok(Source {
+        Ok(InputFile {
             name: path.display().to_string(),
             bytes: files::read(path)?,
         })
@@ -165,17 +179,22 @@ fn sources(files: &[PathBuf]) -> Result<Vec<Source>, Failure> {
 
 /// Returns the default output directory, named after the cluster. The name is available even if the
 /// import failed.
-fn named_after(tried: Result<Imported, Refused>) -> PathBuf {
-    let membership = match tried {
+fn default_folder(result: Result<ImportedConfig, ImportError>) -> PathBuf {
+    let membership = match result {
         Ok(imported) => imported.membership,
         Err(refused) => refused.membership,
     };
-    PathBuf::from(membership.cluster.as_deref().unwrap_or(next::UNNAMED))
+    PathBuf::from(
+        membership
+            .cluster
+            .as_deref()
+            .unwrap_or(retry::DEFAULT_CLUSTER_NAME),
+    )
 }
 
 /// Prints notes on the defaults chosen for the pod network and the API endpoint, which kubeadm
 /// leaves to other tools.
-fn decided(args: &KubeadmArgs, tool: &Tool, config: &MachineConfig) {
+fn print_default_notes(args: &ImportKubeadmArgs, tool: &SourceTool, config: &MachineConfig) {
     if args.network_addon.is_none() && *config.network_addon() == NetworkAddon::Bridge {
         let ranges: Vec<_> = config
             .pod_subnets()
@@ -193,37 +212,41 @@ fn decided(args: &KubeadmArgs, tool: &Tool, config: &MachineConfig) {
     }
     let endpoint = config.control_plane_endpoint().ip();
     let own = config.kubelet().node_ip;
-    let others = |ip: &IpAddr| !ip.is_loopback() && own != Some(*ip);
-    if let Some(ip) = endpoint.filter(others)
+    let existing = |ip: &IpAddr| !ip.is_loopback() && own != Some(*ip);
+    if let Some(ip) = endpoint.filter(existing)
         && config.role().is_control_plane()
         && config.virtual_ip().is_none()
         && !config.control_planes().contains(&ip)
     {
-        let turns = format!(
+        let vip_hint = format!(
             "--virtual-ip {ip}, so that the address fails over between the control planes, as with kube-vip or keepalived"
         );
         match own {
             Some(own) => crate::tell!(
-                "warning: the endpoint {ip} is not this machine's address ({own}): it must belong to a load balancer; otherwise pass {turns}"
+                "warning: the endpoint {ip} is not this machine's address ({own}): it must belong to a load balancer; otherwise pass {vip_hint}"
             ),
             // The input does not contain the machine's address.
             None => crate::tell!(
-                "note: the endpoint {ip} is assumed to be this machine's address or a load balancer's; if it is neither, pass {turns}"
+                "note: the endpoint {ip} is assumed to be this machine's address or a load balancer's; if it is neither, pass {vip_hint}"
             ),
         }
     }
 }
 
-fn words(args: &KubeadmArgs, cluster_id: String, others: &Folder) -> Result<Words, Failure> {
+fn import_options(
+    args: &ImportKubeadmArgs,
+    cluster_id: String,
+    existing: &ExistingConfigs,
+) -> Result<ImportOptions, Failure> {
     let mut files = BTreeMap::new();
     for text in &args.brought {
         let Some((path, file)) = text.split_once('=') else {
             return Err(Failure::usage(format!("--file {text} is not in the form PATH=FILE"))
-                .next("write PATH=FILE, where PATH is the path on the old machine and FILE is the local copy"));
+                .with_next_step("write PATH=FILE, where PATH is the path on the old machine and FILE is the local copy"));
         };
         files.insert(path.to_owned(), files::read_text(Path::new(file))?);
     }
-    Ok(Words {
+    Ok(ImportOptions {
         cluster_id,
         name: args.name.clone(),
         endpoint: args.endpoint.clone(),
@@ -238,54 +261,54 @@ fn words(args: &KubeadmArgs, cluster_id: String, others: &Folder) -> Result<Word
         pod_subnet: args.pod_subnet.clone(),
         virtual_ip: args.virtual_ip.clone(),
         files,
-        like: others.like.clone(),
-        was: others.was,
+        existing_config: existing.template.clone(),
+        current_role: existing.previous_role,
     })
 }
 
-fn imported(
-    sources: &[Source],
-    args: &KubeadmArgs,
-    tool: &Tool,
+fn import_with_secrets(
+    sources: &[InputFile],
+    args: &ImportKubeadmArgs,
+    tool: &SourceTool,
     secrets: &ClusterSecrets,
-    others: &Folder,
-) -> Result<Imported, Failure> {
+    existing: &ExistingConfigs,
+) -> Result<ImportedConfig, Failure> {
     let id = make::cluster_id(secrets);
     let id = id.map_err(|error| Failure::failed(format!("cannot read the machine CA: {error}")))?;
-    read(sources, args, tool, id, others)
+    import_with_cluster_id(sources, args, tool, id, existing)
 }
 
-fn read(
-    sources: &[Source],
-    args: &KubeadmArgs,
-    tool: &Tool,
+fn import_with_cluster_id(
+    sources: &[InputFile],
+    args: &ImportKubeadmArgs,
+    tool: &SourceTool,
     cluster_id: String,
-    others: &Folder,
-) -> Result<Imported, Failure> {
-    (tool.import)(sources, &words(args, cluster_id, others)?).map_err(|refused| {
+    existing: &ExistingConfigs,
+) -> Result<ImportedConfig, Failure> {
+    (tool.import)(sources, &import_options(args, cluster_id, existing)?).map_err(|refused| {
         // Report missing secrets together with the other problems.
-        let wanted = wanted(args, &refused.membership, others);
-        let count = refused.problems.len() + usize::from(wanted.is_some());
+        let missing = missing_secrets(args, &refused.membership, existing);
+        let count = refused.problems.len() + usize::from(missing.is_some());
         let mut text = match count {
-            1 => format!("{}: 1 problem", tool.documents),
-            count => format!("{}: {count} problems", tool.documents),
+            1 => format!("{}: 1 problem", tool.input_label),
+            count => format!("{}: {count} problems", tool.input_label),
         };
         for problem in &refused.problems {
             text.push_str(&format!("\n  {problem}"));
         }
-        if let Some(wanted) = &wanted {
-            text.push_str(&format!("\n  {} (--secrets)", wanted.why));
+        if let Some(missing) = &missing {
+            text.push_str(&format!("\n  {} (--secrets)", missing.why));
         }
-        let wanted = wanted.unwrap_or_default();
+        let missing = missing.unwrap_or_default();
         let failure = Failure::refused(text);
-        match asked(&refused, args, others) {
-            Some(asked) => failure.next(whole_command(args, tool, &asked, &wanted)),
+        match suggested_flags(&refused, args, existing) {
+            Some(flags) => failure.with_next_step(corrected_command(args, tool, &flags, &missing)),
             None => failure,
         }
     })
 }
 
-fn config(imported: &Imported) -> Result<MachineConfig, Failure> {
+fn parse_imported_config(imported: &ImportedConfig) -> Result<MachineConfig, Failure> {
     let bundle = machine_config::read(imported.config.as_bytes());
     let bundle = bundle.map_err(|problems| Failure::refused(problems.to_string()))?;
     Ok(bundle.config)
@@ -293,13 +316,13 @@ fn config(imported: &Imported) -> Result<MachineConfig, Failure> {
 
 /// Prints the input settings that were not imported, and notes on settings that were imported with
 /// a change.
-fn list(imported: &Imported) {
-    match imported.left.len() {
+fn print_import_findings(imported: &ImportedConfig) {
+    match imported.skipped.len() {
         0 => {}
         1 => crate::tell!("1 setting has no equivalent and was not imported:"),
         count => crate::tell!("{count} settings have no equivalent and were not imported:"),
     }
-    for finding in &imported.left {
+    for finding in &imported.skipped {
         crate::tell!("  {finding}");
     }
     for finding in &imported.notes {

@@ -7,112 +7,116 @@ use std::path::Path;
 use std::time::Duration;
 
 use jiff::Timestamp;
-use machine_plan::disks::Size;
+use machine_plan::disks::DisplaySize;
 use machined_proto::v1::{DiskSelector, InstallPlan, InstallRequest};
 use serde_json::{Value, json};
 
-use super::apply::{check_name, enrol_code, pair};
-use crate::args::{Common, InstallArgs};
-use crate::client::Link;
-use crate::documents::{self, Document};
+use super::apply::{check_hostname_matches, match_configs_to_machines, read_enrolment_code};
+use crate::args::{GlobalArgs, InstallArgs};
+use crate::client::ApiConnection;
+use crate::documents::{self, ConfigDocument};
 use crate::enrol;
 use crate::failure::Failure;
-use crate::fleet::{self, Outcome};
-use crate::output::{self, table};
+use crate::fleet::{self, MachineOutcome};
+use crate::output::{self, format_table};
 use crate::session::{self, Session};
 use crate::target::{self, Target};
-use crate::wait::{self, Goal, Progress, Reached};
+use crate::wait::{self, Progress, WaitGoal, WaitOutcome};
 
-struct Installed {
+struct InstallOutcome {
     plan: InstallPlan,
     result: &'static str,
 }
 
 /// Installs all selected machines in parallel, which is safe because none of them runs workloads
 /// yet.
-pub(super) async fn run(common: &Common, args: InstallArgs) -> Result<(), Failure> {
-    let disk = args.disk.as_deref().map(selector).transpose()?;
-    let documents = documents::read(&args.files, args.secrets.as_deref())?;
+pub(super) async fn run(common: &GlobalArgs, args: InstallArgs) -> Result<(), Failure> {
+    let disk = args.disk.as_deref().map(parse_disk_selector).transpose()?;
+    let documents = documents::read_configs(&args.files, args.secrets.as_deref())?;
     let (args, disk) = (&args, &disk);
     let outcomes = if let Some(code) = &args.code {
-        vec![Box::pin(with_code(common, args, documents, disk, code)).await?]
+        vec![Box::pin(install_with_code(common, args, documents, disk, code)).await?]
     } else if let Some(folder) = &args.consoles {
-        by_consoles(common, args, documents, disk, folder).await?
+        install_from_consoles(common, args, documents, disk, folder).await?
     } else {
         let session = &Session::open(common)?;
-        let pairs: &Vec<(Target, Option<Document>)> = &if documents.is_empty() {
+        let pairs: &Vec<(Target, Option<ConfigDocument>)> = &if documents.is_empty() {
             session
                 .named_targets("install")?
                 .into_iter()
                 .map(|target| (target, None))
                 .collect()
         } else {
-            let pairs = pair(&common.node, session, documents, args.rename)?;
+            let pairs = match_configs_to_machines(&common.node, session, documents, args.rename)?;
             pairs
                 .into_iter()
                 .map(|(target, document)| (target, Some(document)))
                 .collect()
         };
         let targets = pairs.iter().map(|(target, _)| target.clone()).collect();
-        fleet::ask(targets, |target| async move {
+        fleet::run_concurrently(targets, |target| async move {
             let document = pairs.iter().find(|(other, _)| *other == target);
             let document = document.and_then(|(_, document)| document.as_ref());
-            let link = session.connect_to_waiting(&target).await?;
-            one(Some(session), &link, document, disk.clone(), args).await
+            let link = session.connect_allow_unconfigured(&target).await?;
+            install_machine(Some(session), &link, document, disk.clone(), args).await
         })
         .await
     };
-    show(args, &outcomes)?;
-    fleet::conclude(outcomes)
+    print_outcomes(args, &outcomes)?;
+    fleet::report_failures(outcomes)
 }
 
 /// Installs each machine using the address and enrollment code found in its console log.
-async fn by_consoles(
-    common: &Common,
+async fn install_from_consoles(
+    common: &GlobalArgs,
     args: &InstallArgs,
-    documents: Vec<Document>,
+    documents: Vec<ConfigDocument>,
     disk: &Option<DiskSelector>,
     folder: &Path,
-) -> Result<Vec<Outcome<Installed>>, Failure> {
+) -> Result<Vec<MachineOutcome<InstallOutcome>>, Failure> {
     if !common.node.is_empty() {
-        return Err(
-            Failure::usage("--consoles and -n cannot be combined: both specify the machines' addresses")
-                .next("use either --consoles, or -n with the machine's enrollment code in --code"),
-        );
+        return Err(Failure::usage(
+            "--consoles and -n cannot be combined: both specify the machines' addresses",
+        )
+        .with_next_step(
+            "use either --consoles, or -n with the machine's enrollment code in --code",
+        ));
     }
     let session = Session::open(common).ok();
     let mut waiting = Vec::new();
     for document in documents {
-        let (target, code) = consoles::find(folder, &document.hostname())?;
+        let (target, code) = consoles::find_waiting_machine(folder, &document.hostname())?;
         waiting.push((target, code, document));
     }
     let (session, waiting) = (session.as_ref(), &waiting);
     let targets = waiting.iter().map(|(target, ..)| target.clone()).collect();
-    let limits = session::limits(common);
-    let outcomes = fleet::ask(targets, |target| async move {
+    let limits = session::timeouts_from_args(common);
+    let outcomes = fleet::run_concurrently(targets, |target| async move {
         let found = waiting.iter().find(|(other, ..)| *other == target);
         let Some((_, code, document)) = found else {
-            return Err(Failure::failed(format!("{target}: no config was given for this machine")));
+            return Err(Failure::failed(format!(
+                "{target}: no config was given for this machine"
+            )));
         };
-        let link = enrol::proven(&target, code, limits).await?;
-        one(session, &link, Some(document), disk.clone(), args).await
+        let link = enrol::connect_with_code(&target, code, limits).await?;
+        install_machine(session, &link, Some(document), disk.clone(), args).await
     });
     Ok(outcomes.await)
 }
 
-async fn with_code(
-    common: &Common,
+async fn install_with_code(
+    common: &GlobalArgs,
     args: &InstallArgs,
-    mut documents: Vec<Document>,
+    mut documents: Vec<ConfigDocument>,
     disk: &Option<DiskSelector>,
     code: &str,
-) -> Result<Outcome<Installed>, Failure> {
+) -> Result<MachineOutcome<InstallOutcome>, Failure> {
     // An enrollment code needs no client certificate, so a context is optional.
     let session = Session::open(common);
     let known = session
         .as_ref()
         .map_or(&[][..], |session| session.context.nodes.as_slice());
-    let target = target::choose_one(&common.node, known, "install --code CODE")?;
+    let target = target::resolve_single_target(&common.node, known, "install --code CODE")?;
     if documents.len() > 1 {
         return Err(Failure::usage(
             "an enrollment code is valid for one machine, so --code accepts only one config file",
@@ -120,11 +124,12 @@ async fn with_code(
     }
     let document = documents.pop();
     if let Some(document) = &document {
-        check_name(&target, known, document, args.rename)?;
+        check_hostname_matches(&target, known, document, args.rename)?;
     }
-    let code = enrol_code(code)?;
-    let link = enrol::proven(&target, &code, session::limits(common)).await?;
-    let result = one(
+    let code = read_enrolment_code(code)?;
+    let link =
+        enrol::connect_with_code(&target, &code, session::timeouts_from_args(common)).await?;
+    let result = install_machine(
         session.as_ref().ok(),
         &link,
         document.as_ref(),
@@ -132,20 +137,20 @@ async fn with_code(
         args,
     )
     .await;
-    Ok(Outcome { target, result })
+    Ok(MachineOutcome { target, result })
 }
 
-async fn one(
+async fn install_machine(
     session: Option<&Session>,
-    link: &Link,
-    document: Option<&Document>,
+    link: &ApiConnection,
+    document: Option<&ConfigDocument>,
     disk: Option<DiskSelector>,
     args: &InstallArgs,
-) -> Result<Installed, Failure> {
+) -> Result<InstallOutcome, Failure> {
     let target = link.target();
     if link.is_configured() {
         return Err(Failure::failed(format!("{target} already has a config"))
-            .next("to reinstall the machine, boot it from an installer image"));
+            .with_next_step("to reinstall the machine, boot it from an installer image"));
     }
     let request = InstallRequest {
         document: document.map_or_else(Vec::new, |d| d.stream.expose().as_bytes().to_vec()),
@@ -156,24 +161,24 @@ async fn one(
     let mut progress = Progress::new(target.label());
     let mut plan = InstallPlan::default();
     let mut percent = 0;
-    let hear = async {
-        let asked = link.enrolment().install(request).await;
-        let mut answers = asked
-            .map_err(|status| link.told("install", &status))?
+    let follow = async {
+        let response = link.enrolment_client().install(request).await;
+        let mut answers = response
+            .map_err(|status| link.explain_status("install", &status))?
             .into_inner();
         while let Some(answer) = answers
             .message()
             .await
-            .map_err(|status| link.told("install", &status))?
+            .map_err(|status| link.explain_status("install", &status))?
         {
-            if let Some(told) = answer.plan {
-                if !told.device.is_empty() && !args.dry_run {
-                    progress.tell("disk", &described(&told));
+            if let Some(new_plan) = answer.plan {
+                if !new_plan.device.is_empty() && !args.dry_run {
+                    progress.update("disk", &describe_target_disk(&new_plan));
                 }
-                plan = told;
+                plan = new_plan;
             } else if !answer.step.is_empty() {
                 percent = answer.percent;
-                progress.tell("install", &format!("{percent} %, {}", answer.step));
+                progress.update("install", &format!("{percent} %, {}", answer.step));
                 // The machine reboots now, which drops the connection.
                 if percent == 100 {
                     break;
@@ -182,9 +187,9 @@ async fn one(
         }
         Ok::<_, Failure>(())
     };
-    match tokio::time::timeout(args.timeout, hear).await {
-        Ok(heard) => heard?,
-        Err(_) => return Err(too_long(target, args.timeout)),
+    match tokio::time::timeout(args.timeout, follow).await {
+        Ok(followed) => followed?,
+        Err(_) => return Err(install_timeout(target, args.timeout)),
     }
     let result = match document {
         None => "nothing was written",
@@ -193,31 +198,35 @@ async fn one(
             return Err(Failure::unreachable(format!(
                 "{target}: the connection was lost at {percent} % of the install"
             ))
-            .next("check the machine's console, then run the same command again to resume"));
+            .with_next_step(
+                "check the machine's console, then run the same command again to resume",
+            ));
         }
         Some(_) => "installed, restarts from its disk",
     };
     if let (true, Some(session)) = (args.wait, session) {
-        let reached = wait::until(session, target, Goal::Applied(1), args.timeout).await?;
+        let reached = wait::until(session, target, WaitGoal::Applied(1), args.timeout).await?;
         let result = match reached {
-            Reached::NeedsBootstrap => "in effect; the cluster waits for: machinectl bootstrap",
-            Reached::Goal | Reached::NextBoot => "in effect",
+            WaitOutcome::NeedsBootstrap => "in effect; the cluster waits for: machinectl bootstrap",
+            WaitOutcome::Complete | WaitOutcome::NextBoot => "in effect",
         };
-        return Ok(Installed { plan, result });
+        return Ok(InstallOutcome { plan, result });
     }
-    Ok(Installed { plan, result })
+    Ok(InstallOutcome { plan, result })
 }
 
-fn too_long(target: &Target, timeout: Duration) -> Failure {
-    let waited = crate::time::span(timeout);
+fn install_timeout(target: &Target, timeout: Duration) -> Failure {
+    let waited = crate::time::format_duration(timeout);
     Failure::unreachable(format!(
         "{target}: the install did not finish within {waited}"
     ))
-    .next("the install continues on the machine; run the same command again to see its progress")
+    .with_next_step(
+        "the install continues on the machine; run the same command again to see its progress",
+    )
 }
 
 /// Parses `--disk`, which is a device path (`/dev/…`) or a list of properties (`serial=…,size=…`).
-fn selector(text: &str) -> Result<DiskSelector, Failure> {
+fn parse_disk_selector(text: &str) -> Result<DiskSelector, Failure> {
     let mut disk = DiskSelector::default();
     if text.starts_with("/dev/") {
         disk.path = text.to_owned();
@@ -225,11 +234,11 @@ fn selector(text: &str) -> Result<DiskSelector, Failure> {
     }
     let usage = || {
         Failure::usage(format!("--disk {text} is not a valid disk selector"))
-            .next("specify a device path, or a comma-separated list of serial=, wwn=, model=, size= or path=")
+            .with_next_step("specify a device path, or a comma-separated list of serial=, wwn=, model=, size= or path=")
     };
     for part in text.split(',') {
         let (key, value) = part.split_once('=').ok_or_else(usage)?;
-        let place = match key.trim() {
+        let field = match key.trim() {
             "serial" => &mut disk.serial,
             "wwn" => &mut disk.wwn,
             "model" => &mut disk.model,
@@ -237,15 +246,15 @@ fn selector(text: &str) -> Result<DiskSelector, Failure> {
             "path" => &mut disk.path,
             _ => return Err(usage()),
         };
-        if value.trim().is_empty() || !place.is_empty() {
+        if value.trim().is_empty() || !field.is_empty() {
             return Err(usage());
         }
-        *place = value.trim().to_owned();
+        *field = value.trim().to_owned();
     }
     Ok(disk)
 }
 
-fn described(plan: &InstallPlan) -> String {
+fn describe_target_disk(plan: &InstallPlan) -> String {
     let disk = plan.disks.iter().find(|disk| disk.device == plan.device);
     disk.map_or_else(
         || format!("{}; install already in progress", plan.device),
@@ -254,7 +263,7 @@ fn described(plan: &InstallPlan) -> String {
                 "{} {}, {}, {}: {}",
                 disk.device,
                 disk.model,
-                Size(disk.bytes),
+                DisplaySize(disk.bytes),
                 disk.serial,
                 disk.holds
             )
@@ -262,24 +271,27 @@ fn described(plan: &InstallPlan) -> String {
     )
 }
 
-fn show(args: &InstallArgs, outcomes: &[Outcome<Installed>]) -> Result<(), Failure> {
-    output::show(
+fn print_outcomes(
+    args: &InstallArgs,
+    outcomes: &[MachineOutcome<InstallOutcome>],
+) -> Result<(), Failure> {
+    output::print_result(
         args.output.format,
-        &fleet::as_value(outcomes, shape),
+        &fleet::outcomes_to_json(outcomes, outcome_to_json),
         || {
             if !args.files.is_empty() && !args.dry_run {
-                let rows = fleet::good(outcomes).map(|(node, done)| {
+                let rows = fleet::successes(outcomes).map(|(node, done)| {
                     vec![
                         node.to_owned(),
                         done.plan.device.clone(),
                         done.result.to_owned(),
                     ]
                 });
-                return table(&["NODE", "DISK", "RESULT"], rows);
+                return format_table(&["NODE", "DISK", "RESULT"], rows);
             }
-            let rows = fleet::good(outcomes).flat_map(|(node, done)| {
+            let rows = fleet::successes(outcomes).flat_map(|(node, done)| {
                 done.plan.disks.iter().map(move |disk| {
-                    let here = if disk.device == done.plan.device {
+                    let marker = if disk.device == done.plan.device {
                         "install target"
                     } else {
                         ""
@@ -289,13 +301,13 @@ fn show(args: &InstallArgs, outcomes: &[Outcome<Installed>]) -> Result<(), Failu
                         disk.device.clone(),
                         disk.model.clone(),
                         disk.serial.clone(),
-                        Size(disk.bytes).to_string(),
+                        DisplaySize(disk.bytes).to_string(),
                         disk.holds.clone(),
-                        here.to_owned(),
+                        marker.to_owned(),
                     ]
                 })
             });
-            table(
+            format_table(
                 &["NODE", "DISK", "MODEL", "SERIAL", "SIZE", "HOLDS", ""],
                 rows,
             )
@@ -303,7 +315,7 @@ fn show(args: &InstallArgs, outcomes: &[Outcome<Installed>]) -> Result<(), Failu
     )
 }
 
-fn shape(done: &Installed) -> Value {
+fn outcome_to_json(done: &InstallOutcome) -> Value {
     let disks = done.plan.disks.iter().map(|disk| {
         json!({
             "device": disk.device,
@@ -327,9 +339,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_disk_is_named_by_its_device_or_by_what_fits() {
-        assert_eq!(selector("/dev/nvme0n1").unwrap().path, "/dev/nvme0n1");
-        let both = selector("serial=S1, size=>= 1TB").unwrap();
+    fn disk_selector_accepts_a_device_path_or_attributes() {
+        assert_eq!(
+            parse_disk_selector("/dev/nvme0n1").unwrap().path,
+            "/dev/nvme0n1"
+        );
+        let both = parse_disk_selector("serial=S1, size=>= 1TB").unwrap();
         assert_eq!((both.serial.as_str(), both.size.as_str()), ("S1", ">= 1TB"));
         for text in [
             "",
@@ -339,7 +354,7 @@ mod tests {
             "colour=red",
             "nvme0n1",
         ] {
-            assert!(selector(text).is_err(), "{text}");
+            assert!(parse_disk_selector(text).is_err(), "{text}");
         }
     }
 }

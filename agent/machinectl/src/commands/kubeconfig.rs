@@ -4,18 +4,18 @@ use std::path::{Path, PathBuf};
 
 use machined_proto::v1::KubeconfigRequest;
 
-use crate::args::{Common, KubeconfigArgs};
+use crate::args::{GlobalArgs, KubeconfigArgs};
 use crate::context;
 use crate::failure::Failure;
-use crate::files::{self, Access};
-use crate::kubeconfig::{self, Merge};
+use crate::files::{self, FileAccess};
+use crate::kubeconfig::{self, MergeOptions};
 use crate::session::Session;
 
 /// Fetches an admin kubeconfig and merges it into the local kubeconfig file, or prints it.
-pub(super) async fn run(common: &Common, args: KubeconfigArgs) -> Result<(), Failure> {
+pub(super) async fn run(common: &GlobalArgs, args: KubeconfigArgs) -> Result<(), Failure> {
     let session = Session::open(common)?;
     let fetched = fetch(&session, &args).await?;
-    let merge = Merge {
+    let merge = MergeOptions {
         server: args.server.as_deref(),
         force: args.force,
         keep_current: args.keep_current,
@@ -36,8 +36,12 @@ pub(super) async fn run(common: &Common, args: KubeconfigArgs) -> Result<(), Fai
         message: format!("{}: {}", path.display(), failure.message),
         ..failure
     })?;
-    files::write(&path, merged.text.as_bytes(), Access::Owner)?;
-    crate::tell!("wrote kubeconfig context {} to {}", merged.context, path.display());
+    files::write(&path, merged.text.as_bytes(), FileAccess::Owner)?;
+    crate::tell!(
+        "wrote kubeconfig context {} to {}",
+        merged.context,
+        path.display()
+    );
     Ok(())
 }
 
@@ -51,11 +55,11 @@ async fn fetch(session: &Session, args: &KubeconfigArgs) -> Result<String, Failu
     for target in session.targets()? {
         let answer = async {
             let link = session.connect(&target).await?;
-            link.call("kubeconfig", link.machine().kubeconfig(request))
+            link.call("kubeconfig", link.machine_client().kubeconfig(request))
                 .await
         };
         match answer.await {
-            Ok(answer) => return kubeconfig::fetched(&target, answer),
+            Ok(answer) => return kubeconfig::from_response(&target, answer),
             Err(failure) => first = first.or(Some(failure)),
         }
     }
@@ -72,6 +76,6 @@ fn default_path() -> Result<PathBuf, Failure> {
         .find(|path| !path.as_os_str().is_empty());
     match first {
         Some(path) => Ok(path),
-        None => Ok(context::home()?.join(".kube/config")),
+        None => Ok(context::home_dir()?.join(".kube/config")),
     }
 }

@@ -3,19 +3,19 @@
 use jiff::Timestamp;
 use machined_proto::v1::{DmesgRequest, LogLine, LogsRequest};
 
-use crate::args::{Common, LogsArgs};
+use crate::args::{GlobalArgs, LogsArgs};
 use crate::failure::Failure;
 use crate::session::Session;
 use crate::streams;
 use crate::time;
 
 /// Prints the journal of one systemd unit, or of all units.
-pub(super) async fn run(common: &Common, args: LogsArgs) -> Result<(), Failure> {
+pub(super) async fn run(common: &GlobalArgs, args: LogsArgs) -> Result<(), Failure> {
     let session = &Session::open(common)?;
     let since = args
         .since
         .as_deref()
-        .map(|text| time::since(text, Timestamp::now()));
+        .map(|text| time::parse_since(text, Timestamp::now()));
     let everything = args.unit.is_empty();
     let request = &LogsRequest {
         unit: args.unit,
@@ -27,7 +27,7 @@ pub(super) async fn run(common: &Common, args: LogsArgs) -> Result<(), Failure> 
         redact: !args.raw,
         raw: args.raw,
     };
-    streams::show(
+    streams::print_streams(
         session,
         session.targets()?,
         "logs",
@@ -44,15 +44,15 @@ pub(super) async fn run(common: &Common, args: LogsArgs) -> Result<(), Failure> 
             }
             machine.logs(request.clone()).await
         },
-        |node, line| Some(text(node, line, everything)),
+        |node, line| Some(format_log_line(node, line, everything)),
     )
     .await
 }
 
 /// Prints the kernel log.
-pub(super) async fn dmesg(common: &Common, follow: bool, raw: bool) -> Result<(), Failure> {
+pub(super) async fn dmesg(common: &GlobalArgs, follow: bool, raw: bool) -> Result<(), Failure> {
     let session = &Session::open(common)?;
-    streams::show(
+    streams::print_streams(
         session,
         session.targets()?,
         "dmesg",
@@ -64,12 +64,12 @@ pub(super) async fn dmesg(common: &Common, follow: bool, raw: bool) -> Result<()
             };
             machine.dmesg(request).await
         },
-        |node, line| Some(text(node, line, false)),
+        |node, line| Some(format_log_line(node, line, false)),
     )
     .await
 }
 
-pub(super) fn text(node: Option<&str>, line: &LogLine, with_unit: bool) -> String {
+pub(super) fn format_log_line(node: Option<&str>, line: &LogLine, with_unit: bool) -> String {
     let node = node.map(|node| format!("{node} ")).unwrap_or_default();
     let unit = if with_unit {
         format!("{} ", line.unit)
@@ -82,7 +82,10 @@ pub(super) fn text(node: Option<&str>, line: &LogLine, with_unit: bool) -> Strin
         .chars()
         .map(|c| if c.is_control() && c != '\t' { ' ' } else { c })
         .collect();
-    format!("{node}{} {unit}{message}\n", time::shown(line.time_ms))
+    format!(
+        "{node}{} {unit}{message}\n",
+        time::format_timestamp(line.time_ms)
+    )
 }
 
 #[cfg(test)]
@@ -90,7 +93,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_log_line_cannot_drive_the_terminal() {
+    fn escape_characters_are_removed_from_log_lines() {
         let line = LogLine {
             time_ms: 1,
             unit: "kubelet.service".into(),
@@ -98,7 +101,7 @@ mod tests {
             priority: 6,
         };
         assert_eq!(
-            text(None, &line, true),
+            format_log_line(None, &line, true),
             "1970-01-01T00:00:00Z kubelet.service a [2Jb\tc\n"
         );
     }

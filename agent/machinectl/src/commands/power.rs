@@ -6,12 +6,12 @@ use std::time::{Duration, Instant};
 use machined_proto::v1::{CancelOrderRequest, RebootRequest, ShutdownRequest};
 
 use super::drain;
-use crate::args::{Common, PowerArgs, RebootArgs, ShutdownArgs};
+use crate::args::{GlobalArgs, PowerArgs, RebootArgs, ShutdownArgs};
 use crate::command;
 use crate::failure::Failure;
 use crate::files;
-use crate::fleet::{self, OneByOne, Outcome};
-use crate::output::table;
+use crate::fleet::{self, MachineOutcome, SequentialOutcomes};
+use crate::output::format_table;
 use crate::session::Session;
 use crate::target::Target;
 use crate::time;
@@ -20,11 +20,11 @@ use crate::wait::{self, Progress};
 /// The default time for a machine to reboot and become healthy, after its drain.
 const REBOOT_TIMEOUT: Duration = Duration::from_secs(15 * 60);
 
-const HEADER: [&str; 3] = ["NODE", "RESULT", "DETAIL"];
+const TABLE_HEADER: [&str; 3] = ["NODE", "RESULT", "DETAIL"];
 
 /// Reboots the named machines. Unless forced, several machines reboot one at a time, and each must
 /// be healthy again before the next starts.
-pub(super) async fn reboot(common: &Common, args: RebootArgs) -> Result<(), Failure> {
+pub(super) async fn reboot(common: &GlobalArgs, args: RebootArgs) -> Result<(), Failure> {
     let session = &Session::open(common)?;
     let targets = session.named_targets("reboot")?;
     drain::warn_about_hard_limit(args.power.drain, args.power.force);
@@ -33,93 +33,113 @@ pub(super) async fn reboot(common: &Common, args: RebootArgs) -> Result<(), Fail
     }
     let timeout = args.power.drain.timeout(args.timeout, REBOOT_TIMEOUT);
     if args.power.force || (targets.len() == 1 && !args.wait) {
-        let asked = fleet::ask(targets, |target| async move {
-            ordered(session, &target, args.power).await.map(drop)
+        let requests = fleet::run_concurrently(targets, |target| async move {
+            request_reboot(session, &target, args.power).await.map(drop)
         });
-        return report(asked.await, "reboots");
+        return report_outcomes(requests.await, "reboots");
     }
     // Whether the machine being rebooted has started to go down.
-    let down = Cell::new(false);
-    let done = fleet::one_by_one(targets, |target| {
-        let down = &down;
+    let went_down = Cell::new(false);
+    let done = fleet::run_sequentially(targets, |target| {
+        let went_down = &went_down;
         async move {
-            down.set(false);
-            let before = ordered(session, &target, args.power).await?;
-            back(session, &target, (&before, down), timeout).await
+            went_down.set(false);
+            let before = request_reboot(session, &target, args.power).await?;
+            wait_for_reboot(session, &target, (&before, went_down), timeout).await
         }
     });
-    conclude(session, args, done.await, down.get())
+    report_rolling_reboot(session, args, done.await, went_down.get())
 }
 
 /// Requests a reboot and returns the ID of the machine's current boot.
-async fn ordered(session: &Session, target: &Target, args: PowerArgs) -> Result<String, Failure> {
+async fn request_reboot(
+    session: &Session,
+    target: &Target,
+    args: PowerArgs,
+) -> Result<String, Failure> {
     let link = session.connect(target).await?;
-    let boot = wait::boot(&link).await?;
+    let boot = wait::fetch_boot_id(&link).await?;
     let request = RebootRequest {
         drain_seconds: args.drain.drain_seconds(),
         budget_seconds: args.drain.budget_seconds(),
         max_grace_seconds: args.drain.max_grace_seconds(),
         force: args.force,
     };
-    link.call("reboot", link.machine().reboot(request)).await?;
+    link.call("reboot", link.machine_client().reboot(request))
+        .await?;
     Ok(boot)
 }
 
-async fn back(
+async fn wait_for_reboot(
     session: &Session,
     target: &Target,
     before: (&str, &Cell<bool>),
     timeout: Duration,
 ) -> Result<Duration, Failure> {
-    let began = Instant::now();
+    let started = Instant::now();
     let mut progress = Progress::new(target.label());
-    progress.tell("reboot", "ordered");
-    wait::rebooted(session, target, before, timeout, &mut progress).await?;
-    Ok(began.elapsed())
+    progress.update("reboot", "ordered");
+    wait::until_rebooted_and_ready(session, target, before, timeout, &mut progress).await?;
+    Ok(started.elapsed())
 }
 
-fn conclude(
+fn report_rolling_reboot(
     session: &Session,
     args: RebootArgs,
-    done: OneByOne<Duration>,
-    down: bool,
+    done: SequentialOutcomes<Duration>,
+    went_down: bool,
 ) -> Result<(), Failure> {
-    let row = |outcome: &Outcome<Duration>| {
+    let row = |outcome: &MachineOutcome<Duration>| {
         let (result, detail) = match &outcome.result {
             Ok(took) => (
                 "rebooted",
-                format!("healthy again after {}", time::span(*took)),
+                format!("healthy again after {}", time::format_duration(*took)),
             ),
-            Err(failure) if down => ("not healthy", first_line(failure)),
+            Err(failure) if went_down => ("not healthy", first_line(failure)),
             Err(failure) => ("not rebooted", first_line(failure)),
         };
         vec![outcome.target.label().to_owned(), result.to_owned(), detail]
     };
-    let left = |target: &Target| vec![target.label().to_owned(), "not started".into(), String::new()];
+    let left = |target: &Target| {
+        vec![
+            target.label().to_owned(),
+            "not started".into(),
+            String::new(),
+        ]
+    };
     let rows = done.outcomes.iter().map(row);
-    files::print(&table(&HEADER, rows.chain(done.left.iter().map(left))))?;
+    files::print(&format_table(
+        &TABLE_HEADER,
+        rows.chain(done.not_started.iter().map(left)),
+    ))?;
     // Leave a machine that already went down out of the suggested command, so that it is not
     // rebooted twice.
-    let failed = done.outcomes.iter().filter(|o| o.result.is_err() && !down);
-    let again: Vec<_> = failed.map(|o| &o.target).chain(&done.left).collect();
-    let next = (!again.is_empty()).then(|| {
-        let nodes: Vec<_> = again.iter().map(|target| session.said(target)).collect();
+    let failed = done
+        .outcomes
+        .iter()
+        .filter(|o| o.result.is_err() && !went_down);
+    let remaining: Vec<_> = failed.map(|o| &o.target).chain(&done.not_started).collect();
+    let next = (!remaining.is_empty()).then(|| {
+        let nodes: Vec<_> = remaining
+            .iter()
+            .map(|target| session.node_arg(target))
+            .collect();
         let command =
             command!("machinectl reboot -n {}", nodes.join(",")) + &args.power.drain.as_flags();
         format!("when the machine is healthy, continue with: {command}")
     });
-    done.conclude(next)
+    done.into_result(next)
 }
 
 /// Shuts down the named machines.
-pub(super) async fn shutdown(common: &Common, args: ShutdownArgs) -> Result<(), Failure> {
+pub(super) async fn shutdown(common: &GlobalArgs, args: ShutdownArgs) -> Result<(), Failure> {
     let (session, power) = (&Session::open(common)?, args.power);
     let targets = session.named_targets("shutdown")?;
     drain::warn_about_hard_limit(power.drain, power.force);
     if args.dry_run {
         return drain::dry_run(session, targets, power.drain).await;
     }
-    let outcomes = fleet::ask(targets, |target| async move {
+    let outcomes = fleet::run_concurrently(targets, |target| async move {
         let link = session.connect(&target).await?;
         let request = ShutdownRequest {
             drain_seconds: power.drain.drain_seconds(),
@@ -127,34 +147,37 @@ pub(super) async fn shutdown(common: &Common, args: ShutdownArgs) -> Result<(), 
             max_grace_seconds: power.drain.max_grace_seconds(),
             force: power.force,
         };
-        link.call("shutdown", link.machine().shutdown(request))
+        link.call("shutdown", link.machine_client().shutdown(request))
             .await
             .map(drop)
     });
-    report(outcomes.await, "shutting down")
+    report_outcomes(outcomes.await, "shutting down")
 }
 
 /// Cancels the pending operation on each of the named machines.
-pub(super) async fn cancel(common: &Common, order: String) -> Result<(), Failure> {
+pub(super) async fn cancel(common: &GlobalArgs, order: String) -> Result<(), Failure> {
     let (session, request) = (&Session::open(common)?, &CancelOrderRequest { order });
-    let outcomes = fleet::ask(session.named_targets("cancel")?, |target| async move {
+    let outcomes = fleet::run_concurrently(session.named_targets("cancel")?, |target| async move {
         let link = session.connect(&target).await?;
-        link.call("cancel", link.machine().cancel_order(request.clone()))
-            .await
-            .map(drop)
+        link.call(
+            "cancel",
+            link.machine_client().cancel_order(request.clone()),
+        )
+        .await
+        .map(drop)
     });
-    report(outcomes.await, "operation canceled")
+    report_outcomes(outcomes.await, "operation canceled")
 }
 
-fn report(outcomes: Vec<Outcome<()>>, does: &str) -> Result<(), Failure> {
+fn report_outcomes(outcomes: Vec<MachineOutcome<()>>, success_text: &str) -> Result<(), Failure> {
     let text = match outcomes.as_slice() {
-        [one] if one.result.is_ok() => format!("{}: {does}\n", one.target.label()),
+        [one] if one.result.is_ok() => format!("{}: {success_text}\n", one.target.label()),
         [_] => String::new(),
-        several => table(
-            &HEADER,
+        several => format_table(
+            &TABLE_HEADER,
             several.iter().map(|outcome| {
                 let (result, detail) = match &outcome.result {
-                    Ok(()) => (does, String::new()),
+                    Ok(()) => (success_text, String::new()),
                     Err(failure) => ("failed", first_line(failure)),
                 };
                 vec![outcome.target.label().to_owned(), result.to_owned(), detail]
@@ -162,7 +185,7 @@ fn report(outcomes: Vec<Outcome<()>>, does: &str) -> Result<(), Failure> {
         ),
     };
     files::print(&text)?;
-    fleet::conclude(outcomes)
+    fleet::report_failures(outcomes)
 }
 
 fn first_line(failure: &Failure) -> String {

@@ -8,70 +8,81 @@ use std::path::{Path, PathBuf};
 use machine_config::{IpNet, MachineConfig};
 use machine_pki::REDACTED;
 use machine_plan::address::choose_node_ip;
-use machine_plan::desired::Desired;
+use machine_plan::desired::DesiredState;
 use machine_plan::facts::HostFacts;
 use machine_plan::files::RenderedFile;
 use machine_plan::render::to_yaml;
 use serde_json::Value;
 
 use crate::args::RenderArgs;
-use crate::documents::{self, Document};
+use crate::documents::{self, ConfigDocument};
 use crate::failure::Failure;
-use crate::files::{self, Access};
+use crate::files::{self, FileAccess};
 
 /// Stands in for a machine's unknown address. It is from the range reserved for documentation, so
 /// no real machine has it.
-pub(super) const NOBODYS: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(192, 0, 2, 1));
+pub(super) const PLACEHOLDER_IP: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(192, 0, 2, 1));
 
 /// The name of the output file for the Kubernetes objects, next to the machine's rendered
 /// directories.
-const OBJECTS: &str = "objects.yaml";
+const OBJECTS_FILE: &str = "objects.yaml";
 
 /// Stands in for the network interface that has the machine's address.
-const NOBODYS_INTERFACE: &str = "eth0";
+const PLACEHOLDER_INTERFACE: &str = "eth0";
 
 /// Renders each given config to standard output or to a directory.
 pub(super) fn run(args: &RenderArgs) -> Result<(), Failure> {
-    let documents = documents::read(&args.documents.all(), args.documents.secrets.as_deref())?;
+    let documents = documents::read_configs(
+        &args.documents.all_files(),
+        args.documents.secrets.as_deref(),
+    )?;
     let mut names = BTreeSet::new();
-    let twice = documents
+    let duplicate = documents
         .iter()
         .find(|document| !names.insert(document.hostname()));
-    if let Some(twice) = twice.filter(|_| args.output.is_some()) {
-        let message = format!("more than one config has the hostname {}", twice.hostname());
+    if let Some(duplicate) = duplicate.filter(|_| args.output.is_some()) {
+        let message = format!(
+            "more than one config has the hostname {}",
+            duplicate.hostname()
+        );
         return Err(Failure::usage(message)
-            .next("render the configs separately, each into its own directory"));
+            .with_next_step("render the configs separately, each into its own directory"));
     }
     for document in documents {
-        let desired = desired(args, &document)?;
+        let desired = desired_state(args, &document)?;
         let mut files: Vec<RenderedFile> = desired.files().cloned().collect();
         files.sort_by(|a, b| a.path.cmp(&b.path));
-        let objects = objects(args, &desired.objects.wanted);
+        let objects = objects_manifest(args, &desired.objects.wanted);
         match &args.output {
-            Some(folder) => write(args, &folder.join(document.hostname()), &files, &objects)?,
-            None => print(args, &document.hostname(), &files, &objects)?,
+            Some(folder) => {
+                write_rendered(args, &folder.join(document.hostname()), &files, &objects)?
+            }
+            None => print_rendered(args, &document.hostname(), &files, &objects)?,
         }
     }
     Ok(())
 }
 
-fn desired(args: &RenderArgs, document: &Document) -> Result<Desired, Failure> {
+fn desired_state(args: &RenderArgs, document: &ConfigDocument) -> Result<DesiredState, Failure> {
     let config = &document.bundle.config;
     let secrets = document.bundle.secrets.as_ref().ok_or_else(|| {
-        Failure::usage(format!("{} contains no cluster secrets", document.path.display()))
-            .next("specify the cluster's secrets with --secrets FILE")
+        Failure::usage(format!(
+            "{} contains no cluster secrets",
+            document.path.display()
+        ))
+        .with_next_step("specify the cluster's secrets with --secrets FILE")
     })?;
     let address = node_ip(args, config);
     let facts = HostFacts {
-        interface: Some(NOBODYS_INTERFACE.to_owned()),
-        ..HostFacts::at(address)
+        interface: Some(PLACEHOLDER_INTERFACE.to_owned()),
+        ..HostFacts::with_node_ip(address)
     };
-    Ok(Desired::new(config, secrets, &facts, None, None))
+    Ok(DesiredState::new(config, secrets, &facts, None, None))
 }
 
 /// Formats the Kubernetes objects as one YAML manifest, in the order in which they are applied.
 /// Returns an empty string if there are no objects.
-fn objects(args: &RenderArgs, objects: &[Value]) -> String {
+fn objects_manifest(args: &RenderArgs, objects: &[Value]) -> String {
     let shown = objects.iter().map(|object| {
         let mut object = object.clone();
         if !args.show_secrets && object["kind"] == "Secret" {
@@ -89,7 +100,7 @@ fn objects(args: &RenderArgs, objects: &[Value]) -> String {
 
 fn node_ip(args: &RenderArgs, config: &MachineConfig) -> IpAddr {
     let given = args.node_ip.or(config.kubelet().node_ip);
-    if let Some(known) = given.or_else(|| written(config)) {
+    if let Some(known) = given.or_else(|| static_node_ip(config)) {
         return known;
     }
     let interfaces = &config.network().interfaces;
@@ -102,32 +113,32 @@ fn node_ip(args: &RenderArgs, config: &MachineConfig) -> IpAddr {
         "learns its IP address"
     };
     crate::tell!(
-        "note: {} {how} at runtime; using {NOBODYS} as a placeholder (override with --node-ip)",
+        "note: {} {how} at runtime; using {PLACEHOLDER_IP} as a placeholder (override with --node-ip)",
         config.hostname()
     );
-    NOBODYS
+    PLACEHOLDER_IP
 }
 
 /// Returns the node IP if the config's static addresses determine it unambiguously.
-fn written(config: &MachineConfig) -> Option<IpAddr> {
+fn static_node_ip(config: &MachineConfig) -> Option<IpAddr> {
     let interfaces = &config.network().interfaces;
     let all = interfaces.iter().flat_map(|one| &one.addresses);
     let all: Vec<IpAddr> = all.map(IpNet::addr).collect();
     let chosen = choose_node_ip(config, &all)?;
-    let rivals = all.iter().filter(|ip| ip.is_ipv4() == chosen.is_ipv4());
-    let alone = rivals.count() == 1 && !interfaces.iter().any(|one| one.dhcp);
-    (alone || !config.node_ip_subnets().is_empty()).then_some(chosen)
+    let candidates = all.iter().filter(|ip| ip.is_ipv4() == chosen.is_ipv4());
+    let unambiguous = candidates.count() == 1 && !interfaces.iter().any(|one| one.dhcp);
+    (unambiguous || !config.node_ip_subnets().is_empty()).then_some(chosen)
 }
 
-fn text<'a>(args: &RenderArgs, file: &'a RenderedFile) -> &'a str {
+fn file_text<'a>(args: &RenderArgs, file: &'a RenderedFile) -> &'a str {
     if args.show_secrets {
         file.content.expose()
     } else {
-        file.content.shown()
+        file.content.redacted()
     }
 }
 
-fn print(
+fn print_rendered(
     args: &RenderArgs,
     hostname: &str,
     files: &[RenderedFile],
@@ -139,7 +150,7 @@ fn print(
             "# {hostname}: {} (mode {:04o})\n",
             file.path, file.mode
         ));
-        out.push_str(text(args, file).trim_end());
+        out.push_str(file_text(args, file).trim_end());
         out.push_str("\n\n");
     }
     if !objects.is_empty() {
@@ -150,7 +161,7 @@ fn print(
     files::print(&out)
 }
 
-fn write(
+fn write_rendered(
     args: &RenderArgs,
     folder: &Path,
     files: &[RenderedFile],
@@ -158,21 +169,21 @@ fn write(
 ) -> Result<(), Failure> {
     for file in files {
         let access = if file.mode & 0o077 == 0 {
-            Access::Owner
+            FileAccess::Owner
         } else {
-            Access::Everyone
+            FileAccess::Everyone
         };
         let path = folder.join(file.path.trim_start_matches('/'));
-        files::write(&path, text(args, file).as_bytes(), access)?;
+        files::write(&path, file_text(args, file).as_bytes(), access)?;
     }
     crate::tell!("wrote {} files under {}", files.len(), folder.display());
-    let manifest = folder.join(OBJECTS);
+    let manifest = folder.join(OBJECTS_FILE);
     if !objects.is_empty() {
-        files::write(&manifest, objects.as_bytes(), Access::Owner)?;
+        files::write(&manifest, objects.as_bytes(), FileAccess::Owner)?;
         crate::tell!("wrote the cluster's objects to {}", manifest.display());
     }
-    let mut more = Vec::new();
-    others(
+    let mut stale = Vec::new();
+    find_stale_files(
         folder,
         &|path| {
             let ours = path == manifest && !objects.is_empty();
@@ -180,12 +191,12 @@ fn write(
                 .iter()
                 .any(|file| folder.join(file.path.trim_start_matches('/')) == path)
         },
-        &mut more,
+        &mut stale,
     );
-    if let Some(first) = more.first() {
+    if let Some(first) = stale.first() {
         crate::tell!(
             "warning: the output directory has {} other files that this config did not produce, such as {}; delete the directory before rendering again",
-            more.len(),
+            stale.len(),
             first.display()
         );
     }
@@ -193,7 +204,7 @@ fn write(
 }
 
 /// Recursively collects the files under `folder` for which `known` returns `false`.
-fn others(folder: &Path, known: &impl Fn(&Path) -> bool, found: &mut Vec<PathBuf>) {
+fn find_stale_files(folder: &Path, known: &impl Fn(&Path) -> bool, found: &mut Vec<PathBuf>) {
     let mut entries: Vec<_> = std::fs::read_dir(folder)
         .into_iter()
         .flatten()
@@ -202,7 +213,7 @@ fn others(folder: &Path, known: &impl Fn(&Path) -> bool, found: &mut Vec<PathBuf
     entries.sort_by_key(std::fs::DirEntry::file_name);
     for entry in entries {
         match entry.file_type() {
-            Ok(kind) if kind.is_dir() => others(&entry.path(), known, found),
+            Ok(kind) if kind.is_dir() => find_stale_files(&entry.path(), known, found),
             _ if known(&entry.path()) => {}
             _ => found.push(entry.path()),
         }

@@ -8,9 +8,9 @@ use machined_proto::v1::{
 use serde_json::{Value, json};
 
 use super::drain;
-use crate::args::{Common, ResetArgs, Wiped};
+use crate::args::{GlobalArgs, ResetArgs, WipeTarget};
 use crate::failure::Failure;
-use crate::fleet::{self, Outcome};
+use crate::fleet::{self, MachineOutcome};
 use crate::session::Session;
 use crate::target::Target;
 use crate::wait::{self, Progress};
@@ -20,30 +20,34 @@ use crate::{command, name, output};
 const RESET_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(20 * 60);
 
 /// Resets the named machines, one at a time.
-pub(super) async fn run(common: &Common, args: ResetArgs) -> Result<(), Failure> {
-    let request = &request(&args)?;
+pub(super) async fn run(common: &GlobalArgs, args: ResetArgs) -> Result<(), Failure> {
+    let request = &build_request(&args)?;
     let session = &Session::open(common)?;
     let targets = session.named_targets("reset")?;
-    let asked = fleet::ask(targets.clone(), |target| async move {
-        ask(session, &target, request, true).await
+    let previews = fleet::run_concurrently(targets.clone(), |target| async move {
+        send_reset(session, &target, request, true).await
     })
     .await;
-    output::show(args.output.format, &fleet::as_value(&asked, shape), || {
-        listed(&asked)
-    })?;
+    output::print_result(
+        args.output.format,
+        &fleet::outcomes_to_json(&previews, response_to_json),
+        || format_lost_and_kept(&previews),
+    )?;
     let mut confirmed = std::collections::BTreeMap::new();
-    for (name, answer) in fleet::good(&asked) {
+    for (name, answer) in fleet::successes(&previews) {
         confirmed.insert(name.to_owned(), answer.disks.clone());
         for warning in &answer.warnings {
             crate::tell!("{name}: warning: {warning}");
         }
     }
     let confirmed = &confirmed;
-    let judged = asked.into_iter().map(|Outcome { target, result }| Outcome {
-        result: result.and_then(|answer| unrefused(&target, answer)),
-        target,
-    });
-    fleet::conclude(judged.collect())?;
+    let checked = previews
+        .into_iter()
+        .map(|MachineOutcome { target, result }| MachineOutcome {
+            result: result.and_then(|answer| ensure_accepted(&target, answer)),
+            target,
+        });
+    fleet::report_failures(checked.collect())?;
     drain::warn_about_hard_limit(args.drain, args.force);
     if !args.force {
         drain::warn_about_pods(session, targets.clone(), request.max_grace_seconds).await;
@@ -55,33 +59,41 @@ pub(super) async fn run(common: &Common, args: ResetArgs) -> Result<(), Failure>
         confirm(&targets)?;
     }
     let (timeout, all) = (args.drain.timeout(args.timeout, RESET_TIMEOUT), &targets);
-    let done = fleet::one_by_one(targets.clone(), |target| async move {
+    let done = fleet::run_sequentially(targets.clone(), |target| async move {
         let request = &ResetRequest {
             confirmed: confirmed.get(target.label()).cloned().flatten(),
             ..request.clone()
         };
-        let answer = unrefused(&target, ask(session, &target, request, false).await?)?;
+        let answer = ensure_accepted(&target, send_reset(session, &target, request, false).await?)?;
         let mut progress = Progress::new(target.label());
-        progress.tell("order", &answer.order);
-        wait::gone(session, &target, &answer.order, timeout, &mut progress).await?;
+        progress.update("order", &answer.order);
+        wait::until_down_for_reset(session, &target, &answer.order, timeout, &mut progress).await?;
         if !answer.node.is_empty() {
-            progress.tell("node", &delete_node(session, all, &target, answer).await);
+            progress.update("node", &delete_node(session, all, &target, answer).await);
         }
-        progress.tell("reset", "the machine has gone down; it wipes its disks on the next boot and then waits for a config (see its console)");
+        progress.update("reset", "the machine has gone down; it wipes its disks on the next boot and then waits for a config (see its console)");
         Ok(())
     });
-    done.await.conclude(None)
+    done.await.into_result(None)
 }
 
-fn request(args: &ResetArgs) -> Result<ResetRequest, Failure> {
+fn build_request(args: &ResetArgs) -> Result<ResetRequest, Failure> {
     let has = |what| args.wipe.contains(&what);
-    let scope = match (has(Wiped::Everything), has(Wiped::State), has(Wiped::Etcd)) {
+    let scope = match (
+        has(WipeTarget::Everything),
+        has(WipeTarget::State),
+        has(WipeTarget::Etcd),
+    ) {
         (true, ..) => ResetScope::Everything,
         (_, true, true) => ResetScope::Etcd,
         (_, true, false) => ResetScope::State,
         (_, false, _) => {
-            return Err(Failure::usage("--wipe must include `state`: a reset always wipes the state partition")
-                .next("use --wipe state,etcd; to remove only the etcd data: machinectl etcd leave"));
+            return Err(Failure::usage(
+                "--wipe must include `state`: a reset always wipes the state partition",
+            )
+            .with_next_step(
+                "use --wipe state,etcd; to remove only the etcd data: machinectl etcd leave",
+            ));
         }
     };
     Ok(ResetRequest {
@@ -97,7 +109,7 @@ fn request(args: &ResetArgs) -> Result<ResetRequest, Failure> {
     })
 }
 
-async fn ask(
+async fn send_reset(
     session: &Session,
     target: &Target,
     request: &ResetRequest,
@@ -106,7 +118,7 @@ async fn ask(
     let link = session.connect(target).await?;
     link.call(
         "reset",
-        link.machine().reset(ResetRequest {
+        link.machine_client().reset(ResetRequest {
             dry_run,
             ..request.clone()
         }),
@@ -114,7 +126,7 @@ async fn ask(
     .await
 }
 
-fn unrefused(target: &Target, answer: ResetResponse) -> Result<ResetResponse, Failure> {
+fn ensure_accepted(target: &Target, answer: ResetResponse) -> Result<ResetResponse, Failure> {
     if answer.refused.is_empty() {
         Ok(answer)
     } else {
@@ -125,26 +137,26 @@ fn unrefused(target: &Target, answer: ResetResponse) -> Result<ResetResponse, Fa
     }
 }
 
-fn shape(answer: &ResetResponse) -> Value {
+fn response_to_json(answer: &ResetResponse) -> Value {
     json!({ "lost": answer.lost, "kept": answer.kept, "refused": answer.refused, "warnings": answer.warnings })
 }
 
-fn listed(asked: &[Outcome<ResetResponse>]) -> String {
+fn format_lost_and_kept(previews: &[MachineOutcome<ResetResponse>]) -> String {
     let mut text = String::new();
-    for (node, answer) in fleet::good(asked) {
+    for (node, answer) in fleet::successes(previews) {
         for (verb, lines) in [("loses", &answer.lost), ("keeps", &answer.kept)] {
             text.extend(lines.iter().map(|line| format!("{node} {verb} {line}\n")));
         }
     }
-    name::told(text)
+    name::adapt_commands(text)
 }
 
 fn confirm(targets: &[Target]) -> Result<(), Failure> {
     if !std::io::stdin().is_terminal() {
-        return Err(
-            Failure::usage("a reset cannot be undone and needs confirmation, but standard input is not a terminal")
-                .next("run the same command with --yes"),
-        );
+        return Err(Failure::usage(
+            "a reset cannot be undone and needs confirmation, but standard input is not a terminal",
+        )
+        .with_next_step("run the same command with --yes"));
     }
     let names = targets
         .iter()
@@ -157,7 +169,9 @@ fn confirm(targets: &[Target]) -> Result<(), Failure> {
     if read.is_ok() && line.trim() == names {
         Ok(())
     } else {
-        Err(Failure::failed("the reset was not confirmed; nothing was changed"))
+        Err(Failure::failed(
+            "the reset was not confirmed; nothing was changed",
+        ))
     }
 }
 
@@ -173,22 +187,22 @@ async fn delete_node(
         name: answer.node,
         order: answer.order,
     };
-    let mut others = session.everyone();
+    let mut others = session.all_targets();
     others.retain(|other| {
         all.iter()
             .take_while(|one| *one != gone)
             .chain([gone])
             .all(|one| one.label() != other.label())
     });
-    let found = fleet::ask(others, |target| async move {
+    let control_planes = fleet::run_concurrently(others, |target| async move {
         let link = session.connect(&target).await?;
         let status = link
-            .call("status", link.machine().status(StatusRequest {}))
+            .call("status", link.machine_client().status(StatusRequest {}))
             .await?;
         Ok((status.role == machine_config::Role::ControlPlane.as_str()).then_some(link))
     });
     let mut why = "no control plane in the context is reachable".to_owned();
-    for link in found
+    for link in control_planes
         .await
         .into_iter()
         .filter_map(|outcome| outcome.result.ok().flatten())
@@ -196,7 +210,7 @@ async fn delete_node(
         match link
             .call(
                 "delete the node",
-                link.machine().delete_node(request.clone()),
+                link.machine_client().delete_node(request.clone()),
             )
             .await
         {

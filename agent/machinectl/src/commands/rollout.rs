@@ -1,13 +1,13 @@
 //! The `rollout` subcommands. Each sends a request to one control plane; the cluster then carries
 //! out the upgrade without the CLI.
 
-pub(crate) mod shown;
+pub(crate) mod display;
 
-use machine_plan::rollout::Phase;
+use machine_plan::rollout::RolloutPhase;
 use std::time::Duration;
 
 use machine_config::Role;
-use machined_proto::v1::prepare_upgrade_request::Part as Sent;
+use machined_proto::v1::prepare_upgrade_request::Part as RequestPart;
 use machined_proto::v1::start_rollout_request::Part;
 use machined_proto::v1::{
     AbortRolloutRequest, GetRolloutRequest, PauseRolloutRequest, ResumeRolloutRequest, Rollout,
@@ -16,66 +16,66 @@ use machined_proto::v1::{
 };
 use tokio_stream::StreamExt;
 
-use super::upgrade::file::Release;
-use crate::args::{Common, Follow, Format, RolloutCommand, StartRolloutArgs};
-use crate::client::Link;
-use crate::failure::{Failure, Kind};
+use super::upgrade::file::ReleaseFile;
+use crate::args::{GlobalArgs, OutputFormat, RolloutCommand, RolloutWaitArgs, StartRolloutArgs};
+use crate::client::ApiConnection;
+use crate::failure::{Failure, FailureKind};
 use crate::session::Session;
 use crate::target::Target;
 use crate::wait::Progress;
 use crate::{files, output, time};
 
-const POLL: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Runs a `rollout` subcommand: start, status, pause, resume or abort.
-pub(super) async fn run(common: &Common, command: RolloutCommand) -> Result<(), Failure> {
-    let mut cluster = Cluster::new(common)?;
+pub(super) async fn run(common: &GlobalArgs, command: RolloutCommand) -> Result<(), Failure> {
+    let mut cluster = ControlPlaneClient::new(common)?;
     let (rollout, follow, format) = match command {
         RolloutCommand::Start(args) => {
             let (rollout, gates) = start(&mut cluster, &args).await?;
             if args.dry_run {
                 warn_about_pods(&cluster.session, &rollout).await;
-                return files::print(&shown::planned(&rollout, &gates));
+                return files::print(&display::format_dry_run(&rollout, &gates));
             }
-            (rollout, args.follow, Format::Table)
+            (rollout, args.follow, OutputFormat::Table)
         }
-        RolloutCommand::Status { output, follow } => match cluster.last().await {
+        RolloutCommand::Status { output, follow } => match cluster.latest_rollout().await {
             // Keep waiting: the control planes may be rebooting.
-            Err(failure) if follow.wait && failure.kind == Kind::Unreachable => {
+            Err(failure) if follow.wait && failure.kind == FailureKind::Unreachable => {
                 (Rollout::default(), follow, output.format)
             }
             last => (last?, follow, output.format),
         },
         RolloutCommand::Resume { retry, follow } => {
-            let resume = async |link: &Link| {
+            let resume = async |link: &ApiConnection| {
                 link.call(
                     "rollout resume",
-                    link.rollouts()
+                    link.rollout_client()
                         .resume_rollout(ResumeRolloutRequest { retry }),
                 )
                 .await
             };
-            (cluster.ask(resume).await?, follow, Format::Table)
+            (cluster.call_any(resume).await?, follow, OutputFormat::Table)
         }
         RolloutCommand::Pause => {
-            let pause = async |link: &Link| {
+            let pause = async |link: &ApiConnection| {
                 link.call(
                     "rollout pause",
-                    link.rollouts().pause_rollout(PauseRolloutRequest {}),
+                    link.rollout_client().pause_rollout(PauseRolloutRequest {}),
                 )
                 .await
             };
-            return files::print(&shown::whole(&cluster.ask(pause).await?));
+            return files::print(&display::format_status(&cluster.call_any(pause).await?));
         }
         RolloutCommand::Abort => {
-            let abort = async |link: &Link| {
+            let abort = async |link: &ApiConnection| {
                 link.call(
                     "rollout abort",
-                    link.rollouts().abort_rollout(AbortRolloutRequest {}),
+                    link.rollout_client().abort_rollout(AbortRolloutRequest {}),
                 )
                 .await
             };
-            return files::print(&shown::whole(&cluster.ask(abort).await?));
+            return files::print(&display::format_status(&cluster.call_any(abort).await?));
         }
     };
     let rollout = if follow.wait {
@@ -83,8 +83,10 @@ pub(super) async fn run(common: &Common, command: RolloutCommand) -> Result<(), 
     } else {
         rollout
     };
-    output::show(format, &shown::shape(&rollout), || shown::whole(&rollout))?;
-    if follow.wait && rollout.state != Phase::Done {
+    output::print_result(format, &display::rollout_to_json(&rollout), || {
+        display::format_status(&rollout)
+    })?;
+    if follow.wait && rollout.state != RolloutPhase::Done {
         Err(Failure::failed(format!(
             "the rollout of {} is {}: {}",
             rollout.version, rollout.state, rollout.message
@@ -96,7 +98,8 @@ pub(super) async fn run(common: &Common, command: RolloutCommand) -> Result<(), 
 
 /// Prints the drain's warnings for the rollout's machines, as far as the context has their addresses.
 async fn warn_about_pods(session: &Session, rollout: &Rollout) {
-    let mut targets = crate::target::choose(&[], &session.context.nodes).unwrap_or_default();
+    let mut targets =
+        crate::target::resolve_targets(&[], &session.context.nodes).unwrap_or_default();
     targets.retain(|target| {
         let mut machines = rollout.machines.iter();
         machines.any(|machine| machine.name == target.label() && machine.state != "skipped")
@@ -107,15 +110,15 @@ async fn warn_about_pods(session: &Session, rollout: &Rollout) {
 }
 
 /// Sends rollout requests to any reachable control plane among the selected machines.
-struct Cluster {
+struct ControlPlaneClient {
     session: Session,
     /// The machines to try, with the last one that responded first. Machines that turn out not to
     /// be control planes are removed.
     targets: Vec<Target>,
 }
 
-impl Cluster {
-    fn new(common: &Common) -> Result<Self, Failure> {
+impl ControlPlaneClient {
+    fn new(common: &GlobalArgs) -> Result<Self, Failure> {
         let session = Session::open(common)?;
         Ok(Self {
             targets: session.targets()?,
@@ -124,16 +127,16 @@ impl Cluster {
     }
 
     /// Runs `call` on the first control plane that is reachable and has a working API server.
-    async fn ask<T>(
+    async fn call_any<T>(
         &mut self,
-        call: impl AsyncFn(&Link) -> Result<T, Failure>,
+        call: impl AsyncFn(&ApiConnection) -> Result<T, Failure>,
     ) -> Result<T, Failure> {
         let mut first = None;
         for _ in 0..self.targets.len() {
-            let asked = async {
+            let attempt = async {
                 let link = self.session.connect(&self.targets[0]).await?;
                 let role = link
-                    .call("version", link.machine().version(VersionRequest {}))
+                    .call("version", link.machine_client().version(VersionRequest {}))
                     .await?
                     .role;
                 if role == Role::ControlPlane.as_str() {
@@ -142,10 +145,10 @@ impl Cluster {
                     Ok(None)
                 }
             };
-            match asked.await {
+            match attempt.await {
                 Ok(Some(answer)) => return Ok(answer),
                 Ok(None) => drop(self.targets.remove(0)),
-                Err(failure) if failure.kind == Kind::Unreachable => {
+                Err(failure) if failure.kind == FailureKind::Unreachable => {
                     first.get_or_insert(failure);
                     self.targets.rotate_left(1);
                 }
@@ -153,58 +156,76 @@ impl Cluster {
             }
         }
         Err(first.unwrap_or_else(|| {
-            Failure::usage("none of the selected machines is a control plane")
-                .next("select a control plane with -n; the rollout applies to its whole cluster")
+            Failure::usage("none of the selected machines is a control plane").with_next_step(
+                "select a control plane with -n; the rollout applies to its whole cluster",
+            )
         }))
     }
 
-    async fn last(&mut self) -> Result<Rollout, Failure> {
-        self.ask(async |link| {
-            link.call("rollout", link.rollouts().get_rollout(GetRolloutRequest {}))
-                .await
+    async fn latest_rollout(&mut self) -> Result<Rollout, Failure> {
+        self.call_any(async |link| {
+            link.call(
+                "rollout",
+                link.rollout_client().get_rollout(GetRolloutRequest {}),
+            )
+            .await
         })
         .await
     }
 
     /// Polls the rollout and prints its progress until it ends or needs manual action.
-    async fn follow(&mut self, mut rollout: Rollout, follow: Follow) -> Result<Rollout, Failure> {
+    async fn follow(
+        &mut self,
+        mut rollout: Rollout,
+        follow: RolloutWaitArgs,
+    ) -> Result<Rollout, Failure> {
         let mut progress = Progress::new("rollout");
         // Do not print states that were reached earlier; the final table shows them.
-        for one in rollout
+        for machine in rollout
             .machines
             .iter()
-            .filter(|one| !matches!(one.state.as_str(), "upgrading" | "proving"))
+            .filter(|machine| !matches!(machine.state.as_str(), "upgrading" | "proving"))
         {
-            progress.knows(&one.name, &shown::said(&one.state, &one.message));
+            progress.record(
+                &machine.name,
+                &display::state_with_reason(&machine.state, &machine.message),
+            );
         }
         let followed = async {
             while !matches!(
-                Phase::parse(&rollout.state),
+                RolloutPhase::parse(&rollout.state),
                 Some(
-                    Phase::Done | Phase::Aborted | Phase::Stopped | Phase::Paused | Phase::Waiting
+                    RolloutPhase::Done
+                        | RolloutPhase::Aborted
+                        | RolloutPhase::Stopped
+                        | RolloutPhase::Paused
+                        | RolloutPhase::Waiting
                 )
             ) {
-                tokio::time::sleep(POLL).await;
-                match self.last().await {
+                tokio::time::sleep(POLL_INTERVAL).await;
+                match self.latest_rollout().await {
                     Ok(now) => rollout = now,
-                    Err(failure) if failure.kind == Kind::Unreachable => {
-                        progress.tell("state", "no control plane is reachable");
+                    Err(failure) if failure.kind == FailureKind::Unreachable => {
+                        progress.update("state", "no control plane is reachable");
                         continue;
                     }
                     Err(failure) => return Err(failure),
                 }
-                if let Some(step) = shown::step(&rollout) {
-                    progress.tell("step", &step);
+                if let Some(step) = display::current_step(&rollout) {
+                    progress.update("step", &step);
                 }
-                for one in &rollout.machines {
-                    progress.tell(&one.name, &shown::said(&one.state, &one.message));
+                for machine in &rollout.machines {
+                    progress.update(
+                        &machine.name,
+                        &display::state_with_reason(&machine.state, &machine.message),
+                    );
                 }
-                progress.tell("leader", &rollout.leader);
-                progress.tell(
+                progress.update("leader", &rollout.leader);
+                progress.update(
                     "state",
-                    &shown::said(
+                    &display::state_with_reason(
                         &rollout.state,
-                        if rollout.state == Phase::Running {
+                        if rollout.state == RolloutPhase::Running {
                             ""
                         } else {
                             &rollout.message
@@ -219,14 +240,14 @@ impl Cluster {
             .unwrap_or_else(|_| {
                 let message = format!(
                     "the rollout did not finish within {}",
-                    time::span(follow.timeout)
+                    time::format_duration(follow.timeout)
                 );
-                Err(Failure::unreachable(message).next("the rollout continues in the cluster; follow it with: machinectl rollout status"))
+                Err(Failure::unreachable(message).with_next_step("the rollout continues in the cluster; follow it with: machinectl rollout status"))
             })
     }
 }
 
-fn order(args: &StartRolloutArgs, release: Option<&Release>) -> RolloutOrder {
+fn build_request(args: &StartRolloutArgs, release: Option<&ReleaseFile>) -> RolloutOrder {
     // Round up, because zero seconds would select the machine's default.
     let seconds =
         |time: Duration| u32::try_from(time.as_millis().div_ceil(1000)).unwrap_or(u32::MAX);
@@ -234,7 +255,7 @@ fn order(args: &StartRolloutArgs, release: Option<&Release>) -> RolloutOrder {
         release: Some(UpgradeWish {
             dry_run: args.dry_run,
             ..release
-                .map(|release| release.wish.clone())
+                .map(|release| release.metadata.clone())
                 .unwrap_or_default()
         }),
         options: Some(RolloutOptions {
@@ -258,24 +279,26 @@ fn order(args: &StartRolloutArgs, release: Option<&Release>) -> RolloutOrder {
 
 /// Starts a rollout. Returns the rollout and, for a dry run, the current result of each gate.
 async fn start(
-    cluster: &mut Cluster,
+    cluster: &mut ControlPlaneClient,
     args: &StartRolloutArgs,
 ) -> Result<(Rollout, Vec<String>), Failure> {
     for warning in args
         .hours
         .iter()
-        .filter_map(machine_plan::rollout::Hours::ambiguity)
+        .filter_map(machine_plan::rollout::MaintenanceWindow::ambiguity_warning)
     {
         crate::tell!("warning: {warning}");
     }
     let release = args
         .release
         .as_ref()
-        .map(|file| Release::open(file, args.digest.as_deref()))
+        .map(|file| ReleaseFile::open(file, args.digest.as_deref()))
         .transpose()?;
     let release = release.as_ref();
     let last = cluster
-        .ask(async |link| give(link, order(args, release), release).await)
+        .call_any(async |link| {
+            send_start_request(link, build_request(args, release), release).await
+        })
         .await?;
     let Some(rollout) = last.rollout else {
         let message = format!(
@@ -286,8 +309,8 @@ async fn start(
             ),
             last.refused.join("\n  ")
         );
-        return Err(Failure::refused(crate::name::told(message))
-            .next("fix the problems listed above, or skip workers with --except"));
+        return Err(Failure::refused(crate::name::adapt_commands(message))
+            .with_next_step("fix the problems listed above, or skip workers with --except"));
     };
     if last.was_open {
         crate::tell!(
@@ -304,40 +327,40 @@ async fn start(
 
 /// Sends the rollout request and uploads the release, if any, printing the progress. Returns the
 /// machine's final response.
-async fn give(
-    link: &Link,
+async fn send_start_request(
+    link: &ApiConnection,
     order: RolloutOrder,
-    release: Option<&Release>,
+    release: Option<&ReleaseFile>,
 ) -> Result<StartRolloutResponse, Failure> {
     let (verb, mut progress) = ("rollout start", Progress::new(link.target().label()));
-    let given = release.map_or("order", |_| "release");
-    let blobs = release.map(Release::stream).transpose()?;
+    let label = release.map_or("order", |_| "release");
+    let blobs = release.map(ReleaseFile::stream).transpose()?;
     let blobs = futures_util::StreamExt::flatten(tokio_stream::iter(blobs)).filter_map(|sent| {
         match sent.part? {
-            Sent::Wish(_) => None,
-            Sent::Blob(blob) => Some(Part::Blob(blob)),
+            RequestPart::Wish(_) => None,
+            RequestPart::Blob(blob) => Some(Part::Blob(blob)),
         }
     });
     let parts = tokio_stream::once(Part::Order(order))
         .chain(blobs)
         .map(|part| StartRolloutRequest { part: Some(part) });
     let mut answers = link
-        .call(verb, link.rollouts().start_rollout(parts))
+        .call(verb, link.rollout_client().start_rollout(parts))
         .await?;
     while let Some(answer) = answers
         .message()
         .await
-        .map_err(|status| link.told(verb, &status))?
+        .map_err(|status| link.explain_status(verb, &status))?
     {
         match answer.percent / 20 * 20 {
             _ if answer.rollout.is_some() || !answer.refused.is_empty() => return Ok(answer),
-            0 => progress.tell(given, &answer.step),
-            percent => progress.tell(given, &format!("{}, {percent} %", answer.step)),
+            0 => progress.update(label, &answer.step),
+            percent => progress.update(label, &format!("{}, {percent} %", answer.step)),
         }
     }
     Err(Failure::failed(format!(
         "{}: {verb}: the machine closed the stream without a result",
         link.target()
     ))
-    .next("run the same command again"))
+    .with_next_step("run the same command again"))
 }

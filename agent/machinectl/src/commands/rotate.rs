@@ -3,8 +3,8 @@
 
 use std::path::{Path, PathBuf};
 
-use machine_config::generate::{Step, cluster_id, with_encryption};
-use machine_config::{Bundle, ClusterSecrets, EncryptionKeys};
+use machine_config::generate::{KeyRotationStep, cluster_id, replace_encryption_keys};
+use machine_config::{ClusterSecrets, ConfigBundle, EncryptionKeys};
 use machine_pki::Secret;
 
 use super::generate::checks;
@@ -12,103 +12,110 @@ use crate::args::{EncryptionKeyArgs, RotateCommand};
 use crate::command;
 use crate::documents;
 use crate::failure::Failure;
-use crate::files::{self, Access};
+use crate::files::{self, FileAccess};
 
 /// The command that rewrites every Secret unchanged, so that the API server re-encrypts it with the
 /// current key.
-const REWRITE: &str = "kubectl get secrets -A -o json | kubectl replace -f -";
+const REWRITE_SECRETS_COMMAND: &str = "kubectl get secrets -A -o json | kubectl replace -f -";
 
 /// Runs a `rotate` subcommand.
 pub(super) fn run(command: &RotateCommand) -> Result<(), Failure> {
     match command {
-        RotateCommand::EncryptionKey(args) => encryption_key(args),
+        RotateCommand::EncryptionKey(args) => rotate_encryption_key(args),
     }
 }
 
-fn encryption_key(args: &EncryptionKeyArgs) -> Result<(), Failure> {
-    let kept = args.folder.join("secrets.yaml");
-    let secrets = documents::read_secrets(&kept)?;
+fn rotate_encryption_key(args: &EncryptionKeyArgs) -> Result<(), Failure> {
+    let secrets_path = args.folder.join("secrets.yaml");
+    let secrets = documents::read_secrets(&secrets_path)?;
     let id = cluster_id(&secrets).unwrap_or_default();
-    let ours: Vec<_> = checks::configs(&args.folder)
+    let control_planes: Vec<_> = checks::read_configs(&args.folder)
         .filter(|(_, bundle)| {
             bundle.config.cluster_id() == id && bundle.config.role().is_control_plane()
         })
         .collect();
-    let apply = apply(&ours, &kept)?;
+    let apply = apply_command(&control_planes, &secrets_path)?;
 
     // The secrets file is written first, so a config with different keys means that the previous
     // step was interrupted.
-    let now = &secrets.encryption;
-    let behind = |(_, bundle): &&(PathBuf, Bundle)| {
-        let held = bundle.secrets.as_ref().map(|held| &held.encryption);
-        held.is_some_and(|held| held != now)
+    let current = &secrets.encryption;
+    let is_outdated = |(_, bundle): &&(PathBuf, ConfigBundle)| {
+        let stored = bundle.secrets.as_ref().map(|stored| &stored.encryption);
+        stored.is_some_and(|stored| stored != current)
     };
-    let late: Vec<_> = ours.iter().filter(behind).collect();
-    if !late.is_empty() {
-        write(late.into_iter().map(|(path, _)| path.as_path()), now)?;
+    let outdated: Vec<_> = control_planes.iter().filter(is_outdated).collect();
+    if !outdated.is_empty() {
+        write_keys(
+            outdated.into_iter().map(|(path, _)| path.as_path()),
+            current,
+        )?;
         crate::tell!(
             "the previous rotation step was incomplete; the configs above now match {}",
-            kept.display()
+            secrets_path.display()
         );
         crate::tell!("next: {apply}\nthen run this command again");
         return Ok(());
     }
 
-    let again = command!("machinectl rotate encryption-key {}", args.folder.display());
+    let rotate_command = command!("machinectl rotate encryption-key {}", args.folder.display());
     if let Some(old) = &args.read_with {
-        let keys = reading_with(now, old)?;
-        write(written(&kept, &ours), &keys)?;
+        let keys = with_decryption_key(current, old)?;
+        write_keys(files_with_keys(&secrets_path, &control_planes), &keys)?;
         // Drop `--wait`: a cluster that is about to be recovered will not settle.
         let apply = apply.replacen(" --wait", "", 1);
         crate::tell!(
             "the control planes will also decrypt with the key from {}\nnext: {apply}\nthen, once \
-             the old etcd data is restored: {REWRITE}\nthen: {again} --rewritten",
+             the old etcd data is restored: {REWRITE_SECRETS_COMMAND}\nthen: {rotate_command} --rewritten",
             old.display()
         );
         return Ok(());
     }
     let (step, keys) = if args.back {
-        match now.preceding() {
+        match current.before_last_step() {
             Some(keys) => (None, keys),
             None => {
                 let message = "there is no rotation step to revert: the secrets contain only one encryption key";
-                return Err(Failure::usage(message).next(
+                return Err(Failure::usage(message).with_next_step(
                     "the secrets from before the final step are in the same directory, as secrets.yaml.oldN",
                 ));
             }
         }
     } else {
-        let following = now.following();
-        let (step, keys) =
-            following.map_err(|error| Failure::failed(format!("cannot generate an encryption key: {error}")))?;
+        let following = current.next_rotation_step();
+        let (step, keys) = following.map_err(|error| {
+            Failure::failed(format!("cannot generate an encryption key: {error}"))
+        })?;
         (Some(step), keys)
     };
-    if step == Some(Step::Forget) {
+    if step == Some(KeyRotationStep::RemoveOldKey) {
         if !args.rewritten {
             return Err(Failure::usage(
                 "the final step removes the old encryption key: any Secret that has not been rewritten with the new key would become unreadable",
             )
-            .next(format!("{REWRITE}\n  then: {again} --rewritten")));
+            .with_next_step(format!("{REWRITE_SECRETS_COMMAND}\n  then: {rotate_command} --rewritten")));
         }
-        files::set_aside(&kept, &[])?;
+        files::back_up_if_changed(&secrets_path, &[])?;
     }
-    write(written(&kept, &ours), &keys)?;
+    write_keys(files_with_keys(&secrets_path, &control_planes), &keys)?;
     let (done, then) = match step {
-        None => ("reverted the previous key rotation step", format!("\nthen: {again}")),
-        Some(Step::Learn) => (
+        None => (
+            "reverted the previous key rotation step",
+            format!("\nthen: {rotate_command}"),
+        ),
+        Some(KeyRotationStep::AddNewKey) => (
             "step 1 of 3: the control planes add the new key for decryption",
-            format!("\nthen: {again}"),
+            format!("\nthen: {rotate_command}"),
         ),
         // The cluster had no key before, so there is no old key to remove.
-        Some(Step::Use) if keys.previous.is_none() => (
+        Some(KeyRotationStep::UseNewKey) if keys.previous.is_none() => (
             "final step: the control planes start encrypting Secrets with the key",
-            format!("\nthen: {REWRITE}"),
+            format!("\nthen: {REWRITE_SECRETS_COMMAND}"),
         ),
-        Some(Step::Use) => (
+        Some(KeyRotationStep::UseNewKey) => (
             "step 2 of 3: the control planes encrypt Secrets with the new key",
-            format!("\nthen: {REWRITE}\nthen: {again} --rewritten"),
+            format!("\nthen: {REWRITE_SECRETS_COMMAND}\nthen: {rotate_command} --rewritten"),
         ),
-        Some(Step::Forget) => (
+        Some(KeyRotationStep::RemoveOldKey) => (
             "step 3 of 3: the control planes remove the old encryption key",
             String::new(),
         ),
@@ -119,76 +126,87 @@ fn encryption_key(args: &EncryptionKeyArgs) -> Result<(), Failure> {
 
 /// Returns the files that contain the encryption keys: the secrets file, then each config with
 /// embedded secrets.
-fn written<'a>(kept: &'a Path, ours: &'a [(PathBuf, Bundle)]) -> impl Iterator<Item = &'a Path> {
-    let holders = ours.iter().filter(|(_, bundle)| bundle.secrets.is_some());
-    std::iter::once(kept).chain(holders.map(|(path, _)| path.as_path()))
+fn files_with_keys<'a>(
+    secrets_path: &'a Path,
+    control_planes: &'a [(PathBuf, ConfigBundle)],
+) -> impl Iterator<Item = &'a Path> {
+    let holders = control_planes
+        .iter()
+        .filter(|(_, bundle)| bundle.secrets.is_some());
+    std::iter::once(secrets_path).chain(holders.map(|(path, _)| path.as_path()))
 }
 
 /// Returns the current keys plus the key from an older secrets file, which is added for decryption
 /// only.
-fn reading_with(now: &EncryptionKeys, old: &Path) -> Result<EncryptionKeys, Failure> {
-    let held = documents::read_secrets(old)?.encryption;
+fn with_decryption_key(current: &EncryptionKeys, old: &Path) -> Result<EncryptionKeys, Failure> {
+    let stored = documents::read_secrets(old)?.encryption;
     // A file saved before the final step of a rotation has both keys. The key that is needed is the
     // one that the step removed.
-    let Some(key) = held.previous.or(held.key) else {
+    let Some(key) = stored.previous.or(stored.key) else {
         return Err(Failure::usage(format!(
             "{} has no encryptionKey",
             old.display()
         )));
     };
-    if now.all().any(|known| *known == key) {
+    if current.all().any(|known| *known == key) {
         return Err(Failure::usage(format!(
             "the control planes already decrypt with the key from {}",
             old.display()
         )));
     }
-    if now.next.is_some() || now.previous.is_some() {
+    if current.next.is_some() || current.previous.is_some() {
         return Err(Failure::usage(
             "a key rotation is already in progress, and the control planes can hold at most two encryption keys",
         )
-        .next("finish or revert the rotation first; see machinectl rotate encryption-key --help"));
+        .with_next_step("finish or revert the rotation first; see machinectl rotate encryption-key --help"));
     }
     Ok(EncryptionKeys {
         previous: Some(key),
-        ..now.clone()
+        ..current.clone()
     })
 }
 
 /// Builds the `apply-config` command that sends the changed configs to all control planes.
-fn apply(ours: &[(PathBuf, Bundle)], kept: &Path) -> Result<String, Failure> {
-    let Some((_, first)) = ours.first() else {
-        return Err(
-            Failure::usage("the directory contains no control plane config for this cluster")
-                .next("specify the directory that `gen config` wrote"),
-        );
+fn apply_command(
+    control_planes: &[(PathBuf, ConfigBundle)],
+    secrets_path: &Path,
+) -> Result<String, Failure> {
+    let Some((_, first)) = control_planes.first() else {
+        return Err(Failure::usage(
+            "the directory contains no control plane config for this cluster",
+        )
+        .with_next_step("specify the directory that `gen config` wrote"));
     };
     let missing = first
         .config
         .control_planes()
         .len()
-        .saturating_sub(ours.len());
+        .saturating_sub(control_planes.len());
     if missing > 0 {
         return Err(Failure::usage(format!(
             "the cluster has {} control planes, but the directory contains configs for only {}",
             first.config.control_planes().len(),
-            ours.len()
+            control_planes.len()
         ))
-        .next("put every control plane's config in the directory: a control plane that is left out could not decrypt the Secrets that the others write"));
+        .with_next_step("put every control plane's config in the directory: a control plane that is left out could not decrypt the Secrets that the others write"));
     }
     let mut command = "machinectl apply-config --wait".to_owned();
-    for (path, _) in ours {
+    for (path, _) in control_planes {
         command.push_str(&command!(" -f {}", path.display()));
     }
-    let apart = ours.iter().filter(|(_, bundle)| bundle.secrets.is_none());
-    match apart.count() {
+    let without_secrets = control_planes
+        .iter()
+        .filter(|(_, bundle)| bundle.secrets.is_none());
+    match without_secrets.count() {
         0 => {}
-        all if all == ours.len() => {
-            command.push_str(&command!(" --secrets {}", kept.display()));
+        all if all == control_planes.len() => {
+            command.push_str(&command!(" --secrets {}", secrets_path.display()));
         }
         _ => {
             let message =
                 "some control plane configs contain the cluster secrets and others do not";
-            return Err(Failure::usage(message).next("include the secrets in all control plane configs, or in none"));
+            return Err(Failure::usage(message)
+                .with_next_step("include the secrets in all control plane configs, or in none"));
         }
     }
     Ok(command)
@@ -196,19 +214,22 @@ fn apply(ours: &[(PathBuf, Bundle)], kept: &Path) -> Result<String, Failure> {
 
 /// Replaces the encryption keys in the files and leaves the rest of their text unchanged. Writes
 /// nothing unless every file can be edited.
-fn write<'a>(paths: impl Iterator<Item = &'a Path>, keys: &EncryptionKeys) -> Result<(), Failure> {
-    let new = paths.map(|path| Ok((path, changed(path, keys)?)));
+fn write_keys<'a>(
+    paths: impl Iterator<Item = &'a Path>,
+    keys: &EncryptionKeys,
+) -> Result<(), Failure> {
+    let new = paths.map(|path| Ok((path, text_with_keys(path, keys)?)));
     for (path, text) in new.collect::<Result<Vec<_>, Failure>>()? {
-        files::write(path, text.expose().as_bytes(), Access::Owner)?;
+        files::write(path, text.expose().as_bytes(), FileAccess::Owner)?;
         crate::tell!("wrote {}", path.display());
     }
     Ok(())
 }
 
 /// Returns the file's text with the keys replaced, after checking that nothing else changed.
-fn changed(path: &Path, keys: &EncryptionKeys) -> Result<Secret, Failure> {
+fn text_with_keys(path: &Path, keys: &EncryptionKeys) -> Result<Secret, Failure> {
     let text = Secret::new(files::read_text(path)?);
-    let new = with_encryption(&text, keys);
+    let new = replace_encryption_keys(&text, keys);
     let expected = |old: Option<ClusterSecrets>| {
         old.map(|old| ClusterSecrets {
             encryption: keys.clone(),
@@ -217,7 +238,7 @@ fn changed(path: &Path, keys: &EncryptionKeys) -> Result<Secret, Failure> {
     };
     let read = |text: &Secret| {
         let bytes = text.expose().as_bytes();
-        if machine_config::holds_secrets_alone(bytes) {
+        if machine_config::has_only_secrets(bytes) {
             return machine_config::read_secrets(bytes)
                 .ok()
                 .map(|secrets| (None, Some(secrets)));
@@ -225,13 +246,13 @@ fn changed(path: &Path, keys: &EncryptionKeys) -> Result<Secret, Failure> {
         let bundle = machine_config::read(bytes).ok()?;
         Some((Some(bundle.config), bundle.secrets))
     };
-    let was = read(&text).map(|(config, secrets)| (config, expected(secrets)));
-    if was.is_none() || read(&new) != was {
+    let wanted = read(&text).map(|(config, secrets)| (config, expected(secrets)));
+    if wanted.is_none() || read(&new) != wanted {
         return Err(Failure::refused(format!(
             "cannot edit {}: its encryption keys are not on separate lines",
             path.display()
         ))
-        .next("format encryptionKey as `gen secrets` does: at the start of a line, followed by its value"));
+        .with_next_step("format encryptionKey as `gen secrets` does: at the start of a line, followed by its value"));
     }
     Ok(new)
 }

@@ -3,34 +3,36 @@
 use machined_proto::v1::{ListServicesRequest, RestartServiceRequest, Service};
 use serde_json::json;
 
-use crate::args::{Common, Output, ServicesArgs, ServicesCommand};
+use crate::args::{GlobalArgs, OutputArgs, ServicesArgs, ServicesCommand};
 use crate::failure::Failure;
 use crate::files;
 use crate::fleet;
-use crate::output::{self, table};
+use crate::output::{self, format_table};
 use crate::session::Session;
 
 /// Lists or restarts services.
-pub(super) async fn run(common: &Common, args: ServicesArgs) -> Result<(), Failure> {
+pub(super) async fn run(common: &GlobalArgs, args: ServicesArgs) -> Result<(), Failure> {
     match args.command {
         None => list(common, args.output).await,
         Some(ServicesCommand::Restart { name }) => restart(common, &name).await,
     }
 }
 
-async fn list(common: &Common, output: Output) -> Result<(), Failure> {
+async fn list(common: &GlobalArgs, output: OutputArgs) -> Result<(), Failure> {
     let session = &Session::open(common)?;
-    let outcomes = fleet::ask(session.targets()?, |target| async move {
+    let outcomes = fleet::run_concurrently(session.targets()?, |target| async move {
         let link = session.connect(&target).await?;
-        let mut machine = link.machine();
+        let mut machine = link.machine_client();
         let call = machine.list_services(ListServicesRequest {});
         Ok(link.call("services", call).await?.services)
     })
     .await;
-    let value = fleet::as_value(&outcomes, |services| services.iter().map(shape).collect());
-    output::show(output.format, &value, || {
+    let value = fleet::outcomes_to_json(&outcomes, |services| {
+        services.iter().map(service_to_json).collect()
+    });
+    output::print_result(output.format, &value, || {
         let header = ["NODE", "SERVICE", "STATE", "RESULT", "RESTARTS"];
-        let rows = fleet::good(&outcomes).flat_map(|(node, services)| {
+        let rows = fleet::successes(&outcomes).flat_map(|(node, services)| {
             services.iter().map(move |service| {
                 vec![
                     node.to_owned(),
@@ -41,12 +43,12 @@ async fn list(common: &Common, output: Output) -> Result<(), Failure> {
                 ]
             })
         });
-        table(&header, rows)
+        format_table(&header, rows)
     })?;
-    fleet::conclude(outcomes)
+    fleet::report_failures(outcomes)
 }
 
-pub(super) fn shape(service: &Service) -> serde_json::Value {
+pub(super) fn service_to_json(service: &Service) -> serde_json::Value {
     json!({
         "name": service.name,
         "activeState": service.active_state,
@@ -56,22 +58,25 @@ pub(super) fn shape(service: &Service) -> serde_json::Value {
     })
 }
 
-async fn restart(common: &Common, name: &str) -> Result<(), Failure> {
+async fn restart(common: &GlobalArgs, name: &str) -> Result<(), Failure> {
     let session = &Session::open(common)?;
     let targets = session.named_targets("services restart")?;
-    let outcomes = fleet::ask(targets, |target| async move {
+    let outcomes = fleet::run_concurrently(targets, |target| async move {
         let link = session.connect(&target).await?;
         let request = RestartServiceRequest {
             name: name.to_owned(),
         };
-        link.call("services restart", link.machine().restart_service(request))
-            .await
-            .map(drop)
+        link.call(
+            "services restart",
+            link.machine_client().restart_service(request),
+        )
+        .await
+        .map(drop)
     })
     .await;
-    let lines: String = fleet::good(&outcomes)
+    let lines: String = fleet::successes(&outcomes)
         .map(|(node, ())| format!("{node}: {name} restarted\n"))
         .collect();
     files::print(&lines)?;
-    fleet::conclude(outcomes)
+    fleet::report_failures(outcomes)
 }

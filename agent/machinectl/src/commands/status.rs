@@ -5,52 +5,60 @@ use machine_plan::api_states::{StageVerdict, UpgradeState};
 use machined_proto::v1::{StatusRequest, StatusResponse};
 use serde_json::{Value, json};
 
-use super::rollout::shown;
-use crate::args::{Common, Output, Wait};
+use super::rollout::display;
+use crate::args::{GlobalArgs, OutputArgs, WaitArgs};
 use crate::failure::Failure;
-use crate::fleet::{self, Outcome};
+use crate::fleet::{self, MachineOutcome};
 use crate::name;
-use crate::output::{self, table, yes};
+use crate::output::{self, format_table, yes_or_no};
 use crate::session::Session;
 use crate::time;
-use crate::wait::{self, Goal};
+use crate::wait::{self, WaitGoal};
 
 /// Prints the status of the selected machines. With `--wait`, first waits until they are ready.
-pub(super) async fn run(common: &Common, output: Output, wait: Wait) -> Result<(), Failure> {
+pub(super) async fn run(
+    common: &GlobalArgs,
+    output: OutputArgs,
+    wait: WaitArgs,
+) -> Result<(), Failure> {
     let session = &Session::open(common)?;
-    let outcomes = fleet::ask(session.targets()?, |target| async move {
+    let outcomes = fleet::run_concurrently(session.targets()?, |target| async move {
         if wait.wait {
-            wait::until(session, &target, Goal::Ready, wait.timeout).await?;
+            wait::until(session, &target, WaitGoal::Ready, wait.timeout).await?;
         }
         let link = session.connect(&target).await?;
-        link.call("status", link.machine().status(StatusRequest {}))
+        link.call("status", link.machine_client().status(StatusRequest {}))
             .await
     })
     .await;
-    let value = fleet::as_value(&outcomes, shape);
-    output::show(output.format, &value, || for_people(&outcomes))?;
-    fleet::conclude(outcomes)
+    let value = fleet::outcomes_to_json(&outcomes, status_to_json);
+    output::print_result(output.format, &value, || format_status_table(&outcomes))?;
+    fleet::report_failures(outcomes)
 }
 
-fn for_people(outcomes: &[Outcome<StatusResponse>]) -> String {
-    if fleet::good(outcomes).next().is_none() {
+fn format_status_table(outcomes: &[MachineOutcome<StatusResponse>]) -> String {
+    if fleet::successes(outcomes).next().is_none() {
         return String::new();
     }
     let header = ["NODE", "ROLE", "GENERATION", "IN EFFECT", "READY", "NOTE"];
-    let rows = fleet::good(outcomes).map(|(node, status)| {
+    let rows = fleet::successes(outcomes).map(|(node, status)| {
         let trying = status
             .system
             .as_ref()
-            .filter(|one| one.state == UpgradeState::Trying);
+            .filter(|system| system.state == UpgradeState::Trying);
         let note = match (status.going_down.as_str(), status.revert_at_ms) {
             ("", 0) if trying.is_some() => {
-                let (tried, why) = trying.map_or(("", ""), |one| (&one.tried, &one.message));
+                let (tried, why) =
+                    trying.map_or(("", ""), |system| (&system.tried, &system.message));
                 let colon = if why.is_empty() { "" } else { ": " };
                 format!("version {tried} is waiting for post-upgrade health checks{colon}{why}")
             }
             ("", 0) if status.next_boot.is_empty() => String::new(),
             ("", 0) => "changes are pending until the next boot".to_owned(),
-            ("", at) => format!("the config will be reverted at {} unless confirmed", time::shown(at)),
+            ("", at) => format!(
+                "the config will be reverted at {} unless confirmed",
+                time::format_timestamp(at)
+            ),
             (what, _) => match &status.order {
                 Some(order) => format!(
                     "going down: {} ({}, requested by {})",
@@ -63,34 +71,35 @@ fn for_people(outcomes: &[Outcome<StatusResponse>]) -> String {
             node.to_owned(),
             status.role.clone(),
             status.generation.to_string(),
-            yes(status.settled),
-            if wait::is_node(status) {
-                yes(status.node_ready)
+            yes_or_no(status.settled),
+            if wait::is_kubernetes_node(status) {
+                yes_or_no(status.node_ready)
             } else {
                 "-".to_owned()
             },
             note,
         ]
     });
-    let mut text = table(&header, rows);
-    for (node, status) in fleet::good(outcomes) {
-        let open = status
+    let mut text = format_table(&header, rows);
+    for (node, status) in fleet::successes(outcomes) {
+        let unsettled = status
             .stages
             .iter()
             .filter(|stage| stage.verdict != StageVerdict::Settled);
-        for stage in open {
-            let (cause, next) = output::cause_and_next(&stage.message, &stage.next_step);
+        for stage in unsettled {
+            let (cause, next) = output::split_cause_and_next_step(&stage.message, &stage.next_step);
             text.push_str(&format!(
                 "\n{node}: {}: {} {cause}",
                 stage.name, stage.verdict
             ));
-            text.push_str(&step(&next));
+            text.push_str(&next_step_line(&next));
         }
         for change in &status.next_boot {
             text.push_str(&format!("\n{node}: next boot: {change}"));
         }
         for condition in &status.conditions {
-            let (cause, next) = output::cause_and_next(&condition.message, &condition.next_step);
+            let (cause, next) =
+                output::split_cause_and_next_step(&condition.message, &condition.next_step);
             text.push_str(&format!(
                 "\n{node}: {} {}: {cause}",
                 condition.name, condition.object
@@ -98,24 +107,26 @@ fn for_people(outcomes: &[Outcome<StatusResponse>]) -> String {
             for line in &condition.log {
                 text.push_str(&format!("\n  | {line}"));
             }
-            text.push_str(&step(&next));
+            text.push_str(&next_step_line(&next));
         }
     }
-    if let Some(rollout) = shown::latest(fleet::good(outcomes).map(|(_, status)| status)) {
+    if let Some(rollout) =
+        display::newest_rollout(fleet::successes(outcomes).map(|(_, status)| status))
+    {
         text.push_str(&format!(
             "\n{}{}",
-            shown::line(rollout),
-            step(&rollout.next_step)
+            display::summary_line(rollout),
+            next_step_line(&rollout.next_step)
         ));
     }
     if !text.ends_with('\n') {
         text.push('\n');
     }
-    name::told(text)
+    name::adapt_commands(text)
 }
 
 /// Formats a suggested next step as an indented line, or returns an empty string if there is none.
-fn step(next: &str) -> String {
+fn next_step_line(next: &str) -> String {
     match next {
         "" => String::new(),
         next => format!("\n  next: {next}"),
@@ -123,7 +134,7 @@ fn step(next: &str) -> String {
 }
 
 /// Converts a machine's status to its `-o json` form.
-pub(super) fn shape(status: &StatusResponse) -> Value {
+pub(super) fn status_to_json(status: &StatusResponse) -> Value {
     let stages = status.stages.iter().map(|stage| {
         json!({
             "name": stage.name, "verdict": stage.verdict, "message": stage.message,
@@ -136,7 +147,7 @@ pub(super) fn shape(status: &StatusResponse) -> Value {
             "object": condition.object,
             "message": condition.message,
             "nextStep": condition.next_step,
-            "since": time::shown(condition.since_ms),
+            "since": time::format_timestamp(condition.since_ms),
             "log": condition.log,
         })
     });
@@ -151,7 +162,7 @@ pub(super) fn shape(status: &StatusResponse) -> Value {
             "tried": system.tried,
             "state": system.state,
             "message": system.message,
-            "since": time::shown(system.since_ms),
+            "since": time::format_timestamp(system.since_ms),
         })),
         "settled": status.settled,
         "nodeReady": status.node_ready,
@@ -159,12 +170,12 @@ pub(super) fn shape(status: &StatusResponse) -> Value {
         "conditions": conditions.collect::<Vec<_>>(),
         "looks": status.looks,
         "lastEvent": status.last_event,
-        "revertAt": time::shown(status.revert_at_ms),
+        "revertAt": time::format_timestamp(status.revert_at_ms),
         "nextBoot": status.next_boot,
-        "rollout": status.rollout.as_ref().map(shown::summary),
+        "rollout": status.rollout.as_ref().map(display::summary_to_json),
         "goingDown": status.going_down,
         "order": status.order.as_ref().map(|order| json!({
-            "id": order.id, "verb": order.verb, "by": order.by, "since": time::shown(order.ordered_ms),
+            "id": order.id, "verb": order.verb, "by": order.by, "since": time::format_timestamp(order.ordered_ms),
         })),
     })
 }

@@ -14,110 +14,114 @@ use std::time::Instant;
 use futures_util::StreamExt;
 use jiff::Timestamp;
 
-use crate::args::{ClientRole, Common, SupportArgs};
+use crate::args::{ClientRole, GlobalArgs, SupportArgs};
 use crate::commands::health;
 use crate::failure::Failure;
-use crate::files::{self, NewFile};
-use crate::fleet::{self, Outcome};
+use crate::files::{self, AtomicFile};
+use crate::fleet::{self, MachineOutcome};
 use crate::session::Session;
 use crate::time;
-use archive::Archive;
-use machine::{MachineFindings, Wish};
+use archive::SupportArchive;
+use machine::{CollectOptions, CollectedMachineData};
 use redact::Redactor;
-use summary::Summary;
+use summary::ArchiveSummary;
 
 /// Collects the data and writes the support archive.
-pub(super) async fn run(common: &Common, args: SupportArgs) -> Result<(), Failure> {
+pub(super) async fn run(common: &GlobalArgs, args: SupportArgs) -> Result<(), Failure> {
     let session = &Session::open(common)?;
     let targets = session.targets()?;
     let now = Timestamp::now();
     let folder = format!(
         "machined-support-{}-{}",
-        file_name(&session.context.name),
+        safe_file_name(&session.context.name),
         now.strftime("%Y%m%dT%H%M%SZ")
     );
     let path = args
         .file
         .unwrap_or_else(|| PathBuf::from(format!("{folder}.tar.gz")));
     // Open the file first, so that an unusable path fails before minutes of collection.
-    let file = NewFile::open(&path, false)?;
-    let facts = machine_pki::inspect(&session.context.certificate).ok();
+    let file = AtomicFile::open(&path, false)?;
+    let facts = machine_pki::inspect_certificate(&session.context.certificate).ok();
     let role = facts
         .as_ref()
-        .and_then(|facts| ClientRole::of(&facts.organizations));
-    let wish = &Wish {
+        .and_then(|facts| ClientRole::from_organizations(&facts.organizations));
+    let options = &CollectOptions {
         role: role.unwrap_or(ClientRole::Reader),
-        since_ms: time::since(&args.since, now).map_err(Failure::usage)?,
+        since_ms: time::parse_since(&args.since, now).map_err(Failure::usage)?,
         timeout: args.timeout,
     };
 
-    let mut archive = Archive::new(Redactor::knowing(&session.context.key))?;
+    let mut archive = SupportArchive::new(Redactor::with_known_key(&session.context.key))?;
     let (mut machines, mut missing) = (Vec::new(), Vec::new());
-    let progress = &Progress(Instant::now());
-    progress.tell(&format!(
+    let progress = &ProgressLog(Instant::now());
+    progress.print(&format!(
         "collecting from {} machines, with a limit of {} each",
         targets.len(),
-        time::span(wish.timeout)
+        time::format_duration(options.timeout)
     ));
-    let asked = targets.into_iter().map(|target| async move {
-        let told = machine::ask(session, &target, wish).await;
-        progress.machine(target.label(), &told);
-        (target, told)
+    let collections = targets.into_iter().map(|target| async move {
+        let collected = machine::collect_machine_data(session, &target, options).await;
+        progress.print_machine_result(target.label(), &collected);
+        (target, collected)
     });
-    let mut asked = futures_util::stream::iter(asked).buffered(fleet::AT_ONCE);
-    while let Some((target, told)) = asked.next().await {
+    let mut collections =
+        futures_util::stream::iter(collections).buffered(fleet::MAX_CONCURRENT_MACHINES);
+    while let Some((target, collected)) = collections.next().await {
         let node = target.label();
-        let place = format!("machines/{}", file_name(node));
-        for (name, text) in &told.files {
-            archive.add(&format!("{place}/{name}"), text)?;
+        let directory = format!("machines/{}", safe_file_name(node));
+        for (name, text) in &collected.files {
+            archive.add(&format!("{directory}/{name}"), text)?;
         }
-        let silent = told.heard.as_ref().err();
-        let what = if told.files.is_empty() {
+        let health_gap = collected.report.as_ref().err();
+        let what = if collected.files.is_empty() {
             "all data"
         } else {
             "health status"
         };
-        let silent = silent.map(|failure| (what.to_owned(), failure.message.clone()));
-        let gaps = silent.into_iter().chain(told.missing);
+        let health_gap = health_gap.map(|failure| (what.to_owned(), failure.message.clone()));
+        let gaps = health_gap.into_iter().chain(collected.missing);
         missing.extend(gaps.map(|(what, why)| (node.to_owned(), what, why)));
-        machines.push(Outcome {
+        machines.push(MachineOutcome {
             target,
-            result: told.heard,
+            result: collected.report,
         });
     }
-    if wish.role == ClientRole::Admin {
-        let told = cluster::ask(session, &machines).await;
-        progress.tell(&format!("kubectl: collected {} files", told.files.len()));
-        for (name, text) in &told.files {
+    if options.role == ClientRole::Admin {
+        let collected = cluster::collect_cluster_data(session, &machines).await;
+        progress.print(&format!(
+            "kubectl: collected {} files",
+            collected.files.len()
+        ));
+        for (name, text) in &collected.files {
             archive.add(&format!("cluster/{name}"), text)?;
         }
-        let gaps = told.missing.into_iter();
+        let gaps = collected.missing.into_iter();
         missing.extend(gaps.map(|(what, why)| ("cluster".to_owned(), what, why)));
     }
 
-    let findings = health::found(session, &machines);
+    let findings = health::collect_findings(session, &machines);
     let user = facts.map(|facts| facts.common_name).unwrap_or_default();
-    let made = format!(
+    let title = format!(
         "Support archive of {}, created {} by {user} ({}) with machinectl {}",
         session.context.name,
-        time::shown(now.as_millisecond()),
-        wish.role.word(),
+        time::format_timestamp(now.as_millisecond()),
+        options.role.as_str(),
         env!("CARGO_PKG_VERSION")
     );
-    let summary = Summary {
-        made,
+    let summary = ArchiveSummary {
+        title,
         machines: &machines,
         findings: &findings,
         missing: &missing,
-        unasked: unasked(wish.role),
+        skipped: skipped_for_role(options.role),
     };
-    archive.add("summary.txt", &summary.text())?;
+    archive.add("summary.txt", &summary.render())?;
     archive.write(&folder, now.as_second(), file)?;
     files::print(&format!("{}\n", path.display()))?;
     crate::tell!(
         "known secrets and values that look like secrets were removed from the archive; names and addresses were not. Start with its summary.txt"
     );
-    match health::nobody(&machines) {
+    match health::kind_if_all_failed(&machines) {
         Some(kind) => Err(Failure::new(
             kind,
             "no machine responded; the support archive lists the errors",
@@ -127,24 +131,29 @@ pub(super) async fn run(common: &Common, args: SupportArgs) -> Result<(), Failur
 }
 
 /// Prints progress lines to standard error, each with the time elapsed since the start.
-struct Progress(Instant);
+struct ProgressLog(Instant);
 
-impl Progress {
-    fn tell(&self, what: &str) {
-        crate::tell!("[{:>6}] {what}", time::span(self.0.elapsed()));
+impl ProgressLog {
+    fn print(&self, message: &str) {
+        crate::tell!("[{:>6}] {message}", time::format_duration(self.0.elapsed()));
     }
 
-    fn machine(&self, node: &str, told: &MachineFindings) {
-        match &told.heard {
-            Err(failure) if told.files.is_empty() => {
-                self.tell(&format!("{node}: nothing collected: {}", failure.message));
+    fn print_machine_result(&self, node: &str, collected: &CollectedMachineData) {
+        match &collected.report {
+            Err(failure) if collected.files.is_empty() => {
+                self.print(&format!("{node}: nothing collected: {}", failure.message));
             }
-            _ if told.missing.is_empty() => {
-                self.tell(&format!("{node}: collected {} files", told.files.len()));
+            _ if collected.missing.is_empty() => {
+                self.print(&format!(
+                    "{node}: collected {} files",
+                    collected.files.len()
+                ));
             }
             _ => {
-                let (files, missing) = (told.files.len(), told.missing.len());
-                self.tell(&format!("{node}: collected {files} files, {missing} missing"));
+                let (files, missing) = (collected.files.len(), collected.missing.len());
+                self.print(&format!(
+                    "{node}: collected {files} files, {missing} missing"
+                ));
             }
         }
     }
@@ -152,7 +161,7 @@ impl Progress {
 
 /// Describes the data that is skipped because the client's role may not read it. Requesting it
 /// anyway would add a denial to the audit log for each call.
-fn unasked(role: ClientRole) -> Option<&'static str> {
+fn skipped_for_role(role: ClientRole) -> Option<&'static str> {
     match role {
         ClientRole::Reader => Some(
             "not collected: logs, which require the operator role; configs and kubectl output, which require the admin role",
@@ -165,11 +174,11 @@ fn unasked(role: ClientRole) -> Option<&'static str> {
 }
 
 /// Makes a name safe to use as a path component.
-fn file_name(name: &str) -> String {
+fn safe_file_name(name: &str) -> String {
     let plain = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);
-    let kept = name.chars().map(|c| if plain(c) { c } else { '_' });
-    let kept: String = kept.collect();
-    match kept.trim_start_matches('.') {
+    let sanitized = name.chars().map(|c| if plain(c) { c } else { '_' });
+    let sanitized: String = sanitized.collect();
+    match sanitized.trim_start_matches('.') {
         "" => "_".to_owned(),
         name => name.to_owned(),
     }
@@ -180,14 +189,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_stays_in_its_folder() {
+    fn node_names_are_sanitized_for_use_as_file_names() {
         for (name, expected) in [
             ("cp1", "cp1"),
             ("fd00::1", "fd00__1"),
             ("../../x", "_.._x"),
             ("..", "_"),
         ] {
-            assert_eq!(file_name(name), expected);
+            assert_eq!(safe_file_name(name), expected);
         }
     }
 }

@@ -17,33 +17,33 @@ use machined_proto::v1::{
 };
 
 use super::drain;
-use crate::args::{Common, PowerArgs, UpgradeArgs};
-use crate::client::Link;
+use crate::args::{GlobalArgs, PowerArgs, UpgradeArgs};
+use crate::client::ApiConnection;
 use crate::command;
 use crate::failure::Failure;
 use crate::files;
-use crate::fleet::{self, Outcome};
-use crate::output::table;
+use crate::fleet::{self, MachineOutcome};
+use crate::output::format_table;
 use crate::session::Session;
 use crate::target::Target;
 use crate::time;
-use crate::wait::{self, Goal, Progress};
-use file::Release;
+use crate::wait::{self, Progress, WaitGoal};
+use file::ReleaseFile;
 
-const POLL: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The default time for a machine to reboot and pass its health checks, after its drain.
 const UPGRADE_TIMEOUT: Duration = Duration::from_secs(30 * 60);
 
 /// A machine's role and installed OS versions, and the preflight checks that it failed.
-struct Asked {
+struct UpgradeCandidate {
     role: String,
     system: SystemVersions,
-    refused: Vec<String>,
+    blockers: Vec<String>,
 }
 
 /// A request to boot the version in a machine's inactive slot.
-struct Switch<'a> {
+struct SlotSwitch<'a> {
     version: &'a str,
     rollback: bool,
     power: PowerArgs,
@@ -51,57 +51,57 @@ struct Switch<'a> {
 }
 
 /// The result for a machine that now runs the requested version and is healthy.
-struct Switched {
+struct SwitchResult {
     version: String,
     took: Duration,
 }
 
 /// Upgrades the named machines to a release.
-pub(super) async fn run(common: &Common, args: UpgradeArgs) -> Result<(), Failure> {
-    let release = &Release::open(&args.release, args.digest.as_deref())?;
+pub(super) async fn run(common: &GlobalArgs, args: UpgradeArgs) -> Result<(), Failure> {
+    let release = &ReleaseFile::open(&args.release, args.digest.as_deref())?;
     let session = &Session::open(common)?;
     let version = release.version.as_str();
-    let asked = fleet::ask(session.named_targets("upgrade")?, |target| async move {
+    let queried = fleet::run_concurrently(session.named_targets("upgrade")?, |target| async move {
         let link = session.connect(&target).await?;
-        let mut asked = ask(&link).await?;
-        if asked.system.running != version {
-            let wish = UpgradeWish {
+        let mut queried = query_candidate(&link).await?;
+        if queried.system.running != version {
+            let options = UpgradeWish {
                 dry_run: true,
-                ..release.wish.clone()
+                ..release.metadata.clone()
             };
-            asked.refused = judged(&link, wish).await?;
+            queried.blockers = run_preflight_checks(&link, options).await?;
         }
-        Ok(asked)
+        Ok(queried)
     })
     .await;
-    let (there, rest): (Vec<_>, Vec<_>) = asked.into_iter().partition(|outcome| {
+    let (up_to_date, rest): (Vec<_>, Vec<_>) = queried.into_iter().partition(|outcome| {
         outcome
             .result
             .as_ref()
-            .is_ok_and(|asked| asked.system.running == version)
+            .is_ok_and(|queried| queried.system.running == version)
     });
-    let mut speaks_against = Vec::new();
+    let mut blockers = Vec::new();
     for outcome in &rest {
         match &outcome.result {
-            Ok(asked) => speaks_against.extend(
-                asked
-                    .refused
+            Ok(queried) => blockers.extend(
+                queried
+                    .blockers
                     .iter()
                     .map(|why| format!("{}: {why}", outcome.target.label())),
             ),
-            Err(failure) => speaks_against.push(failure.message.clone()),
+            Err(failure) => blockers.push(failure.message.clone()),
         }
     }
-    if !speaks_against.is_empty() {
+    if !blockers.is_empty() {
         let message = format!(
             "nothing was changed, because version {version} failed the preflight checks on some machines:\n  {}",
-            speaks_against.join("\n  ")
+            blockers.join("\n  ")
         );
         return Err(Failure::refused(message)
-            .next("fix the problems listed above, or leave those machines out of -n"));
+            .with_next_step("fix the problems listed above, or leave those machines out of -n"));
     }
-    for (name, asked) in fleet::good(&rest).filter(|_| !args.downgrade) {
-        let running = &asked.system.running;
+    for (name, queried) in fleet::successes(&rest).filter(|_| !args.downgrade) {
+        let running = &queried.system.running;
         if is_older(version, running) {
             crate::tell!(
                 "{name}: warning: this downgrades from {running} to {version}; pass --downgrade to confirm"
@@ -114,58 +114,62 @@ pub(super) async fn run(common: &Common, args: UpgradeArgs) -> Result<(), Failur
             let targets = rest.iter().map(|one| one.target.clone()).collect();
             drain::warn_about_pods(session, targets, args.power.drain.max_grace_seconds()).await;
         }
-        let rows = there
+        let rows = up_to_date
             .iter()
             .map(|one| (one, "already on this version"))
             .chain(rest.iter().map(|one| (one, "would be upgraded")));
         let rows = rows.map(|(one, what)| vec![one.target.label().to_owned(), what.to_owned()]);
-        return files::print(&table(&["NODE", "RESULT"], rows));
+        return files::print(&format_table(&["NODE", "RESULT"], rows));
     }
-    let targets = in_order(rest);
+    let targets = upgrade_order(rest);
     if targets.is_empty() {
-        return files::print(&format!("all selected machines already run version {version}\n"));
+        return files::print(&format!(
+            "all selected machines already run version {version}\n"
+        ));
     }
     // Stage the release on all machines in parallel while they keep running. No machine reboots
     // until every machine has it.
-    let prepared = fleet::ask(targets, |target| async move {
-        prepare(session, &target, release).await
+    let prepared = fleet::run_concurrently(targets, |target| async move {
+        stage_release(session, &target, release).await
     })
     .await;
     if prepared.iter().any(|outcome| outcome.result.is_err()) {
-        crate::tell!("no machine was rebooted: version {version} could not be staged on every machine");
-        return fleet::conclude(prepared);
+        crate::tell!(
+            "no machine was rebooted: version {version} could not be staged on every machine"
+        );
+        return fleet::report_failures(prepared);
     }
     let targets = prepared.into_iter().map(|one| one.target).collect();
-    let done = fleet::one_by_one(targets, |target| async move {
-        let switch = Switch {
+    let done = fleet::run_sequentially(targets, |target| async move {
+        let switch = SlotSwitch {
             version,
             rollback: false,
             power: args.power,
             timeout: args.timeout,
         };
-        Box::pin(start(session, &target, switch)).await
+        Box::pin(switch_slot(session, &target, switch)).await
     });
-    let mut again = command!("machinectl upgrade {}", args.release.display());
+    let mut resume_command = command!("machinectl upgrade {}", args.release.display());
     if let Some(digest) = &args.digest {
-        again.push_str(&command!(" --digest {}", digest));
+        resume_command.push_str(&command!(" --digest {}", digest));
     }
-    conclude(session, done.await, "upgraded", again, args.power)
+    report_results(session, done.await, "upgraded", resume_command, args.power)
 }
 
 fn is_older(version: &str, than: &str) -> bool {
-    let parse = |text: &str| text.parse::<machine_plan::release::Version>().ok();
+    let parse = |text: &str| text.parse::<machine_plan::release::OsVersion>().ok();
     parse(version)
         .zip(parse(than))
         .is_some_and(|(version, than)| version < than)
 }
 
-async fn ask(link: &Link) -> Result<Asked, Failure> {
+async fn query_candidate(link: &ApiConnection) -> Result<UpgradeCandidate, Failure> {
     let role = link
-        .call("version", link.machine().version(VersionRequest {}))
+        .call("version", link.machine_client().version(VersionRequest {}))
         .await?
         .role;
     let system = link
-        .call("status", link.machine().status(StatusRequest {}))
+        .call("status", link.machine_client().status(StatusRequest {}))
         .await?
         .system;
     let system = system.ok_or_else(|| {
@@ -173,39 +177,42 @@ async fn ask(link: &Link) -> Result<Asked, Failure> {
             "{}: the installed OS does not support in-place upgrades",
             link.target()
         ))
-        .next("reinstall the machine with the new version from an installer image; see docs/operations/upgrade.md")
+        .with_next_step("reinstall the machine with the new version from an installer image; see docs/operations/upgrade.md")
     })?;
-    Ok(Asked {
+    Ok(UpgradeCandidate {
         role,
         system,
-        refused: Vec::new(),
+        blockers: Vec::new(),
     })
 }
 
 /// Runs a machine's preflight checks for a release, and returns the reasons why it cannot be
 /// installed.
-async fn judged(link: &Link, wish: UpgradeWish) -> Result<Vec<String>, Failure> {
-    let wish = PrepareUpgradeRequest {
-        part: Some(Part::Wish(wish)),
+async fn run_preflight_checks(
+    link: &ApiConnection,
+    options: UpgradeWish,
+) -> Result<Vec<String>, Failure> {
+    let options = PrepareUpgradeRequest {
+        part: Some(Part::Wish(options)),
     };
     let asked = link
-        .machine()
-        .prepare_upgrade(tokio_stream::iter([wish]))
+        .machine_client()
+        .prepare_upgrade(tokio_stream::iter([options]))
         .await;
     let mut answers = asked
-        .map_err(|status| link.told("upgrade", &status))?
+        .map_err(|status| link.explain_status("upgrade", &status))?
         .into_inner();
     let first = answers
         .message()
         .await
-        .map_err(|status| link.told("upgrade", &status))?;
+        .map_err(|status| link.explain_status("upgrade", &status))?;
     Ok(first.map(|first| first.refused).unwrap_or_default())
 }
 
 /// Sorts the machines into upgrade order: etcd machines, control planes, then workers. The machines
 /// that the others depend on most go first, while all the others are still up.
-fn in_order(outcomes: Vec<Outcome<Asked>>) -> Vec<Target> {
-    let turn = |role: &str| match role {
+fn upgrade_order(outcomes: Vec<MachineOutcome<UpgradeCandidate>>) -> Vec<Target> {
+    let rank = |role: &str| match role {
         role if role == Role::Etcd.as_str() => 0,
         role if role == Role::ControlPlane.as_str() => 1,
         _ => 2,
@@ -216,28 +223,35 @@ fn in_order(outcomes: Vec<Outcome<Asked>>) -> Vec<Target> {
             outcome
                 .result
                 .ok()
-                .map(|asked| (turn(&asked.role), outcome.target))
+                .map(|asked| (rank(&asked.role), outcome.target))
         })
         .collect();
-    targets.sort_by_key(|(turn, _)| *turn);
+    targets.sort_by_key(|(rank, _)| *rank);
     targets.into_iter().map(|(_, target)| target).collect()
 }
 
 /// Uploads the release and stages it in the machine's inactive slot.
-async fn prepare(session: &Session, target: &Target, release: &Release) -> Result<(), Failure> {
+async fn stage_release(
+    session: &Session,
+    target: &Target,
+    release: &ReleaseFile,
+) -> Result<(), Failure> {
     let mut progress = Progress::new(target.label());
     let link = session.connect(target).await?;
-    let told = |status: tonic::Status| link.told("upgrade", &status);
-    let asked = link.machine().prepare_upgrade(release.stream()?).await;
-    let mut answers = asked.map_err(told)?.into_inner();
+    let to_failure = |status: tonic::Status| link.explain_status("upgrade", &status);
+    let asked = link
+        .machine_client()
+        .prepare_upgrade(release.stream()?)
+        .await;
+    let mut answers = asked.map_err(to_failure)?.into_inner();
     let mut last = PrepareUpgradeResponse::default();
-    while let Some(answer) = answers.message().await.map_err(told)? {
+    while let Some(answer) = answers.message().await.map_err(to_failure)? {
         if let Some(why) = answer.refused.first() {
             return Err(Failure::refused(format!("{target}: {why}")));
         }
         // Print a line for each new step and for every 10 % of progress.
         if answer.step != last.step || answer.percent / 10 != last.percent / 10 {
-            progress.tell("upgrade", &format!("{} %, {}", answer.percent, answer.step));
+            progress.update("upgrade", &format!("{} %, {}", answer.percent, answer.step));
         }
         last = answer;
     }
@@ -247,17 +261,17 @@ async fn prepare(session: &Session, target: &Target, release: &Release) -> Resul
         Err(Failure::failed(format!(
             "{target}: cannot stage the release: the machine closed the stream before it finished"
         ))
-        .next("run the same command again"))
+        .with_next_step("run the same command again"))
     }
 }
 
 /// Reboots a machine into its inactive slot, and waits until that version passes its health checks.
-async fn start(
+async fn switch_slot(
     session: &Session,
     target: &Target,
-    switch: Switch<'_>,
-) -> Result<Switched, Failure> {
-    let Switch {
+    switch: SlotSwitch<'_>,
+) -> Result<SwitchResult, Failure> {
+    let SlotSwitch {
         version,
         rollback,
         power,
@@ -266,9 +280,9 @@ async fn start(
     let timeout = power.drain.timeout(timeout, UPGRADE_TIMEOUT);
     let progress = &mut Progress::new(target.label());
     let link = session.connect(target).await?;
-    let before = wait::boot(&link).await?;
+    let before = wait::fetch_boot_id(&link).await?;
     let status = link
-        .call("status", link.machine().status(StatusRequest {}))
+        .call("status", link.machine_client().status(StatusRequest {}))
         .await?;
     let request = UpgradeRequest {
         version: version.to_owned(),
@@ -279,49 +293,54 @@ async fn start(
         strict_drain: false,
         rollback,
     };
-    link.call("upgrade", link.machine().upgrade(request))
+    link.call("upgrade", link.machine_client().upgrade(request))
         .await?;
     drop(link);
-    let (began, down) = (Instant::now(), Cell::new(false));
-    let left = || timeout.saturating_sub(began.elapsed()).max(POLL);
-    progress.tell("upgrade", &format!("rebooting into version {version}"));
-    wait::restarted(session, target, (&before, &down), timeout, progress).await?;
-    match tokio::time::timeout(left(), proven(session, target, version, progress)).await {
+    let (started, down) = (Instant::now(), Cell::new(false));
+    let left = || timeout.saturating_sub(started.elapsed()).max(POLL_INTERVAL);
+    progress.update("upgrade", &format!("rebooting into version {version}"));
+    wait::until_rebooted(session, target, (&before, &down), timeout, progress).await?;
+    match tokio::time::timeout(
+        left(),
+        wait_for_health_checks(session, target, version, progress),
+    )
+    .await
+    {
         Ok(outcome) => outcome?,
         Err(_) => {
             let message = format!(
                 "{target}: version {version} did not pass its health checks within {}",
-                time::span(timeout)
+                time::format_duration(timeout)
             );
             return Err(Failure::unreachable(message)
-                .next("see the failing checks with machinectl status; if they keep failing, the machine rolls back automatically"));
+                .with_next_step("see the failing checks with machinectl status; if they keep failing, the machine rolls back automatically"));
         }
     }
     // Wait for readiness only if the machine was ready before. It may have been unhealthy already,
     // or not yet part of a cluster.
-    if status.settled && (status.node_ready || !wait::is_node(&status)) {
-        wait::follow(session, target, Goal::Ready, left(), progress).await?;
+    if status.settled && (status.node_ready || !wait::is_kubernetes_node(&status)) {
+        wait::until_with_progress(session, target, WaitGoal::Ready, left(), progress).await?;
     }
-    Ok(Switched {
+    Ok(SwitchResult {
         version: version.to_owned(),
-        took: began.elapsed(),
+        took: started.elapsed(),
     })
 }
 
-async fn proven(
+async fn wait_for_health_checks(
     session: &Session,
     target: &Target,
     version: &str,
     progress: &mut Progress,
 ) -> Result<(), Failure> {
     loop {
-        let asked = async { ask(&session.connect(target).await?).await };
-        if let Ok(Asked { system, .. }) = asked.await {
+        let asked = async { query_candidate(&session.connect(target).await?).await };
+        if let Ok(UpgradeCandidate { system, .. }) = asked.await {
             let state = match system.message.as_str() {
                 "" => format!("{} {}", system.running, system.state),
                 why => format!("{} {}: {why}", system.running, system.state),
             };
-            progress.tell("version", &state);
+            progress.update("version", &state);
             match UpgradeState::parse(&system.state) {
                 Some(UpgradeState::Kept) if system.running == version => return Ok(()),
                 // The agent reports this state before it reboots, while it still runs the failed version.
@@ -330,30 +349,33 @@ async fn proven(
                         "{target}: rolled back to version {}: {}",
                         system.running, system.message
                     );
-                    return Err(Failure::failed(message).next(command!(
+                    return Err(Failure::failed(message).with_next_step(command!(
                         "machinectl logs machined-trial --boot=-1 -n {}",
-                        session.said(target)
+                        session.node_arg(target)
                     )));
                 }
                 _ => {}
             }
         }
-        tokio::time::sleep(POLL).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
-fn conclude(
+fn report_results(
     session: &Session,
-    done: fleet::OneByOne<Switched>,
+    done: fleet::SequentialOutcomes<SwitchResult>,
     verb: &str,
-    again: String,
+    resume_command: String,
     power: PowerArgs,
 ) -> Result<(), Failure> {
-    let row = |outcome: &Outcome<Switched>| {
+    let row = |outcome: &MachineOutcome<SwitchResult>| {
         let (result, detail) = match &outcome.result {
-            Ok(Switched { version, took }) => (
+            Ok(SwitchResult { version, took }) => (
                 verb.to_owned(),
-                format!("healthy on version {version} after {}", time::span(*took)),
+                format!(
+                    "healthy on version {version} after {}",
+                    time::format_duration(*took)
+                ),
             ),
             Err(failure) => (
                 format!("not {verb}"),
@@ -367,23 +389,30 @@ fn conclude(
         };
         vec![outcome.target.label().to_owned(), result, detail]
     };
-    let left = |target: &Target| vec![target.label().to_owned(), "not started".into(), String::new()];
+    let left = |target: &Target| {
+        vec![
+            target.label().to_owned(),
+            "not started".into(),
+            String::new(),
+        ]
+    };
     let rows = done
         .outcomes
         .iter()
         .map(row)
-        .chain(done.left.iter().map(left));
-    files::print(&table(&["NODE", "RESULT", "DETAIL"], rows))?;
+        .chain(done.not_started.iter().map(left));
+    files::print(&format_table(&["NODE", "RESULT", "DETAIL"], rows))?;
     let nodes: Vec<_> = done
-        .left
+        .not_started
         .iter()
-        .map(|target| session.said(target))
+        .map(|target| session.node_arg(target))
         .collect();
     let next = (!nodes.is_empty()).then(|| {
-        let again = again + &command!(" -n {}", nodes.join(",")) + &power.drain.as_flags();
-        format!("when you have found the cause, continue with: {again}")
+        let resume_command =
+            resume_command + &command!(" -n {}", nodes.join(",")) + &power.drain.as_flags();
+        format!("when you have found the cause, continue with: {resume_command}")
     });
-    done.conclude(next)
+    done.into_result(next)
 }
 
 #[cfg(test)]
@@ -391,22 +420,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn machines_of_role_etcd_go_first_and_workers_last() {
-        let asked = |name: &str, role: Role| Outcome {
+    fn etcd_machines_are_upgraded_first_and_workers_last() {
+        let outcome = |name: &str, role: Role| MachineOutcome {
             target: name.parse().unwrap(),
-            result: Ok(Asked {
+            result: Ok(UpgradeCandidate {
                 role: role.as_str().to_owned(),
                 system: SystemVersions::default(),
-                refused: Vec::new(),
+                blockers: Vec::new(),
             }),
         };
         let given = vec![
-            asked("w1", Role::Worker),
-            asked("cp2", Role::ControlPlane),
-            asked("cp1", Role::ControlPlane),
-            asked("e1", Role::Etcd),
+            outcome("w1", Role::Worker),
+            outcome("cp2", Role::ControlPlane),
+            outcome("cp1", Role::ControlPlane),
+            outcome("e1", Role::Etcd),
         ];
-        let order: Vec<_> = in_order(given)
+        let order: Vec<_> = upgrade_order(given)
             .iter()
             .map(|target| target.label().to_owned())
             .collect();

@@ -5,35 +5,38 @@ use std::path::{Path, PathBuf};
 use machine_config::{Problem, generate};
 use serde_json::{Value, json};
 
-use crate::args::{Documents, Format, Output};
-use crate::documents::{self, Document, Found, Refusal};
+use crate::args::{ConfigFileArgs, OutputArgs, OutputFormat};
+use crate::documents::{self, ConfigDocument, InvalidFile, ParsedFile};
 use crate::failure::Failure;
 use crate::{files, output};
 
 /// Validates each file and prints what it contains. An invalid file does not stop the others from
 /// being checked.
-pub(super) fn run(args: &Documents, output: Output) -> Result<(), Failure> {
-    let (mut seen, mut refused) = (Vec::<Document>::new(), Vec::new());
+pub(super) fn run(args: &ConfigFileArgs, output: OutputArgs) -> Result<(), Failure> {
+    let (mut seen, mut refused) = (Vec::<ConfigDocument>::new(), Vec::new());
     let (mut lines, mut values) = (String::new(), Vec::new());
-    let paths = documents::of_folders(args.all())?;
-    for found in documents::each(&paths, args.secrets.as_deref())? {
+    let paths = documents::expand_directories(args.all_files())?;
+    for found in documents::parse_files(&paths, args.secrets.as_deref())? {
         let (line, value) = match found {
-            Ok(Found::Machine(document)) => {
-                let warnings = warnings(&document, &seen, args.secrets.as_deref());
-                if output.format == Format::Table {
+            Ok(ParsedFile::Machine(document)) => {
+                let warnings = collect_warnings(&document, &seen, args.secrets.as_deref());
+                if output.format == OutputFormat::Table {
                     for warning in &warnings {
                         crate::tell!("warning: {}: {warning}", document.path.display());
                     }
                 }
-                let said = (line(&document), machine(&document, &warnings));
+                let result = (
+                    summary_line(&document),
+                    machine_to_json(&document, &warnings),
+                );
                 seen.push(*document);
-                said
+                result
             }
-            Ok(Found::Secrets(path)) => (
+            Ok(ParsedFile::Secrets(path)) => (
                 format!("{}: valid: cluster secrets\n", path.display()),
                 json!({ "file": path, "valid": true, "kind": "ClusterSecrets" }),
             ),
-            Ok(Found::SeedNetwork(path)) => (
+            Ok(ParsedFile::SeedNetwork(path)) => (
                 format!(
                     "{}: valid: the network-config of a NoCloud seed\n",
                     path.display()
@@ -41,7 +44,7 @@ pub(super) fn run(args: &Documents, output: Output) -> Result<(), Failure> {
                 json!({ "file": path, "valid": true, "kind": "SeedNetworkConfig" }),
             ),
             Err(refusal) => {
-                let value = wrong(&refusal);
+                let value = refusal_to_json(&refusal);
                 refused.push(refusal);
                 (String::new(), value)
             }
@@ -50,17 +53,17 @@ pub(super) fn run(args: &Documents, output: Output) -> Result<(), Failure> {
         values.push(value);
     }
     files::print(&match output.format {
-        Format::Table => lines,
+        OutputFormat::Table => lines,
         format => output::encode(&Value::from(values), format)?,
     })?;
     if refused.is_empty() {
         Ok(())
     } else {
-        Err(documents::together(refused))
+        Err(documents::combine_failures(refused))
     }
 }
 
-fn line(document: &Document) -> String {
+fn summary_line(document: &ConfigDocument) -> String {
     let config = &document.bundle.config;
     let secrets = match document.bundle.secrets {
         Some(_) => "with secrets",
@@ -76,7 +79,7 @@ fn line(document: &Document) -> String {
     )
 }
 
-fn machine(document: &Document, warnings: &[String]) -> Value {
+fn machine_to_json(document: &ConfigDocument, warnings: &[String]) -> Value {
     let config = &document.bundle.config;
     json!({
         "file": document.path,
@@ -91,7 +94,7 @@ fn machine(document: &Document, warnings: &[String]) -> Value {
     })
 }
 
-fn wrong(refusal: &Refusal) -> Value {
+fn refusal_to_json(refusal: &InvalidFile) -> Value {
     let problem = |(file, problem): &(PathBuf, Problem)| {
         json!({
             "file": file,
@@ -111,33 +114,39 @@ fn wrong(refusal: &Refusal) -> Value {
 
 /// Returns warnings about settings that are valid but probably unintended, including conflicts with
 /// the configs in `earlier`.
-fn warnings(document: &Document, before: &[Document], named: Option<&Path>) -> Vec<String> {
+fn collect_warnings(
+    document: &ConfigDocument,
+    earlier: &[ConfigDocument],
+    secrets_path: Option<&Path>,
+) -> Vec<String> {
     let config = &document.bundle.config;
     let mut found = Vec::new();
-    let of_this = |other: &&Document| other.bundle.config.cluster_id() == config.cluster_id();
-    for other in before.iter().filter(of_this) {
-        for what in machine_config::clashes(config, &other.bundle.config) {
+    let same_cluster =
+        |other: &&ConfigDocument| other.bundle.config.cluster_id() == config.cluster_id();
+    for other in earlier.iter().filter(same_cluster) {
+        for what in machine_config::duplicate_identifiers(config, &other.bundle.config) {
             let path = other.path.display();
             found.push(format!(
                 "{what} is also used by {path}, but must be unique to each machine"
             ));
         }
     }
-    if let Some(first) = before.iter().find(of_this) {
-        for (place, one, other) in machine_config::disagreements(&first.bundle.config, config) {
+    if let Some(first) = earlier.iter().find(same_cluster) {
+        for (field, one, other) in machine_config::mismatched_settings(&first.bundle.config, config)
+        {
             found.push(format!(
-                "{place} is {other} here, but {one} in {}; all machines of a cluster must agree on it",
+                "{field} is {other} here, but {one} in {}; all machines of a cluster must agree on it",
                 first.path.display()
             ));
         }
     }
-    if let (Some(named), Some(secrets)) = (named, &document.bundle.secrets)
-        && made_by_us(config.cluster_id())
+    if let (Some(secrets_path), Some(secrets)) = (secrets_path, &document.bundle.secrets)
+        && is_derived_cluster_id(config.cluster_id())
         && generate::cluster_id(secrets).is_ok_and(|id| id != config.cluster_id())
     {
         found.push(format!(
             "the secrets in {} do not belong to the cluster with cluster.id {}",
-            named.display(),
+            secrets_path.display(),
             config.cluster_id()
         ));
     }
@@ -147,6 +156,6 @@ fn warnings(document: &Document, before: &[Document], named: Option<&Path>) -> V
 
 /// Whether a cluster ID looks like one that `gen config` derives from the secrets. Any other ID
 /// cannot be checked against the secrets.
-fn made_by_us(id: &str) -> bool {
+fn is_derived_cluster_id(id: &str) -> bool {
     id.len() == 32 && id.bytes().all(|byte| byte.is_ascii_hexdigit())
 }

@@ -3,28 +3,28 @@
 use machined_proto::v1::{VersionRequest, VersionResponse};
 use serde_json::{Value, json};
 
-use crate::args::{Common, Output};
+use crate::args::{GlobalArgs, OutputArgs};
 use crate::failure::Failure;
 use crate::fleet;
-use crate::output::{self, table};
+use crate::output::{self, format_table};
 use crate::session::Session;
 
 /// Prints the client version and, if nodes are named with `-n`, the versions that they run.
-pub(super) async fn run(common: &Common, output: Output) -> Result<(), Failure> {
+pub(super) async fn run(common: &GlobalArgs, output: OutputArgs) -> Result<(), Failure> {
     let client = env!("CARGO_PKG_VERSION");
     if common.node.is_empty() {
         let value = json!({ "client": client });
-        return output::show(output.format, &value, || format!("machinectl {client}\n"));
+        return output::print_result(output.format, &value, || format!("machinectl {client}\n"));
     }
     let session = &Session::open(common)?;
-    let outcomes = fleet::ask(session.targets()?, |target| async move {
+    let outcomes = fleet::run_concurrently(session.targets()?, |target| async move {
         let link = session.connect(&target).await?;
-        link.call("version", link.machine().version(VersionRequest {}))
+        link.call("version", link.machine_client().version(VersionRequest {}))
             .await
     })
     .await;
-    let machines = fleet::as_value(&outcomes, shape);
-    output::show(
+    let machines = fleet::outcomes_to_json(&outcomes, version_to_json);
+    output::print_result(
         output.format,
         &json!({ "client": client, "machines": machines }),
         || {
@@ -37,7 +37,7 @@ pub(super) async fn run(common: &Common, output: Output) -> Result<(), Failure> 
                 "OS",
                 "KERNEL",
             ];
-            let rows = fleet::good(&outcomes).map(|(node, answer)| {
+            let rows = fleet::successes(&outcomes).map(|(node, answer)| {
                 vec![
                     node.to_owned(),
                     answer.system_version.clone(),
@@ -48,13 +48,13 @@ pub(super) async fn run(common: &Common, output: Output) -> Result<(), Failure> 
                     answer.kernel.clone(),
                 ]
             });
-            format!("machinectl {client}\n{}", table(&header, rows))
+            format!("machinectl {client}\n{}", format_table(&header, rows))
         },
     )?;
-    fleet::conclude(outcomes)
+    fleet::report_failures(outcomes)
 }
 
-pub(super) fn shape(answer: &VersionResponse) -> Value {
+pub(super) fn version_to_json(answer: &VersionResponse) -> Value {
     json!({
         "version": answer.version,
         "systemVersion": answer.system_version,

@@ -11,66 +11,73 @@ use tokio::sync::Semaphore;
 use tokio::sync::mpsc::Sender;
 use tokio::task::{AbortHandle, JoinSet};
 
-use super::state::{News, Watch};
-use crate::client::Link;
-use crate::failure::{Failure, Kind};
+use super::state::{FeedUpdate, Subscription};
+use crate::client::ApiConnection;
+use crate::failure::{Failure, FailureKind};
 use crate::fleet;
 use crate::session::Session;
 use crate::target::Target;
 
 /// The delay between status requests to one machine.
-const STATUS: Duration = Duration::from_secs(2);
+const STATUS_POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The delay between etcd status requests, each of which queries every member.
-const ETCD: Duration = Duration::from_secs(5);
+const ETCD_POLL_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The delay before retrying a machine that did not respond.
-const AGAIN: Duration = Duration::from_secs(3);
+const RETRY_DELAY: Duration = Duration::from_secs(3);
 
 /// The delay before a subscription starts, so that scrolling past a machine does not connect to it.
-const MEANT: Duration = Duration::from_millis(250);
+const SELECTION_DEBOUNCE: Duration = Duration::from_millis(250);
 
 /// How many earlier lines are fetched when a log is opened.
-const TAIL: u32 = 200;
+const LOG_TAIL_LINES: u32 = 200;
 
 /// The background tasks that fetch the dashboard's data. Dropping this value stops them.
-pub(super) struct Feed {
+pub(super) struct DashboardFeed {
     session: Arc<Session>,
     targets: Arc<[Target]>,
-    news: Sender<News>,
+    updates: Sender<FeedUpdate>,
     tasks: JoinSet<()>,
-    watching: Option<(Watch, AbortHandle)>,
+    subscription: Option<(Subscription, AbortHandle)>,
 }
 
-impl Feed {
+impl DashboardFeed {
     /// Starts polling the status of every machine.
-    pub(super) fn begin(session: Session, targets: Vec<Target>, news: Sender<News>) -> Self {
+    pub(super) fn start(
+        session: Session,
+        targets: Vec<Target>,
+        updates: Sender<FeedUpdate>,
+    ) -> Self {
         let mut feed = Self {
             session: Arc::new(session),
             targets: targets.into(),
-            news,
+            updates,
             tasks: JoinSet::new(),
-            watching: None,
+            subscription: None,
         };
-        let places = Arc::new(Semaphore::new(fleet::AT_ONCE));
+        let permits = Arc::new(Semaphore::new(fleet::MAX_CONCURRENT_MACHINES));
         for at in 0..feed.targets.len() {
             let (session, targets) = (Arc::clone(&feed.session), Arc::clone(&feed.targets));
-            let (news, places) = (feed.news.clone(), Arc::clone(&places));
+            let (updates, permits) = (feed.updates.clone(), Arc::clone(&permits));
             feed.tasks.spawn(async move {
                 let mut link = None;
                 loop {
                     let answer = {
-                        let _place = places.acquire().await;
-                        status(&session, &targets[at], &mut link).await
+                        let _permit = permits.acquire().await;
+                        fetch_status(&session, &targets[at], &mut link).await
                     };
-                    let (told, pause) = match answer {
-                        Ok(status) => (News::Status(at, Box::new(status)), STATUS),
+                    let (update, pause) = match answer {
+                        Ok(status) => (
+                            FeedUpdate::Status(at, Box::new(status)),
+                            STATUS_POLL_INTERVAL,
+                        ),
                         Err(failure) => {
                             link = None;
-                            (News::Silent(at, failure.message), AGAIN)
+                            (FeedUpdate::Unreachable(at, failure.message), RETRY_DELAY)
                         }
                     };
-                    if news.send(told).await.is_err() {
+                    if updates.send(update).await.is_err() {
                         return;
                     }
                     tokio::time::sleep(pause).await;
@@ -81,52 +88,59 @@ impl Feed {
     }
 
     /// Replaces the current subscription with `wanted`, unless it is unchanged.
-    pub(super) fn watch(&mut self, wanted: Option<Watch>) {
-        if self.watching.as_ref().map(|(watch, _)| watch) == wanted.as_ref() {
+    pub(super) fn subscribe(&mut self, wanted: Option<Subscription>) {
+        if self
+            .subscription
+            .as_ref()
+            .map(|(subscription, _)| subscription)
+            == wanted.as_ref()
+        {
             return;
         }
-        if let Some((_, before)) = self.watching.take() {
-            before.abort();
+        if let Some((_, previous)) = self.subscription.take() {
+            previous.abort();
         }
         // Reap the tasks that have finished.
         while self.tasks.try_join_next().is_some() {}
-        let Some(watch) = wanted else { return };
+        let Some(subscription) = wanted else { return };
         let (session, targets) = (Arc::clone(&self.session), Arc::clone(&self.targets));
-        let (news, asked) = (self.news.clone(), watch.clone());
+        let (updates, requested) = (self.updates.clone(), subscription.clone());
         let task = self.tasks.spawn(async move {
-            tokio::time::sleep(MEANT).await;
+            tokio::time::sleep(SELECTION_DEBOUNCE).await;
             loop {
-                let ended = follow(&session, &targets, &asked, &news).await;
-                let (why, refused) = match ended {
+                let ended = follow(&session, &targets, &requested, &updates).await;
+                let (why, denied) = match ended {
                     Ok(()) => ("the stream ended; reconnecting".to_owned(), false),
-                    Err(failure) => (failure.message, failure.kind == Kind::NotPermitted),
+                    Err(failure) => (failure.message, failure.kind == FailureKind::NotPermitted),
                 };
                 // Do not retry after a permission error: it would fail again, and each attempt adds
                 // an audit log entry.
-                if news.send(News::Broken(why)).await.is_err() || refused {
+                if updates.send(FeedUpdate::StreamFailed(why)).await.is_err() || denied {
                     return;
                 }
-                tokio::time::sleep(AGAIN).await;
+                tokio::time::sleep(RETRY_DELAY).await;
             }
         });
-        self.watching = Some((watch, task));
+        self.subscription = Some((subscription, task));
     }
 }
 
 /// Fetches a machine's status, reusing the connection in `link` or opening a new one.
-async fn status(
+async fn fetch_status(
     session: &Session,
     target: &Target,
-    link: &mut Option<Link>,
+    link: &mut Option<ApiConnection>,
 ) -> Result<StatusResponse, Failure> {
     let link = match link {
         Some(link) => link,
-        None => link.insert(session.connect_to_waiting(target).await?),
+        None => link.insert(session.connect_allow_unconfigured(target).await?),
     };
     if link.awaits_enrolment() {
-        return Err(Failure::failed("in maintenance mode: the machine has no config yet"));
+        return Err(Failure::failed(
+            "in maintenance mode: the machine has no config yet",
+        ));
     }
-    link.call("status", link.machine().status(StatusRequest {}))
+    link.call("status", link.machine_client().status(StatusRequest {}))
         .await
 }
 
@@ -135,48 +149,53 @@ async fn status(
 async fn follow(
     session: &Session,
     targets: &[Target],
-    watch: &Watch,
-    news: &Sender<News>,
+    subscription: &Subscription,
+    updates: &Sender<FeedUpdate>,
 ) -> Result<(), Failure> {
-    let (Watch::Events(at) | Watch::Log(at, _) | Watch::Etcd(at)) = watch;
+    let (Subscription::Events(at) | Subscription::Log(at, _) | Subscription::Etcd(at)) =
+        subscription;
     let link = session.connect(&targets[*at]).await?;
-    let mut machine = link.machine();
+    let mut machine = link.machine_client();
     // Send errors are ignored: the receiver closes only when this task is about to be stopped.
-    match watch {
-        Watch::Events(_) => {
+    match subscription {
+        Subscription::Events(_) => {
             let request = EventsRequest {
                 from: 0,
                 follow: true,
             };
             let mut events = link.call("events", machine.events(request)).await?;
-            let _ = news.send(News::Begins).await;
-            while let Some(event) = told(&link, "events", events.message().await)? {
-                let _ = news.send(News::Event(event)).await;
+            let _ = updates.send(FeedUpdate::StreamStarted).await;
+            while let Some(event) = map_status(&link, "events", events.message().await)? {
+                let _ = updates.send(FeedUpdate::Event(event)).await;
             }
         }
-        Watch::Log(_, unit) => {
+        Subscription::Log(_, unit) => {
             let request = LogsRequest {
                 unit: (*unit).to_owned(),
                 follow: true,
-                tail: TAIL,
+                tail: LOG_TAIL_LINES,
                 ..LogsRequest::default()
             };
             let mut lines = link.call("logs", machine.logs(request)).await?;
-            let _ = news.send(News::Begins).await;
-            while let Some(line) = told(&link, "logs", lines.message().await)? {
-                let _ = news.send(News::Line(line)).await;
+            let _ = updates.send(FeedUpdate::StreamStarted).await;
+            while let Some(line) = map_status(&link, "logs", lines.message().await)? {
+                let _ = updates.send(FeedUpdate::Line(line)).await;
             }
         }
-        Watch::Etcd(_) => loop {
+        Subscription::Etcd(_) => loop {
             let call = machine.etcd_status(EtcdStatusRequest {});
             let status = link.call("etcd status", call).await?;
-            let _ = news.send(News::Etcd(Box::new(status))).await;
-            tokio::time::sleep(ETCD).await;
+            let _ = updates.send(FeedUpdate::Etcd(Box::new(status))).await;
+            tokio::time::sleep(ETCD_POLL_INTERVAL).await;
         },
     }
     Ok(())
 }
 
-fn told<T>(link: &Link, verb: &str, answer: Result<T, tonic::Status>) -> Result<T, Failure> {
-    answer.map_err(|status| link.told(verb, &status))
+fn map_status<T>(
+    link: &ApiConnection,
+    verb: &str,
+    answer: Result<T, tonic::Status>,
+) -> Result<T, Failure> {
+    answer.map_err(|status| link.explain_status(verb, &status))
 }

@@ -2,50 +2,50 @@
 
 use ratatui::crossterm::event::{Event, KeyCode, KeyEvent, KeyEventKind, KeyModifiers};
 
-use super::state::{View, Wish};
+use super::state::{DetailTab, UserAction};
 
 /// The effect of a terminal event on the dashboard.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Meant {
+pub(super) enum InputEffect {
     Quit,
-    Wish(Wish),
+    Action(UserAction),
     /// No action. The dashboard still redraws, because the terminal may have been resized.
-    Nothing,
+    Redraw,
 }
 
 /// How many lines Page Up and Page Down scroll.
-const PAGE: isize = 10;
+const PAGE_LINES: isize = 10;
 
-pub(super) fn meant(event: &Event) -> Meant {
+pub(super) fn interpret_event(event: &Event) -> InputEffect {
     let Event::Key(key) = event else {
-        return Meant::Nothing;
+        return InputEffect::Redraw;
     };
     if key.kind == KeyEventKind::Release {
-        return Meant::Nothing;
+        return InputEffect::Redraw;
     }
-    if quits(key) {
-        return Meant::Quit;
+    if is_quit_key(key) {
+        return InputEffect::Quit;
     }
-    let wish = match key.code {
-        KeyCode::Up | KeyCode::Char('k') => Wish::Machine(-1),
-        KeyCode::Down | KeyCode::Char('j') => Wish::Machine(1),
-        KeyCode::Left | KeyCode::Char('h') => Wish::Unit(-1),
-        KeyCode::Right | KeyCode::Char('l') => Wish::Unit(1),
-        KeyCode::Tab => Wish::NextView,
-        KeyCode::BackTab => Wish::ViewBefore,
-        KeyCode::PageUp => Wish::Scroll(-PAGE),
-        KeyCode::PageDown | KeyCode::Char(' ') => Wish::Scroll(PAGE),
-        KeyCode::End => Wish::End,
+    let action = match key.code {
+        KeyCode::Up | KeyCode::Char('k') => UserAction::MoveMachine(-1),
+        KeyCode::Down | KeyCode::Char('j') => UserAction::MoveMachine(1),
+        KeyCode::Left | KeyCode::Char('h') => UserAction::MoveUnit(-1),
+        KeyCode::Right | KeyCode::Char('l') => UserAction::MoveUnit(1),
+        KeyCode::Tab => UserAction::NextTab,
+        KeyCode::BackTab => UserAction::PreviousTab,
+        KeyCode::PageUp => UserAction::Scroll(-PAGE_LINES),
+        KeyCode::PageDown | KeyCode::Char(' ') => UserAction::Scroll(PAGE_LINES),
+        KeyCode::End => UserAction::End,
         KeyCode::Char(digit @ '1'..='4') => {
             let at = usize::from(digit as u8 - b'1');
-            Wish::View(View::ALL[at].0)
+            UserAction::SelectTab(DetailTab::ALL[at].0)
         }
-        _ => return Meant::Nothing,
+        _ => return InputEffect::Redraw,
     };
-    Meant::Wish(wish)
+    InputEffect::Action(action)
 }
 
-fn quits(key: &KeyEvent) -> bool {
+fn is_quit_key(key: &KeyEvent) -> bool {
     let control = key.modifiers.contains(KeyModifiers::CONTROL);
     match key.code {
         KeyCode::Char('c') => control,
@@ -59,14 +59,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keys_mean_what_the_last_line_says() {
-        let key = |code| meant(&Event::Key(KeyEvent::new(code, KeyModifiers::NONE)));
-        assert_eq!(key(KeyCode::Char('q')), Meant::Quit);
-        assert_eq!(key(KeyCode::Char('c')), Meant::Nothing);
-        assert_eq!(key(KeyCode::Down), Meant::Wish(Wish::Machine(1)));
-        assert_eq!(key(KeyCode::Char('3')), Meant::Wish(Wish::View(View::Logs)));
+    fn key_presses_map_to_the_documented_actions() {
+        let key = |code| interpret_event(&Event::Key(KeyEvent::new(code, KeyModifiers::NONE)));
+        assert_eq!(key(KeyCode::Char('q')), InputEffect::Quit);
+        assert_eq!(key(KeyCode::Char('c')), InputEffect::Redraw);
+        assert_eq!(
+            key(KeyCode::Down),
+            InputEffect::Action(UserAction::MoveMachine(1))
+        );
+        assert_eq!(
+            key(KeyCode::Char('3')),
+            InputEffect::Action(UserAction::SelectTab(DetailTab::Logs))
+        );
         let control = KeyEvent::new(KeyCode::Char('c'), KeyModifiers::CONTROL);
-        assert_eq!(meant(&Event::Key(control)), Meant::Quit);
-        assert_eq!(meant(&Event::Resize(80, 24)), Meant::Nothing);
+        assert_eq!(interpret_event(&Event::Key(control)), InputEffect::Quit);
+        assert_eq!(interpret_event(&Event::Resize(80, 24)), InputEffect::Redraw);
     }
 }

@@ -16,94 +16,101 @@ use ratatui::crossterm::event::{self, Event};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc::{self, Receiver};
 
-use crate::args::Common;
+use crate::args::GlobalArgs;
 use crate::failure::Failure;
-use crate::files::plain;
+use crate::files::describe_io_error;
 use crate::session::Session;
-use feed::Feed;
-use keys::Meant;
-use state::{Dashboard, News};
-use view::Look;
+use feed::DashboardFeed;
+use keys::InputEffect;
+use state::{Dashboard, FeedUpdate};
+use view::Theme;
 
 /// How often an idle dashboard is redrawn, to update how long machines have been unreachable.
-const TICK: Duration = Duration::from_secs(1);
+const IDLE_REDRAW_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How long a machine may take to respond before the dashboard shows it as unreachable.
-const SILENT: Duration = Duration::from_secs(10);
+const UNREACHABLE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The minimum time between redraws, because a log may produce a thousand lines a second.
-const FRAME: Duration = Duration::from_millis(50);
+const MIN_FRAME_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Runs the dashboard until the user quits.
-pub(crate) async fn run(common: &Common) -> Result<(), Failure> {
+pub(crate) async fn run(common: &GlobalArgs) -> Result<(), Failure> {
     let mut session = Session::open(common)?;
-    session.limits.call = session.limits.call.min(SILENT);
-    session.limits.connect = session.limits.connect.min(SILENT);
+    session.limits.call = session.limits.call.min(UNREACHABLE_TIMEOUT);
+    session.limits.connect = session.limits.connect.min(UNREACHABLE_TIMEOUT);
     let targets = session.targets()?;
     let dumb = std::env::var_os("TERM").is_none_or(|term| term.is_empty() || term == "dumb");
     if dumb || !std::io::stdout().is_terminal() || !std::io::stdin().is_terminal() {
-        return Err(Failure::usage("the dashboard requires an interactive terminal")
-            .next("use machinectl status for a one-time report, with -o json for scripts"));
+        return Err(
+            Failure::usage("the dashboard requires an interactive terminal").with_next_step(
+                "use machinectl status for a one-time report, with -o json for scripts",
+            ),
+        );
     }
     let names = targets.iter().map(|target| target.label().to_owned());
     let dashboard = Dashboard::new(&session.context.name, names);
-    let (send, news) = mpsc::channel(256);
-    let feed = Feed::begin(session, targets, send);
-    let failed =
-        |error: std::io::Error| Failure::failed(format!("cannot draw on the terminal: {}", plain(&error)));
+    let (send, updates) = mpsc::channel(256);
+    let feed = DashboardFeed::start(session, targets, send);
+    let failed = |error: std::io::Error| {
+        Failure::failed(format!(
+            "cannot draw on the terminal: {}",
+            describe_io_error(&error)
+        ))
+    };
     // This also installs a panic hook that restores the terminal.
     let mut terminal = ratatui::try_init().map_err(failed)?;
-    let ended = show(&mut terminal, dashboard, feed, news).await;
+    let result = event_loop(&mut terminal, dashboard, feed, updates).await;
     let restored = ratatui::try_restore();
-    ended.map_err(failed)?;
+    result.map_err(failed)?;
     restored.map_err(failed)
 }
 
-async fn show(
+async fn event_loop(
     terminal: &mut DefaultTerminal,
     mut dashboard: Dashboard,
-    mut feed: Feed,
-    mut news: Receiver<News>,
+    mut feed: DashboardFeed,
+    mut updates: Receiver<FeedUpdate>,
 ) -> std::io::Result<()> {
     // Install the signal handlers before the first frame, so that the terminal is restored when the
     // process is signaled.
-    let mut ends = [
+    let mut signals = [
         signal(SignalKind::terminate())?,
         signal(SignalKind::interrupt())?,
         signal(SignalKind::hangup())?,
     ];
-    let [terminated, interrupted, hung_up] = &mut ends;
-    let mut events = typed();
-    let colour = std::env::var_os("NO_COLOR").is_none_or(|no| no.is_empty());
-    let mut tick = tokio::time::interval(TICK);
+    let [terminated, interrupted, hung_up] = &mut signals;
+    let mut events = spawn_input_reader();
+    let color = std::env::var_os("NO_COLOR").is_none_or(|no| no.is_empty());
+    let mut tick = tokio::time::interval(IDLE_REDRAW_INTERVAL);
     loop {
-        terminal.draw(|frame| view::draw(frame, &dashboard, Look { colour }, Instant::now()))?;
+        terminal.draw(|frame| view::draw(frame, &dashboard, Theme { color }, Instant::now()))?;
         let drawn = Instant::now();
         tokio::select! {
             _ = terminated.recv() => return Ok(()),
             _ = interrupted.recv() => return Ok(()),
             _ = hung_up.recv() => return Ok(()),
-            event = events.recv() => match event.as_ref().map(keys::meant) {
+            event = events.recv() => match event.as_ref().map(keys::interpret_event) {
                 // `None` means that terminal input has closed.
-                None | Some(Meant::Quit) => return Ok(()),
-                Some(Meant::Wish(wish)) => dashboard.wish(wish),
-                Some(Meant::Nothing) => {}
+                None | Some(InputEffect::Quit) => return Ok(()),
+                Some(InputEffect::Action(action)) => dashboard.action(action),
+                Some(InputEffect::Redraw) => {}
             },
-            Some(heard) = news.recv() => {
-                dashboard.hear(heard, drawn);
+            Some(update) = updates.recv() => {
+                dashboard.apply_update(update, drawn);
                 // Batch the updates that arrive within one frame interval into a single redraw.
-                let more = async { while let Some(heard) = news.recv().await { dashboard.hear(heard, drawn) } };
-                let _ = tokio::time::timeout(FRAME, more).await;
+                let more = async { while let Some(update) = updates.recv().await { dashboard.apply_update(update, drawn) } };
+                let _ = tokio::time::timeout(MIN_FRAME_INTERVAL, more).await;
             }
             _ = tick.tick() => {}
         }
-        feed.watch(dashboard.watch());
+        feed.subscribe(dashboard.subscription());
     }
 }
 
 /// Returns a channel of terminal events. Reading them blocks, so a separate thread does it until
 /// the process exits.
-fn typed() -> Receiver<Event> {
+fn spawn_input_reader() -> Receiver<Event> {
     let (send, events) = mpsc::channel(16);
     std::thread::spawn(move || {
         while let Ok(event) = event::read() {

@@ -9,10 +9,10 @@ use machine_plan::stable_text::is_failure_event;
 use machined_proto::v1::{EtcdStatusResponse, Event, LogLine, StatusResponse};
 
 /// How many event or log lines the dashboard keeps.
-pub(super) const KEPT: usize = 1000;
+pub(super) const MAX_SCROLLBACK_LINES: usize = 1000;
 
 /// The systemd units that the logs view offers.
-pub(super) const UNITS: [&str; 7] = [
+pub(super) const LOG_UNITS: [&str; 7] = [
     "machined",
     "kubelet",
     "containerd",
@@ -24,7 +24,7 @@ pub(super) const UNITS: [&str; 7] = [
 
 /// The tab that the lower half of the dashboard shows for the selected machine.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) enum View {
+pub(super) enum DetailTab {
     /// The machine's reconcile stages and conditions.
     #[default]
     Stages,
@@ -34,7 +34,7 @@ pub(super) enum View {
     Etcd,
 }
 
-impl View {
+impl DetailTab {
     pub(super) const ALL: [(Self, &str); 4] = [
         (Self::Stages, "stages"),
         (Self::Events, "events"),
@@ -42,7 +42,7 @@ impl View {
         (Self::Etcd, "etcd"),
     ];
 
-    fn beside(self, step: usize) -> Self {
+    fn cycle(self, step: usize) -> Self {
         let at = Self::ALL.iter().position(|(view, _)| *view == self);
         Self::ALL[(at.unwrap_or(0) + step) % Self::ALL.len()].0
     }
@@ -50,18 +50,18 @@ impl View {
 
 /// The dashboard's last known state of one machine.
 #[derive(Debug)]
-pub(super) struct Machine {
+pub(super) struct DashboardMachine {
     pub(super) name: String,
     /// The last status received, which is kept while the machine is unreachable.
     pub(super) status: Option<StatusResponse>,
     /// When the machine stopped responding, and the latest error.
-    pub(super) silent: Option<(Instant, String)>,
+    pub(super) unreachable: Option<(Instant, String)>,
 }
 
 /// The events, log or etcd status that the current tab needs, with the index of the machine to
 /// fetch it from. Only one subscription is active at a time.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Watch {
+pub(super) enum Subscription {
     Events(usize),
     Log(usize, &'static str),
     Etcd(usize),
@@ -69,28 +69,28 @@ pub(super) enum Watch {
 
 /// New data or an error that a background task sends to the dashboard.
 #[derive(Debug)]
-pub(super) enum News {
+pub(super) enum FeedUpdate {
     Status(usize, Box<StatusResponse>),
-    Silent(usize, String),
+    Unreachable(usize, String),
     /// The subscription has started or restarted, so its earlier lines are discarded.
-    Begins,
+    StreamStarted,
     Event(Event),
     Line(LogLine),
     Etcd(Box<EtcdStatusResponse>),
     /// The subscription failed, with the reason.
-    Broken(String),
+    StreamFailed(String),
 }
 
 /// A navigation action that the user requested with a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Wish {
+pub(super) enum UserAction {
     /// Moves the machine selection by this many rows.
-    Machine(isize),
-    View(View),
-    NextView,
-    ViewBefore,
+    MoveMachine(isize),
+    SelectTab(DetailTab),
+    NextTab,
+    PreviousTab,
     /// Moves the unit selection of the logs tab by this many entries.
-    Unit(isize),
+    MoveUnit(isize),
     /// Scrolls down by this many lines, or up if negative.
     Scroll(isize),
     /// Jumps to the newest line.
@@ -101,188 +101,200 @@ pub(super) enum Wish {
 #[derive(Debug)]
 pub(super) struct Dashboard {
     pub(super) context: String,
-    pub(super) machines: Vec<Machine>,
-    pub(super) chosen: usize,
-    pub(super) view: View,
+    pub(super) machines: Vec<DashboardMachine>,
+    pub(super) selected: usize,
+    pub(super) view: DetailTab,
     unit: usize,
     /// The scroll offset in lines: from the end for events and logs, and from the top for stages
     /// and etcd.
-    pub(super) scrolled: usize,
-    pub(super) lines: VecDeque<Line>,
+    pub(super) scroll_offset: usize,
+    pub(super) lines: VecDeque<ScrollbackLine>,
     pub(super) etcd: Option<EtcdStatusResponse>,
-    pub(super) broken: Option<String>,
+    pub(super) stream_error: Option<String>,
     /// Whether the machine has accepted the subscription, even if it has sent no lines yet.
-    pub(super) begun: bool,
+    pub(super) stream_started: bool,
 }
 
 /// An event or log line in the dashboard's scrollback.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Line {
+pub(super) struct ScrollbackLine {
     pub(super) time_ms: i64,
     /// Whether the line reports a failure.
-    pub(super) bad: bool,
+    pub(super) is_error: bool,
     pub(super) text: String,
 }
 
 impl Dashboard {
     pub(super) fn new(context: &str, names: impl IntoIterator<Item = String>) -> Self {
-        let machine = |name| Machine {
+        let machine = |name| DashboardMachine {
             name,
             status: None,
-            silent: None,
+            unreachable: None,
         };
         Self {
             context: context.to_owned(),
             machines: names.into_iter().map(machine).collect(),
-            chosen: 0,
-            view: View::default(),
+            selected: 0,
+            view: DetailTab::default(),
             unit: 0,
-            scrolled: 0,
+            scroll_offset: 0,
             lines: VecDeque::new(),
             etcd: None,
-            broken: None,
-            begun: false,
+            stream_error: None,
+            stream_started: false,
         }
     }
 
-    pub(super) fn unit(&self) -> &'static str {
-        UNITS[self.unit]
+    pub(super) fn selected_unit(&self) -> &'static str {
+        LOG_UNITS[self.unit]
     }
 
-    pub(super) fn machine(&self) -> Option<&Machine> {
-        self.machines.get(self.chosen)
+    pub(super) fn selected_machine(&self) -> Option<&DashboardMachine> {
+        self.machines.get(self.selected)
     }
 
     /// Returns the subscription that the current tab needs, if any.
-    pub(super) fn watch(&self) -> Option<Watch> {
+    pub(super) fn subscription(&self) -> Option<Subscription> {
         match self.view {
-            View::Stages => None,
-            View::Events => Some(Watch::Events(self.chosen)),
-            View::Logs => Some(Watch::Log(self.chosen, self.unit())),
-            View::Etcd => self.member().map(Watch::Etcd),
+            DetailTab::Stages => None,
+            DetailTab::Events => Some(Subscription::Events(self.selected)),
+            DetailTab::Logs => Some(Subscription::Log(self.selected, self.selected_unit())),
+            DetailTab::Etcd => self.etcd_source().map(Subscription::Etcd),
         }
     }
 
     /// Returns the index of a machine to query for etcd status: the selected machine if possible,
     /// or else any that responds. Workers are skipped, because they run no etcd member.
-    fn member(&self) -> Option<usize> {
-        let knows = |at: &usize| {
+    fn etcd_source(&self) -> Option<usize> {
+        let can_report = |at: &usize| {
             let machine = &self.machines[*at];
             let status = machine.status.as_ref();
-            machine.silent.is_none()
+            machine.unreachable.is_none()
                 && status.is_some_and(|status| status.role != Role::Worker.as_str())
         };
-        let chosen = Some(self.chosen).filter(|at| *at < self.machines.len());
-        chosen.into_iter().chain(0..self.machines.len()).find(knows)
+        let selected = Some(self.selected).filter(|at| *at < self.machines.len());
+        selected
+            .into_iter()
+            .chain(0..self.machines.len())
+            .find(can_report)
     }
 
     /// Applies a user action to the dashboard state.
-    pub(super) fn wish(&mut self, wish: Wish) {
-        let before = self.watch();
+    pub(super) fn action(&mut self, wish: UserAction) {
+        let before = self.subscription();
         match wish {
-            Wish::Machine(step) => {
-                let chosen = moved(self.chosen, step, self.machines.len());
-                self.scrolled = if chosen == self.chosen {
-                    self.scrolled
+            UserAction::MoveMachine(step) => {
+                let selected = move_index(self.selected, step, self.machines.len());
+                self.scroll_offset = if selected == self.selected {
+                    self.scroll_offset
                 } else {
                     0
                 };
-                self.chosen = chosen;
+                self.selected = selected;
             }
-            Wish::View(view) => self.turn_to(view),
-            Wish::NextView => self.turn_to(self.view.beside(1)),
-            Wish::ViewBefore => self.turn_to(self.view.beside(View::ALL.len() - 1)),
-            Wish::Unit(step) if self.view == View::Logs => {
-                self.unit = self.unit.saturating_add_signed(step).min(UNITS.len() - 1);
+            UserAction::SelectTab(view) => self.select_tab(view),
+            UserAction::NextTab => self.select_tab(self.view.cycle(1)),
+            UserAction::PreviousTab => self.select_tab(self.view.cycle(DetailTab::ALL.len() - 1)),
+            UserAction::MoveUnit(step) if self.view == DetailTab::Logs => {
+                self.unit = self
+                    .unit
+                    .saturating_add_signed(step)
+                    .min(LOG_UNITS.len() - 1);
             }
-            Wish::Unit(_) => {}
-            Wish::Scroll(step) => {
+            UserAction::MoveUnit(_) => {}
+            UserAction::Scroll(step) => {
                 // Events and logs count their offset from the end, so the direction is reversed for
                 // them.
-                let step = if self.shows_newest() { -step } else { step };
-                self.scrolled = self.scrolled.saturating_add_signed(step).min(KEPT);
+                let step = if self.scrolls_from_end() { -step } else { step };
+                self.scroll_offset = self
+                    .scroll_offset
+                    .saturating_add_signed(step)
+                    .min(MAX_SCROLLBACK_LINES);
             }
-            Wish::End => self.scrolled = 0,
+            UserAction::End => self.scroll_offset = 0,
         }
-        if self.watch() != before {
-            self.forget();
+        if self.subscription() != before {
+            self.clear_stream();
         }
     }
 
     /// Whether the current tab starts at its newest line and counts its scroll offset from the end.
-    pub(super) fn shows_newest(&self) -> bool {
-        matches!(self.view, View::Events | View::Logs)
+    pub(super) fn scrolls_from_end(&self) -> bool {
+        matches!(self.view, DetailTab::Events | DetailTab::Logs)
     }
 
-    fn turn_to(&mut self, view: View) {
+    fn select_tab(&mut self, view: DetailTab) {
         if view != self.view {
             self.view = view;
-            self.scrolled = 0;
+            self.scroll_offset = 0;
         }
     }
 
-    fn forget(&mut self) {
+    fn clear_stream(&mut self) {
         self.lines.clear();
-        self.scrolled = 0;
-        self.broken = None;
+        self.scroll_offset = 0;
+        self.stream_error = None;
         self.etcd = None;
-        self.begun = false;
+        self.stream_started = false;
     }
 
     /// Applies an update from the background tasks to the dashboard state.
-    pub(super) fn hear(&mut self, news: News, now: Instant) {
-        match news {
-            News::Status(at, status) => {
+    pub(super) fn apply_update(&mut self, update: FeedUpdate, now: Instant) {
+        match update {
+            FeedUpdate::Status(at, status) => {
                 if let Some(machine) = self.machines.get_mut(at) {
                     machine.status = Some(*status);
-                    machine.silent = None;
+                    machine.unreachable = None;
                 }
             }
-            News::Silent(at, why) => {
+            FeedUpdate::Unreachable(at, why) => {
                 if let Some(machine) = self.machines.get_mut(at) {
-                    let since = machine.silent.as_ref().map_or(now, |(since, _)| *since);
-                    machine.silent = Some((since, why));
+                    let since = machine
+                        .unreachable
+                        .as_ref()
+                        .map_or(now, |(since, _)| *since);
+                    machine.unreachable = Some((since, why));
                 }
             }
-            News::Begins => {
-                self.forget();
-                self.begun = true;
+            FeedUpdate::StreamStarted => {
+                self.clear_stream();
+                self.stream_started = true;
             }
-            News::Event(event) => self.push(Line {
+            FeedUpdate::Event(event) => self.push(ScrollbackLine {
                 time_ms: event.time_ms,
-                bad: is_failure_event(&event.message),
+                is_error: is_failure_event(&event.message),
                 text: format!("{} {}: {}", event.kind, event.object, event.message),
             }),
-            News::Line(line) => self.push(Line {
+            FeedUpdate::Line(line) => self.push(ScrollbackLine {
                 time_ms: line.time_ms,
-                bad: line.priority <= 3,
+                is_error: line.priority <= 3,
                 text: line.message,
             }),
-            News::Etcd(status) => {
+            FeedUpdate::Etcd(status) => {
                 self.etcd = Some(*status);
-                self.broken = None;
+                self.stream_error = None;
             }
-            News::Broken(why) => self.broken = Some(why),
+            FeedUpdate::StreamFailed(why) => self.stream_error = Some(why),
         }
     }
 
-    fn push(&mut self, mut line: Line) {
+    fn push(&mut self, mut line: ScrollbackLine) {
         // Replace control characters, so that log content cannot send escape sequences to the
         // terminal.
         line.text = line.text.replace(|c: char| c.is_control(), " ");
-        self.broken = None;
+        self.stream_error = None;
         self.lines.push_back(line);
-        if self.lines.len() > KEPT {
+        if self.lines.len() > MAX_SCROLLBACK_LINES {
             self.lines.pop_front();
         }
         // Keep the visible lines in place while the user has scrolled back.
-        if self.scrolled > 0 {
-            self.scrolled = (self.scrolled + 1).min(KEPT);
+        if self.scroll_offset > 0 {
+            self.scroll_offset = (self.scroll_offset + 1).min(MAX_SCROLLBACK_LINES);
         }
     }
 }
 
-fn moved(at: usize, step: isize, count: usize) -> usize {
+fn move_index(at: usize, step: isize, count: usize) -> usize {
     at.saturating_add_signed(step).min(count.saturating_sub(1))
 }
 

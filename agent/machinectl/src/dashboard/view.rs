@@ -3,7 +3,7 @@
 mod detail;
 mod machines;
 
-use machine_plan::rollout::Phase;
+use machine_plan::rollout::RolloutPhase;
 use std::time::Instant;
 
 use ratatui::Frame;
@@ -11,52 +11,55 @@ use ratatui::layout::{Constraint, Layout, Rect};
 use ratatui::style::{Color, Modifier, Style};
 use ratatui::text::{Line, Span};
 
-use super::state::{Dashboard, View};
+use super::state::{Dashboard, DetailTab};
 use crate::commands::{latest_rollout, rollout_line};
 
 /// The minimum terminal size, in columns and rows, at which the dashboard is readable.
-const SMALLEST: (u16, u16) = (40, 10);
+const MIN_TERMINAL_SIZE: (u16, u16) = (40, 10);
 
 /// The text styles that the dashboard uses for healthy, pending and failed states.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Look {
+pub(super) struct Theme {
     /// Whether to use colors. Without them, states differ only by bold and dim text.
-    pub(super) colour: bool,
+    pub(super) color: bool,
 }
 
-impl Look {
+impl Theme {
     fn good(self) -> Style {
-        self.coloured(Color::Green, Modifier::empty())
+        self.colored(Color::Green, Modifier::empty())
     }
 
-    fn waits(self) -> Style {
-        self.coloured(Color::Yellow, Modifier::empty())
+    fn pending(self) -> Style {
+        self.colored(Color::Yellow, Modifier::empty())
     }
 
     fn bad(self) -> Style {
-        self.coloured(Color::Red, Modifier::BOLD)
+        self.colored(Color::Red, Modifier::BOLD)
     }
 
-    fn quiet(self) -> Style {
+    fn dim(self) -> Style {
         Style::new().add_modifier(Modifier::DIM)
     }
 
-    fn strong(self) -> Style {
+    fn bold(self) -> Style {
         Style::new().add_modifier(Modifier::BOLD)
     }
 
-    fn coloured(self, colour: Color, weight: Modifier) -> Style {
+    fn colored(self, color: Color, weight: Modifier) -> Style {
         let style = Style::new().add_modifier(weight);
-        if self.colour { style.fg(colour) } else { style }
+        if self.color { style.fg(color) } else { style }
     }
 }
 
 /// Draws the whole dashboard: the title, machine table, tab bar, detail pane and key help.
-pub(super) fn draw(frame: &mut Frame<'_>, dashboard: &Dashboard, look: Look, now: Instant) {
+pub(super) fn draw(frame: &mut Frame<'_>, dashboard: &Dashboard, theme: Theme, now: Instant) {
     let area = frame.area();
-    if area.width < SMALLEST.0 || area.height < SMALLEST.1 {
-        let told = format!("terminal too small: need {}x{}; q quits", SMALLEST.0, SMALLEST.1);
-        frame.render_widget(Line::from(told), area);
+    if area.width < MIN_TERMINAL_SIZE.0 || area.height < MIN_TERMINAL_SIZE.1 {
+        let text = format!(
+            "terminal too small: need {}x{}; q quits",
+            MIN_TERMINAL_SIZE.0, MIN_TERMINAL_SIZE.1
+        );
+        frame.render_widget(Line::from(text), area);
         return;
     }
     // The machine table takes as many rows as it needs, up to half of the screen.
@@ -70,51 +73,56 @@ pub(super) fn draw(frame: &mut Frame<'_>, dashboard: &Dashboard, look: Look, now
         Constraint::Length(1),
     ]);
     let [title, machines, tabs, detail, keys] = parts.areas(area);
-    frame.render_widget(heading(dashboard, look), title);
-    machines::draw(frame, machines, dashboard, look, now);
-    frame.render_widget(views(dashboard, look), tabs);
-    detail::draw(frame, detail, dashboard, look);
-    frame.render_widget(help(dashboard, keys, look), keys);
+    frame.render_widget(heading(dashboard, theme), title);
+    machines::draw(frame, machines, dashboard, theme, now);
+    frame.render_widget(tab_bar(dashboard, theme), tabs);
+    detail::draw(frame, detail, dashboard, theme);
+    frame.render_widget(key_help(dashboard, keys, theme), keys);
 }
 
-fn heading(dashboard: &Dashboard, look: Look) -> Line<'static> {
+fn heading(dashboard: &Dashboard, theme: Theme) -> Line<'static> {
     let machines = &dashboard.machines;
-    let silent = machines.iter().filter(|m| m.silent.is_some()).count();
-    let heard = machines.iter().filter(|m| m.silent.is_none());
-    let wrong = heard.filter_map(|m| m.status.as_ref());
-    let wrong: usize = wrong.map(|status| status.conditions.len()).sum();
+    let unreachable = machines.iter().filter(|m| m.unreachable.is_some()).count();
+    let reachable = machines.iter().filter(|m| m.unreachable.is_none());
+    let conditions = reachable.filter_map(|m| m.status.as_ref());
+    let conditions: usize = conditions.map(|status| status.conditions.len()).sum();
     let mut line = Line::from(vec![
-        Span::styled(dashboard.context.clone(), look.strong()),
-        Span::raw(format!("  {}", counted(machines.len(), "machine"))),
+        Span::styled(dashboard.context.clone(), theme.bold()),
+        Span::raw(format!("  {}", pluralize(machines.len(), "machine"))),
     ]);
-    if silent > 0 {
-        line.push_span(Span::styled(format!("  {silent} unreachable"), look.bad()));
+    if unreachable > 0 {
+        line.push_span(Span::styled(
+            format!("  {unreachable} unreachable"),
+            theme.bad(),
+        ));
     }
-    if wrong > 0 {
-        let told = format!("  {}", counted(wrong, "condition"));
-        line.push_span(Span::styled(told, look.bad()));
+    if conditions > 0 {
+        let text = format!("  {}", pluralize(conditions, "condition"));
+        line.push_span(Span::styled(text, theme.bad()));
     }
-    let heard = machines.iter().filter(|m| m.silent.is_none());
-    if let Some(rollout) = latest_rollout(heard.filter_map(|m| m.status.as_ref())) {
-        let style = if rollout.state == Phase::Stopped {
-            look.bad()
+    let reachable = machines.iter().filter(|m| m.unreachable.is_none());
+    if let Some(rollout) = latest_rollout(reachable.filter_map(|m| m.status.as_ref())) {
+        let style = if rollout.state == RolloutPhase::Stopped {
+            theme.bad()
         } else {
-            look.waits()
+            theme.pending()
         };
         line.push_span(Span::styled(format!("  {}", rollout_line(rollout)), style));
     }
     line
 }
 
-fn counted(count: usize, what: &str) -> String {
+fn pluralize(count: usize, what: &str) -> String {
     let end = if count == 1 { "" } else { "s" };
     format!("{count} {what}{end}")
 }
 
-fn views(dashboard: &Dashboard, look: Look) -> Line<'static> {
-    let name = dashboard.machine().map(|machine| machine.name.clone());
-    let mut line = Line::from(Span::styled(name.unwrap_or_default(), look.strong()));
-    for (number, (view, name)) in View::ALL.iter().enumerate() {
+fn tab_bar(dashboard: &Dashboard, theme: Theme) -> Line<'static> {
+    let name = dashboard
+        .selected_machine()
+        .map(|machine| machine.name.clone());
+    let mut line = Line::from(Span::styled(name.unwrap_or_default(), theme.bold()));
+    for (number, (view, name)) in DetailTab::ALL.iter().enumerate() {
         let style = if *view == dashboard.view {
             Style::new().add_modifier(Modifier::REVERSED)
         } else {
@@ -123,18 +131,18 @@ fn views(dashboard: &Dashboard, look: Look) -> Line<'static> {
         line.push_span(Span::raw("  "));
         line.push_span(Span::styled(format!(" {} {name} ", number + 1), style));
     }
-    if dashboard.view == View::Logs {
-        line.push_span(Span::raw(format!("  unit: {}", dashboard.unit())));
+    if dashboard.view == DetailTab::Logs {
+        line.push_span(Span::raw(format!("  unit: {}", dashboard.selected_unit())));
     }
     line
 }
 
-fn help(dashboard: &Dashboard, area: Rect, look: Look) -> Line<'static> {
+fn key_help(dashboard: &Dashboard, area: Rect, theme: Theme) -> Line<'static> {
     let mut keys = vec!["q quit", "↑↓ machine", "tab view", "PgUp PgDn scroll"];
-    if dashboard.view == View::Logs {
+    if dashboard.view == DetailTab::Logs {
         keys.insert(3, "←→ unit");
     }
-    if dashboard.shows_newest() && dashboard.scrolled > 0 {
+    if dashboard.scrolls_from_end() && dashboard.scroll_offset > 0 {
         keys.push("End newest");
     }
     // Omit the key hints that do not fit, rather than cutting one off.
@@ -146,7 +154,7 @@ fn help(dashboard: &Dashboard, area: Rect, look: Look) -> Line<'static> {
         }
         text = longer;
     }
-    Line::styled(text, look.quiet())
+    Line::styled(text, theme.dim())
 }
 
 #[cfg(test)]

@@ -1,27 +1,27 @@
 use super::*;
-use crate::failure::Kind;
+use crate::failure::FailureKind;
 
 fn target() -> Target {
     "cp1=10.0.0.1".parse().unwrap()
 }
 
 #[test]
-fn a_certificate_of_a_stranger_is_not_trusted_and_the_code_is_offered() {
+fn unknown_server_ca_is_rejected_with_a_hint_to_use_the_enrolment_code() {
     let error = rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer);
     let failure = tls_error(&target(), &error);
-    assert_eq!(failure.kind, Kind::NotPermitted);
+    assert_eq!(failure.kind, FailureKind::NotPermitted);
     assert!(failure.next.unwrap().contains("--code"));
 }
 
 #[test]
-fn a_connection_closed_before_the_first_answer_hints_at_the_client_certificate() {
-    let failure = broken(&target(), "status", &Notes::default());
-    assert_eq!(failure.kind, Kind::NotPermitted);
+fn early_connection_close_is_blamed_on_the_client_certificate() {
+    let failure = connection_lost(&target(), "status", &ConnectionDiagnostics::default());
+    assert_eq!(failure.kind, FailureKind::NotPermitted);
     assert!(failure.message.contains("client certificate"), "{failure}");
 }
 
 #[test]
-fn every_problem_of_a_refused_document_is_told_once() {
+fn each_problem_of_a_rejected_config_is_listed_once() {
     let problem = |line, message: &str| machined_proto::v1::Problem {
         line,
         column: 3,
@@ -37,8 +37,13 @@ fn every_problem_of_a_refused_document_is_told_once() {
         "2 problems: 4:3 machine.role: is unknown; …",
         details.encode_to_vec().into(),
     );
-    let failure = status(&target(), "apply-config", &answer, &Notes::default());
-    assert_eq!(failure.kind, Kind::Refused);
+    let failure = grpc_error(
+        &target(),
+        "apply-config",
+        &answer,
+        &ConnectionDiagnostics::default(),
+    );
+    assert_eq!(failure.kind, FailureKind::Refused);
     assert_eq!(
         failure.message,
         "cp1: the machine rejected the config: 2 problems\n  4:3 machine.role: is unknown (did \
@@ -50,21 +55,32 @@ fn every_problem_of_a_refused_document_is_told_once() {
         "",
         answer.details().to_vec().into(),
     );
-    let failure = status(&target(), "apply-config", &conflict, &Notes::default());
+    let failure = grpc_error(
+        &target(),
+        "apply-config",
+        &conflict,
+        &ConnectionDiagnostics::default(),
+    );
     assert_eq!(failure.next, None);
 }
 
 #[test]
-fn codes_become_kinds() {
+fn grpc_status_codes_map_to_failure_kinds() {
     for (code, kind) in [
-        (Code::PermissionDenied, Kind::NotPermitted),
-        (Code::Unavailable, Kind::Unreachable),
-        (Code::FailedPrecondition, Kind::Failed),
-        (Code::Unimplemented, Kind::Failed),
+        (Code::PermissionDenied, FailureKind::NotPermitted),
+        (Code::Unavailable, FailureKind::Unreachable),
+        (Code::FailedPrecondition, FailureKind::Failed),
+        (Code::Unimplemented, FailureKind::Failed),
     ] {
         let answer = tonic::Status::new(code, "because");
         assert_eq!(
-            status(&target(), "verb", &answer, &Notes::default()).kind,
+            grpc_error(
+                &target(),
+                "verb",
+                &answer,
+                &ConnectionDiagnostics::default()
+            )
+            .kind,
             kind,
             "{code:?}"
         );
@@ -72,7 +88,7 @@ fn codes_become_kinds() {
 }
 
 #[test]
-fn every_failure_of_validity_names_the_clocks() {
+fn certificate_validity_errors_suggest_checking_the_clocks() {
     use rustls::Error as E;
     for error in [
         E::InvalidCertificate(CertificateError::Expired),

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use machined_proto::v1::StatusResponse;
 
-use super::is_node;
+use super::is_kubernetes_node;
 use crate::time;
 
 /// How long a wait may go without output before it prints what it is still waiting for.
@@ -15,8 +15,8 @@ const REMINDER_INTERVAL: Duration = Duration::from_secs(30);
 #[derive(Debug)]
 pub struct Progress {
     name: String,
-    began: Instant,
-    shown: BTreeMap<String, String>,
+    started: Instant,
+    last_states: BTreeMap<String, String>,
     last_line: tokio::time::Instant,
 }
 
@@ -27,31 +27,36 @@ impl Progress {
     }
 
     /// Creates a progress printer that measures time from `started`.
-    pub fn since(name: &str, began: Instant) -> Self {
+    pub fn since(name: &str, started: Instant) -> Self {
         Self {
             name: name.to_owned(),
-            began,
-            shown: BTreeMap::new(),
+            started,
+            last_states: BTreeMap::new(),
             last_line: tokio::time::Instant::now(),
         }
     }
 
     /// Records the state of `subject` without printing it, so that only later changes are printed.
-    pub fn knows(&mut self, thing: &str, state: &str) {
-        self.shown.insert(thing.to_owned(), state.to_owned());
+    pub fn record(&mut self, subject: &str, state: &str) {
+        self.last_states
+            .insert(subject.to_owned(), state.to_owned());
     }
 
     /// Prints the state of `subject` if it has changed since it was last printed or recorded.
-    pub fn tell(&mut self, thing: &str, state: &str) {
-        if self.shown.get(thing).is_some_and(|shown| shown == state) {
+    pub fn update(&mut self, subject: &str, state: &str) {
+        if self
+            .last_states
+            .get(subject)
+            .is_some_and(|last| last == state)
+        {
             return;
         }
-        self.knows(thing, state);
-        self.print(&format!("{thing}: {state}"));
+        self.record(subject, state);
+        self.print(&format!("{subject}: {state}"));
     }
 
     /// Runs `work`, and prints "still waiting for `subject`" whenever nothing was printed for 30 seconds.
-    pub async fn during<T>(&mut self, subject: &str, work: impl Future<Output = T>) -> T {
+    pub async fn with_reminders<T>(&mut self, subject: &str, work: impl Future<Output = T>) -> T {
         let mut work = std::pin::pin!(work);
         loop {
             tokio::select! {
@@ -67,26 +72,26 @@ impl Progress {
 
     fn print(&mut self, line: &str) {
         self.last_line = tokio::time::Instant::now();
-        let elapsed = time::span(self.began.elapsed());
+        let elapsed = time::format_duration(self.started.elapsed());
         crate::tell!("[{elapsed:>6}] {}: {line}", self.name);
     }
 
-    pub(super) fn status(&mut self, status: &StatusResponse) {
-        self.tell("generation", &status.generation.to_string());
+    pub(super) fn update_from_status(&mut self, status: &StatusResponse) {
+        self.update("generation", &status.generation.to_string());
         for stage in &status.stages {
             let state = match stage.message.as_str() {
                 "" => stage.verdict.clone(),
                 message => format!("{} ({message})", stage.verdict),
             };
-            self.tell(&stage.name, &state);
+            self.update(&stage.name, &state);
         }
-        if is_node(status) {
+        if is_kubernetes_node(status) {
             let ready = if status.node_ready {
                 "Ready"
             } else {
                 "not Ready"
             };
-            self.tell("kubernetes node", ready);
+            self.update("kubernetes node", ready);
         }
     }
 }
@@ -100,7 +105,9 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_long_wait_prints_a_line_every_30_seconds() {
         let (start, mut progress) = (Instant::now(), Progress::new("cp1"));
-        progress.during("x", sleep(Duration::from_secs(100))).await;
+        progress
+            .with_reminders("x", sleep(Duration::from_secs(100)))
+            .await;
         assert_eq!((progress.last_line - start).as_secs(), 90);
     }
 
@@ -108,8 +115,8 @@ mod tests {
     async fn polling_an_unchanged_state_also_prints_reminders() {
         let (start, mut progress) = (Instant::now(), Progress::new("cp1"));
         for _ in 0..45 {
-            progress.during("x", async {}).await;
-            progress.tell("stage", "waiting");
+            progress.with_reminders("x", async {}).await;
+            progress.update("stage", "waiting");
             sleep(Duration::from_secs(1)).await;
         }
         assert_eq!((progress.last_line - start).as_secs(), 30);

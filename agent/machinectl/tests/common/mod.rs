@@ -18,7 +18,7 @@ pub(crate) fn at_home(home: &Path) -> Command {
 }
 
 /// Runs the command and returns its exit code, standard output and standard error.
-pub(crate) fn ran(command: &mut Command) -> (i32, String, String) {
+pub(crate) fn run_and_capture(command: &mut Command) -> (i32, String, String) {
     let output = command.output().unwrap();
     let text = |bytes| String::from_utf8(bytes).unwrap();
     let code = output.status.code().unwrap();

@@ -6,8 +6,8 @@ use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll};
 use std::time::{Duration, SystemTime};
 
-use machine_pki::code::{EnrolmentCode, Side};
-use machine_pki::{Authority, AuthorityKind, Issued, LeafRequest, Usage};
+use machine_pki::code::{EnrolmentCode, ProofSender};
+use machine_pki::{CaKind, CertificateAuthority, IssuedCertificate, LeafCertificateSpec, TlsUsage};
 use machined_proto::v1::enrolment_service_server::{EnrolmentService, EnrolmentServiceServer};
 use machined_proto::v1::machine_service_server::{MachineService, MachineServiceServer};
 use machined_proto::v1::*;
@@ -23,7 +23,7 @@ use tonic::{Request, Response, Status};
 /// The fake machine's enrollment state, which decides how it authenticates clients.
 #[derive(Clone)]
 #[allow(dead_code, reason = "each test file uses only part of this module")]
-pub enum Manner {
+pub enum FakeMode {
     /// Has a config, and accepts clients of the given CA.
     Configured,
     /// Waits for its first config, and accepts clients of the given CA.
@@ -31,12 +31,12 @@ pub enum Manner {
     /// Waits for its first config, and accepts this enrollment code.
     Code(String),
     /// Impersonates a machine with an enrollment code by echoing the client's proof.
-    Reflects,
+    EchoesProof,
 }
 
 /// The fake machine's state and the requests that it received, shared with the test.
 #[derive(Clone, Default)]
-pub struct Seen {
+pub struct FakeState {
     pub documents: Arc<Mutex<Vec<Vec<u8>>>>,
     pub proofs: Arc<Mutex<u32>>,
     pub snapshots: Arc<std::sync::atomic::AtomicU32>,
@@ -45,44 +45,44 @@ pub struct Seen {
     pub done: Arc<Mutex<Vec<String>>>,
     pub boots: Arc<std::sync::atomic::AtomicU32>,
     /// The number of status requests since the last boot or config change.
-    pub looks: Arc<std::sync::atomic::AtomicU32>,
-    pub mood: Mood,
+    pub status_requests: Arc<std::sync::atomic::AtomicU32>,
+    pub behavior: FakeBehavior,
     /// The log lines that the machine returns after its greeting.
-    pub says: Arc<Mutex<Vec<String>>>,
+    pub log_lines: Arc<Mutex<Vec<String>>>,
     /// The installed OS versions. Empty names simulate an agent that reports none.
     pub system: Arc<Mutex<SystemVersions>>,
     /// Redacts the secrets of the machine's config from its logs.
-    pub knows: Arc<Mutex<machine_config::Scrubber>>,
+    pub scrubber: Arc<Mutex<machine_config::SecretScrubber>>,
 }
 
 /// How the fake machine responds to operations.
 #[derive(Clone, Copy, Default, PartialEq)]
 #[allow(dead_code, reason = "each test file uses only part of this module")]
-pub enum Mood {
+pub enum FakeBehavior {
     #[default]
-    Well,
+    Healthy,
     /// Refuses operations unless they are forced.
     Refuses,
     /// Never becomes healthy again after an operation.
-    Sick,
+    Unhealthy,
     /// Cannot go down, because a PodDisruptionBudget blocks the eviction of a pod.
-    Held,
+    DrainBlocked,
     /// A new OS version fails its health checks and is rolled back.
-    GoesBack,
+    RollsBack,
 }
 
 #[derive(Clone)]
-struct Fake {
+struct FakeMachine {
     name: String,
-    manner: Manner,
-    seen: Seen,
+    mode: FakeMode,
+    state: FakeState,
 }
 
-impl Fake {
+impl FakeMachine {
     /// After a failed trial boot, the first response still comes from the failed version, before it
     /// reboots.
     fn system(&self) -> SystemVersions {
-        let mut system = self.seen.system.lock().unwrap();
+        let mut system = self.state.system.lock().unwrap();
         let answer = system.clone();
         if system.state == "went-back" && system.running == system.tried {
             (system.running, system.other) = (answer.other.clone(), answer.running.clone());
@@ -92,26 +92,26 @@ impl Fake {
 }
 
 #[allow(dead_code, reason = "each test file uses only part of this module")]
-pub fn authority() -> Authority {
-    Authority::generate(AuthorityKind::Machine, SystemTime::now()).unwrap()
+pub fn generate_ca() -> CertificateAuthority {
+    CertificateAuthority::generate(CaKind::Machine, SystemTime::now()).unwrap()
 }
 
-fn leaf(authority: &Authority, name: &str, organization: &str) -> Issued {
-    let request = LeafRequest {
+fn leaf(ca: &CertificateAuthority, name: &str, organization: &str) -> IssuedCertificate {
+    let request = LeafCertificateSpec {
         common_name: name.into(),
         organizations: vec![organization.into()],
-        usage: Usage::Server,
+        usage: TlsUsage::Server,
         dns: [name.to_owned()].into(),
         ips: Default::default(),
         lifetime: Duration::from_secs(3600),
     };
-    authority.issue(&request, SystemTime::now()).unwrap()
+    ca.issue(&request, SystemTime::now()).unwrap()
 }
 
-impl Fake {
-    fn done(&self, what: &str) {
+impl FakeMachine {
+    fn record_action(&self, what: &str) {
         let line = format!("{} {what}", self.name);
-        let mut done = self.seen.done.lock().unwrap();
+        let mut done = self.state.done.lock().unwrap();
         if done.last() != Some(&line) {
             done.push(line);
         }
@@ -120,68 +120,73 @@ impl Fake {
     /// Returns the greeting followed by the configured log lines, with secrets removed if `redact`
     /// is set.
     fn logged(&self, greeting: String, redact: bool) -> Vec<LogLine> {
-        let said = self.seen.says.lock().unwrap().clone();
+        let lines = self.state.log_lines.lock().unwrap().clone();
         let line = |message: String| LogLine {
             message: if redact {
-                self.seen.knows.lock().unwrap().scrub(message)
+                self.state.scrubber.lock().unwrap().scrub(message)
             } else {
                 message
             },
             ..Default::default()
         };
-        std::iter::once(greeting).chain(said).map(line).collect()
+        std::iter::once(greeting).chain(lines).map(line).collect()
     }
 
-    fn goes_down(&self, force: bool) -> Result<(), Status> {
-        if self.seen.mood == Mood::Refuses && !force {
+    fn simulate_reboot(&self, force: bool) -> Result<(), Status> {
+        if self.state.behavior == FakeBehavior::Refuses && !force {
             return Err(Status::failed_precondition("etcd would lose its quorum"));
         }
-        if self.seen.mood == Mood::Held {
+        if self.state.behavior == FakeBehavior::DrainBlocked {
             return Ok(());
         }
-        self.seen.boots.fetch_add(1, Ordering::SeqCst);
-        self.seen.looks.store(0, Ordering::SeqCst);
+        self.state.boots.fetch_add(1, Ordering::SeqCst);
+        self.state.status_requests.store(0, Ordering::SeqCst);
         Ok(())
     }
 
     /// Whether the machine reports itself healthy. After an operation, the first status request
     /// reports unhealthy; with the `Unhealthy` behavior, all of them do.
-    fn is_well(&self) -> bool {
-        let looks = self.seen.looks.fetch_add(1, Ordering::SeqCst);
-        let touched = !self.seen.done.lock().unwrap().is_empty();
-        let sick = self.seen.mood == Mood::Sick && touched;
-        let well = !sick && (looks > 0 || !touched);
-        if well && touched {
-            self.done("well");
+    fn is_healthy(&self) -> bool {
+        let requests = self.state.status_requests.fetch_add(1, Ordering::SeqCst);
+        let touched = !self.state.done.lock().unwrap().is_empty();
+        let stays_unhealthy = self.state.behavior == FakeBehavior::Unhealthy && touched;
+        let healthy = !stays_unhealthy && (requests > 0 || !touched);
+        if healthy && touched {
+            self.record_action("well");
         }
-        well
+        healthy
     }
 }
 
 /// Starts a machine named `cp1` on a free port of the loopback address.
 #[allow(dead_code, reason = "each test file uses only part of this module")]
-pub fn start(authority: &Authority, manner: Manner) -> (u16, Seen) {
-    start_as(authority, "cp1", manner, Seen::default())
+pub fn start(ca: &CertificateAuthority, mode: FakeMode) -> (u16, FakeState) {
+    start_as(ca, "cp1", mode, FakeState::default())
 }
 
 /// Starts a machine with the given name and state on a free loopback port.
-pub fn start_as(authority: &Authority, name: &str, manner: Manner, seen: Seen) -> (u16, Seen) {
-    let organization = match manner {
-        Manner::Configured => "machined:node",
-        Manner::Credential => "machined:enrolment",
+pub fn start_as(
+    ca: &CertificateAuthority,
+    name: &str,
+    mode: FakeMode,
+    state: FakeState,
+) -> (u16, FakeState) {
+    let organization = match mode {
+        FakeMode::Configured => "machined:node",
+        FakeMode::Credential => "machined:enrolment",
         _ => "machined:maintenance",
     };
-    let issued = leaf(authority, name, organization);
+    let issued = leaf(ca, name, organization);
     let chain = vec![CertificateDer::from_pem_slice(issued.certificate_pem.as_bytes()).unwrap()];
     let key = PrivateKeyDer::from_pem_slice(issued.key.expose().as_bytes()).unwrap();
     let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
     let builder = ServerConfig::builder_with_provider(provider.clone())
         .with_protocol_versions(&[&rustls::version::TLS13])
         .unwrap();
-    let builder = match manner {
-        Manner::Configured | Manner::Credential => {
+    let builder = match mode {
+        FakeMode::Configured | FakeMode::Credential => {
             let mut roots = RootCertStore::empty();
-            let pem = authority.certificate_pem().as_bytes();
+            let pem = ca.certificate_pem().as_bytes();
             roots
                 .add(CertificateDer::from_pem_slice(pem).unwrap())
                 .unwrap();
@@ -193,10 +198,10 @@ pub fn start_as(authority: &Authority, name: &str, manner: Manner, seen: Seen) -
     };
     let mut config = builder.with_single_cert(chain, key).unwrap();
     config.alpn_protocols = vec![b"h2".to_vec()];
-    let fake = Fake {
+    let fake = FakeMachine {
         name: name.to_owned(),
-        manner,
-        seen: seen.clone(),
+        mode,
+        state: state.clone(),
     };
     let (send, port) = std::sync::mpsc::channel();
     std::thread::spawn(move || {
@@ -206,10 +211,10 @@ pub fn start_as(authority: &Authority, name: &str, manner: Manner, seen: Seen) -
             .unwrap();
         runtime.block_on(serve(config, fake, send));
     });
-    (port.recv().unwrap(), seen)
+    (port.recv().unwrap(), state)
 }
 
-async fn serve(config: ServerConfig, fake: Fake, port: std::sync::mpsc::Sender<u16>) {
+async fn serve(config: ServerConfig, fake: FakeMachine, port: std::sync::mpsc::Sender<u16>) {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     port.send(listener.local_addr().unwrap().port()).unwrap();
     let acceptor = tokio_rustls::TlsAcceptor::from(Arc::new(config));
@@ -228,8 +233,8 @@ async fn serve(config: ServerConfig, fake: Fake, port: std::sync::mpsc::Sender<u
         }
     });
     let mut server = tonic::transport::Server::builder();
-    let router = match fake.manner {
-        Manner::Configured => server.add_service(MachineServiceServer::new(fake)),
+    let router = match fake.mode {
+        FakeMode::Configured => server.add_service(MachineServiceServer::new(fake)),
         _ => server.add_service(EnrolmentServiceServer::new(fake)),
     };
     let incoming = tokio_stream::wrappers::ReceiverStream::new(accepted);
@@ -300,24 +305,24 @@ fn answer<T>(value: T) -> Answer<T> {
 }
 
 #[tonic::async_trait]
-impl EnrolmentService for Fake {
+impl EnrolmentService for FakeMachine {
     async fn prove(&self, request: Request<ProveRequest>) -> Answer<ProveResponse> {
-        *self.seen.proofs.lock().unwrap() += 1;
+        *self.state.proofs.lock().unwrap() += 1;
         let Exporter(exporter) = request.extensions().get::<Exporter>().unwrap().clone();
         let proof = request.into_inner().proof;
-        let Manner::Code(code) = &self.manner else {
+        let FakeMode::Code(code) = &self.mode else {
             return answer(ProveResponse { proof });
         };
         let code = EnrolmentCode::parse(code).unwrap();
-        if !code.verify(Side::Client, &exporter, &proof) {
+        if !code.verify(ProofSender::Client, &exporter, &proof) {
             return Err(Status::permission_denied("the proof does not fit"));
         }
         answer(ProveResponse {
-            proof: code.proof(Side::Machine, &exporter).to_vec(),
+            proof: code.proof(ProofSender::Machine, &exporter).to_vec(),
         })
     }
     async fn enrol(&self, request: Request<EnrolRequest>) -> Answer<EnrolResponse> {
-        self.seen
+        self.state
             .documents
             .lock()
             .unwrap()
@@ -337,10 +342,10 @@ impl EnrolmentService for Fake {
             holds: holds.into(),
             ..Default::default()
         };
-        let asked = request.disk.unwrap_or_default();
+        let requested = request.disk.unwrap_or_default();
         let device = if request.document.is_empty() {
             ""
-        } else if asked.serial == "S2" {
+        } else if requested.serial == "S2" {
             "/dev/sdb"
         } else {
             "/dev/sda"
@@ -357,7 +362,7 @@ impl EnrolmentService for Fake {
             ..Default::default()
         }];
         if !request.dry_run && !device.is_empty() {
-            self.seen.documents.lock().unwrap().push(request.document);
+            self.state.documents.lock().unwrap().push(request.document);
             let steps = [("copying", 40), ("restarting", 100)];
             answers.extend(steps.map(|(step, percent)| InstallResponse {
                 plan: None,
@@ -376,13 +381,13 @@ fn stream<T: Send + 'static>(items: Vec<T>) -> Answer<Stream<T>> {
 }
 
 #[tonic::async_trait]
-impl MachineService for Fake {
+impl MachineService for FakeMachine {
     async fn version(&self, _: Request<VersionRequest>) -> Answer<VersionResponse> {
         answer(VersionResponse {
             version: "9.9.9".into(),
             role: "controlplane".into(),
             kubernetes_version: machine_config::KubernetesVersion::NEWEST.to_string(),
-            boot_id: self.seen.boots.load(Ordering::SeqCst).to_string(),
+            boot_id: self.state.boots.load(Ordering::SeqCst).to_string(),
             ..Default::default()
         })
     }
@@ -396,12 +401,12 @@ impl MachineService for Fake {
                 "the newest generation is 2, not 7",
             ));
         }
-        if request.dry_run && self.seen.mood == Mood::Refuses {
+        if request.dry_run && self.state.behavior == FakeBehavior::Refuses {
             return Err(Status::failed_precondition("others cannot read by it yet"));
         }
-        self.seen.documents.lock().unwrap().push(request.document);
-        self.seen.looks.store(0, Ordering::SeqCst);
-        self.done(if request.dry_run { "check" } else { "apply" });
+        self.state.documents.lock().unwrap().push(request.document);
+        self.state.status_requests.store(0, Ordering::SeqCst);
+        self.record_action(if request.dry_run { "check" } else { "apply" });
         answer(ApplyConfigResponse {
             generation: 2,
             changed: true,
@@ -417,7 +422,7 @@ impl MachineService for Fake {
     async fn get_config(&self, request: Request<GetConfigRequest>) -> Answer<GetConfigResponse> {
         let generation = match request.into_inner().generation {
             0 => 2,
-            asked => asked,
+            requested => requested,
         };
         let document = format!("same: line\ngeneration: {generation}\n");
         answer(GetConfigResponse {
@@ -451,9 +456,9 @@ impl MachineService for Fake {
     }
     async fn status(&self, _: Request<StatusRequest>) -> Answer<StatusResponse> {
         let reset = format!("{} reset", self.name);
-        if self.seen.mood != Mood::Held
+        if self.state.behavior != FakeBehavior::DrainBlocked
             && self
-                .seen
+                .state
                 .done
                 .lock()
                 .unwrap()
@@ -462,22 +467,22 @@ impl MachineService for Fake {
         {
             return Err(Status::unavailable("it is down"));
         }
-        let well = self.is_well();
+        let healthy = self.is_healthy();
         answer(StatusResponse {
             hostname: self.name.clone(),
             role: "controlplane".into(),
             generation: 2,
-            settled: well,
-            node_ready: well,
+            settled: healthy,
+            node_ready: healthy,
             system: Some(self.system()).filter(|system| !system.running.is_empty()),
             ..Default::default()
         })
     }
     async fn inspect(&self, _: Request<InspectRequest>) -> Answer<InspectResponse> {
         // One response serves as both the plan and the observation.
-        let begun = self.name == "begun";
+        let bootstrapped = self.name == "begun";
         answer(InspectResponse {
-            json: format!(r#"{{"stages":[],"bootstrap_ordered":{begun}}}"#),
+            json: format!(r#"{{"stages":[],"bootstrap_ordered":{bootstrapped}}}"#),
         })
     }
     type EventsStream = Stream<Event>;
@@ -493,7 +498,7 @@ impl MachineService for Fake {
             ..event(number, "order")
         };
         let mut events = vec![event(1, "config"), event(2, "audit")];
-        if self.seen.mood == Mood::Held {
+        if self.state.behavior == FakeBehavior::DrainBlocked {
             let why = "cannot evict default/web: the disruption budget web needs 1";
             events.insert(0, order(0, "reboot", "reboot failed: of another day"));
             events.push(order(3, "drain", why));
@@ -543,7 +548,7 @@ impl MachineService for Fake {
         let mut digest = sha2::Sha256::digest(&data).to_vec();
         // Every snapshot after the first is truncated.
         if self
-            .seen
+            .state
             .snapshots
             .fetch_add(1, std::sync::atomic::Ordering::SeqCst)
             > 0
@@ -628,11 +633,18 @@ impl MachineService for Fake {
         &self,
         request: Request<EtcdDefragmentRequest>,
     ) -> Answer<Self::EtcdDefragmentStream> {
-        let told = |member: String| EtcdDefragmentResponse {
+        let response = |member: String| EtcdDefragmentResponse {
             member,
             message: "done".into(),
         };
-        stream(request.into_inner().members.into_iter().map(told).collect())
+        stream(
+            request
+                .into_inner()
+                .members
+                .into_iter()
+                .map(response)
+                .collect(),
+        )
     }
     async fn etcd_leave(&self, request: Request<EtcdLeaveRequest>) -> Answer<EtcdLeaveResponse> {
         let word = if request.into_inner().discard {
@@ -654,7 +666,7 @@ impl MachineService for Fake {
         use etcd_recover_request::Part;
         use sha2::Digest;
         let mut parts = request.into_inner();
-        let Some(Part::Wish(wish)) = parts.message().await?.and_then(|first| first.part) else {
+        let Some(Part::Wish(header)) = parts.message().await?.and_then(|first| first.part) else {
             return Err(Status::invalid_argument("no wish"));
         };
         let mut sent = Vec::new();
@@ -662,13 +674,13 @@ impl MachineService for Fake {
             sent.extend(blob);
         }
         let digest = data_encoding::HEXLOWER.encode(&sha2::Sha256::digest(&sent));
-        let came = wish.dry_run || wish.sha256.is_empty() || digest == wish.sha256;
-        let refused = match wish.sha256.as_str() {
-            "" if !wish.force => "cp2 still answers",
+        let intact = header.dry_run || header.sha256.is_empty() || digest == header.sha256;
+        let refused = match header.sha256.as_str() {
+            "" if !header.force => "cp2 still answers",
             _ => "",
         };
         answer(EtcdRecoverResponse {
-            order: format!("recover-{came}"),
+            order: format!("recover-{intact}"),
             refused: refused.into(),
             explanation: vec!["cp1 becomes its only member".into()],
         })
@@ -756,14 +768,14 @@ impl MachineService for Fake {
     ) -> Answer<Self::PrepareUpgradeStream> {
         use prepare_upgrade_request::Part;
         let mut parts = request.into_inner();
-        let Some(Part::Wish(wish)) = parts.message().await?.and_then(|first| first.part) else {
+        let Some(Part::Wish(header)) = parts.message().await?.and_then(|first| first.part) else {
             return Err(Status::invalid_argument("no wish"));
         };
-        let refused = match self.seen.mood {
-            Mood::Refuses => vec!["its disk is full".to_owned(), "it is old".to_owned()],
+        let refused = match self.state.behavior {
+            FakeBehavior::Refuses => vec!["its disk is full".to_owned(), "it is old".to_owned()],
             _ => Vec::new(),
         };
-        if wish.dry_run || !refused.is_empty() {
+        if header.dry_run || !refused.is_empty() {
             return stream(vec![PrepareUpgradeResponse {
                 refused,
                 ..Default::default()
@@ -773,9 +785,9 @@ impl MachineService for Fake {
         while let Some(Part::Blob(blob)) = parts.message().await?.and_then(|more| more.part) {
             sent += blob.len();
         }
-        let manifest: serde_json::Value = serde_json::from_slice(&wish.manifest).unwrap();
-        self.seen.system.lock().unwrap().other = manifest["version"].as_str().unwrap().into();
-        self.done(&format!("has {sent} bytes"));
+        let manifest: serde_json::Value = serde_json::from_slice(&header.manifest).unwrap();
+        self.state.system.lock().unwrap().other = manifest["version"].as_str().unwrap().into();
+        self.record_action(&format!("has {sent} bytes"));
         stream(vec![PrepareUpgradeResponse {
             step: "prepared".into(),
             percent: 100,
@@ -792,11 +804,11 @@ impl MachineService for Fake {
 
     async fn upgrade(&self, request: Request<UpgradeRequest>) -> Answer<UpgradeResponse> {
         let UpgradeRequest { version, force, .. } = request.into_inner();
-        self.goes_down(force)?;
-        let mut system = self.seen.system.lock().unwrap();
+        self.simulate_reboot(force)?;
+        let mut system = self.state.system.lock().unwrap();
         assert_eq!(version, system.other);
         system.tried = version.clone();
-        if self.seen.mood == Mood::GoesBack {
+        if self.state.behavior == FakeBehavior::RollsBack {
             system.state = "went-back".into();
             system.other = std::mem::replace(&mut system.running, version.clone());
             system.message = "kubelet.service does not run".into();
@@ -805,31 +817,35 @@ impl MachineService for Fake {
             system.other = std::mem::replace(&mut system.running, version.clone());
         }
         drop(system);
-        self.done(&format!("starts {version}"));
+        self.record_action(&format!("starts {version}"));
         answer(UpgradeResponse::default())
     }
     async fn reboot(&self, request: Request<RebootRequest>) -> Answer<RebootResponse> {
-        self.goes_down(request.into_inner().force)?;
-        self.done("reboot");
+        self.simulate_reboot(request.into_inner().force)?;
+        self.record_action("reboot");
         answer(RebootResponse::default())
     }
     async fn shutdown(&self, request: Request<ShutdownRequest>) -> Answer<ShutdownResponse> {
-        self.goes_down(request.into_inner().force)?;
-        self.done("shutdown");
+        self.simulate_reboot(request.into_inner().force)?;
+        self.record_action("shutdown");
         answer(ShutdownResponse::default())
     }
     async fn reset(&self, request: Request<ResetRequest>) -> Answer<ResetResponse> {
-        let asked = request.into_inner();
-        let refused = self.seen.mood == Mood::Refuses && !asked.force;
+        let requested = request.into_inner();
+        let refused = self.state.behavior == FakeBehavior::Refuses && !requested.force;
         let disks = Some(DiskList {
             ids: vec!["S1".into()],
         });
-        if !asked.dry_run && !refused {
+        if !requested.dry_run && !refused {
             assert_eq!(
-                asked.confirmed, disks,
+                requested.confirmed, disks,
                 "the reset request must repeat the dry run's disk list"
             );
-            self.done(&format!("reset {:?} {:?}", asked.scope(), asked.disks));
+            self.record_action(&format!(
+                "reset {:?} {:?}",
+                requested.scope(),
+                requested.disks
+            ));
         }
         answer(ResetResponse {
             order: "reset-1".into(),
@@ -862,7 +878,7 @@ impl MachineService for Fake {
         &self,
         request: Request<CancelOrderRequest>,
     ) -> Answer<CancelOrderResponse> {
-        self.done(&format!("cancel {}", request.into_inner().order));
+        self.record_action(&format!("cancel {}", request.into_inner().order));
         answer(CancelOrderResponse::default())
     }
     async fn delete_node(&self, _: Request<DeleteNodeRequest>) -> Answer<DeleteNodeResponse> {

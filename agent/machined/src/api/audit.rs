@@ -8,20 +8,20 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use machine_node::conditions::{Condition, Kind, Source};
+use machine_node::conditions::{Condition, ConditionKind, ConditionSource};
 use machine_node::time::now_ms;
 use serde::Serialize;
 use tonic::Status;
 
-use super::budget::{Budget, Rate};
+use super::budget::{RateLimit, TokenBucket};
 use super::peer::Peer;
-use crate::status::Board;
+use crate::status::StatusBoard;
 
 /// The file size, in bytes, at which the log is rotated before the next write.
-const ROTATE_AT: u64 = 1 << 20;
+const ROTATE_AT_BYTES: u64 = 1 << 20;
 
 /// The number of rotated files to keep. `audit.log.1` is the newest.
-const KEPT: u32 = 4;
+const MAX_ROTATED_FILES: u32 = 4;
 
 /// The maximum length of a logged error message, in characters. It keeps long lists of config
 /// problems out of the log.
@@ -29,14 +29,14 @@ const RESULT_LIMIT: usize = 300;
 
 /// The rate limit for logging denied calls, so that an unauthorized client cannot push other
 /// entries out of the log. It allows about 400 kB a day, of the 5 MB in all five files.
-const REFUSALS: Rate = Rate {
+const DENIED_CALL_RATE: RateLimit = RateLimit {
     burst: 60.0,
-    pause: Duration::from_secs(60),
+    refill_interval: Duration::from_secs(60),
 };
 
 /// One audit log entry. It has no field that could hold a config or a secret.
 #[derive(Debug, Clone, Serialize)]
-pub struct Record {
+pub struct AuditRecord {
     time_ms: i64,
     by: String,
     role: &'static str,
@@ -49,14 +49,14 @@ pub struct Record {
     result: String,
 }
 
-impl Record {
+impl AuditRecord {
     /// Creates the entry for a successful call of `method` by `peer`.
     pub fn new(peer: &Peer, method: &str) -> Self {
         Self {
             time_ms: now_ms(),
-            by: peer.by(),
-            role: peer.role_word(),
-            remote: peer.remote().to_string(),
+            by: peer.audit_name(),
+            role: peer.role_name(),
+            remote: peer.remote_addr().to_string(),
             method: method
                 .chars()
                 .filter(|c| !c.is_control())
@@ -69,19 +69,19 @@ impl Record {
     }
 
     /// Sets the object that the call acted on.
-    pub fn object(mut self, object: impl Into<String>) -> Self {
+    pub fn with_object(mut self, object: impl Into<String>) -> Self {
         self.object = Some(object.into());
         self
     }
 
     /// Sets the config generation that the call created.
-    pub fn generation(mut self, generation: u64) -> Self {
+    pub fn with_generation(mut self, generation: u64) -> Self {
         self.generation = Some(generation);
         self
     }
 
     /// Marks the call as denied or failed, with the given status.
-    pub fn refused(mut self, status: &Status) -> Self {
+    pub fn with_error(mut self, status: &Status) -> Self {
         let why: String = status.message().chars().take(RESULT_LIMIT).collect();
         self.result = format!("{:?}: {why}", status.code());
         self
@@ -90,67 +90,67 @@ impl Record {
 
 /// A shared handle for writing to the audit log.
 #[derive(Clone)]
-pub struct Audit(Arc<Inner>);
+pub struct AuditLog(Arc<AuditLogInner>);
 
-struct Inner {
+struct AuditLogInner {
     path: PathBuf,
-    board: Arc<Board>,
+    board: Arc<StatusBoard>,
     writer: Mutex<()>,
-    refusals: Mutex<Refusals>,
+    denied_calls: Mutex<DeniedCallLimiter>,
 }
 
 /// Rate-limits the logging of denied calls, and counts the calls suppressed since the last logged
 /// one.
-struct Refusals {
-    budget: Budget,
-    silent: u64,
+struct DeniedCallLimiter {
+    budget: TokenBucket,
+    suppressed: u64,
 }
 
-impl Refusals {
+impl DeniedCallLimiter {
     /// Returns the number of suppressed entries if a new entry may be logged now, and otherwise
     /// `None`.
     fn take(&mut self, now: Instant) -> Option<u64> {
-        if !self.budget.take(now) {
-            self.silent += 1;
+        if !self.budget.try_take(now) {
+            self.suppressed += 1;
             return None;
         }
-        Some(std::mem::take(&mut self.silent))
+        Some(std::mem::take(&mut self.suppressed))
     }
 }
 
-impl Audit {
+impl AuditLog {
     /// Creates an audit log at `path`. Each entry is also emitted as an event on the status board.
-    pub fn new(path: &Path, board: Arc<Board>) -> Self {
-        Self(Arc::new(Inner {
+    pub fn new(path: &Path, board: Arc<StatusBoard>) -> Self {
+        Self(Arc::new(AuditLogInner {
             path: path.to_owned(),
             board,
             writer: Mutex::default(),
-            refusals: Mutex::new(Refusals {
-                budget: Budget::new(REFUSALS, Instant::now()),
-                silent: 0,
+            denied_calls: Mutex::new(DeniedCallLimiter {
+                budget: TokenBucket::new(DENIED_CALL_RATE, Instant::now()),
+                suppressed: 0,
             }),
         }))
     }
 
     /// Appends an entry, which is on disk when this returns. A failure raises the `AuditUnwritable`
     /// condition.
-    pub async fn append(&self, record: Record) -> io::Result<()> {
+    pub async fn append(&self, record: AuditRecord) -> io::Result<()> {
         let inner = Arc::clone(&self.0);
         let work = tokio::task::spawn_blocking(move || inner.append(&record));
-        let done = work.await.unwrap_or_else(|e| Err(io::Error::other(e)));
-        let wrong = done.as_ref().err().map(|why| {
+        let result = work.await.unwrap_or_else(|e| Err(io::Error::other(e)));
+        let condition = result.as_ref().err().map(|why| {
             let message = format!("cannot write an audit log entry: {why}");
-            Condition::new(Kind::AuditUnwritable, "audit log", message)
+            Condition::new(ConditionKind::AuditUnwritable, "audit log", message)
         });
         self.0
             .board
-            .set_conditions(Source::Audit, wrong.into_iter().collect());
-        done
+            .set_conditions(ConditionSource::Audit, condition.into_iter().collect());
+        result
     }
 
     /// Logs a change that has been made. Returns an error for the caller if the entry cannot be
     /// written.
-    pub async fn confirm(&self, record: Record) -> Result<(), Status> {
+    pub async fn log_change(&self, record: AuditRecord) -> Result<(), Status> {
         let generation = record
             .generation
             .map(|number| format!(" as generation {number}"));
@@ -163,29 +163,29 @@ impl Audit {
     }
 
     /// Logs a call that was denied, unless the rate limit for denied calls is exceeded.
-    pub async fn refuse(&self, mut record: Record) {
-        let refusals = self.0.refusals.lock();
-        let taken = refusals
+    pub async fn log_denied(&self, mut record: AuditRecord) {
+        let limiter = self.0.denied_calls.lock();
+        let taken = limiter
             .unwrap_or_else(PoisonError::into_inner)
             .take(Instant::now());
-        let Some(silent) = taken else { return };
-        if silent > 0 {
-            record.result += &format!(" ({silent} earlier denied calls were not logged)");
+        let Some(suppressed) = taken else { return };
+        if suppressed > 0 {
+            record.result += &format!(" ({suppressed} earlier denied calls were not logged)");
         }
-        self.note(record).await;
+        self.log_best_effort(record).await;
     }
 
     /// Logs an entry and ignores write errors. This is for events that happen regardless, such as a
     /// denied call or the reboot of a machine with a full disk.
-    pub async fn note(&self, record: Record) {
+    pub async fn log_best_effort(&self, record: AuditRecord) {
         // `append` has already reported any failure as a condition.
         let _ = self.append(record).await;
     }
 }
 
-impl Inner {
-    fn append(&self, record: &Record) -> io::Result<()> {
-        let told = match record.generation {
+impl AuditLogInner {
+    fn append(&self, record: &AuditRecord) -> io::Result<()> {
+        let message = match record.generation {
             Some(generation) => format!(
                 "{} by {}: generation {generation}",
                 record.method, record.by
@@ -193,17 +193,17 @@ impl Inner {
             None => format!("{} by {}: {}", record.method, record.by, record.result),
         };
         // Emit the event first, because it reaches the journal even when the disk is full.
-        self.board.emit(
+        self.board.emit_event(
             "audit",
             record.object.as_deref().unwrap_or(&record.method),
-            told,
+            message,
         );
         let mut line = serde_json::to_vec(record)?;
         line.push(b'\n');
         let _one_writer = self.writer.lock().unwrap_or_else(PoisonError::into_inner);
         self.rotate()?;
         let (mut file, is_new) = self.open()?;
-        if torn(&file)? {
+        if ends_in_partial_line(&file)? {
             line.insert(0, b'\n');
         }
         file.write_all(&line)?;
@@ -231,20 +231,20 @@ impl Inner {
 
     fn rotate(&self) -> io::Result<()> {
         match std::fs::metadata(&self.path) {
-            Ok(facts) if facts.len() >= ROTATE_AT => {}
+            Ok(metadata) if metadata.len() >= ROTATE_AT_BYTES => {}
             _ => return Ok(()),
         }
-        for age in (1..KEPT).rev() {
-            match std::fs::rename(self.aside(age), self.aside(age + 1)) {
+        for age in (1..MAX_ROTATED_FILES).rev() {
+            match std::fs::rename(self.rotated_path(age), self.rotated_path(age + 1)) {
                 Err(e) if e.kind() != io::ErrorKind::NotFound => return Err(e),
                 _ => {}
             }
         }
-        std::fs::rename(&self.path, self.aside(1))?;
+        std::fs::rename(&self.path, self.rotated_path(1))?;
         self.sync_directory()
     }
 
-    fn aside(&self, age: u32) -> PathBuf {
+    fn rotated_path(&self, age: u32) -> PathBuf {
         let mut name = self.path.clone().into_os_string();
         name.push(format!(".{age}"));
         name.into()
@@ -258,7 +258,7 @@ impl Inner {
 
 /// Whether the file ends in a partial line, which a power failure can leave. The next entry must
 /// then start on a new line.
-fn torn(file: &File) -> io::Result<bool> {
+fn ends_in_partial_line(file: &File) -> io::Result<bool> {
     let mut last = [b'\n'];
     if let Some(at) = file.metadata()?.len().checked_sub(1) {
         file.read_exact_at(&mut last, at)?;

@@ -9,14 +9,14 @@ use http::{Request, Response, StatusCode};
 use tonic::{Code, Status};
 use tower::{Layer, Service};
 
-use super::audit::{Audit, Record};
+use super::audit::{AuditLog, AuditRecord};
 use super::metrics;
 use super::peer::Peer;
 
 /// The API role that a client certificate's organization grants. Each role includes the permissions
 /// of the roles before it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Role {
+pub enum CallerRole {
     /// May read state that contains no secrets and no workload output.
     Reader,
     /// May also read logs, restart services and reboot the machine.
@@ -25,9 +25,9 @@ pub enum Role {
     Admin,
 }
 
-impl Role {
+impl CallerRole {
     /// Returns the role's name, as used in tables and error messages.
-    pub const fn word(self) -> &'static str {
+    pub const fn as_str(self) -> &'static str {
         match self {
             Self::Reader => "reader",
             Self::Operator => "operator",
@@ -37,7 +37,9 @@ impl Role {
 
     /// Returns the highest role that a certificate's organizations (O=) grant, or `None` if they
     /// grant no role.
-    pub fn of<'a>(organizations: impl IntoIterator<Item = &'a str>) -> Option<Self> {
+    pub fn from_organizations<'a>(
+        organizations: impl IntoIterator<Item = &'a str>,
+    ) -> Option<Self> {
         let known = |organization: &str| match organization {
             "machined:reader" => Some(Self::Reader),
             "machined:operator" => Some(Self::Operator),
@@ -48,40 +50,46 @@ impl Role {
     }
 }
 
-impl fmt::Display for Role {
+impl fmt::Display for CallerRole {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.word())
+        f.write_str(self.as_str())
     }
 }
 
 /// The access that an API method requires of its caller.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Access {
+pub enum RequiredAccess {
     /// Any certificate issued by the machine CA, with or without a role.
     Authenticated,
     /// The certificate of one of the cluster's machines.
     Machine,
     /// A certificate with this role or a higher role.
-    Role(Role),
+    Role(CallerRole),
 }
 
-const READER: Access = Access::Role(Role::Reader);
-const OPERATOR: Access = Access::Role(Role::Operator);
-const ADMIN: Access = Access::Role(Role::Admin);
+const READER: RequiredAccess = RequiredAccess::Role(CallerRole::Reader);
+const OPERATOR: RequiredAccess = RequiredAccess::Role(CallerRole::Operator);
+const ADMIN: RequiredAccess = RequiredAccess::Role(CallerRole::Admin);
 
 /// The access that each method requires. An unlisted method requires the admin role, so that a
 /// forgotten method is closed rather than open. Logs require the operator role because workloads
 /// may print secrets.
-const TABLE: &[(&str, Access)] = &[
-    ("/grpc.health.v1.Health/Check", Access::Authenticated),
-    ("/grpc.health.v1.Health/Watch", Access::Authenticated),
+const ACCESS_BY_METHOD: &[(&str, RequiredAccess)] = &[
+    (
+        "/grpc.health.v1.Health/Check",
+        RequiredAccess::Authenticated,
+    ),
+    (
+        "/grpc.health.v1.Health/Watch",
+        RequiredAccess::Authenticated,
+    ),
     (
         "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo",
-        Access::Authenticated,
+        RequiredAccess::Authenticated,
     ),
     (
         "/machine.v1.MachineService/SignCertificate",
-        Access::Machine,
+        RequiredAccess::Machine,
     ),
     ("/machine.v1.MachineService/Version", READER),
     ("/machine.v1.MachineService/Status", READER),
@@ -110,39 +118,39 @@ const TABLE: &[(&str, Access)] = &[
 ];
 
 /// Returns the access required for the method at this request path.
-pub fn required(path: &str) -> Access {
-    TABLE
+pub fn required_access(path: &str) -> RequiredAccess {
+    ACCESS_BY_METHOD
         .iter()
         .find(|(known, _)| *known == path)
         .map_or(ADMIN, |(_, access)| *access)
 }
 
 /// Checks that a peer may call the method at this request path.
-pub fn check(peer: Option<&Peer>, path: &str) -> Result<(), Status> {
+pub fn authorize(peer: Option<&Peer>, path: &str) -> Result<(), Status> {
     let identity = peer.and_then(Peer::identity).ok_or_else(|| {
         Status::unauthenticated("a client certificate issued by the machine CA is required")
     })?;
-    match (required(path), identity.role) {
-        (Access::Authenticated, _) => Ok(()),
-        (Access::Machine, _) if identity.machine.is_some() => Ok(()),
-        (Access::Machine, _) => Err(Status::permission_denied(format!(
+    match (required_access(path), identity.role) {
+        (RequiredAccess::Authenticated, _) => Ok(()),
+        (RequiredAccess::Machine, _) if identity.machine.is_some() => Ok(()),
+        (RequiredAccess::Machine, _) => Err(Status::permission_denied(format!(
             "only machines of the cluster may make this call, and {} is not a machine",
             identity.name
         ))),
-        (Access::Role(needed), Some(has)) if has >= needed => Ok(()),
-        (Access::Role(needed), has) => Err(Status::permission_denied(format!(
+        (RequiredAccess::Role(needed), Some(has)) if has >= needed => Ok(()),
+        (RequiredAccess::Role(needed), has) => Err(Status::permission_denied(format!(
             "this call requires the {needed} role; the role of {} is {}",
             identity.name,
-            has.map_or("none", Role::word)
+            has.map_or("none", CallerRole::as_str)
         ))),
     }
 }
 
 /// Checks that a peer may read unredacted logs if `raw` is set. Only admins may, since they can
 /// already see the secrets in configs.
-pub fn check_raw(peer: &Peer, raw: bool) -> Result<(), Status> {
+pub fn authorize_raw_logs(peer: &Peer, raw: bool) -> Result<(), Status> {
     let role = peer.identity().and_then(|identity| identity.role);
-    if raw && role != Some(Role::Admin) {
+    if raw && role != Some(CallerRole::Admin) {
         Err(Status::permission_denied(
             "reading unredacted logs requires the admin role",
         ))
@@ -152,38 +160,38 @@ pub fn check_raw(peer: &Peer, raw: bool) -> Result<(), Status> {
 }
 
 /// A function that authorizes a call from only the caller and the method's path.
-pub type Rule = fn(Option<&Peer>, &str) -> Result<(), Status>;
+pub type AuthzRule = fn(Option<&Peer>, &str) -> Result<(), Status>;
 
 /// A tower layer that applies an authorization rule before any of the request body is read. Only
 /// denied calls from authenticated callers go to the audit log, so that anonymous clients cannot
 /// fill the disk.
 #[derive(Clone)]
-pub struct Guard {
+pub struct AuthzLayer {
     /// The function that allows or denies each call.
-    pub rule: Rule,
+    pub rule: AuthzRule,
     /// The log that records denied calls.
-    pub audit: Audit,
+    pub audit: AuditLog,
 }
 
-impl<S> Layer<S> for Guard {
-    type Service = Guarded<S>;
+impl<S> Layer<S> for AuthzLayer {
+    type Service = AuthzService<S>;
 
     fn layer(&self, inner: S) -> Self::Service {
-        Guarded {
+        AuthzService {
             inner,
-            guard: self.clone(),
+            layer: self.clone(),
         }
     }
 }
 
 /// A service wrapped by [`AuthzLayer`], which authorizes each request before passing it on.
 #[derive(Clone)]
-pub struct Guarded<S> {
+pub struct AuthzService<S> {
     inner: S,
-    guard: Guard,
+    layer: AuthzLayer,
 }
 
-impl<S, B, R> Service<Request<B>> for Guarded<S>
+impl<S, B, R> Service<Request<B>> for AuthzService<S>
 where
     S: Service<Request<B>, Response = Response<R>>,
     S::Future: Send + 'static,
@@ -200,23 +208,23 @@ where
     fn call(&mut self, request: Request<B>) -> Self::Future {
         let peer = request.extensions().get::<Peer>();
         let path = request.uri().path();
-        let Err(refusal) = (self.guard.rule)(peer, path) else {
+        let Err(refusal) = (self.layer.rule)(peer, path) else {
             return Box::pin(self.inner.call(request));
         };
         let method = path.rsplit('/').next().unwrap_or(path);
         let named = peer.filter(|peer| peer.identity().is_some());
-        let record = named.map(|peer| Record::new(peer, method).refused(&refusal));
-        let audit = self.guard.audit.clone();
+        let record = named.map(|peer| AuditRecord::new(peer, method).with_error(&refusal));
+        let audit = self.layer.audit.clone();
         // gRPC reports the error in a header that plain HTTP clients ignore, so they get an HTTP
         // status code.
         let status = match refusal.code() {
-            _ if !metrics::is_plain(path) => StatusCode::OK,
+            _ if !metrics::is_metrics_path(path) => StatusCode::OK,
             Code::Unauthenticated => StatusCode::UNAUTHORIZED,
             _ => StatusCode::FORBIDDEN,
         };
         Box::pin(async move {
             if let Some(record) = record {
-                audit.refuse(record).await;
+                audit.log_denied(record).await;
             }
             let mut refused = refusal.into_http();
             *refused.status_mut() = status;

@@ -7,85 +7,85 @@ use std::time::{Duration, Instant};
 
 /// The parameters of a token bucket.
 #[derive(Debug, Clone, Copy)]
-pub struct Rate {
+pub struct RateLimit {
     /// The maximum number of tokens, which can all be used at once.
     pub burst: f64,
     /// The time in which the bucket gains one token.
-    pub pause: Duration,
+    pub refill_interval: Duration,
 }
 
 /// A token bucket that limits how often an action may happen.
 #[derive(Debug, Clone, Copy)]
-pub struct Budget {
-    rate: Rate,
-    left: f64,
-    at: Instant,
+pub struct TokenBucket {
+    rate: RateLimit,
+    tokens: f64,
+    updated_at: Instant,
 }
 
-impl Budget {
+impl TokenBucket {
     /// Creates a full token bucket.
-    pub fn new(rate: Rate, now: Instant) -> Self {
-        let left = rate.burst;
+    pub fn new(rate: RateLimit, now: Instant) -> Self {
+        let tokens = rate.burst;
         Self {
             rate,
-            left,
-            at: now,
+            tokens,
+            updated_at: now,
         }
     }
 
     /// Takes one token. Returns `false` if the bucket is empty.
-    pub fn take(&mut self, now: Instant) -> bool {
+    pub fn try_take(&mut self, now: Instant) -> bool {
         let gained = now
-            .duration_since(self.at)
-            .div_duration_f64(self.rate.pause);
-        (self.at, self.left) = (now, (self.left + gained).min(self.rate.burst));
-        let may = self.left >= 1.0;
-        if may {
-            self.left -= 1.0;
+            .duration_since(self.updated_at)
+            .div_duration_f64(self.rate.refill_interval);
+        (self.updated_at, self.tokens) = (now, (self.tokens + gained).min(self.rate.burst));
+        let allowed = self.tokens >= 1.0;
+        if allowed {
+            self.tokens -= 1.0;
         }
-        may
+        allowed
     }
 
-    fn give_back(&mut self) {
-        self.left = (self.left + 1.0).min(self.rate.burst);
+    fn refund(&mut self) {
+        self.tokens = (self.tokens + 1.0).min(self.rate.burst);
     }
 
-    fn is_whole(&self, now: Instant) -> bool {
+    fn is_full(&self, now: Instant) -> bool {
         let mut later = *self;
-        later.take(now) && later.left + 1.0 >= self.rate.burst
+        later.try_take(now) && later.tokens + 1.0 >= self.rate.burst
     }
 }
 
 /// A rate limiter with a separate token bucket for each name.
 #[derive(Debug)]
-pub struct Budgets {
-    rate: Rate,
-    all: Mutex<HashMap<String, Budget>>,
+pub struct KeyedRateLimiter {
+    rate: RateLimit,
+    buckets: Mutex<HashMap<String, TokenBucket>>,
 }
 
-impl Budgets {
+impl KeyedRateLimiter {
     /// Creates a rate limiter in which every name starts with a full bucket.
-    pub fn new(rate: Rate) -> Self {
-        let all = Mutex::default();
-        Self { rate, all }
+    pub fn new(rate: RateLimit) -> Self {
+        let buckets = Mutex::default();
+        Self { rate, buckets }
     }
 
     /// Takes one token from the bucket for `name`. Returns `false` if that bucket is empty.
-    pub fn take(&self, name: &str, now: Instant) -> bool {
-        let mut all = self.all.lock().unwrap_or_else(PoisonError::into_inner);
+    pub fn try_take(&self, name: &str, now: Instant) -> bool {
+        let mut buckets = self.buckets.lock().unwrap_or_else(PoisonError::into_inner);
         // Drop full buckets, because they are the same as new ones.
-        all.retain(|known, budget| known == name || !budget.is_whole(now));
-        let budget = all.entry(name.to_owned());
-        budget
-            .or_insert_with(|| Budget::new(self.rate, now))
-            .take(now)
+        buckets.retain(|known, bucket| known == name || !bucket.is_full(now));
+        let bucket = buckets.entry(name.to_owned());
+        bucket
+            .or_insert_with(|| TokenBucket::new(self.rate, now))
+            .try_take(now)
     }
 
     /// Returns a token to the bucket for `name`, because the action did not happen.
-    pub fn give_back(&self, name: &str) {
-        let mut all = self.all.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(budget) = all.get_mut(name) {
-            budget.give_back();
+    pub fn refund(&self, name: &str) {
+        let mut buckets = self.buckets.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(bucket) = buckets.get_mut(name) {
+            bucket.refund();
         }
     }
 }
@@ -95,19 +95,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_has_its_own_and_gets_it_back_with_time() {
-        let rate = Rate {
+    fn rate_limit_budget_is_per_caller_and_refills_over_time() {
+        let rate = RateLimit {
             burst: 3.0,
-            pause: Duration::from_secs(60),
+            refill_interval: Duration::from_secs(60),
         };
-        let (budgets, now) = (Budgets::new(rate), Instant::now());
-        let taken = |name, at| (0..9).filter(|_| budgets.take(name, at)).count();
+        let (budgets, now) = (KeyedRateLimiter::new(rate), Instant::now());
+        let taken = |name, at| (0..9).filter(|_| budgets.try_take(name, at)).count();
         assert_eq!((taken("a", now), taken("b", now)), (3, 3));
         let later = now + Duration::from_secs(121);
         assert_eq!(taken("a", later), 2);
-        budgets.give_back("a");
+        budgets.refund("a");
         assert_eq!(taken("a", later), 1);
         assert_eq!(taken("c", now + Duration::from_secs(3600)), 3);
-        assert_eq!(budgets.all.lock().unwrap().len(), 1);
+        assert_eq!(budgets.buckets.lock().unwrap().len(), 1);
     }
 }

@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::time::SystemTime;
 
-use machine_config::{Bundle, MACHINE_GROUP, MachineConfig, Role};
-use machine_pki::leaf::Lifetime;
-use machine_pki::{AuthorityKind, LeafRequest, PkiError, Usage};
-use machine_plan::observed::Observed;
+use machine_config::{ConfigBundle, MACHINE_GROUP, MachineConfig, Role};
+use machine_pki::leaf::CertificateLifetime;
+use machine_pki::{CaKind, LeafCertificateSpec, PkiError, TlsUsage};
+use machine_plan::observed::ObservedState;
 use machine_plan::render;
 use machined_proto::v1;
 use tonic::Status;
@@ -15,7 +15,7 @@ use tonic::Status;
 use super::peer::Peer;
 
 /// The maximum size of a CSR, in bytes. A CSR with a 16384-bit RSA key is about half this size.
-const LARGEST: usize = 8 * 1024;
+const MAX_CSR_BYTES: usize = 8 * 1024;
 
 /// Issues a certificate for the key in the caller's CSR.
 ///
@@ -26,13 +26,13 @@ const LARGEST: usize = 8 * 1024;
 ///
 /// `bootstrapping` is whether the cluster bootstrap is still in progress. `reserved` comes from
 /// [`reserved_addresses`].
-pub(super) fn sign(
-    bundle: &Bundle,
+pub(super) fn sign_certificate(
+    bundle: &ConfigBundle,
     peer: &Peer,
     request: &v1::SignCertificateRequest,
     now: SystemTime,
     bootstrapping: bool,
-    claimed: &BTreeSet<IpAddr>,
+    reserved: &BTreeSet<IpAddr>,
 ) -> Result<String, Status> {
     let purpose = request.purpose();
     if purpose == v1::CertificatePurpose::Unspecified {
@@ -41,22 +41,24 @@ pub(super) fn sign(
             "unknown certificate purpose {purpose}"
         )));
     }
-    if request.csr_pem.len() > LARGEST {
+    if request.csr_pem.len() > MAX_CSR_BYTES {
         return Err(Status::invalid_argument(format!(
-            "csr_pem has {} bytes, but the limit is {LARGEST}",
+            "csr_pem has {} bytes, but the limit is {MAX_CSR_BYTES}",
             request.csr_pem.len()
         )));
     }
     let identity = peer.identity();
     let (identity, names) = identity
         .and_then(|identity| Some((identity, identity.machine.as_ref()?)))
-        .ok_or_else(|| Status::permission_denied("only a machine of the cluster may request a certificate"))?;
+        .ok_or_else(|| {
+            Status::permission_denied("only a machine of the cluster may request a certificate")
+        })?;
     if bundle.config.role() != Role::ControlPlane {
         return Err(Status::failed_precondition(
             "this machine cannot sign certificates: send the request to a control plane machine",
         ));
     }
-    let own = |usage, lifetime| LeafRequest {
+    let own = |usage, lifetime| LeafCertificateSpec {
         common_name: identity.name.clone(),
         organizations: vec![MACHINE_GROUP.to_owned()],
         usage,
@@ -68,14 +70,14 @@ pub(super) fn sign(
         // The one-day server certificate is not valid for client authentication, so that a stolen
         // one cannot be exchanged for a one-year identity.
         v1::CertificatePurpose::MachineApi => {
-            let mut leaf = own(Usage::Server, Lifetime::MACHINE_API);
+            let mut leaf = own(TlsUsage::Server, CertificateLifetime::MACHINE_API);
             // Add the source address only here, not to the client identity. Renewals copy that
             // identity's SANs, so old addresses would stay in it forever.
-            let from = peer.remote().ip().to_canonical();
-            if !claimed.contains(&from) {
+            let from = peer.remote_addr().ip().to_canonical();
+            if !reserved.contains(&from) {
                 leaf.ips.insert(from);
             }
-            (AuthorityKind::Machine, leaf)
+            (CaKind::Machine, leaf)
         }
         v1::CertificatePurpose::KubeletClient => {
             // No other node may register until the first node has its pod subnet (see the `Cluster`
@@ -87,31 +89,35 @@ pub(super) fn sign(
             }
             let version = *bundle.config.kubernetes_version();
             let leaf = render::kubelet_leaf(&identity.name, version);
-            (AuthorityKind::Kubernetes, leaf)
+            (CaKind::Kubernetes, leaf)
         }
-        _ => (AuthorityKind::Machine, own(Usage::Both, Lifetime::LEAF)),
+        _ => (
+            CaKind::Machine,
+            own(TlsUsage::Both, CertificateLifetime::LEAF),
+        ),
     };
     let secrets = bundle.secrets.as_ref();
-    let authority = secrets.and_then(|secrets| secrets.authority(authority));
-    let authority =
-        authority.ok_or_else(|| Status::failed_precondition("this machine does not have the CA's private key"))?;
+    let authority = secrets.and_then(|secrets| secrets.signing_ca(authority));
+    let authority = authority.ok_or_else(|| {
+        Status::failed_precondition("this machine does not have the CA's private key")
+    })?;
     authority
         .sign_csr(&request.csr_pem, &leaf, now)
         .map_err(|e| match e {
             PkiError::SigningRequest { .. } => {
-                Status::invalid_argument(machine_node::error::chain(&e))
+                Status::invalid_argument(machine_node::error::format_error_chain(&e))
             }
-            _ => Status::internal(machine_node::error::chain(&e)),
+            _ => Status::internal(machine_node::error::format_error_chain(&e)),
         })
 }
 
 /// Returns the addresses that must not be added to the certificate of the machine `name`: the
 /// cluster endpoint, the known control planes, the etcd machines, this machine, and the addresses
 /// that all other nodes report.
-pub(super) fn claimed(
+pub(super) fn reserved_addresses(
     config: &MachineConfig,
     remembered: &[IpAddr],
-    observed: Option<&Observed>,
+    observed: Option<&ObservedState>,
     name: &str,
 ) -> BTreeSet<IpAddr> {
     let shared = config.control_plane_endpoint().ip().into_iter();

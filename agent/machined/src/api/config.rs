@@ -1,28 +1,31 @@
 //! Implements the config API calls: apply, confirm, get, history and rollback. The rules for
 //! allowed changes are defined elsewhere.
 
-mod forgotten;
+mod key_removal;
 
 use machine_plan::config_change::{
-    same_authorities, same_etcd, same_keys, same_kubernetes, same_machine,
+    check_etcd_version, check_key_changes, check_kubernetes_version, check_role_and_cluster,
+    check_same_cas,
 };
 use std::sync::Arc;
 use std::time::SystemTime;
 
-use machine_config::Bundle;
-use machine_node::ledger::{Acceptance, Entry, Ledger, Mode, State, Witnesses};
+use machine_config::ConfigBundle;
+use machine_node::ledger::{
+    ActivationMode, ConfigEntry, ConfigSubmission, GenerationState, Ledger, RespondingPeers,
+};
 use machined_proto::v1;
 use similar::TextDiff;
 use tonic::Status;
 
 use super::{NodeControl, convert, document};
-use forgotten::no_key_that_is_needed;
+use key_removal::check_key_removal;
 
 /// The default and the maximum timeout of a config applied in `try` mode, in seconds.
-const TRY: (u32, u32) = (300, 86_400);
+const TRY_TIMEOUT_SECONDS: (u32, u32) = (300, 86_400);
 
 /// The number of unchanged lines shown around each change in a diff.
-const CONTEXT: usize = 3;
+const DIFF_CONTEXT_LINES: usize = 3;
 
 /// The result of an `ApplyConfig` call.
 pub(super) struct ApplyOutcome {
@@ -33,29 +36,31 @@ pub(super) struct ApplyOutcome {
 
 /// Validates a config and, unless this is a dry run, stores it in the ledger. Nothing changes
 /// before that write, so a rejected config or a dry run does not affect a pending try.
-pub(super) async fn apply(
+pub(super) async fn apply_config(
     ledger: &Arc<Ledger>,
     request: v1::ApplyConfigRequest,
     by: String,
     control: &dyn NodeControl,
 ) -> Result<ApplyOutcome, Status> {
-    let mode = mode(&request)?;
-    let (text, bundle) = document::read(request.document).await?;
+    let mode = parse_mode(&request)?;
+    let (text, bundle) = document::parse_config(request.document).await?;
     let current = ledger.current();
     let old = current.as_ref().map(|current| &current.bundle);
-    no_key_that_is_needed(old, &bundle, control).await?;
-    let heard = match mode {
-        Mode::Auto | Mode::Staged if !request.dry_run => witnesses(ledger, &bundle, control).await,
-        _ => Witnesses::default(),
+    check_key_removal(old, &bundle, control).await?;
+    let reachable_peers = match mode {
+        ActivationMode::Auto | ActivationMode::Staged if !request.dry_run => {
+            peers_for_network_trial(ledger, &bundle, control).await
+        }
+        _ => RespondingPeers::default(),
     };
     let ledger = Arc::clone(ledger);
     let expected = (request.expected_generation > 0).then_some(request.expected_generation);
     let dry_run = request.dry_run;
-    let sent_ms = convert::sent(request.sent_ms);
-    document::blocking(move || {
-        accept(
+    let sent_ms = convert::optional_timestamp(request.sent_ms);
+    document::run_blocking(move || {
+        check_and_store(
             &ledger,
-            Acceptance {
+            ConfigSubmission {
                 text,
                 bundle,
                 sent_ms,
@@ -64,7 +69,7 @@ pub(super) async fn apply(
                 expected,
             },
             dry_run,
-            heard,
+            reachable_peers,
         )
     })
     .await?
@@ -72,58 +77,66 @@ pub(super) async fn apply(
 
 /// Returns the peers that respond now if the network config changes. They must still respond
 /// afterwards, because an unreachable machine cannot be sent a fix.
-async fn witnesses(ledger: &Ledger, new: &Bundle, control: &dyn NodeControl) -> Witnesses {
+async fn peers_for_network_trial(
+    ledger: &Ledger,
+    new: &ConfigBundle,
+    control: &dyn NodeControl,
+) -> RespondingPeers {
     let current = ledger.current();
     if current.is_some_and(|current| current.bundle.config.network() != new.config.network()) {
-        control.witnesses().await
+        control.reachable_peers().await
     } else {
-        Witnesses::default()
+        RespondingPeers::default()
     }
 }
 
-fn accept(
+fn check_and_store(
     ledger: &Ledger,
-    mut new: Acceptance,
+    mut new: ConfigSubmission,
     dry_run: bool,
-    heard: Witnesses,
+    reachable_peers: RespondingPeers,
 ) -> Result<ApplyOutcome, Status> {
     let current = ledger.current();
-    let newest = ledger.newest();
+    let newest = ledger.newest_generation();
     if let Some(expected) = new.expected.filter(|expected| *expected != newest) {
         let stale = machine_node::ledger::LedgerError::Stale { expected, newest };
-        return Err(convert::ledger(&stale));
+        return Err(convert::ledger_error_status(&stale));
     }
     if let Some(current) = &current {
-        keep_secrets(current, &mut new)?;
-        still_reachable(current, &new.bundle)?;
-        same_machine(&current.bundle, &new.bundle).map_err(convert::config_conflict)?;
-        same_authorities(&current.bundle, &new.bundle).map_err(convert::config_conflict)?;
-        if new.mode != Mode::Staged {
-            document::fits_image(ledger.misfit(&new.bundle.config))?;
+        inherit_secrets(current, &mut new)?;
+        check_new_secrets(current, &new.bundle)?;
+        check_role_and_cluster(&current.bundle, &new.bundle)
+            .map_err(convert::config_conflict_status)?;
+        check_same_cas(&current.bundle, &new.bundle).map_err(convert::config_conflict_status)?;
+        if new.mode != ActivationMode::Staged {
+            document::check_image_support(ledger.version_mismatch(&new.bundle.config))?;
         }
-        let tried = matches!(new.mode, Mode::Try { .. });
-        same_keys(&current.bundle, &new.bundle, tried).map_err(convert::config_conflict)?;
-        let mut runs = new.bundle.clone();
-        runs.config = ledger.as_run(runs.config);
-        same_etcd(&current.bundle, &runs, tried).map_err(convert::config_conflict)?;
-        same_kubernetes(
+        let is_try = matches!(new.mode, ActivationMode::Try { .. });
+        check_key_changes(&current.bundle, &new.bundle, is_try)
+            .map_err(convert::config_conflict_status)?;
+        let mut effective = new.bundle.clone();
+        effective.config = ledger.resolve_config(effective.config);
+        check_etcd_version(&current.bundle, &effective, is_try)
+            .map_err(convert::config_conflict_status)?;
+        check_kubernetes_version(
             &ledger.pins(),
             ledger.image(),
             &current.bundle.config,
-            &runs.config,
+            &effective.config,
             &new.text,
         )
-        .map_err(convert::config_conflict)?;
+        .map_err(convert::config_conflict_status)?;
     }
     let diff = diff(current.as_deref(), &new);
     let changed = current.as_ref().is_none_or(|c| c.text.expose() != new.text);
-    let in_force = current.as_ref().map_or(0, |c| c.generation.number);
+    let active_generation = current.as_ref().map_or(0, |c| c.generation.number);
     // Identical text is a no-op only if it is active, confirmed and the newest generation.
     // Otherwise resending it cancels a staged or tried generation, or replaces a damaged newer one.
-    let settled = newest == in_force && state_of(ledger, in_force) == Some(State::Confirmed);
+    let settled = newest == active_generation
+        && state_of(ledger, active_generation) == Some(GenerationState::Confirmed);
     if dry_run || (!changed && settled) {
         let response = v1::ApplyConfigResponse {
-            generation: in_force,
+            generation: active_generation,
             diff,
             changed,
             revert_at_ms: 0,
@@ -134,12 +147,12 @@ fn accept(
         });
     }
     let timeout = match new.mode {
-        Mode::Try { timeout_ms } => Some(timeout_ms),
+        ActivationMode::Try { timeout_ms } => Some(timeout_ms),
         _ => None,
     };
     let generation = ledger
-        .accept_if(new, heard)
-        .map_err(|e| convert::ledger(&e))?;
+        .accept_with_network_trial(new, reachable_peers)
+        .map_err(|e| convert::ledger_error_status(&e))?;
     let accepted_ms = ledger
         .get(generation)
         .map_or(0, |e| e.generation.accepted_ms);
@@ -157,20 +170,20 @@ fn accept(
     })
 }
 
-fn mode(request: &v1::ApplyConfigRequest) -> Result<Mode, Status> {
+fn parse_mode(request: &v1::ApplyConfigRequest) -> Result<ActivationMode, Status> {
     match v1::ApplyMode::try_from(request.mode) {
-        Ok(v1::ApplyMode::Auto | v1::ApplyMode::Unspecified) => Ok(Mode::Auto),
-        Ok(v1::ApplyMode::Staged) => Ok(Mode::Staged),
+        Ok(v1::ApplyMode::Auto | v1::ApplyMode::Unspecified) => Ok(ActivationMode::Auto),
+        Ok(v1::ApplyMode::Staged) => Ok(ActivationMode::Staged),
         Ok(v1::ApplyMode::Try) => match request.try_timeout_seconds {
-            0 => Ok(Mode::Try {
-                timeout_ms: u64::from(TRY.0) * 1000,
+            0 => Ok(ActivationMode::Try {
+                timeout_ms: u64::from(TRY_TIMEOUT_SECONDS.0) * 1000,
             }),
-            seconds if seconds <= TRY.1 => Ok(Mode::Try {
+            seconds if seconds <= TRY_TIMEOUT_SECONDS.1 => Ok(ActivationMode::Try {
                 timeout_ms: u64::from(seconds) * 1000,
             }),
             seconds => Err(Status::invalid_argument(format!(
                 "try_timeout_seconds is {seconds}, but the maximum is {}",
-                TRY.1
+                TRY_TIMEOUT_SECONDS.1
             ))),
         },
         Err(_) => Err(Status::invalid_argument(format!(
@@ -182,12 +195,12 @@ fn mode(request: &v1::ApplyConfigRequest) -> Result<Mode, Status> {
 
 /// Adds the active secrets to a config that has none, so that users need not send secrets with
 /// every change. The ledger always stores the complete text.
-fn keep_secrets(current: &Entry, new: &mut Acceptance) -> Result<(), Status> {
+fn inherit_secrets(current: &ConfigEntry, new: &mut ConfigSubmission) -> Result<(), Status> {
     if new.bundle.secrets.is_some() || current.bundle.secrets.is_none() {
         return Ok(());
     }
-    let kept = documents(current.text.expose());
-    let whole = kept.into_iter().find_map(|document| {
+    let stored = split_documents(current.text.expose());
+    let merged = stored.into_iter().find_map(|document| {
         let marker = if document.starts_with("---") {
             ""
         } else {
@@ -198,18 +211,18 @@ fn keep_secrets(current: &Entry, new: &mut Acceptance) -> Result<(), Status> {
         let same = bundle.secrets == current.bundle.secrets;
         (same && bundle.config == new.bundle.config).then_some((text, bundle))
     });
-    let whole = whole.ok_or_else(|| {
+    let merged = merged.ok_or_else(|| {
         Status::failed_precondition(
             "the machine's current secrets cannot be combined with this config: include the secrets in the request",
         )
     })?;
-    (new.text, new.bundle) = whole;
+    (new.text, new.bundle) = merged;
     Ok(())
 }
 
 // Splits a YAML stream into documents, each with its marker line. An unindented `---` starts a
 // document even inside a block scalar; the five dashes of PEM do not.
-fn documents(stream: &str) -> Vec<&str> {
+fn split_documents(stream: &str) -> Vec<&str> {
     let (mut found, mut start, mut at) = (Vec::new(), 0, 0);
     for line in stream.split_inclusive('\n') {
         if line.trim_end() == "---" || line.starts_with("--- ") {
@@ -224,24 +237,24 @@ fn documents(stream: &str) -> Vec<&str> {
 
 /// Checks that new secrets give the machine a valid API identity. Unchanged secrets are not checked
 /// again, because a worker's enrolment certificate may have expired.
-fn still_reachable(current: &Entry, new: &Bundle) -> Result<(), Status> {
+fn check_new_secrets(current: &ConfigEntry, new: &ConfigBundle) -> Result<(), Status> {
     if current.bundle.secrets == new.secrets {
         Ok(())
     } else {
-        document::reachable(new, SystemTime::now())
+        document::check_api_identity(new, SystemTime::now())
     }
 }
 
-fn diff(current: Option<&Entry>, new: &Acceptance) -> String {
+fn diff(current: Option<&ConfigEntry>, new: &ConfigSubmission) -> String {
     let old = current.map(|c| c.bundle.redacted()).unwrap_or_default();
-    let fresh = new.bundle.redacted();
+    let new_text = new.bundle.redacted();
     let name = match current {
         Some(entry) => format!("generation {}", entry.generation.number),
         None => "nothing".to_owned(),
     };
-    let text = TextDiff::from_lines(old.as_str(), fresh.as_str())
+    let text = TextDiff::from_lines(old.as_str(), new_text.as_str())
         .unified_diff()
-        .context_radius(CONTEXT)
+        .context_radius(DIFF_CONTEXT_LINES)
         .header(&name, "new")
         .to_string();
     let differs = current.is_none_or(|c| c.text.expose() != new.text);
@@ -252,7 +265,7 @@ fn diff(current: Option<&Entry>, new: &Acceptance) -> String {
     }
 }
 
-fn state_of(ledger: &Ledger, number: u64) -> Option<State> {
+fn state_of(ledger: &Ledger, number: u64) -> Option<GenerationState> {
     ledger
         .list()
         .into_iter()
@@ -261,8 +274,10 @@ fn state_of(ledger: &Ledger, number: u64) -> Option<State> {
 }
 
 /// Returns the config of a generation, with secrets redacted.
-pub(super) fn get(ledger: &Ledger, number: u64) -> Result<v1::GetConfigResponse, Status> {
-    let entry = ledger.get(number).map_err(|e| convert::ledger(&e))?;
+pub(super) fn get_config(ledger: &Ledger, number: u64) -> Result<v1::GetConfigResponse, Status> {
+    let entry = ledger
+        .get(number)
+        .map_err(|e| convert::ledger_error_status(&e))?;
     Ok(v1::GetConfigResponse {
         generation: entry.generation.number,
         document: entry.bundle.redacted(),
@@ -271,60 +286,63 @@ pub(super) fn get(ledger: &Ledger, number: u64) -> Result<v1::GetConfigResponse,
 
 /// Runs the same live checks before a rollback as before a new config. Returns the peers that must
 /// still respond afterwards.
-pub(super) async fn asked_before(
+pub(super) async fn prepare_rollback(
     ledger: &Ledger,
     generation: u64,
     control: &dyn NodeControl,
-) -> Result<Witnesses, Status> {
+) -> Result<RespondingPeers, Status> {
     let Ok(old) = ledger.get(generation) else {
-        return Ok(Witnesses::default());
+        return Ok(RespondingPeers::default());
     };
     let current = ledger.current();
     let now = current.as_ref().map(|current| &current.bundle);
-    no_key_that_is_needed(now, &old.bundle, control).await?;
-    Ok(witnesses(ledger, &old.bundle, control).await)
+    check_key_removal(now, &old.bundle, control).await?;
+    Ok(peers_for_network_trial(ledger, &old.bundle, control).await)
 }
 
 /// Stores an earlier config as the newest generation, unless it conflicts with what the machine is
 /// now.
-pub(super) fn rollback(
+pub(super) fn rollback_config(
     ledger: &Ledger,
     request: &v1::RollbackConfigRequest,
     by: String,
-    heard: Witnesses,
+    reachable_peers: RespondingPeers,
 ) -> Result<u64, Status> {
     let old = ledger
         .get(request.generation)
-        .map_err(|e| convert::ledger(&e))?;
+        .map_err(|e| convert::ledger_error_status(&e))?;
     if let Some(current) = ledger.current() {
-        same_machine(&current.bundle, &old.bundle).map_err(convert::config_conflict)?;
-        same_authorities(&current.bundle, &old.bundle).map_err(convert::config_conflict)?;
-        same_keys(&current.bundle, &old.bundle, false).map_err(convert::config_conflict)?;
-        same_etcd(&current.bundle, &old.bundle, false).map_err(convert::config_conflict)?;
-        document::fits_image(ledger.misfit(&old.bundle.config))?;
-        same_kubernetes(
+        check_role_and_cluster(&current.bundle, &old.bundle)
+            .map_err(convert::config_conflict_status)?;
+        check_same_cas(&current.bundle, &old.bundle).map_err(convert::config_conflict_status)?;
+        check_key_changes(&current.bundle, &old.bundle, false)
+            .map_err(convert::config_conflict_status)?;
+        check_etcd_version(&current.bundle, &old.bundle, false)
+            .map_err(convert::config_conflict_status)?;
+        document::check_image_support(ledger.version_mismatch(&old.bundle.config))?;
+        check_kubernetes_version(
             &ledger.pins(),
             ledger.image(),
             &current.bundle.config,
             &old.bundle.config,
             old.text.expose(),
         )
-        .map_err(convert::config_conflict)?;
+        .map_err(convert::config_conflict_status)?;
     }
     let expected = (request.expected_generation > 0).then_some(request.expected_generation);
     ledger
-        .rollback(request.generation, expected, by, heard)
-        .map_err(|e| convert::ledger(&e))
+        .rollback(request.generation, expected, by, reachable_peers)
+        .map_err(|e| convert::ledger_error_status(&e))
 }
 
 /// Lists all config generations, oldest first.
-pub(super) fn history(ledger: &Ledger) -> v1::ListGenerationsResponse {
+pub(super) fn list_generations(ledger: &Ledger) -> v1::ListGenerationsResponse {
     let current = ledger.current().map(|entry| entry.generation.number);
     let generations = ledger.list().into_iter().filter_map(|(generation, state)| {
         // Skip a generation that was pruned after it was listed.
         let entry = ledger.get(generation.number).ok()?;
         let is_current = current == Some(generation.number);
-        Some(convert::generation(
+        Some(convert::generation_to_proto(
             generation,
             &entry.digest,
             state,

@@ -2,8 +2,8 @@
 
 use machine_config::Problems;
 use machine_node::conditions::Condition;
-use machine_node::error::chain;
-use machine_node::ledger::{Generation, LedgerError, State};
+use machine_node::error::format_error_chain;
+use machine_node::ledger::{Generation, GenerationState, LedgerError};
 use machined_proto::v1;
 use prost::Message;
 use tonic::{Code, Status};
@@ -13,17 +13,17 @@ use crate::status;
 /// The maximum size of the problem details in an error, in bytes. They are sent in HTTP/2 trailers,
 /// which clients limit (usually to 16 KiB), and base64 adds a third. Users can run the validator to
 /// see the rest.
-const DETAILS: usize = 8 * 1024;
+const MAX_DETAILS_BYTES: usize = 8 * 1024;
 
 /// The number of problems that are quoted in the status message itself.
-const TOLD: usize = 3;
+const PROBLEMS_IN_MESSAGE: usize = 3;
 
 /// The maximum length of a status message, in characters. Percent-encoding triples the size of each
 /// space.
-const MESSAGE: usize = 800;
+const MAX_MESSAGE_CHARS: usize = 800;
 
 /// Returns the `InvalidArgument` status for an invalid config, with its problems as details.
-pub fn problems(problems: &Problems) -> Status {
+pub fn invalid_config_status(problems: &Problems) -> Status {
     let (mut details, mut size) = (v1::Problems::default(), 0);
     for problem in problems {
         let converted = v1::Problem {
@@ -34,7 +34,7 @@ pub fn problems(problems: &Problems) -> Status {
             hint: problem.hint.clone().unwrap_or_default(),
         };
         size += converted.encoded_len() + 4;
-        if size > DETAILS {
+        if size > MAX_DETAILS_BYTES {
             break;
         }
         details.problems.push(converted);
@@ -47,17 +47,17 @@ pub fn problems(problems: &Problems) -> Status {
             ..Default::default()
         });
     }
-    let mut told: Vec<_> = problems
+    let mut quoted: Vec<_> = problems
         .iter()
-        .take(TOLD)
+        .take(PROBLEMS_IN_MESSAGE)
         .map(ToString::to_string)
         .collect();
-    if problems.len() > TOLD {
-        told.push("…".to_owned());
+    if problems.len() > PROBLEMS_IN_MESSAGE {
+        quoted.push("…".to_owned());
     }
     let plural = if problems.len() == 1 { "" } else { "s" };
-    let message = format!("{} problem{plural}: {}", problems.len(), told.join("; "));
-    let message: String = message.chars().take(MESSAGE).collect();
+    let message = format!("{} problem{plural}: {}", problems.len(), quoted.join("; "));
+    let message: String = message.chars().take(MAX_MESSAGE_CHARS).collect();
     Status::with_details(
         Code::InvalidArgument,
         message,
@@ -67,7 +67,7 @@ pub fn problems(problems: &Problems) -> Status {
 
 /// Returns the `FailedPrecondition` status for a valid config whose field at `path` conflicts with
 /// the machine's current state.
-pub fn conflict(path: &str, message: String, hint: &str) -> Status {
+pub fn conflict_status(path: &str, message: String, hint: &str) -> Status {
     let problem = v1::Problem {
         path: path.to_owned(),
         message: message.clone(),
@@ -83,13 +83,13 @@ pub fn conflict(path: &str, message: String, hint: &str) -> Status {
 }
 
 /// Returns the gRPC status for a config change that the planner rejects.
-pub fn config_conflict(refused: machine_plan::config_change::Conflict) -> Status {
-    conflict(refused.field, refused.message, &refused.hint)
+pub fn config_conflict_status(refused: machine_plan::config_change::ConfigConflict) -> Status {
+    conflict_status(refused.field, refused.message, &refused.hint)
 }
 
 /// Converts a ledger error to a gRPC status.
-pub fn ledger(error: &LedgerError) -> Status {
-    let message = chain(error);
+pub fn ledger_error_status(error: &LedgerError) -> Status {
+    let message = format_error_chain(error);
     match error {
         LedgerError::Io { source, .. }
             if matches!(
@@ -102,7 +102,9 @@ pub fn ledger(error: &LedgerError) -> Status {
                  space on the state partition (machinectl status shows what is full), then retry"
             ))
         }
-        LedgerError::Io { .. } => Status::unavailable(format!("{message}; the change was not saved")),
+        LedgerError::Io { .. } => {
+            Status::unavailable(format!("{message}; the change was not saved"))
+        }
         LedgerError::Stale { .. } => Status::aborted(message),
         LedgerError::Missing(_) => Status::not_found(message),
         LedgerError::NoTry | LedgerError::OtherTry { .. } | LedgerError::Bootstrapped { .. } => {
@@ -112,15 +114,15 @@ pub fn ledger(error: &LedgerError) -> Status {
 }
 
 /// Converts the sender's timestamp to an `Option`. Protobuf encodes an absent value as 0.
-pub fn sent(ms: i64) -> Option<i64> {
+pub fn optional_timestamp(ms: i64) -> Option<i64> {
     (ms > 0).then_some(ms)
 }
 
 /// Converts a config generation to its protobuf form.
-pub fn generation(
+pub fn generation_to_proto(
     generation: Generation,
     digest: &str,
-    state: State,
+    state: GenerationState,
     current: bool,
 ) -> v1::Generation {
     v1::Generation {
@@ -128,13 +130,13 @@ pub fn generation(
         accepted_ms: generation.accepted_ms,
         by: generation.by,
         digest: format!("sha256:{digest}"),
-        state: state.word().to_owned(),
+        state: state.as_str().to_owned(),
         current,
     }
 }
 
 /// Converts a status board event to its protobuf form.
-pub fn event(event: status::Event) -> v1::Event {
+pub fn event_to_proto(event: status::Event) -> v1::Event {
     v1::Event {
         number: event.number,
         time_ms: event.time_ms,
@@ -145,7 +147,7 @@ pub fn event(event: status::Event) -> v1::Event {
 }
 
 /// Converts a stage's status to its protobuf form.
-pub fn stage(stage: status::StageStatus) -> v1::Stage {
+pub fn stage_to_proto(stage: status::StageStatus) -> v1::Stage {
     v1::Stage {
         name: stage.name.to_owned(),
         verdict: stage.verdict.as_str().to_owned(),
@@ -156,9 +158,9 @@ pub fn stage(stage: status::StageStatus) -> v1::Stage {
 }
 
 /// Converts a condition to its protobuf form.
-pub fn condition(condition: Condition) -> v1::Condition {
+pub fn condition_to_proto(condition: Condition) -> v1::Condition {
     v1::Condition {
-        name: condition.kind.word().to_owned(),
+        name: condition.kind.identifier().to_owned(),
         object: condition.object,
         message: condition.message,
         next_step: condition.next_step,

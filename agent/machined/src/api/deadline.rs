@@ -10,30 +10,30 @@ use tower::{Layer, Service};
 
 /// The time in which a call must respond. A streaming response only has to start by then. It allows
 /// for the 90 s that systemd may take to restart a service.
-const DEADLINE: Duration = Duration::from_secs(120);
+const CALL_DEADLINE: Duration = Duration::from_secs(120);
 
 /// Calls without a deadline, because the client first uploads gigabytes over a link of any speed.
 /// These calls apply their own idle timeout.
-const UPLOADS: [&str; 1] = ["/machine.v1.MachineService/EtcdRecover"];
+const UPLOAD_METHODS: [&str; 1] = ["/machine.v1.MachineService/EtcdRecover"];
 
 /// A tower layer that applies the call deadline to every service. A client may request a shorter
 /// deadline.
 #[derive(Clone, Copy)]
-pub(super) struct Deadline;
+pub(super) struct DeadlineLayer;
 
-impl<S> Layer<S> for Deadline {
-    type Service = Limited<S>;
+impl<S> Layer<S> for DeadlineLayer {
+    type Service = DeadlineService<S>;
 
     fn layer(&self, inner: S) -> Self::Service {
-        Limited(inner)
+        DeadlineService(inner)
     }
 }
 
 /// A service wrapped by [`DeadlineLayer`], which fails calls that exceed the deadline.
 #[derive(Clone)]
-pub(super) struct Limited<S>(S);
+pub(super) struct DeadlineService<S>(S);
 
-impl<S, B, R> Service<Request<B>> for Limited<S>
+impl<S, B, R> Service<Request<B>> for DeadlineService<S>
 where
     S: Service<Request<B>, Response = Response<R>>,
     S::Future: Send + 'static,
@@ -48,15 +48,18 @@ where
     }
 
     fn call(&mut self, request: Request<B>) -> Self::Future {
-        let uploads = UPLOADS.contains(&request.uri().path());
-        let answer = self.0.call(request);
-        if uploads {
-            return Box::pin(answer);
+        let is_upload = UPLOAD_METHODS.contains(&request.uri().path());
+        let response = self.0.call(request);
+        if is_upload {
+            return Box::pin(response);
         }
         Box::pin(async move {
-            let answer = tokio::time::timeout(DEADLINE, answer).await;
-            answer.unwrap_or_else(|_| {
-                let why = format!("the agent did not complete the call within {} s", DEADLINE.as_secs());
+            let response = tokio::time::timeout(CALL_DEADLINE, response).await;
+            response.unwrap_or_else(|_| {
+                let why = format!(
+                    "the agent did not complete the call within {} s",
+                    CALL_DEADLINE.as_secs()
+                );
                 Ok(Status::deadline_exceeded(why).into_http())
             })
         })
@@ -70,17 +73,23 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn what_never_answers_is_given_up_unless_its_client_still_sends() {
-        let silent = tower::service_fn(|_: Request<()>| {
+    async fn hung_calls_hit_the_deadline_but_uploads_are_exempt() {
+        let hung_service = tower::service_fn(|_: Request<()>| {
             std::future::pending::<Result<Response<()>, Infallible>>()
         });
-        let ask = |path: &str| {
+        let call = |path: &str| {
             let request = Request::builder().uri(path).body(()).unwrap();
-            tokio::time::timeout(DEADLINE * 10, Deadline.layer(silent).call(request))
+            tokio::time::timeout(
+                CALL_DEADLINE * 10,
+                DeadlineLayer.layer(hung_service).call(request),
+            )
         };
-        let answer = ask("/machine.v1.MachineService/Reboot").await.unwrap();
-        let status = Status::from_header_map(answer.unwrap().headers()).unwrap();
+        let response = call("/machine.v1.MachineService/Reboot").await.unwrap();
+        let status = Status::from_header_map(response.unwrap().headers()).unwrap();
         assert_eq!(status.code(), tonic::Code::DeadlineExceeded);
-        assert!(ask(UPLOADS[0]).await.is_err(), "an upload must have no deadline");
+        assert!(
+            call(UPLOAD_METHODS[0]).await.is_err(),
+            "an upload must have no deadline"
+        );
     }
 }

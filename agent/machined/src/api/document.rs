@@ -2,15 +2,15 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use machine_config::Bundle;
-use machine_plan::minors::Misfit;
+use machine_config::ConfigBundle;
+use machine_plan::minor_versions::VersionMismatch;
 use tonic::Status;
 
 use super::convert;
 use crate::clock;
 
 /// Parses a config's YAML stream. The error lists all of its problems.
-pub(super) async fn read(bytes: Vec<u8>) -> Result<(String, Bundle), Status> {
+pub(super) async fn parse_config(bytes: Vec<u8>) -> Result<(String, ConfigBundle), Status> {
     if bytes.len() > machined_proto::DOCUMENT_LIMIT {
         return Err(Status::invalid_argument(format!(
             "the config has {} bytes, but the limit is {}",
@@ -18,8 +18,9 @@ pub(super) async fn read(bytes: Vec<u8>) -> Result<(String, Bundle), Status> {
             machined_proto::DOCUMENT_LIMIT
         )));
     }
-    blocking(move || {
-        let bundle = machine_config::read(&bytes).map_err(|found| convert::problems(&found))?;
+    run_blocking(move || {
+        let bundle =
+            machine_config::read(&bytes).map_err(|found| convert::invalid_config_status(&found))?;
         let text = String::from_utf8(bytes)
             .map_err(|_| Status::invalid_argument("the config is not valid UTF-8"))?;
         Ok((text, bundle))
@@ -28,48 +29,52 @@ pub(super) async fn read(bytes: Vec<u8>) -> Result<(String, Bundle), Status> {
 }
 
 /// Rejects a config that would leave the machine without a valid certificate for its API.
-pub(super) fn reachable(bundle: &Bundle, now: SystemTime) -> Result<(), Status> {
+pub(super) fn check_api_identity(bundle: &ConfigBundle, now: SystemTime) -> Result<(), Status> {
     let Some(secrets) = &bundle.secrets else {
-        return Err(convert::conflict(
+        return Err(convert::conflict_status(
             "machineCA",
             "the config has no machine CA, so no client could connect to the machine again".into(),
             "append the ClusterSecrets document",
         ));
     };
-    if bundle.config.role().holds_keys() {
+    if bundle.config.role().holds_ca_keys() {
         return Ok(());
     }
     // Use at least the time from which the secrets are valid, because a clock that is behind is
     // advanced to that time.
-    let begun = clock::begun(secrets).and_then(|ms| u64::try_from(ms).ok());
-    let begun = begun.and_then(|ms| UNIX_EPOCH.checked_add(Duration::from_millis(ms)));
-    let now = begun.map_or(now, |begun| begun.max(now));
+    let valid_from = clock::certificates_valid_from(secrets).and_then(|ms| u64::try_from(ms).ok());
+    let valid_from = valid_from.and_then(|ms| UNIX_EPOCH.checked_add(Duration::from_millis(ms)));
+    let now = valid_from.map_or(now, |valid_from| valid_from.max(now));
     let why = match &secrets.machine_identity {
         None => "is missing, so the worker's machine API would have no certificate",
-        Some(identity) if !machine_pki::is_current(&identity.certificate, now) => {
+        Some(identity) if !machine_pki::is_valid_at(&identity.certificate, now) => {
             "has expired, or the machine's clock is wrong"
         }
         Some(_) => return Ok(()),
     };
     let hint = "create a new machine identity with machinectl gen config --secrets";
-    Err(convert::conflict("machineIdentity", why.into(), hint))
+    Err(convert::conflict_status(
+        "machineIdentity",
+        why.into(),
+        hint,
+    ))
 }
 
 /// Rejects a Kubernetes version that this machine's image cannot run. A staged config is exempt,
 /// because the next boot may use another image.
-pub(super) fn fits_image(misfit: Option<Misfit>) -> Result<(), Status> {
-    misfit.map_or(Ok(()), |Misfit { why, instead }| {
+pub(super) fn check_image_support(misfit: Option<VersionMismatch>) -> Result<(), Status> {
+    misfit.map_or(Ok(()), |VersionMismatch { reason: why, suggested_version: instead }| {
         let hint =
             format!("specify Kubernetes {instead}, or use --mode staged if the machine will boot another image next");
-        Err(convert::conflict("cluster.kubernetesVersion", why, &hint))
+        Err(convert::conflict_status("cluster.kubernetesVersion", why, &hint))
     })
 }
 
 /// Runs file I/O or a long computation on a blocking thread, so that it does not stall other
 /// requests.
-pub(super) async fn blocking<T: Send + 'static>(
+pub(super) async fn run_blocking<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, Status> {
-    let done = tokio::task::spawn_blocking(work).await;
-    done.map_err(|e| Status::internal(format!("a background task failed: {e}")))
+    let result = tokio::task::spawn_blocking(work).await;
+    result.map_err(|e| Status::internal(format!("a background task failed: {e}")))
 }

@@ -13,10 +13,10 @@ mod install;
 use std::sync::Arc;
 use std::time::{Instant, SystemTime};
 
-use machine_config::Bundle;
-use machine_node::ledger::{Acceptance, Ledger};
+use machine_config::ConfigBundle;
+use machine_node::ledger::{ConfigSubmission, Ledger};
 use machine_node::provision::install::Installer;
-use machine_node::provision::sources::Found;
+use machine_node::provision::sources::DiscoveredConfig;
 use machined_proto::v1;
 use machined_proto::v1::enrolment_service_server::{EnrolmentService, EnrolmentServiceServer};
 use tokio::net::TcpListener;
@@ -25,26 +25,26 @@ use tokio_util::sync::CancellationToken;
 use tonic::service::Routes;
 use tonic::{Request, Response, Status};
 
-use super::audit::{Audit, Record};
-use super::authz::{Guard, Role};
-use super::limited::Limited;
+use super::audit::{AuditLog, AuditRecord};
+use super::authz::{AuthzLayer, CallerRole};
+use super::limited::SizeLimitedService;
 use super::peer::Peer;
-use super::tls::{Credentials, ServerTls};
-use super::{ApiError, complete, convert, document, peer_of, server};
-use crate::status::Board;
-pub use anchor::Anchor;
-use attempts::{Attempts, Refusal};
+use super::tls::{ServerCredentials, ServerTls};
+use super::{ApiError, convert, document, peer_of, run_to_completion, server};
+use crate::status::StatusBoard;
+pub use anchor::TrustAnchor;
+use attempts::{CodeVerifier, ProofError};
 
-const PROVE: &str = "/machine.v1.EnrolmentService/Prove";
-const ENROL: &str = "/machine.v1.EnrolmentService/Enrol";
-const INSTALL: &str = "/machine.v1.EnrolmentService/Install";
+const PROVE_METHOD: &str = "/machine.v1.EnrolmentService/Prove";
+const ENROL_METHOD: &str = "/machine.v1.EnrolmentService/Enrol";
+const INSTALL_METHOD: &str = "/machine.v1.EnrolmentService/Install";
 
 /// The maximum size of a message from an unauthenticated client, in bytes. A proof has 32 bytes.
-const PROOF_LIMIT: usize = 256;
+const MAX_PROOF_MESSAGE_BYTES: usize = 256;
 
 /// The reason why maintenance mode ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Ended {
+pub enum MaintenanceOutcome {
     /// A config was stored in the ledger, and its sender has received the response.
     Enrolled {
         /// The generation number of the stored config.
@@ -55,38 +55,38 @@ pub enum Ended {
 }
 
 /// Serves the enrolment API until a config is accepted or `stop` is canceled.
-pub async fn maintain(
+pub async fn serve_enrolment(
     listener: Arc<TcpListener>,
-    anchor: Anchor,
+    anchor: TrustAnchor,
     ledger: Arc<Ledger>,
-    audit: Audit,
-    board: Arc<Board>,
+    audit: AuditLog,
+    board: Arc<StatusBoard>,
     installer: Option<Arc<Installer>>,
     stop: CancellationToken,
-) -> Result<Ended, ApiError> {
+) -> Result<MaintenanceOutcome, ApiError> {
     let done = stop.child_token();
     let (credentials, attempts) = match anchor {
-        Anchor::Credential(credentials) => (credentials, None),
-        Anchor::Code { show } => {
-            let credentials = Credentials::ephemeral(SystemTime::now())?;
+        TrustAnchor::Credential(credentials) => (credentials, None),
+        TrustAnchor::Code { show } => {
+            let credentials = ServerCredentials::ephemeral(SystemTime::now())?;
             (
                 credentials,
-                Some(Attempts::new(show).map_err(ApiError::Code)?),
+                Some(CodeVerifier::new(show).map_err(ApiError::Code)?),
             )
         }
     };
     let rule = if attempts.is_some() {
-        by_code
+        authorize_by_code
     } else {
-        by_credential
+        authorize_by_certificate
     };
-    let guard = Guard {
+    let authz = AuthzLayer {
         rule,
         audit: audit.clone(),
     };
-    let front = Arc::new(ServerTls::new(&credentials, board)?);
+    let tls = Arc::new(ServerTls::new(&credentials, board)?);
     let enrolled = Arc::new(Mutex::new(None));
-    let service = Enrolment {
+    let service = EnrolmentHandler {
         attempts: Arc::new(attempts),
         ledger,
         audit,
@@ -94,20 +94,31 @@ pub async fn maintain(
         enrolled: Arc::clone(&enrolled),
         done: done.clone(),
     };
-    server::run(listener, front, guard, Routes::new(limited(service)), done).await?;
+    server::run(
+        listener,
+        tls,
+        authz,
+        Routes::new(with_size_limits(service)),
+        done,
+    )
+    .await?;
     let generation = *enrolled.lock().await;
-    Ok(generation.map_or(Ended::Stopped, |generation| Ended::Enrolled { generation }))
+    Ok(
+        generation.map_or(MaintenanceOutcome::Stopped, |generation| {
+            MaintenanceOutcome::Enrolled { generation }
+        }),
+    )
 }
 
 /// Authorizes enrolment with a trust anchor: requires an admin certificate and allows only
 /// enrolment calls.
-fn by_credential(peer: Option<&Peer>, path: &str) -> Result<(), Status> {
+fn authorize_by_certificate(peer: Option<&Peer>, path: &str) -> Result<(), Status> {
     let identity = peer.and_then(Peer::identity).ok_or_else(|| {
         Status::unauthenticated("a client certificate issued by the machine CA is required")
     })?;
     match (identity.role, path) {
-        (Some(Role::Admin), PROVE | ENROL | INSTALL) => Ok(()),
-        (Some(Role::Admin), _) => Err(maintenance()),
+        (Some(CallerRole::Admin), PROVE_METHOD | ENROL_METHOD | INSTALL_METHOD) => Ok(()),
+        (Some(CallerRole::Admin), _) => Err(maintenance_mode_status()),
         _ => Err(Status::permission_denied(
             "enrolling a machine requires the admin role",
         )),
@@ -116,25 +127,27 @@ fn by_credential(peer: Option<&Peer>, path: &str) -> Result<(), Status> {
 
 /// Authorizes enrolment with a code: only `Prove` is allowed until the client has proved that it
 /// knows the code.
-fn by_code(peer: Option<&Peer>, path: &str) -> Result<(), Status> {
-    match (peer.is_some_and(Peer::proved), path) {
-        (_, PROVE) | (true, ENROL | INSTALL) => Ok(()),
-        (true, _) => Err(maintenance()),
+fn authorize_by_code(peer: Option<&Peer>, path: &str) -> Result<(), Status> {
+    match (peer.is_some_and(Peer::is_authenticated), path) {
+        (_, PROVE_METHOD) | (true, ENROL_METHOD | INSTALL_METHOD) => Ok(()),
+        (true, _) => Err(maintenance_mode_status()),
         (false, _) => Err(Status::unauthenticated(
             "this machine requires its enrolment code: prove the code on this connection first",
         )),
     }
 }
 
-fn maintenance() -> Status {
-    Status::unimplemented("this machine is in maintenance mode: it has no config yet and accepts only enrolment calls")
+fn maintenance_mode_status() -> Status {
+    Status::unimplemented(
+        "this machine is in maintenance mode: it has no config yet and accepts only enrolment calls",
+    )
 }
 
 #[derive(Clone)]
-struct Enrolment {
-    attempts: Arc<Option<Attempts>>,
+struct EnrolmentHandler {
+    attempts: Arc<Option<CodeVerifier>>,
     ledger: Arc<Ledger>,
-    audit: Audit,
+    audit: AuditLog,
     // Set if the machine runs from an installer image, which cannot store a config.
     installer: Option<Arc<Installer>>,
     // The generation of the accepted config. Locked while a config is being stored, so that only
@@ -144,7 +157,7 @@ struct Enrolment {
 }
 
 #[tonic::async_trait]
-impl EnrolmentService for Enrolment {
+impl EnrolmentService for EnrolmentHandler {
     async fn prove(
         &self,
         request: Request<v1::ProveRequest>,
@@ -156,21 +169,28 @@ impl EnrolmentService for Enrolment {
             )
         })?;
         let proof = &request.get_ref().proof;
-        let answer = attempts.prove(peer.remote().ip(), peer.exporter(), proof, Instant::now());
-        match answer {
+        let result = attempts.verify_proof(
+            peer.remote_addr().ip(),
+            peer.tls_exporter(),
+            proof,
+            Instant::now(),
+        );
+        match result {
             Ok(proof) => {
-                peer.set_proved();
-                self.audit.note(Record::new(&peer, "Prove")).await;
+                peer.set_authenticated();
+                self.audit
+                    .log_best_effort(AuditRecord::new(&peer, "Prove"))
+                    .await;
                 Ok(Response::new(v1::ProveResponse {
                     proof: proof.to_vec(),
                 }))
             }
             Err(refusal) => {
-                let status = refused(refusal);
+                let status = proof_error_status(refusal);
                 // Do not log rate-limited attempts, which would fill the audit log.
-                if !matches!(refusal, Refusal::Wait(_)) {
+                if !matches!(refusal, ProofError::RateLimited(_)) {
                     self.audit
-                        .note(Record::new(&peer, "Prove").refused(&status))
+                        .log_best_effort(AuditRecord::new(&peer, "Prove").with_error(&status))
                         .await;
                 }
                 Err(status)
@@ -184,23 +204,23 @@ impl EnrolmentService for Enrolment {
     ) -> Result<Response<v1::EnrolResponse>, Status> {
         let peer = peer_of(&request)?;
         // The authorization layer has already checked this. Check again as defense in depth.
-        if !peer.proved() {
+        if !peer.is_authenticated() {
             return Err(Status::unauthenticated("prove the enrolment code first"));
         }
         let (this, request) = (self.clone(), request.into_inner());
-        complete(async move { this.enrol(&peer, request).await })
+        run_to_completion(async move { this.enrol(&peer, request).await })
             .await
             .map(Response::new)
     }
 
-    type InstallStream = install::Answers;
+    type InstallStream = install::InstallResponses;
 
     async fn install(
         &self,
         request: Request<v1::InstallRequest>,
     ) -> Result<Response<Self::InstallStream>, Status> {
         let peer = peer_of(&request)?;
-        if !peer.proved() {
+        if !peer.is_authenticated() {
             return Err(Status::unauthenticated("prove the enrolment code first"));
         }
         let installer = self.installer.as_ref().ok_or_else(|| {
@@ -209,47 +229,49 @@ impl EnrolmentService for Enrolment {
             )
         })?;
         let request = request.into_inner();
-        let asks = request.dry_run || request.document.is_empty();
-        let record = Record::new(&peer, "Install");
-        let answers = install::answer(installer, request, peer.by()).await;
-        match &answers {
-            Err(status) => self.audit.note(record.refused(status)).await,
-            Ok(_) if !asks => self.audit.note(record).await,
+        let is_dry_run = request.dry_run || request.document.is_empty();
+        let record = AuditRecord::new(&peer, "Install");
+        let responses = install::handle_install(installer, request, peer.audit_name()).await;
+        match &responses {
+            Err(status) => self.audit.log_best_effort(record.with_error(status)).await,
+            Ok(_) if !is_dry_run => self.audit.log_best_effort(record).await,
             Ok(_) => {}
         }
-        answers.map(Response::new)
+        responses.map(Response::new)
     }
 }
 
-impl Enrolment {
+impl EnrolmentHandler {
     async fn enrol(
         &self,
         peer: &Peer,
         request: v1::EnrolRequest,
     ) -> Result<v1::EnrolResponse, Status> {
         if request.dry_run {
-            read_first(request.document).await?;
+            parse_first_config(request.document).await?;
             return Ok(v1::EnrolResponse { generation: 0 });
         }
-        let record = Record::new(peer, "Enrol");
+        let record = AuditRecord::new(peer, "Enrol");
         match self.accept(peer, request).await {
             Ok(generation) => {
                 // The config is already in the ledger, so a failure to log it does not fail the
                 // call.
-                self.audit.note(record.generation(generation)).await;
+                self.audit
+                    .log_best_effort(record.with_generation(generation))
+                    .await;
                 // The server sends pending responses before it stops.
                 self.done.cancel();
                 Ok(v1::EnrolResponse { generation })
             }
             Err(status) => {
-                self.audit.note(record.refused(&status)).await;
+                self.audit.log_best_effort(record.with_error(&status)).await;
                 Err(status)
             }
         }
     }
 
     async fn accept(&self, peer: &Peer, request: v1::EnrolRequest) -> Result<u64, Status> {
-        let (text, bundle) = read_first(request.document).await?;
+        let (text, bundle) = parse_first_config(request.document).await?;
         if self.installer.is_some() {
             return Err(Status::failed_precondition(
                 "this machine runs from an installer image and cannot store a config: install it to disk with machinectl install",
@@ -261,62 +283,68 @@ impl Enrolment {
                 "this machine already has a config (generation {generation})"
             )));
         }
-        let acceptance = Acceptance {
-            sent_ms: convert::sent(request.sent_ms),
-            ..Acceptance::new(text, bundle, peer.by())
+        let acceptance = ConfigSubmission {
+            sent_ms: convert::optional_timestamp(request.sent_ms),
+            ..ConfigSubmission::new(text, bundle, peer.audit_name())
         };
         let ledger = Arc::clone(&self.ledger);
-        let generation = document::blocking(move || ledger.accept(acceptance))
+        let generation = document::run_blocking(move || ledger.accept(acceptance))
             .await?
-            .map_err(|e| convert::ledger(&e))?;
+            .map_err(|e| convert::ledger_error_status(&e))?;
         *enrolled = Some(generation);
         if let Some(attempts) = &*self.attempts {
-            attempts.use_up();
+            attempts.invalidate_code();
         }
         Ok(generation)
     }
 }
 
 /// Validates a config that was found at boot, with the same checks as a config sent over the API.
-pub async fn first_config(found: Found) -> anyhow::Result<Acceptance> {
+pub async fn validate_discovered_config(
+    found: DiscoveredConfig,
+) -> anyhow::Result<ConfigSubmission> {
     let bytes = found.text.expose().as_bytes().to_vec();
-    let read = read_first(bytes).await;
+    let read = parse_first_config(bytes).await;
     let (text, bundle) =
-        read.map_err(|status| anyhow::anyhow!("{}: {}", found.by, status.message()))?;
-    Ok(Acceptance {
+        read.map_err(|status| anyhow::anyhow!("{}: {}", found.source, status.message()))?;
+    Ok(ConfigSubmission {
         expected: Some(0),
-        ..Acceptance::new(text, bundle, found.by.to_owned())
+        ..ConfigSubmission::new(text, bundle, found.source.to_owned())
     })
 }
 
-async fn read_first(document: Vec<u8>) -> Result<(String, Bundle), Status> {
-    let (text, bundle) = document::read(document).await?;
-    document::reachable(&bundle, SystemTime::now())?;
-    document::fits_image(
-        machine_node::host::image::own()
-            .and_then(|image| machine_plan::minors::Pins::default().misfit(&bundle.config, &image)),
+async fn parse_first_config(document: Vec<u8>) -> Result<(String, ConfigBundle), Status> {
+    let (text, bundle) = document::parse_config(document).await?;
+    document::check_api_identity(&bundle, SystemTime::now())?;
+    document::check_image_support(
+        machine_node::host::image::running_image().and_then(|image| {
+            machine_plan::minor_versions::PinnedVersions::default()
+                .version_mismatch(&bundle.config, &image)
+        }),
     )?;
     Ok((text, bundle))
 }
 
 /// Applies the message size limits. The limit for `Prove` is small because unauthenticated clients
 /// may call it.
-fn limited(service: Enrolment) -> Limited<EnrolmentServiceServer<Enrolment>> {
+fn with_size_limits(
+    service: EnrolmentHandler,
+) -> SizeLimitedService<EnrolmentServiceServer<EnrolmentHandler>> {
     let service = EnrolmentServiceServer::new(service);
     let limited = |bytes| service.clone().max_decoding_message_size(bytes);
-    Limited {
-        short: limited(PROOF_LIMIT),
-        long: limited(machined_proto::MESSAGE_LIMIT),
-        is_long: |path| matches!(path, ENROL | INSTALL),
+    SizeLimitedService {
+        small: limited(MAX_PROOF_MESSAGE_BYTES),
+        large: limited(machined_proto::MESSAGE_LIMIT),
+        needs_large_limit: |path| matches!(path, ENROL_METHOD | INSTALL_METHOD),
     }
 }
 
-fn refused(refusal: Refusal) -> Status {
+fn proof_error_status(refusal: ProofError) -> Status {
     let message = refusal.to_string();
     match refusal {
-        Refusal::Used => Status::failed_precondition(message),
-        Refusal::Wait(_) => Status::resource_exhausted(message),
-        Refusal::Wrong => Status::unauthenticated(message),
+        ProofError::CodeUsed => Status::failed_precondition(message),
+        ProofError::RateLimited(_) => Status::resource_exhausted(message),
+        ProofError::WrongProof => Status::unauthenticated(message),
     }
 }
 

@@ -1,15 +1,15 @@
 //! Implements the etcd API calls that list and remove members, and that download snapshots and
 //! backups.
 
-pub(super) mod care;
-pub(super) mod orders;
+pub(super) mod maintenance;
+pub(super) mod operations;
 
 use futures_util::StreamExt;
 use futures_util::stream::BoxStream;
-use machine_node::etcd::Snapshot;
-use machine_node::etcd::backup::folder::Kept;
+use machine_node::etcd::SnapshotStream;
+use machine_node::etcd::backup::folder::BackupMetadata;
 use machine_plan::maintenance_lock;
-use machine_plan::membership::{Member, MemberId, removal_refused};
+use machine_plan::membership::{EtcdMember, MemberId, removal_refusal};
 use machine_plan::observed::Probe;
 use machined_proto::v1;
 use tonic::Status;
@@ -17,39 +17,41 @@ use tonic::Status;
 use super::NodeControl;
 
 /// Lists all etcd members, as reported by a voting member.
-pub(super) async fn members(control: &dyn NodeControl) -> Result<v1::EtcdMembersResponse, Status> {
-    let members = control.members().await.map_err(Status::unavailable)?;
-    let members = members.into_iter().map(shown).collect();
+pub(super) async fn list_members(
+    control: &dyn NodeControl,
+) -> Result<v1::EtcdMembersResponse, Status> {
+    let members = control.list_members().await.map_err(Status::unavailable)?;
+    let members = members.into_iter().map(member_to_proto).collect();
     Ok(v1::EtcdMembersResponse { members })
 }
 
 /// Removes a dead etcd member and returns its name. Refuses, before changing anything, if the
 /// member still responds or the cluster needs it for quorum.
-pub(super) async fn remove(
+pub(super) async fn remove_member(
     control: &dyn NodeControl,
     request: &v1::EtcdRemoveMemberRequest,
 ) -> Result<String, Status> {
-    let members = control.members().await.map_err(Status::unavailable)?;
+    let members = control.list_members().await.map_err(Status::unavailable)?;
     let id = MemberId(request.id);
     let member = members.iter().find(|member| member.id == id);
     let member = member.ok_or_else(|| Status::not_found(format!("etcd has no member {id}")))?;
-    let refused = match removal_refused(&members, id) {
-        None if member.answers() && !request.force => Some(format!(
+    let refused = match removal_refusal(&members, id) {
+        None if member.is_responding() && !request.force => Some(format!(
             "etcd member {} is still responding: shut its machine down first, or use --force",
-            member.shown()
+            member.display_name()
         )),
         None if !request.force => {
             let maintenance_lock = control.lock_holder().await;
             let maintenance_lock = maintenance_lock
                 .map_err(|why| Status::unavailable(format!("{why}; --force skips this check")))?;
-            maintenance_lock::removal_refused(&members, id, maintenance_lock.as_ref())
+            maintenance_lock::removal_refusal_during_leave(&members, id, maintenance_lock.as_ref())
         }
         refused => refused,
     };
     if let Some(why) = refused {
         return Err(Status::failed_precondition(why));
     }
-    let name = member.shown().to_owned();
+    let name = member.display_name().to_owned();
     let removed = control.remove_member(id, name.clone()).await;
     removed.map_err(Status::unavailable)?;
     Ok(name)
@@ -57,15 +59,17 @@ pub(super) async fn remove(
 
 /// Streams an etcd snapshot in the format of `etcdctl snapshot save`: the last 32 bytes are the
 /// SHA-256 of the rest.
-pub(super) async fn snapshot(
+pub(super) async fn stream_snapshot(
     control: &dyn NodeControl,
 ) -> Result<BoxStream<'static, Result<v1::EtcdSnapshotResponse, Status>>, Status> {
-    Ok(parts(
+    Ok(snapshot_responses(
         control.snapshot().await.map_err(Status::unavailable)?,
     ))
 }
 
-fn parts(stream: Snapshot) -> BoxStream<'static, Result<v1::EtcdSnapshotResponse, Status>> {
+fn snapshot_responses(
+    stream: SnapshotStream,
+) -> BoxStream<'static, Result<v1::EtcdSnapshotResponse, Status>> {
     let stream = stream.map(|part| match part {
         Ok((blob, remaining_bytes)) => Ok(v1::EtcdSnapshotResponse {
             blob,
@@ -77,9 +81,11 @@ fn parts(stream: Snapshot) -> BoxStream<'static, Result<v1::EtcdSnapshotResponse
 }
 
 /// Lists the etcd backups that this machine has taken automatically.
-pub(super) async fn backups(control: &dyn NodeControl) -> Result<v1::EtcdBackupsResponse, Status> {
-    let kept = control.backups().await.map_err(Status::internal)?;
-    let shown = |kept: Kept| v1::EtcdBackupInfo {
+pub(super) async fn list_backups(
+    control: &dyn NodeControl,
+) -> Result<v1::EtcdBackupsResponse, Status> {
+    let kept = control.list_backups().await.map_err(Status::internal)?;
+    let shown = |kept: BackupMetadata| v1::EtcdBackupInfo {
         name: kept.name,
         machine: kept.machine,
         taken_ms: kept.taken * 1000,
@@ -95,20 +101,27 @@ pub(super) async fn backups(control: &dyn NodeControl) -> Result<v1::EtcdBackups
 }
 
 /// Streams the etcd backup with the given name.
-pub(super) async fn backup(
+pub(super) async fn stream_backup(
     control: &dyn NodeControl,
     name: String,
 ) -> Result<BoxStream<'static, Result<v1::EtcdSnapshotResponse, Status>>, Status> {
-    let missing = format!("this machine has no etcd backup {name}; list the backups with machinectl etcd backups");
-    let found = control.backup(name).await.map_err(Status::internal)?;
-    Ok(parts(found.ok_or_else(|| Status::not_found(missing))?))
+    let missing = format!(
+        "this machine has no etcd backup {name}; list the backups with machinectl etcd backups"
+    );
+    let found = control.open_backup(name).await.map_err(Status::internal)?;
+    Ok(snapshot_responses(
+        found.ok_or_else(|| Status::not_found(missing))?,
+    ))
 }
 
-fn shown(member: Member) -> v1::EtcdMember {
+fn member_to_proto(member: EtcdMember) -> v1::EtcdMember {
     let (applied_index, silent) = match &member.applied {
         Probe::Seen(index) => (*index, String::new()),
         Probe::Unreadable(why) => (0, why.clone()),
-        Probe::Absent => (0, "a different etcd member responds at this member's address".to_owned()),
+        Probe::Absent => (
+            0,
+            "a different etcd member responds at this member's address".to_owned(),
+        ),
     };
     v1::EtcdMember {
         id: member.id.0,

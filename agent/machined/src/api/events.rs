@@ -8,31 +8,31 @@ use futures_util::Stream;
 use futures_util::stream::unfold;
 use tokio::sync::broadcast::{Receiver, error::RecvError};
 
-use crate::status::{Board, Event};
+use crate::status::{Event, StatusBoard};
 
 /// Streams the events starting at number `from`. With `follow`, the stream continues with live
 /// events and never ends.
-pub(super) fn stream(
-    board: Arc<Board>,
+pub(super) fn stream_events(
+    board: Arc<StatusBoard>,
     from: u64,
     follow: bool,
 ) -> impl Stream<Item = Event> + Send + 'static {
-    let mut tail = Tail::new(board, from, follow);
+    let mut cursor = EventCursor::new(board, from, follow);
     // Numbering restarts with the agent, so a number that is not assigned yet comes from an earlier
     // run.
-    if from > tail.board.last_event() + 1 {
-        tail = Tail::new(tail.board, 0, follow);
-        let message = format!("the agent has restarted and has no event {from} yet; showing all events");
-        tail.queue.push_front(note(0, message));
+    if from > cursor.board.last_event_number() + 1 {
+        cursor = EventCursor::new(cursor.board, 0, follow);
+        let message =
+            format!("the agent has restarted and has no event {from} yet; showing all events");
+        cursor.queue.push_front(gap_event(0, message));
     }
-    unfold(
-        tail,
-        |mut tail| async move { Some((tail.next().await?, tail)) },
-    )
+    unfold(cursor, |mut cursor| async move {
+        Some((cursor.next().await?, cursor))
+    })
 }
 
-struct Tail {
-    board: Arc<Board>,
+struct EventCursor {
+    board: Arc<StatusBoard>,
     queue: VecDeque<Event>,
     live: Receiver<Event>,
     // The number of the next event if none is missing, or 0 to accept any number.
@@ -40,12 +40,12 @@ struct Tail {
     follow: bool,
 }
 
-impl Tail {
-    fn new(board: Arc<Board>, from: u64, follow: bool) -> Self {
-        let (kept, live) = board.events_from(from);
+impl EventCursor {
+    fn new(board: Arc<StatusBoard>, from: u64, follow: bool) -> Self {
+        let (retained, live) = board.events_from(from);
         Self {
             board,
-            queue: kept.into(),
+            queue: retained.into(),
             live,
             expected: from,
             follow,
@@ -55,7 +55,7 @@ impl Tail {
     async fn next(&mut self) -> Option<Event> {
         loop {
             if let Some(event) = self.queue.pop_front() {
-                return Some(self.in_order(event));
+                return Some(self.report_gap_before(event));
             }
             if !self.follow {
                 return None;
@@ -66,20 +66,20 @@ impl Tail {
                 // This reader fell behind the channel. The status board still retains most of the
                 // missed events.
                 Err(RecvError::Lagged(_)) => {
-                    let (kept, live) = self.board.events_from(self.expected);
-                    (self.queue, self.live) = (kept.into(), live);
+                    let (retained, live) = self.board.events_from(self.expected);
+                    (self.queue, self.live) = (retained.into(), live);
                 }
                 Err(RecvError::Closed) => return None,
             }
         }
     }
 
-    fn in_order(&mut self, event: Event) -> Event {
+    fn report_gap_before(&mut self, event: Event) -> Event {
         let missing = event.number.saturating_sub(self.expected);
         if self.expected > 0 && missing > 0 {
             self.expected = event.number;
             let message = format!("{missing} events were dropped from the event history");
-            let note = note(event.number - 1, message);
+            let note = gap_event(event.number - 1, message);
             self.queue.push_front(event);
             return note;
         }
@@ -92,7 +92,7 @@ impl Tail {
 
 // Creates a `gap` event. It carries the last missing number, so that a client that resumes after it
 // misses nothing more.
-fn note(number: u64, message: String) -> Event {
+fn gap_event(number: u64, message: String) -> Event {
     let time_ms = machine_node::time::now_ms();
     Event {
         number,
@@ -109,46 +109,51 @@ mod tests {
 
     use super::*;
 
-    fn board(events: u64) -> Arc<Board> {
-        let board = Arc::new(Board::default());
+    fn board(events: u64) -> Arc<StatusBoard> {
+        let board = Arc::new(StatusBoard::default());
         for number in 1..=events {
-            board.emit("stage", "host", format!("event {number}"));
+            board.emit_event("stage", "host", format!("event {number}"));
         }
         board
     }
 
     #[tokio::test]
-    async fn replays_and_ends() {
-        let stream = stream(board(5), 3, false);
+    async fn replays_stored_events_and_ends_unless_following() {
+        let stream = stream_events(board(5), 3, false);
         let numbers: Vec<_> = stream.map(|e| e.number).collect().await;
         assert_eq!(numbers, [3, 4, 5]);
     }
 
     #[tokio::test]
-    async fn replays_then_follows_without_gap_or_double() {
+    async fn replays_then_follows_without_gaps_or_duplicates() {
         let board = board(2);
-        let stream = stream(Arc::clone(&board), 0, true);
+        let stream = stream_events(Arc::clone(&board), 0, true);
         tokio::pin!(stream);
-        board.emit("stage", "host", "event 3");
+        board.emit_event("stage", "host", "event 3");
         let mut numbers = Vec::new();
         for _ in 0..3 {
             numbers.push(stream.next().await.unwrap().number);
         }
-        board.emit("stage", "host", "event 4");
+        board.emit_event("stage", "host", "event 4");
         numbers.push(stream.next().await.unwrap().number);
         assert_eq!(numbers, [1, 2, 3, 4]);
     }
 
     #[tokio::test]
-    async fn says_what_is_no_longer_kept() {
-        let events: Vec<_> = stream(board(600), 1, false).collect().await;
+    async fn reports_a_gap_for_events_dropped_from_the_history() {
+        let events: Vec<_> = stream_events(board(600), 1, false).collect().await;
         assert_eq!(
             (events[0].kind, events[0].number),
             ("gap", events[1].number - 1)
         );
-        assert_eq!(events[0].message, "88 events were dropped from the event history");
+        assert_eq!(
+            events[0].message,
+            "88 events were dropped from the event history"
+        );
         assert_eq!(events.last().unwrap().number, 600);
-        let all = stream(board(600), 0, false).collect::<Vec<_>>().await;
+        let all = stream_events(board(600), 0, false)
+            .collect::<Vec<_>>()
+            .await;
         assert_eq!(
             all.len(),
             512,
@@ -157,13 +162,13 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_slow_reader_is_told_and_stays() {
+    async fn slow_reader_gets_a_gap_event_and_stays_subscribed() {
         let board = board(1);
-        let stream = stream(Arc::clone(&board), 0, true);
+        let stream = stream_events(Arc::clone(&board), 0, true);
         tokio::pin!(stream);
         assert_eq!(stream.next().await.unwrap().number, 1);
         for number in 2..=1500 {
-            board.emit("stage", "host", format!("event {number}"));
+            board.emit_event("stage", "host", format!("event {number}"));
         }
         let gap = stream.next().await.unwrap();
         assert_eq!(gap.kind, "gap");
@@ -171,8 +176,8 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_number_of_an_earlier_agent_is_explained() {
-        let events: Vec<_> = stream(board(2), 900, false).collect().await;
+    async fn event_number_from_before_an_agent_restart_yields_a_gap_and_all_events() {
+        let events: Vec<_> = stream_events(board(2), 900, false).collect().await;
         assert_eq!(events[0].kind, "gap");
         assert_eq!((events[1].number, events[2].number), (1, 2));
     }

@@ -10,11 +10,11 @@ use std::time::Duration;
 use hyper_util::rt::TokioIo;
 use machine_node::host::journal::Journal;
 use machine_node::ledger::Ledger;
-use machine_node::node::orders::Orders;
+use machine_node::node::operations::OperationStore;
 pub(crate) use machine_node::testing::cluster::*;
-use machine_node::upgrade::rollout::Kept;
-use machine_pki::AnyCertificate;
-use machine_pki::Issued;
+use machine_node::upgrade::rollout::ReleaseCache;
+use machine_pki::AnyCertificateVerifier;
+use machine_pki::IssuedCertificate;
 use rustls::ClientConfig;
 use rustls::crypto::aws_lc_rs;
 use rustls_pki_types::ServerName;
@@ -24,96 +24,96 @@ use tokio_rustls::client::TlsStream;
 use tokio_util::sync::CancellationToken;
 use tonic::transport::{Channel, Endpoint};
 
-use super::peer::{EXPORTER_LABEL, EXPORTER_LENGTH};
-use super::{Audit, Credentials, NodeControl, Parts};
-use crate::rollout::Rollouts;
-use crate::status::Board;
-use crate::wake::Wake;
+use super::peer::{TLS_EXPORTER_LABEL, TLS_EXPORTER_LENGTH};
+use super::{ApiContext, AuditLog, NodeControl, ServerCredentials};
+use crate::rollout::RolloutController;
+use crate::status::StatusBoard;
+use crate::wake::WakeSignal;
 pub(crate) use node_control::FakeNodeControl;
 
 /// Returns the TLS server credentials of control plane cp1.
-pub(crate) fn credentials() -> Credentials {
+pub(crate) fn credentials() -> ServerCredentials {
     let issued = cluster().machine("cp1");
-    Credentials {
+    ServerCredentials {
         certificate_pem: issued.certificate_pem,
         key: issued.key,
-        client_authority_pem: Some(cluster().authority.certificate_pem().to_owned()),
+        client_ca_pem: Some(cluster().authority.certificate_pem().to_owned()),
     }
 }
 
 /// The running machine API of a configured machine.
-pub(crate) struct Served {
+pub(crate) struct TestApiServer {
     pub(crate) address: SocketAddr,
     pub(crate) ledger: Arc<Ledger>,
-    pub(crate) board: Arc<Board>,
+    pub(crate) board: Arc<StatusBoard>,
     pub(crate) control: Arc<FakeNodeControl>,
-    pub(crate) orders: Arc<Orders>,
-    pub(crate) front: Arc<super::ServerTls>,
+    pub(crate) operations: Arc<OperationStore>,
+    pub(crate) server_tls: Arc<super::ServerTls>,
     pub(crate) directory: tempfile::TempDir,
     pub(crate) stop: CancellationToken,
     pub(crate) task: tokio::task::JoinHandle<Result<(), super::ApiError>>,
 }
 
-pub(crate) async fn served() -> Served {
-    served_with("/bin/true".into()).await
+pub(crate) async fn start_api() -> TestApiServer {
+    start_api_with_journal("/bin/true".into()).await
 }
 
 /// Like [`start_api`], but runs the program `journal` instead of `journalctl`.
-pub(crate) async fn served_with(journal: std::path::PathBuf) -> Served {
-    served_of(journal, configured).await
+pub(crate) async fn start_api_with_journal(journal: std::path::PathBuf) -> TestApiServer {
+    start_api_with_ledger(journal, configured).await
 }
 
 /// Like [`start_api_with_journal`], but calls `ledger` to create the ledger in the test directory.
-pub(crate) async fn served_of(
+pub(crate) async fn start_api_with_ledger(
     journal: std::path::PathBuf,
     ledger: impl FnOnce(&std::path::Path) -> Arc<Ledger>,
-) -> Served {
+) -> TestApiServer {
     let directory = tempfile::tempdir().unwrap();
-    let (ledger, board) = (ledger(directory.path()), Arc::new(Board::default()));
+    let (ledger, board) = (ledger(directory.path()), Arc::new(StatusBoard::default()));
     let control = Arc::new(FakeNodeControl::default());
-    let audit = Audit::new(&directory.path().join("audit.log"), Arc::clone(&board));
-    let orders = Orders::new(
+    let audit = AuditLog::new(&directory.path().join("audit.log"), Arc::clone(&board));
+    let operations = OperationStore::new(
         directory.path(),
         &directory.path().join("ledger"),
         Arc::new(|_, _| {}),
     );
-    let parts = Parts {
+    let parts = ApiContext {
         ledger: Arc::clone(&ledger),
         board: Arc::clone(&board),
-        wake: Wake::default(),
+        wake: WakeSignal::default(),
         control: Arc::clone(&control) as Arc<dyn NodeControl>,
-        orders: Arc::clone(&orders),
-        rollouts: Rollouts::new(
+        operations: Arc::clone(&operations),
+        rollouts: RolloutController::new(
             Arc::clone(&ledger),
             Arc::clone(&board),
-            Kept::new(&directory.path().join("rollout")),
+            ReleaseCache::new(&directory.path().join("rollout")),
         ),
         audit,
-        journal: Journal::with(journal),
+        journal: Journal::with_program(journal),
     };
     let (listener, address) = listener().await;
-    let front = Arc::new(super::ServerTls::new(&credentials(), Arc::clone(&board)).unwrap());
+    let server_tls = Arc::new(super::ServerTls::new(&credentials(), Arc::clone(&board)).unwrap());
     let stop = CancellationToken::new();
     let task = tokio::spawn(super::serve(
         listener,
-        Arc::clone(&front),
+        Arc::clone(&server_tls),
         parts,
         stop.clone(),
     ));
-    Served {
+    TestApiServer {
         address,
         ledger,
         board,
         control,
-        orders,
-        front,
+        operations,
+        server_tls,
         directory,
         stop,
         task,
     }
 }
 
-impl Served {
+impl TestApiServer {
     pub(crate) fn audit(&self) -> Vec<serde_json::Value> {
         let text =
             std::fs::read_to_string(self.directory.path().join("audit.log")).unwrap_or_default();
@@ -130,13 +130,13 @@ pub(crate) async fn listener() -> (Arc<TcpListener>, SocketAddr) {
 }
 
 /// Returns a TLS connector that trusts any server, like a client that enrols with a code.
-pub(crate) fn tls(certificate: Option<&Issued>) -> TlsConnector {
+pub(crate) fn tls(certificate: Option<&IssuedCertificate>) -> TlsConnector {
     let provider = Arc::new(aws_lc_rs::default_provider());
     let builder = ClientConfig::builder_with_provider(Arc::clone(&provider))
         .with_protocol_versions(&[&rustls::version::TLS13])
         .unwrap()
         .dangerous()
-        .with_custom_certificate_verifier(Arc::new(AnyCertificate {
+        .with_custom_certificate_verifier(Arc::new(AnyCertificateVerifier {
             algorithms: provider.signature_verification_algorithms,
             pin: None,
         }));
@@ -160,9 +160,9 @@ pub(crate) async fn connect(
     tls.connect(name, stream).await
 }
 
-pub(crate) fn exporter<T>(session: &rustls::ConnectionCommon<T>) -> [u8; EXPORTER_LENGTH] {
+pub(crate) fn exporter<T>(session: &rustls::ConnectionCommon<T>) -> [u8; TLS_EXPORTER_LENGTH] {
     session
-        .export_keying_material([0; EXPORTER_LENGTH], EXPORTER_LABEL, None)
+        .export_keying_material([0; TLS_EXPORTER_LENGTH], TLS_EXPORTER_LABEL, None)
         .unwrap()
 }
 
@@ -170,8 +170,8 @@ pub(crate) fn exporter<T>(session: &rustls::ConnectionCommon<T>) -> [u8; EXPORTE
 /// channel never reconnects, because enrolment proofs are bound to the connection.
 pub(crate) async fn channel(
     address: SocketAddr,
-    certificate: Option<&Issued>,
-) -> Result<(Channel, [u8; EXPORTER_LENGTH]), Box<dyn std::error::Error>> {
+    certificate: Option<&IssuedCertificate>,
+) -> Result<(Channel, [u8; TLS_EXPORTER_LENGTH]), Box<dyn std::error::Error>> {
     let stream = connect(address, &tls(certificate)).await?;
     let exporter = exporter(stream.get_ref().1);
     let once = Mutex::new(Some(stream));

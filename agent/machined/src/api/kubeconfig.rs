@@ -2,46 +2,46 @@
 
 use std::time::{Duration, SystemTime};
 
-use machine_config::{Bundle, Role};
-use machine_pki::{Authority, AuthorityKind, LeafRequest, Secret, Usage};
+use machine_config::{ConfigBundle, Role};
+use machine_pki::{CaKind, CertificateAuthority, LeafCertificateSpec, Secret, TlsUsage};
 use tonic::Status;
 
 /// The certificate lifetime if the request specifies 0: one year, as in kubeadm.
-const DEFAULT: Duration = Duration::from_secs(365 * 24 * 3600);
+const DEFAULT_LIFETIME: Duration = Duration::from_secs(365 * 24 * 3600);
 
 /// The minimum and maximum certificate lifetime. A shorter certificate could expire before it is
 /// used, and a longer one would outlive the CA.
-const BOUNDS: (Duration, Duration) = (
+const LIFETIME_LIMITS: (Duration, Duration) = (
     Duration::from_secs(600),
     Duration::from_secs(10 * 365 * 24 * 3600),
 );
 
 /// The user name in the certificate and the kubeconfig, the same as in kubeadm.
-const USER: &str = "kubernetes-admin";
+const ADMIN_USER: &str = "kubernetes-admin";
 
 /// The Kubernetes minor version from which kubeadm puts admins in `kubeadm:cluster-admins`, whose
 /// rights come from a role binding, instead of `system:masters`, which bypasses authorization.
 const CLUSTER_ADMINS_SINCE: u16 = 29;
 
 /// Returns the requested certificate lifetime, or the default if `seconds` is 0.
-pub(super) fn lifetime(seconds: u32) -> Duration {
+pub(super) fn effective_lifetime(seconds: u32) -> Duration {
     match seconds {
-        0 => DEFAULT,
+        0 => DEFAULT_LIFETIME,
         seconds => Duration::from_secs(seconds.into()),
     }
 }
 
-pub(super) fn make(
-    bundle: &Bundle,
+pub(super) fn generate_kubeconfig(
+    bundle: &ConfigBundle,
     lifetime_seconds: u32,
     now: SystemTime,
 ) -> Result<Secret, Status> {
-    let lifetime = lifetime(lifetime_seconds);
-    if lifetime < BOUNDS.0 || lifetime > BOUNDS.1 {
+    let lifetime = effective_lifetime(lifetime_seconds);
+    if lifetime < LIFETIME_LIMITS.0 || lifetime > LIFETIME_LIMITS.1 {
         return Err(Status::invalid_argument(format!(
             "lifetime_seconds is {lifetime_seconds}; it must be between {} and {}, or 0 for one year",
-            BOUNDS.0.as_secs(),
-            BOUNDS.1.as_secs()
+            LIFETIME_LIMITS.0.as_secs(),
+            LIFETIME_LIMITS.1.as_secs()
         )));
     }
     let config = &bundle.config;
@@ -56,28 +56,32 @@ pub(super) fn make(
         .and_then(|secrets| secrets.kubernetes_ca.as_ref());
     let (certificate, key) = pair
         .and_then(|pair| Some((pair.certificate.as_str(), pair.key.as_ref()?)))
-        .ok_or_else(|| Status::failed_precondition("this machine does not have the private key of the Kubernetes CA"))?;
+        .ok_or_else(|| {
+            Status::failed_precondition(
+                "this machine does not have the private key of the Kubernetes CA",
+            )
+        })?;
     let group = if config.kubernetes_version().at_least(CLUSTER_ADMINS_SINCE) {
         "kubeadm:cluster-admins"
     } else {
         "system:masters"
     };
-    let request = LeafRequest {
-        common_name: USER.to_owned(),
+    let request = LeafCertificateSpec {
+        common_name: ADMIN_USER.to_owned(),
         organizations: vec![group.to_owned()],
-        usage: Usage::Client,
+        usage: TlsUsage::Client,
         dns: [].into(),
         ips: [].into(),
         lifetime,
     };
-    let issued = Authority::from_pem(AuthorityKind::Kubernetes, certificate, key)
+    let issued = CertificateAuthority::from_pem(CaKind::Kubernetes, certificate, key)
         .and_then(|authority| authority.issue(&request, now))
-        .map_err(|e| Status::internal(machine_node::error::chain(&e)))?;
+        .map_err(|e| Status::internal(machine_node::error::format_error_chain(&e)))?;
     Ok(machine_plan::render::kubeconfig(
         config.cluster_name(),
         &config.control_plane_endpoint().url(),
         certificate,
-        USER,
+        ADMIN_USER,
         &issued.certificate_pem,
         &issued.key,
     ))

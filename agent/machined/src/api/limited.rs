@@ -11,20 +11,20 @@ use tower::Service;
 
 /// Routes each call to one of two copies of a service, which have different message size limits.
 #[derive(Clone)]
-pub struct Limited<S> {
+pub struct SizeLimitedService<S> {
     /// The service with the small limit, used for most methods.
-    pub short: S,
+    pub small: S,
     /// The service with the large limit, used for methods that receive configs and files.
-    pub long: S,
+    pub large: S,
     /// Whether the method at a request path gets the large limit.
-    pub is_long: fn(&str) -> bool,
+    pub needs_large_limit: fn(&str) -> bool,
 }
 
-impl<S: NamedService> NamedService for Limited<S> {
+impl<S: NamedService> NamedService for SizeLimitedService<S> {
     const NAME: &'static str = S::NAME;
 }
 
-impl<S> Service<http::Request<Body>> for Limited<S>
+impl<S> Service<http::Request<Body>> for SizeLimitedService<S>
 where
     S: Service<
             http::Request<Body>,
@@ -42,10 +42,10 @@ where
     }
 
     fn call(&mut self, request: http::Request<Body>) -> Self::Future {
-        if (self.is_long)(request.uri().path()) {
-            self.long.call(request)
+        if (self.needs_large_limit)(request.uri().path()) {
+            self.large.call(request)
         } else {
-            self.short.call(request)
+            self.small.call(request)
         }
     }
 }

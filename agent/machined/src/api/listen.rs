@@ -18,42 +18,42 @@ use tokio_rustls::server::TlsStream;
 use tokio_util::sync::CancellationToken;
 use tonic::transport::server::Connected;
 
-use super::peer::{EXPORTER_LABEL, EXPORTER_LENGTH, Peer, PeerIdentity};
+use super::peer::{Peer, PeerIdentity, TLS_EXPORTER_LABEL, TLS_EXPORTER_LENGTH};
 use super::tls::ServerTls;
 
 /// Timeout for a TLS handshake. An emulated guest needs about a second.
-const HANDSHAKE: Duration = Duration::from_secs(10);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long a connection may stay unauthenticated. Users type the enrolment code before they
 /// connect, so this can be short.
-const UNPROVED: Duration = Duration::from_secs(60);
+const AUTHENTICATION_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The maximum number of concurrent connections. Each uses up to about 100 KiB.
-const CONNECTIONS: usize = 96;
+const MAX_CONNECTIONS: usize = 96;
 
 /// The maximum number of concurrent TLS handshakes.
-const HANDSHAKES: usize = 24;
+const MAX_HANDSHAKES: usize = 24;
 
 /// The maximum number of concurrent connections from one source (an IPv4 address or an IPv6 /64).
-const PER_SOURCE: usize = 24;
+const MAX_CONNECTIONS_PER_SOURCE: usize = 24;
 
 /// The maximum number of unfinished handshakes from one source. A client needs no certificate to
 /// start a handshake.
-const HANDSHAKES_PER_SOURCE: usize = 8;
+const MAX_HANDSHAKES_PER_SOURCE: usize = 8;
 
 /// The delay after `accept` fails, for example because there are no free file descriptors.
-const BREATHE: Duration = Duration::from_millis(100);
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// Accepts connections until `stop` is canceled, and sends each to `ready` after its TLS handshake.
 /// Canceling `kill` closes the connections.
-pub(super) async fn accept(
+pub(super) async fn accept_connections(
     listener: Arc<TcpListener>,
-    front: Arc<ServerTls>,
-    ready: mpsc::Sender<io::Result<Connection>>,
+    tls: Arc<ServerTls>,
+    ready: mpsc::Sender<io::Result<ClientConnection>>,
     stop: CancellationToken,
     kill: CancellationToken,
 ) {
-    let limit = Arc::new(ConnectionLimit::default());
+    let limit = Arc::new(ConnectionLimiter::default());
     loop {
         let accepted = tokio::select! {
             () = stop.cancelled() => return,
@@ -63,32 +63,32 @@ pub(super) async fn accept(
             Ok(accepted) => accepted,
             Err(error) => {
                 tracing::warn!("cannot accept a connection: {error}");
-                tokio::time::sleep(BREATHE).await;
+                tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
                 continue;
             }
         };
-        let Some(place) = ConnectionLimit::enter(&limit, remote.ip()) else {
+        let Some(slot) = ConnectionLimiter::admit(&limit, remote.ip()) else {
             tracing::debug!("closing the connection from {remote}: too many connections");
             continue;
         };
-        let acceptor = TlsAcceptor::from(front.present());
+        let acceptor = TlsAcceptor::from(tls.current_config());
         let (ready, kill) = (ready.clone(), kill.clone());
         tokio::spawn(async move {
-            let done = tokio::select! {
+            let result = tokio::select! {
                 () = kill.cancelled() => return,
-                () = place.lost.cancelled() => {
+                () = slot.evicted.cancelled() => {
                     tracing::debug!("closing the connection from {remote}: its TLS handshake is unfinished and other clients need the slot");
                     return;
                 }
-                done = tokio::time::timeout(HANDSHAKE, handshake(acceptor, stream, remote)) => done,
+                result = tokio::time::timeout(HANDSHAKE_TIMEOUT, handshake(acceptor, stream, remote)) => result,
             };
-            match done {
+            match result {
                 Ok(Ok((stream, peer))) => {
-                    place.shake_hands();
+                    slot.mark_handshake_done();
                     // If the receiver is gone, the server is stopping and the connection is
                     // dropped.
                     let _ = ready
-                        .send(Ok(Connection::new(stream, peer, place, kill)))
+                        .send(Ok(ClientConnection::new(stream, peer, slot, kill)))
                         .await;
                 }
                 Ok(Err(error)) => tracing::debug!("TLS handshake with {remote} failed: {error}"),
@@ -111,10 +111,10 @@ async fn handshake(
         return Err(io::Error::other("the client does not support HTTP/2"));
     }
     let exporter = session
-        .export_keying_material([0; EXPORTER_LENGTH], EXPORTER_LABEL, None)
+        .export_keying_material([0; TLS_EXPORTER_LENGTH], TLS_EXPORTER_LABEL, None)
         .map_err(io::Error::other)?;
     let leaf = session.peer_certificates().and_then(|chain| chain.first());
-    let identity = leaf.and_then(PeerIdentity::read);
+    let identity = leaf.and_then(PeerIdentity::from_certificate);
     if leaf.is_some() && identity.is_none() {
         return Err(io::Error::other(
             "the client's certificate has no common name",
@@ -124,49 +124,49 @@ async fn handshake(
 }
 
 /// A client connection whose TLS handshake has finished.
-pub(super) struct Connection {
+pub(super) struct ClientConnection {
     stream: TlsStream<TcpStream>,
     peer: Peer,
-    end: Pin<Box<dyn Future<Output = &'static str> + Send>>,
-    _place: Place,
+    close_reason: Pin<Box<dyn Future<Output = &'static str> + Send>>,
+    _slot: ConnectionSlot,
 }
 
 /// The longest interval between checks for certificate expiry, because the wall clock can be
 /// changed.
-const CLOCK: Duration = Duration::from_secs(60);
+const EXPIRY_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 
-impl Connection {
+impl ClientConnection {
     fn new(
         stream: TlsStream<TcpStream>,
         peer: Peer,
-        place: Place,
+        slot: ConnectionSlot,
         kill: CancellationToken,
     ) -> Self {
-        let (watched, until) = (peer.clone(), peer.identity().map(|one| one.not_after));
-        let lost = place.lost.clone();
+        let (watched, not_after) = (peer.clone(), peer.identity().map(|one| one.not_after));
+        let evicted = slot.evicted.clone();
         let end = Box::pin(async move {
             tokio::select! {
                 () = kill.cancelled_owned() => "the server stopped",
-                () = unproved(watched) => "the client did not authenticate in time",
-                () = ended(until) => "the client's certificate has expired",
-                () = lost.cancelled_owned() => "the connection was closed to make room for other clients",
+                () = authentication_timed_out(watched) => "the client did not authenticate in time",
+                () = certificate_expired(not_after) => "the client's certificate has expired",
+                () = evicted.cancelled_owned() => "the connection was closed to make room for other clients",
             }
         });
         Self {
             stream,
             peer,
-            end,
-            _place: place,
+            close_reason: end,
+            _slot: slot,
         }
     }
 
     // Fails once the connection must be closed. Writes check this too, so that a client that stops
     // reading cannot keep the connection open.
-    fn ended(&mut self, context: &mut Context<'_>) -> io::Result<()> {
-        match self.end.as_mut().poll(context) {
+    fn check_open(&mut self, context: &mut Context<'_>) -> io::Result<()> {
+        match self.close_reason.as_mut().poll(context) {
             Poll::Ready(why) => {
                 // A finished future must not be polled again, so replace it.
-                self.end = Box::pin(std::future::ready(why));
+                self.close_reason = Box::pin(std::future::ready(why));
                 Err(io::Error::new(io::ErrorKind::ConnectionAborted, why))
             }
             Poll::Pending => Ok(()),
@@ -174,28 +174,30 @@ impl Connection {
     }
 }
 
-async fn unproved(peer: Peer) {
-    tokio::time::sleep(UNPROVED).await;
-    if peer.proved() {
+async fn authentication_timed_out(peer: Peer) {
+    tokio::time::sleep(AUTHENTICATION_TIMEOUT).await;
+    if peer.is_authenticated() {
         std::future::pending::<()>().await;
     }
 }
 
 /// Completes after the Unix time `not_after`, in seconds, has passed.
-async fn ended(until: Option<i64>) {
-    let Some(until) = until else {
+async fn certificate_expired(not_after: Option<i64>) {
+    let Some(not_after) = not_after else {
         return std::future::pending().await;
     };
     loop {
-        let left = until.saturating_add(1).saturating_sub(now_ms() / 1000);
+        let left = not_after.saturating_add(1).saturating_sub(now_ms() / 1000);
         match u64::try_from(left) {
-            Ok(left @ 1..) => tokio::time::sleep(Duration::from_secs(left).min(CLOCK)).await,
+            Ok(left @ 1..) => {
+                tokio::time::sleep(Duration::from_secs(left).min(EXPIRY_CHECK_INTERVAL)).await
+            }
             _ => return,
         }
     }
 }
 
-impl Connected for Connection {
+impl Connected for ClientConnection {
     type ConnectInfo = Peer;
 
     fn connect_info(&self) -> Peer {
@@ -203,34 +205,34 @@ impl Connected for Connection {
     }
 }
 
-impl AsyncRead for Connection {
+impl AsyncRead for ClientConnection {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        self.ended(context)?;
+        self.check_open(context)?;
         Pin::new(&mut self.stream).poll_read(context, buffer)
     }
 }
 
-impl AsyncWrite for Connection {
+impl AsyncWrite for ClientConnection {
     fn poll_write(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        self.ended(context)?;
+        self.check_open(context)?;
         Pin::new(&mut self.stream).poll_write(context, bytes)
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.ended(context)?;
+        self.check_open(context)?;
         Pin::new(&mut self.stream).poll_flush(context)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.ended(context)?;
+        self.check_open(context)?;
         Pin::new(&mut self.stream).poll_shutdown(context)
     }
 }
@@ -238,145 +240,154 @@ impl AsyncWrite for Connection {
 /// Limits the open connections. When all slots are taken, the source with the most connections
 /// loses one to a source with fewer, so that no host can lock out another.
 #[derive(Default)]
-struct ConnectionLimit(Mutex<Inside>);
+struct ConnectionLimiter(Mutex<OpenConnections>);
 
 #[derive(Default)]
-struct Inside {
+struct OpenConnections {
     /// The open connections, oldest first.
-    all: Vec<Held>,
-    last: u64,
+    entries: Vec<TrackedConnection>,
+    last_id: u64,
 }
 
-struct Held {
-    number: u64,
+struct TrackedConnection {
+    id: u64,
     address: IpAddr,
-    shaken: bool,
-    lost: CancellationToken,
+    handshake_done: bool,
+    evicted: CancellationToken,
 }
 
 /// One connection's slot in the limiter. It is released on drop.
-struct Place {
-    limit: Arc<ConnectionLimit>,
-    number: u64,
+struct ConnectionSlot {
+    limit: Arc<ConnectionLimiter>,
+    id: u64,
     /// Canceled when the slot is given to another client.
-    lost: CancellationToken,
+    evicted: CancellationToken,
 }
 
-impl ConnectionLimit {
-    fn enter(limit: &Arc<Self>, remote: IpAddr) -> Option<Place> {
+impl ConnectionLimiter {
+    fn admit(limit: &Arc<Self>, remote: IpAddr) -> Option<ConnectionSlot> {
         let address = remote.to_canonical();
-        let mut inside = limit.lock();
-        let handshakes = Bound {
-            of: |held| !held.shaken,
-            per_source: HANDSHAKES_PER_SOURCE,
-            all: HANDSHAKES,
-            spared: 0,
+        let mut open = limit.lock();
+        let handshakes = ConnectionQuota {
+            applies_to: |tracked| !tracked.handshake_done,
+            per_source: MAX_HANDSHAKES_PER_SOURCE,
+            total: MAX_HANDSHAKES,
+            protected: 0,
         };
-        let connections = Bound {
-            of: |_| true,
-            per_source: PER_SOURCE,
-            all: CONNECTIONS,
+        let connections = ConnectionQuota {
+            applies_to: |_| true,
+            per_source: MAX_CONNECTIONS_PER_SOURCE,
+            total: MAX_CONNECTIONS,
             // Never evict a source's only connection, which may be transferring a snapshot.
-            spared: 1,
+            protected: 1,
         };
-        let bounds = [handshakes, connections];
-        let all = &mut inside.all;
-        if !bounds.iter().all(|bound| bound.within_source(all, address))
-            || !bounds.iter().all(|bound| bound.among_sources(all, address))
+        let quotas = [handshakes, connections];
+        let all = &mut open.entries;
+        if !quotas
+            .iter()
+            .all(|quota| quota.admit_within_source(all, address))
+            || !quotas
+                .iter()
+                .all(|quota| quota.admit_among_sources(all, address))
         {
             return None;
         }
-        inside.last += 1;
-        let (number, lost) = (inside.last, CancellationToken::new());
-        inside.all.push(Held {
-            number,
+        open.last_id += 1;
+        let (id, evicted) = (open.last_id, CancellationToken::new());
+        open.entries.push(TrackedConnection {
+            id,
             address,
-            shaken: false,
-            lost: lost.clone(),
+            handshake_done: false,
+            evicted: evicted.clone(),
         });
-        drop(inside);
-        Some(Place {
+        drop(open);
+        Some(ConnectionSlot {
             limit: Arc::clone(limit),
-            number,
-            lost,
+            id,
+            evicted,
         })
     }
 
-    fn lock(&self) -> MutexGuard<'_, Inside> {
+    fn lock(&self) -> MutexGuard<'_, OpenConnections> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 /// The limits for one class of connections.
-struct Bound {
-    of: fn(&Held) -> bool,
+struct ConnectionQuota {
+    applies_to: fn(&TrackedConnection) -> bool,
     per_source: usize,
-    all: usize,
+    total: usize,
     /// A source with no more than this many connections is never evicted.
-    spared: usize,
+    protected: usize,
 }
 
-impl Bound {
+impl ConnectionQuota {
     /// Applies the per-source limit fairly among the addresses of one source. A whole link shares
     /// an IPv6 /64, including both the operator and any greedy client.
-    fn within_source(&self, all: &mut Vec<Held>, address: IpAddr) -> bool {
-        let beside = |held: &Held| source(held.address) == source(address);
-        let holder = |held: &Held| ((self.of)(held) && beside(held)).then_some(held.address);
-        self.makes_room(all, self.per_source, address, holder)
+    fn admit_within_source(&self, all: &mut Vec<TrackedConnection>, address: IpAddr) -> bool {
+        let same_source =
+            |tracked: &TrackedConnection| source_key(tracked.address) == source_key(address);
+        let holder = |tracked: &TrackedConnection| {
+            ((self.applies_to)(tracked) && same_source(tracked)).then_some(tracked.address)
+        };
+        self.try_make_room(all, self.per_source, address, holder)
     }
 
-    fn among_sources(&self, all: &mut Vec<Held>, address: IpAddr) -> bool {
-        let holder = |held: &Held| (self.of)(held).then(|| source(held.address));
-        self.makes_room(all, self.all, source(address), holder)
+    fn admit_among_sources(&self, all: &mut Vec<TrackedConnection>, address: IpAddr) -> bool {
+        let holder = |tracked: &TrackedConnection| {
+            (self.applies_to)(tracked).then(|| source_key(tracked.address))
+        };
+        self.try_make_room(all, self.total, source_key(address), holder)
     }
 
     /// Whether the newcomer gets one of `max_slots` slots. If all are taken, the holder with the
     /// most may lose its oldest connection. `holder` returns the owner of a connection that uses
     /// one of these slots.
-    fn makes_room(
+    fn try_make_room(
         &self,
-        all: &mut Vec<Held>,
-        places: usize,
+        all: &mut Vec<TrackedConnection>,
+        max_slots: usize,
         newcomer: IpAddr,
-        holder: impl Fn(&Held) -> Option<IpAddr>,
+        holder: impl Fn(&TrackedConnection) -> Option<IpAddr>,
     ) -> bool {
         let holders: Vec<_> = all.iter().filter_map(&holder).collect();
-        if holders.len() < places {
+        if holders.len() < max_slots {
             return true;
         }
         let count = |one: IpAddr| holders.iter().filter(|other| **other == one).count();
         let most = holders.iter().copied().map(count).max().unwrap_or(0);
-        if most <= count(newcomer).max(self.spared) {
+        if most <= count(newcomer).max(self.protected) {
             return false;
         }
-        let has_most = |held: &Held| holder(held).map(count) == Some(most);
+        let has_most = |tracked: &TrackedConnection| holder(tracked).map(count) == Some(most);
         if let Some(oldest) = all.iter().position(has_most) {
-            all.remove(oldest).lost.cancel();
+            all.remove(oldest).evicted.cancel();
         }
         true
     }
 }
 
-impl Place {
-    fn shake_hands(&self) {
-        let mut inside = self.limit.lock();
-        let mut all = inside.all.iter_mut();
-        if let Some(own) = all.find(|held| held.number == self.number) {
-            own.shaken = true;
+impl ConnectionSlot {
+    fn mark_handshake_done(&self) {
+        let mut open = self.limit.lock();
+        let mut all = open.entries.iter_mut();
+        if let Some(own) = all.find(|tracked| tracked.id == self.id) {
+            own.handshake_done = true;
         }
     }
 }
 
-impl Drop for Place {
+impl Drop for ConnectionSlot {
     fn drop(&mut self) {
-        let mut inside = self.limit.lock();
-        inside.all.retain(|held| held.number != self.number);
+        let mut open = self.limit.lock();
+        open.entries.retain(|tracked| tracked.id != self.id);
     }
 }
 
 /// Returns the key by which a client is rate-limited: its IPv4 address, or its IPv6 /64, since one
 /// host usually controls a whole /64.
-pub(super) fn source(remote: IpAddr) -> IpAddr {
+pub(super) fn source_key(remote: IpAddr) -> IpAddr {
     match remote.to_canonical() {
         IpAddr::V6(address) => {
             let [a, b, c, d, ..] = address.segments();

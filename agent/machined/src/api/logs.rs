@@ -1,47 +1,52 @@
 //! Implements the `Logs` and `Dmesg` calls, which stream service and kernel logs from the journal.
 
 use futures_util::{Stream, StreamExt};
-use machine_config::{EtcdRunAs, MachineConfig, Scrubber};
-use machine_node::host::journal::{Journal, JournalError, Line};
+use machine_config::{EtcdRunAs, MachineConfig, SecretScrubber};
+use machine_node::host::journal::{Journal, JournalError, JournalRecord};
 use machine_node::ledger::Ledger;
 use machined_proto::v1;
 use tonic::Status;
 
 /// Streams the journal lines that the request selects.
-pub(super) fn logs(
+pub(super) fn stream_logs(
     journal: &Journal,
     request: &v1::LogsRequest,
 ) -> Result<impl Stream<Item = Result<v1::LogLine, Status>> + Send + use<>, Status> {
-    read(journal, &arguments(request)?)
+    stream_journal(journal, &journalctl_arguments(request)?)
 }
 
 /// Streams the kernel log of the current boot.
-pub(super) fn dmesg(
+pub(super) fn stream_dmesg(
     journal: &Journal,
     follow: bool,
 ) -> Result<impl Stream<Item = Result<v1::LogLine, Status>> + Send + use<>, Status> {
     let mut arguments = vec!["--dmesg".to_owned()];
-    arguments.extend(ending(follow, 0));
-    read(journal, &arguments)
+    arguments.extend(tail_arguments(follow, 0));
+    stream_journal(journal, &arguments)
 }
 
-fn read(
+fn stream_journal(
     journal: &Journal,
     arguments: &[String],
 ) -> Result<impl Stream<Item = Result<v1::LogLine, Status>> + Send + use<>, Status> {
-    let lines = journal.run(arguments).map_err(|e| status(&e))?;
-    Ok(lines.map(|line| line.map(told).map_err(|e| status(&e))))
+    let lines = journal
+        .run(arguments)
+        .map_err(|e| journal_error_status(&e))?;
+    Ok(lines.map(|line| {
+        line.map(line_to_proto)
+            .map_err(|e| journal_error_status(&e))
+    }))
 }
 
 /// Returns a scrubber for the secrets of all stored configs, because logs may predate the newest
 /// config. If `redact` is false, the scrubber removes nothing.
-pub(super) fn scrubber(ledger: &Ledger, redact: bool) -> Scrubber {
-    let kept = if redact { ledger.list() } else { Vec::new() };
-    let entries = kept
+pub(super) fn secret_scrubber(ledger: &Ledger, redact: bool) -> SecretScrubber {
+    let generations = if redact { ledger.list() } else { Vec::new() };
+    let entries = generations
         .iter()
         .filter_map(|(generation, _)| ledger.get(generation.number).ok());
     let entries: Vec<_> = entries.collect();
-    Scrubber::new(
+    SecretScrubber::new(
         entries
             .iter()
             .filter_map(|entry| entry.bundle.secrets.as_ref()),
@@ -49,9 +54,9 @@ pub(super) fn scrubber(ledger: &Ledger, redact: bool) -> Scrubber {
 }
 
 /// Removes the scrubber's secrets from each log line.
-pub(super) fn scrubbed(
+pub(super) fn redact_lines(
     lines: impl Stream<Item = Result<v1::LogLine, Status>> + Send,
-    scrubber: Scrubber,
+    scrubber: SecretScrubber,
 ) -> impl Stream<Item = Result<v1::LogLine, Status>> + Send {
     lines.map(move |line| {
         let mut line = line?;
@@ -60,14 +65,14 @@ pub(super) fn scrubbed(
     })
 }
 
-fn status(error: &JournalError) -> Status {
+fn journal_error_status(error: &JournalError) -> Status {
     match error {
-        JournalError::Ended(_) => Status::failed_precondition(error.to_string()),
+        JournalError::Failed(_) => Status::failed_precondition(error.to_string()),
         JournalError::Run { .. } | JournalError::Read(_) => Status::internal(error.to_string()),
     }
 }
 
-fn told(line: Line) -> v1::LogLine {
+fn line_to_proto(line: JournalRecord) -> v1::LogLine {
     v1::LogLine {
         time_ms: line.time_ms,
         unit: line.unit,
@@ -76,10 +81,10 @@ fn told(line: Line) -> v1::LogLine {
     }
 }
 
-fn arguments(request: &v1::LogsRequest) -> Result<Vec<String>, Status> {
+fn journalctl_arguments(request: &v1::LogsRequest) -> Result<Vec<String>, Status> {
     let mut arguments = Vec::new();
     if !request.unit.is_empty() {
-        arguments.push(format!("--unit={}", unit(&request.unit)?));
+        arguments.push(format!("--unit={}", full_unit_name(&request.unit)?));
     }
     if request.boot > 0 {
         return Err(Status::invalid_argument(
@@ -96,11 +101,11 @@ fn arguments(request: &v1::LogsRequest) -> Result<Vec<String>, Status> {
             since_ms % 1000
         ));
     }
-    arguments.extend(ending(request.follow, request.tail));
+    arguments.extend(tail_arguments(request.follow, request.tail));
     Ok(arguments)
 }
 
-fn ending(follow: bool, tail: u32) -> impl Iterator<Item = String> {
+fn tail_arguments(follow: bool, tail: u32) -> impl Iterator<Item = String> {
     // With `--follow` alone, journalctl would start at the last ten lines.
     let lines = match tail {
         0 if follow => Some("--lines=all".to_owned()),
@@ -114,34 +119,34 @@ fn ending(follow: bool, tail: u32) -> impl Iterator<Item = String> {
 
 /// Returns a hint on how to read the logs if `unit` names a component that runs as a pod on this
 /// machine.
-pub(super) fn is_pod(config: &MachineConfig, unit: &str) -> Option<String> {
+pub(super) fn pod_logs_hint(config: &MachineConfig, unit: &str) -> Option<String> {
     let name = unit.strip_suffix(".service")?;
     let control_plane = config.role().is_control_plane();
-    let pod = match name {
+    let runs_as_pod = match name {
         "etcd" if control_plane && config.etcd_run_as() == EtcdRunAs::Pod => {
             config.has_etcd_member()
         }
         "kube-apiserver" | "kube-controller-manager" | "kube-scheduler" => control_plane,
-        "kube-proxy" | "coredns" => config.role().has_node(),
+        "kube-proxy" | "coredns" => config.role().is_kubernetes_node(),
         _ => false,
     };
-    let which = match name {
+    let pod_selector = match name {
         "kube-proxy" | "coredns" => format!(
             "-l k8s-app={}",
             if name == "coredns" { "kube-dns" } else { name }
         ),
         _ => format!("{name}-{}", config.hostname()),
     };
-    pod.then(|| {
+    runs_as_pod.then(|| {
         format!(
-            "{name} runs as a pod: use kubectl logs -n kube-system {which}; if it keeps crashing, machinectl status shows its last log lines"
+            "{name} runs as a pod: use kubectl logs -n kube-system {pod_selector}; if it keeps crashing, machinectl status shows its last log lines"
         )
     })
 }
 
 /// Validates a systemd unit name and appends `.service` if it has no suffix. Rejects patterns and
 /// anything else that is not a plain name.
-pub(super) fn unit(name: &str) -> Result<String, Status> {
+pub(super) fn full_unit_name(name: &str) -> Result<String, Status> {
     let plain = |c: char| c.is_ascii_alphanumeric() || ":_.@-\\".contains(c);
     if name.is_empty() || name.len() > 255 || !name.chars().all(plain) || name.starts_with('-') {
         return Err(Status::invalid_argument("invalid systemd unit name"));

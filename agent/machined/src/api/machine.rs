@@ -1,12 +1,12 @@
 //! The gRPC `MachineService`. Each handler is a few lines long and delegates to another module.
 
-mod issue;
-mod member;
+mod digest_mask;
+mod etcd_member;
 mod minors;
 mod power;
 mod reset;
 mod routes;
-mod shown;
+mod signing;
 mod state;
 mod steps;
 mod tokens;
@@ -18,46 +18,48 @@ use futures_util::StreamExt;
 use futures_util::stream::BoxStream;
 use machine_node::DrainPreview;
 use machine_plan::drain::DrainLimits;
-use machine_plan::machine_order::MachineVerb;
+use machine_plan::machine_operation::MachineOperationKind;
 use machined_proto::v1;
 use machined_proto::v1::machine_service_server::MachineService;
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::audit::Record;
+use super::audit::AuditRecord;
 use super::authz;
-use super::budget::Budgets;
-use super::{Parts, complete, config, convert, document, etcd, events, logs, peer_of};
-pub(super) use routes::routes;
-use shown::Shown;
+use super::budget::KeyedRateLimiter;
+use super::{
+    ApiContext, config, convert, document, etcd, events, logs, peer_of, run_to_completion,
+};
+use digest_mask::DigestMasker;
+pub(super) use routes::build_routes;
 
 #[derive(Clone)]
-struct Machine {
-    parts: Parts,
+struct MachineHandler {
+    parts: ApiContext,
     streams: Arc<Semaphore>,
     watchers: Arc<Semaphore>,
     /// Ensures that only one release is staged at a time.
-    upgrades: Arc<tokio::sync::Mutex<()>>,
-    signed: Arc<Budgets>,
-    shown: Arc<Shown>,
+    staging_lock: Arc<tokio::sync::Mutex<()>>,
+    signing_limiter: Arc<KeyedRateLimiter>,
+    digest_masker: Arc<DigestMasker>,
     stop: CancellationToken,
 }
 
 type RpcResult<T> = Result<Response<T>, Status>;
 
 #[tonic::async_trait]
-impl MachineService for Machine {
+impl MachineService for MachineHandler {
     type EventsStream = BoxStream<'static, Result<v1::Event, Status>>;
     type LogsStream = BoxStream<'static, Result<v1::LogLine, Status>>;
     type DmesgStream = BoxStream<'static, Result<v1::LogLine, Status>>;
     type EtcdDefragmentStream = BoxStream<'static, Result<v1::EtcdDefragmentResponse, Status>>;
     type EtcdBackupStream = BoxStream<'static, Result<v1::EtcdSnapshotResponse, Status>>;
-    type PrepareUpgradeStream = upgrade::Answers;
+    type PrepareUpgradeStream = upgrade::PrepareUpgradeProgress;
     type EtcdSnapshotStream = BoxStream<'static, Result<v1::EtcdSnapshotResponse, Status>>;
 
     async fn version(&self, _: Request<v1::VersionRequest>) -> RpcResult<v1::VersionResponse> {
-        Ok(Response::new(self.what_it_is()))
+        Ok(Response::new(self.version_response()))
     }
 
     async fn apply_config(
@@ -67,21 +69,26 @@ impl MachineService for Machine {
         let (this, peer) = (self.clone(), peer_of(&request)?);
         let request = request.into_inner();
         let dry_run = request.dry_run;
-        complete(async move {
+        run_to_completion(async move {
             let parts = &this.parts;
-            let result =
-                config::apply(&parts.ledger, request, peer.by(), parts.control.as_ref()).await;
+            let result = config::apply_config(
+                &parts.ledger,
+                request,
+                peer.audit_name(),
+                parts.control.as_ref(),
+            )
+            .await;
             if dry_run {
                 return result.map(|applied| Response::new(applied.response));
             }
             if let Ok(applied) = &result
                 && applied.accepted
             {
-                this.accepted(applied.response.generation, &peer.by());
+                this.announce_new_config(applied.response.generation, &peer.audit_name());
             }
-            let record = Record::new(&peer, "ApplyConfig");
+            let record = AuditRecord::new(&peer, "ApplyConfig");
             let generation = |applied: &config::ApplyOutcome| Some(applied.response.generation);
-            let applied = this.written_down(record, result, generation).await?;
+            let applied = this.audit_result(record, result, generation).await?;
             Ok(Response::new(applied.response))
         })
         .await
@@ -92,22 +99,22 @@ impl MachineService for Machine {
         request: Request<v1::ConfirmConfigRequest>,
     ) -> RpcResult<v1::ConfirmConfigResponse> {
         let (this, peer) = (self.clone(), peer_of(&request)?);
-        let asked = Some(request.get_ref().generation).filter(|g| *g > 0);
-        complete(async move {
+        let requested = Some(request.get_ref().generation).filter(|g| *g > 0);
+        run_to_completion(async move {
             let ledger = Arc::clone(&this.parts.ledger);
-            let result = document::blocking(move || ledger.confirm(asked))
+            let result = document::run_blocking(move || ledger.confirm(requested))
                 .await?
-                .map_err(|e| convert::ledger(&e));
+                .map_err(|e| convert::ledger_error_status(&e));
             if let Ok(generation) = &result {
-                let by = peer.by();
+                let by = peer.audit_name();
                 let object = format!("generation {generation}");
                 this.parts
                     .board
-                    .emit("config", object, format!("confirmed by {by}"));
+                    .emit_event("config", object, format!("confirmed by {by}"));
                 this.parts.wake.wake();
             }
-            let record = Record::new(&peer, "ConfirmConfig");
-            let generation = this.written_down(record, result, |g| Some(*g)).await?;
+            let record = AuditRecord::new(&peer, "ConfirmConfig");
+            let generation = this.audit_result(record, result, |g| Some(*g)).await?;
             Ok(Response::new(v1::ConfirmConfigResponse { generation }))
         })
         .await
@@ -117,14 +124,14 @@ impl MachineService for Machine {
         &self,
         request: Request<v1::GetConfigRequest>,
     ) -> RpcResult<v1::GetConfigResponse> {
-        config::get(&self.parts.ledger, request.get_ref().generation).map(Response::new)
+        config::get_config(&self.parts.ledger, request.get_ref().generation).map(Response::new)
     }
 
     async fn list_generations(
         &self,
         _: Request<v1::ListGenerationsRequest>,
     ) -> RpcResult<v1::ListGenerationsResponse> {
-        Ok(Response::new(config::history(&self.parts.ledger)))
+        Ok(Response::new(config::list_generations(&self.parts.ledger)))
     }
 
     async fn rollback_config(
@@ -138,22 +145,24 @@ impl MachineService for Machine {
                 "generation is required: specify the config generation to roll back to",
             ));
         }
-        complete(async move {
-            let (ledger, by) = (Arc::clone(&this.parts.ledger), peer.by());
+        run_to_completion(async move {
+            let (ledger, by) = (Arc::clone(&this.parts.ledger), peer.audit_name());
             let control = this.parts.control.as_ref();
-            let result = match config::asked_before(&ledger, request.generation, control).await {
-                Ok(heard) => {
-                    let back = move || config::rollback(&ledger, &request, by, heard);
-                    document::blocking(back).await?
+            let result = match config::prepare_rollback(&ledger, request.generation, control).await
+            {
+                Ok(reachable_peers) => {
+                    let roll_back =
+                        move || config::rollback_config(&ledger, &request, by, reachable_peers);
+                    document::run_blocking(roll_back).await?
                 }
                 Err(refused) => Err(refused),
             };
             if let Ok(generation) = &result {
-                this.accepted(*generation, &peer.by());
+                this.announce_new_config(*generation, &peer.audit_name());
             }
-            let record = Record::new(&peer, "RollbackConfig")
-                .object(format!("to generation {}", request.generation));
-            let generation = this.written_down(record, result, |g| Some(*g)).await?;
+            let record = AuditRecord::new(&peer, "RollbackConfig")
+                .with_object(format!("to generation {}", request.generation));
+            let generation = this.audit_result(record, result, |g| Some(*g)).await?;
             Ok(Response::new(v1::RollbackConfigResponse { generation }))
         })
         .await
@@ -164,33 +173,33 @@ impl MachineService for Machine {
         request: Request<v1::BootstrapRequest>,
     ) -> RpcResult<v1::BootstrapResponse> {
         let (this, peer) = (self.clone(), peer_of(&request)?);
-        complete(async move {
-            let result = this.order_bootstrap(&peer.by()).await;
+        run_to_completion(async move {
+            let result = this.request_bootstrap(&peer.audit_name()).await;
             let object = result.clone().unwrap_or_else(|_| "bootstrap".to_owned());
-            let record = Record::new(&peer, "Bootstrap").object(object);
-            let order = this.written_down(record, result, |_| None).await?;
-            Ok(Response::new(v1::BootstrapResponse { order }))
+            let record = AuditRecord::new(&peer, "Bootstrap").with_object(object);
+            let operation = this.audit_result(record, result, |_| None).await?;
+            Ok(Response::new(v1::BootstrapResponse { order: operation }))
         })
         .await
     }
 
     async fn status(&self, _: Request<v1::StatusRequest>) -> RpcResult<v1::StatusResponse> {
-        Ok(Response::new(self.how_it_is()))
+        Ok(Response::new(self.status_response()))
     }
 
     async fn inspect(
         &self,
         request: Request<v1::InspectRequest>,
     ) -> RpcResult<v1::InspectResponse> {
-        let json = self.inspected(request.get_ref().what)?;
+        let json = self.inspect_json(request.get_ref().what)?;
         Ok(Response::new(v1::InspectResponse { json }))
     }
 
     async fn events(&self, request: Request<v1::EventsRequest>) -> RpcResult<Self::EventsStream> {
         let v1::EventsRequest { from, follow } = *request.get_ref();
-        let events = events::stream(Arc::clone(&self.parts.board), from, follow);
-        let events = events.map(|event| Ok(convert::event(event)));
-        self.open(&self.watchers, events, None)
+        let events = events::stream_events(Arc::clone(&self.parts.board), from, follow);
+        let events = events.map(|event| Ok(convert::event_to_proto(event)));
+        self.open_stream(&self.watchers, events, None)
     }
 
     async fn list_services(
@@ -200,7 +209,7 @@ impl MachineService for Machine {
         let services = self
             .parts
             .control
-            .services()
+            .list_services()
             .await
             .map_err(Status::unavailable)?;
         let services = services.into_iter().map(Into::into).collect();
@@ -212,31 +221,32 @@ impl MachineService for Machine {
         request: Request<v1::RestartServiceRequest>,
     ) -> RpcResult<v1::RestartServiceResponse> {
         let (this, peer) = (self.clone(), peer_of(&request)?);
-        let name = logs::unit(&request.get_ref().name)?;
-        complete(async move { this.restart(peer, name).await }).await
+        let name = logs::full_unit_name(&request.get_ref().name)?;
+        run_to_completion(async move { this.handle_restart_service(peer, name).await }).await
     }
 
     async fn logs(&self, request: Request<v1::LogsRequest>) -> RpcResult<Self::LogsStream> {
         let peer = peer_of(&request)?;
         let request = request.get_ref();
-        authz::check_raw(&peer, request.raw)?;
+        authz::authorize_raw_logs(&peer, request.raw)?;
         // A client that collects all logs accepts an empty log, so skip the check for it.
         if !request.unit.is_empty() && !request.redact {
-            self.has_log(&logs::unit(&request.unit)?).await?;
+            self.require_log(&logs::full_unit_name(&request.unit)?)
+                .await?;
         }
-        let scrubber = logs::scrubber(&self.parts.ledger, !request.raw);
-        self.stream(logs::scrubbed(
-            logs::logs(&self.parts.journal, request)?,
+        let scrubber = logs::secret_scrubber(&self.parts.ledger, !request.raw);
+        self.stream_response(logs::redact_lines(
+            logs::stream_logs(&self.parts.journal, request)?,
             scrubber,
         ))
     }
 
     async fn dmesg(&self, request: Request<v1::DmesgRequest>) -> RpcResult<Self::DmesgStream> {
         let v1::DmesgRequest { follow, raw, .. } = *request.get_ref();
-        authz::check_raw(&peer_of(&request)?, raw)?;
-        let scrubber = logs::scrubber(&self.parts.ledger, !raw);
-        self.stream(logs::scrubbed(
-            logs::dmesg(&self.parts.journal, follow)?,
+        authz::authorize_raw_logs(&peer_of(&request)?, raw)?;
+        let scrubber = logs::secret_scrubber(&self.parts.ledger, !raw);
+        self.stream_response(logs::redact_lines(
+            logs::stream_dmesg(&self.parts.journal, follow)?,
             scrubber,
         ))
     }
@@ -247,7 +257,7 @@ impl MachineService for Machine {
     ) -> RpcResult<v1::KubeconfigResponse> {
         let (this, peer) = (self.clone(), peer_of(&request)?);
         let lifetime = request.get_ref().lifetime_seconds;
-        complete(async move { this.make_kubeconfig(peer, lifetime).await }).await
+        run_to_completion(async move { this.handle_kubeconfig(peer, lifetime).await }).await
     }
 
     async fn sign_certificate(
@@ -256,15 +266,15 @@ impl MachineService for Machine {
     ) -> RpcResult<v1::SignCertificateResponse> {
         let (this, peer) = (self.clone(), peer_of(&request)?);
         let request = request.into_inner();
-        complete(async move { this.sign(peer, request).await }).await
+        run_to_completion(async move { this.handle_sign_certificate(peer, request).await }).await
     }
 
     async fn etcd_members(
         &self,
         _: Request<v1::EtcdMembersRequest>,
     ) -> RpcResult<v1::EtcdMembersResponse> {
-        self.own_etcd()?;
-        let members = etcd::members(&*self.parts.control).await?;
+        self.require_local_etcd()?;
+        let members = etcd::list_members(&*self.parts.control).await?;
         Ok(Response::new(members))
     }
 
@@ -274,7 +284,7 @@ impl MachineService for Machine {
     ) -> RpcResult<v1::EtcdRemoveMemberResponse> {
         let (this, peer) = (self.clone(), peer_of(&request)?);
         let request = *request.get_ref();
-        complete(async move { this.remove_member(peer, request).await }).await
+        run_to_completion(async move { this.handle_remove_member(peer, request).await }).await
     }
 
     async fn etcd_forfeit_leadership(
@@ -282,7 +292,7 @@ impl MachineService for Machine {
         request: Request<v1::EtcdForfeitLeadershipRequest>,
     ) -> RpcResult<v1::EtcdForfeitLeadershipResponse> {
         let (this, peer) = (self.clone(), peer_of(&request)?);
-        complete(async move { this.forfeit_leadership(peer).await }).await
+        run_to_completion(async move { this.handle_forfeit_leadership(peer).await }).await
     }
 
     async fn etcd_snapshot(
@@ -290,14 +300,14 @@ impl MachineService for Machine {
         request: Request<v1::EtcdSnapshotRequest>,
     ) -> RpcResult<Self::EtcdSnapshotStream> {
         // A snapshot exposes every Secret, so the download is audited.
-        let record = Record::new(&peer_of(&request)?, "EtcdSnapshot");
-        let asked = async {
-            self.own_etcd()?;
-            etcd::snapshot(&*self.parts.control).await
+        let record = AuditRecord::new(&peer_of(&request)?, "EtcdSnapshot");
+        let requested = async {
+            self.require_local_etcd()?;
+            etcd::stream_snapshot(&*self.parts.control).await
         };
-        let result = asked.await;
-        let stream = self.written_down(record, result, |_| None).await?;
-        self.whole(stream)
+        let result = requested.await;
+        let stream = self.audit_result(record, result, |_| None).await?;
+        self.all_or_error_stream(stream)
     }
 
     async fn etcd_backups(
@@ -305,7 +315,7 @@ impl MachineService for Machine {
         _: Request<v1::EtcdBackupsRequest>,
     ) -> RpcResult<v1::EtcdBackupsResponse> {
         // Stored backups remain available even if etcd no longer runs on this machine.
-        let backups = etcd::backups(&*self.parts.control).await?;
+        let backups = etcd::list_backups(&*self.parts.control).await?;
         Ok(Response::new(backups))
     }
 
@@ -313,22 +323,26 @@ impl MachineService for Machine {
         &self,
         request: Request<v1::EtcdBackupRequest>,
     ) -> RpcResult<Self::EtcdBackupStream> {
-        let record = Record::new(&peer_of(&request)?, "EtcdBackup");
+        let record = AuditRecord::new(&peer_of(&request)?, "EtcdBackup");
         let name = request.into_inner().name;
         // The name goes into the audit log, and a client may send arbitrary bytes.
-        let known = machine_plan::backup::is_name(&name);
-        let record = record.object(if known { name.as_str() } else { "no name" });
-        let result = etcd::backup(&*self.parts.control, name).await;
-        let stream = self.written_down(record, result, |_| None).await?;
-        self.whole(stream)
+        let is_valid_name = machine_plan::backup::is_backup_name(&name);
+        let record = record.with_object(if is_valid_name {
+            name.as_str()
+        } else {
+            "no name"
+        });
+        let result = etcd::stream_backup(&*self.parts.control, name).await;
+        let stream = self.audit_result(record, result, |_| None).await?;
+        self.all_or_error_stream(stream)
     }
 
     async fn etcd_status(
         &self,
         _: Request<v1::EtcdStatusRequest>,
     ) -> RpcResult<v1::EtcdStatusResponse> {
-        self.own_etcd()?;
-        let status = etcd::care::status(&*self.parts.control).await?;
+        self.require_local_etcd()?;
+        let status = etcd::maintenance::etcd_status(&*self.parts.control).await?;
         Ok(Response::new(status))
     }
 
@@ -338,22 +352,22 @@ impl MachineService for Machine {
     ) -> RpcResult<v1::EtcdAlarmsResponse> {
         let (this, peer) = (self.clone(), peer_of(&request)?);
         let request = *request.get_ref();
-        complete(async move { this.alarms(peer, request).await }).await
+        run_to_completion(async move { this.handle_etcd_alarms(peer, request).await }).await
     }
 
     async fn etcd_defragment(
         &self,
         request: Request<v1::EtcdDefragmentRequest>,
     ) -> RpcResult<Self::EtcdDefragmentStream> {
-        let record = Record::new(&peer_of(&request)?, "EtcdDefragment");
+        let record = AuditRecord::new(&peer_of(&request)?, "EtcdDefragment");
         let control = Arc::clone(&self.parts.control);
-        let asked = async {
-            self.own_etcd()?;
-            etcd::care::defragment(control, request.into_inner()).await
+        let requested = async {
+            self.require_local_etcd()?;
+            etcd::maintenance::defragment(control, request.into_inner()).await
         };
-        let result = asked.await;
-        let stream = self.written_down(record, result, |_| None).await?;
-        self.whole(stream)
+        let result = requested.await;
+        let stream = self.audit_result(record, result, |_| None).await?;
+        self.all_or_error_stream(stream)
     }
 
     async fn etcd_leave(
@@ -362,7 +376,7 @@ impl MachineService for Machine {
     ) -> RpcResult<v1::EtcdLeaveResponse> {
         let (this, peer) = (self.clone(), peer_of(&request)?);
         let request = *request.get_ref();
-        complete(async move { this.leave(peer, request).await }).await
+        run_to_completion(async move { this.handle_etcd_leave(peer, request).await }).await
     }
 
     async fn etcd_join(
@@ -370,7 +384,7 @@ impl MachineService for Machine {
         request: Request<v1::EtcdJoinRequest>,
     ) -> RpcResult<v1::EtcdJoinResponse> {
         let (this, peer) = (self.clone(), peer_of(&request)?);
-        complete(async move { this.join(peer).await }).await
+        run_to_completion(async move { this.handle_etcd_join(peer).await }).await
     }
 
     async fn etcd_recover(
@@ -378,28 +392,28 @@ impl MachineService for Machine {
         request: Request<Streaming<v1::EtcdRecoverRequest>>,
     ) -> RpcResult<v1::EtcdRecoverResponse> {
         let peer = peer_of(&request)?;
-        self.recover(peer, request.into_inner()).await
+        self.handle_etcd_recover(peer, request.into_inner()).await
     }
 
     async fn create_token(
         &self,
         request: Request<v1::CreateTokenRequest>,
     ) -> RpcResult<v1::CreateTokenResponse> {
-        self.make_token(request).await
+        self.handle_create_token(request).await
     }
 
     async fn list_tokens(
         &self,
         _: Request<v1::ListTokensRequest>,
     ) -> RpcResult<v1::ListTokensResponse> {
-        self.show_tokens().await
+        self.handle_list_tokens().await
     }
 
     async fn delete_token(
         &self,
         request: Request<v1::DeleteTokenRequest>,
     ) -> RpcResult<v1::DeleteTokenResponse> {
-        self.drop_token(request).await
+        self.handle_delete_token(request).await
     }
 
     async fn prepare_upgrade(
@@ -407,7 +421,7 @@ impl MachineService for Machine {
         request: Request<Streaming<v1::PrepareUpgradeRequest>>,
     ) -> RpcResult<Self::PrepareUpgradeStream> {
         let peer = peer_of(&request)?;
-        self.prepare(peer, request.into_inner())
+        self.stage_release(peer, request.into_inner())
             .await
             .map(Response::new)
     }
@@ -417,8 +431,10 @@ impl MachineService for Machine {
         request: Request<v1::UpgradeRequest>,
     ) -> RpcResult<v1::UpgradeResponse> {
         let peer = peer_of(&request)?;
-        let order = self.start_other(&peer, request.into_inner()).await?;
-        Ok(Response::new(v1::UpgradeResponse { order }))
+        let operation = self
+            .boot_inactive_version(&peer, request.into_inner())
+            .await?;
+        Ok(Response::new(v1::UpgradeResponse { order: operation }))
     }
 
     async fn check_rollback(
@@ -434,7 +450,7 @@ impl MachineService for Machine {
         &self,
         _: Request<v1::GetMinorsRequest>,
     ) -> RpcResult<v1::GetMinorsResponse> {
-        Ok(Response::new(self.minors().await))
+        Ok(Response::new(self.handle_get_minors().await))
     }
 
     async fn raise_minor(
@@ -442,8 +458,8 @@ impl MachineService for Machine {
         request: Request<v1::RaiseMinorRequest>,
     ) -> RpcResult<v1::RaiseMinorResponse> {
         let (this, peer) = (self.clone(), peer_of(&request)?);
-        complete(async move {
-            this.raise(&peer, request.into_inner())
+        run_to_completion(async move {
+            this.handle_raise_minor(&peer, request.into_inner())
                 .await
                 .map(Response::new)
         })
@@ -451,37 +467,41 @@ impl MachineService for Machine {
     }
 
     async fn reboot(&self, request: Request<v1::RebootRequest>) -> RpcResult<v1::RebootResponse> {
-        let (peer, asked) = (peer_of(&request)?, request.get_ref());
-        let how = power::DrainOptions {
-            drain_seconds: asked.drain_seconds,
-            budget_seconds: asked.budget_seconds,
-            max_grace_seconds: asked.max_grace_seconds,
-            force: asked.force,
+        let (peer, requested) = (peer_of(&request)?, request.get_ref());
+        let options = power::DrainOptions {
+            drain_seconds: requested.drain_seconds,
+            budget_seconds: requested.budget_seconds,
+            max_grace_seconds: requested.max_grace_seconds,
+            force: requested.force,
         };
-        let order = power::order(&peer, MachineVerb::Reboot, how)?;
-        let order = self.give(Record::new(&peer, "Reboot"), order).await?;
-        Ok(Response::new(v1::RebootResponse { order }))
+        let operation = power::build_operation(&peer, MachineOperationKind::Reboot, options)?;
+        let operation = self
+            .submit_operation(AuditRecord::new(&peer, "Reboot"), operation)
+            .await?;
+        Ok(Response::new(v1::RebootResponse { order: operation }))
     }
 
     async fn shutdown(
         &self,
         request: Request<v1::ShutdownRequest>,
     ) -> RpcResult<v1::ShutdownResponse> {
-        let (peer, asked) = (peer_of(&request)?, request.get_ref());
-        let how = power::DrainOptions {
-            drain_seconds: asked.drain_seconds,
-            budget_seconds: asked.budget_seconds,
-            max_grace_seconds: asked.max_grace_seconds,
-            force: asked.force,
+        let (peer, requested) = (peer_of(&request)?, request.get_ref());
+        let options = power::DrainOptions {
+            drain_seconds: requested.drain_seconds,
+            budget_seconds: requested.budget_seconds,
+            max_grace_seconds: requested.max_grace_seconds,
+            force: requested.force,
         };
-        let order = power::order(&peer, MachineVerb::Shutdown, how)?;
-        let order = self.give(Record::new(&peer, "Shutdown"), order).await?;
-        Ok(Response::new(v1::ShutdownResponse { order }))
+        let operation = power::build_operation(&peer, MachineOperationKind::Shutdown, options)?;
+        let operation = self
+            .submit_operation(AuditRecord::new(&peer, "Shutdown"), operation)
+            .await?;
+        Ok(Response::new(v1::ShutdownResponse { order: operation }))
     }
 
     async fn reset(&self, request: Request<v1::ResetRequest>) -> RpcResult<v1::ResetResponse> {
         let peer = peer_of(&request)?;
-        self.order_reset(&peer, request.into_inner())
+        self.handle_reset(&peer, request.into_inner())
             .await
             .map(Response::new)
     }
@@ -503,9 +523,12 @@ impl MachineService for Machine {
         request: Request<v1::CancelOrderRequest>,
     ) -> RpcResult<v1::CancelOrderResponse> {
         let (this, peer) = (self.clone(), peer_of(&request)?);
-        let order =
-            complete(async move { this.cancel(&peer, &request.get_ref().order).await }).await?;
-        Ok(Response::new(v1::CancelOrderResponse { order }))
+        let operation =
+            run_to_completion(
+                async move { this.handle_cancel(&peer, &request.get_ref().order).await },
+            )
+            .await?;
+        Ok(Response::new(v1::CancelOrderResponse { order: operation }))
     }
 
     async fn delete_node(
@@ -513,7 +536,10 @@ impl MachineService for Machine {
         request: Request<v1::DeleteNodeRequest>,
     ) -> RpcResult<v1::DeleteNodeResponse> {
         let (this, peer) = (self.clone(), peer_of(&request)?);
-        complete(async move { this.drop_node(&peer, request.into_inner()).await }).await?;
+        run_to_completion(
+            async move { this.handle_delete_node(&peer, request.into_inner()).await },
+        )
+        .await?;
         Ok(Response::new(v1::DeleteNodeResponse {}))
     }
 }

@@ -11,38 +11,40 @@ use http::header::CONTENT_TYPE;
 use machine_node::etcd;
 use machine_node::host::pressure;
 
-use crate::metrics::{self, FORMAT};
-use crate::status::Board;
+use crate::metrics::{self, OPENMETRICS_CONTENT_TYPE};
+use crate::status::StatusBoard;
 
 /// The HTTP path of the machine's own metrics.
-const OWN: &str = "/metrics";
-const ETCD: &str = "/metrics/etcd";
+const MACHINE_METRICS_PATH: &str = "/metrics";
+const ETCD_METRICS_PATH: &str = "/metrics/etcd";
 
 /// The content type of the Prometheus text format, as Go programs such as etcd send it.
-const GO_FORMAT: &str = "text/plain; version=0.0.4; charset=utf-8";
+const ETCD_METRICS_CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 
 /// Whether `path` is a metrics endpoint, which uses plain HTTP instead of gRPC.
-pub(super) fn is_plain(path: &str) -> bool {
-    path == OWN || path == ETCD
+pub(super) fn is_metrics_path(path: &str) -> bool {
+    path == MACHINE_METRICS_PATH || path == ETCD_METRICS_PATH
 }
 
 /// Returns the HTTP routes for `/metrics` and `/metrics/etcd`.
-pub(super) fn routes(board: Arc<Board>) -> Router {
-    let own = async move || {
+pub(super) fn routes(board: Arc<StatusBoard>) -> Router {
+    let machine = async move || {
         (
-            [(CONTENT_TYPE, FORMAT)],
-            metrics::text(&board, &pressure::read()),
+            [(CONTENT_TYPE, OPENMETRICS_CONTENT_TYPE)],
+            metrics::render(&board, &pressure::read_pressure()),
         )
     };
-    let etcd = async || match etcd::metrics().await {
-        Ok(text) => ([(CONTENT_TYPE, GO_FORMAT)], text).into_response(),
+    let etcd = async || match etcd::fetch_metrics().await {
+        Ok(text) => ([(CONTENT_TYPE, ETCD_METRICS_CONTENT_TYPE)], text).into_response(),
         Err(why) => (
             StatusCode::BAD_GATEWAY,
             format!("cannot read etcd's metrics: {why}\n"),
         )
             .into_response(),
     };
-    Router::new().route(OWN, get(own)).route(ETCD, get(etcd))
+    Router::new()
+        .route(MACHINE_METRICS_PATH, get(machine))
+        .route(ETCD_METRICS_PATH, get(etcd))
 }
 
 #[cfg(test)]
@@ -51,22 +53,22 @@ mod tests {
     use tower::ServiceExt;
 
     use super::*;
-    use crate::api::fixture::{channel, cluster, credentials, served};
+    use crate::api::fixture::{channel, cluster, credentials, start_api};
 
     #[tokio::test]
-    async fn readers_get_numbers_and_others_an_honest_refusal() {
-        let served = served().await;
+    async fn metrics_require_the_reader_role_and_others_get_http_403() {
+        let server = start_api().await;
         for (organization, expected) in [
             ("machined:reader", StatusCode::OK),
             ("somebody", StatusCode::FORBIDDEN),
         ] {
             let certificate = cluster().client("prometheus", organization);
-            let (channel, _) = channel(served.address, Some(&certificate)).await.unwrap();
+            let (channel, _) = channel(server.address, Some(&certificate)).await.unwrap();
             let request = Request::get("http://machine/metrics");
             let request = request.body(tonic::body::Body::empty()).unwrap();
-            let answer = channel.oneshot(request).await.unwrap();
-            assert_eq!(answer.status(), expected);
-            let body = http_body_util::BodyExt::collect(answer.into_body())
+            let response = channel.oneshot(request).await.unwrap();
+            assert_eq!(response.status(), expected);
+            let body = http_body_util::BodyExt::collect(response.into_body())
                 .await
                 .unwrap();
             let text = String::from_utf8(body.to_bytes().to_vec()).unwrap();
@@ -87,23 +89,23 @@ mod tests {
         use tokio::net::TcpStream;
 
         use super::*;
-        use machine_node::conditions::{Condition, Kind, Source};
+        use machine_node::conditions::{Condition, ConditionKind, ConditionSource};
         use machine_node::testing::{Process, Scratch, free_port, within};
 
-        async fn asked(port: u16, query: &str) -> String {
-            let asked = async {
+        async fn query_prometheus(port: u16, query: &str) -> String {
+            let exchange = async {
                 let mut stream = TcpStream::connect(("127.0.0.1", port)).await?;
                 let request = format!("GET /api/v1/query?query={query} HTTP/1.0\r\n\r\n");
                 stream.write_all(request.as_bytes()).await?;
-                let mut answer = String::new();
-                stream.read_to_string(&mut answer).await?;
-                Ok::<_, std::io::Error>(answer)
+                let mut response = String::new();
+                stream.read_to_string(&mut response).await?;
+                Ok::<_, std::io::Error>(response)
             };
-            asked.await.unwrap_or_default()
+            exchange.await.unwrap_or_default()
         }
 
         /// Returns the Grafana dashboard's queries, with the machine selector set to all machines.
-        fn drawn() -> Vec<String> {
+        fn dashboard_queries() -> Vec<String> {
             let text = include_str!("../../../machinectl/dist/dashboard.json");
             let dashboard: serde_json::Value = serde_json::from_str(text).unwrap();
             let panels = dashboard["panels"].as_array().unwrap().iter();
@@ -116,24 +118,26 @@ mod tests {
             queries
         }
 
-        fn written(query: &str) -> String {
+        fn percent_encode(query: &str) -> String {
             query.bytes().map(|byte| format!("%{byte:02X}")).collect()
         }
 
         #[tokio::test]
-        async fn prometheus_reads_what_the_machine_says() {
-            let served = served().await;
-            let odd = Condition::new(Kind::DiskFull, "/var", "1 MiB left");
-            served.board.set_conditions(Source::Look, vec![odd]);
+        async fn prometheus_scrapes_the_metrics_and_accepts_all_dashboard_queries() {
+            let server = start_api().await;
+            let disk_full = Condition::new(ConditionKind::DiskFull, "/var", "1 MiB left");
+            server
+                .board
+                .set_conditions(ConditionSource::Reconciler, vec![disk_full]);
             let scratch = Scratch::new();
             let at = |name: &str| scratch.path().join(name);
             let client = cluster().client("prometheus", "machined:reader");
-            let ca = credentials().client_authority_pem.unwrap();
+            let ca = credentials().client_ca_pem.unwrap();
             let config = format!(
                 "global: {{scrape_interval: 1s}}\nscrape_configs:\n- job_name: machined\n  scheme: https\n  \
                  tls_config: {{ca_file: ca.crt, cert_file: client.crt, key_file: client.key}}\n  \
                  static_configs: [{{targets: [\"{}\"]}}]\n",
-                served.address
+                server.address
             );
             for (name, text) in [
                 ("ca.crt", ca.as_str()),
@@ -151,17 +155,25 @@ mod tests {
             let mut prometheus = Process::start(&mut prometheus, at("log"));
             let query = "machined_condition_since_seconds%7Bcondition%3D%22disk-full%22%7D";
             let read = async {
-                while !asked(port, query).await.contains("\"object\":\"/var\"") {
-                    prometheus.must_run();
+                while !query_prometheus(port, query)
+                    .await
+                    .contains("\"object\":\"/var\"")
+                {
+                    prometheus.assert_running();
                     tokio::time::sleep(Duration::from_millis(200)).await;
                 }
             };
-            within(Duration::from_secs(60), "waiting for Prometheus to scrape the condition", read).await;
-            for query in drawn() {
-                let answer = asked(port, &written(&query)).await;
+            within(
+                Duration::from_secs(60),
+                "waiting for Prometheus to scrape the condition",
+                read,
+            )
+            .await;
+            for query in dashboard_queries() {
+                let response = query_prometheus(port, &percent_encode(&query)).await;
                 assert!(
-                    answer.contains("\"status\":\"success\""),
-                    "{query}: {answer}"
+                    response.contains("\"status\":\"success\""),
+                    "{query}: {response}"
                 );
             }
             prometheus.kill();

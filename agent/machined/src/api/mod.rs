@@ -1,6 +1,6 @@
 //! The machine API: the gRPC server, its handlers and role-based authorization.
 //!
-//! A machine without a config runs [`maintain`]; a configured machine runs [`serve`]. Both use the
+//! A machine without a config runs [`serve_enrolment`]; a configured machine runs [`serve`]. Both use the
 //! same listening socket, so the port stays open during the switch.
 
 pub mod audit;
@@ -32,21 +32,21 @@ use std::sync::Arc;
 
 use machine_node::host::journal::Journal;
 use machine_node::ledger::Ledger;
-use machine_node::node::orders::Orders;
+use machine_node::node::operations::OperationStore;
 use machined_proto::v1;
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Status};
 
-use crate::rollout::Rollouts;
-use crate::status::Board;
-use crate::wake::Wake;
-pub use audit::Audit;
+use crate::rollout::RolloutController;
+use crate::status::StatusBoard;
+use crate::wake::WakeSignal;
+pub use audit::AuditLog;
 pub use control::NodeControl;
-pub use enrolment::{Anchor, Ended, first_config, maintain};
+pub use enrolment::{MaintenanceOutcome, TrustAnchor, serve_enrolment, validate_discovered_config};
 use peer::Peer;
 pub use server::bind;
-pub use tls::{Credentials, ServerTls, TlsError};
+pub use tls::{ServerCredentials, ServerTls, TlsError};
 
 /// An error that prevents the machine API from serving.
 #[derive(Debug, thiserror::Error)]
@@ -79,21 +79,21 @@ pub struct ServiceState {
 
 /// The components that the API handlers of a configured machine use.
 #[derive(Clone)]
-pub struct Parts {
+pub struct ApiContext {
     /// Persistent store for configs and operations.
     pub ledger: Arc<Ledger>,
     /// The machine's current status and recent events.
-    pub board: Arc<Board>,
+    pub board: Arc<StatusBoard>,
     /// Wakes the reconciler. Called after every change to the ledger.
-    pub wake: Wake,
+    pub wake: WakeSignal,
     /// Performs the API's direct actions on the machine, such as restarting a service.
     pub control: Arc<dyn NodeControl>,
     /// Holds the pending reboot, shutdown, upgrade or reset operation.
-    pub orders: Arc<Orders>,
+    pub operations: Arc<OperationStore>,
     /// Starts, controls and reports cluster-wide rollouts.
-    pub rollouts: Rollouts,
+    pub rollouts: RolloutController,
     /// The audit log, which records mutating calls.
-    pub audit: Audit,
+    pub audit: AuditLog,
     /// The systemd journal, from which logs are read.
     pub journal: Journal,
 }
@@ -102,31 +102,37 @@ pub struct Parts {
 /// replaced while the server runs.
 pub async fn serve(
     listener: Arc<TcpListener>,
-    front: Arc<ServerTls>,
-    parts: Parts,
+    server_tls: Arc<ServerTls>,
+    context: ApiContext,
     stop: CancellationToken,
 ) -> Result<(), ApiError> {
-    let guard = authz::Guard {
-        rule: authz::check,
-        audit: parts.audit.clone(),
+    let guard = authz::AuthzLayer {
+        rule: authz::authorize,
+        audit: context.audit.clone(),
     };
-    let routes = machine::routes(parts, &stop).await;
-    Ok(server::run(listener, front, guard, routes, stop).await?)
+    let routes = machine::build_routes(context, &stop).await;
+    Ok(server::run(listener, server_tls, guard, routes, stop).await?)
 }
 
 /// Returns the client that [`listen`] stored in the request's extensions.
 fn peer_of<T>(request: &Request<T>) -> Result<Peer, Status> {
     let peer = request.extensions().get::<Peer>().cloned();
-    peer.ok_or_else(|| Status::internal("the request has no information about its client connection"))
+    peer.ok_or_else(|| {
+        Status::internal("the request has no information about its client connection")
+    })
 }
 
 /// Runs a mutating call to completion even if the client disconnects or the deadline passes, so
 /// that every change that was started is finished and audited.
-async fn complete<T: Send + 'static>(
+async fn run_to_completion<T: Send + 'static>(
     work: impl Future<Output = Result<T, Status>> + Send + 'static,
 ) -> Result<T, Status> {
     let done = tokio::spawn(work).await;
-    done.unwrap_or_else(|e| Err(Status::internal(format!("the request handler panicked or was cancelled: {e}"))))
+    done.unwrap_or_else(|e| {
+        Err(Status::internal(format!(
+            "the request handler panicked or was cancelled: {e}"
+        )))
+    })
 }
 
 impl From<ServiceState> for v1::Service {

@@ -9,17 +9,17 @@ use machine_config::MACHINE_GROUP;
 use rustls_pki_types::CertificateDer;
 use zeroize::Zeroizing;
 
-use super::authz::Role;
+use super::authz::CallerRole;
 
 /// The TLS exporter label. Client and server both derive keying material with it, to bind an
 /// enrolment code to their connection.
-pub const EXPORTER_LABEL: &[u8] = b"EXPORTER-machined-enrolment";
+pub const TLS_EXPORTER_LABEL: &[u8] = b"EXPORTER-machined-enrolment";
 
 /// The number of bytes of keying material to export from the TLS session.
-pub const EXPORTER_LENGTH: usize = 32;
+pub const TLS_EXPORTER_LENGTH: usize = 32;
 
 /// A certificate's common name is truncated to this many characters. X.520 allows 64.
-const NAME_LIMIT: usize = 128;
+const MAX_COMMON_NAME_CHARS: usize = 128;
 
 /// The identity in a verified client certificate.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -27,7 +27,7 @@ pub struct PeerIdentity {
     /// The certificate's common name.
     pub name: String,
     /// The most privileged role among the certificate's organizations.
-    pub role: Option<Role>,
+    pub role: Option<CallerRole>,
     /// The certificate's subject alternative names, if the client is a machine of the cluster.
     pub machine: Option<MachineNames>,
     /// When the certificate expires, in Unix seconds.
@@ -44,13 +44,13 @@ pub struct MachineNames {
 impl PeerIdentity {
     /// Parses a client certificate that TLS has already verified. Returns `None` if it is malformed
     /// or has no common name.
-    pub fn read(certificate: &CertificateDer<'_>) -> Option<Self> {
-        let facts = machine_pki::inspect_der(certificate).ok()?;
+    pub fn from_certificate(certificate: &CertificateDer<'_>) -> Option<Self> {
+        let facts = machine_pki::inspect_certificate_der(certificate).ok()?;
         let printable = facts.common_name.chars().filter(|c| !c.is_control());
-        let name: String = printable.take(NAME_LIMIT).collect();
+        let name: String = printable.take(MAX_COMMON_NAME_CHARS).collect();
         let is_machine = facts.organizations.iter().any(|o| o == MACHINE_GROUP);
         Some(Self {
-            role: Role::of(facts.organizations.iter().map(String::as_str)),
+            role: CallerRole::from_organizations(facts.organizations.iter().map(String::as_str)),
             machine: is_machine.then_some(MachineNames {
                 dns: facts.dns,
                 ips: facts.ips,
@@ -68,8 +68,8 @@ pub struct Peer(Arc<Inner>);
 struct Inner {
     remote: SocketAddr,
     identity: Option<PeerIdentity>,
-    exporter: Zeroizing<[u8; EXPORTER_LENGTH]>,
-    proved: AtomicBool,
+    exporter: Zeroizing<[u8; TLS_EXPORTER_LENGTH]>,
+    authenticated: AtomicBool,
 }
 
 impl Peer {
@@ -77,19 +77,19 @@ impl Peer {
     pub fn new(
         remote: SocketAddr,
         identity: Option<PeerIdentity>,
-        exporter: [u8; EXPORTER_LENGTH],
+        exporter: [u8; TLS_EXPORTER_LENGTH],
     ) -> Self {
-        let proved = AtomicBool::new(identity.is_some());
+        let authenticated = AtomicBool::new(identity.is_some());
         Self(Arc::new(Inner {
             remote,
             identity,
             exporter: Zeroizing::new(exporter),
-            proved,
+            authenticated,
         }))
     }
 
     /// Returns the client's IP address and port.
-    pub fn remote(&self) -> SocketAddr {
+    pub fn remote_addr(&self) -> SocketAddr {
         self.0.remote
     }
 
@@ -100,35 +100,35 @@ impl Peer {
     }
 
     /// Returns the exported TLS keying material, which only the two ends of this connection know.
-    pub fn exporter(&self) -> &[u8] {
+    pub fn tls_exporter(&self) -> &[u8] {
         self.0.exporter.as_slice()
     }
 
     /// Whether the client has authenticated, with a certificate or with the enrolment code.
-    pub fn proved(&self) -> bool {
-        self.0.proved.load(Ordering::Acquire)
+    pub fn is_authenticated(&self) -> bool {
+        self.0.authenticated.load(Ordering::Acquire)
     }
 
     /// Records, for this connection only, that the client knows the enrolment code.
-    pub fn set_proved(&self) {
-        self.0.proved.store(true, Ordering::Release);
+    pub fn set_authenticated(&self) {
+        self.0.authenticated.store(true, Ordering::Release);
     }
 
     /// Returns the name under which the ledger and the audit log record this client.
-    pub fn by(&self) -> String {
+    pub fn audit_name(&self) -> String {
         match &self.0.identity {
             Some(identity) => identity.name.clone(),
-            None if self.proved() => "enrolment code".to_owned(),
+            None if self.is_authenticated() => "enrolment code".to_owned(),
             None => "stranger".to_owned(),
         }
     }
 
     /// Returns the name of the client's role for the audit log, or "none".
-    pub fn role_word(&self) -> &'static str {
+    pub fn role_name(&self) -> &'static str {
         self.0
             .identity
             .as_ref()
             .and_then(|i| i.role)
-            .map_or("none", Role::word)
+            .map_or("none", CallerRole::as_str)
     }
 }

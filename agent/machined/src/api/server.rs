@@ -11,8 +11,8 @@ use tokio_util::sync::CancellationToken;
 use tonic::service::Routes;
 use tonic::transport::Server;
 
-use super::authz::Guard;
-use super::deadline::Deadline;
+use super::authz::AuthzLayer;
+use super::deadline::DeadlineLayer;
 use super::listen;
 use super::tls::ServerTls;
 
@@ -20,19 +20,19 @@ use super::tls::ServerTls;
 const KEEPALIVE: (Duration, Duration) = (Duration::from_secs(20), Duration::from_secs(20));
 
 /// The maximum number of concurrent calls on one connection.
-const STREAMS: u32 = 32;
+const MAX_CONCURRENT_STREAMS: u32 = 32;
 
 /// The maximum total size of a request's headers.
-const HEADERS: u32 = 16 * 1024;
+const MAX_HEADER_BYTES: u32 = 16 * 1024;
 
 /// HTTP/2 flow-control windows in bytes, per call and per connection. They are large enough to
 /// upload a config without waiting for round trips, and small enough that idle clients hold little
 /// memory.
-const STREAM_WINDOW: u32 = 256 * 1024;
-const CONNECTION_WINDOW: u32 = 1024 * 1024;
+const STREAM_WINDOW_BYTES: u32 = 256 * 1024;
+const CONNECTION_WINDOW_BYTES: u32 = 1024 * 1024;
 
 /// How long calls in progress may take to finish after the server is asked to stop.
-pub(super) const DRAIN: Duration = Duration::from_secs(5);
+pub(super) const SHUTDOWN_GRACE_PERIOD: Duration = Duration::from_secs(5);
 
 /// Listens on `port` on all IPv4 and IPv6 addresses. Falls back to IPv4 only if IPv6 is
 /// unavailable.
@@ -49,8 +49,8 @@ pub async fn bind(port: u16) -> io::Result<Arc<TcpListener>> {
 /// before their connections are closed.
 pub(super) async fn run(
     listener: Arc<TcpListener>,
-    front: Arc<ServerTls>,
-    guard: Guard,
+    server_tls: Arc<ServerTls>,
+    guard: AuthzLayer,
     routes: Routes,
     stop: CancellationToken,
 ) -> Result<(), tonic::transport::Error> {
@@ -58,15 +58,15 @@ pub(super) async fn run(
     // Close all connections when this function returns or its future is dropped.
     let _end = kill.clone().drop_guard();
     let (ready, connections) = mpsc::channel(1);
-    let accepting = listen::accept(listener, front, ready, stop.clone(), kill);
+    let accepting = listen::accept_connections(listener, server_tls, ready, stop.clone(), kill);
     let serving = Server::builder()
         .http2_keepalive_interval(Some(KEEPALIVE.0))
         .http2_keepalive_timeout(Some(KEEPALIVE.1))
-        .max_concurrent_streams(STREAMS)
-        .http2_max_header_list_size(HEADERS)
-        .initial_stream_window_size(STREAM_WINDOW)
-        .initial_connection_window_size(CONNECTION_WINDOW)
-        .layer(Deadline)
+        .max_concurrent_streams(MAX_CONCURRENT_STREAMS)
+        .http2_max_header_list_size(MAX_HEADER_BYTES)
+        .initial_stream_window_size(STREAM_WINDOW_BYTES)
+        .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
+        .layer(DeadlineLayer)
         .layer(guard)
         .add_routes(routes)
         .serve_with_incoming_shutdown(
@@ -75,7 +75,7 @@ pub(super) async fn run(
         );
     let overdue = async {
         stop.cancelled().await;
-        tokio::time::sleep(DRAIN).await;
+        tokio::time::sleep(SHUTDOWN_GRACE_PERIOD).await;
     };
     tokio::pin!(accepting, serving, overdue);
     let mut accepts = true;

@@ -1,16 +1,16 @@
 //! Tests the API of a configured machine over real TLS.
 
-mod bounds;
+mod limits;
 mod minors;
 mod power;
 mod upgrade;
 
 use std::time::{Duration, SystemTime};
 
-use machine_node::conditions::Kind;
-use machine_pki::{Authority, AuthorityKind};
-use machine_plan::machine_order::MachineVerb;
-use machine_plan::maintenance_lock::{MaintenanceLock, Purpose};
+use machine_node::conditions::ConditionKind;
+use machine_pki::{CaKind, CertificateAuthority};
+use machine_plan::machine_operation::MachineOperationKind;
+use machine_plan::maintenance_lock::{LockPurpose, MaintenanceLock};
 use machined_proto::v1;
 use machined_proto::v1::machine_service_client::MachineServiceClient;
 use tonic::Code;
@@ -18,35 +18,38 @@ use tonic::transport::Channel;
 use tonic_health::pb::HealthCheckRequest;
 use tonic_health::pb::health_client::HealthClient;
 
-use super::Credentials;
-use super::fixture::{self, Served, channel, cluster, credentials, served};
+use super::ServerCredentials;
+use super::fixture::{self, TestApiServer, channel, cluster, credentials, start_api};
 
 /// Waits for work that the API does after it has responded.
 async fn wait_while(pending: impl Fn() -> bool, what: &str) {
-    let over = async {
+    let finished = async {
         while pending() {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };
-    machine_node::testing::within(Duration::from_secs(10), what, over).await;
+    machine_node::testing::within(Duration::from_secs(10), what, finished).await;
 }
 
 type MachineClient = MachineServiceClient<Channel>;
 
-async fn client(served: &Served, organization: &str) -> MachineClient {
+async fn client(server: &TestApiServer, organization: &str) -> MachineClient {
     let certificate = cluster().client("alice", organization);
-    MachineClient::new(channel(served.address, Some(&certificate)).await.unwrap().0)
+    MachineClient::new(channel(server.address, Some(&certificate)).await.unwrap().0)
 }
 
-async fn turned_away(served: &Served, certificate: Option<&machine_pki::Issued>) -> bool {
-    match channel(served.address, certificate).await {
+async fn is_rejected_by_tls(
+    server: &TestApiServer,
+    certificate: Option<&machine_pki::IssuedCertificate>,
+) -> bool {
+    match channel(server.address, certificate).await {
         Err(_) => true,
         // In TLS 1.3, the client learns of the rejection only with its first call.
         Ok((channel, _)) => {
-            let asked = MachineClient::new(channel)
+            let result = MachineClient::new(channel)
                 .version(v1::VersionRequest {})
                 .await;
-            asked.is_err_and(|refused| {
+            result.is_err_and(|refused| {
                 matches!(
                     refused.code(),
                     Code::Unknown | Code::Unavailable | Code::Cancelled
@@ -57,13 +60,13 @@ async fn turned_away(served: &Served, certificate: Option<&machine_pki::Issued>)
 }
 
 #[tokio::test]
-async fn only_certificates_of_the_machine_authority_get_in() {
-    let served = served().await;
-    assert!(turned_away(&served, None).await);
-    let stranger = Authority::generate(AuthorityKind::Machine, SystemTime::now()).unwrap();
-    let forged = fixture::client(&stranger, "eve", "machined:admin");
-    assert!(turned_away(&served, Some(&forged)).await);
-    let version = client(&served, "machined:reader")
+async fn only_client_certificates_from_the_machine_ca_are_accepted() {
+    let server = start_api().await;
+    assert!(is_rejected_by_tls(&server, None).await);
+    let other_ca = CertificateAuthority::generate(CaKind::Machine, SystemTime::now()).unwrap();
+    let forged = fixture::client(&other_ca, "eve", "machined:admin");
+    assert!(is_rejected_by_tls(&server, Some(&forged)).await);
+    let version = client(&server, "machined:reader")
         .await
         .version(v1::VersionRequest {})
         .await;
@@ -77,35 +80,39 @@ async fn only_certificates_of_the_machine_authority_get_in() {
 }
 
 #[tokio::test]
-async fn a_client_of_ours_whose_time_is_another_casts_doubt_on_the_clock() {
-    let served = served().await;
+async fn expired_or_future_certificate_from_own_ca_raises_clock_condition() {
+    let server = start_api().await;
     let (now, year) = (SystemTime::now(), Duration::from_secs(365 * 24 * 3600));
-    let old = || Authority::generate(AuthorityKind::Machine, now - 2 * year).unwrap();
+    let old = || CertificateAuthority::generate(CaKind::Machine, now - 2 * year).unwrap();
     let ours = old();
-    let shown = Credentials {
-        client_authority_pem: Some(ours.certificate_pem().to_owned()),
+    let server_credentials = ServerCredentials {
+        client_ca_pem: Some(ours.certificate_pem().to_owned()),
         ..credentials()
     };
-    served.front.replace(&shown).unwrap();
+    server.server_tls.replace(&server_credentials).unwrap();
     let forged = fixture::admin_from(&old(), now - year);
-    assert!(turned_away(&served, Some(&forged)).await);
-    assert_eq!(served.board.conditions(), [], "a certificate from another CA must not raise a condition");
-    for (begin, why) in [(now - year, "is ahead"), (now + year, "is behind")] {
-        let other = fixture::admin_from(&ours, begin);
-        assert!(turned_away(&served, Some(&other)).await);
-        let conditions = served.board.conditions();
+    assert!(is_rejected_by_tls(&server, Some(&forged)).await);
+    assert_eq!(
+        server.board.conditions(),
+        [],
+        "a certificate from another CA must not raise a condition"
+    );
+    for (not_before, why) in [(now - year, "is ahead"), (now + year, "is behind")] {
+        let other = fixture::admin_from(&ours, not_before);
+        assert!(is_rejected_by_tls(&server, Some(&other)).await);
+        let conditions = server.board.conditions();
         assert_eq!(conditions.len(), 1, "{conditions:?}");
-        assert_eq!(conditions[0].kind, Kind::ClockWrong);
+        assert_eq!(conditions[0].kind, ConditionKind::ClockWrong);
         assert!(conditions[0].message.contains(why), "{conditions:?}");
         let valid = fixture::admin_from(&ours, now);
-        assert!(!turned_away(&served, Some(&valid)).await);
-        assert_eq!(served.board.conditions(), []);
+        assert!(!is_rejected_by_tls(&server, Some(&valid)).await);
+        assert_eq!(server.board.conditions(), []);
     }
 }
 
 #[tokio::test]
-async fn each_role_may_do_its_own() {
-    let served = served().await;
+async fn each_role_is_limited_to_its_calls_and_denials_are_audited() {
+    let server = start_api().await;
     let denied = |result: Result<(), tonic::Status>| {
         result.is_err_and(|status| status.code() == Code::PermissionDenied)
     };
@@ -115,7 +122,7 @@ async fn each_role_may_do_its_own() {
         ("machined:operator", [true, true, false]),
         ("machined:admin", [true, true, true]),
     ] {
-        let mut client = client(&served, organization).await;
+        let mut client = client(&server, organization).await;
         let status = client.status(v1::StatusRequest {}).await.map(drop);
         let name = "kubelet".to_owned();
         let restart = client
@@ -130,10 +137,10 @@ async fn each_role_may_do_its_own() {
         assert_eq!(allowed, rows, "{organization}");
     }
     assert_eq!(
-        *served.control.done.lock().unwrap(),
+        *server.control.calls.lock().unwrap(),
         ["restart kubelet.service"; 2]
     );
-    let refusals = served
+    let refusals = server
         .audit()
         .iter()
         .filter(|l| l["method"] == "GetConfig")
@@ -142,10 +149,10 @@ async fn each_role_may_do_its_own() {
 }
 
 #[tokio::test]
-async fn health_and_reflection_take_any_certificate_of_the_authority() {
-    let served = served().await;
+async fn grpc_health_and_reflection_accept_any_certificate_from_the_machine_ca() {
+    let server = start_api().await;
     let node = cluster().client("cp2", "machined:node");
-    let (channel, _) = channel(served.address, Some(&node)).await.unwrap();
+    let (channel, _) = channel(server.address, Some(&node)).await.unwrap();
     let service = "machine.v1.MachineService".to_owned();
     let health = HealthClient::new(channel.clone())
         .check(HealthCheckRequest { service })
@@ -159,10 +166,10 @@ async fn health_and_reflection_take_any_certificate_of_the_authority() {
         host: String::new(),
         message_request: Some(MessageRequest::ListServices(String::new())),
     };
-    let answers = ServerReflectionClient::new(channel)
+    let responses = ServerReflectionClient::new(channel)
         .server_reflection_info(tokio_stream::iter([list]))
         .await;
-    let answer = answers
+    let response = responses
         .unwrap()
         .into_inner()
         .message()
@@ -170,9 +177,9 @@ async fn health_and_reflection_take_any_certificate_of_the_authority() {
         .unwrap()
         .unwrap();
     let Some(server_reflection_response::MessageResponse::ListServicesResponse(list)) =
-        answer.message_response
+        response.message_response
     else {
-        panic!("{answer:?}");
+        panic!("{response:?}");
     };
     assert!(
         list.service
@@ -182,9 +189,9 @@ async fn health_and_reflection_take_any_certificate_of_the_authority() {
 }
 
 #[tokio::test]
-async fn a_config_goes_its_whole_way() {
-    let served = served().await;
-    let mut client = client(&served, "machined:admin").await;
+async fn config_try_confirm_and_rollback_succeed_and_are_audited() {
+    let server = start_api().await;
+    let mut client = client(&server, "machined:admin").await;
     let document = cluster()
         .control_plane
         .replacen("hostname: cp1", "hostname: cp2", 1);
@@ -220,13 +227,13 @@ async fn a_config_goes_its_whole_way() {
     );
     let again = client.confirm_config(confirm).await.unwrap_err();
     assert_eq!(again.code(), Code::FailedPrecondition);
-    let back = v1::RollbackConfigRequest {
+    let rollback_request = v1::RollbackConfigRequest {
         generation: 1,
         expected_generation: 2,
     };
     assert_eq!(
         client
-            .rollback_config(back)
+            .rollback_config(rollback_request)
             .await
             .unwrap()
             .into_inner()
@@ -234,7 +241,7 @@ async fn a_config_goes_its_whole_way() {
         3
     );
 
-    let told: Vec<_> = served
+    let logged: Vec<_> = server
         .audit()
         .iter()
         .map(|line| {
@@ -256,7 +263,7 @@ async fn a_config_goes_its_whole_way() {
         )
     };
     assert_eq!(
-        told,
+        logged,
         [
             line("ApplyConfig", Some(2)),
             line("ApplyConfig", None),
@@ -266,19 +273,19 @@ async fn a_config_goes_its_whole_way() {
         ]
     );
     assert!(
-        served.audit()[1]["result"]
+        server.audit()[1]["result"]
             .as_str()
             .unwrap()
             .starts_with("Aborted: ")
     );
-    let (events, _) = served.board.events_from(0);
+    let (events, _) = server.board.events_from(0);
     assert!(events.iter().any(|event| event.kind == "audit"));
 }
 
 #[tokio::test]
 async fn an_oversized_message_is_refused() {
-    let served = served().await;
-    let mut client = client(&served, "machined:admin").await;
+    let server = start_api().await;
+    let mut client = client(&server, "machined:admin").await;
     let document = vec![b'#'; machined_proto::MESSAGE_LIMIT + 1];
     let request = v1::ApplyConfigRequest {
         document,
@@ -289,62 +296,62 @@ async fn an_oversized_message_is_refused() {
         matches!(refused.code(), Code::OutOfRange | Code::ResourceExhausted),
         "{refused:?}"
     );
-    assert_eq!(served.ledger.list().len(), 1);
+    assert_eq!(server.ledger.list().len(), 1);
 }
 
 #[tokio::test]
-async fn bootstrap_is_ordered_once_and_never_over_data() {
-    let served = served().await;
-    let mut client = client(&served, "machined:admin").await;
-    *served.control.data.lock().unwrap() = Some("etcd data is here".to_owned());
+async fn bootstrap_is_idempotent_and_refused_if_etcd_data_exists() {
+    let server = start_api().await;
+    let mut client = client(&server, "machined:admin").await;
+    *server.control.bootstrap_refusal.lock().unwrap() = Some("etcd data is here".to_owned());
     let refused = client.bootstrap(v1::BootstrapRequest {}).await.unwrap_err();
     assert_eq!(
         (refused.code(), refused.message()),
         (Code::FailedPrecondition, "etcd data is here")
     );
-    assert!(served.ledger.bootstrap_order().unwrap().is_none());
+    assert!(server.ledger.bootstrap_operation().unwrap().is_none());
 
-    *served.control.data.lock().unwrap() = None;
-    let order = client
+    *server.control.bootstrap_refusal.lock().unwrap() = None;
+    let operation = client
         .bootstrap(v1::BootstrapRequest {})
         .await
         .unwrap()
         .into_inner()
         .order;
     // The bootstrap has created etcd data by now, which must not make a repeated request fail.
-    *served.control.data.lock().unwrap() = Some("etcd data is here".to_owned());
+    *server.control.bootstrap_refusal.lock().unwrap() = Some("etcd data is here".to_owned());
     let again = client
         .bootstrap(v1::BootstrapRequest {})
         .await
         .unwrap()
         .into_inner()
         .order;
-    assert_eq!(order, again);
+    assert_eq!(operation, again);
 }
 
 #[tokio::test]
-async fn a_kubeconfig_is_made_and_written_down() {
-    let served = served().await;
-    let mut client = client(&served, "machined:admin").await;
+async fn kubeconfig_is_generated_and_its_lifetime_is_audited() {
+    let server = start_api().await;
+    let mut client = client(&server, "machined:admin").await;
     let request = v1::KubeconfigRequest {
         lifetime_seconds: 3600,
     };
-    let made = client
+    let created = client
         .kubeconfig(request)
         .await
         .unwrap()
         .into_inner()
         .kubeconfig;
-    let text = String::from_utf8(made).unwrap();
+    let text = String::from_utf8(created).unwrap();
     assert!(text.contains("https://10.0.2.15:6443") && text.contains("kubernetes-admin"));
-    let written = served.audit().pop().unwrap();
-    assert_eq!(written["method"], "Kubeconfig");
-    assert_eq!(written["object"], "lifetime 3600 s");
+    let audit_line = server.audit().pop().unwrap();
+    assert_eq!(audit_line["method"], "Kubeconfig");
+    assert_eq!(audit_line["object"], "lifetime 3600 s");
     // The default lifetime is one year.
     let year = v1::KubeconfigRequest::default();
     client.kubeconfig(year).await.unwrap();
-    let written = served.audit().pop().unwrap();
-    assert_eq!(written["object"], "lifetime 31536000 s");
+    let audit_line = server.audit().pop().unwrap();
+    assert_eq!(audit_line["object"], "lifetime 31536000 s");
     let short = v1::KubeconfigRequest {
         lifetime_seconds: 5,
     };
@@ -353,11 +360,11 @@ async fn a_kubeconfig_is_made_and_written_down() {
 }
 
 #[tokio::test]
-async fn a_member_that_is_gone_is_taken_out_and_no_other() {
-    use machine_plan::membership::{Member, MemberId};
+async fn etcd_member_removal_preserves_quorum_and_needs_force_if_member_is_up() {
+    use machine_plan::membership::{EtcdMember, MemberId};
     use machine_plan::observed::Probe;
-    let served = served().await;
-    let member = |id, applied| Member {
+    let server = start_api().await;
+    let member = |id, applied| EtcdMember {
         id: MemberId(id),
         name: format!("cp{id}"),
         peer_urls: Vec::new(),
@@ -365,24 +372,24 @@ async fn a_member_that_is_gone_is_taken_out_and_no_other() {
         leader: id == 1,
         applied,
     };
-    let silent = || Probe::Unreadable("no answer".to_owned());
-    *served.control.members.lock().unwrap() = vec![
+    let unreachable_reason = || Probe::Unreadable("no answer".to_owned());
+    *server.control.members.lock().unwrap() = vec![
         member(1, Probe::Seen(9)),
         member(2, Probe::Seen(9)),
-        member(3, silent()),
+        member(3, unreachable_reason()),
     ];
-    let mut reader = client(&served, "machined:reader").await;
+    let mut reader = client(&server, "machined:reader").await;
     let listed = reader
         .etcd_members(v1::EtcdMembersRequest {})
         .await
         .unwrap();
-    let silent: Vec<_> = listed
+    let unreachable_reason: Vec<_> = listed
         .get_ref()
         .members
         .iter()
         .map(|m| &*m.silent)
         .collect();
-    assert_eq!(silent, ["", "", "no answer"]);
+    assert_eq!(unreachable_reason, ["", "", "no answer"]);
     let request = |id, force| v1::EtcdRemoveMemberRequest { id, force };
     let refused = reader
         .etcd_remove_member(request(3, false))
@@ -390,7 +397,7 @@ async fn a_member_that_is_gone_is_taken_out_and_no_other() {
         .unwrap_err();
     assert_eq!(refused.code(), Code::PermissionDenied);
 
-    let mut admin = client(&served, "machined:admin").await;
+    let mut admin = client(&server, "machined:admin").await;
     for (id, force, why) in [
         (4, false, "etcd has no member 4"),
         (
@@ -411,14 +418,14 @@ async fn a_member_that_is_gone_is_taken_out_and_no_other() {
             .unwrap_err();
         assert!(refused.message().contains(why), "{id}: {refused}");
     }
-    assert!(served.control.done.lock().unwrap().is_empty());
+    assert!(server.control.calls.lock().unwrap().is_empty());
     // Removing cp3 while cp2 is leaving is refused, because the remaining members could end up
     // without a quorum.
-    *served.control.maintenance_lock.lock().unwrap() = Some(MaintenanceLock {
+    *server.control.maintenance_lock.lock().unwrap() = Some(MaintenanceLock {
         version: MaintenanceLock::VERSION,
         holder: "cp2".to_owned(),
         member: MemberId(2),
-        purpose: Purpose::Leave,
+        purpose: LockPurpose::Leave,
         boot: "b".to_owned(),
         since: 0,
         order: None,
@@ -430,23 +437,28 @@ async fn a_member_that_is_gone_is_taken_out_and_no_other() {
             .contains("cp2 holds the maintenance lock, to leave etcd"),
         "{why}"
     );
-    assert!(served.control.done.lock().unwrap().is_empty());
-    *served.control.maintenance_lock.lock().unwrap() = None;
+    assert!(server.control.calls.lock().unwrap().is_empty());
+    *server.control.maintenance_lock.lock().unwrap() = None;
     admin.etcd_remove_member(request(3, false)).await.unwrap();
-    assert_eq!(*served.control.done.lock().unwrap(), ["remove cp3 3"]);
-    let last = served.audit().pop().unwrap();
+    assert_eq!(*server.control.calls.lock().unwrap(), ["remove cp3 3"]);
+    let last = server.audit().pop().unwrap();
     assert_eq!(
         (&last["method"], &last["object"]),
         (&"EtcdRemoveMember".into(), &"member 3".into())
     );
 
     let all = (1..=3).map(|id| member(id, Probe::Seen(9)));
-    *served.control.members.lock().unwrap() = all.collect();
+    *server.control.members.lock().unwrap() = all.collect();
     let refused = admin
         .etcd_remove_member(request(2, false))
         .await
         .unwrap_err();
-    assert!(refused.message().contains("etcd member cp2 is still responding"), "{refused}");
+    assert!(
+        refused
+            .message()
+            .contains("etcd member cp2 is still responding"),
+        "{refused}"
+    );
     admin.etcd_remove_member(request(2, true)).await.unwrap();
 
     let refused = reader
@@ -464,31 +476,34 @@ async fn a_member_that_is_gone_is_taken_out_and_no_other() {
         data.extend(part.blob);
     }
     assert_eq!(data, b"some data");
-    assert_eq!(served.audit().pop().unwrap()["method"], "EtcdSnapshot");
+    assert_eq!(server.audit().pop().unwrap()["method"], "EtcdSnapshot");
 }
 
 #[tokio::test]
-async fn tokens_are_made_listed_and_deleted_and_are_in_no_log() {
+async fn admins_manage_bootstrap_tokens_and_token_secrets_are_never_logged() {
     const TOKEN: &str = "abcdef.0123456789abcdef";
-    let served = served().await;
+    let server = start_api().await;
     let request = |token: &str| v1::CreateTokenRequest {
         token: token.to_owned(),
         ..v1::CreateTokenRequest::default()
     };
-    let mut operator = client(&served, "machined:operator").await;
+    let mut operator = client(&server, "machined:operator").await;
     let refused = operator.create_token(request("")).await.unwrap_err();
     assert_eq!(refused.code(), Code::PermissionDenied);
     let refused = operator.list_tokens(v1::ListTokensRequest {}).await;
     assert_eq!(refused.unwrap_err().code(), Code::PermissionDenied);
 
-    let mut admin = client(&served, "machined:admin").await;
-    let made = admin.create_token(request(TOKEN)).await.unwrap();
-    let made = made.into_inner();
-    assert_eq!((&*made.token, &*made.endpoint), (TOKEN, "10.0.2.15:6443"));
-    assert!(made.ca_hashes[0].starts_with("sha256:") && made.expires_ms > 0);
+    let mut admin = client(&server, "machined:admin").await;
+    let created = admin.create_token(request(TOKEN)).await.unwrap();
+    let created = created.into_inner();
+    assert_eq!(
+        (&*created.token, &*created.endpoint),
+        (TOKEN, "10.0.2.15:6443")
+    );
+    assert!(created.ca_hashes[0].starts_with("sha256:") && created.expires_ms > 0);
     let own = admin.create_token(request("")).await.unwrap().into_inner();
     let (id, _) = own.token.split_once('.').unwrap();
-    let data = served.control.tokens.lock().unwrap()[id]["data"].clone();
+    let data = server.control.tokens.lock().unwrap()[id]["data"].clone();
     assert_eq!(data["auth-extra-groups"].as_str().unwrap().len() % 4, 0);
 
     for (token, code) in [
@@ -510,7 +525,7 @@ async fn tokens_are_made_listed_and_deleted_and_are_in_no_log() {
     assert_eq!(delete("abcdef").await, Code::Ok);
     assert_eq!(delete("abcdef").await, Code::NotFound);
 
-    let objects = served.audit();
+    let objects = server.audit();
     let objects: Vec<_> = objects
         .iter()
         .filter_map(|line| line["object"].as_str())
@@ -526,14 +541,14 @@ async fn tokens_are_made_listed_and_deleted_and_are_in_no_log() {
         "token abcdef",
     ];
     assert_eq!(objects, expected);
-    let told = format!("{:?} {:?}", served.audit(), served.board.events_from(0).0);
-    assert!(!told.contains("0123456789"), "{told}");
+    let logged = format!("{:?} {:?}", server.audit(), server.board.events_from(0).0);
+    assert!(!logged.contains("0123456789"), "{logged}");
 }
 
 #[tokio::test]
-async fn services_outside_the_agents_care_are_not_restarted() {
-    let served = served().await;
-    let mut client = client(&served, "machined:operator").await;
+async fn refuses_to_restart_services_that_the_agent_does_not_manage() {
+    let server = start_api().await;
+    let mut client = client(&server, "machined:operator").await;
     let mut code = async |name: &str| {
         let request = v1::RestartServiceRequest {
             name: name.to_owned(),
@@ -542,13 +557,13 @@ async fn services_outside_the_agents_care_are_not_restarted() {
     };
     assert_eq!(code("dbus-broker").await, Code::NotFound);
     assert_eq!(code("*").await, Code::InvalidArgument);
-    assert!(served.control.done.lock().unwrap().is_empty());
+    assert!(server.control.calls.lock().unwrap().is_empty());
 }
 
 #[tokio::test]
-async fn who_has_no_log_here_is_said_so() {
-    let served = served().await;
-    let mut client = client(&served, "machined:operator").await;
+async fn logs_error_for_unknown_unit_lists_units_or_suggests_kubectl_logs() {
+    let server = start_api().await;
+    let mut client = client(&server, "machined:operator").await;
     let mut logs = async |unit: &str| {
         let unit = unit.to_owned();
         let request = v1::LogsRequest {
@@ -576,20 +591,20 @@ async fn who_has_no_log_here_is_said_so() {
 
 #[tokio::test]
 async fn events_are_replayed_and_streams_end_with_the_server() {
-    let served = served().await;
-    served.board.emit("stage", "host", "settled");
-    let mut client = client(&served, "machined:reader").await;
+    let server = start_api().await;
+    server.board.emit_event("stage", "host", "settled");
+    let mut client = client(&server, "machined:reader").await;
     let request = v1::EventsRequest {
         from: 1,
         follow: true,
     };
     let mut events = client.events(request).await.unwrap().into_inner();
     assert_eq!(events.message().await.unwrap().unwrap().message, "settled");
-    served.board.emit("stage", "host", "blocked");
+    server.board.emit_event("stage", "host", "blocked");
     assert_eq!(events.message().await.unwrap().unwrap().number, 2);
-    served.stop.cancel();
+    server.stop.cancel();
     assert!(events.message().await.unwrap().is_none());
-    let ended = tokio::time::timeout(super::server::DRAIN, served.task).await;
+    let ended = tokio::time::timeout(super::server::SHUTDOWN_GRACE_PERIOD, server.task).await;
     ended
         .expect("an open stream must not delay server shutdown")
         .unwrap()
@@ -597,20 +612,20 @@ async fn events_are_replayed_and_streams_end_with_the_server() {
 }
 
 #[tokio::test]
-async fn certificates_are_exchanged_while_serving() {
-    let served = served().await;
-    let mut before = client(&served, "machined:reader").await;
+async fn tls_credentials_are_replaced_without_dropping_open_connections() {
+    let server = start_api().await;
+    let mut before = client(&server, "machined:reader").await;
     before.version(v1::VersionRequest {}).await.unwrap();
     // Switch to a different CA. Clients of the old CA keep their open connections but cannot open
     // new ones.
-    let other = Authority::generate(AuthorityKind::Machine, SystemTime::now()).unwrap();
+    let other = CertificateAuthority::generate(CaKind::Machine, SystemTime::now()).unwrap();
     let mut fresh = credentials();
-    fresh.client_authority_pem = Some(other.certificate_pem().to_owned());
-    served.front.replace(&fresh).unwrap();
+    fresh.client_ca_pem = Some(other.certificate_pem().to_owned());
+    server.server_tls.replace(&fresh).unwrap();
     let old = cluster().client("alice", "machined:admin");
-    assert!(turned_away(&served, Some(&old)).await);
+    assert!(is_rejected_by_tls(&server, Some(&old)).await);
     let new = fixture::client(&other, "bob", "machined:reader");
-    let (channel, _) = channel(served.address, Some(&new)).await.unwrap();
+    let (channel, _) = channel(server.address, Some(&new)).await.unwrap();
     MachineClient::new(channel)
         .version(v1::VersionRequest {})
         .await
@@ -619,9 +634,9 @@ async fn certificates_are_exchanged_while_serving() {
 
     let mut broken = credentials();
     broken.key = machine_pki::Secret::new("no key".to_owned());
-    assert!(served.front.replace(&broken).is_err());
+    assert!(server.server_tls.replace(&broken).is_err());
     assert!(
-        turned_away(&served, Some(&old)).await,
+        is_rejected_by_tls(&server, Some(&old)).await,
         "a failed replacement must keep the current credentials"
     );
 }

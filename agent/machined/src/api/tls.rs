@@ -2,15 +2,15 @@
 
 use std::sync::{Arc, PoisonError, RwLock};
 
-use machine_pki::{Authority, AuthorityKind, LeafRequest, Secret, Usage};
+use machine_pki::{CaKind, CertificateAuthority, LeafCertificateSpec, Secret, TlsUsage};
 use rustls::crypto::{CryptoProvider, aws_lc_rs};
 use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
 use rustls::{RootCertStore, ServerConfig};
 use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 
-use super::validity::Validity;
-use crate::status::Board;
+use super::validity::ClockCheckingVerifier;
+use crate::status::StatusBoard;
 
 /// An error in building the machine API's TLS configuration.
 #[derive(Debug, thiserror::Error)]
@@ -32,42 +32,42 @@ pub enum TlsError {
 }
 
 /// The server's certificate and key, and the CA that client certificates must chain to.
-pub struct Credentials {
+pub struct ServerCredentials {
     /// The server certificate in PEM format. A chain is sent unchanged.
     pub certificate_pem: String,
     /// The private key of the server certificate.
     pub key: Secret,
     /// The CA that must have issued client certificates. If `None`, clients are not asked for a
     /// certificate; only enrolment by code does that.
-    pub client_authority_pem: Option<String>,
+    pub client_ca_pem: Option<String>,
 }
 
-impl Credentials {
+impl ServerCredentials {
     /// Generates a temporary, anonymous server certificate for enrolment by code. The code is bound
     /// to the TLS connection and authenticates both ends, so the certificate does not need to.
     pub fn ephemeral(now: std::time::SystemTime) -> Result<Self, TlsError> {
         let name = "machined-enrolment".to_owned();
-        let request = LeafRequest {
+        let request = LeafCertificateSpec {
             common_name: name.clone(),
             organizations: Vec::new(),
-            usage: Usage::Server,
+            usage: TlsUsage::Server,
             dns: [name].into(),
             ips: [].into(),
-            lifetime: EPHEMERAL,
+            lifetime: ENROLMENT_CERT_LIFETIME,
         };
-        let issued = Authority::generate(AuthorityKind::Machine, now)
+        let issued = CertificateAuthority::generate(CaKind::Machine, now)
             .and_then(|authority| authority.issue(&request, now))
             .map_err(TlsError::Ephemeral)?;
         Ok(Self {
             certificate_pem: issued.certificate_pem,
             key: issued.key,
-            client_authority_pem: None,
+            client_ca_pem: None,
         })
     }
 
-    fn server_config(&self, board: &Arc<Board>) -> Result<ServerConfig, TlsError> {
+    fn server_config(&self, board: &Arc<StatusBoard>) -> Result<ServerConfig, TlsError> {
         let provider = Arc::new(aws_lc_rs::default_provider());
-        let chain = certificates("machine API certificate", &self.certificate_pem)?;
+        let chain = parse_certificates("machine API certificate", &self.certificate_pem)?;
         let key = PrivateKeyDer::from_pem_slice(self.key.expose().as_bytes()).map_err(|e| {
             TlsError::Pem {
                 what: "machine API key",
@@ -76,15 +76,15 @@ impl Credentials {
         })?;
         let builder = ServerConfig::builder_with_provider(Arc::clone(&provider))
             .with_protocol_versions(&[&rustls::version::TLS13])
-            .map_err(setup)?;
-        let builder = match &self.client_authority_pem {
-            Some(pem) => builder.with_client_cert_verifier(Arc::new(Validity {
-                verifier: verifier(pem, provider)?,
+            .map_err(setup_error)?;
+        let builder = match &self.client_ca_pem {
+            Some(pem) => builder.with_client_cert_verifier(Arc::new(ClockCheckingVerifier {
+                verifier: client_cert_verifier(pem, provider)?,
                 board: Arc::clone(board),
             })),
             None => builder.with_no_client_auth(),
         };
-        let mut config = builder.with_single_cert(chain, key).map_err(setup)?;
+        let mut config = builder.with_single_cert(chain, key).map_err(setup_error)?;
         config.alpn_protocols = vec![b"h2".to_vec()];
         // Disable session resumption. Every connection then presents its certificate again, so a
         // replaced CA applies to all clients, and exported keying material belongs to exactly one
@@ -97,65 +97,69 @@ impl Credentials {
 
 /// The lifetime of the temporary enrolment certificate. Clients do not check it, and a machine may
 /// wait a long time for its config.
-const EPHEMERAL: std::time::Duration = std::time::Duration::from_secs(365 * 24 * 3600);
+const ENROLMENT_CERT_LIFETIME: std::time::Duration =
+    std::time::Duration::from_secs(365 * 24 * 3600);
 
 /// The server's replaceable TLS configuration. Each handshake uses the current configuration;
 /// established connections are not affected by a change.
 pub struct ServerTls {
-    present: RwLock<Arc<ServerConfig>>,
-    board: Arc<Board>,
+    config: RwLock<Arc<ServerConfig>>,
+    board: Arc<StatusBoard>,
 }
 
 impl ServerTls {
     /// Builds the TLS configuration from `credentials`. If a client certificate suggests that this
     /// machine's clock is wrong, a condition is set on `board`.
-    pub fn new(credentials: &Credentials, board: Arc<Board>) -> Result<Self, TlsError> {
-        let present = RwLock::new(Arc::new(credentials.server_config(&board)?));
-        Ok(Self { present, board })
+    pub fn new(credentials: &ServerCredentials, board: Arc<StatusBoard>) -> Result<Self, TlsError> {
+        let config = RwLock::new(Arc::new(credentials.server_config(&board)?));
+        Ok(Self { config, board })
     }
 
     /// Replaces the credentials for new connections. On error, the old credentials stay in use.
-    pub fn replace(&self, credentials: &Credentials) -> Result<(), TlsError> {
+    pub fn replace(&self, credentials: &ServerCredentials) -> Result<(), TlsError> {
         let fresh = Arc::new(credentials.server_config(&self.board)?);
-        *self.present.write().unwrap_or_else(PoisonError::into_inner) = fresh;
+        *self.config.write().unwrap_or_else(PoisonError::into_inner) = fresh;
         Ok(())
     }
 
-    pub(super) fn present(&self) -> Arc<ServerConfig> {
-        Arc::clone(&self.present.read().unwrap_or_else(PoisonError::into_inner))
+    pub(super) fn current_config(&self) -> Arc<ServerConfig> {
+        Arc::clone(&self.config.read().unwrap_or_else(PoisonError::into_inner))
     }
 }
 
-fn verifier(
-    authority_pem: &str,
+fn client_cert_verifier(
+    ca_pem: &str,
     provider: Arc<CryptoProvider>,
 ) -> Result<Arc<dyn rustls::server::danger::ClientCertVerifier>, TlsError> {
     let mut roots = RootCertStore::empty();
-    for certificate in certificates("machine CA", authority_pem)? {
-        roots.add(certificate).map_err(setup)?;
+    for certificate in parse_certificates("machine CA", ca_pem)? {
+        roots.add(certificate).map_err(setup_error)?;
     }
     WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider)
         .build()
-        .map_err(setup)
+        .map_err(setup_error)
 }
 
-fn certificates(what: &'static str, pem: &str) -> Result<Vec<CertificateDer<'static>>, TlsError> {
-    let found: Vec<_> = CertificateDer::pem_slice_iter(pem.as_bytes())
+fn parse_certificates(
+    what: &'static str,
+    pem: &str,
+) -> Result<Vec<CertificateDer<'static>>, TlsError> {
+    let parsed: Vec<_> = CertificateDer::pem_slice_iter(pem.as_bytes())
         .collect::<Result<_, _>>()
         .map_err(|e| TlsError::Pem {
             what,
             why: e.to_string(),
         })?;
-    if found.is_empty() {
+    if parsed.is_empty() {
         Err(TlsError::Pem {
             what,
             why: "the PEM text contains no certificate".to_owned(),
         })
     } else {
-        Ok(found)
+        Ok(parsed)
     }
 }
 
-fn setup(error: impl std::error::Error + Send + Sync + 'static) -> TlsError {
+fn setup_error(error: impl std::error::Error + Send + Sync + 'static) -> TlsError {
     TlsError::Setup(Box::new(error))
 }

@@ -8,35 +8,35 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use machine_node::conditions::{Condition, Kind, Source};
+use machine_node::conditions::{Condition, ConditionKind, ConditionSource};
 use rustls::client::danger::HandshakeSignatureValid;
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
 use rustls_pki_types::{CertificateDer, UnixTime};
 
-use crate::clock::day;
-use crate::status::Board;
+use crate::clock::format_date;
+use crate::status::StatusBoard;
 
 /// Wraps a client certificate verifier, and sets a condition on the status board if a rejection
 /// suggests that this machine's clock is wrong.
-pub(super) struct Validity {
+pub(super) struct ClockCheckingVerifier {
     pub(super) verifier: Arc<dyn ClientCertVerifier>,
-    pub(super) board: Arc<Board>,
+    pub(super) board: Arc<StatusBoard>,
 }
 
-impl Validity {
+impl ClockCheckingVerifier {
     // Dates are checked before signatures, so an expiry error may be about any stranger's
     // certificate. Report it only if the certificate verifies against the machine CA at the start
     // of its own validity period.
-    fn doubt(
+    fn clock_condition(
         &self,
         end_entity: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Option<Condition> {
-        let facts = machine_pki::inspect_der(end_entity).ok()?;
-        let begins = u64::try_from(facts.not_before).ok()?;
-        let then = UnixTime::since_unix_epoch(Duration::from_secs(begins));
+        let facts = machine_pki::inspect_certificate_der(end_entity).ok()?;
+        let not_before = u64::try_from(facts.not_before).ok()?;
+        let then = UnixTime::since_unix_epoch(Duration::from_secs(not_before));
         self.verifier
             .verify_client_cert(end_entity, intermediates, then)
             .ok()?;
@@ -46,7 +46,7 @@ impl Validity {
         } else {
             "either the client certificate has expired, or this machine's clock is ahead"
         };
-        let date = |seconds: i64| day(seconds.saturating_mul(1000));
+        let date = |seconds: i64| format_date(seconds.saturating_mul(1000));
         let message = format!(
             "the system clock reads {}, but client {} presented a certificate from the machine CA that is valid from {} to {}: {why}",
             date(now),
@@ -55,14 +55,14 @@ impl Validity {
             date(facts.not_after)
         );
         Some(Condition::new(
-            Kind::ClockWrong,
+            ConditionKind::ClockWrong,
             "client certificate",
             message,
         ))
     }
 }
 
-impl ClientCertVerifier for Validity {
+impl ClientCertVerifier for ClockCheckingVerifier {
     fn verify_client_cert(
         &self,
         end_entity: &CertificateDer<'_>,
@@ -76,15 +76,18 @@ impl ClientCertVerifier for Validity {
         match &verified {
             // A valid certificate shows that the earlier rejection was caused by that certificate,
             // not by the clock.
-            Ok(_) => self.board.set_conditions(Source::Client, Vec::new()),
+            Ok(_) => self
+                .board
+                .set_conditions(ConditionSource::Client, Vec::new()),
             Err(Error::InvalidCertificate(
                 C::Expired
                 | C::ExpiredContext { .. }
                 | C::NotValidYet
                 | C::NotValidYetContext { .. },
             )) => {
-                if let Some(condition) = self.doubt(end_entity, intermediates, now) {
-                    self.board.set_conditions(Source::Client, vec![condition]);
+                if let Some(condition) = self.clock_condition(end_entity, intermediates, now) {
+                    self.board
+                        .set_conditions(ConditionSource::Client, vec![condition]);
                 }
             }
             Err(_) => {}
@@ -127,7 +130,7 @@ impl ClientCertVerifier for Validity {
     }
 }
 
-impl fmt::Debug for Validity {
+impl fmt::Debug for ClockCheckingVerifier {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Validity").finish_non_exhaustive()
     }

@@ -1,95 +1,95 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use machine_node::ledger::Acceptance;
+use machine_node::ledger::ConfigSubmission;
 use machine_node::testing::Scratch;
 use machine_node::testing::cluster::{cluster, enrolled};
-use machine_plan::observed::{NodeSeen, UnitSeen};
+use machine_plan::observed::{ObservedNode, ObservedUnit};
 use sha2::Digest;
 
 use super::*;
 
 /// A component that stays up for this long has accepted its settings.
-const CALM: Duration = Duration::from_secs(180);
+const STABLE_UPTIME: Duration = Duration::from_secs(180);
 
 const IMAGE: &str = "v1.37.3";
 
 /// Accepts a new generation of the control plane config, with the kubelet's `maxPods` set to
 /// `pods`.
-fn accept(ledger: &Ledger, pods: u32) -> Arc<Entry> {
-    let words = format!("machine:\n  kubelet: {{extraConfig: {{maxPods: {pods}}}}}\n");
-    let text = cluster().control_plane.replacen("machine:\n", &words, 1);
+fn accept(ledger: &Ledger, pods: u32) -> Arc<ConfigEntry> {
+    let snippet = format!("machine:\n  kubelet: {{extraConfig: {{maxPods: {pods}}}}}\n");
+    let text = cluster().control_plane.replacen("machine:\n", &snippet, 1);
     accept_text(ledger, text)
 }
 
-fn accept_text(ledger: &Ledger, text: String) -> Arc<Entry> {
+fn accept_text(ledger: &Ledger, text: String) -> Arc<ConfigEntry> {
     let bundle = machine_config::read(text.as_bytes()).unwrap();
-    let number = ledger.accept(Acceptance::new(text, bundle, "tester".to_owned()));
+    let number = ledger.accept(ConfigSubmission::new(text, bundle, "tester".to_owned()));
     ledger.get(number.unwrap()).unwrap()
 }
 
 /// Returns a machine that was enrolled during the current boot.
-fn machine() -> (Scratch, Arc<Ledger>, Fallback) {
+fn machine() -> (Scratch, Arc<Ledger>, SettingsFallback) {
     let scratch = Scratch::new();
     let ledger = enrolled(scratch.path(), &cluster().control_plane);
-    let fallback = on(&ledger, IMAGE);
+    let fallback = fallback_on_image(&ledger, IMAGE);
     (scratch, ledger, fallback)
 }
 
-fn on(ledger: &Arc<Ledger>, image: &str) -> Fallback {
-    Fallback::new(Arc::clone(ledger), Some(image.parse().unwrap()))
+fn fallback_on_image(ledger: &Arc<Ledger>, image: &str) -> SettingsFallback {
+    SettingsFallback::new(Arc::clone(ledger), Some(image.parse().unwrap()))
 }
 
-fn pods(fallback: &Fallback, entry: &Entry) -> Option<u64> {
-    let config = fallback.config(entry);
+fn max_pods(fallback: &SettingsFallback, entry: &ConfigEntry) -> Option<u64> {
+    let config = fallback.effective_config(entry);
     config.kubelet().extra_config.get("maxPods")?.as_u64()
 }
 
 /// Returns the observation of a kubelet with the given restart count whose node is Ready.
-fn well(restarts: u32) -> (Observed, [StageStatus; 1]) {
-    let node = NodeSeen {
+fn healthy_kubelet(restarts: u32) -> (ObservedState, [StageStatus; 1]) {
+    let node = ObservedNode {
         ready: true,
-        ..NodeSeen::default()
+        ..ObservedNode::default()
     };
-    let unit = UnitSeen {
+    let unit = ObservedUnit {
         restarts,
-        ..UnitSeen::default()
+        ..ObservedUnit::default()
     };
-    let mut observed = Observed::default();
+    let mut observed = ObservedState::default();
     observed.kube.node = Probe::Seen(node);
     observed.host.units = BTreeMap::from([("kubelet.service".to_owned(), Probe::Seen(unit))]);
     let settled = StageStatus {
-        name: Stage::Kubelet.word(),
+        name: Stage::Kubelet.as_str(),
         verdict: StageVerdict::Settled,
         ..StageStatus::default()
     };
     (observed, [settled])
 }
 
-fn runs(fallback: &mut Fallback, entry: &Entry) {
-    let begun = Instant::now();
-    for seconds in [0, CALM.as_secs()] {
-        let (observed, stages) = well(0);
-        let now = begun + Duration::from_secs(seconds);
-        assert!(!fallback.note(entry, &[], &observed, &stages, now));
+fn run_until_stable(fallback: &mut SettingsFallback, entry: &ConfigEntry) {
+    let started = Instant::now();
+    for seconds in [0, STABLE_UPTIME.as_secs()] {
+        let (observed, stages) = healthy_kubelet(0);
+        let now = started + Duration::from_secs(seconds);
+        assert!(!fallback.update(entry, &[], &observed, &stages, now));
     }
 }
 
 /// Simulates a kubelet crash loop, and returns whether the kubelet gets different settings as a
 /// result.
-fn ends(fallback: &mut Fallback, entry: &Entry) -> bool {
-    let looping = Looping {
+fn crash_causes_fallback(fallback: &mut SettingsFallback, entry: &ConfigEntry) -> bool {
+    let looping = CrashingComponent {
         name: "kubelet.service".to_owned(),
         restarts: 3,
-        end: None,
+        last_exit: None,
         log: vec!["must not be negative".to_owned()],
     };
-    let (observed, stages) = well(3);
-    fallback.note(entry, &[looping], &observed, &stages[..], Instant::now())
+    let (observed, stages) = healthy_kubelet(3);
+    fallback.update(entry, &[looping], &observed, &stages[..], Instant::now())
 }
 
 #[test]
-fn kubelet_has_refused_nothing_where_containerd_is_away() {
+fn kubelet_settings_are_not_blamed_while_containerd_is_down() {
     let (_scratch, ledger, mut fallback) = machine();
     let text = cluster().control_plane.replacen(
         "machine:\n",
@@ -97,20 +97,23 @@ fn kubelet_has_refused_nothing_where_containerd_is_away() {
         1,
     );
     let entry = accept_text(&ledger, text);
-    let looping = |name: &str| Looping {
+    let looping = |name: &str| CrashingComponent {
         name: format!("{name}.service"),
         restarts: 3,
-        end: None,
+        last_exit: None,
         log: Vec::new(),
     };
-    let (mut observed, stages) = well(3);
-    let away = UnitSeen {
+    let (mut observed, stages) = healthy_kubelet(3);
+    let activating = ObservedUnit {
         active_state: "activating".to_owned(),
-        ..UnitSeen::default()
+        ..ObservedUnit::default()
     };
     let containerd = "containerd.service".to_owned();
-    observed.host.units.insert(containerd, Probe::Seen(away));
-    assert!(!fallback.note(
+    observed
+        .host
+        .units
+        .insert(containerd, Probe::Seen(activating));
+    assert!(!fallback.update(
         &entry,
         &[looping("kubelet")],
         &observed,
@@ -118,120 +121,145 @@ fn kubelet_has_refused_nothing_where_containerd_is_away() {
         Instant::now()
     ));
     let both = [looping("kubelet"), looping("containerd")];
-    assert!(fallback.note(&entry, &both, &observed, &stages, Instant::now()));
-    assert_eq!(fallback.refusing(2), [(Program::Containerd, None)]);
-    let config = fallback.config(&entry);
+    assert!(fallback.update(&entry, &both, &observed, &stages, Instant::now()));
+    assert_eq!(
+        fallback.components_in_fallback(2),
+        [(ComponentKind::Containerd, None)]
+    );
+    let config = fallback.effective_config(&entry);
     assert!(config.containerd().extra_config.is_empty());
-    assert_eq!(pods(&fallback, &entry), Some(50));
+    assert_eq!(max_pods(&fallback, &entry), Some(50));
 }
 
 #[test]
-fn who_ends_over_new_settings_goes_on_with_those_of_before() {
+fn component_crashing_on_new_settings_falls_back_to_previous_settings() {
     let (_scratch, ledger, mut fallback) = machine();
     let first = accept(&ledger, 50);
-    runs(&mut fallback, &first);
+    run_until_stable(&mut fallback, &first);
     assert_eq!(
-        fallback.pause(Instant::now()),
+        fallback.next_check_in(Instant::now()),
         None,
         "no settings are still being evaluated"
     );
 
     let second = accept(&ledger, 60);
-    assert_eq!(pods(&fallback, &second), Some(60));
-    assert!(ends(&mut fallback, &second));
-    assert_eq!(pods(&fallback, &second), Some(50));
-    let wrong = fallback.conditions(&second);
-    assert_eq!((wrong.len(), wrong[0].kind), (1, Kind::SettingsRefused));
-    assert_eq!(wrong[0].log, ["must not be negative"]);
-    let words = "generation 3, and now runs with the extra settings of generation 2";
-    assert!(wrong[0].message.ends_with(words), "{}", wrong[0].message);
+    assert_eq!(max_pods(&fallback, &second), Some(60));
+    assert!(crash_causes_fallback(&mut fallback, &second));
+    assert_eq!(max_pods(&fallback, &second), Some(50));
+    let conditions = fallback.conditions(&second);
+    assert_eq!(
+        (conditions.len(), conditions[0].kind),
+        (1, ConditionKind::SettingsRefused)
+    );
+    assert_eq!(conditions[0].log, ["must not be negative"]);
+    let snippet = "generation 3, and now runs with the extra settings of generation 2";
+    assert!(
+        conditions[0].message.ends_with(snippet),
+        "{}",
+        conditions[0].message
+    );
 
     // The fallback survives a reboot, so the kubelet does not have to crash again.
-    let mut fallback = on(&ledger, IMAGE);
-    assert_eq!(pods(&fallback, &second), Some(50));
+    let mut fallback = fallback_on_image(&ledger, IMAGE);
+    assert_eq!(max_pods(&fallback, &second), Some(50));
     // Running with the old settings does not clear the record of the rejected settings.
-    runs(&mut fallback, &second);
-    assert_eq!(fallback.refusing(3), [(Program::Kubelet, Some(2))]);
+    run_until_stable(&mut fallback, &second);
+    assert_eq!(
+        fallback.components_in_fallback(3),
+        [(ComponentKind::Kubelet, Some(2))]
+    );
     // The next applied config is always tried.
     let third = accept(&ledger, 60);
-    assert_eq!(pods(&fallback, &third), Some(60));
+    assert_eq!(max_pods(&fallback, &third), Some(60));
     assert_eq!(fallback.conditions(&third), []);
 }
 
 #[test]
-fn a_first_config_costs_its_extra_settings_alone() {
+fn crash_without_known_good_settings_drops_the_extra_settings() {
     let (_scratch, ledger, mut fallback) = machine();
     let entry = accept(&ledger, 50);
-    assert!(ends(&mut fallback, &entry));
-    assert_eq!(pods(&fallback, &entry), None);
+    assert!(crash_causes_fallback(&mut fallback, &entry));
+    assert_eq!(max_pods(&fallback, &entry), None);
     let message = &fallback.conditions(&entry)[0].message;
-    assert!(message.ends_with("runs without extra settings"), "{message}");
+    assert!(
+        message.ends_with("runs without extra settings"),
+        "{message}"
+    );
 }
 
 #[test]
-fn what_has_run_is_taken_from_nobody_but_by_another_image() {
+fn known_good_settings_are_dropped_only_after_an_image_change() {
     let (_scratch, ledger, mut fallback) = machine();
     let entry = accept(&ledger, 50);
-    runs(&mut fallback, &entry);
-    assert!(!ends(&mut fallback, &entry), "the crash has a cause other than the settings");
-    assert_eq!(pods(&fallback, &entry), Some(50));
+    run_until_stable(&mut fallback, &entry);
+    assert!(
+        !crash_causes_fallback(&mut fallback, &entry),
+        "the crash has a cause other than the settings"
+    );
+    assert_eq!(max_pods(&fallback, &entry), Some(50));
 
-    let mut later = on(&ledger, "v1.36.8");
-    assert!(ends(&mut later, &entry));
-    assert_eq!(pods(&later, &entry), None);
+    let mut later = fallback_on_image(&ledger, "v1.36.8");
+    assert!(crash_causes_fallback(&mut later, &entry));
+    assert_eq!(max_pods(&later, &entry), None);
 }
 
 #[test]
-fn a_later_image_begins_with_the_settings_of_before_too() {
+fn new_image_starts_with_the_existing_fallback_settings() {
     let (_scratch, ledger, mut fallback) = machine();
-    runs(&mut fallback, &accept(&ledger, 50));
+    run_until_stable(&mut fallback, &accept(&ledger, 50));
     let entry = accept(&ledger, 60);
-    assert!(ends(&mut fallback, &entry));
+    assert!(crash_causes_fallback(&mut fallback, &entry));
 
-    let mut later = on(&ledger, "v1.36.8");
-    assert_eq!(pods(&later, &entry), Some(50));
+    let mut later = fallback_on_image(&ledger, "v1.36.8");
+    assert_eq!(max_pods(&later, &entry), Some(50));
     // The kubelet of the new image rejects the fallback settings too.
-    assert!(ends(&mut later, &entry));
-    assert_eq!(pods(&later, &entry), None);
-    assert!(!ends(&mut later, &entry), "there are no more settings to drop");
+    assert!(crash_causes_fallback(&mut later, &entry));
+    assert_eq!(max_pods(&later, &entry), None);
+    assert!(
+        !crash_causes_fallback(&mut later, &entry),
+        "there are no more settings to drop"
+    );
 }
 
 #[test]
-fn ends_of_before_are_not_counted_against_what_is_given_instead() {
+fn earlier_crashes_do_not_count_against_the_fallback_settings() {
     let (_scratch, ledger, mut fallback) = machine();
-    runs(&mut fallback, &accept(&ledger, 50));
+    run_until_stable(&mut fallback, &accept(&ledger, 50));
     // A new config becomes active together with a new image, which rejects both the new and the old
     // settings.
     let entry = accept(&ledger, 60);
-    let mut later = on(&ledger, "v1.36.8");
-    assert!(ends(&mut later, &entry));
+    let mut later = fallback_on_image(&ledger, "v1.36.8");
+    assert!(crash_causes_fallback(&mut later, &entry));
     for _ in 0..3 {
-        assert!(!ends(&mut later, &entry), "these crashes predate the fallback");
-        assert_eq!(pods(&later, &entry), Some(50));
+        assert!(
+            !crash_causes_fallback(&mut later, &entry),
+            "these crashes predate the fallback"
+        );
+        assert_eq!(max_pods(&later, &entry), Some(50));
     }
-    runs(&mut later, &entry);
-    assert!(ends(&mut later, &entry));
-    assert_eq!(pods(&later, &entry), None);
+    run_until_stable(&mut later, &entry);
+    assert!(crash_causes_fallback(&mut later, &entry));
+    assert_eq!(max_pods(&later, &entry), None);
 }
 
 #[test]
-fn who_has_no_extra_settings_has_nothing_to_lose() {
+fn crash_without_extra_settings_causes_no_fallback() {
     let scratch = Scratch::new();
     let ledger = enrolled(scratch.path(), &cluster().control_plane);
     let entry = ledger.get(1).unwrap();
-    let mut fallback = on(&ledger, IMAGE);
-    assert!(!ends(&mut fallback, &entry));
+    let mut fallback = fallback_on_image(&ledger, IMAGE);
+    assert!(!crash_causes_fallback(&mut fallback, &entry));
     assert_eq!(fallback.conditions(&entry), []);
 }
 
 #[test]
-fn what_an_earlier_release_ran_with_is_taken_for_good_once() {
+fn settings_from_an_earlier_boot_count_as_good_if_no_record_exists() {
     let scratch = Scratch::new();
     let ledger = enrolled(scratch.path(), &cluster().control_plane);
     let entry = accept(&ledger, 50);
-    let of_this_boot = on(&ledger, IMAGE);
+    let of_this_boot = fallback_on_image(&ledger, IMAGE);
     assert!(
-        !of_this_boot.has_run(Program::Kubelet, 2),
+        !of_this_boot.settings_have_worked(ComponentKind::Kubelet, 2),
         "the kubelet has not been observed running with these settings"
     );
 
@@ -245,41 +273,41 @@ fn what_an_earlier_release_ran_with_is_taken_for_good_once() {
     let text = format!("machined-ledger/v1 sha256:{digest}\n{body}");
     machine_node::durable::replace(&path, text.as_bytes(), 0o600).unwrap();
     let ledger = machine_node::testing::cluster::ledger(scratch.path());
-    let mut fallback = on(&ledger, IMAGE);
-    assert!(fallback.has_run(Program::Kubelet, 2));
-    assert!(!ends(&mut fallback, &entry));
+    let mut fallback = fallback_on_image(&ledger, IMAGE);
+    assert!(fallback.settings_have_worked(ComponentKind::Kubelet, 2));
+    assert!(!crash_causes_fallback(&mut fallback, &entry));
 }
 
 #[test]
-fn an_api_server_without_etcd_has_refused_nothing() {
+fn api_server_settings_are_not_blamed_while_etcd_is_down() {
     let (_scratch, ledger, mut fallback) = machine();
     let args = "cluster:\n  apiServer: {extraArgs: [{name: v, value: \"2\"}]}\n";
     let text = cluster().control_plane.replacen("cluster:\n", args, 1);
     let entry = accept_text(&ledger, text);
-    let looping = [Looping {
+    let looping = [CrashingComponent {
         name: "kube-apiserver".to_owned(),
         restarts: 3,
-        end: None,
+        last_exit: None,
         log: Vec::new(),
     }];
-    let mut observed = Observed::default();
+    let mut observed = ObservedState::default();
     let now = Instant::now();
-    assert!(!fallback.note(&entry, &looping, &observed, &[], now));
+    assert!(!fallback.update(&entry, &looping, &observed, &[], now));
     observed.etcd.health = Probe::Seen(());
-    assert!(fallback.note(&entry, &looping, &observed, &[], now));
+    assert!(fallback.update(&entry, &looping, &observed, &[], now));
 }
 
 #[test]
-fn a_restart_begins_the_wait_anew() {
+fn component_restart_resets_the_stability_timer() {
     let scratch = Scratch::new();
     let ledger = enrolled(scratch.path(), &cluster().control_plane);
     let entry = ledger.get(1).unwrap();
-    let mut fallback = on(&ledger, IMAGE);
-    let begun = Instant::now();
+    let mut fallback = fallback_on_image(&ledger, IMAGE);
+    let started = Instant::now();
     for (seconds, restarts, left) in [(0, 0, 180), (100, 0, 80), (110, 1, 180), (200, 1, 90)] {
-        let now = begun + Duration::from_secs(seconds);
-        let (observed, stages) = well(restarts);
-        fallback.note(&entry, &[], &observed, &stages, now);
-        assert_eq!(fallback.pause(now), Some(Duration::from_secs(left)));
+        let now = started + Duration::from_secs(seconds);
+        let (observed, stages) = healthy_kubelet(restarts);
+        fallback.update(&entry, &[], &observed, &stages, now);
+        assert_eq!(fallback.next_check_in(now), Some(Duration::from_secs(left)));
     }
 }

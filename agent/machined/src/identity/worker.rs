@@ -11,99 +11,114 @@ use anyhow::Context;
 use machine_config::{ClusterSecrets, MachineIdentity};
 use machine_node::durable;
 use machine_node::kube::kubelet;
-use machine_node::ledger::Entry;
-use machine_node::pki::signer::{self, Link};
-use machine_pki::leaf::Lifetime;
-use machine_pki::{Secret, inspect, is_current, issued_by, key_matches};
+use machine_node::ledger::ConfigEntry;
+use machine_node::pki::signer::{self, MachineConnection};
+use machine_pki::leaf::CertificateLifetime;
+use machine_pki::{
+    Secret, inspect_certificate, is_issued_by, is_valid_at, key_matches_certificate,
+};
 use machined_proto::v1::CertificatePurpose;
 
 use super::{credentials, secrets};
-use crate::api::Credentials;
+use crate::api::ServerCredentials;
 
 /// Returns the credentials to serve with until a control plane signs a server certificate: the
 /// stored identity or the one from enrolment. If neither is usable, returns an untrusted temporary
 /// certificate, so that the agent keeps running and can report the problem on the console and in
 /// the journal.
-pub(super) fn first(entry: &Entry, kept: &Path) -> anyhow::Result<Credentials> {
+pub(super) fn initial_credentials(
+    entry: &ConfigEntry,
+    identity_file: &Path,
+) -> anyhow::Result<ServerCredentials> {
     let secrets = secrets(entry)?;
-    match own(entry, secrets, kept, SystemTime::now()) {
-        Some(own) => Ok(credentials(secrets, own.certificate, own.key)),
-        None => Ok(Credentials {
-            client_authority_pem: Some(secrets.machine_ca.certificate.clone()),
-            ..Credentials::ephemeral(SystemTime::now())?
+    match select_identity(entry, secrets, identity_file, SystemTime::now()) {
+        Some(identity) => Ok(credentials(secrets, identity.certificate, identity.key)),
+        None => Ok(ServerCredentials {
+            client_ca_pem: Some(secrets.machine_ca.certificate.clone()),
+            ..ServerCredentials::ephemeral(SystemTime::now())?
         }),
     }
 }
 
 /// Requests kubelet's client certificate from a control plane and writes it to kubelet's PKI
 /// directory.
-pub(super) async fn ask_for_kubelet(
-    entry: &Entry,
+pub(super) async fn fetch_kubelet_certificate(
+    entry: &ConfigEntry,
     kept: &Path,
     at: (&str, u16),
-    folder: &Path,
+    pki_dir: &Path,
 ) -> anyhow::Result<()> {
     let (link, _) = connect(entry, kept, at).await?;
     let name = entry.bundle.config.hostname().as_str();
-    let signed = signer::sign(&link, name, CertificatePurpose::KubeletClient).await?;
-    kubelet::keep(folder, name, &signed, SystemTime::now())
-        .with_context(|| format!("cannot write kubelet's client certificate to {}", folder.display()))
+    let signed =
+        signer::request_certificate(&link, name, CertificatePurpose::KubeletClient).await?;
+    kubelet::install_certificate(pki_dir, name, &signed, SystemTime::now()).with_context(|| {
+        format!(
+            "cannot write kubelet's client certificate to {}",
+            pki_dir.display()
+        )
+    })
 }
 
 /// Requests a short-lived server certificate from a control plane. Also renews the worker's
 /// identity if it is a month old or came from enrolment, so that the machine can be powered off for
 /// eleven months.
-pub(super) async fn ask(
-    entry: &Entry,
+pub(super) async fn fetch_server_certificate(
+    entry: &ConfigEntry,
     kept: &Path,
     at: (&str, u16),
-) -> anyhow::Result<Credentials> {
+) -> anyhow::Result<ServerCredentials> {
     let (secrets, config) = (secrets(entry)?, &entry.bundle.config);
-    let (now, (link, own)) = (SystemTime::now(), connect(entry, kept, at).await?);
+    let (now, (link, identity)) = (SystemTime::now(), connect(entry, kept, at).await?);
     let name = config.hostname().as_str();
-    if secrets.machine_identity.as_ref() == Some(&own) || is_old(&own.certificate, now) {
-        let fresh = signer::sign(&link, name, CertificatePurpose::MachineIdentity).await?;
-        if fits(&fresh, secrets, name) {
-            keep(kept, &fresh)?;
+    if secrets.machine_identity.as_ref() == Some(&identity)
+        || is_due_for_renewal(&identity.certificate, now)
+    {
+        let fresh =
+            signer::request_certificate(&link, name, CertificatePurpose::MachineIdentity).await?;
+        if is_valid_for_machine(&fresh, secrets, name) {
+            store_identity(kept, &fresh)?;
         }
     }
-    let fresh = signer::sign(&link, name, CertificatePurpose::MachineApi).await?;
+    let fresh = signer::request_certificate(&link, name, CertificatePurpose::MachineApi).await?;
     anyhow::ensure!(
-        fits(&fresh, secrets, name),
+        is_valid_for_machine(&fresh, secrets, name),
         "control plane {} returned a certificate that does not match the request",
-        link.at
+        link.address
     );
     Ok(credentials(secrets, fresh.certificate, fresh.key))
 }
 
 async fn connect(
-    entry: &Entry,
+    entry: &ConfigEntry,
     kept: &Path,
     at: (&str, u16),
-) -> anyhow::Result<(Link, MachineIdentity)> {
+) -> anyhow::Result<(MachineConnection, MachineIdentity)> {
     let secrets = secrets(entry)?;
-    let own = own(entry, secrets, kept, SystemTime::now())
+    let identity = select_identity(entry, secrets, kept, SystemTime::now())
         .ok_or_else(|| anyhow::anyhow!("this worker's secrets have no machineIdentity"))?;
-    Ok((signer::connect(at, secrets, &own).await?, own))
+    Ok((signer::connect(at, secrets, &identity).await?, identity))
 }
 
 /// Returns the stored identity if it is valid, otherwise the identity from enrolment. An identity
 /// that appears expired is still tried, because the clock may be wrong.
-fn own(
-    entry: &Entry,
+fn select_identity(
+    entry: &ConfigEntry,
     secrets: &ClusterSecrets,
     kept: &Path,
     now: SystemTime,
 ) -> Option<MachineIdentity> {
     let name = entry.bundle.config.hostname().as_str();
-    let good = |own: &MachineIdentity| fits(own, secrets, name);
-    let kept = load(kept).filter(good);
+    let good = |identity: &MachineIdentity| is_valid_for_machine(identity, secrets, name);
+    let kept = load_identity(kept).filter(good);
     let enrolled = secrets.machine_identity.clone().filter(good);
     // Prefer a newer identity from the config: it was sent deliberately, possibly with different
     // names.
-    let later = |own: &MachineIdentity| inspect(&own.certificate).map_or(0, |f| f.not_before);
+    let not_before = |identity: &MachineIdentity| {
+        inspect_certificate(&identity.certificate).map_or(0, |f| f.not_before)
+    };
     let newest = match (kept, enrolled) {
-        (Some(kept), Some(enrolled)) if later(&enrolled) > later(&kept) => {
+        (Some(kept), Some(enrolled)) if not_before(&enrolled) > not_before(&kept) => {
             [Some(enrolled), Some(kept)]
         }
         (kept, enrolled) => [kept, enrolled],
@@ -111,29 +126,33 @@ fn own(
     let current = newest
         .iter()
         .flatten()
-        .find(|own| is_current(&own.certificate, now));
+        .find(|identity| is_valid_at(&identity.certificate, now));
     current.or(newest.iter().flatten().next()).cloned()
 }
 
-fn fits(own: &MachineIdentity, secrets: &ClusterSecrets, name: &str) -> bool {
-    issued_by(&own.certificate, &secrets.machine_ca.certificate)
-        && key_matches(&own.certificate, &own.key)
-        && inspect(&own.certificate).is_ok_and(|facts| facts.common_name == name)
+fn is_valid_for_machine(identity: &MachineIdentity, secrets: &ClusterSecrets, name: &str) -> bool {
+    is_issued_by(&identity.certificate, &secrets.machine_ca.certificate)
+        && key_matches_certificate(&identity.certificate, &identity.key)
+        && inspect_certificate(&identity.certificate).is_ok_and(|facts| facts.common_name == name)
 }
 
-fn is_old(certificate: &str, now: SystemTime) -> bool {
-    let end = now.checked_add(Lifetime::LEAF / 12 * 11);
-    end.is_none_or(|end| !is_current(certificate, end))
+fn is_due_for_renewal(certificate: &str, now: SystemTime) -> bool {
+    let end = now.checked_add(CertificateLifetime::LEAF / 12 * 11);
+    end.is_none_or(|end| !is_valid_at(certificate, end))
 }
 
 // Certificate and key share one file, so that they are always replaced together.
-fn keep(path: &Path, own: &MachineIdentity) -> anyhow::Result<()> {
-    let text = Secret::new(format!("{}{}", own.certificate, own.key.expose()));
-    durable::replace(path, text.expose().as_bytes(), 0o600)
-        .map_err(|e| anyhow::anyhow!("cannot store this machine's identity in {}: {e}", path.display()))
+fn store_identity(path: &Path, identity: &MachineIdentity) -> anyhow::Result<()> {
+    let text = Secret::new(format!("{}{}", identity.certificate, identity.key.expose()));
+    durable::replace(path, text.expose().as_bytes(), 0o600).map_err(|e| {
+        anyhow::anyhow!(
+            "cannot store this machine's identity in {}: {e}",
+            path.display()
+        )
+    })
 }
 
-fn load(path: &Path) -> Option<MachineIdentity> {
+fn load_identity(path: &Path) -> Option<MachineIdentity> {
     let text = Secret::new(std::fs::read_to_string(path).ok()?);
     let at = text.expose().find("-----BEGIN PRIVATE KEY-----")?;
     let (certificate, key) = text.expose().split_at(at);

@@ -9,149 +9,173 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
-use machine_config::medium::Medium;
+use machine_config::installer_data::InstallerData;
 use machine_node::boot;
 use machine_node::host::image;
-use machine_node::provision::install::{Installer, Progress, choose, medium};
+use machine_node::provision::install::{
+    InstallProgress, Installer, installer_image, select_install_disk,
+};
 use machine_node::provision::sources;
 use machine_node::storage::disks;
-use machine_plan::disks::{Disk, Holds};
-use machine_plan::renewal;
+use machine_plan::disks::{Disk, DiskContents};
+use machine_plan::reinstall;
 
 use crate::api;
-use crate::status::Board;
+use crate::status::StatusBoard;
 
 /// The delay before rebooting into an existing installation, during which an operator can start a
 /// fresh install.
-const GRACE: Duration = Duration::from_secs(60);
+const REBOOT_GRACE_PERIOD: Duration = Duration::from_secs(60);
 
 /// How often the disks are listed. Disks behind RAID adapters appear late.
-const LOOK: Duration = Duration::from_secs(10);
+const DISK_POLL_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The minimum uptime before an install, because a disk with an existing installation may still
 /// appear until then.
-const LATE: Duration = Duration::from_secs(45);
+const MIN_UPTIME_FOR_INSTALL: Duration = Duration::from_secs(45);
 
 /// Runs the unattended install until the machine reboots or needs an operator.
-pub async fn run(installer: Arc<Installer>, operators: Medium, anchored: bool, board: Arc<Board>) {
-    let mut seen = None;
+pub async fn run(
+    installer: Arc<Installer>,
+    settings: InstallerData,
+    has_enrolment: bool,
+    board: Arc<StatusBoard>,
+) {
+    let mut previous_disks = None;
     loop {
-        let pause = match once(&installer, &operators, anchored, &mut seen).await {
-            Ok(Next::Look) => LOOK,
-            Ok(Next::Nothing) => return,
+        let pause = match attempt(&installer, &settings, has_enrolment, &mut previous_disks).await {
+            Ok(NextAction::PollAgain) => DISK_POLL_INTERVAL,
+            Ok(NextAction::Stop) => return,
             Err(error) => {
-                let why = format!("{error:#}; retrying in {} s", sources::RETRY.as_secs());
-                boot::console(&format!("machined: unattended install failed: {why}"));
-                board.emit("install", "medium", why);
-                sources::RETRY
+                let why = format!(
+                    "{error:#}; retrying in {} s",
+                    sources::SOURCE_RETRY_DELAY.as_secs()
+                );
+                boot::write_to_consoles(&format!("machined: unattended install failed: {why}"));
+                board.emit_event("install", "medium", why);
+                sources::SOURCE_RETRY_DELAY
             }
         };
         tokio::time::sleep(pause).await;
     }
 }
 
-enum Next {
-    Look,
-    Nothing,
+enum NextAction {
+    PollAgain,
+    Stop,
 }
 
 /// Makes one attempt. `previous_disks` is the list from the last attempt: the install disk is
 /// chosen only when no more disks appear.
-async fn once(
+async fn attempt(
     installer: &Arc<Installer>,
-    operators: &Medium,
-    anchored: bool,
-    seen: &mut Option<Vec<Disk>>,
-) -> anyhow::Result<Next> {
+    settings: &InstallerData,
+    has_enrolment: bool,
+    previous_disks: &mut Option<Vec<Disk>>,
+) -> anyhow::Result<NextAction> {
     let mut progress = installer.progress();
-    if under_way(&progress.borrow()) {
-        return Ok(Next::Look);
+    if is_install_started(&progress.borrow()) {
+        return Ok(NextAction::PollAgain);
     }
-    let disks = disks::list().await?;
-    if operators.renew
-        && let Some(disk) = renewal::installed(&disks).map_err(anyhow::Error::msg)?
+    let disks = disks::list_disks().await?;
+    if settings.renew
+        && let Some(disk) = reinstall::find_installed_disk(&disks).map_err(anyhow::Error::msg)?
     {
         let history = Installer::slot_history(disk).await;
-        let due = renewal::due(disk, history, image::os_version(), operators.downgrade);
+        let due =
+            reinstall::should_reinstall(disk, history, image::os_version(), settings.downgrade);
         if due.map_err(anyhow::Error::msg)? {
-            installer.renew(Path::new(&disk.path)).await?;
-            return Ok(Next::Nothing);
+            installer.reinstall(Path::new(&disk.path)).await?;
+            return Ok(NextAction::Stop);
         }
     }
-    if let Some(disk) = disks.iter().find(|disk| disk.holds == Holds::Machine) {
-        return go_to(installer, disk).await;
+    if let Some(disk) = disks
+        .iter()
+        .find(|disk| disk.contents == DiskContents::Installation)
+    {
+        return boot_installed_disk(installer, disk).await;
     }
-    if let Some(disk) = disks.iter().find(|disk| disk.holds == Holds::Damaged) {
+    if let Some(disk) = disks
+        .iter()
+        .find(|disk| disk.contents == DiskContents::DamagedInstallation)
+    {
         anyhow::bail!(
             "{disk}\nto repair the disk and keep its data, boot an image built with machinectl \
              media --renew; to overwrite it, run machinectl install with its serial"
         );
     }
-    if seen.as_ref() != Some(&disks) {
-        list(&disks, operators);
-        *seen = Some(disks);
-        return Ok(Next::Look);
+    if previous_disks.as_ref() != Some(&disks) {
+        print_hardware(&disks, settings);
+        *previous_disks = Some(disks);
+        return Ok(NextAction::PollAgain);
     }
-    if boot::uptime() < LATE {
-        return Ok(Next::Look);
+    if boot::uptime() < MIN_UPTIME_FOR_INSTALL {
+        return Ok(NextAction::PollAgain);
     }
-    let Some(found) = sources::first(operators, anchored).await? else {
-        return Ok(Next::Look);
+    let Some(found) = sources::find_initial_config(settings, has_enrolment).await? else {
+        return Ok(NextAction::PollAgain);
     };
-    let accepted = api::first_config(found).await?;
-    let disk = choose(&disks, accepted.bundle.config.install_disk())
-        .map_err(|refusal| anyhow::anyhow!("{}\n{}", refusal.why, refusal.next))?;
-    installer.begin(disk, accepted);
-    let ended = progress
-        .wait_for(|now| matches!(now, Progress::Failed(_) | Progress::Done(_)))
+    let accepted = api::validate_discovered_config(found).await?;
+    let disk = select_install_disk(&disks, accepted.bundle.config.install_disk())
+        .map_err(|refusal| anyhow::anyhow!("{}\n{}", refusal.reason, refusal.hint))?;
+    installer.start_install(disk, accepted);
+    let result = progress
+        .wait_for(|now| matches!(now, InstallProgress::Failed(_) | InstallProgress::Done(_)))
         .await
         .context("the install task ended without a result")?;
-    match &*ended {
-        Progress::Failed(why) => Err(anyhow::anyhow!("{why}")),
-        _ => Ok(Next::Nothing),
+    match &*result {
+        InstallProgress::Failed(why) => Err(anyhow::anyhow!("{why}")),
+        _ => Ok(NextAction::Stop),
     }
 }
 
-fn under_way(progress: &Progress) -> bool {
-    matches!(progress, Progress::Doing { .. } | Progress::Done(_))
+fn is_install_started(progress: &InstallProgress) -> bool {
+    matches!(
+        progress,
+        InstallProgress::Running { .. } | InstallProgress::Done(_)
+    )
 }
 
 /// Reboots into the installed disk after the grace period. This is needed if the installer image
 /// was left in the machine, or network boot comes first.
-async fn go_to(installer: &Installer, disk: &Disk) -> anyhow::Result<Next> {
-    let seconds = GRACE.as_secs();
-    boot::console(&format!(
+async fn boot_installed_disk(installer: &Installer, disk: &Disk) -> anyhow::Result<NextAction> {
+    let seconds = REBOOT_GRACE_PERIOD.as_secs();
+    boot::write_to_consoles(&format!(
         "machined: this machine is already installed on {disk}\nmachined: rebooting from that disk in {seconds} s, unless machinectl install is run first"
     ));
     let mut progress = installer.progress();
-    let other = progress.wait_for(under_way);
-    if tokio::time::timeout(GRACE, other).await.is_ok() {
-        return Ok(Next::Look);
+    let other = progress.wait_for(is_install_started);
+    if tokio::time::timeout(REBOOT_GRACE_PERIOD, other)
+        .await
+        .is_ok()
+    {
+        return Ok(NextAction::PollAgain);
     }
-    if installer.go_to(disk).await? {
-        return Ok(Next::Nothing);
+    if installer.reboot_into_disk(disk).await? {
+        return Ok(NextAction::Stop);
     }
-    boot::console(
+    boot::write_to_consoles(
         "machined: the firmware keeps booting the installer image instead of the disk: remove the image, or put the disk first in the firmware's boot order",
     );
-    Ok(Next::Nothing)
+    Ok(NextAction::Stop)
 }
 
 /// Prints the disks and hardware identifiers on the console, for the person who writes the config.
-fn list(disks: &[Disk], operators: &Medium) {
+fn print_hardware(disks: &[Disk], settings: &InstallerData) {
     let mut lines: Vec<String> = disks
         .iter()
         .map(|disk| format!("machined: disk {disk}"))
         .collect();
     if lines.is_empty() {
-        lines.push("machined: no disk with a supported driver was found on this machine".to_owned());
+        lines
+            .push("machined: no disk with a supported driver was found on this machine".to_owned());
     }
-    let names = medium::names();
-    if !operators.machines.is_empty() && matches!(operators.document(&names), Ok(None)) {
+    let names = installer_image::hardware_ids();
+    if !settings.machines.is_empty() && matches!(settings.config_for(&names), Ok(None)) {
         lines.push(format!(
             "machined: the installer image has no config for this machine, whose identifiers are {}",
             names.join(", ")
         ));
     }
-    boot::console(&lines.join("\n"));
+    boot::write_to_consoles(&lines.join("\n"));
 }

@@ -3,66 +3,73 @@
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use machine_config::EncryptionKeys;
-use machine_node::etcd::Snapshot;
-use machine_node::etcd::backup::folder::{Folder, Kept};
+use machine_node::etcd::SnapshotStream;
+use machine_node::etcd::backup::folder::{BackupDirectory, BackupMetadata};
 use machine_node::etcd::cluster::EtcdClient;
-use machine_node::etcd::data::Data;
+use machine_node::etcd::data::EtcdDataDir;
 use machine_node::files;
 use machine_plan::observed::Probe;
-use machine_plan::recovery::Survey;
-use machine_plan::snapshot::Encrypted;
+use machine_plan::recovery::RecoveryPreflight;
+use machine_plan::snapshot::EncryptedValue;
 
 use super::NodeControl;
-use crate::api::control::EtcdData;
+use crate::api::control::EtcdDataControl;
 
-impl EtcdData for NodeControl {
-    fn snapshot(&self) -> BoxFuture<'_, Result<Snapshot, String>> {
+impl EtcdDataControl for NodeControl {
+    fn snapshot(&self) -> BoxFuture<'_, Result<SnapshotStream, String>> {
         async {
-            let own = self.own_member().map(|(_, url)| url);
+            let own = self.local_member_address().map(|(_, url)| url);
             let own = own.as_deref();
-            EtcdClient::default().snapshot(&self.voters()?, own).await
+            EtcdClient::default()
+                .snapshot(&self.known_member_addresses()?, own)
+                .await
         }
         .boxed()
     }
 
-    fn backups(&self) -> BoxFuture<'_, Result<Vec<Kept>, String>> {
-        async { Folder::default().list().map_err(|e| e.to_string()) }.boxed()
+    fn list_backups(&self) -> BoxFuture<'_, Result<Vec<BackupMetadata>, String>> {
+        async { BackupDirectory::default().list().map_err(|e| e.to_string()) }.boxed()
     }
 
-    fn backup(&self, name: String) -> BoxFuture<'_, Result<Option<Snapshot>, String>> {
+    fn open_backup(&self, name: String) -> BoxFuture<'_, Result<Option<SnapshotStream>, String>> {
         async move {
-            let read = Folder::default().read(&name).await;
+            let read = BackupDirectory::default().read(&name).await;
             read.map_err(|e| e.to_string())
         }
         .boxed()
     }
 
-    fn survey(&self) -> BoxFuture<'_, Result<Survey, String>> {
-        self.looked_over().boxed()
+    fn survey_for_recovery(&self) -> BoxFuture<'_, Result<RecoveryPreflight, String>> {
+        self.survey_etcd().boxed()
     }
 
-    fn encrypted_aside(&self, order: String) -> BoxFuture<'_, Result<Vec<Encrypted>, String>> {
+    fn set_aside_encrypted_secrets(
+        &self,
+        operation_id: String,
+    ) -> BoxFuture<'_, Result<Vec<EncryptedValue>, String>> {
         async move {
-            let read = tokio::task::spawn_blocking(move || Data::default().encrypted(&order));
+            let read = tokio::task::spawn_blocking(move || {
+                EtcdDataDir::default().encrypted_secrets(&operation_id)
+            });
             read.await.map_err(|e| e.to_string())?
         }
         .boxed()
     }
 
-    fn secrets_unread_by(
+    fn secrets_unreadable_with(
         &self,
         keys: EncryptionKeys,
     ) -> BoxFuture<'_, Result<Vec<String>, String>> {
-        async move { self.unread(&keys).await }.boxed()
+        async move { self.undecryptable_secrets(&keys).await }.boxed()
     }
 
-    fn call_off_bootstrap(&self) -> BoxFuture<'_, Result<(), String>> {
+    fn cancel_bootstrap(&self) -> BoxFuture<'_, Result<(), String>> {
         async {
             match files::has_etcd_member() {
                 Probe::Absent => self
                     .ledger
-                    .forget_bootstrap()
-                    .map_err(|e| machine_node::error::chain(&e)),
+                    .cancel_bootstrap()
+                    .map_err(|e| machine_node::error::format_error_chain(&e)),
                 // The bootstrap has already created etcd data, or that cannot be determined.
                 _ => Ok(()),
             }
@@ -70,7 +77,7 @@ impl EtcdData for NodeControl {
         .boxed()
     }
 
-    fn may_bootstrap(&self) -> BoxFuture<'_, Result<(), String>> {
-        self.may_begin().boxed()
+    fn check_can_bootstrap(&self) -> BoxFuture<'_, Result<(), String>> {
+        self.check_bootstrap_allowed().boxed()
     }
 }

@@ -6,27 +6,28 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use machine_config::EtcdRunAs;
-use machine_node::etcd::LOOPBACK;
+use machine_node::etcd::LOOPBACK_ADDRESSES;
 use machine_node::etcd::cluster::{self, EtcdClient, MembersReport};
-use machine_node::etcd::data::Data;
+use machine_node::etcd::data::EtcdDataDir;
 use machine_node::kube::endpoint;
-use machine_node::kube::{ClusterAccess, Kube};
+use machine_node::kube::{ClusterAccess, KubeApi};
 use machine_node::time::now_ms;
 use machine_node::{facts, files};
-use machine_plan::desired::ETCD;
-use machine_plan::etcd_health::EtcdSeen;
+use machine_plan::desired::ETCD_UNIT;
+use machine_plan::etcd_health::ObservedEtcdCluster;
 use machine_plan::maintenance_lock::{
-    self, LockSeen, MaintenanceLock, MustStay, Purpose, Stand, may_be_missed,
+    self, DowntimeRefusal, LockPurpose, LockStatus, MaintenanceLock, ObservedLock,
+    check_downtime_allowed,
 };
-use machine_plan::membership::{Member, MemberId};
+use machine_plan::membership::{EtcdMember, MemberId};
 use machine_plan::observed::Probe;
-use machine_plan::recovery::Survey;
+use machine_plan::recovery::RecoveryPreflight;
 use tokio::time::Instant;
 
 use super::NodeControl;
 
 /// The timeout for listing the other control planes through the Kubernetes API.
-const OTHERS: Duration = Duration::from_secs(5);
+const CONTROL_PLANE_LIST_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How long a machine that is about to go down retries the maintenance lock while the obstacle may
 /// be transient: a leader election, a member that stalls or has just started, or a lock handover.
@@ -41,15 +42,15 @@ const NEW_LEADER_TIMEOUT: Duration = Duration::from_secs(20);
 pub(super) const STABILITY_RETRY: Duration = Duration::from_millis(250);
 
 /// The etcd flag that sets the maximum database size in bytes.
-const QUOTA: &str = "quota-backend-bytes";
+const ETCD_QUOTA_FLAG: &str = "quota-backend-bytes";
 
 impl NodeControl {
     /// Returns the IP address and peer URL of this machine's etcd member, or `None` if the config
     /// gives it no member.
-    pub(super) fn own_member(&self) -> Option<(IpAddr, String)> {
+    pub(super) fn local_member_address(&self) -> Option<(IpAddr, String)> {
         let entry = self.ledger.current()?;
         let config = &entry.bundle.config;
-        let own = facts::look(config).node_ip;
+        let own = facts::observe_host(config).node_ip;
         config
             .has_etcd_member()
             .then(|| (own, machine_plan::render::etcd_peer_url(own)))
@@ -58,72 +59,79 @@ impl NodeControl {
     /// Checks that etcd runs as a systemd unit here, and that the cluster keeps quorum while it
     /// restarts. The restart does not take the maintenance lock, but no other machine may hold the
     /// lock.
-    pub(super) async fn may_restart_etcd(&self) -> Result<(), String> {
+    pub(super) async fn check_etcd_restart_allowed(&self) -> Result<(), String> {
         let entry = self.ledger.current();
         let unit = entry.is_some_and(|entry| {
             let config = &entry.bundle.config;
             config.has_etcd_member() && config.etcd_run_as() == EtcdRunAs::Unit
         });
         if unit {
-            let kept = match self.own_word().await {
+            let refusal = match self.query_local_member().await {
                 Some((own, members, maintenance_lock)) => {
-                    may_be_missed(own, &members, &maintenance_lock).map(drop)
+                    check_downtime_allowed(own, &members, &maintenance_lock).map(drop)
                 }
-                None => self.has_been_silent(),
+                None => self.check_member_already_down(),
             };
-            kept.map_err(|kept| format!("cannot restart {ETCD}: {}", kept.why()))
+            refusal.map_err(|refusal| {
+                format!("cannot restart {ETCD_UNIT}: {}", refusal.into_message())
+            })
         } else {
             Err(format!(
-                "cannot restart {ETCD}: etcd does not run as a systemd unit on this machine"
+                "cannot restart {ETCD_UNIT}: etcd does not run as a systemd unit on this machine"
             ))
         }
     }
 
     /// Returns the addresses at which to query etcd: this machine, the members stored in the
     /// ledger, and those seen in the last reconcile pass.
-    pub(super) fn voters(&self) -> Result<BTreeSet<IpAddr>, String> {
+    pub(super) fn known_member_addresses(&self) -> Result<BTreeSet<IpAddr>, String> {
         let (own, own_url) = self
-            .own_member()
+            .local_member_address()
             .ok_or("this machine is not configured to run an etcd member: send the request to a machine that is")?;
-        let mut at = BTreeSet::from([own]);
-        if let Ok(Some(joined)) = self.ledger.membership() {
-            at.extend(cluster::remembered(&joined, &own_url));
+        let mut addresses = BTreeSet::from([own]);
+        if let Ok(Some(membership)) = self.ledger.membership() {
+            addresses.extend(cluster::stored_peer_addresses(&membership, &own_url));
         }
-        if let Some(last) = self.board.intermediates()
+        if let Some(last) = self.board.last_pass()
             && let Probe::Seen(members) = &last.observed.etcd.members
         {
-            at.extend(members.iter().filter_map(cluster::address));
+            addresses.extend(members.iter().filter_map(cluster::member_address));
         }
-        Ok(at)
+        Ok(addresses)
     }
 
     // Returns the addresses of the other machines that may run etcd, from the known members, the
     // config and the Kubernetes API.
-    pub(super) async fn others(&self) -> Result<BTreeSet<IpAddr>, String> {
-        let mut at = self.voters()?;
+    pub(super) async fn other_member_addresses(&self) -> Result<BTreeSet<IpAddr>, String> {
+        let mut addresses = self.known_member_addresses()?;
         if let Some(entry) = self.ledger.current() {
             let config = &entry.bundle.config;
             match config.etcd_members() {
-                Some(told) => at.extend(told),
+                Some(configured) => addresses.extend(configured),
                 None => {
-                    at.extend(config.control_planes());
-                    at.extend(self.ledger.control_planes());
-                    let (kube, access) = (Kube::default(), ClusterAccess::elsewhere(config));
-                    let known = kube.control_planes(&access, config.hostname().as_str());
-                    if let Ok(Probe::Seen(known)) = tokio::time::timeout(OTHERS, known).await {
-                        at.extend(known);
+                    addresses.extend(config.control_planes());
+                    addresses.extend(self.ledger.control_planes());
+                    let (kube, access) = (KubeApi::default(), ClusterAccess::via_endpoint(config));
+                    let known = kube.control_plane_addresses(&access, config.hostname().as_str());
+                    if let Ok(Probe::Seen(known)) =
+                        tokio::time::timeout(CONTROL_PLANE_LIST_TIMEOUT, known).await
+                    {
+                        addresses.extend(known);
                     }
                 }
             }
         }
-        if let Some((own, _)) = self.own_member() {
-            at.remove(&own);
+        if let Some((own, _)) = self.local_member_address() {
+            addresses.remove(&own);
         }
-        Ok(at)
+        Ok(addresses)
     }
 
-    pub(super) async fn listed(&self, at: BTreeSet<IpAddr>) -> Result<Vec<Member>, String> {
-        match EtcdClient::default().members(&at).await {
+    pub(super) async fn list_members_at(
+        &self,
+        addresses: BTreeSet<IpAddr>,
+    ) -> Result<Vec<EtcdMember>, String> {
+        match EtcdClient::default().members(&addresses).await {
             Probe::Seen(members) => Ok(members),
             Probe::Unreadable(why) => Err(format!("no etcd member responds: {why}")),
             Probe::Absent => Err("no etcd member is known".to_owned()),
@@ -132,18 +140,23 @@ impl NodeControl {
 
     /// Queries the status of every etcd member. etcd before 3.6 does not report its database quota,
     /// so the configured value is filled in.
-    pub(super) async fn etcd_seen(&self) -> Result<EtcdSeen, String> {
-        let mut etcd = EtcdClient::default().look(&self.voters()?).await;
+    pub(super) async fn observe_etcd(&self) -> Result<ObservedEtcdCluster, String> {
+        let mut etcd = EtcdClient::default()
+            .observe(&self.known_member_addresses()?)
+            .await;
         let entry = self.ledger.current();
         let quota = entry.and_then(|entry| {
             let mut args = entry.bundle.config.etcd().extra_args.iter().rev();
-            args.find(|arg| arg.name == QUOTA)?.value.parse().ok()
+            args.find(|arg| arg.name == ETCD_QUOTA_FLAG)?
+                .value
+                .parse()
+                .ok()
         });
         for seen in &mut etcd.members {
-            if let (Probe::Seen(told), Some(quota)) = (&mut seen.told, quota)
-                && told.quota_bytes == 0
+            if let (Probe::Seen(configured), Some(quota)) = (&mut seen.told, quota)
+                && configured.quota_bytes == 0
             {
-                told.quota_bytes = quota;
+                configured.quota_bytes = quota;
             }
         }
         Ok(etcd)
@@ -151,7 +164,7 @@ impl NodeControl {
 
     pub(super) async fn read_lock(&self) -> Result<Option<MaintenanceLock>, String> {
         match EtcdClient::default()
-            .ask(&self.voters()?)
+            .query_cluster(&self.known_member_addresses()?)
             .await
             .maintenance_lock
         {
@@ -161,26 +174,29 @@ impl NodeControl {
         }
     }
 
-    pub(super) async fn listed_elsewhere(&self) -> Result<Vec<Member>, String> {
-        self.listed(self.others().await?).await
+    pub(super) async fn list_members_via_others(&self) -> Result<Vec<EtcdMember>, String> {
+        self.list_members_at(self.other_member_addresses().await?)
+            .await
     }
 
     // Queries the local etcd member, on the node IP and on loopback, for its ID, the member list
     // and the maintenance lock. Returns `None` if it does not respond or does not exist; the
     // cluster then already runs without it.
-    async fn own_word(&self) -> Option<(MemberId, Vec<Member>, Probe<LockSeen>)> {
-        let (_, own_url) = self.own_member()?;
+    async fn query_local_member(&self) -> Option<(MemberId, Vec<EtcdMember>, Probe<ObservedLock>)> {
+        let (_, own_url) = self.local_member_address()?;
         let MembersReport {
             members,
             maintenance_lock,
             ..
-        } = EtcdClient::default().ask(&self.home()).await;
+        } = EtcdClient::default()
+            .query_cluster(&self.local_addresses())
+            .await;
         let Probe::Seen(members) = members else {
             return None;
         };
-        let joined = self.ledger.membership().ok().flatten();
-        let here = |m: &&Member| match &joined {
-            Some(joined) => m.id == joined.id,
+        let membership = self.ledger.membership().ok().flatten();
+        let here = |m: &&EtcdMember| match &membership {
+            Some(membership) => m.id == membership.id,
             None => m.peer_urls.contains(&own_url),
         };
         let own = members.iter().find(here)?.id;
@@ -188,127 +204,154 @@ impl NodeControl {
     }
 
     // A member counts as already down only if it has been unreachable for more than a moment.
-    fn has_been_silent(&self) -> Result<(), MustStay> {
-        let Some(last) = self.board.intermediates() else {
+    fn check_member_already_down(&self) -> Result<(), DowntimeRefusal> {
+        let Some(last) = self.board.last_pass() else {
             return Ok(());
         };
-        let joined = self.ledger.membership().ok().flatten();
-        let lately = joined.is_some_and(|joined| last.observed.heard_lately(joined.id));
-        if lately && last.desired.has_company() {
+        let membership = self.ledger.membership().ok().flatten();
+        let responded_recently = membership
+            .is_some_and(|membership| last.observed.was_voter_recently_active(membership.id));
+        if responded_recently && last.desired.has_etcd_peers() {
             // The one-minute wait starts with a reconcile pass in which no member responds.
             self.wake.wake();
-            let why = format!("{}: try again in a minute", maintenance_lock::FALTER);
-            Err(MustStay::Unclear(why))
+            let why = format!(
+                "{}: try again in a minute",
+                maintenance_lock::ETCD_BRIEFLY_UNREACHABLE
+            );
+            Err(DowntimeRefusal::LockUnreadable(why))
         } else {
             Ok(())
         }
     }
 
-    fn home(&self) -> BTreeSet<IpAddr> {
-        let own = self.own_member().map(|(own, _)| own);
-        own.into_iter().chain(LOOPBACK).collect()
+    fn local_addresses(&self) -> BTreeSet<IpAddr> {
+        let own = self.local_member_address().map(|(own, _)| own);
+        own.into_iter().chain(LOOPBACK_ADDRESSES).collect()
     }
 
     /// Removes an etcd member. Retries for a while, because the member may just have been the
     /// leader.
-    pub(super) async fn take_out(&self, member: (MemberId, &str)) -> Result<(), String> {
+    pub(super) async fn remove_member_with_retry(
+        &self,
+        member: (MemberId, &str),
+    ) -> Result<(), String> {
         let end = Instant::now() + NEW_LEADER_TIMEOUT;
         loop {
             let removed = EtcdClient::default()
-                .remove(&self.voters()?, member.0, member.1)
+                .remove(&self.known_member_addresses()?, member.0, member.1)
                 .await;
             match removed {
                 Err(_) if Instant::now() < end => tokio::time::sleep(STABILITY_RETRY).await,
-                removed => return removed.map_err(|e| machine_node::error::chain(&e)),
+                removed => return removed.map_err(|e| machine_node::error::format_error_chain(&e)),
             }
         }
     }
 
     /// Takes the maintenance lock for this machine, or returns the reason why the machine must not
     /// go down now.
-    pub(super) async fn may_be_away(&self, purpose: Purpose) -> Result<(), String> {
-        let ordered = now_ms();
-        let moment = Instant::now() + STABILITY_TIMEOUT;
+    pub(super) async fn acquire_maintenance_lock(
+        &self,
+        purpose: LockPurpose,
+    ) -> Result<(), String> {
+        let requested_ms = now_ms();
+        let deadline = Instant::now() + STABILITY_TIMEOUT;
         loop {
-            match self.try_to_be_away(purpose, ordered).await {
+            match self
+                .try_acquire_maintenance_lock(purpose, requested_ms)
+                .await
+            {
                 Ok(()) => return Ok(()),
-                Err(kept) if kept.may_pass() && Instant::now() < moment => {
+                Err(refusal) if refusal.may_be_transient() && Instant::now() < deadline => {
                     tokio::time::sleep(STABILITY_RETRY).await;
                 }
                 // Do not suggest `--force` here: it would cost etcd its quorum.
-                Err(kept @ MustStay::Needed { .. }) => return Err(kept.why()),
-                Err(kept) => return Err(format!("{}; use --force to proceed without waiting", kept.why())),
+                Err(refusal @ DowntimeRefusal::QuorumAtRisk { .. }) => {
+                    return Err(refusal.into_message());
+                }
+                Err(refusal) => {
+                    return Err(format!(
+                        "{}; use --force to proceed without waiting",
+                        refusal.into_message()
+                    ));
+                }
             }
         }
     }
 
-    async fn try_to_be_away(&self, purpose: Purpose, ordered: i64) -> Result<(), MustStay> {
-        let Some((own, members, maintenance_lock)) = self.own_word().await else {
-            return self.has_been_silent();
+    async fn try_acquire_maintenance_lock(
+        &self,
+        purpose: LockPurpose,
+        requested_ms: i64,
+    ) -> Result<(), DowntimeRefusal> {
+        let Some((own, members, maintenance_lock)) = self.query_local_member().await else {
+            return self.check_member_already_down();
         };
-        let over = match may_be_missed(own, &members, &maintenance_lock)? {
-            Stand::Ours(seen) => Some(seen),
-            Stand::Free(left) => left,
+        let previous_lock = match check_downtime_allowed(own, &members, &maintenance_lock)? {
+            LockStatus::Ours(seen) => Some(seen),
+            LockStatus::Free(left) => left,
             _ => return Ok(()),
         };
         let here = members.iter().find(|m| m.id == own);
         let wanted = MaintenanceLock {
             version: MaintenanceLock::VERSION,
-            holder: here.map_or("", Member::shown).to_owned(),
+            holder: here.map_or("", EtcdMember::display_name).to_owned(),
             member: own,
-            purpose: maintenance_lock::purpose(purpose, own, over),
+            purpose: maintenance_lock::effective_purpose(purpose, own, previous_lock),
             boot: machine_node::boot::boot_id(),
-            since: ordered / 1000,
-            order: Some(format!("{}-{ordered}", purpose.word())),
+            since: requested_ms / 1000,
+            order: Some(format!("{}-{requested_ms}", purpose.as_str())),
         };
         let taken = EtcdClient::default()
-            .try_lock(&self.home(), &wanted, over)
+            .try_lock(&self.local_addresses(), &wanted, previous_lock)
             .await;
         match taken {
             Ok(true) => Ok(()),
-            Ok(false) => Err(MustStay::Unclear(
-                "cannot take the maintenance lock: other machines keep taking it first"
-                    .to_owned(),
+            Ok(false) => Err(DowntimeRefusal::LockUnreadable(
+                "cannot take the maintenance lock: other machines keep taking it first".to_owned(),
             )),
             // The write may have succeeded despite the error. If so, the next attempt finds the
             // lock.
-            Err(error) => Err(MustStay::Unclear(machine_node::error::chain(&error))),
+            Err(error) => Err(DowntimeRefusal::LockUnreadable(
+                machine_node::error::format_error_chain(&error),
+            )),
         }
     }
 
-    pub(super) async fn looked_over(&self) -> Result<Survey, String> {
-        let mut at = self.voters()?;
-        at.extend(self.others().await?);
-        let (_, peer_url) = self.own_member().ok_or("this machine has no config")?;
+    pub(super) async fn survey_etcd(&self) -> Result<RecoveryPreflight, String> {
+        let mut addresses = self.known_member_addresses()?;
+        addresses.extend(self.other_member_addresses().await?);
+        let (_, peer_url) = self
+            .local_member_address()
+            .ok_or("this machine has no config")?;
         let entry = self.ledger.current().ok_or("this machine has no config")?;
         let config = &entry.bundle.config;
-        let etcd = EtcdClient::default().look(&at).await;
+        let etcd = EtcdClient::default().observe(&addresses).await;
         // Even if no member is known, a cluster may exist behind the endpoint. This machine's own
         // API server does not count.
         let endpoint_answers = match &entry.bundle.secrets {
-            Some(secrets) if etcd.members.is_empty() && config.role().has_node() => {
-                let own = Kube::default()
-                    .ready(&machine_node::kube::access::access(&entry))
+            Some(secrets) if etcd.members.is_empty() && config.role().is_kubernetes_node() => {
+                let own = KubeApi::default()
+                    .probe_readiness(&machine_node::kube::access::cluster_access(&entry))
                     .await;
-                own == Probe::Absent && endpoint::answers(config, secrets).await
+                own == Probe::Absent && endpoint::is_cluster_reachable(config, secrets).await
             }
             _ => false,
         };
-        let joined = self.ledger.membership().ok().flatten();
+        let membership = self.ledger.membership().ok().flatten();
         let secrets = entry.bundle.secrets.as_ref();
-        let authority = secrets.and_then(|secrets| secrets.kubernetes_ca.as_ref());
-        let authority = authority.and_then(|pair| machine_pki::inspect(&pair.certificate).ok());
-        Ok(Survey {
+        let ca = secrets.and_then(|secrets| secrets.kubernetes_ca.as_ref());
+        let ca = ca.and_then(|pair| machine_pki::inspect_certificate(&pair.certificate).ok());
+        Ok(RecoveryPreflight {
             name: config.hostname().to_string(),
             peer_url,
-            own: joined.map(|joined| joined.id),
+            own_id: membership.map(|membership| membership.id),
             etcd,
             data: files::has_etcd_member(),
-            aside: Data::default().aside(),
-            endpoint_answers,
-            api_elsewhere: !config.role().has_node(),
-            bootstrapping: self.ledger.bootstrapping(),
-            authority: authority.map(|facts| facts.spki_sha256),
+            set_aside: EtcdDataDir::default().set_aside_ids(),
+            endpoint_responds: endpoint_answers,
+            has_remote_api_servers: !config.role().is_kubernetes_node(),
+            bootstrapping: self.ledger.is_bootstrapping(),
+            ca_key_digest: ca.map(|facts| facts.spki_sha256),
         })
     }
 }

@@ -4,68 +4,81 @@
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use machine_node::etcd::cluster::{self, EtcdClient};
-use machine_plan::etcd_health::EtcdSeen;
-use machine_plan::membership::{Member, MemberId};
+use machine_plan::etcd_health::ObservedEtcdCluster;
+use machine_plan::membership::{EtcdMember, MemberId};
 
 use super::NodeControl;
-use crate::api::control::Members;
+use crate::api::control::EtcdMemberControl;
 
-impl Members for NodeControl {
-    fn members(&self) -> BoxFuture<'_, Result<Vec<Member>, String>> {
-        async { self.listed(self.voters()?).await }.boxed()
+impl EtcdMemberControl for NodeControl {
+    fn list_members(&self) -> BoxFuture<'_, Result<Vec<EtcdMember>, String>> {
+        async { self.list_members_at(self.known_member_addresses()?).await }.boxed()
     }
 
-    fn members_elsewhere(&self) -> BoxFuture<'_, Result<Vec<Member>, String>> {
-        self.listed_elsewhere().boxed()
+    fn list_members_via_peer(&self) -> BoxFuture<'_, Result<Vec<EtcdMember>, String>> {
+        self.list_members_via_others().boxed()
     }
 
     fn remove_member(&self, id: MemberId, name: String) -> BoxFuture<'_, Result<(), String>> {
         async move {
-            let removed = self.take_out((id, &name)).await;
+            let removed = self.remove_member_with_retry((id, &name)).await;
             self.wake.wake();
             removed
         }
         .boxed()
     }
 
-    fn forfeit(&self) -> BoxFuture<'_, Result<Option<String>, String>> {
+    fn forfeit_leadership(&self) -> BoxFuture<'_, Result<Option<String>, String>> {
         async {
-            match self.own_member() {
-                Some((own, own_url)) => EtcdClient::default().forfeit(own, &own_url, true).await,
+            match self.local_member_address() {
+                Some((own, own_url)) => {
+                    EtcdClient::default()
+                        .transfer_leadership(own, &own_url, true)
+                        .await
+                }
                 None => Ok(None),
             }
         }
         .boxed()
     }
 
-    fn replace_leader(&self, member: Member) -> BoxFuture<'_, Result<Option<String>, String>> {
+    fn replace_leader(&self, member: EtcdMember) -> BoxFuture<'_, Result<Option<String>, String>> {
         async move {
-            let ip = cluster::address(&member).ok_or("the etcd leader's IP address is unknown")?;
+            let ip = cluster::member_address(&member)
+                .ok_or("the etcd leader's IP address is unknown")?;
             let url = member.peer_urls.first().map_or("", String::as_str);
-            EtcdClient::default().forfeit(ip, url, false).await
+            EtcdClient::default()
+                .transfer_leadership(ip, url, false)
+                .await
         }
         .boxed()
     }
 
-    fn etcd(&self) -> BoxFuture<'_, Result<EtcdSeen, String>> {
-        self.etcd_seen().boxed()
+    fn observe_etcd(&self) -> BoxFuture<'_, Result<ObservedEtcdCluster, String>> {
+        self.observe_etcd().boxed()
     }
 
-    fn disarm(&self, id: MemberId, alarm: String) -> BoxFuture<'_, Result<(), String>> {
+    fn disarm_alarm(&self, id: MemberId, alarm: String) -> BoxFuture<'_, Result<(), String>> {
         async move {
-            let at = self.voters()?;
+            let at = self.known_member_addresses()?;
             EtcdClient::default().disarm(&at, id, &alarm).await
         }
         .boxed()
     }
 
     fn compact(&self) -> BoxFuture<'_, Result<i64, String>> {
-        async { EtcdClient::default().compact(&self.voters()?).await }.boxed()
+        async {
+            EtcdClient::default()
+                .compact(&self.known_member_addresses()?)
+                .await
+        }
+        .boxed()
     }
 
-    fn defragment(&self, member: Member) -> BoxFuture<'_, Result<(), String>> {
+    fn defragment(&self, member: EtcdMember) -> BoxFuture<'_, Result<(), String>> {
         async move {
-            let ip = cluster::address(&member).ok_or("the etcd member's IP address is unknown")?;
+            let ip = cluster::member_address(&member)
+                .ok_or("the etcd member's IP address is unknown")?;
             EtcdClient::default().defragment(ip).await
         }
         .boxed()

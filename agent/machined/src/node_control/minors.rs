@@ -3,17 +3,17 @@
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use machine_plan::minors::Part;
+use machine_plan::minor_versions::VersionedComponent;
 
 use super::NodeControl;
-use crate::api::control::Raises;
+use crate::api::control::MinorUpgradeControl;
 
-impl Raises for NodeControl {
-    fn answers(&self, part: Part) -> BoxFuture<'_, Option<u16>> {
+impl MinorUpgradeControl for NodeControl {
+    fn running_minor(&self, part: VersionedComponent) -> BoxFuture<'_, Option<u16>> {
         async move {
-            let (entry, last) = (self.ledger.current()?, self.board.intermediates()?);
+            let (entry, last) = (self.ledger.current()?, self.board.last_pass()?);
             self.node
-                .answers(&entry, part, &last.desired, &last.observed)
+                .running_minor(&entry, part, &last.desired, &last.observed)
                 .await
         }
         .boxed()
@@ -23,24 +23,31 @@ impl Raises for NodeControl {
         async { self.node.cluster_minor(&*self.ledger.current()?).await }.boxed()
     }
 
-    fn objections(&self, from: u16, to: u16) -> BoxFuture<'_, Result<Vec<String>, String>> {
+    fn minor_upgrade_blockers(
+        &self,
+        from: u16,
+        to: u16,
+    ) -> BoxFuture<'_, Result<Vec<String>, String>> {
         async move {
             let entry = self.ledger.current().ok_or("this machine has no config")?;
-            self.node.objections(&entry, from, to).await
+            self.node.upgrade_blockers(&entry, from, to).await
         }
         .boxed()
     }
 
-    fn has_fresh_copy(&self) -> BoxFuture<'_, Result<Result<bool, String>, String>> {
+    fn ensure_fresh_backup(&self) -> BoxFuture<'_, Result<Result<bool, String>, String>> {
         async {
             let (entry, last) = self
                 .ledger
                 .current()
-                .zip(self.board.intermediates())
+                .zip(self.board.last_pass())
                 .ok_or("this machine has no config")?;
-            let own = last.observed.etcd.own_id(&last.desired.etcd.peer_url);
+            let own = last
+                .observed
+                .etcd
+                .own_member_id(&last.desired.etcd.peer_url);
             let own = own.ok_or("this machine is not an etcd member yet")?;
-            Ok(self.node.has_fresh_copy(&entry, own).await)
+            Ok(self.node.ensure_fresh_backup(&entry, own).await)
         }
         .boxed()
     }

@@ -5,38 +5,42 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use machine_node::ledger::Witnesses;
+use machine_node::ledger::RespondingPeers;
 use machine_node::network::reachability;
 use machine_node::{DrainPreview, Node};
-use machine_plan::maintenance_lock::{MaintenanceLock, Purpose};
+use machine_plan::maintenance_lock::{LockPurpose, MaintenanceLock};
 
 use super::NodeControl;
-use crate::api::control::Power;
+use crate::api::control::PowerControl;
 
-impl Power for NodeControl {
-    fn may_go_down(&self, how: Purpose) -> BoxFuture<'_, Result<(), String>> {
-        self.may_be_away(how).boxed()
+impl PowerControl for NodeControl {
+    fn acquire_maintenance_lock(&self, purpose: LockPurpose) -> BoxFuture<'_, Result<(), String>> {
+        self.acquire_maintenance_lock(purpose).boxed()
     }
 
     fn lock_holder(&self) -> BoxFuture<'_, Result<Option<MaintenanceLock>, String>> {
         self.read_lock().boxed()
     }
 
-    fn go_down(&self, order: String) -> BoxFuture<'_, Result<(), String>> {
+    fn power_down_now(&self, operation_id: String) -> BoxFuture<'_, Result<(), String>> {
         async move {
             let entry = self.ledger.current().ok_or("this machine has no config")?;
             self.node
-                .go_down(&entry, &order)
+                .reboot_or_power_off(&entry, &operation_id)
                 .await
                 .map_err(|e| e.to_string())
         }
         .boxed()
     }
 
-    fn call_off(&self, order: String, why: String) -> BoxFuture<'_, Result<(), String>> {
+    fn cancel_operation(
+        &self,
+        operation_id: String,
+        why: String,
+    ) -> BoxFuture<'_, Result<(), String>> {
         async move {
             self.node
-                .call_off(&order, &why)
+                .cancel_operation(&operation_id, &why)
                 .await
                 .map_err(|e| e.to_string())
         }
@@ -51,7 +55,7 @@ impl Power for NodeControl {
         .boxed()
     }
 
-    fn witnesses(&self) -> BoxFuture<'_, Witnesses> {
-        reachability::witnesses(&self.ledger).boxed()
+    fn reachable_peers(&self) -> BoxFuture<'_, RespondingPeers> {
+        reachability::probe_peers(&self.ledger).boxed()
     }
 }

@@ -3,27 +3,28 @@
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use machine_config::MachineConfig;
-use machine_node::kube::Kube;
+use machine_node::kube::KubeApi;
 use machine_node::provision::reset;
-use machine_plan::reset::Storage;
+use machine_plan::reset::StorageInventory;
 
 use super::NodeControl;
-use crate::api::control::Resets;
+use crate::api::control::ResetControl;
 
-impl Resets for NodeControl {
-    fn storage(&self, config: MachineConfig) -> BoxFuture<'_, Storage> {
-        async move { reset::storage(&config, &self.systemd).await }.boxed()
+impl ResetControl for NodeControl {
+    fn storage(&self, config: MachineConfig) -> BoxFuture<'_, StorageInventory> {
+        async move { reset::observe_storage(&config, &self.systemd).await }.boxed()
     }
 
-    fn delete_node(&self, name: String, order: String) -> BoxFuture<'_, Result<(), String>> {
+    fn delete_node(&self, name: String, operation_id: String) -> BoxFuture<'_, Result<(), String>> {
         async move {
             let entry = self
                 .ledger
                 .current()
                 .filter(|entry| entry.bundle.config.role().is_control_plane());
             let entry = entry.ok_or("only a control plane machine can delete a Kubernetes Node")?;
-            let client = Kube::default().client(&machine_node::kube::access::access(&entry))?;
-            reset::node::delete(&client, &name, &order).await
+            let client =
+                KubeApi::default().client(&machine_node::kube::access::cluster_access(&entry))?;
+            reset::node::delete_reset_node(&client, &name, &operation_id).await
         }
         .boxed()
     }

@@ -1,7 +1,7 @@
 //! Finds the Kubernetes Secrets that would become unreadable if an encryption key were removed.
 
 use machine_config::EncryptionKeys;
-use machine_node::etcd::cluster::{EtcdClient, secrets_below};
+use machine_node::etcd::cluster::{EtcdClient, secrets_key_prefix};
 use machine_node::files;
 use machine_plan::observed::Probe;
 
@@ -10,7 +10,10 @@ use super::NodeControl;
 impl NodeControl {
     /// Returns the names of the Secrets in etcd that none of `keys` can decrypt. An etcd that is
     /// not part of the cluster is not queried.
-    pub(super) async fn unread(&self, keys: &EncryptionKeys) -> Result<Vec<String>, String> {
+    pub(super) async fn undecryptable_secrets(
+        &self,
+        keys: &EncryptionKeys,
+    ) -> Result<Vec<String>, String> {
         let Some(entry) = self.ledger.current() else {
             return Ok(Vec::new());
         };
@@ -18,13 +21,13 @@ impl NodeControl {
         let (etcd, at) = match config.etcd_members() {
             Some(members) => {
                 let at = members.iter().copied().collect();
-                (EtcdClient::of_api_server(), at)
+                (EtcdClient::with_api_server_cert(), at)
             }
             // etcd has no data yet, so no Secret can be lost.
             None if files::has_etcd_member() == Probe::Absent => return Ok(Vec::new()),
-            None => (EtcdClient::default(), self.voters()?),
+            None => (EtcdClient::default(), self.known_member_addresses()?),
         };
-        etcd.secrets_unread_by(keys, &at, &secrets_below(config))
+        etcd.undecryptable_secrets(keys, &at, &secrets_key_prefix(config))
             .await
     }
 }

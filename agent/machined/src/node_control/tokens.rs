@@ -2,12 +2,12 @@
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use machine_node::kube::tokens::{self, TokenError, TokenSeen};
-use machine_node::kube::{Kube, KubeClient};
+use machine_node::kube::tokens::{self, BootstrapTokenInfo, TokenError};
+use machine_node::kube::{KubeApi, KubeClient};
 use serde_json::Value;
 
 use super::NodeControl;
-use crate::api::control::Tokens;
+use crate::api::control::BootstrapTokenControl;
 
 impl NodeControl {
     /// Returns a Kubernetes client for managing bootstrap tokens. `operation` and `object` appear
@@ -24,13 +24,13 @@ impl NodeControl {
         };
         let entry = self.ledger.current();
         let entry = entry.ok_or_else(|| fail("this machine has no config".to_owned()))?;
-        Kube::default()
-            .client(&machine_node::kube::access::access(&entry))
+        KubeApi::default()
+            .client(&machine_node::kube::access::cluster_access(&entry))
             .map_err(fail)
     }
 }
 
-impl Tokens for NodeControl {
+impl BootstrapTokenControl for NodeControl {
     fn create_token(&self, id: String, secret: Value) -> BoxFuture<'_, Result<(), TokenError>> {
         async move {
             let client = self.token_client("make", &format!("token {id}"))?;
@@ -39,7 +39,7 @@ impl Tokens for NodeControl {
         .boxed()
     }
 
-    fn tokens(&self) -> BoxFuture<'_, Result<Vec<TokenSeen>, TokenError>> {
+    fn list_tokens(&self) -> BoxFuture<'_, Result<Vec<BootstrapTokenInfo>, TokenError>> {
         async { tokens::list(&self.token_client("list", "tokens")?).await }.boxed()
     }
 

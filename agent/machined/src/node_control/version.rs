@@ -7,67 +7,72 @@ use futures_util::future::BoxFuture;
 use futures_util::stream::{self, BoxStream};
 use futures_util::{FutureExt, StreamExt};
 use machine_node::host::systemd::Systemd;
-use machine_node::upgrade::release::{self, Progress, System};
+use machine_node::upgrade::release::{self, InstalledVersions, StagingProgress};
 use machine_node::upgrade::trial;
-use machine_plan::trial::Works;
+use machine_plan::trial::HealthSnapshot;
 
 use super::NodeControl;
-use crate::api::control::Versions;
+use crate::api::control::OsUpgradeControl;
 
-const WRITES: &str = "machined-release@write.service";
+const RELEASE_WRITE_UNIT: &str = "machined-release@write.service";
 
 /// The unit's own time limit. Without the system bus, the agent cannot see that the unit has ended.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(3600);
 
 /// How often to poll the progress of the release write.
-const LOOK: Duration = Duration::from_secs(1);
+const PROGRESS_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Starts the unit that writes the received release to the inactive slot, and streams its progress
 /// until it finishes or fails.
-pub fn write(systemd: Systemd) -> BoxStream<'static, Result<Progress, String>> {
-    release::begin();
+pub fn start_release_write(
+    systemd: Systemd,
+) -> BoxStream<'static, Result<StagingProgress, String>> {
+    release::clear_staging_progress();
     stream::unfold(Some((systemd, None)), |state| async {
         let (systemd, last) = state?;
         let next = match last {
             None => systemd
-                .begin(WRITES)
+                .start_without_waiting(RELEASE_WRITE_UNIT)
                 .await
-                .map(|()| Progress {
+                .map(|()| StagingProgress {
                     step: "writing".to_owned(),
-                    ..Progress::default()
+                    ..StagingProgress::default()
                 })
                 .map_err(|e| e.to_string()),
-            Some(last) => follow(&systemd, &last).await,
+            Some(last) => next_progress(&systemd, &last).await,
         };
-        let goes_on = next
+        let unfinished = next
             .as_ref()
             .ok()
             .filter(|progress| progress.percent < 100)
             .cloned();
-        Some((next, goes_on.map(|progress| (systemd, Some(progress)))))
+        Some((next, unfinished.map(|progress| (systemd, Some(progress)))))
     })
     .boxed()
 }
 
 /// Waits until the write's progress differs from `last`, and returns the new progress.
-async fn follow(systemd: &Systemd, last: &Progress) -> Result<Progress, String> {
+async fn next_progress(
+    systemd: &Systemd,
+    last: &StagingProgress,
+) -> Result<StagingProgress, String> {
     let deadline = tokio::time::Instant::now() + WRITE_TIMEOUT;
     loop {
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(PROGRESS_POLL_INTERVAL).await;
         // Check this before reading the progress, so that the unit's last update is not missed.
-        let ended = systemd.has_ended(WRITES).await;
-        let now = release::progress().unwrap_or_else(|| last.clone());
+        let ended = systemd.has_finished(RELEASE_WRITE_UNIT).await;
+        let now = release::staging_progress().unwrap_or_else(|| last.clone());
         match () {
             () if !now.failed.is_empty() => return Err(now.failed),
             () if now != *last => return Ok(now),
             () if ended => {
                 return Err(format!(
-                    "{WRITES} exited without reporting a result: see machinectl logs {WRITES}"
+                    "{RELEASE_WRITE_UNIT} exited without reporting a result: see machinectl logs {RELEASE_WRITE_UNIT}"
                 ));
             }
             () if tokio::time::Instant::now() >= deadline => {
                 return Err(format!(
-                    "{WRITES} has made no progress for an hour: see machinectl logs {WRITES}"
+                    "{RELEASE_WRITE_UNIT} has made no progress for an hour: see machinectl logs {RELEASE_WRITE_UNIT}"
                 ));
             }
             () => {}
@@ -75,13 +80,13 @@ async fn follow(systemd: &Systemd, last: &Progress) -> Result<Progress, String> 
     }
 }
 
-impl Versions for NodeControl {
-    fn system(&self) -> System {
-        System::look()
+impl OsUpgradeControl for NodeControl {
+    fn installed_versions(&self) -> InstalledVersions {
+        InstalledVersions::observe()
     }
 
-    fn works(&self) -> BoxFuture<'_, Works> {
-        async { trial::sample(Some(&self.ledger)).await.works }.boxed()
+    fn health_snapshot(&self) -> BoxFuture<'_, HealthSnapshot> {
+        async { trial::sample_health(Some(&self.ledger)).await.snapshot }.boxed()
     }
 
     fn config_problems_of_inactive_version(&self) -> BoxFuture<'_, Result<Vec<String>, String>> {
@@ -95,7 +100,7 @@ impl Versions for NodeControl {
 
     fn write_release(
         &self,
-    ) -> BoxStream<'static, Result<machine_node::upgrade::release::Progress, String>> {
-        write(self.systemd.clone())
+    ) -> BoxStream<'static, Result<machine_node::upgrade::release::StagingProgress, String>> {
+        start_release_write(self.systemd.clone())
     }
 }

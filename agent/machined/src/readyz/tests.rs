@@ -9,152 +9,162 @@ use tokio::sync::Notify;
 use super::*;
 
 /// Much longer than the test's own timeout, so a check that misses a hang makes the test fail.
-const PATIENCE: Duration = Duration::from_secs(600);
+const LONG_TIMEOUT: Duration = Duration::from_secs(600);
 
-fn wish() -> Wish {
-    Wish {
+fn test_settings() -> ReadyzOptions {
+    ReadyzOptions {
         server: ([127, 0, 0, 1], 0).into(),
         interval: Duration::from_millis(50),
-        patience: PATIENCE,
+        timeout: LONG_TIMEOUT,
     }
 }
 
 /// Checks a previously fast server that answers `/readyz` only after it has received the `/version`
 /// liveness request.
-async fn said_slowly() -> Readiness {
-    let lives = Arc::new(Notify::new());
-    let api = ApiServer::start_with(move |asked| match asked.path.as_str() {
+async fn check_slow_server() -> Readiness {
+    let version_requested = Arc::new(Notify::new());
+    let api = ApiServer::start_with(move |request| match request.path.as_str() {
         "/version" => {
-            lives.notify_one();
+            version_requested.notify_one();
             (200, stream::iter([Bytes::from("ok")]).boxed())
         }
         _ => {
-            let lives = Arc::clone(&lives);
+            let version_requested = Arc::clone(&version_requested);
             let late = async move {
-                lives.notified().await;
+                version_requested.notified().await;
                 Bytes::from("ok")
             };
             (200, stream::once(late).boxed())
         }
     })
     .await;
-    let mut pace = Pace(Duration::from_millis(5));
-    let (wish, mut client) = (wish(), Some(api.client()));
-    let doubt = pace.doubt(&wish);
-    let asked = ready(&wish, &mut client, &mut pace, doubt);
-    let said = timeout(Duration::from_secs(60), asked).await.unwrap();
-    assert_eq!(api.asked(), ["GET /readyz", "GET /version"]);
-    said
+    let mut pace = LatencyEstimate(Duration::from_millis(5));
+    let (settings, mut client) = (test_settings(), Some(api.client()));
+    let hang_timeout = pace.hang_timeout(&settings);
+    let request = probe_readiness(&settings, &mut client, &mut pace, hang_timeout);
+    let readiness = timeout(Duration::from_secs(60), request).await.unwrap();
+    assert_eq!(api.requests(), ["GET /readyz", "GET /version"]);
+    readiness
 }
 
 #[tokio::test]
-async fn one_that_is_slow_to_be_ready_is_told_from_one_that_hangs() {
+async fn slow_api_server_is_distinguished_from_a_hung_api_server() {
     // This server answers `/readyz` only after the hang timeout, but it responds to the liveness
     // request.
-    assert_eq!(said_slowly().await, Readiness::Ready);
+    assert_eq!(check_slow_server().await, Readiness::Ready);
 
     // This server accepts connections but never responds.
     let hangs = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let api = ApiServer::start(|_| (200, serde_json::Value::Null)).await;
     let client = api.client_at(hangs.local_addr().unwrap().port());
-    let (mut kept, mut pace) = (Some(client), Pace(Duration::from_millis(5)));
-    let wish = wish();
-    let doubt = pace.doubt(&wish);
-    let asked = ready(&wish, &mut kept, &mut pace, doubt);
-    let said = timeout(Duration::from_secs(60), asked).await;
-    assert_eq!(said.unwrap(), Readiness::Nothing);
-    assert!(kept.is_none());
+    let (mut connection, mut pace) = (Some(client), LatencyEstimate(Duration::from_millis(5)));
+    let settings = test_settings();
+    let hang_timeout = pace.hang_timeout(&settings);
+    let request = probe_readiness(&settings, &mut connection, &mut pace, hang_timeout);
+    let readiness = timeout(Duration::from_secs(60), request).await;
+    assert_eq!(readiness.unwrap(), Readiness::Unreachable);
+    assert!(connection.is_none());
     // An unanswered request does not affect the response time estimate.
     assert_eq!(pace.0, Duration::from_millis(5));
 }
 
 #[tokio::test]
-async fn who_is_not_there_says_nothing_of_its_pace() {
+async fn refused_connections_do_not_change_the_response_time_estimate() {
     let api = ApiServer::start(|_| (200, serde_json::Value::Null)).await;
-    let nobody = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let port = nobody.local_addr().unwrap().port();
-    drop(nobody);
-    let (wish, mut pace) = (wish(), Pace::new(PATIENCE));
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let port = listener.local_addr().unwrap().port();
+    drop(listener);
+    let (settings, mut pace) = (test_settings(), LatencyEstimate::new(LONG_TIMEOUT));
     let before = pace.0;
     for _ in 0..10 {
-        let mut kept = Some(api.client_at(port));
-        let said = ready(&wish, &mut kept, &mut pace, wish.patience).await;
-        assert_eq!(said, Readiness::Nothing);
+        let mut connection = Some(api.client_at(port));
+        let readiness =
+            probe_readiness(&settings, &mut connection, &mut pace, settings.timeout).await;
+        assert_eq!(readiness, Readiness::Unreachable);
     }
     assert_eq!(pace.0, before);
 }
 
 #[test]
-fn doubt_follows_how_long_answers_take_here() {
-    let wish = Wish {
+fn hang_timeout_adapts_to_measured_response_times() {
+    let settings = ReadyzOptions {
         interval: Duration::from_millis(100),
-        patience: Duration::from_secs(1),
-        ..wish()
+        timeout: Duration::from_secs(1),
+        ..test_settings()
     };
-    let mut pace = Pace::new(wish.patience);
-    assert_eq!(pace.doubt(&wish), wish.patience, "no response time has been measured yet");
+    let mut pace = LatencyEstimate::new(settings.timeout);
+    assert_eq!(
+        pace.hang_timeout(&settings),
+        settings.timeout,
+        "no response time has been measured yet"
+    );
     for _ in 0..100 {
-        pace.took(Duration::from_millis(4));
+        pace.record(Duration::from_millis(4));
     }
-    assert_eq!(pace.doubt(&wish), wish.interval * 2);
-    pace.took(Duration::from_millis(80));
-    assert_eq!(pace.doubt(&wish), Duration::from_millis(640));
-    pace.took(Duration::from_secs(3));
-    assert_eq!(pace.doubt(&wish), wish.patience);
+    assert_eq!(pace.hang_timeout(&settings), settings.interval * 2);
+    pace.record(Duration::from_millis(80));
+    assert_eq!(pace.hang_timeout(&settings), Duration::from_millis(640));
+    pace.record(Duration::from_secs(3));
+    assert_eq!(pace.hang_timeout(&settings), settings.timeout);
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_election_moves_nothing_and_silence_does_at_once() {
-    let (wish, mut blip) = (wish(), Blip::default());
+async fn brief_unreadiness_is_tolerated_but_no_response_fails_at_once() {
+    let (settings, mut blip) = (test_settings(), ReadinessDebounce::default());
     for _ in 0..3 {
         // Each unready period lasts less than half a second at a check interval of 100 ms.
-        for _ in 0..Blip::QUESTIONS {
-            assert!(blip.ready(Readiness::Unready, true, &wish));
-            tokio::time::advance(wish.interval - Duration::from_millis(1)).await;
+        for _ in 0..ReadinessDebounce::UNREADY_CHECKS {
+            assert!(blip.is_ready(Readiness::Unready, true, &settings));
+            tokio::time::advance(settings.interval - Duration::from_millis(1)).await;
         }
-        assert!(blip.ready(Readiness::Ready, true, &wish));
+        assert!(blip.is_ready(Readiness::Ready, true, &settings));
     }
-    assert!(!blip.ready(Readiness::Nothing, true, &wish));
+    assert!(!blip.is_ready(Readiness::Unreachable, true, &settings));
     assert!(
-        !blip.ready(Readiness::Unready, false, &wish),
+        !blip.is_ready(Readiness::Unready, false, &settings),
         "a server that was not ready gets no grace period"
     );
-    assert!(blip.ready(Readiness::Unready, true, &wish));
-    tokio::time::advance(wish.interval * Blip::QUESTIONS).await;
-    assert!(!blip.ready(Readiness::Unready, true, &wish));
+    assert!(blip.is_ready(Readiness::Unready, true, &settings));
+    tokio::time::advance(settings.interval * ReadinessDebounce::UNREADY_CHECKS).await;
+    assert!(!blip.is_ready(Readiness::Unready, true, &settings));
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_refuses_strangers_is_ready_unless_it_has_just_started() {
-    let (wish, mut blip) = (wish(), Blip::default());
-    assert!(!blip.ready(Readiness::Nothing, false, &wish));
-    assert!(!blip.ready(Readiness::Refuses, false, &wish));
+async fn server_forbidding_anonymous_requests_is_ready_unless_just_started() {
+    let (settings, mut blip) = (test_settings(), ReadinessDebounce::default());
+    assert!(!blip.is_ready(Readiness::Unreachable, false, &settings));
+    assert!(!blip.is_ready(Readiness::Forbidden, false, &settings));
     tokio::time::advance(Duration::from_secs(5)).await;
-    assert!(!blip.ready(Readiness::Refuses, false, &wish));
+    assert!(!blip.is_ready(Readiness::Forbidden, false, &settings));
     // The server had just started, and now reports its readiness.
-    assert!(!blip.ready(Readiness::Unready, false, &wish));
-    assert!(blip.ready(Readiness::Ready, false, &wish));
-    assert!(blip.ready(Readiness::Refuses, true, &wish));
+    assert!(!blip.is_ready(Readiness::Unready, false, &settings));
+    assert!(blip.is_ready(Readiness::Ready, false, &settings));
+    assert!(blip.is_ready(Readiness::Forbidden, true, &settings));
 
-    assert!(!blip.ready(Readiness::Nothing, true, &wish));
-    assert!(!blip.ready(Readiness::Refuses, false, &wish));
-    tokio::time::advance(Blip::RULES).await;
+    assert!(!blip.is_ready(Readiness::Unreachable, true, &settings));
+    assert!(!blip.is_ready(Readiness::Forbidden, false, &settings));
+    tokio::time::advance(ReadinessDebounce::RBAC_LOAD_TIMEOUT).await;
     assert!(
-        blip.ready(Readiness::Refuses, false, &wish),
+        blip.is_ready(Readiness::Forbidden, false, &settings),
         "this server always forbids anonymous requests"
     );
 }
 
 #[test]
-fn it_watches_where_the_file_says_by_now() {
+fn server_address_is_parsed_from_the_environment_file() {
     let file = |last: u8| {
         format!(
             "READYZ_SERVER=192.0.2.{last}:6443\nREADYZ_INTERVAL_MILLISECONDS=50\n\
              READYZ_PATIENCE_MILLISECONDS=1000\n"
         )
     };
-    let server = |last| Wish::said(&file(last)).unwrap().server.to_string();
+    let server = |last| {
+        ReadyzOptions::parse(&file(last))
+            .unwrap()
+            .server
+            .to_string()
+    };
     assert_eq!(server(11), "192.0.2.11:6443");
     assert_eq!(server(12), "192.0.2.12:6443");
-    assert!(Wish::said("").is_err());
+    assert!(ReadyzOptions::parse("").is_err());
 }

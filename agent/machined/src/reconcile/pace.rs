@@ -2,34 +2,42 @@
 
 use std::time::Duration;
 
-use machine_plan::observed::{Observed, ProxyLeft};
+use machine_plan::observed::{KubeProxyRemnants, ObservedState};
 
 /// The first step of the backoff while the machine is not settled, as a number of passes and the
 /// pause after each. Polling starts fast, because most waits are short and other machines may be
 /// waiting for this one.
-const QUICK: (usize, Duration) = (30, Duration::from_millis(250));
-const WAITING: (usize, Duration) = (22, Duration::from_secs(1));
-const CALM: Duration = Duration::from_secs(5);
+const FAST_POLLING: (usize, Duration) = (30, Duration::from_millis(250));
+const MEDIUM_POLLING: (usize, Duration) = (22, Duration::from_secs(1));
+const SLOW_POLL_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The pause after a pass is at least this multiple of the pass's CPU time. Reconciling thus uses
 /// at most a tenth of a CPU, which matters if CPUs are slow or shared by machines that wait for
 /// each other. Time spent waiting, such as for a remote API server, extends the pause only by the
 /// same amount.
-const REST: u32 = 9;
+const PAUSE_PER_CPU_TIME: u32 = 9;
 
 /// Returns the pause for an unsettled machine after `idle_passes` passes without a change.
 /// `wall_time` and `cpu_time` are those of the last pass.
-pub(super) fn waiting(looks: usize, whole: Duration, took: Duration) -> Duration {
-    let pause = match looks {
-        looks if looks < QUICK.0 => QUICK.1,
-        looks if looks < QUICK.0 + WAITING.0 => WAITING.1,
-        _ => CALM,
+pub(super) fn unsettled_pause(
+    idle_passes: usize,
+    wall_time: Duration,
+    cpu_time: Duration,
+) -> Duration {
+    let pause = match idle_passes {
+        idle_passes if idle_passes < FAST_POLLING.0 => FAST_POLLING.1,
+        idle_passes if idle_passes < FAST_POLLING.0 + MEDIUM_POLLING.0 => MEDIUM_POLLING.1,
+        _ => SLOW_POLL_INTERVAL,
     };
-    pause.max((took * REST).max(whole).min(CALM))
+    pause.max(
+        (cpu_time * PAUSE_PER_CPU_TIME)
+            .max(wall_time)
+            .min(SLOW_POLL_INTERVAL),
+    )
 }
 
 /// Returns the CPU time that this process has used so far.
-pub(super) fn processor() -> Duration {
+pub(super) fn process_cpu_time() -> Duration {
     let spent = rustix::time::clock_gettime(rustix::time::ClockId::ProcessCPUTime);
     Duration::try_from(spent).unwrap_or_default()
 }
@@ -37,37 +45,37 @@ pub(super) fn processor() -> Duration {
 /// The pause between passes on a settled machine that holds the virtual IP and so should not lead
 /// etcd. No event signals that it was elected or that members joined, so it polls. A pass takes a
 /// few milliseconds of CPU time.
-const LEADS: Duration = Duration::from_secs(15);
+const ETCD_LEADER_POLL_INTERVAL: Duration = Duration::from_secs(15);
 
 /// The pause between passes while a kube-proxy that the config disables is still running. No event
 /// signals that its pod has stopped, and its rules must be removed then.
-const ENDS: Duration = Duration::from_secs(15);
+const KUBE_PROXY_POLL_INTERVAL: Duration = Duration::from_secs(15);
 
 /// The pause between passes on a settled machine. Most changes wake the reconciler; this only
 /// limits how long a certificate that is due for renewal, or an unwatched change, goes unnoticed.
-pub(super) const SETTLED: Duration = Duration::from_secs(300);
+pub(super) const SETTLED_PAUSE: Duration = Duration::from_secs(300);
 
 /// Returns the pause after a reconcile pass that found the machine settled.
-pub(super) fn settled_for(observed: &Observed) -> Duration {
+pub(super) fn settled_pause(observed: &ObservedState) -> Duration {
     if observed.host.holds_virtual_ip && observed.etcd.members.seen().is_some() {
-        return LEADS;
+        return ETCD_LEADER_POLL_INTERVAL;
     }
     match observed.kube.proxy_left {
-        ProxyLeft::Runs => ENDS,
-        ProxyLeft::Nothing | ProxyLeft::Rules => SETTLED,
+        KubeProxyRemnants::Runs => KUBE_PROXY_POLL_INTERVAL,
+        KubeProxyRemnants::Nothing | KubeProxyRemnants::Rules => SETTLED_PAUSE,
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use machine_plan::membership::{Member, MemberId};
+    use machine_plan::membership::{EtcdMember, MemberId};
     use machine_plan::observed::Probe;
 
     use super::*;
 
     #[test]
-    fn who_may_come_to_lead_beside_the_virtual_ip_looks_often() {
-        let member = Member {
+    fn etcd_member_holding_the_virtual_ip_reconciles_more_often() {
+        let member = EtcdMember {
             id: MemberId(1),
             name: "cp1".to_owned(),
             peer_urls: Vec::new(),
@@ -76,37 +84,44 @@ mod tests {
             applied: Probe::Absent,
         };
         let pause = |members: usize, holds_virtual_ip| {
-            settled_for(&{
-                let mut observed = Observed::default();
+            settled_pause(&{
+                let mut observed = ObservedState::default();
                 observed.host.holds_virtual_ip = holds_virtual_ip;
                 observed.etcd.members = Probe::Seen(vec![member.clone(); members]);
                 observed
             })
         };
         // This includes a single member, because other members may join at any time.
-        assert_eq!([pause(3, true), pause(1, true)], [LEADS; 2]);
-        assert_eq!(pause(3, false), SETTLED);
+        assert_eq!(
+            [pause(3, true), pause(1, true)],
+            [ETCD_LEADER_POLL_INTERVAL; 2]
+        );
+        assert_eq!(pause(3, false), SETTLED_PAUSE);
         // This machine runs no etcd member.
-        let mut without = Observed::default();
+        let mut without = ObservedState::default();
         without.host.holds_virtual_ip = true;
-        assert_eq!(settled_for(&without), SETTLED);
+        assert_eq!(settled_pause(&without), SETTLED_PAUSE);
     }
 
     #[test]
-    fn waits_are_quick_then_calm_and_never_busy() {
+    fn pauses_back_off_and_limit_cpu_use() {
         let quick = Duration::from_millis(10);
-        let pauses: Vec<_> = (0..60).map(|looks| waiting(looks, quick, quick)).collect();
-        assert!(pauses.is_sorted() && pauses[0] < WAITING.1 && pauses[59] == CALM);
+        let pauses: Vec<_> = (0..60)
+            .map(|looks| unsettled_pause(looks, quick, quick))
+            .collect();
+        assert!(
+            pauses.is_sorted() && pauses[0] < MEDIUM_POLLING.1 && pauses[59] == SLOW_POLL_INTERVAL
+        );
         // For about the first half minute, no pause is longer than a second.
-        let patient = &pauses[..QUICK.0 + WAITING.0];
+        let patient = &pauses[..FAST_POLLING.0 + MEDIUM_POLLING.0];
         assert!(patient.iter().sum::<Duration>() >= Duration::from_secs(28));
         let slow = Duration::from_millis(300);
-        assert_eq!(waiting(0, slow, slow), slow * REST);
+        assert_eq!(unsettled_pause(0, slow, slow), slow * PAUSE_PER_CPU_TIME);
         // The pass spent most of its time waiting rather than using the CPU.
-        assert_eq!(waiting(0, slow, quick), slow);
+        assert_eq!(unsettled_pause(0, slow, quick), slow);
         // The pause is capped however slow the pass was, because the awaited change may have
         // happened.
         let minute = Duration::from_secs(60);
-        assert_eq!(waiting(0, minute, minute), CALM);
+        assert_eq!(unsettled_pause(0, minute, minute), SLOW_POLL_INTERVAL);
     }
 }

@@ -9,64 +9,67 @@ use futures_util::future::join_all;
 use machine_node::kube::KubeClient;
 use machine_node::time::now_ms;
 use machine_node::upgrade::rollout::record::{self, RecordError};
-use machine_node::upgrade::rollout::{Kept, Machines, Release, cluster};
-use machine_plan::minors::Raise;
-use machine_plan::rollout::{Answer, Effect, Listing, Machine, Rollout, Seen, Step, step};
+use machine_node::upgrade::rollout::{CachedRelease, ReleaseCache, RolloutClient, cluster};
+use machine_plan::minor_versions::MinorUpgrade;
+use machine_plan::rollout::{
+    ClusterListing, MachineProgress, RequestOutcome, Rollout, RolloutEffect, RolloutObservation,
+    RolloutPlan, plan_rollout,
+};
 use tokio::time::timeout;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::Rollouts;
+use super::RolloutController;
 
 /// How often the leader lists all of the cluster's nodes.
-const LISTED: Duration = Duration::from_secs(60);
+const NODE_LIST_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The timeout for listing the nodes and for reading the gates. A pass must end well before another
 /// control plane would take over as leader.
-const ASKED: Duration = Duration::from_secs(15);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// The delay before staging the release again on a machine where staging failed. The machine may
 /// still be writing a release from the previous leader.
-const AGAIN: Duration = Duration::from_secs(60);
+const STAGING_RETRY_DELAY: Duration = Duration::from_secs(60);
 
 /// The state that this control plane keeps while it leads one rollout.
-pub(super) struct Term {
+pub(super) struct LeaderTerm {
     /// Identifies the rollout by its release digest and start time.
-    of: (String, i64),
-    looks: usize,
+    rollout_id: (String, i64),
+    passes: usize,
     /// When the last pass ran that was written to the rollout record.
-    looked: Option<Instant>,
-    listed: Option<Instant>,
-    preparing: BTreeMap<String, AbortOnDropHandle<Answer>>,
+    last_pass: Option<Instant>,
+    last_node_list: Option<Instant>,
+    preparing: BTreeMap<String, AbortOnDropHandle<RequestOutcome>>,
     /// The machines' responses that are not in the rollout record yet.
-    answers: BTreeMap<String, Answer>,
+    answers: BTreeMap<String, RequestOutcome>,
 }
 
-impl Term {
+impl LeaderTerm {
     pub fn new(rollout: &Rollout) -> Self {
         Self {
-            of: (rollout.digest.clone(), rollout.ordered_ms),
-            looks: 0,
-            looked: None,
-            listed: None,
+            rollout_id: (rollout.digest.clone(), rollout.ordered_ms),
+            passes: 0,
+            last_pass: None,
+            last_node_list: None,
             preparing: BTreeMap::new(),
             answers: BTreeMap::new(),
         }
     }
 
     pub fn is_for(&self, rollout: &Rollout) -> bool {
-        (&self.of.0, self.of.1) == (&rollout.digest, rollout.ordered_ms)
+        (&self.rollout_id.0, self.rollout_id.1) == (&rollout.digest, rollout.ordered_ms)
     }
 
     /// Runs one pass of the leader. `fetch_error` explains why the release may be missing from this
     /// control plane.
-    pub async fn look(
+    pub async fn run_pass(
         &mut self,
-        rollouts: &Rollouts,
+        rollouts: &RolloutController,
         client: &KubeClient,
-        machines: &Machines,
+        machines: &RolloutClient,
         before: &Rollout,
         revision: &str,
-        unfetched: Option<&str>,
+        fetch_error: Option<&str>,
     ) -> Result<(), RecordError> {
         let ended: Vec<_> = self
             .preparing
@@ -75,63 +78,77 @@ impl Term {
         for (name, task) in ended {
             self.answers.insert(
                 name,
-                task.await.unwrap_or_else(|e| Answer::NotNow(e.to_string())),
+                task.await
+                    .unwrap_or_else(|e| RequestOutcome::TransientFailure(e.to_string())),
             );
         }
-        let asked = before.to_ask(self.looks).into_iter();
-        let reports = join_all(asked.map(async |one| {
+        let to_query = before.machines_to_query(self.passes).into_iter();
+        let reports = join_all(to_query.map(async |one| {
             (
                 one.name.clone(),
-                machines.report(one, !before.steps.is_empty()).await,
+                machines.query_status(one, !before.steps.is_empty()).await,
             )
         }));
-        let (listing, reports) =
-            tokio::join!(timeout(ASKED, self.list(client, machines, before)), reports);
-        let (release, now) = (rollouts.kept.open(&before.digest), Instant::now());
-        let mut seen = Seen {
+        let (listing, reports) = tokio::join!(
+            timeout(
+                QUERY_TIMEOUT,
+                self.list_machines_if_due(client, machines, before)
+            ),
+            reports
+        );
+        let (release, now) = (rollouts.release_cache.open(&before.digest), Instant::now());
+        let mut observed = RolloutObservation {
             now: now_ms() / 1000,
-            clock_unconfirmed: !machine_node::host::clock::synchronized(),
-            passed: self.looked.map_or(Duration::ZERO, |looked| now - looked),
+            clock_unconfirmed: !machine_node::host::clock::is_synchronized(),
+            elapsed: self
+                .last_pass
+                .map_or(Duration::ZERO, |last_pass| now - last_pass),
             listing: listing.ok().flatten(),
-            answers: self.answers.clone(),
+            outcomes: self.answers.clone(),
             reports: reports.into_iter().collect(),
             preparing: self.preparing.keys().cloned().collect(),
-            lacks_release: release
-                .is_none()
-                .then(|| unfetched.unwrap_or("the release is being fetched from another control plane").to_owned()),
+            release_error: release.is_none().then(|| {
+                fetch_error
+                    .unwrap_or("the release is being fetched from another control plane")
+                    .to_owned()
+            }),
             gates: None,
         };
-        let mut next = step(before, &seen);
-        if next.asks_gates {
-            let gates = timeout(ASKED, cluster::gates(client, &before.options.gates)).await;
-            let late = || {
+        let mut next = plan_rollout(before, &observed);
+        if next.needs_gate_check {
+            let gates = timeout(
+                QUERY_TIMEOUT,
+                cluster::check_gates(client, &before.options.gates),
+            )
+            .await;
+            let timed_out = || {
                 Err(format!(
                     "timed out after {} s reading the rollout's --wait-for gates: select fewer objects",
-                    ASKED.as_secs()
+                    QUERY_TIMEOUT.as_secs()
                 ))
             };
-            seen.gates = Some(gates.unwrap_or_else(|_| late()));
-            next = step(before, &seen);
+            observed.gates = Some(gates.unwrap_or_else(|_| timed_out()));
+            next = plan_rollout(before, &observed);
         }
         next.rollout.looked_ms = now_ms();
         record::write(client, &next.rollout, Some(revision)).await?;
-        (self.looked, self.looks) = (Some(now), self.looks + 1);
-        self.listed = seen.listing.map(|_| now).or(self.listed);
+        (self.last_pass, self.passes) = (Some(now), self.passes + 1);
+        self.last_node_list = observed.listing.map(|_| now).or(self.last_node_list);
         self.answers.clear();
 
-        tell(rollouts, before, &next.rollout);
-        let release = release.map(|release| (rollouts.kept.clone(), release));
-        self.carry_out(machines, &next, release).await;
+        publish_changes(rollouts, before, &next.rollout);
+        let release = release.map(|release| (rollouts.release_cache.clone(), release));
+        self.execute_effects(machines, &next, release).await;
         Ok(())
     }
 
-    async fn carry_out(
+    async fn execute_effects(
         &mut self,
-        machines: &Machines,
-        next: &Step,
-        release: Option<(Kept, Release)>,
+        machines: &RolloutClient,
+        next: &RolloutPlan,
+        release: Option<(ReleaseCache, CachedRelease)>,
     ) {
-        let (rollout, mut orders) = (&next.rollout, Vec::new());
+        let (rollout, mut requests) = (&next.rollout, Vec::new());
         for effect in &next.effects {
             let Some(machine) = rollout
                 .machines
@@ -140,13 +157,13 @@ impl Term {
             else {
                 continue;
             };
-            let raise = rollout.raise_of(machine);
-            let order = match (effect, raise) {
-                (Effect::Prepare { generation, .. }, _) => {
-                    let task = prepare(
+            let minor_upgrade = rollout.current_minor_upgrade(machine);
+            let order = match (effect, minor_upgrade) {
+                (RolloutEffect::Prepare { generation, .. }, _) => {
+                    let task = prepare_machine(
                         machines.clone(),
                         machine.clone(),
-                        (raise, release.clone()),
+                        (minor_upgrade, release.clone()),
                         *generation,
                     );
                     self.preparing.insert(
@@ -155,65 +172,84 @@ impl Term {
                     );
                     continue;
                 }
-                (Effect::Upgrade { .. }, Some(raise)) => machines
-                    .raise(machine, raise, &rollout.options)
+                (RolloutEffect::Upgrade { .. }, Some(minor_upgrade)) => machines
+                    .request_minor_upgrade(machine, minor_upgrade, &rollout.options)
                     .map(Some)
                     .boxed(),
-                (Effect::Upgrade { .. }, None) => {
-                    machines.upgrade(machine, rollout).map(Some).boxed()
+                (RolloutEffect::Upgrade { .. }, None) => {
+                    machines.request_upgrade(machine, rollout).map(Some).boxed()
                 }
-                (Effect::CallOff { order, .. }, _) => machines
-                    .call_off(machine, order.clone())
-                    .map(|done| done.err().map(Answer::NotNow))
+                (
+                    RolloutEffect::Cancel {
+                        operation_id: order,
+                        ..
+                    },
+                    _,
+                ) => machines
+                    .cancel_operation(machine, order.clone())
+                    .map(|done| done.err().map(RequestOutcome::TransientFailure))
                     .boxed(),
             };
-            orders.push(order.map(|answer| Some((machine.name.clone(), answer?))));
+            requests.push(order.map(|answer| Some((machine.name.clone(), answer?))));
         }
         self.answers
-            .extend(join_all(orders).await.into_iter().flatten());
+            .extend(join_all(requests).await.into_iter().flatten());
     }
 
     /// Lists the cluster's machines, at most once a minute. Returns `None` if the last list is
     /// recent or the request fails; the rollout then uses the machines it already knows.
-    async fn list(
+    async fn list_machines_if_due(
         &self,
         client: &KubeClient,
-        machines: &Machines,
+        machines: &RolloutClient,
         before: &Rollout,
-    ) -> Option<Listing> {
-        if self.listed.is_some_and(|listed| listed.elapsed() < LISTED) {
+    ) -> Option<ClusterListing> {
+        if self
+            .last_node_list
+            .is_some_and(|listed| listed.elapsed() < NODE_LIST_INTERVAL)
+        {
             return None;
         }
-        let listing = cluster::list(client, machines.of_etcd(&before.machines).await).await;
+        let listing =
+            cluster::list_machines(client, machines.list_etcd_machines(&before.machines).await)
+                .await;
         listing
             .inspect_err(|why| tracing::warn!("cannot list the machines for the rollout: {why}"))
             .ok()
     }
 }
 
-async fn prepare(
-    machines: Machines,
-    machine: Machine,
-    what: (Option<Raise>, Option<(Kept, Release)>),
+async fn prepare_machine(
+    machines: RolloutClient,
+    machine: MachineProgress,
+    what: (Option<MinorUpgrade>, Option<(ReleaseCache, CachedRelease)>),
     generation: u64,
-) -> Answer {
+) -> RequestOutcome {
     let answer = match what {
-        (Some(raise), _) => machines.prepare_raise(&machine, raise, generation).await,
-        (None, Some((kept, release))) => {
-            machines.prepare(&machine, &kept, release, generation).await
+        (Some(minor_upgrade), _) => {
+            machines
+                .prepare_minor_upgrade(&machine, minor_upgrade, generation)
+                .await
         }
-        (None, None) => Answer::NotNow("the rollout leader does not have the release".to_owned()),
+        (None, Some((release_cache, release))) => {
+            machines
+                .stage_release(&machine, &release_cache, release, generation)
+                .await
+        }
+        (None, None) => RequestOutcome::TransientFailure(
+            "the rollout leader does not have the release".to_owned(),
+        ),
     };
-    if matches!(answer, Answer::NotNow(_)) {
-        tokio::time::sleep(AGAIN).await;
+    if matches!(answer, RequestOutcome::TransientFailure(_)) {
+        tokio::time::sleep(STAGING_RETRY_DELAY).await;
     }
     answer
 }
 
 /// Emits an event for each change in a machine's state, the current step or the rollout's phase,
 /// and publishes the new state.
-fn tell(rollouts: &Rollouts, before: &Rollout, now: &Rollout) {
-    let said = |word: &str, why: &str| {
+fn publish_changes(rollouts: &RolloutController, before: &Rollout, now: &Rollout) {
+    let describe = |word: &str, why: &str| {
         if why.is_empty() {
             word.to_owned()
         } else {
@@ -223,29 +259,33 @@ fn tell(rollouts: &Rollouts, before: &Rollout, now: &Rollout) {
     let was: BTreeMap<_, _> = before
         .machines
         .iter()
-        .map(|one| (&one.name, one.state.word()))
+        .map(|one| (&one.name, one.state.as_str()))
         .collect();
     for one in now
         .machines
         .iter()
-        .filter(|one| was.get(&one.name) != Some(&one.state.word()))
+        .filter(|one| was.get(&one.name) != Some(&one.state.as_str()))
     {
-        rollouts.board.emit(
+        rollouts.board.emit_event(
             "upgrade",
             format!("rollout to {}", one.name),
-            said(one.state.word(), &one.note),
+            describe(one.state.as_str(), &one.note),
         );
     }
-    let (steps, at) = now.route();
-    if let Some(step) = steps.get(at).filter(|_| at != before.route().1) {
-        rollouts
-            .board
-            .emit("upgrade", "rollout", format!("continuing with the next step: {step}"));
+    let (steps, at) = now.describe_steps();
+    if let Some(step) = steps.get(at).filter(|_| at != before.describe_steps().1) {
+        rollouts.board.emit_event(
+            "upgrade",
+            "rollout",
+            format!("continuing with the next step: {step}"),
+        );
     }
     if now.phase != before.phase {
-        rollouts
-            .board
-            .emit("upgrade", "rollout", said(now.phase.as_str(), &now.message));
+        rollouts.board.emit_event(
+            "upgrade",
+            "rollout",
+            describe(now.phase.as_str(), &now.message),
+        );
     }
     rollouts.board.set_rollout(Some(now.clone()));
 }

@@ -1,4 +1,4 @@
-//! Decides whether the stored rollout record can be trusted, using [`TrustCheck`]. For an unsealed
+//! Decides whether the stored rollout record can be trusted, using [`RecordTrustCheck`]. For an unsealed
 //! record, checks whether a control plane runs an older agent that does not seal records.
 
 use std::sync::Arc;
@@ -6,21 +6,23 @@ use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
 use machine_node::kube::KubeClient;
-use machine_node::ledger::Entry;
-use machine_node::upgrade::rollout::record::Stored;
-use machine_node::upgrade::rollout::{Machines, cluster};
+use machine_node::ledger::ConfigEntry;
+use machine_node::upgrade::rollout::record::StoredRollout;
+use machine_node::upgrade::rollout::{RolloutClient, cluster};
 use machine_node::upgrade::trial;
-use machine_plan::rollout::{Phase, Rollout, SEALED_ROLLOUTS, Trust, TrustCheck};
+use machine_plan::rollout::{
+    RecordTrust, RecordTrustCheck, Rollout, RolloutPhase, SEALED_ROLLOUTS_FEATURE,
+};
 
 /// The control planes are queried at most this often, because listing all nodes is expensive.
 const QUERY_INTERVAL: Duration = Duration::from_secs(30);
 
-pub(super) const UNTRUSTED: &str = "the rollout record has no valid seal, so the rollout is not executed. Unless a control plane \
+pub(super) const UNTRUSTED_RECORD_MESSAGE: &str = "the rollout record has no valid seal, so the rollout is not executed. Unless a control plane \
  with an older agent is restarting, the record was changed outside machinectl. Remove it, and \
  start the rollout again: kubectl -n kube-system delete configmap machined-rollout";
 
 pub(super) struct RecordVerifier {
-    check: TrustCheck,
+    check: RecordTrustCheck,
     /// When the control planes were last queried, and whether any of them runs an agent that does
     /// not seal records.
     older_agent: Option<(Instant, bool)>,
@@ -29,7 +31,7 @@ pub(super) struct RecordVerifier {
 impl Default for RecordVerifier {
     fn default() -> Self {
         Self {
-            check: TrustCheck::new(trial::upgraded_by_older_agent()),
+            check: RecordTrustCheck::new(trial::upgraded_by_older_agent()),
             older_agent: None,
         }
     }
@@ -37,22 +39,22 @@ impl Default for RecordVerifier {
 
 impl RecordVerifier {
     /// Whether this control plane may act on the stored record.
-    pub async fn trusts(
+    pub async fn is_trusted(
         &mut self,
-        entry: &Arc<Entry>,
+        entry: &Arc<ConfigEntry>,
         client: &KubeClient,
-        stored: Option<&Stored>,
+        stored: Option<&StoredRollout>,
     ) -> Result<bool, String> {
-        let open = stored.filter(|stored| stored.rollout.is_open());
+        let open = stored.filter(|stored| stored.rollout.needs_leader());
         if self
             .check
             .check(open.map(|open| (&open.rollout, open.sealed)))
-            == Trust::Trusted
+            == RecordTrust::Trusted
         {
             return Ok(true);
         }
         match self.older_agent {
-            Some((asked, found)) if asked.elapsed() < QUERY_INTERVAL => Ok(found),
+            Some((queried_at, found)) if queried_at.elapsed() < QUERY_INTERVAL => Ok(found),
             _ => {
                 let found = has_older_agent(entry, client).await?;
                 self.older_agent = Some((Instant::now(), found));
@@ -64,20 +66,20 @@ impl RecordVerifier {
 
 /// Whether any control plane runs an agent that does not seal rollout records. The addresses come
 /// from the Node objects, because the record is not trusted.
-async fn has_older_agent(entry: &Arc<Entry>, client: &KubeClient) -> Result<bool, String> {
+async fn has_older_agent(entry: &Arc<ConfigEntry>, client: &KubeClient) -> Result<bool, String> {
     let (machines, listing) = (
-        Machines::new(entry)?,
-        cluster::list(client, Vec::new()).await?,
+        RolloutClient::new(entry)?,
+        cluster::list_machines(client, Vec::new()).await?,
     );
     let listed = listing.machines.iter();
-    let answers = listed
-        .filter(|one| one.role.is_control_plane())
-        .map(|one| machines.supports((&one.name, one.role, one.address), SEALED_ROLLOUTS));
+    let answers = listed.filter(|one| one.role.is_control_plane()).map(|one| {
+        machines.supports_feature((&one.name, one.role, one.address), SEALED_ROLLOUTS_FEATURE)
+    });
     Ok(join_all(answers).await.contains(&Ok(false)))
 }
 
 /// Marks an untrusted rollout as held, with an explanation, for status output.
-pub(super) fn held(mut rollout: Rollout) -> Rollout {
-    (rollout.phase, rollout.message) = (Phase::Held, UNTRUSTED.to_owned());
+pub(super) fn mark_untrusted(mut rollout: Rollout) -> Rollout {
+    (rollout.phase, rollout.message) = (RolloutPhase::Held, UNTRUSTED_RECORD_MESSAGE.to_owned());
     rollout
 }

@@ -10,34 +10,34 @@ use machine_node::etcd;
 use machine_node::network::interfaces;
 use machine_node::network::routes;
 use machine_node::storage::disk_space;
-use machine_plan::observed::{Probe, Route};
-use machine_plan::render::ETCD_ARGUMENTS;
+use machine_plan::observed::{PodRoute, Probe};
+use machine_plan::render::ETCD_ENV_FILE;
 
-use crate::wake::Wake;
-use crate::watch::short_of;
+use crate::wake::WakeSignal;
+use crate::watch::low_space_message;
 
 /// How often to poll. Each poll costs a few system calls and one request to etcd over loopback.
 const POLL_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The files from which etcd is started, as a static pod or as a unit. etcd is polled only if one
 /// of them exists.
-const ETCD: [&str; 2] = ["/etc/kubernetes/manifests/etcd.yaml", ETCD_ARGUMENTS];
+const ETCD_START_FILES: [&str; 2] = ["/etc/kubernetes/manifests/etcd.yaml", ETCD_ENV_FILE];
 
 #[derive(Default, PartialEq)]
-struct Polled {
-    full: BTreeSet<String>,
+struct PolledState {
+    full_file_systems: BTreeSet<String>,
     addresses: BTreeSet<IpAddr>,
     nameservers: Vec<IpAddr>,
     /// The routes to other nodes' pods. The kernel drops them when an interface loses its last
     /// address, even briefly.
-    routes: BTreeSet<Route>,
-    etcd: bool,
+    routes: BTreeSet<PodRoute>,
+    etcd_healthy: bool,
 }
 
 /// Polls disk space, addresses, routes and etcd's health, and wakes the reconciler on a change.
 /// Never returns.
-pub async fn poll(wake: Wake) {
-    let mut before = Polled::default();
+pub async fn poll_host_state(wake: WakeSignal) {
+    let mut before = PolledState::default();
     loop {
         let now = read(&before).await;
         if now != before {
@@ -48,26 +48,32 @@ pub async fn poll(wake: Wake) {
     }
 }
 
-async fn read(before: &Polled) -> Polled {
-    let full = disk_space::look().into_iter().filter_map(|(place, probe)| {
-        let was = before.full.contains(&place);
-        let short = probe
-            .seen()
-            .and_then(|disk_space| short_of(disk_space, was));
-        short.map(|_| place)
-    });
+async fn read(before: &PolledState) -> PolledState {
+    let full = disk_space::observe_disk_space()
+        .into_iter()
+        .filter_map(|(mount_point, probe)| {
+            let was = before.full_file_systems.contains(&mount_point);
+            let short = probe
+                .seen()
+                .and_then(|disk_space| low_space_message(disk_space, was));
+            short.map(|_| mount_point)
+        });
     let full = full.collect();
     let addresses = interfaces::addresses().into_iter().collect();
     let nameservers = interfaces::nameservers();
-    let routes = routes::look().await.seen().cloned().unwrap_or_default();
+    let routes = routes::observe_routes()
+        .await
+        .seen()
+        .cloned()
+        .unwrap_or_default();
     let routes = routes.into_iter().collect();
-    if !ETCD.iter().any(|path| Path::new(path).exists()) {
-        return Polled {
-            full,
+    if !ETCD_START_FILES.iter().any(|path| Path::new(path).exists()) {
+        return PolledState {
+            full_file_systems: full,
             addresses,
             nameservers,
             routes,
-            etcd: false,
+            etcd_healthy: false,
         };
     }
     // etcd listens on one of the two loopback addresses, depending on the node IP's address family.
@@ -76,13 +82,13 @@ async fn read(before: &Polled) -> Polled {
         IpAddr::V4(Ipv4Addr::LOCALHOST),
         IpAddr::V6(Ipv6Addr::LOCALHOST),
     ] {
-        etcd = etcd || etcd::ask(etcd::loopback(ip)).await == Probe::Seen(());
+        etcd = etcd || etcd::check_health(etcd::health_address(ip)).await == Probe::Seen(());
     }
-    Polled {
-        full,
+    PolledState {
+        full_file_systems: full,
         addresses,
         nameservers,
         routes,
-        etcd,
+        etcd_healthy: etcd,
     }
 }

@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 /// This many restarts within [`CRASH_LOOP_WINDOW`] count as a crash loop.
-const MANY: u32 = 3;
+const CRASH_LOOP_RESTARTS: u32 = 3;
 
 /// Restarts older than this do not count toward a crash loop.
-const WINDOW: Duration = Duration::from_secs(600);
+const CRASH_LOOP_WINDOW: Duration = Duration::from_secs(600);
 
 /// The restart count of a unit or static pod, as observed in one reconcile pass.
 #[derive(Debug, Clone, Copy)]
@@ -18,12 +18,12 @@ pub struct RestartCount {
     pub up: bool,
     /// How long the process must stay up for a crash loop to count as over. This must exceed its
     /// supervisor's longest restart delay.
-    pub calm: Duration,
+    pub recovery_time: Duration,
 }
 
 /// The restart counts of an ongoing crash loop.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Loop {
+pub struct CrashLoop {
     /// The number of restarts observed within the last ten minutes.
     pub recent: u32,
     /// The total number of restarts.
@@ -31,7 +31,7 @@ pub struct Loop {
 }
 
 #[derive(Default)]
-struct History {
+struct RestartHistory {
     counts: VecDeque<(Duration, u32)>,
     looping: bool,
 }
@@ -39,9 +39,9 @@ struct History {
 /// Detects crash loops from the restart history of each unit and static pod. Times are measured
 /// from an arbitrary fixed instant.
 #[derive(Default)]
-pub struct Crashes(BTreeMap<String, History>);
+pub struct CrashLoopDetector(BTreeMap<String, RestartHistory>);
 
-impl Crashes {
+impl CrashLoopDetector {
     /// Discards the restart history of `name`, because another component's failure caused those
     /// crashes.
     pub fn forget(&mut self, name: &str) {
@@ -49,20 +49,20 @@ impl Crashes {
     }
 
     /// Records the restart count of `name`. Returns the crash loop if the unit or pod is in one.
-    pub fn note(&mut self, name: &str, seen: RestartCount, now: Duration) -> Option<Loop> {
+    pub fn record(&mut self, name: &str, seen: RestartCount, now: Duration) -> Option<CrashLoop> {
         let history = self.0.entry(name.to_owned()).or_default();
         let last = history.counts.back().copied();
         // The count went down, so the process was restarted deliberately and its history no longer
         // applies.
         if last.is_some_and(|(_, count)| count > seen.restarts) {
-            *history = History::default();
+            *history = RestartHistory::default();
         }
         let changed = last.is_none_or(|(_, count)| count != seen.restarts);
         if changed || history.counts.is_empty() {
             history.counts.push_back((now, seen.restarts));
         }
         // Always keep the newest count, to compare the next one with.
-        while history.counts.len() > 1 && history.counts[0].0 + WINDOW < now {
+        while history.counts.len() > 1 && history.counts[0].0 + CRASH_LOOP_WINDOW < now {
             history.counts.pop_front();
         }
         let (since, _) = history.counts.back().copied().unwrap_or((now, 0));
@@ -70,10 +70,11 @@ impl Crashes {
         let recent = seen.restarts - first.min(seen.restarts);
         // A freshly started agent has no history. If it finds the process down after many restarts,
         // it need not wait for more.
-        let begins = recent >= MANY || (seen.restarts >= MANY && !seen.up);
-        let calm = seen.up && since + seen.calm <= now;
-        history.looping = (history.looping || begins) && !calm;
-        history.looping.then_some(Loop {
+        let detected =
+            recent >= CRASH_LOOP_RESTARTS || (seen.restarts >= CRASH_LOOP_RESTARTS && !seen.up);
+        let recovered = seen.up && since + seen.recovery_time <= now;
+        history.looping = (history.looping || detected) && !recovered;
+        history.looping.then_some(CrashLoop {
             recent,
             restarts: seen.restarts,
         })

@@ -3,11 +3,11 @@
 
 use machine_config::MachineConfig;
 
-use super::kernel::{KernelRefusal, UnitLog};
+use super::kernel::{RejectedKernelSetting, UnitLog};
 
 /// The systemd units that apply `machine.udevRules`, `machine.watchdog`, `machine.kernelArguments`
 /// and `machine.swap`, in that order.
-pub const UNITS: [&str; 4] = [
+pub const HARDWARE_UNITS: [&str; 4] = [
     "machined-devices.service",
     "machined-watchdog.service",
     "machined-kernel-arguments.service",
@@ -16,10 +16,10 @@ pub const UNITS: [&str; 4] = [
 
 /// Returns each invalid udev rule, and the watchdog, kernel arguments or swap setting if its unit
 /// failed.
-pub fn refused(
+pub fn rejected_hardware_settings(
     config: &MachineConfig,
     [rules, watchdog, arguments, swap]: &[UnitLog; 4],
-) -> Vec<KernelRefusal> {
+) -> Vec<RejectedKernelSetting> {
     let hardware = config.hardware();
     let mut found = Vec::new();
     // udev logs at least one line per invalid rule, such as `/etc/udev/rules.d/90-machined.rules:2
@@ -39,13 +39,13 @@ pub fn refused(
         let Some(index) = index.filter(|index| *index < hardware.udev_rules.len()) else {
             continue;
         };
-        let refusal = KernelRefusal {
+        let refusal = RejectedKernelSetting {
             name: format!("udevRules[{index}]"),
             why: format!("udev rejected the rule: {why}"),
         };
         if !found
             .iter()
-            .any(|one: &KernelRefusal| one.name == refusal.name)
+            .any(|one: &RejectedKernelSetting| one.name == refusal.name)
         {
             found.push(refusal);
         }
@@ -63,9 +63,14 @@ pub fn refused(
     for (name, wanted, unit) in others {
         if wanted && unit.failed {
             let last = unit.log.last();
-            found.push(KernelRefusal {
+            found.push(RejectedKernelSetting {
                 name: name.to_owned(),
-                why: last.map_or("the unit that applies this setting failed without logging a reason", |line| line).to_owned(),
+                why: last
+                    .map_or(
+                        "the unit that applies this setting failed without logging a reason",
+                        |line| line,
+                    )
+                    .to_owned(),
             });
         }
     }
@@ -77,14 +82,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_rule_that_udev_does_not_understand_is_named_by_its_place() {
+    fn invalid_udev_rule_is_reported_by_its_index_in_the_config() {
         let text = include_str!("../../../config/tests/documents/accepted/least.yaml").replacen(
             "machine:\n",
             "machine:\n  udevRules: ['A==\"b\", C=\"d\"', 'SUBSYSTEM=\"block\"']\n  watchdog: {timeout: 1m}\n",
             1,
         );
         let config = machine_config::read(text.as_bytes()).unwrap().config;
-        let said = |failed, lines: &[&str]| UnitLog {
+        let unit_log = |failed, lines: &[&str]| UnitLog {
             failed,
             log: lines.iter().map(|line| (*line).to_owned()).collect(),
         };
@@ -95,19 +100,19 @@ mod tests {
             "/etc/udev/rules.d/90-machined.rules:9 where there is no rule",
             "/etc/udev/rules.d/90-machined.rules: udev rules check failed.",
         ];
-        let found = refused(
+        let found = rejected_hardware_settings(
             &config,
             &[
-                said(true, &lines),
-                said(true, &["none"]),
-                said(true, &[]),
-                said(false, &[]),
+                unit_log(true, &lines),
+                unit_log(true, &["none"]),
+                unit_log(true, &[]),
+                unit_log(false, &[]),
             ],
         );
         let names: Vec<_> = found.iter().map(|one| one.name.as_str()).collect();
         assert_eq!(names, ["udevRules[1]", "watchdog"]);
         assert_eq!(
-            refused(&config, &std::array::from_fn(|_| said(false, &lines))),
+            rejected_hardware_settings(&config, &std::array::from_fn(|_| unit_log(false, &lines))),
             []
         );
     }

@@ -4,13 +4,13 @@
 use machine_config::MachineConfig;
 
 /// The systemd unit that applies `machine.sysctls`.
-pub const SYSCTL: &str = "systemd-sysctl.service";
+pub const SYSCTL_UNIT: &str = "systemd-sysctl.service";
 /// The systemd unit that loads `machine.kernelModules`.
-pub const MODULES: &str = "systemd-modules-load.service";
+pub const MODULES_LOAD_UNIT: &str = "systemd-modules-load.service";
 
 /// A kernel or hardware setting from the config that could not be applied.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct KernelRefusal {
+pub struct RejectedKernelSetting {
     /// The name of the sysctl or module, or of the systemd unit if the failure is not about a
     /// setting in the config.
     pub name: String,
@@ -29,42 +29,45 @@ pub struct UnitLog {
 
 /// Returns the config's sysctls and kernel modules that could not be applied. systemd silently
 /// skips a sysctl that the kernel lacks, so `exists` checks for its path below `/proc/sys`.
-pub fn refused(
+pub fn rejected_settings(
     config: &MachineConfig,
     sysctl: &UnitLog,
     modules: &UnitLog,
     exists: impl Fn(&str) -> bool,
-) -> Vec<KernelRefusal> {
+) -> Vec<RejectedKernelSetting> {
     let mut found = Vec::new();
     let mut note = |name: &str, why: String| {
         let name = name.to_owned();
-        found.push(KernelRefusal { name, why });
+        found.push(RejectedKernelSetting { name, why });
     };
     let mut explained = [false; 2];
     for (name, value) in config.sysctls() {
-        let (path, value) = (path(name), value.trim());
+        let (path, value) = (sysctl_path(name), value.trim());
         if !exists(&path) {
             note(name, "the running kernel has no such sysctl".to_owned());
         // Match the value too, because an earlier value of this sysctl may have been rejected in
         // the same boot.
-        } else if let Some(line) = last(&sysctl.log, &[&path, value]) {
-            note(name, format!("the kernel rejected the value `{value}`: {}", reason(line)));
+        } else if let Some(line) = last_line_quoting(&sysctl.log, &[&path, value]) {
+            note(
+                name,
+                format!("the kernel rejected the value `{value}`: {}", reason(line)),
+            );
             explained[0] = true;
         }
     }
     for module in config.kernel_modules() {
-        let complains = |line: &&String| line.starts_with("Failed");
-        if let Some(line) = last(&modules.log, &[module]).filter(complains) {
+        let is_failure = |line: &&String| line.starts_with("Failed");
+        if let Some(line) = last_line_quoting(&modules.log, &[module]).filter(is_failure) {
             note(module, line.clone());
             explained[1] = true;
         }
     }
     // If no setting in the config explains a unit's failure, one of the machine's own settings
     // failed.
-    let units = [(SYSCTL, sysctl), (MODULES, modules)];
-    for ((unit, said), explained) in units.into_iter().zip(explained) {
-        if said.failed && !explained {
-            let last = said
+    let units = [(SYSCTL_UNIT, sysctl), (MODULES_LOAD_UNIT, modules)];
+    for ((unit, unit_log), explained) in units.into_iter().zip(explained) {
+        if unit_log.failed && !explained {
+            let last = unit_log
                 .log
                 .last()
                 .map_or("the unit failed without logging a reason", |line| line);
@@ -76,7 +79,7 @@ pub fn refused(
 
 /// Returns the last log line that contains all `words` in single quotes, which is how systemd logs
 /// names and values.
-fn last<'a>(log: &'a [String], words: &[&str]) -> Option<&'a String> {
+fn last_line_quoting<'a>(log: &'a [String], words: &[&str]) -> Option<&'a String> {
     let has = |line: &&String| words.iter().all(|word| line.contains(&format!("'{word}'")));
     log.iter().rev().find(has)
 }
@@ -87,7 +90,7 @@ fn reason(line: &str) -> &str {
 
 /// Converts a sysctl name to its path below `/proc/sys`. Whichever of `.` and `/` comes first is
 /// the separator, and the other stands for a literal dot.
-fn path(name: &str) -> String {
+fn sysctl_path(name: &str) -> String {
     let first = name.find(['.', '/']).map(|at| &name[at..=at]);
     match first {
         Some(".") => {
@@ -121,20 +124,20 @@ cluster:
   kubernetesVersion: v1.37.3
 ";
 
-    fn found(sysctl: &UnitLog, modules: &UnitLog) -> Vec<(String, String)> {
+    fn rejected_names_and_reasons(sysctl: &UnitLog, modules: &UnitLog) -> Vec<(String, String)> {
         let config = machine_config::read(CONFIG.as_bytes()).unwrap().config;
         let exists = |path: &str| path != "vm/no_such";
-        let found = refused(&config, sysctl, modules, exists).into_iter();
+        let found = rejected_settings(&config, sysctl, modules, exists).into_iter();
         found.map(|refused| (refused.name, refused.why)).collect()
     }
 
-    fn said(failed: bool, lines: &[&str]) -> UnitLog {
+    fn unit_log(failed: bool, lines: &[&str]) -> UnitLog {
         let log = lines.iter().map(|line| (*line).to_owned()).collect();
         UnitLog { failed, log }
     }
 
     #[test]
-    fn each_line_that_is_refused_has_its_reason() {
+    fn each_rejected_sysctl_and_module_is_reported_with_its_reason() {
         let sysctl = [
             "Couldn't write '500' to 'vm/swappiness': Invalid argument",
             "Couldn't write '7' to 'net/ipv4/conf/eth0.100/rp_filter': Invalid argument",
@@ -145,10 +148,13 @@ cluster:
         ];
         let own = |name: &str, why: &str| (name.to_owned(), why.to_owned());
         assert_eq!(
-            found(&said(true, &sysctl), &said(false, &modules)),
+            rejected_names_and_reasons(&unit_log(true, &sysctl), &unit_log(false, &modules)),
             [
                 own("vm.no_such", "the running kernel has no such sysctl"),
-                own("vm.swappiness", "the kernel rejected the value `500`: Invalid argument"),
+                own(
+                    "vm.swappiness",
+                    "the kernel rejected the value `500`: Invalid argument"
+                ),
                 own("no_such_module", "Failed to find module 'no_such_module'"),
             ],
             "the value 7 belongs to an earlier config"
@@ -156,14 +162,14 @@ cluster:
     }
 
     #[test]
-    fn what_is_none_of_the_configs_is_said_by_its_unit() {
+    fn failure_unrelated_to_the_config_is_reported_under_the_unit_name() {
         let config = CONFIG.replace(", vm.no_such: \"1\"", "");
         let config = machine_config::read(config.as_bytes()).unwrap().config;
         let quiet = UnitLog::default();
-        assert_eq!(refused(&config, &quiet, &quiet, |_| true), []);
-        let modules = said(true, &["Failed to insert module 'overlay': No such device"]);
-        let found = refused(&config, &quiet, &modules, |_| true);
-        assert_eq!(found[0].name, MODULES);
+        assert_eq!(rejected_settings(&config, &quiet, &quiet, |_| true), []);
+        let modules = unit_log(true, &["Failed to insert module 'overlay': No such device"]);
+        let found = rejected_settings(&config, &quiet, &modules, |_| true);
+        assert_eq!(found[0].name, MODULES_LOAD_UNIT);
         assert!(found[0].why.contains("'overlay'"));
     }
 }

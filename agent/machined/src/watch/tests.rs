@@ -2,36 +2,41 @@ use std::collections::BTreeMap;
 use std::sync::Mutex;
 use std::time::Duration;
 
-use machine_node::conditions::Kind;
-use machine_plan::desired::ETCD;
+use machine_node::conditions::ConditionKind;
+use machine_plan::desired::ETCD_UNIT;
 use machine_plan::etcd_health::MemberStatus;
 use machine_plan::membership::{MemberId, Membership};
-use machine_plan::observed::{EndpointSilence, Observed, Probe, Room, SlowWrites, UnitSeen};
+use machine_plan::observed::{
+    EndpointOutage, FileSystemSpace, ObservedState, ObservedUnit, Probe, SlowWrites,
+};
 
 use super::*;
 use crate::clock;
-use crate::status::{Board, StageStatus, StageVerdict};
+use crate::status::{StageStatus, StageVerdict, StatusBoard};
 
-fn look<'a>(observed: &'a Observed, change: impl FnOnce(&mut Look<'a>)) -> Vec<Condition> {
-    let mut look = look_of(observed);
-    change(&mut look);
-    of(&look)
+fn conditions_for<'a>(
+    observed: &'a ObservedState,
+    change: impl FnOnce(&mut ConditionInputs<'a>),
+) -> Vec<Condition> {
+    let mut inputs = default_inputs(observed);
+    change(&mut inputs);
+    detect_conditions(&inputs)
 }
 
-fn look_of(observed: &Observed) -> Look<'_> {
-    Look {
+fn default_inputs(observed: &ObservedState) -> ConditionInputs<'_> {
+    ConditionInputs {
         observed,
         stages: &[],
         unreadable: &[],
         unwritable: None,
-        loops: &[],
-        etcd_silent: None,
-        clock: Box::leak(Box::<clock::View>::default()),
-        misfit: None,
+        crash_loops: &[],
+        etcd_downtime: None,
+        clock: Box::leak(Box::<clock::ClockEvidence>::default()),
+        version_mismatch: None,
         config: Box::leak(Box::new(config(""))),
         endpoint: "10.0.0.10:6443",
-        refused: &[],
-        before: &[],
+        rejected_settings: &[],
+        previous_conditions: &[],
     }
 }
 
@@ -43,7 +48,7 @@ fn config(lines: &str) -> machine_config::MachineConfig {
 }
 
 #[test]
-fn an_object_that_is_refused_is_found_in_the_config() {
+fn rejected_manifest_is_reported_with_its_config_path() {
     let lines = "  extraManifests:\n  - '{apiVersion: v1, kind: ConfigMap, metadata: {name: z}}'\n  - '{apiVersion: v1, kind: ConfigMap, metadata: {name: a, namespace: b}}'\n";
     let config = config(lines);
     let next = |object: &str| {
@@ -53,108 +58,127 @@ fn an_object_that_is_refused_is_found_in_the_config() {
             unapplied_object: Some(object.to_owned()),
             ..StageStatus::default()
         }];
-        let observed = Observed::default();
-        let look = Look {
+        let observed = ObservedState::default();
+        let inputs = ConditionInputs {
             config: &config,
             stages: &stages,
-            ..look_of(&observed)
+            ..default_inputs(&observed)
         };
-        let found = of(&look)
+        let found = detect_conditions(&inputs)
             .into_iter()
             .find(|found| found.object == "cluster");
         found.unwrap().next_step
     };
     let place = "correct cluster.extraManifests[1], and apply the config";
     assert_eq!(next("ConfigMap b/a"), place);
-    let usual = Kind::StageFailed.next_step();
+    let usual = ConditionKind::StageFailed.default_next_step();
     assert_eq!(next("ConfigMap b/other"), usual);
 }
 
-fn kinds(found: &[Condition]) -> Vec<Kind> {
+fn kinds(found: &[Condition]) -> Vec<ConditionKind> {
     found.iter().map(|condition| condition.kind).collect()
 }
 
 #[test]
-fn a_well_machine_has_none() {
-    let room = Room {
+fn healthy_machine_has_no_conditions() {
+    let space = FileSystemSpace {
         bytes: 10 << 30,
         free_bytes: 5 << 30,
         free_files: Some(1_000_000),
     };
-    let mut observed = Observed::default();
-    observed.host.file_systems = BTreeMap::from([("/var".to_owned(), Probe::Seen(room))]);
+    let mut observed = ObservedState::default();
+    observed.host.file_systems = BTreeMap::from([("/var".to_owned(), Probe::Seen(space))]);
     observed.etcd.health = Probe::Seen(());
     observed.host.units = BTreeMap::from([(
         "kubelet.service".to_owned(),
-        Probe::Seen(UnitSeen::default()),
+        Probe::Seen(ObservedUnit::default()),
     )]);
-    assert_eq!(look(&observed, |_| {}), []);
+    assert_eq!(conditions_for(&observed, |_| {}), []);
 }
 
 #[test]
-fn room_has_a_threshold_that_does_not_flap() {
-    let room = |bytes, free_bytes, free_files| Room {
+fn disk_full_threshold_has_hysteresis() {
+    let space = |bytes, free_bytes, free_files| FileSystemSpace {
         bytes,
         free_bytes,
         free_files,
     };
     let (mib, gib) = (1 << 20, 1 << 30);
-    assert_eq!(short_of(&room(100 * gib, 100 * mib, None), false), None);
-    assert!(short_of(&room(100 * gib, 99 * mib, None), false).is_some());
+    assert_eq!(
+        low_space_message(&space(100 * gib, 100 * mib, None), false),
+        None
+    );
+    assert!(low_space_message(&space(100 * gib, 99 * mib, None), false).is_some());
     // A full file system needs twice the threshold to recover.
-    assert!(short_of(&room(100 * gib, 199 * mib, None), true).is_some());
-    assert_eq!(short_of(&room(100 * gib, 200 * mib, None), true), None);
+    assert!(low_space_message(&space(100 * gib, 199 * mib, None), true).is_some());
+    assert_eq!(
+        low_space_message(&space(100 * gib, 200 * mib, None), true),
+        None
+    );
     // The threshold of a small file system depends on its size.
-    assert_eq!(short_of(&room(gib, 40 * mib, None), false), None);
-    assert!(short_of(&room(gib, 20 * mib, None), false).is_some());
-    let few = short_of(&room(gib, gib, Some(10)), false);
+    assert_eq!(low_space_message(&space(gib, 40 * mib, None), false), None);
+    assert!(low_space_message(&space(gib, 20 * mib, None), false).is_some());
+    let few = low_space_message(&space(gib, gib, Some(10)), false);
     assert_eq!(few.as_deref(), Some("only 10 inodes are free"));
 }
 
 #[test]
-fn errors_of_a_full_disk_are_told_from_others() {
+fn full_and_read_only_disk_errors_get_their_own_conditions() {
     let stages = [28, 30, 13].map(|number| StageStatus {
         name: "certs",
         verdict: StageVerdict::Failed,
         io_error: Some(std::io::Error::from_raw_os_error(number).kind()),
         ..StageStatus::default()
     });
-    let observed = Observed::default();
-    let found = look(&observed, |look| look.stages = &stages);
+    let observed = ObservedState::default();
+    let found = conditions_for(&observed, |inputs| inputs.stages = &stages);
     assert_eq!(
         kinds(&found),
-        [Kind::DiskFull, Kind::DiskReadOnly, Kind::StageFailed]
+        [
+            ConditionKind::DiskFull,
+            ConditionKind::DiskReadOnly,
+            ConditionKind::StageFailed
+        ]
     );
     let full = machine_node::ledger::WriteFailure {
         message: "ledger: cannot write /l".to_owned(),
         kind: std::io::ErrorKind::StorageFull,
     };
-    let found = look(&observed, |look| look.unwritable = Some(&full));
-    assert_eq!(kinds(&found), [Kind::DiskFull]);
+    let found = conditions_for(&observed, |inputs| inputs.unwritable = Some(&full));
+    assert_eq!(kinds(&found), [ConditionKind::DiskFull]);
 }
 
 #[test]
-fn rules_that_are_not_loaded_have_a_name_of_their_own() {
+fn failed_firewall_stage_gets_its_own_condition() {
     let failed = |name| StageStatus {
         name,
         verdict: StageVerdict::Failed,
-        message: "cannot reload machined-firewall.service: the systemd job finished with result failed".to_owned(),
+        message:
+            "cannot reload machined-firewall.service: the systemd job finished with result failed"
+                .to_owned(),
         ..StageStatus::default()
     };
     let stages = [failed("firewall"), failed("host")];
-    let observed = Observed::default();
-    let found = look(&observed, |look| look.stages = &stages);
-    assert_eq!(kinds(&found), [Kind::FirewallNotLoaded, Kind::StageFailed]);
+    let observed = ObservedState::default();
+    let found = conditions_for(&observed, |inputs| inputs.stages = &stages);
+    assert_eq!(
+        kinds(&found),
+        [ConditionKind::FirewallNotLoaded, ConditionKind::StageFailed]
+    );
 }
 
 #[test]
-fn a_config_for_another_image_says_what_to_write() {
-    let misfit = machine_plan::minors::Misfit {
-        why: "Kubernetes v1.36.8 is not compatible with this OS image, which has Kubernetes v1.37.3".to_owned(),
-        instead: "v1.37.3".to_owned(),
+fn kubernetes_version_mismatch_suggests_the_version_to_set() {
+    let misfit = machine_plan::minor_versions::VersionMismatch {
+        reason:
+            "Kubernetes v1.36.8 is not compatible with this OS image, which has Kubernetes v1.37.3"
+                .to_owned(),
+        suggested_version: "v1.37.3".to_owned(),
     };
-    let found = look(&Observed::default(), |look| look.misfit = Some(misfit));
-    assert_eq!(kinds(&found), [Kind::KubernetesVersion]);
+    let found = conditions_for(&ObservedState::default(), |inputs| {
+        inputs.version_mismatch = Some(misfit)
+    });
+    assert_eq!(kinds(&found), [ConditionKind::KubernetesVersion]);
     assert_eq!(
         found[0].next_step,
         "set cluster.kubernetesVersion to v1.37.3, and apply the config"
@@ -162,89 +186,103 @@ fn a_config_for_another_image_says_what_to_write() {
 }
 
 #[test]
-fn etcds_silence_has_patience_and_a_name_of_its_own() {
-    let mut sick = Observed::default();
-    sick.etcd.health = Probe::Unreadable("HTTP/1.0 503".to_owned());
+fn unhealthy_etcd_is_reported_as_down_after_a_minute() {
+    let mut unhealthy = ObservedState::default();
+    unhealthy.etcd.health = Probe::Unreadable("HTTP/1.0 503".to_owned());
     let after = |seconds| {
-        let silent = Some(Duration::from_secs(seconds));
-        look(&sick, |look| look.etcd_silent = silent)
+        let unresponsive = Some(Duration::from_secs(seconds));
+        conditions_for(&unhealthy, |inputs| inputs.etcd_downtime = unresponsive)
     };
     assert_eq!(kinds(&after(59)), []);
-    assert_eq!(kinds(&after(60)), [Kind::EtcdDown]);
+    assert_eq!(kinds(&after(60)), [ConditionKind::EtcdDown]);
     assert!(after(60)[0].message.contains("503"));
     assert!(after(60)[0].next_step.contains("machinectl logs kubelet"));
-    let unit = (ETCD.to_owned(), Probe::Seen(UnitSeen::default()));
-    let mut sick = sick.clone();
-    sick.host.units = BTreeMap::from([unit]);
+    let unit = (ETCD_UNIT.to_owned(), Probe::Seen(ObservedUnit::default()));
+    let mut unhealthy = unhealthy.clone();
+    unhealthy.host.units = BTreeMap::from([unit]);
     let minute = Some(Duration::from_secs(60));
-    let found = look(&sick, |look| look.etcd_silent = minute);
+    let found = conditions_for(&unhealthy, |inputs| inputs.etcd_downtime = minute);
     assert!(found[0].next_step.contains("machinectl logs etcd"));
 }
 
 #[test]
-fn a_silent_bus_is_one_condition_however_many_units_it_hides() {
-    let silent = || Probe::Unreadable("broken pipe".to_owned());
-    let units = ["a.service", "b.service"].map(|name| (name.to_owned(), silent()));
-    let mut observed = Observed::default();
+fn unreachable_system_bus_is_one_condition_for_all_units() {
+    let unresponsive = || Probe::Unreadable("broken pipe".to_owned());
+    let units = ["a.service", "b.service"].map(|name| (name.to_owned(), unresponsive()));
+    let mut observed = ObservedState::default();
     observed.host.units = units.into();
-    let found = look(&observed, |_| {});
-    assert_eq!(kinds(&found), [Kind::BusAway]);
+    let found = conditions_for(&observed, |_| {});
+    assert_eq!(kinds(&found), [ConditionKind::BusUnavailable]);
     assert!(found[0].message.contains("broken pipe"));
 }
 
 #[test]
-fn a_crash_loop_quotes_its_log_and_its_result() {
-    let observed = Observed::default();
-    let looping = |name: &str, end: Option<&str>, log: &[&str]| Looping {
+fn crash_loop_condition_includes_the_log_and_exit_status() {
+    let observed = ObservedState::default();
+    let looping = |name: &str, end: Option<&str>, log: &[&str]| CrashingComponent {
         name: name.to_owned(),
         restarts: 7,
-        end: end.map(str::to_owned),
+        last_exit: end.map(str::to_owned),
         log: log.iter().map(|line| (*line).to_owned()).collect(),
     };
     let loops = [
         looping("kubelet.service", Some("exit-code (status 1)"), &["F no"]),
         looping("etcd", None, &[]),
     ];
-    let found = look(&observed, |look| look.loops = &loops);
-    assert_eq!(kinds(&found), [Kind::UnitCrashLoop, Kind::PodCrashLoop]);
+    let found = conditions_for(&observed, |inputs| inputs.crash_loops = &loops);
+    assert_eq!(
+        kinds(&found),
+        [ConditionKind::UnitCrashLoop, ConditionKind::PodCrashLoop]
+    );
     assert_eq!(
         found[0].message,
         "the unit was restarted 7 times; last result: exit-code (status 1)"
     );
     assert_eq!(found[0].log, ["F no"]);
     assert!(found[0].next_step.contains("logs kubelet.service"));
-    assert!(found[0].appears().ends_with("\nmachined:   | F no"));
+    assert!(found[0].raised_message().ends_with("\nmachined:   | F no"));
 }
 
-fn seen(restarts: u32, up: bool) -> RestartCount {
+fn restart_count(restarts: u32, up: bool) -> RestartCount {
     RestartCount {
         restarts,
         up,
-        calm: Duration::from_secs(60),
+        recovery_time: Duration::from_secs(60),
     }
 }
 
 #[test]
-fn a_loop_is_seen_also_while_it_happens_to_run_and_is_over_when_it_stays_up() {
-    let mut crashes = Crashes::default();
+fn crash_loop_is_reported_until_the_unit_stays_up() {
+    let mut crashes = CrashLoopDetector::default();
     let mut at = |seconds, restarts, up| {
         let now = Duration::from_secs(seconds);
-        crashes.note("kubelet.service", seen(restarts, up), now)
+        crashes.record("kubelet.service", restart_count(restarts, up), now)
     };
     assert_eq!(at(0, 0, true), None);
     assert_eq!(at(5, 1, true), None);
     assert_eq!(at(10, 2, false), None);
     assert_eq!(at(15, 3, true).unwrap().recent, 3);
-    assert!(at(74, 3, true).is_some(), "the unit has not been up for a minute yet");
+    assert!(
+        at(74, 3, true).is_some(),
+        "the unit has not been up for a minute yet"
+    );
     assert_eq!(at(75, 3, true), None);
-    assert!(at(80, 4, true).is_some(), "another crash continues the same crash loop");
+    assert!(
+        at(80, 4, true).is_some(),
+        "another crash continues the same crash loop"
+    );
 }
 
 #[test]
-fn a_start_on_purpose_ends_a_loop_at_once() {
-    let mut crashes = Crashes::default();
-    let mut at =
-        |seconds, restarts, up| crashes.note("x", seen(restarts, up), Duration::from_secs(seconds));
+fn deliberate_restart_clears_a_crash_loop_immediately() {
+    let mut crashes = CrashLoopDetector::default();
+    let mut at = |seconds, restarts, up| {
+        crashes.record(
+            "x",
+            restart_count(restarts, up),
+            Duration::from_secs(seconds),
+        )
+    };
     // An agent that starts during a crash loop detects it as soon as the unit is down.
     assert_eq!(at(0, 40, true), None);
     assert!(at(1, 40, false).is_some());
@@ -256,12 +294,12 @@ fn a_start_on_purpose_ends_a_loop_at_once() {
 }
 
 #[test]
-fn restarts_that_were_anothers_doing_are_forgotten() {
-    let mut crashes = Crashes::default();
-    let note = |crashes: &mut Crashes, restarts, seconds| {
-        crashes.note(
+fn restarts_caused_by_another_component_are_not_a_crash_loop() {
+    let mut crashes = CrashLoopDetector::default();
+    let note = |crashes: &mut CrashLoopDetector, restarts, seconds| {
+        crashes.record(
             "kube-scheduler",
-            seen(restarts, true),
+            restart_count(restarts, true),
             Duration::from_secs(seconds),
         )
     };
@@ -272,40 +310,41 @@ fn restarts_that_were_anothers_doing_are_forgotten() {
     assert!(note(&mut crashes, 6, 120).is_some());
 }
 
-static SAID: Mutex<Vec<String>> = Mutex::new(Vec::new());
+static CONSOLE_LINES: Mutex<Vec<String>> = Mutex::new(Vec::new());
 
 #[test]
-fn a_condition_is_said_once_when_it_comes_and_once_when_it_goes() {
-    let board = Board::with_console(|text| SAID.lock().unwrap().push(text.to_owned()));
-    let full = |message: &str| Condition::new(Kind::DiskFull, "/var", message);
-    let other = Condition::new(Kind::BusAway, "system bus", "away");
-    board.set_conditions(Source::Look, vec![full("9 MiB")]);
+fn condition_is_printed_once_when_raised_and_once_when_resolved() {
+    let board =
+        StatusBoard::with_console(|text| CONSOLE_LINES.lock().unwrap().push(text.to_owned()));
+    let full = |message: &str| Condition::new(ConditionKind::DiskFull, "/var", message);
+    let other = Condition::new(ConditionKind::BusUnavailable, "system bus", "away");
+    board.set_conditions(ConditionSource::Reconciler, vec![full("9 MiB")]);
     let since = board.conditions()[0].since_ms;
     assert!(since > 0);
-    board.set_conditions(Source::Look, vec![full("8 MiB"), other]);
+    board.set_conditions(ConditionSource::Reconciler, vec![full("8 MiB"), other]);
     // An update from another source does not affect these conditions.
-    board.set_conditions(Source::Audit, Vec::new());
+    board.set_conditions(ConditionSource::Audit, Vec::new());
     let now = board.conditions();
     assert_eq!((now.len(), now[0].since_ms), (2, since));
     assert_eq!(now[0].message, "8 MiB");
-    board.set_conditions(Source::Look, Vec::new());
+    board.set_conditions(ConditionSource::Reconciler, Vec::new());
     assert_eq!(board.conditions(), []);
-    let said = SAID.lock().unwrap().join("\n");
-    assert_eq!(said.matches("disk-full /var: 9 MiB").count(), 1);
-    assert_eq!(said.matches("disk-full /var").count(), 2);
-    assert!(said.contains("machined: disk-full /var is resolved"));
+    let reported = CONSOLE_LINES.lock().unwrap().join("\n");
+    assert_eq!(reported.matches("disk-full /var: 9 MiB").count(), 1);
+    assert_eq!(reported.matches("disk-full /var").count(), 2);
+    assert!(reported.contains("machined: disk-full /var is resolved"));
     let (events, _) = board.events_from(0);
     let of_disk = events.iter().filter(|event| event.object == "/var");
-    let told: Vec<_> = of_disk.map(|event| event.message.as_str()).collect();
-    assert_eq!(told, ["disk-full: 9 MiB", "disk-full: resolved"]);
+    let rendered: Vec<_> = of_disk.map(|event| event.message.as_str()).collect();
+    assert_eq!(rendered, ["disk-full: 9 MiB", "disk-full: resolved"]);
 }
 
 #[test]
-fn etcds_room_and_disk_are_told_in_figures() {
+fn etcd_full_and_slow_conditions_include_measurements() {
     let id = MemberId(1);
-    let joined = Membership::of(&[], id, "cp1", true);
+    let joined = Membership::from_member_list(&[], id, "cp1", true);
     let filled = |used: u64, alarm: &[&str]| {
-        let mut observed = Observed::default();
+        let mut observed = ObservedState::default();
         observed.etcd.membership = Probe::Seen(joined.clone());
         observed.etcd.told = BTreeMap::from([(
             id,
@@ -318,43 +357,46 @@ fn etcds_room_and_disk_are_told_in_figures() {
         observed.etcd.alarms = alarm.iter().map(|word| (id, (*word).to_owned())).collect();
         observed
     };
-    let said = |observed: &Observed| {
-        let found = look(observed, |_| {});
-        let told = |c: &Condition| format!("{}: {}", c.kind.word(), c.message);
-        found.iter().map(told).collect::<Vec<_>>().join("; ")
+    let reported = |observed: &ObservedState| {
+        let found = conditions_for(observed, |_| {});
+        let rendered = |c: &Condition| format!("{}: {}", c.kind.identifier(), c.message);
+        found.iter().map(rendered).collect::<Vec<_>>().join("; ")
     };
-    assert_eq!(said(&filled(1600, &[])), "");
+    assert_eq!(reported(&filled(1600, &[])), "");
     assert_eq!(
-        said(&filled(1650, &[])),
+        reported(&filled(1650, &[])),
         "etcd-full: etcd's database uses 1650 MiB of its 2048 MiB quota"
     );
     assert_eq!(
-        said(&filled(10, &["NOSPACE"])),
+        reported(&filled(10, &["NOSPACE"])),
         "etcd-full: etcd's database uses 10 MiB of its 2048 MiB quota, and etcd rejects writes"
     );
-    let mut slow = Observed::default();
+    let mut slow = ObservedState::default();
     slow.etcd.slow_writes = Some(SlowWrites {
         slow: 12,
         all: 300,
         seconds: 61,
     });
-    assert!(said(&slow).starts_with("etcd-slow: 12 of 300 writes to etcd's write-ahead log in 61 s took"));
+    assert!(
+        reported(&slow)
+            .starts_with("etcd-slow: 12 of 300 writes to etcd's write-ahead log in 61 s took")
+    );
 }
 
 #[test]
-fn an_endpoint_is_silent_once_it_has_been_for_a_minute() {
+fn unreachable_control_plane_endpoint_is_reported_after_a_minute() {
     let found = |seconds| {
-        let mut observed = Observed::default();
-        observed.kube.endpoint_silence = Some(EndpointSilence {
+        let mut observed = ObservedState::default();
+        observed.kube.endpoint_silence = Some(EndpointOutage {
             seconds,
             why: "No route to host".to_owned(),
         });
-        look(&observed, |_| {})
+        conditions_for(&observed, |_| {})
     };
     assert_eq!(found(59), []);
     let found = &found(60)[0];
     assert_eq!(
-        (found.kind.word(), found.object.as_str()),
+        (found.kind.identifier(), found.object.as_str()),
         ("endpoint-silent", "10.0.0.10:6443")
     );
     assert!(found.message.ends_with(": No route to host"));

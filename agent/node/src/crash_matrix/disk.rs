@@ -18,14 +18,14 @@ const ROOTS: [&str; 3] = ["/etc", "/run", "/var/lib"];
 
 /// A directory, file or symlink, with its mode and content.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum AtPath {
-    Folder(u32),
+pub(crate) enum Inode {
+    Directory(u32),
     File(u32, Vec<u8>),
     Link(PathBuf),
 }
 
 /// A snapshot of a directory tree.
-pub(crate) type Tree = BTreeMap<PathBuf, AtPath>;
+pub(crate) type Tree = BTreeMap<PathBuf, Inode>;
 
 /// Reads the current contents of these directories.
 pub(crate) fn read(roots: &[&Path]) -> Tree {
@@ -34,15 +34,15 @@ pub(crate) fn read(roots: &[&Path]) -> Tree {
     while let Some(folder) = left.pop() {
         for entry in std::fs::read_dir(&folder).into_iter().flatten() {
             let path = entry.unwrap().path();
-            let facts = std::fs::symlink_metadata(&path).unwrap();
-            let mode = facts.permissions().mode() & 0o7777;
-            let kept = match facts.file_type() {
+            let metadata = std::fs::symlink_metadata(&path).unwrap();
+            let mode = metadata.permissions().mode() & 0o7777;
+            let kept = match metadata.file_type() {
                 kind if kind.is_dir() => {
                     left.push(path.clone());
-                    AtPath::Folder(mode)
+                    Inode::Directory(mode)
                 }
-                kind if kind.is_symlink() => AtPath::Link(std::fs::read_link(&path).unwrap()),
-                _ => AtPath::File(mode, std::fs::read(&path).unwrap()),
+                kind if kind.is_symlink() => Inode::Link(std::fs::read_link(&path).unwrap()),
+                _ => Inode::File(mode, std::fs::read(&path).unwrap()),
             };
             tree.insert(path, kept);
         }
@@ -51,7 +51,7 @@ pub(crate) fn read(roots: &[&Path]) -> Tree {
 }
 
 /// Replaces the contents of these directories with `tree`.
-pub(crate) fn put(roots: &[&Path], tree: &Tree) {
+pub(crate) fn restore(roots: &[&Path], tree: &Tree) {
     for root in roots {
         for entry in std::fs::read_dir(root).into_iter().flatten() {
             let path = entry.unwrap().path();
@@ -64,16 +64,16 @@ pub(crate) fn put(roots: &[&Path], tree: &Tree) {
     }
     for (path, kept) in tree {
         let mode = match kept {
-            AtPath::Folder(mode) => {
+            Inode::Directory(mode) => {
                 std::fs::create_dir(path).unwrap();
                 *mode
             }
-            AtPath::File(mode, bytes) => {
+            Inode::File(mode, bytes) => {
                 let mut file = std::fs::File::create(path).unwrap();
                 std::io::Write::write_all(&mut file, bytes).unwrap();
                 *mode
             }
-            AtPath::Link(target) => {
+            Inode::Link(target) => {
                 std::os::unix::fs::symlink(target, path).unwrap();
                 continue;
             }
@@ -88,7 +88,7 @@ pub(crate) fn roots() -> [&'static Path; 3] {
 }
 
 /// Returns the disk state after a process is killed following these steps.
-pub(crate) fn killed(before: &Tree, steps: &[Step]) -> Tree {
+pub(crate) fn after_kill(before: &Tree, steps: &[Step]) -> Tree {
     let (mut disk, changes) = Disk::run(before, steps);
     for change in changes.iter().flatten() {
         disk.apply(change, 2);
@@ -97,10 +97,10 @@ pub(crate) fn killed(before: &Tree, steps: &[Step]) -> Tree {
 }
 
 /// Returns every possible disk state after a power cut following these steps.
-pub(crate) fn cut(before: &Tree, steps: &[Step]) -> BTreeSet<Tree> {
+pub(crate) fn after_power_cut(before: &Tree, steps: &[Step]) -> BTreeSet<Tree> {
     let (disk, changes) = Disk::run(before, steps);
     let changes: Vec<&Change> = changes.iter().flatten().collect();
-    let lasts = |at: usize, change: &Change| {
+    let is_durable = |at: usize, change: &Change| {
         let synced = |id: usize| {
             let later = changes[at..].iter();
             later
@@ -109,36 +109,39 @@ pub(crate) fn cut(before: &Tree, steps: &[Step]) -> BTreeSet<Tree> {
                 > 0
         };
         match change {
-            Change::Enter(name, _) | Change::Leave(name) => synced(name.0),
+            Change::Link(name, _) | Change::Unlink(name) => synced(name.0),
             // A rename is atomic across both directories, as journaling file systems guarantee.
-            Change::Move(from, to) => synced(from.0) || synced(to.0),
-            Change::Fill(id, _) => synced(*id),
+            Change::Rename(from, to) => synced(from.0) || synced(to.0),
+            Change::Write(id, _) => synced(*id),
             Change::Sync(_) => true,
         }
     };
     let certain: Vec<bool> = changes
         .iter()
         .enumerate()
-        .map(|(at, change)| lasts(at, change))
+        .map(|(at, change)| is_durable(at, change))
         .collect();
     let open: Vec<usize> = (0..changes.len()).filter(|at| !certain[*at]).collect();
-    let ways = open.iter().map(|at| {
-        if matches!(changes[*at], Change::Fill(..)) {
+    let outcomes = open.iter().map(|at| {
+        if matches!(changes[*at], Change::Write(..)) {
             3
         } else {
             2
         }
     });
-    let ways: Vec<usize> = ways.collect();
-    let all: usize = ways.iter().product();
-    assert!(all <= 4096, "too many disk states ({all}) after steps {steps:?}");
+    let outcomes: Vec<usize> = outcomes.collect();
+    let all: usize = outcomes.iter().product();
+    assert!(
+        all <= 4096,
+        "too many disk states ({all}) after steps {steps:?}"
+    );
     (0..all)
         .map(|mut which| {
             let mut level = vec![2; changes.len()];
-            for (at, ways) in open.iter().zip(&ways) {
+            for (at, outcomes) in open.iter().zip(&outcomes) {
                 // A directory entry is either kept or lost, never partly written.
-                level[*at] = (which % ways) * if *ways == 2 { 2 } else { 1 };
-                which /= ways;
+                level[*at] = (which % outcomes) * if *outcomes == 2 { 2 } else { 1 };
+                which /= outcomes;
             }
             let mut kept = disk.clone();
             for (change, level) in changes.iter().zip(level) {
@@ -154,19 +157,19 @@ type Name = (usize, OsString);
 
 /// A step, with its paths resolved to the inodes that existed when it ran.
 enum Change {
-    Enter(Name, usize),
-    Move(Name, Name),
-    Leave(Name),
-    Fill(usize, Vec<u8>),
+    Link(Name, usize),
+    Rename(Name, Name),
+    Unlink(Name),
+    Write(usize, Vec<u8>),
     Sync(usize),
 }
 
 #[derive(Clone, Default)]
 struct Disk {
     names: BTreeMap<Name, usize>,
-    things: Vec<AtPath>,
+    inodes: Vec<Inode>,
     /// The inodes of parent directories that only lead to the snapshot and are not part of it.
-    way: BTreeSet<usize>,
+    ancestors: BTreeSet<usize>,
 }
 
 impl Disk {
@@ -174,17 +177,17 @@ impl Disk {
     /// effect.
     fn run(before: &Tree, steps: &[Step]) -> (Self, Vec<Option<Change>>) {
         let mut disk = Self::default();
-        disk.things.push(AtPath::Folder(0o755));
+        disk.inodes.push(Inode::Directory(0o755));
         for root in ROOTS {
-            disk.folders(Path::new(root));
+            disk.create_ancestors(Path::new(root));
         }
         for (path, kept) in before {
-            if let Some(above) = path.parent() {
-                disk.folders(above);
+            if let Some(parent) = path.parent() {
+                disk.create_ancestors(parent);
             }
             let name = disk.name(path).unwrap();
-            disk.things.push(kept.clone());
-            disk.names.insert(name, disk.things.len() - 1);
+            disk.inodes.push(kept.clone());
+            disk.names.insert(name, disk.inodes.len() - 1);
         }
         let mut now = disk.clone();
         let mut changes = Vec::new();
@@ -197,21 +200,21 @@ impl Disk {
         }
         // Keep every inode that was ever created, but empty. Only the directory entries decide
         // which inodes survive.
-        let made = now.things.split_off(disk.things.len()).into_iter();
-        disk.things.extend(made.map(|kept| match kept {
-            AtPath::File(mode, _) => AtPath::File(mode, Vec::new()),
+        let made = now.inodes.split_off(disk.inodes.len()).into_iter();
+        disk.inodes.extend(made.map(|kept| match kept {
+            Inode::File(mode, _) => Inode::File(mode, Vec::new()),
             other => other,
         }));
         (disk, changes)
     }
 
-    fn folders(&mut self, path: &Path) {
+    fn create_ancestors(&mut self, path: &Path) {
         if self.find(path).is_none() {
-            self.folders(path.parent().unwrap());
+            self.create_ancestors(path.parent().unwrap());
             let name = self.name(path).unwrap();
-            self.things.push(AtPath::Folder(0o755));
-            self.way.insert(self.things.len() - 1);
-            self.names.insert(name, self.things.len() - 1);
+            self.inodes.push(Inode::Directory(0o755));
+            self.ancestors.insert(self.inodes.len() - 1);
+            self.names.insert(name, self.inodes.len() - 1);
         }
     }
 
@@ -227,27 +230,32 @@ impl Disk {
         Some((self.find(path.parent()?)?, path.file_name()?.to_owned()))
     }
 
-    fn enter(&mut self, path: &Path, thing: AtPath) -> Option<Change> {
+    fn create(&mut self, path: &Path, inode: Inode) -> Option<Change> {
         let name = self.name(path);
-        let name = name.unwrap_or_else(|| panic!("the parent directory of {} is not in the model", path.display()));
+        let name = name.unwrap_or_else(|| {
+            panic!(
+                "the parent directory of {} is not in the model",
+                path.display()
+            )
+        });
         if self.names.contains_key(&name) {
             return None;
         }
-        self.things.push(thing);
-        Some(Change::Enter(name, self.things.len() - 1))
+        self.inodes.push(inode);
+        Some(Change::Link(name, self.inodes.len() - 1))
     }
 
     fn change(&mut self, step: &Step) -> Option<Change> {
         match step {
-            Step::Make(path, mode) => self.enter(path, AtPath::Folder(*mode)),
-            Step::Create(path, mode) => self.enter(path, AtPath::File(*mode, Vec::new())),
-            Step::Link(path, target) => self.enter(path, AtPath::Link(target.clone())),
-            Step::Write(path, bytes) => Some(Change::Fill(self.find(path)?, bytes.clone())),
+            Step::CreateDirectory(path, mode) => self.create(path, Inode::Directory(*mode)),
+            Step::Create(path, mode) => self.create(path, Inode::File(*mode, Vec::new())),
+            Step::Link(path, target) => self.create(path, Inode::Link(target.clone())),
+            Step::Write(path, bytes) => Some(Change::Write(self.find(path)?, bytes.clone())),
             Step::Sync(path) => Some(Change::Sync(self.find(path)?)),
-            Step::Remove(path) => self.find(path).and(self.name(path)).map(Change::Leave),
+            Step::Remove(path) => self.find(path).and(self.name(path)).map(Change::Unlink),
             Step::Rename(from, to) => {
                 self.find(from)?;
-                Some(Change::Move(self.name(from)?, self.name(to)?))
+                Some(Change::Rename(self.name(from)?, self.name(to)?))
             }
         }
     }
@@ -259,21 +267,21 @@ impl Disk {
             return;
         }
         match change {
-            Change::Enter(name, id) => drop(self.names.insert(name.clone(), *id)),
-            Change::Move(from, to) => {
+            Change::Link(name, id) => drop(self.names.insert(name.clone(), *id)),
+            Change::Rename(from, to) => {
                 if let Some(id) = self.names.remove(from) {
                     self.names.insert(to.clone(), id);
                 }
             }
-            Change::Leave(name) => {
+            Change::Unlink(name) => {
                 let id = self.names.get(name).copied();
                 // A directory that is not empty is not removed.
-                if self.names.keys().all(|(above, _)| Some(*above) != id) {
+                if self.names.keys().all(|(parent, _)| Some(*parent) != id) {
                     self.names.remove(name);
                 }
             }
-            Change::Fill(id, bytes) => {
-                if let AtPath::File(_, kept) = &mut self.things[*id] {
+            Change::Write(id, bytes) => {
+                if let Inode::File(_, kept) = &mut self.inodes[*id] {
                     *kept = bytes[..bytes.len() * level / 2].to_owned();
                 }
             }
@@ -285,14 +293,17 @@ impl Disk {
         let mut tree = Tree::new();
         let mut left = vec![(0, PathBuf::from("/"))];
         while let Some((folder, path)) = left.pop() {
-            let here = self.names.iter().filter(|((above, _), _)| *above == folder);
+            let here = self
+                .names
+                .iter()
+                .filter(|((parent, _), _)| *parent == folder);
             for ((_, name), id) in here {
                 let path = path.join(name);
-                if matches!(self.things[*id], AtPath::Folder(_)) {
+                if matches!(self.inodes[*id], Inode::Directory(_)) {
                     left.push((*id, path.clone()));
                 }
-                if !self.way.contains(id) {
-                    tree.insert(path, self.things[*id].clone());
+                if !self.ancestors.contains(id) {
+                    tree.insert(path, self.inodes[*id].clone());
                 }
             }
         }
@@ -301,7 +312,7 @@ impl Disk {
 }
 
 #[test]
-fn a_replaced_file_is_the_old_or_the_new_and_nothing_else() {
+fn replaced_file_has_old_or_new_content_after_any_power_cut() {
     let steps = |path: &Path| {
         crate::durable::steps::record(usize::MAX);
         crate::durable::replace(path, b"new!", 0o600).unwrap();
@@ -312,16 +323,23 @@ fn a_replaced_file_is_the_old_or_the_new_and_nothing_else() {
     crate::durable::replace(&path, b"old", 0o600).unwrap();
     let before = read(&[scratch.path()]);
     let steps = steps(&path);
-    let there = |tree: &Tree| match tree.get(&path) {
-        Some(AtPath::File(_, bytes)) => String::from_utf8(bytes.clone()).unwrap(),
+    let content = |tree: &Tree| match tree.get(&path) {
+        Some(Inode::File(_, bytes)) => String::from_utf8(bytes.clone()).unwrap(),
         other => format!("{other:?}"),
     };
     let mut found = BTreeSet::new();
     for count in 0..=steps.len() {
-        found.extend(cut(&before, &steps[..count]).iter().map(there));
+        found.extend(
+            after_power_cut(&before, &steps[..count])
+                .iter()
+                .map(content),
+        );
     }
     assert_eq!(found, ["new!", "old"].map(str::to_owned).into());
-    let last: BTreeSet<_> = cut(&before, &steps).iter().map(there).collect();
+    let last: BTreeSet<_> = after_power_cut(&before, &steps)
+        .iter()
+        .map(content)
+        .collect();
     assert_eq!(
         last,
         ["new!".to_owned()].into(),
@@ -330,8 +348,11 @@ fn a_replaced_file_is_the_old_or_the_new_and_nothing_else() {
     // Check that the model detects missing syncs. Without the file's sync the content may be torn,
     // and without the directory's sync the old file may remain.
     let synced = |step: &Step| matches!(step, Step::Sync(_));
-    let careless: Vec<_> = steps.iter().filter(|step| !synced(step)).cloned().collect();
-    let torn: BTreeSet<_> = cut(&before, &careless).iter().map(there).collect();
+    let without_sync: Vec<_> = steps.iter().filter(|step| !synced(step)).cloned().collect();
+    let torn: BTreeSet<_> = after_power_cut(&before, &without_sync)
+        .iter()
+        .map(content)
+        .collect();
     assert_eq!(torn, ["", "ne", "new!", "old"].map(str::to_owned).into());
-    assert_eq!(there(&killed(&before, &careless)), "new!");
+    assert_eq!(content(&after_kill(&before, &without_sync)), "new!");
 }

@@ -8,17 +8,17 @@ use std::sync::Arc;
 use machine_config::Role;
 use machine_config::generate::{self, ClusterDescription, NodeDescription};
 use machine_plan::action::Action;
-use machine_plan::desired::Desired;
-use machine_plan::observed::{Observed, Probe, Route};
-use machine_plan::stages::{Stage, verdict};
+use machine_plan::desired::DesiredState;
+use machine_plan::observed::{ObservedState, PodRoute, Probe};
+use machine_plan::stages::{Stage, plan_single_stage};
 use machine_plan::verdict::Verdict;
 use nix::sched::{CloneFlags, unshare};
 
 use super::disk::{self, Tree};
 use crate::host::systemd::tests::bench::{Behaviour, Bench};
-use crate::ledger::{Entry, Ledger};
+use crate::ledger::{ConfigEntry, Ledger};
 use crate::network::routes;
-use crate::node::orders::Orders;
+use crate::node::operations::OperationStore;
 use crate::testing::cluster;
 use crate::testing::kubernetes_version;
 use crate::{Node, facts};
@@ -27,7 +27,7 @@ use crate::{Node, facts};
 pub(super) const STATE: &str = "/var/lib/machined";
 
 /// Sets up the machine's network. `VIRTUAL_IP` is in the same subnet.
-const NETWORK: &str = "set -e
+const NETWORK_SETUP: &str = "set -e
 ip link set lo up
 ip link add here type veth peer name there
 ip addr add 10.0.2.15/24 dev here
@@ -35,7 +35,7 @@ ip link set here up
 ip link set there up";
 const VIRTUAL_IP: &str = "10.0.2.100";
 
-const FOLDERS: &str = "set -e
+const MOUNT_SETUP: &str = "set -e
 mount --make-rprivate /
 for folder in /etc /run /var/lib; do mount -t tmpfs none $folder; done";
 
@@ -54,9 +54,9 @@ static UNITS: [&str; 10] = [
 ];
 
 /// Runs a test in new mount, network and hostname namespaces.
-pub(super) fn alone<B, S>(
+pub(super) fn run_isolated<B, S>(
     bench: impl FnOnce() -> B + Send + 'static,
-    story: impl FnOnce(Bench) -> S + Send + 'static,
+    test: impl FnOnce(Bench) -> S + Send + 'static,
 ) where
     B: Future<Output = Bench>,
     S: Future<Output = ()>,
@@ -66,15 +66,15 @@ pub(super) fn alone<B, S>(
     let thread = thread.spawn(|| {
         let own = CloneFlags::CLONE_NEWNS | CloneFlags::CLONE_NEWNET | CloneFlags::CLONE_NEWUTS;
         unshare(own).expect("cannot create namespaces: run as root");
-        sh(NETWORK);
+        sh(NETWORK_SETUP);
         let mut runtime = tokio::runtime::Builder::new_current_thread();
         let runtime = runtime.enable_all().build().unwrap();
         runtime.block_on(async {
             // systemd needs the host's directories to start, so start it before mounting over them.
             let bench = bench().await;
             bench.write(&UNITS.map(|unit| (unit, Behaviour::Works)));
-            sh(FOLDERS);
-            story(bench).await;
+            sh(MOUNT_SETUP);
+            test(bench).await;
         });
     });
     if let Err(why) = thread.unwrap().join() {
@@ -99,7 +99,7 @@ pub(super) fn document() -> String {
 
 /// Returns a control plane config with a virtual IP, which also enables the load balancer.
 pub(super) fn with_virtual_ip() -> String {
-    let secrets = generate::secrets(std::time::SystemTime::now()).unwrap();
+    let secrets = generate::new_secrets(std::time::SystemTime::now()).unwrap();
     let secrets = machine_config::read_secrets(secrets.expose().as_bytes()).unwrap();
     let description = ClusterDescription {
         name: "demo".to_owned(),
@@ -112,8 +112,8 @@ pub(super) fn with_virtual_ip() -> String {
         }],
         ..ClusterDescription::default()
     };
-    let documents = generate::documents(&description, &secrets, std::time::SystemTime::now());
-    documents.unwrap()[0].stream().expose().to_owned()
+    let documents = generate::node_documents(&description, &secrets, std::time::SystemTime::now());
+    documents.unwrap()[0].to_yaml_stream().expose().to_owned()
 }
 
 /// The names of the units that a stage manages.
@@ -131,14 +131,14 @@ pub(super) fn units(stage: Stage) -> Units {
 
 /// Kernel and systemd state, which outlives the agent's process.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Outside {
+pub(super) struct SystemState {
     pub(super) hostname: String,
-    pub(super) routes: Vec<Route>,
+    pub(super) routes: Vec<PodRoute>,
     /// The units that are active or have failed, with their states.
     pub(super) units: Vec<(&'static str, String)>,
 }
 
-impl Outside {
+impl SystemState {
     /// Returns the state after a boot.
     pub(super) fn fresh() -> Self {
         Self {
@@ -148,14 +148,14 @@ impl Outside {
         }
     }
 
-    pub(super) async fn look(bench: &Bench, which: Units) -> Self {
-        let Probe::Seen(mut routes) = routes::look().await else {
+    pub(super) async fn capture(bench: &Bench, unit_names: Units) -> Self {
+        let Probe::Seen(mut routes) = routes::observe_routes().await else {
             panic!("cannot read the routes")
         };
         routes.sort();
         let mut units = Vec::new();
-        for unit in which.iter().copied() {
-            match bench.systemd.unit(unit).await {
+        for unit in unit_names.iter().copied() {
+            match bench.systemd.unit_state(unit).await {
                 Probe::Seen(seen) if seen.active_state == "inactive" => {}
                 Probe::Seen(seen) => units.push((unit, seen.active_state)),
                 other => panic!("{unit}: {other:?}"),
@@ -169,18 +169,18 @@ impl Outside {
     }
 
     /// Puts the machine into this state.
-    pub(super) async fn put(&self, bench: &Bench, which: Units) {
+    pub(super) async fn restore(&self, bench: &Bench, unit_names: Units) {
         facts::set_hostname(&self.hostname).unwrap();
-        let now = Self::look(bench, which).await;
-        routes::set(&self.routes, &[]).await.unwrap();
+        let now = Self::capture(bench, unit_names).await;
+        routes::update_routes(&self.routes, &[]).await.unwrap();
         let other = now.routes.iter().filter(|r| !self.routes.contains(r));
         let other: Vec<_> = other.cloned().collect();
-        routes::set(&[], &other).await.unwrap();
-        for unit in which.iter().copied() {
+        routes::update_routes(&[], &other).await.unwrap();
+        for unit in unit_names.iter().copied() {
             let state = |all: &Self| all.units.iter().find(|u| u.0 == unit).map(|u| u.1.clone());
-            let (is, wanted) = (state(&now), state(self));
+            let (actual, wanted) = (state(&now), state(self));
             match wanted.as_deref() {
-                _ if is == wanted => {}
+                _ if actual == wanted => {}
                 // Starting the unit clears a failed state.
                 None => {
                     bench.systemd.start(unit).await.unwrap();
@@ -200,7 +200,15 @@ impl Outside {
 pub(super) async fn fail(bench: &Bench, unit: &str) {
     bench.crash(unit).await;
     let failed = async {
-        while bench.systemd.unit(unit).await.seen().unwrap().active_state != "failed" {
+        while bench
+            .systemd
+            .unit_state(unit)
+            .await
+            .seen()
+            .unwrap()
+            .active_state
+            != "failed"
+        {
             tokio::time::sleep(std::time::Duration::from_millis(10)).await;
         }
     };
@@ -211,11 +219,11 @@ pub(super) async fn fail(bench: &Bench, unit: &str) {
 pub(super) struct Agent {
     pub(super) node: Node,
     pub(super) ledger: Arc<Ledger>,
-    pub(super) entry: Arc<Entry>,
+    pub(super) entry: Arc<ConfigEntry>,
 }
 
 /// Adds mocked responses from other components to an observation.
-pub(super) type Played = fn(&Desired, &mut Observed);
+pub(super) type MockObservations = fn(&DesiredState, &mut ObservedState);
 
 impl Agent {
     pub(super) fn start(bench: &Bench) -> Self {
@@ -225,8 +233,8 @@ impl Agent {
                 bench.systemd.clone(),
                 Arc::clone(&ledger),
                 Arc::default(),
-                Orders::new(
-                    Path::new(crate::paths::NOTES),
+                OperationStore::new(
+                    Path::new(crate::paths::NOTES_DIR),
                     &Path::new(STATE).join("ledger"),
                     Arc::new(|_, _| {}),
                 ),
@@ -237,20 +245,20 @@ impl Agent {
     }
 
     /// Observes the machine and returns the stage's verdict.
-    pub(super) async fn look(&self, stage: Stage, played: Played) -> Verdict {
+    pub(super) async fn stage_verdict(&self, stage: Stage, mock: MockObservations) -> Verdict {
         let facts = self.node.facts(&self.entry);
         let bundle = &self.entry.bundle;
         let secrets = bundle.secrets.as_ref().unwrap();
         let joined = self.ledger.membership().unwrap();
-        let desired = Desired::new(&bundle.config, secrets, &facts, None, joined.as_ref());
+        let desired = DesiredState::new(&bundle.config, secrets, &facts, None, joined.as_ref());
         let mut observed = Box::pin(self.node.observe(&self.entry, &desired, &facts)).await;
-        played(&desired, &mut observed);
+        mock(&desired, &mut observed);
         let now = crate::time::now_ms() / 1000;
-        verdict(stage, &desired, &observed, now).unwrap()
+        plan_single_stage(stage, &desired, &observed, now).unwrap()
     }
 
-    pub(super) async fn plan(&self, stage: Stage, played: Played) -> Vec<Action> {
-        match self.look(stage, played).await {
+    pub(super) async fn plan(&self, stage: Stage, mock: MockObservations) -> Vec<Action> {
+        match self.stage_verdict(stage, mock).await {
             Verdict::Act { actions } => actions,
             _ => Vec::new(),
         }
@@ -262,9 +270,9 @@ impl Agent {
     }
 
     /// Executes actions until the stage plans no more, and returns its final verdict.
-    pub(super) async fn settle(&self, stage: Stage, played: Played) -> Verdict {
+    pub(super) async fn settle(&self, stage: Stage, mock: MockObservations) -> Verdict {
         for _ in 0..20 {
-            match self.look(stage, played).await {
+            match self.stage_verdict(stage, mock).await {
                 Verdict::Act { actions } => {
                     for action in &actions {
                         self.execute(action).await;
@@ -279,22 +287,22 @@ impl Agent {
 
 /// A snapshot of the machine's disk, kernel and systemd state.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Moment {
+pub(super) struct MachineSnapshot {
     pub(super) disk: Tree,
-    pub(super) outside: Outside,
+    pub(super) system: SystemState,
 }
 
-impl Moment {
-    pub(super) async fn look(bench: &Bench, which: Units) -> Self {
+impl MachineSnapshot {
+    pub(super) async fn capture(bench: &Bench, unit_names: Units) -> Self {
         Self {
             disk: disk::read(&disk::roots()),
-            outside: Outside::look(bench, which).await,
+            system: SystemState::capture(bench, unit_names).await,
         }
     }
 
-    pub(super) async fn put(&self, bench: &Bench, which: Units) {
+    pub(super) async fn restore(&self, bench: &Bench, unit_names: Units) {
         // Restore the files last, because starting a unit may change them.
-        self.outside.put(bench, which).await;
-        disk::put(&disk::roots(), &self.disk);
+        self.system.restore(bench, unit_names).await;
+        disk::restore(&disk::roots(), &self.disk);
     }
 }

@@ -1,6 +1,6 @@
 //! Tests a crash after every step of changing the machine's pinned minor versions.
 
-use machine_plan::minors::Pins;
+use machine_plan::minor_versions::PinnedVersions;
 
 use super::disk;
 use crate::durable::{self, steps};
@@ -8,13 +8,13 @@ use crate::ledger::Ledger;
 use crate::testing::Scratch;
 
 #[test]
-fn whenever_the_power_goes_minors_are_whole_and_the_next_run_has_them_twice() {
+fn pinned_minor_versions_and_their_backup_survive_a_crash_at_any_step() {
     let scratch = Scratch::new();
     let roots = [scratch.path()];
     let folder = scratch.path().join("ledger");
     let open = || Ledger::open(&folder, crate::boot::clock()).unwrap();
     let [old, new] = [r#"{"apiServer":36}"#, r#"{"apiServer":37}"#]
-        .map(|text| serde_json::from_str::<Pins>(text).unwrap());
+        .map(|text| serde_json::from_str::<PinnedVersions>(text).unwrap());
     assert!(open().change_pins(|_| old.clone()).unwrap());
 
     let (ledger, before) = (open(), disk::read(&roots));
@@ -22,10 +22,10 @@ fn whenever_the_power_goes_minors_are_whole_and_the_next_run_has_them_twice() {
     assert!(ledger.change_pins(|_| new.clone()).unwrap());
     let taken = steps::recorded();
     for count in 0..=taken.len() {
-        let mut trees = disk::cut(&before, &taken[..count]);
-        trees.insert(disk::killed(&before, &taken[..count]));
+        let mut trees = disk::after_power_cut(&before, &taken[..count]);
+        trees.insert(disk::after_kill(&before, &taken[..count]));
         for tree in trees {
-            disk::put(&roots, &tree);
+            disk::restore(&roots, &tree);
             let found = open().pins();
             assert!(
                 found == new || found == old && count < taken.len(),

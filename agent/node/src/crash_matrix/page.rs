@@ -26,14 +26,14 @@ impl Row {
 #[derive(Clone, Copy)]
 pub(super) enum Cell {
     /// The row's tests crash the agent at this point.
-    Green,
+    Tested,
     /// Recovery is argued instead of tested.
-    Rule(&'static Why),
+    Rule(&'static Argument),
 }
 
 /// The argument why a crash point needs no test of its own.
-pub(super) struct Why {
-    word: &'static str,
+pub(super) struct Argument {
+    label: &'static str,
     text: &'static str,
     tests: &'static [Test],
 }
@@ -55,17 +55,17 @@ const KILLS: Test = test(
 );
 const THREE: Test = test(
     "agent/node/src/etcd/cluster/real.rs",
-    "three_members_come_together_under_kills_and_a_wiped_one_comes_back",
+    "three_members_join_despite_kills_and_a_wiped_member_rejoins",
 );
 
-pub(super) const ONE_STEP: &Why = &Why {
-    word: "atomic",
+pub(super) const ONE_STEP: &Argument = &Argument {
+    label: "atomic",
     text: "The change is a single system call or request. It either happens or does not, and the neighboring cells cover both cases.",
     tests: &[],
 };
 
-pub(super) const API: &Why = &Why {
-    word: "API server",
+pub(super) const API: &Argument = &Argument {
+    label: "API server",
     text: "The API server acknowledges a change only after etcd has synced it to its log. This machine \
      stores nothing about the change, and the next reconcile pass queries the API. A power cut is \
      therefore equivalent to killing the agent. Acknowledged changes survive even if this \
@@ -73,16 +73,16 @@ pub(super) const API: &Why = &Why {
     tests: &[KILLS],
 };
 
-pub(super) const CLUSTER: &Why = &Why {
-    word: "etcd membership",
+pub(super) const MEMBERSHIP: &Argument = &Argument {
+    label: "etcd membership",
     text: "A membership change is one entry in etcd's log, which a quorum syncs before it is \
      acknowledged. This machine stores nothing about the change, and the next reconcile pass \
      queries a voting member. A power cut is therefore equivalent to killing the agent.",
     tests: &[KILLS, THREE],
 };
 
-pub(super) const TURN: &Why = &Why {
-    word: "lock key",
+pub(super) const LOCK: &Argument = &Argument {
+    label: "lock key",
     text: "The maintenance lock is one etcd key. It is changed by a compare-and-swap transaction, which \
      a quorum syncs before it is acknowledged. This machine stores nothing about the lock, and \
      the next reconcile pass reads it with a quorum read. A power cut is therefore equivalent to \
@@ -90,33 +90,33 @@ pub(super) const TURN: &Why = &Why {
     tests: &[],
 };
 
-pub(super) const LEASE: &Why = &Why {
-    word: "lease",
+pub(super) const LEASE: &Argument = &Argument {
+    label: "lease",
     text: "One request changes the node, between two requests that acquire and release the controller \
      manager's lease. A crash between them leaves this machine holding the lease. The next run of \
      the agent acquires it again; otherwise it expires after 15 s.",
     tests: &[test(
         "agent/node/src/kube/leases/tests.rs",
-        "a_lease_is_taken_from_nobody",
+        "lease_is_acquired_only_if_missing_free_or_already_held",
     )],
 };
 
-pub(super) const ELECTION: &Why = &Why {
-    word: "election",
+pub(super) const ELECTION: &Argument = &Argument {
+    label: "election",
     text: "The leader is elected by the voters and is not stored. A transfer that does not finish \
      within etcd's election timeout leaves the leader unchanged. A power cut during the effect is \
      therefore an ordinary power cut of the leader or of a follower.",
     tests: &[],
 };
 
-pub(super) const NOBODY: &Why = &Why {
-    word: "not planned",
+pub(super) const NOT_PLANNED: &Argument = &Argument {
+    label: "not planned",
     text: "No stage currently plans this effect. systemd can reload its unit files any number of times, and a reload leaves nothing that survives a reboot.",
     tests: RELOADS,
 };
 
-pub(super) const LINK: &Why = &Why {
-    word: "file removed last",
+pub(super) const LINK: &Argument = &Argument {
+    label: "file removed last",
     text: "The interface is deleted before the file that created it. As long as the file exists, the next run removes both. After a reboot, neither exists.",
     tests: LINKS,
 };
@@ -124,22 +124,22 @@ pub(super) const LINK: &Why = &Why {
 pub(super) const LINKS: &[Test] = &[
     test(
         "agent/node/src/network/links.rs",
-        "an_interface_that_was_made_goes_and_may_be_gone_already",
+        "deleting_a_virtual_interface_is_idempotent",
     ),
     test(
         "agent/plan/src/stages/host/tests.rs",
-        "an_interface_that_was_made_goes_before_the_file_that_makes_it",
+        "bond_is_deleted_before_its_netdev_file_is_changed_or_removed",
     ),
 ];
 
-pub(super) const MEMORY: &Why = &Why {
-    word: "memory",
+pub(super) const MEMORY: &Argument = &Argument {
+    label: "memory",
     text: "The effect only adds an event, which the agent keeps in memory. The next run reports the event again.",
     tests: SERVING,
 };
 
-pub(super) const WHOLE: &Why = &Why {
-    word: "all or nothing",
+pub(super) const ALL_OR_NOTHING: &Argument = &Argument {
+    label: "all or nothing",
     text: "The agent only starts the backup, and a systemd unit does the work. An incomplete backup has \
      a temporary name, and the next run deletes it. A backup counts only once it is verified, \
      and its metadata is written last. If the machine that was due to take the backup is gone, it \
@@ -150,42 +150,42 @@ pub(super) const WHOLE: &Why = &Why {
 pub(super) const BACKUPS: &[Test] = &[
     test(
         "agent/node/src/etcd/backup/tests.rs",
-        "what_was_cut_short_is_no_copy",
+        "incomplete_backups_are_not_listed_and_are_cleaned_up",
     ),
     test(
         "agent/plan/src/backup/tests.rs",
-        "only_one_takes_it_at_a_time",
+        "only_one_etcd_member_takes_a_backup_at_a_time",
     ),
 ];
 
-pub(super) const LEAVE: &Why = &Why {
-    word: "repeated",
+pub(super) const DRAIN_REPEATS: &Argument = &Argument {
+    label: "repeated",
     text: "The drain precedes a kubelet restart, which stays planned until it has happened. The next run evicts the remaining pods and removes the cordon.",
     tests: DRAINS,
 };
 
-pub(super) const ORDER: &Why = &Why {
-    word: "operation",
+pub(super) const OPERATION: &Argument = &Argument {
+    label: "operation",
     text: "The steps of an operation are not stored. The next run of the agent finds the operation's \
      record and repeats all steps. The steps are tested together; see the table of operations.",
     tests: &[],
 };
 
-const fn of_order(name: &'static str) -> Test {
+const fn operation_test(name: &'static str) -> Test {
     test("agent/node/src/crash_matrix/operations.rs", name)
 }
 
 pub(super) const GOING_DOWN: &[Test] = &[
-    of_order("reboot_resumes_after_kill_but_not_after_power_cut"),
-    of_order("shutdown_resumes_after_kill_but_not_after_power_cut"),
-    of_order("upgrade_or_rollback_resumes_after_kill_but_not_after_power_cut"),
-    of_order("reset_resumes_after_kill_or_power_cut"),
+    operation_test("reboot_resumes_after_kill_but_not_after_power_cut"),
+    operation_test("shutdown_resumes_after_kill_but_not_after_power_cut"),
+    operation_test("upgrade_or_rollback_resumes_after_kill_but_not_after_power_cut"),
+    operation_test("reset_resumes_after_kill_or_power_cut"),
 ];
 
 pub(super) const DRAINS: &[Test] = &[
     test(
         "agent/plan/src/stages/node/tests.rs",
-        "pods_leave_before_processors_are_given_out_anew",
+        "node_is_drained_before_the_cpu_manager_policy_changes",
     ),
     test(
         "agent/node/src/kube/drain/tests.rs",
@@ -195,18 +195,18 @@ pub(super) const DRAINS: &[Test] = &[
 
 pub(super) const SERVING: &[Test] = &[test(
     "agent/node/src/kube/tests/real/serving.rs",
-    "a_kubelet_is_given_its_own_names_and_no_others",
+    "serving_csr_is_approved_only_for_the_nodes_own_names_and_addresses",
 )];
 
 pub(super) const RELOADS: &[Test] = &[test(
     "agent/node/src/host/systemd/tests/scenarios.rs",
-    "changed_unit_files_count_after_one_reload",
+    "changed_unit_files_take_effect_after_one_daemon_reload",
 )];
 pub(super) const OBJECTS: &[Test] = &[real("objects")];
-pub(super) const NODES: &[Test] = &[real("this_machines_node")];
+pub(super) const NODES: &[Test] = &[real("node_updates_are_idempotent_after_a_crash")];
 pub(super) const MEMBERS: &[Test] = &[test(
     "agent/node/src/etcd/cluster/real/matrix.rs",
-    "what_is_asked_of_the_cluster_ends_at_any_step",
+    "etcd_cluster_actions_survive_a_crash_at_any_step",
 )];
 
 /// The membership test with three members.
@@ -239,7 +239,7 @@ what the stage says. Left out is a note in `/run/machined` that was being writte
 it goes with the boot. Other words are rules, below.
 ";
 
-const HOW: &str = "
+const METHOD: &str = "
 ## How it is tried
 
 - The real planner comes to the effect by itself, from a real look; the real adapter carries it out, in
@@ -260,32 +260,37 @@ themselves; a file system that does half of a rename, or loses a name although i
 Two crashes in a row are tried only by chance, in the tests that kill at random.
 ";
 
-const STARTS: Test = test(
+const BOOTS_AFTER_POWER_CUT: Test = test(
     "agent/node/src/upgrade/boot_loader.rs",
-    "whenever_the_power_goes_one_whole_system_starts",
+    "power_loss_while_changing_boot_entries_leaves_a_bootable_system",
 );
-const TWICE: Test = test(
+const DUPLICATE_BOOT_ENTRY: Test = test(
     "agent/node/src/upgrade/boot_loader.rs",
-    "one_that_is_there_by_two_names_is_written_anew",
+    "boot_entry_stored_under_two_names_is_recreated_as_a_trial_entry",
 );
 
 /// The operations and boot changes, each with what must hold after a crash at any step, and its
 /// tests.
-const ORDERS: [(&str, &str, &[Test]); 13] = [
+const OPERATIONS: [(&str, &str, &[Test]); 13] = [
     (
         "reboot, shutdown",
         "killed: the operation resumes; power cut: the operation ends, and the machine does not reboot twice",
-        &[of_order("reboot_resumes_after_kill_but_not_after_power_cut"), of_order("shutdown_resumes_after_kill_but_not_after_power_cut")],
+        &[
+            operation_test("reboot_resumes_after_kill_but_not_after_power_cut"),
+            operation_test("shutdown_resumes_after_kill_but_not_after_power_cut"),
+        ],
     ),
     (
         "upgrade, rollback",
         "as for reboot; the boot loader is updated last",
-        &[of_order("upgrade_or_rollback_resumes_after_kill_but_not_after_power_cut")],
+        &[operation_test(
+            "upgrade_or_rollback_resumes_after_kill_but_not_after_power_cut",
+        )],
     ),
     (
         "reset",
         "killed or power cut: an acknowledged reset resumes",
-        &[of_order("reset_resumes_after_kill_or_power_cut")],
+        &[operation_test("reset_resumes_after_kill_or_power_cut")],
     ),
     (
         "cancel an operation",
@@ -298,11 +303,11 @@ const ORDERS: [(&str, &str, &[Test]); 13] = [
         &[
             test(
                 "agent/node/src/provision/reset/wipe/tests.rs",
-                "whenever_the_power_goes_the_next_start_wipes_all_before_anything_is_mounted",
+                "wipe_interrupted_at_any_step_is_completed_on_the_next_boot",
             ),
             test(
                 "agent/node/src/upgrade/release/write.rs",
-                "a_reset_leaves_one_entry_without_arguments_wherever_it_is_cut_short",
+                "retried_reset_leaves_one_boot_entry_without_extra_kernel_arguments",
             ),
         ],
     ),
@@ -311,7 +316,7 @@ const ORDERS: [(&str, &str, &[Test]); 13] = [
         "the old system boots, or the new system, or the installer, which starts over; the disk never appears unused",
         &[test(
             "agent/node/src/provision/install/tests.rs",
-            "a_renewal_that_is_cut_short_begins_anew_and_touches_no_data",
+            "interrupted_reinstall_can_be_retried_and_preserves_data",
         )],
     ),
     (
@@ -319,30 +324,30 @@ const ORDERS: [(&str, &str, &[Test]); 13] = [
         "the running version boots from a complete image",
         &[test(
             "agent/node/src/upgrade/release/write.rs",
-            "whenever_the_power_goes_the_running_system_starts",
+            "running_system_stays_bootable_if_clearing_boot_entries_is_interrupted",
         )],
     ),
     (
         "boot another version, or roll back to the previous version",
         "one of the two versions boots, and both remain installed",
-        &[STARTS],
+        &[BOOTS_AFTER_POWER_CUT],
     ),
     (
         "mark the new version as good",
         "as above; the version is marked as good, or repeats its trial boot",
-        &[STARTS, TWICE],
+        &[BOOTS_AFTER_POWER_CUT, DUPLICATE_BOOT_ENTRY],
     ),
     (
         "mark the new version as failed",
         "as above; the version is marked as failed, or is tried once more",
-        &[STARTS, TWICE],
+        &[BOOTS_AFTER_POWER_CUT, DUPLICATE_BOOT_ENTRY],
     ),
     (
         "cache a rollout's release for other machines",
         "killed: the cache holds one complete release or none, and the next run receives the release again",
         &[test(
-            "agent/node/src/upgrade/rollout/kept.rs",
-            "whoever_is_ended_while_it_is_replaced_leaves_a_whole_release_or_none",
+            "agent/node/src/upgrade/rollout/release_cache.rs",
+            "interrupted_cache_update_leaves_a_complete_release_or_none",
         )],
     ),
     (
@@ -350,7 +355,7 @@ const ORDERS: [(&str, &str, &[Test]); 13] = [
         "killed or power cut: the minor versions are either the old or the new ones; once the change is acknowledged, the new ones",
         &[test(
             "agent/node/src/crash_matrix/minors.rs",
-            "whenever_the_power_goes_minors_are_whole_and_the_next_run_has_them_twice",
+            "pinned_minor_versions_and_their_backup_survive_a_crash_at_any_step",
         )],
     ),
     (
@@ -358,7 +363,7 @@ const ORDERS: [(&str, &str, &[Test]); 13] = [
         "the next run of the agent completes the change",
         &[test(
             "agent/node/src/upgrade/kernel_arguments.rs",
-            "whoever_is_ended_in_the_middle_is_completed_by_the_next_run",
+            "interrupted_kernel_argument_change_is_completed_by_the_next_run",
         )],
     ),
 ];
@@ -367,41 +372,45 @@ fn page() -> String {
     let mut out = INTRODUCTION.to_owned();
     out.push_str("\n| effect | object | killed before | during | after | power cut before | during | after | tests |\n");
     out.push_str("|---|---|---|---|---|---|---|---|---|\n");
-    let mut whys: Vec<&Why> = Vec::new();
+    let mut arguments: Vec<&Argument> = Vec::new();
     for (kind, row) in rows() {
         let _ = write!(out, "| `{kind}` | {} |", row.object);
         for cell in row.cells {
             match cell {
-                Cell::Green => out.push_str(" green |"),
-                Cell::Rule(why) => {
-                    let _ = write!(out, " *{}* |", why.word);
-                    if !whys.iter().any(|known| known.word == why.word) {
-                        whys.push(why);
+                Cell::Tested => out.push_str(" green |"),
+                Cell::Rule(argument) => {
+                    let _ = write!(out, " *{}* |", argument.label);
+                    if !arguments.iter().any(|known| known.label == argument.label) {
+                        arguments.push(argument);
                     }
                 }
             }
         }
-        let _ = writeln!(out, " {} |", named(&row.tests));
+        let _ = writeln!(out, " {} |", format_test_names(&row.tests));
     }
     out.push_str("\n## Operations and boot changes\n\n| operation | after a crash at any step | tests |\n|---|---|---|\n");
-    for (order, holds, tests) in ORDERS {
-        let _ = writeln!(out, "| {order} | {holds} | {} |", named(tests));
+    for (operation, holds, tests) in OPERATIONS {
+        let _ = writeln!(
+            out,
+            "| {operation} | {holds} | {} |",
+            format_test_names(tests)
+        );
     }
     out.push_str("\n## Rules\n\n");
-    for why in whys {
-        let _ = write!(out, "- *{}*: {}", why.word, why.text);
-        match why.tests {
+    for argument in arguments {
+        let _ = write!(out, "- *{}*: {}", argument.label, argument.text);
+        match argument.tests {
             [] => out.push('\n'),
             tests => {
-                let _ = writeln!(out, " See {}.", named(tests));
+                let _ = writeln!(out, " See {}.", format_test_names(tests));
             }
         }
     }
-    out.push_str(HOW);
+    out.push_str(METHOD);
     out
 }
 
-fn named(tests: &[Test]) -> String {
+fn format_test_names(tests: &[Test]) -> String {
     let short = |test: &Test| {
         let file = test.file.trim_end_matches(".rs");
         let tested = file.trim_end_matches("/tests");
@@ -415,20 +424,24 @@ fn named(tests: &[Test]) -> String {
 }
 
 #[test]
-fn the_page_is_as_written_down_and_its_tests_are_there() {
+fn crash_matrix_doc_is_up_to_date_and_its_tests_exist() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
     for (kind, row) in rows() {
         let rules = row.cells.iter().filter_map(|cell| match cell {
-            Cell::Rule(why) => Some(why.tests),
-            Cell::Green => None,
+            Cell::Rule(argument) => Some(argument.tests),
+            Cell::Tested => None,
         });
         for test in row.tests.iter().chain(rules.flatten()) {
             let text = std::fs::read_to_string(root.join(test.file)).unwrap();
-            let there = text.contains(&format!("fn {}(", test.name));
-            assert!(there, "{kind}: {} has no test named {}", test.file, test.name);
+            let exists = text.contains(&format!("fn {}(", test.name));
+            assert!(
+                exists,
+                "{kind}: {} has no test named {}",
+                test.file, test.name
+            );
         }
     }
-    for test in ORDERS.iter().flat_map(|(.., tests)| *tests) {
+    for test in OPERATIONS.iter().flat_map(|(.., tests)| *tests) {
         let text = std::fs::read_to_string(root.join(test.file)).unwrap();
         assert!(
             text.contains(&format!("fn {}(", test.name)),

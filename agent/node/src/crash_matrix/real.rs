@@ -3,27 +3,27 @@
 
 use machine_plan::action::Action;
 use machine_plan::desired::objects_digest;
-use machine_plan::observed::{NodeSeen, Observed, Probe};
-use machine_plan::release::Version;
+use machine_plan::observed::{ObservedNode, ObservedState, Probe};
+use machine_plan::release::OsVersion;
 use machine_plan::render::DNS_NOT_READY;
-use machine_plan::stages::{Stage, verdict};
+use machine_plan::stages::{Stage, plan_single_stage};
 use machine_plan::verdict::Verdict;
 use serde_json::json;
 
-use super::{disk, kind, machine, proven, scenes, trials};
+use super::{assert_tested_cells, disk, kind, machine, scenes, trials};
 use crate::durable::steps;
 use crate::files;
 use crate::host::systemd::tests::bench::Bench;
 use crate::kube::drain;
-use crate::kube::{Patch, node_path};
+use crate::kube::{PatchType, node_path};
 use crate::testing::Scratch;
-use crate::testing::control_plane::{ControlPlane, printed};
+use crate::testing::control_plane::{ControlPlane, stdout_of};
 
 const NODE: &str = "cp1";
 
-fn on_systemd(scene: scenes::Scene) {
-    machine::alone(Bench::real, async move |bench| {
-        proven(scene.kind, trials::run(&scene, &bench).await);
+fn on_systemd(scenario: scenes::Scenario) {
+    machine::run_isolated(Bench::real, async move |bench| {
+        assert_tested_cells(scenario.kind, trials::run(&scenario, &bench).await);
     });
 }
 
@@ -47,8 +47,8 @@ fn stop_unit() {
     on_systemd(scenes::stop_unit());
 }
 
-fn planned(cluster: &ControlPlane, stage: Stage, observed: &Observed) -> Vec<Action> {
-    match verdict(stage, &cluster.desired, observed, 0).unwrap() {
+fn planned(cluster: &ControlPlane, stage: Stage, observed: &ObservedState) -> Vec<Action> {
+    match plan_single_stage(stage, &cluster.desired, observed, 0).unwrap() {
         Verdict::Act { actions } => actions,
         Verdict::Settled => Vec::new(),
         other => panic!("{other:?}"),
@@ -56,25 +56,25 @@ fn planned(cluster: &ControlPlane, stage: Stage, observed: &Observed) -> Vec<Act
 }
 
 /// Returns the kind, name and resource version of every desired object, one per line.
-fn versions(cluster: &ControlPlane) -> String {
+fn resource_versions(cluster: &ControlPlane) -> String {
     let list =
         json!({ "apiVersion": "v1", "kind": "List", "items": cluster.desired.objects.wanted });
     let only = "jsonpath={range .items[*]}{.kind} {.metadata.name} {.metadata.resourceVersion}{\"\\n\"}{end}";
-    printed(cluster.kubectl(&["get", "-f", "-", "-o", only], &list.to_string()))
+    stdout_of(cluster.kubectl(&["get", "-f", "-", "-o", only], &list.to_string()))
 }
 
 #[tokio::test]
-async fn objects() {
+async fn apply_objects_survives_a_crash_at_any_step() {
     let cluster = ControlPlane::start().await;
     let objects = &cluster.desired.objects.wanted;
     let digest = objects_digest(objects);
-    let seen = |note| {
-        let mut observed = Observed::default();
-        observed.kube.applied = note;
+    let observed_with = |marker| {
+        let mut observed = ObservedState::default();
+        observed.kube.applied = marker;
         observed
     };
-    let wanted = |note| planned(&cluster, Stage::Cluster, &seen(note));
-    let all = wanted(None);
+    let plan_with = |marker| planned(&cluster, Stage::Cluster, &observed_with(marker));
+    let all = plan_with(None);
     assert!(matches!(&all[..], [Action::ApplyObjects { .. }]));
     // The agent is killed before the first object, or between any two objects.
     for count in 0..objects.len() {
@@ -84,24 +84,24 @@ async fn objects() {
             .apply(
                 &cluster.access,
                 some,
-                &cluster.desired.objects.kept,
-                Some(Version::default()),
+                &cluster.desired.objects.cluster_owned,
+                Some(OsVersion::default()),
             )
             .await
             .unwrap();
-        assert_eq!(wanted(None), all);
+        assert_eq!(plan_with(None), all);
     }
     cluster
         .kube
         .apply(
             &cluster.access,
             objects,
-            &cluster.desired.objects.kept,
-            Some(Version::default()),
+            &cluster.desired.objects.cluster_owned,
+            Some(OsVersion::default()),
         )
         .await
         .unwrap();
-    let done = versions(&cluster);
+    let done = resource_versions(&cluster);
     assert_eq!(done.lines().count(), objects.len());
     // The agent is killed after the last object, at any step of writing the applied marker. Either
     // the marker is complete, or all objects are applied again, which changes nothing. A power cut
@@ -112,59 +112,62 @@ async fn objects() {
     let before = disk::read(&[scratch.path()]);
     steps::record(usize::MAX);
     files::set_note(&path, &digest).unwrap();
-    let taken = steps::recorded();
-    for count in 0..=taken.len() {
-        let left = disk::killed(&before, &taken[..count]);
-        disk::put(&[scratch.path()], &left);
-        match files::note(&path) {
-            None => assert_eq!(wanted(None), all),
-            note => assert_eq!(wanted(note), []),
+    let recorded = steps::recorded();
+    for count in 0..=recorded.len() {
+        let left = disk::after_kill(&before, &recorded[..count]);
+        disk::restore(&[scratch.path()], &left);
+        match files::read_note(&path) {
+            None => assert_eq!(plan_with(None), all),
+            marker => assert_eq!(plan_with(marker), []),
         }
     }
-    assert_eq!(files::note(&path).as_ref(), Some(&digest));
+    assert_eq!(files::read_note(&path).as_ref(), Some(&digest));
     cluster
         .kube
         .apply(
             &cluster.access,
             objects,
-            &cluster.desired.objects.kept,
-            Some(Version::default()),
+            &cluster.desired.objects.cluster_owned,
+            Some(OsVersion::default()),
         )
         .await
         .unwrap();
-    assert_eq!(versions(&cluster), done);
-    proven("ApplyObjects", [true; 6]);
+    assert_eq!(resource_versions(&cluster), done);
+    assert_tested_cells("ApplyObjects", [true; 6]);
 }
 
-async fn node(cluster: &ControlPlane) -> NodeSeen {
-    match cluster.kube.node(&cluster.access, NODE).await {
+async fn node(cluster: &ControlPlane) -> ObservedNode {
+    match cluster.kube.observe_node(&cluster.access, NODE).await {
         Probe::Seen(node) => node,
         other => panic!("{other:?}"),
     }
 }
 
 #[tokio::test]
-async fn this_machines_node() {
+async fn node_updates_are_idempotent_after_a_crash() {
     let cluster = ControlPlane::start().await;
     let (kube, access) = (&cluster.kube, &cluster.access);
     let client = kube.client(access).unwrap();
     let first = json!([{ "key": DNS_NOT_READY, "effect": "NoSchedule" }]);
-    let made = json!({
+    let manifest = json!({
         "apiVersion": "v1",
         "kind": "Node",
         "metadata": { "name": NODE },
         "spec": { "taints": first },
     });
-    printed(cluster.kubectl(&["create", "-f", "-"], &made.to_string()));
+    stdout_of(cluster.kubectl(&["create", "-f", "-"], &manifest.to_string()));
     let cordoned = json!({
         "metadata": { "annotations": { "machined/cordoned-in-run": "another" } },
         "spec": { "unschedulable": true },
     });
     let path = node_path(NODE);
-    client.patch(&path, Patch::Merge, &cordoned).await.unwrap();
+    client
+        .patch(&path, PatchType::Merge, &cordoned)
+        .await
+        .unwrap();
 
-    let look = async |stage| {
-        let mut observed = Observed::default();
+    let plan = async |stage| {
+        let mut observed = ObservedState::default();
         observed.kube.node = Probe::Seen(node(&cluster).await);
         observed.kube.peers = Probe::Seen([].into());
         observed.orders.bootstrap_ordered = stage != Stage::Cluster;
@@ -178,15 +181,15 @@ async fn this_machines_node() {
         (Stage::Cluster, "UntaintNode"),
     ] {
         let find = |actions: Vec<Action>| actions.into_iter().find(|action| kind(action) == name);
-        let action = find(look(stage).await).unwrap();
+        let action = find(plan(stage).await).unwrap();
         // Before the action, the same action is planned again. After the action, it is no longer
         // planned, and repeating it changes nothing.
-        assert_eq!(find(look(stage).await), Some(action.clone()));
+        assert_eq!(find(plan(stage).await), Some(action.clone()));
         let mut after = Vec::new();
         for _ in 0..2 {
             match &action {
                 Action::MarkNode { name, change } => {
-                    kube.mark(access, name, change).await.unwrap();
+                    kube.update_node(access, name, change).await.unwrap();
                 }
                 Action::UntaintNode { name, key } => kube.untaint(access, name, key).await.unwrap(),
                 Action::AssignPodCidrs { name, cidrs } => {
@@ -196,12 +199,12 @@ async fn this_machines_node() {
                 }
                 _ => drain::uncordon(kube.client(access), NODE).await.unwrap(),
             }
-            assert_eq!(find(look(stage).await), None);
+            assert_eq!(find(plan(stage).await), None);
             after.push(node(&cluster).await);
         }
         assert_eq!(after[0], after[1]);
-        proven(name, [true, false, true, false, false, false]);
+        assert_tested_cells(name, [true, false, true, false, false, false]);
     }
     let schedulable = ["get", "node", NODE, "-o", "jsonpath={.spec.unschedulable}"];
-    assert_eq!(printed(cluster.kubectl(&schedulable, "")), "");
+    assert_eq!(stdout_of(cluster.kubectl(&schedulable, "")), "");
 }

@@ -3,17 +3,17 @@
 
 use std::path::Path;
 
-use machine_plan::desired::{Desired, objects_digest};
-use machine_plan::membership::{Member, MemberId, Membership};
-use machine_plan::observed::{Observed, PeerSeen, Probe};
-use machine_plan::order::{EtcdVerb, RecoverySource};
+use machine_plan::desired::{DesiredState, objects_digest};
+use machine_plan::etcd_operation::{EtcdOperationKind, RecoverySource};
+use machine_plan::membership::{EtcdMember, MemberId, Membership};
+use machine_plan::observed::{ObservedPeerNode, ObservedState, Probe};
 use machine_plan::stages::Stage;
 
-use super::machine::{Agent, Played, document, with_virtual_ip};
+use super::machine::{Agent, MockObservations, document, with_virtual_ip};
 use crate::durable::{self, steps};
 
 /// The setup that makes the planner produce one action, and the properties of that action.
-pub(super) struct Scene {
+pub(super) struct Scenario {
     /// The stage that plans the action.
     pub(super) stage: Stage,
     /// The action's kind.
@@ -22,135 +22,135 @@ pub(super) struct Scene {
     /// Prepares the disk before the first reconcile pass.
     pub(super) prepare: fn(&Agent),
     /// A unit that is started before the first reconcile pass.
-    pub(super) runs: Option<&'static str>,
+    pub(super) running_unit: Option<&'static str>,
     /// A unit that fails after the stage has settled.
-    pub(super) fails: Option<&'static str>,
+    pub(super) failing_unit: Option<&'static str>,
     /// Changes the disk after the stage has settled, before the reconcile passes that lead to the
     /// action.
-    pub(super) changes: Option<fn()>,
-    pub(super) played: Played,
+    pub(super) change_after_settling: Option<fn()>,
+    pub(super) mock_observations: MockObservations,
     /// Whether the action has several steps, so that a crash can interrupt it.
-    pub(super) steps: bool,
+    pub(super) has_steps: bool,
     /// Whether a completed action survives a power cut, and so must not be planned again.
-    pub(super) lasts: bool,
+    pub(super) survives_power_cut: bool,
     /// Whether the action writes different bytes each time.
-    pub(super) random: bool,
+    pub(super) random_output: bool,
 }
 
-const fn scene(kind: &'static str, stage: Stage) -> Scene {
-    Scene {
+const fn scenario(kind: &'static str, stage: Stage) -> Scenario {
+    Scenario {
         stage,
         kind,
         document,
         prepare: |_| {},
-        runs: None,
-        fails: None,
-        changes: None,
-        played: |_, _| {},
-        steps: true,
-        lasts: false,
-        random: false,
+        running_unit: None,
+        failing_unit: None,
+        change_after_settling: None,
+        mock_observations: |_, _| {},
+        has_steps: true,
+        survives_power_cut: false,
+        random_output: false,
     }
 }
 
-pub(super) const fn write_file() -> Scene {
-    Scene {
+pub(super) const fn write_file() -> Scenario {
+    Scenario {
         // On a control plane, kubelet needs a static pod manifest to run.
-        played: |desired, observed| {
+        mock_observations: |desired, observed| {
             let manifest = desired.etcd.start.as_ref().unwrap().path.clone();
             let there = Probe::Unreadable("mocked".to_owned());
             observed.host.files.insert(manifest, there);
         },
         // kubelet's files are on persistent storage.
-        lasts: true,
-        ..scene("WriteFile", Stage::Kubelet)
+        survives_power_cut: true,
+        ..scenario("WriteFile", Stage::Kubelet)
     }
 }
 
-pub(super) const fn remove_file() -> Scene {
-    Scene {
+pub(super) const fn remove_file() -> Scenario {
+    Scenario {
         prepare: |_| {
             put(
                 "/etc/containerd/certs.d/old.example/hosts.toml",
                 machine_plan::render::HOSTS_MARKER,
             )
         },
-        ..scene("RemoveFile", Stage::Runtime)
+        ..scenario("RemoveFile", Stage::Runtime)
     }
 }
 
-pub(super) const fn set_hostname() -> Scene {
-    Scene {
-        steps: false,
-        ..scene("SetHostname", Stage::Host)
+pub(super) const fn set_hostname() -> Scenario {
+    Scenario {
+        has_steps: false,
+        ..scenario("SetHostname", Stage::Host)
     }
 }
 
-pub(super) const fn issue_leaf() -> Scene {
-    Scene {
-        random: true,
-        lasts: true,
-        ..scene("IssueLeaf", Stage::Certs)
+pub(super) const fn issue_leaf() -> Scenario {
+    Scenario {
+        random_output: true,
+        survives_power_cut: true,
+        ..scenario("IssueLeaf", Stage::Certs)
     }
 }
 
-pub(super) const fn restart_unit() -> Scene {
-    scene("RestartUnit", Stage::Runtime)
+pub(super) const fn restart_unit() -> Scenario {
+    scenario("RestartUnit", Stage::Runtime)
 }
 
-pub(super) const fn reload_unit() -> Scene {
-    Scene {
-        changes: Some(|| {
+pub(super) const fn reload_unit() -> Scenario {
+    Scenario {
+        change_after_settling: Some(|| {
             put("/etc/systemd/network/10-machined-old.network", "old");
             put("/run/machined/units/systemd-networkd.service", "old");
         }),
-        ..scene("ReloadUnit", Stage::Host)
+        ..scenario("ReloadUnit", Stage::Host)
     }
 }
 
-pub(super) const fn start_unit() -> Scene {
-    Scene {
-        fails: Some("containerd.service"),
-        ..scene("StartUnit", Stage::Runtime)
+pub(super) const fn start_unit() -> Scenario {
+    Scenario {
+        failing_unit: Some("containerd.service"),
+        ..scenario("StartUnit", Stage::Runtime)
     }
 }
 
-pub(super) const fn stop_unit() -> Scene {
-    Scene {
+pub(super) const fn stop_unit() -> Scenario {
+    Scenario {
         prepare: |_| {
             put("/etc/keepalived/keepalived.conf", "old");
             put("/run/machined/units/keepalived.service", "old");
         },
-        runs: Some("keepalived.service"),
-        ..scene("StopUnit", Stage::Endpoint)
+        running_unit: Some("keepalived.service"),
+        ..scenario("StopUnit", Stage::Endpoint)
     }
 }
 
-pub(super) const fn keep_control_planes() -> Scene {
-    Scene {
+pub(super) const fn keep_control_planes() -> Scenario {
+    Scenario {
         document: with_virtual_ip,
-        played: |_, observed| {
+        mock_observations: |_, observed| {
             observed.kube.peers = Probe::Seen([peer("cp2", 16)].into());
         },
-        lasts: true,
-        ..scene("KeepControlPlanes", Stage::Endpoint)
+        survives_power_cut: true,
+        ..scenario("KeepControlPlanes", Stage::Endpoint)
     }
 }
 
-pub(super) const fn set_routes() -> Scene {
-    Scene {
-        played: |_, observed| {
+pub(super) const fn set_routes() -> Scenario {
+    Scenario {
+        mock_observations: |_, observed| {
             observed.kube.peers = Probe::Seen([peer("w1", 17), peer("w2", 18)].into());
         },
-        ..scene("SetRoutes", Stage::Routes)
+        ..scenario("SetRoutes", Stage::Routes)
     }
 }
 
-pub(super) const fn keep_membership() -> Scene {
-    Scene {
+pub(super) const fn keep_membership() -> Scenario {
+    Scenario {
         prepare: |_| put("/var/lib/etcd/member/wal/0.wal", "log"),
-        played: |desired, observed| {
-            observed.etcd.members = Probe::Seen(vec![Member {
+        mock_observations: |desired, observed| {
+            observed.etcd.members = Probe::Seen(vec![EtcdMember {
                 id: MemberId(7),
                 name: desired.hostname.clone(),
                 peer_urls: vec![desired.etcd.peer_url.clone()],
@@ -159,80 +159,80 @@ pub(super) const fn keep_membership() -> Scene {
                 applied: Probe::Seen(9),
             }]);
         },
-        lasts: true,
-        ..scene("KeepMembership", Stage::Etcd)
+        survives_power_cut: true,
+        ..scenario("KeepMembership", Stage::Etcd)
     }
 }
 
-pub(super) const fn restore_etcd() -> Scene {
-    Scene {
+pub(super) const fn restore_etcd() -> Scenario {
+    Scenario {
         prepare: |agent| {
-            member(agent);
-            let snapshot = agent.ledger.etcd_snapshot("aa");
+            make_etcd_member(agent);
+            let snapshot = agent.ledger.etcd_snapshot_path("aa");
             durable::replace(&snapshot, b"snapshot", 0o600).unwrap();
             let from = RecoverySource::Snapshot {
                 sha256: "aa".to_owned(),
             };
-            order(agent, EtcdVerb::Recover(from));
+            request_etcd_operation(agent, EtcdOperationKind::Recover(from));
         },
-        played: stopped,
-        lasts: true,
-        ..scene("RestoreEtcd", Stage::Etcd)
+        mock_observations: api_server_stopped,
+        survives_power_cut: true,
+        ..scenario("RestoreEtcd", Stage::Etcd)
     }
 }
 
-pub(super) const fn place_etcd() -> Scene {
-    Scene {
+pub(super) const fn place_etcd() -> Scenario {
+    Scenario {
         kind: "PlaceEtcd",
         ..restore_etcd()
     }
 }
 
-pub(super) const fn set_etcd_aside() -> Scene {
-    Scene {
+pub(super) const fn set_etcd_aside() -> Scenario {
+    Scenario {
         prepare: |agent| {
-            member(agent);
-            order(agent, EtcdVerb::Discard);
+            make_etcd_member(agent);
+            request_etcd_operation(agent, EtcdOperationKind::Discard);
         },
-        played: stopped,
-        lasts: false,
-        ..scene("SetEtcdAside", Stage::Etcd)
+        mock_observations: api_server_stopped,
+        survives_power_cut: false,
+        ..scenario("SetEtcdAside", Stage::Etcd)
     }
 }
 
-pub(super) const fn finish_etcd_order() -> Scene {
-    Scene {
+pub(super) const fn finish_etcd_order() -> Scenario {
+    Scenario {
         kind: "FinishEtcdOrder",
         ..restore_etcd()
     }
 }
 
-pub(super) const fn finish_bootstrap() -> Scene {
-    Scene {
-        prepare: |agent| drop(agent.ledger.order_bootstrap("test").unwrap()),
-        played: |desired, observed| {
+pub(super) const fn finish_bootstrap() -> Scenario {
+    Scenario {
+        prepare: |agent| drop(agent.ledger.request_bootstrap("test").unwrap()),
+        mock_observations: |desired, observed| {
             observed.kube.applied = Some(objects_digest(&desired.objects.wanted))
         },
-        lasts: true,
-        ..scene("FinishBootstrap", Stage::Cluster)
+        survives_power_cut: true,
+        ..scenario("FinishBootstrap", Stage::Cluster)
     }
 }
 
 /// Mocks the etcd restore unit that the agent starts. Like the real unit, it syncs nothing.
-pub(super) fn restores(unit: &str) {
-    let told = std::fs::read_to_string("/run/machined/etcd-restore");
-    let target = told.iter().flat_map(|told| told.lines());
+pub(super) fn mock_restore_unit(unit: &str) {
+    let job_file = std::fs::read_to_string("/run/machined/etcd-restore");
+    let target = job_file.iter().flat_map(|job_file| job_file.lines());
     if let Some(target) = target
         .filter_map(|line| line.strip_prefix("TARGET="))
         .next()
         && unit == "machined-etcd-restore.service"
     {
         // The write fails if the simulated crash has already happened.
-        let _ = steps::carelessly(&Path::new(target).join("member/wal/0.wal"), b"new");
+        let _ = steps::write_without_sync(&Path::new(target).join("member/wal/0.wal"), b"new");
     }
 }
 
-fn stopped(_: &Desired, observed: &mut Observed) {
+fn api_server_stopped(_: &DesiredState, observed: &mut ObservedState) {
     observed.kube.api_server = Probe::Absent;
 }
 
@@ -242,7 +242,7 @@ fn put(path: &str, text: &str) {
     durable::replace(path, text.as_bytes(), 0o644).unwrap();
 }
 
-fn member(agent: &Agent) {
+fn make_etcd_member(agent: &Agent) {
     put("/var/lib/etcd/member/wal/0.wal", "old");
     let joined = Membership {
         version: Membership::VERSION,
@@ -251,19 +251,22 @@ fn member(agent: &Agent) {
         voter: true,
         boot: None,
     };
-    agent.ledger.keep_membership(&joined).unwrap();
+    agent.ledger.store_membership(&joined).unwrap();
 }
 
-fn order(agent: &Agent, verb: EtcdVerb) {
-    agent.ledger.order_etcd((verb, false), "test").unwrap();
+fn request_etcd_operation(agent: &Agent, verb: EtcdOperationKind) {
+    agent
+        .ledger
+        .request_etcd_operation((verb, false), "test")
+        .unwrap();
 }
 
-fn peer(name: &str, last: u8) -> PeerSeen {
-    PeerSeen {
+fn peer(name: &str, last: u8) -> ObservedPeerNode {
+    ObservedPeerNode {
         name: name.to_owned(),
         control_plane: name.starts_with("cp"),
         addresses: vec![std::net::Ipv4Addr::new(10, 0, 2, last).into()],
         pod_cidrs: vec![format!("10.244.{last}.0/24").parse().unwrap()],
-        ..PeerSeen::default()
+        ..ObservedPeerNode::default()
     }
 }

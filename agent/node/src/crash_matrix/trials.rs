@@ -7,183 +7,218 @@ use std::path::Path;
 use machine_plan::action::Action;
 use machine_plan::verdict::Verdict;
 
-use super::disk::{self, AtPath, Tree};
-use super::machine::{Agent, Moment, Outside, STATE, fail, units};
-use super::scenes::Scene;
-use super::{Proven, kind};
+use super::disk::{self, Inode, Tree};
+use super::machine::{Agent, MachineSnapshot, STATE, SystemState, fail, units};
+use super::scenes::Scenario;
+use super::{TestedCells, kind};
 use crate::durable::steps;
 use crate::host::systemd::tests::bench::Bench;
 use crate::testing::cluster;
 
 /// The state after the stage has settled.
 #[derive(Debug, PartialEq)]
-struct End {
+struct EndState {
     disk: Tree,
-    outside: Outside,
+    outside: SystemState,
     verdict: Verdict,
 }
 
 /// Runs all crash cases of a scenario and returns the matrix cells that they cover.
-pub(super) async fn run(scene: &Scene, bench: &Bench) -> Proven {
-    let (start, action) = come_to(scene, bench).await;
+pub(super) async fn run(scenario: &Scenario, bench: &Bench) -> TestedCells {
+    let (start, action) = advance_to_action(scenario, bench).await;
     // An uninterrupted run records every step and the expected end state.
     let agent = Agent::start(bench);
     steps::record(usize::MAX);
     agent.execute(&action).await;
-    let taken = steps::recorded();
-    let parts = parts(&action);
+    let recorded = steps::recorded();
+    let parts = partial_actions(&action);
     assert_eq!(
-        scene.steps,
-        !taken.is_empty() || parts.len() > 1,
-        "{taken:?}"
+        scenario.has_steps,
+        !recorded.is_empty() || parts.len() > 1,
+        "{recorded:?}"
     );
-    let done = Moment::look(bench, units(scene.stage)).await;
-    same(scene, &done.disk, &disk::killed(&start.disk, &taken));
-    let right = end(scene, bench, &agent).await;
+    let done = MachineSnapshot::capture(bench, units(scenario.stage)).await;
+    assert_same_tree(
+        scenario,
+        &done.disk,
+        &disk::after_kill(&start.disk, &recorded),
+    );
+    let expected = settle_to_end_state(scenario, bench, &agent).await;
     drop(agent);
 
     // Killed before the action.
-    start.put(bench, units(scene.stage)).await;
+    start.restore(bench, units(scenario.stage)).await;
     assert_eq!(
-        next(scene, &Agent::start(bench)).await,
+        next_action(scenario, &Agent::start(bench)).await,
         Some(action.clone())
     );
-    alike(&after(scene, bench).await, &right, "killed before the action");
+    assert_same_end_state(
+        &after_restart(scenario, bench).await,
+        &expected,
+        "killed before the action",
+    );
     // Killed during and after the action.
-    for count in 0..=taken.len() {
-        start.put(bench, units(scene.stage)).await;
+    for count in 0..=recorded.len() {
+        start.restore(bench, units(scenario.stage)).await;
         let agent = Agent::start(bench);
         steps::record(count);
         let _ = agent.node.execute(&agent.entry, &action).await;
-        let taken = steps::recorded();
+        let recorded = steps::recorded();
         drop(agent);
-        same(
-            scene,
+        assert_same_tree(
+            scenario,
             &disk::read(&disk::roots()),
-            &disk::killed(&start.disk, &taken),
+            &disk::after_kill(&start.disk, &recorded),
         );
-        let when = format!("killed after step {count}, {:?}", taken.last());
-        alike(&after(scene, bench).await, &right, &when);
+        let when = format!("killed after step {count}, {:?}", recorded.last());
+        assert_same_end_state(&after_restart(scenario, bench).await, &expected, &when);
     }
     for part in &parts {
-        start.put(bench, units(scene.stage)).await;
+        start.restore(bench, units(scenario.stage)).await;
         Agent::start(bench).execute(part).await;
-        alike(
-            &after(scene, bench).await,
-            &right,
+        assert_same_end_state(
+            &after_restart(scenario, bench).await,
+            &expected,
             &format!("killed after {part}"),
         );
     }
 
     // A power cut clears `/run`. On a machined image it also clears `/etc`.
-    let last = disk::cut(&start.disk, &taken);
-    if matches!(scene.kind, "WriteFile" | "IssueLeaf") {
+    let last = disk::after_power_cut(&start.disk, &recorded);
+    if matches!(scenario.kind, "WriteFile" | "IssueLeaf") {
         assert_eq!(last.len(), 1, "a written file must survive a power cut");
     }
-    let mut ways: BTreeSet<Tree> = last.clone();
-    for count in 0..taken.len() {
-        ways.extend(disk::cut(&start.disk, &taken[..count]));
+    let mut crash_states: BTreeSet<Tree> = last.clone();
+    for count in 0..recorded.len() {
+        crash_states.extend(disk::after_power_cut(&start.disk, &recorded[..count]));
     }
     let mut tried = BTreeSet::new();
-    for gone in [&["/run"][..], &["/run", "/etc"]] {
+    for cleared in [&["/run"][..], &["/run", "/etc"]] {
         let booted = |tree: &Tree| {
-            let stays = |path: &Path| !gone.iter().any(|folder| path.starts_with(folder));
+            let stays = |path: &Path| !cleared.iter().any(|folder| path.starts_with(folder));
             let left = tree.iter().filter(|(path, _)| stays(path));
-            left.map(|(path, kept)| (path.clone(), kept.clone()))
+            left.map(|(path, entry)| (path.clone(), entry.clone()))
                 .collect::<Tree>()
         };
         let last: BTreeSet<Tree> = last.iter().map(booted).collect();
-        let (right, _) = after_boot(scene, bench, booted(&start.disk)).await;
-        let trees: BTreeSet<Tree> = ways.iter().map(booted).collect();
+        let (expected, _) = after_boot(scenario, bench, booted(&start.disk)).await;
+        let trees: BTreeSet<Tree> = crash_states.iter().map(booted).collect();
         for tree in trees.into_iter().filter(|tree| tried.insert(tree.clone())) {
-            let lasts = scene.lasts && last.contains(&tree);
-            let (end, again) = after_boot(scene, bench, tree.clone()).await;
-            alike(
+            let must_survive = scenario.survives_power_cut && last.contains(&tree);
+            let (end, planned_again) = after_boot(scenario, bench, tree.clone()).await;
+            assert_same_end_state(
                 &end,
-                &right,
-                &format!("power cut with this disk state: {:#?}", names(&tree)),
+                &expected,
+                &format!("power cut with this disk state: {:#?}", listing(&tree)),
             );
-            if lasts && gone.len() == 1 {
-                assert!(!again, "{} did not survive the power cut: {:?}", scene.kind, names(&tree));
+            if must_survive && cleared.len() == 1 {
+                assert!(
+                    !planned_again,
+                    "{} did not survive the power cut: {:?}",
+                    scenario.kind,
+                    listing(&tree)
+                );
             }
         }
     }
-    [true, scene.steps, true, true, scene.steps, true]
+    [
+        true,
+        scenario.has_steps,
+        true,
+        true,
+        scenario.has_steps,
+        true,
+    ]
 }
 
 /// Runs the agent until the scenario's action is the next one planned.
-async fn come_to(scene: &Scene, bench: &Bench) -> (Moment, Action) {
-    let empty = Moment {
+async fn advance_to_action(scenario: &Scenario, bench: &Bench) -> (MachineSnapshot, Action) {
+    let empty = MachineSnapshot {
         disk: Tree::new(),
-        outside: Outside::fresh(),
+        system: SystemState::fresh(),
     };
-    empty.put(bench, units(scene.stage)).await;
-    drop(cluster::enrolled(Path::new(STATE), &(scene.document)()));
+    empty.restore(bench, units(scenario.stage)).await;
+    drop(cluster::enrolled(Path::new(STATE), &(scenario.document)()));
     let agent = Agent::start(bench);
-    (scene.prepare)(&agent);
-    if let Some(unit) = scene.runs {
+    (scenario.prepare)(&agent);
+    if let Some(unit) = scenario.running_unit {
         bench.systemd.start(unit).await.unwrap();
     }
-    if scene.fails.is_some() || scene.changes.is_some() {
-        agent.settle(scene.stage, scene.played).await;
+    if scenario.failing_unit.is_some() || scenario.change_after_settling.is_some() {
+        agent
+            .settle(scenario.stage, scenario.mock_observations)
+            .await;
     }
-    if let Some(unit) = scene.fails {
+    if let Some(unit) = scenario.failing_unit {
         fail(bench, unit).await;
     }
-    if let Some(changes) = scene.changes {
+    if let Some(changes) = scenario.change_after_settling {
         changes();
     }
     for _ in 0..40 {
-        match next(scene, &agent).await {
-            Some(action) if kind(&action) == scene.kind => {
-                return (Moment::look(bench, units(scene.stage)).await, action);
+        match next_action(scenario, &agent).await {
+            Some(action) if kind(&action) == scenario.kind => {
+                return (
+                    MachineSnapshot::capture(bench, units(scenario.stage)).await,
+                    action,
+                );
             }
             Some(action) => agent.execute(&action).await,
             None => break,
         }
     }
-    let last = agent.look(scene.stage, scene.played).await;
-    panic!("{} is never planned: {last:?}", scene.kind);
+    let last = agent
+        .stage_verdict(scenario.stage, scenario.mock_observations)
+        .await;
+    panic!("{} is never planned: {last:?}", scenario.kind);
 }
 
-async fn next(scene: &Scene, agent: &Agent) -> Option<Action> {
-    let actions = agent.plan(scene.stage, scene.played).await;
+async fn next_action(scenario: &Scenario, agent: &Agent) -> Option<Action> {
+    let actions = agent.plan(scenario.stage, scenario.mock_observations).await;
     actions.into_iter().next()
 }
 
-async fn end(scene: &Scene, bench: &Bench, agent: &Agent) -> End {
-    let verdict = agent.settle(scene.stage, scene.played).await;
-    let moment = Moment::look(bench, units(scene.stage)).await;
-    End {
-        disk: shown(scene, moment.disk),
-        outside: moment.outside,
+async fn settle_to_end_state(scenario: &Scenario, bench: &Bench, agent: &Agent) -> EndState {
+    let verdict = agent
+        .settle(scenario.stage, scenario.mock_observations)
+        .await;
+    let moment = MachineSnapshot::capture(bench, units(scenario.stage)).await;
+    EndState {
+        disk: comparable(scenario, moment.disk),
+        outside: moment.system,
         verdict,
     }
 }
 
 /// Starts a new agent on the current state and lets it settle.
-async fn after(scene: &Scene, bench: &Bench) -> End {
-    end(scene, bench, &Agent::start(bench)).await
+async fn after_restart(scenario: &Scenario, bench: &Bench) -> EndState {
+    settle_to_end_state(scenario, bench, &Agent::start(bench)).await
 }
 
 /// Boots from `disk` and lets the agent settle. Also returns whether the action was planned again.
-async fn after_boot(scene: &Scene, bench: &Bench, disk: Tree) -> (End, bool) {
-    let outside = Outside::fresh();
-    Moment { disk, outside }
-        .put(bench, units(scene.stage))
-        .await;
+async fn after_boot(scenario: &Scenario, bench: &Bench, disk: Tree) -> (EndState, bool) {
+    let outside = SystemState::fresh();
+    MachineSnapshot {
+        disk,
+        system: outside,
+    }
+    .restore(bench, units(scenario.stage))
+    .await;
     let agent = Agent::start(bench);
-    let planned = agent.plan(scene.stage, scene.played).await;
-    let again = match scene.kind {
+    let planned = agent.plan(scenario.stage, scenario.mock_observations).await;
+    let planned_again = match scenario.kind {
         // Other actions of the same kind may still be pending.
         "WriteFile" | "IssueLeaf" => false,
         kind_of => planned.iter().any(|action| kind(action) == kind_of),
     };
-    (end(scene, bench, &agent).await, again)
+    (
+        settle_to_end_state(scenario, bench, &agent).await,
+        planned_again,
+    )
 }
 
 /// Returns the partial forms of an action that has several steps but does not write to the disk.
-fn parts(action: &Action) -> Vec<Action> {
+fn partial_actions(action: &Action) -> Vec<Action> {
     let Action::SetRoutes { add, remove } = action else {
         return Vec::new();
     };
@@ -195,50 +230,53 @@ fn parts(action: &Action) -> Vec<Action> {
 }
 
 // Trees are large, so only the differences are printed.
-fn alike(is: &End, right: &End, when: &str) {
-    assert_eq!(names(&is.disk), names(&right.disk), "{when}");
-    assert_eq!(is.outside, right.outside, "{when}");
-    assert_eq!(is.verdict, right.verdict, "{when}");
-    let differ = is
+fn assert_same_end_state(actual: &EndState, expected: &EndState, when: &str) {
+    assert_eq!(listing(&actual.disk), listing(&expected.disk), "{when}");
+    assert_eq!(actual.outside, expected.outside, "{when}");
+    assert_eq!(actual.verdict, expected.verdict, "{when}");
+    let differ = actual
         .disk
         .iter()
-        .filter(|one| !right.disk.iter().any(|r| r == *one));
+        .filter(|one| !expected.disk.iter().any(|r| r == *one));
     let differ: Vec<_> = differ.map(|(path, _)| path).collect();
     assert!(differ.is_empty(), "{differ:?} {when}");
 }
 
-fn same(scene: &Scene, is: &Tree, expected: &Tree) {
-    let (is, expected) = (shown(scene, is.clone()), shown(scene, expected.clone()));
-    assert_eq!(names(&is), names(&expected));
-    assert!(is == expected, "file contents differ");
+fn assert_same_tree(scenario: &Scenario, actual: &Tree, expected: &Tree) {
+    let (actual, expected) = (
+        comparable(scenario, actual.clone()),
+        comparable(scenario, expected.clone()),
+    );
+    assert_eq!(listing(&actual), listing(&expected));
+    assert!(actual == expected, "file contents differ");
 }
 
 /// Removes what cannot be compared: random file contents, the restore job's input (read only
 /// together with a job), and partly written marker files. Those have a temporary name, are never
 /// read, and disappear at reboot.
-fn shown(scene: &Scene, mut tree: Tree) -> Tree {
-    tree.retain(|path, _| !(path.starts_with("/run/machined") && is_being_written(path)));
+fn comparable(scenario: &Scenario, mut tree: Tree) -> Tree {
+    tree.retain(|path, _| !(path.starts_with("/run/machined") && is_temporary_file(path)));
     for path in ["/run/machined/etcd-restore", "/run/machined"] {
         tree.remove(Path::new(path));
     }
-    for kept in tree.values_mut().filter(|_| scene.random) {
-        if let AtPath::File(_, bytes) = kept {
+    for entry in tree.values_mut().filter(|_| scenario.random_output) {
+        if let Inode::File(_, bytes) = entry {
             bytes.clear();
         }
     }
     tree
 }
 
-fn is_being_written(path: &Path) -> bool {
+fn is_temporary_file(path: &Path) -> bool {
     let name = path.file_name().unwrap_or_default().to_string_lossy();
     name.starts_with('.') && name.ends_with(".new")
 }
 
-fn names(tree: &Tree) -> Vec<String> {
-    let shown = |(path, kept): (&std::path::PathBuf, &AtPath)| match kept {
-        AtPath::File(mode, bytes) => format!("{} {mode:o} {}", path.display(), bytes.len()),
-        AtPath::Folder(mode) => format!("{}/ {mode:o}", path.display()),
-        AtPath::Link(to) => format!("{} -> {}", path.display(), to.display()),
+fn listing(tree: &Tree) -> Vec<String> {
+    let describe = |(path, entry): (&std::path::PathBuf, &Inode)| match entry {
+        Inode::File(mode, bytes) => format!("{} {mode:o} {}", path.display(), bytes.len()),
+        Inode::Directory(mode) => format!("{}/ {mode:o}", path.display()),
+        Inode::Link(to) => format!("{} -> {}", path.display(), to.display()),
     };
-    tree.iter().map(shown).collect()
+    tree.iter().map(describe).collect()
 }

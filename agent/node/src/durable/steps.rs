@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 /// One disk operation. Operations that create a file or directory carry its mode.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Step {
-    Make(PathBuf, u32),
+    CreateDirectory(PathBuf, u32),
     Create(PathBuf, u32),
     Write(PathBuf, Vec<u8>),
     Link(PathBuf, PathBuf),
@@ -19,10 +19,10 @@ pub(crate) enum Step {
 }
 
 struct Recorder {
-    taken: Vec<Step>,
+    recorded: Vec<Step>,
     allowed: usize,
     /// If set, only the first step past the limit fails, as on a faulty disk.
-    once: bool,
+    fail_once: bool,
 }
 
 thread_local! {
@@ -39,31 +39,31 @@ pub(crate) fn fail(step: usize) {
     set(step, true);
 }
 
-fn set(allowed: usize, once: bool) {
-    let taken = Vec::new();
+fn set(allowed: usize, fail_once: bool) {
+    let recorded = Vec::new();
     RECORDER.set(Some(Recorder {
-        taken,
+        recorded,
         allowed,
-        once,
+        fail_once,
     }));
 }
 
 /// Stops recording and returns the recorded steps.
 pub(crate) fn recorded() -> Vec<Step> {
-    RECORDER.take().unwrap().taken
+    RECORDER.take().unwrap().recorded
 }
 
 /// Must be called before each step. Returns an error if the step must not be performed.
-pub(super) fn take(step: Step) -> io::Result<()> {
+pub(super) fn before_step(step: Step) -> io::Result<()> {
     RECORDER.with_borrow_mut(|recorder| match recorder {
         None => Ok(()),
-        Some(recorder) if recorder.taken.len() < recorder.allowed => {
-            recorder.taken.push(step);
+        Some(recorder) if recorder.recorded.len() < recorder.allowed => {
+            recorder.recorded.push(step);
             Ok(())
         }
-        Some(recorder) if recorder.once => {
+        Some(recorder) if recorder.fail_once => {
             recorder.allowed = usize::MAX;
-            recorder.taken.push(step);
+            recorder.recorded.push(step);
             Err(io::Error::other("simulated disk error"))
         }
         Some(_) => Err(io::Error::other("simulated process kill")),
@@ -71,22 +71,22 @@ pub(super) fn take(step: Step) -> io::Result<()> {
 }
 
 /// Writes a file and creates its parent directories without syncing, as another program might.
-pub(crate) fn carelessly(path: &Path, bytes: &[u8]) -> io::Result<()> {
+pub(crate) fn write_without_sync(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let folder = path.parent().unwrap();
     if !folder.exists() {
-        careless_folder(folder)?;
+        create_directory_without_sync(folder)?;
     }
-    take(Step::Create(path.to_owned(), 0o644))?;
+    before_step(Step::Create(path.to_owned(), 0o644))?;
     std::fs::File::create(path)?;
-    take(Step::Write(path.to_owned(), bytes.to_owned()))?;
+    before_step(Step::Write(path.to_owned(), bytes.to_owned()))?;
     io::Write::write_all(&mut std::fs::File::create(path)?, bytes)
 }
 
-fn careless_folder(folder: &Path) -> io::Result<()> {
-    let above = folder.parent().unwrap();
-    if !above.exists() {
-        careless_folder(above)?;
+fn create_directory_without_sync(folder: &Path) -> io::Result<()> {
+    let parent = folder.parent().unwrap();
+    if !parent.exists() {
+        create_directory_without_sync(parent)?;
     }
-    take(Step::Make(folder.to_owned(), 0o755))?;
+    before_step(Step::CreateDirectory(folder.to_owned(), 0o755))?;
     std::fs::create_dir(folder)
 }

@@ -9,86 +9,92 @@
 mod conditions;
 pub mod folder;
 pub mod job;
-mod proof;
 mod receive;
 mod send;
 #[cfg(test)]
 pub(crate) mod tests;
+mod verify;
 
 use std::path::{Path, PathBuf};
 
-use machine_plan::backup::{Failure, LastBackup, RunEnd, Taking, name, superfluous};
-use machine_plan::observed::Room;
+use machine_plan::backup::{
+    BackupFailure, BackupInProgress, BackupRunResult, LastBackup, backup_name, backups_to_prune,
+};
+use machine_plan::observed::FileSystemSpace;
 
 use crate::etcd::cluster::EtcdClient;
 use crate::time::now_ms;
-pub use conditions::conditions;
-use folder::{Folder, Kept};
-use job::{Job, Work};
+pub use conditions::backup_conditions;
+use folder::{BackupDirectory, BackupMetadata};
+use job::{BackupJob, HelperProcess};
 
 /// The systemd unit and the files of the helper process that takes backups.
-pub(crate) const TAKES: Work = Work {
+pub(crate) const BACKUP_HELPER: HelperProcess = HelperProcess {
     unit: "machined-etcd-backup.service",
-    job: "etcd-backup.json",
-    end: "etcd-backup-end.json",
+    job_file: "etcd-backup.json",
+    result_file: "etcd-backup-end.json",
 };
 /// The systemd unit and the files of the helper process that uploads backups.
-pub(crate) const SENDS: Work = Work {
+pub(crate) const UPLOAD_HELPER: HelperProcess = HelperProcess {
     unit: "machined-etcd-send.service",
-    job: "etcd-send.json",
-    end: "etcd-send-end.json",
+    job_file: "etcd-send.json",
+    result_file: "etcd-send-end.json",
 };
 
-const LOGS: &str = "see machinectl logs machined-etcd-backup for details; the backup is retried automatically";
+const BACKUP_FAILED_HINT: &str =
+    "see machinectl logs machined-etcd-backup for details; the backup is retried automatically";
 
 /// Takes and uploads etcd backups. Tests replace the fields with their own.
-pub struct Backup {
+pub struct BackupRunner {
     /// The directory in which backups are stored.
-    pub folder: Folder,
+    pub folder: BackupDirectory,
     /// The client that downloads the snapshot and updates the shared backup record.
     pub etcd: EtcdClient,
     /// The directory that contains `etcd`, `etcdutl` and `machined-offsite`. If it is empty, `PATH`
     /// is searched.
-    pub programs: PathBuf,
+    pub binary_dir: PathBuf,
     /// Returns the size and free space of the file system that would hold the given file.
-    pub room: fn(&Path) -> std::io::Result<Room>,
+    pub disk_space: fn(&Path) -> std::io::Result<FileSystemSpace>,
 }
 
-impl Default for Backup {
+impl Default for BackupRunner {
     fn default() -> Self {
         Self {
-            folder: Folder::default(),
+            folder: BackupDirectory::default(),
             etcd: EtcdClient::default(),
-            programs: PathBuf::new(),
-            room: receive::room,
+            binary_dir: PathBuf::new(),
+            disk_space: receive::disk_space_at,
         }
     }
 }
 
 /// Implements `machined etcd-backup`: takes the backup that the job file describes, and writes the
 /// result file.
-pub async fn take() -> anyhow::Result<()> {
-    TAKES
-        .run(async |job| Backup::default().taken(job).await)
+pub async fn run_backup_job() -> anyhow::Result<()> {
+    BACKUP_HELPER
+        .run(async |job| BackupRunner::default().run_backup(job).await)
         .await
 }
 
 /// Implements `machined etcd-send`: uploads pending backups to S3, and writes the result file.
-pub async fn send() -> anyhow::Result<()> {
-    SENDS
-        .run(async |job| Backup::default().sent(job).await)
+pub async fn run_upload_job() -> anyhow::Result<()> {
+    UPLOAD_HELPER
+        .run(async |job| BackupRunner::default().run_upload(job).await)
         .await
 }
 
-impl Backup {
+impl BackupRunner {
     /// Cleans up after any interrupted run, takes a backup and returns the outcome.
-    pub async fn taken(&self, job: &Job) -> RunEnd {
-        let mut end = RunEnd::default();
-        if let Err(error) = self.folder.tidy() {
-            end.failed = Some(failure(format!("cannot use the backup directory {}: {error}", self.folder)));
+    pub async fn run_backup(&self, job: &BackupJob) -> BackupRunResult {
+        let mut end = BackupRunResult::default();
+        if let Err(error) = self.folder.remove_incomplete() {
+            end.failed = Some(backup_failure(format!(
+                "cannot use the backup directory {}: {error}",
+                self.folder
+            )));
             return end;
         }
-        match self.take(job).await {
+        match self.claim_and_take(job).await {
             Ok(Some(name)) => tracing::info!("etcd backup {name} was taken, verified and stored"),
             Ok(None) => end.early = true,
             Err(failure) => end.failed = Some(failure),
@@ -98,16 +104,20 @@ impl Backup {
 
     /// Claims and takes a backup, and returns its name. Returns `None` if the cluster has no data
     /// yet or another machine claimed the backup first.
-    async fn take(&self, job: &Job) -> Result<Option<String>, Failure> {
-        let at = [job.address].into();
-        let taken = now();
-        let taking = Taking {
+    async fn claim_and_take(&self, job: &BackupJob) -> Result<Option<String>, BackupFailure> {
+        let addresses = [job.address].into();
+        let taken = now_secs();
+        let taking = BackupInProgress {
             member: job.member,
             since: taken,
         };
         let mut first = false;
-        if let Some(over) = job.over {
-            match self.etcd.claim_backup(&at, taking, over).await {
+        if let Some(expected_revision) = job.over {
+            match self
+                .etcd
+                .claim_backup(&addresses, taking, expected_revision)
+                .await
+            {
                 Ok(Some(last)) => first = last.is_none(),
                 Ok(None) => return Ok(None),
                 // A full etcd database rejects writes, but that makes a backup more important, so
@@ -115,84 +125,93 @@ impl Backup {
                 Err(why) => tracing::warn!("cannot record the start of this backup in etcd: {why}"),
             }
         }
-        let name = name(taken, &job.machine);
-        let copied = self.copy(job, &name, taken, first).await;
-        self.folder.forget(&name);
+        let name = backup_name(taken, &job.machine);
+        let copied = self.snapshot_and_verify(job, &name, taken, first).await;
+        self.folder.remove_temporary_files(&name);
         let last = matches!(copied, Ok(Some(()))).then(|| LastBackup {
             name: name.clone(),
             taken,
         });
         if job.over.is_some()
-            && let Err(why) = self.etcd.finish_backup(&at, job.member, last).await
+            && let Err(why) = self.etcd.finish_backup(&addresses, job.member, last).await
         {
             tracing::warn!("cannot record the result of this backup in etcd: {why}");
         }
         Ok(copied?.map(|()| name))
     }
 
-    async fn copy(
+    async fn snapshot_and_verify(
         &self,
-        job: &Job,
+        job: &BackupJob,
         name: &str,
         taken: i64,
         first: bool,
-    ) -> Result<Option<()>, Failure> {
-        let part = self.folder.part(name);
-        let received = receive::receive(self, job, &part).await?;
-        let scratch = self.folder.scratch();
+    ) -> Result<Option<()>, BackupFailure> {
+        let part = self.folder.partial_path(name);
+        let received = receive::download_snapshot(self, job, &part).await?;
+        let scratch = self.folder.scratch_dir();
         let programs = job
             .programs
             .as_ref()
-            .map_or(self.programs.as_path(), Path::new);
-        let proof = proof::prove(programs, &part, &scratch, &job.first_key).await;
-        let proof = proof.map_err(|error| {
-            failure(format!(
+            .map_or(self.binary_dir.as_path(), Path::new);
+        let verified = verify::verify_snapshot(programs, &part, &scratch, &job.first_key).await;
+        let verified = verified.map_err(|error| {
+            backup_failure(format!(
                 "the new etcd snapshot failed verification and was discarded: {error:#}"
             ))
         })?;
-        if !proof.begun {
+        if !verified.has_cluster_data {
             let why = format!(
                 "the new etcd snapshot lacks the key {}, so it does not contain a Kubernetes cluster's data",
                 job.first_key
             );
             // A cluster that was just bootstrapped has no data yet.
-            return if first { Ok(None) } else { Err(failure(why)) };
+            return if first {
+                Ok(None)
+            } else {
+                Err(backup_failure(why))
+            };
         }
-        let kept = Kept {
-            version: Kept::VERSION,
+        let metadata = BackupMetadata {
+            version: BackupMetadata::VERSION,
             name: name.to_owned(),
             machine: job.machine.clone(),
             taken,
-            revision: proof.revision,
-            keys: proof.keys,
+            revision: verified.revision,
+            keys: verified.keys,
             bytes: received.bytes,
             sha256: received.sha256,
-            proven: now(),
+            proven: now_secs(),
             sent: None,
         };
-        let done = self.folder.keep(&kept).and_then(|()| {
+        let done = self.folder.commit(&metadata).and_then(|()| {
             let names: Vec<_> = self
                 .folder
                 .list()?
                 .into_iter()
-                .map(|one| one.name)
+                .map(|backup| backup.name)
                 .collect();
             let names: Vec<_> = names.iter().map(String::as_str).collect();
-            let mut gone = superfluous(&names, taken, job.keep).into_iter();
-            gone.try_for_each(|name| self.folder.remove(name))
+            let mut expired = backups_to_prune(&names, taken, job.keep).into_iter();
+            expired.try_for_each(|name| self.folder.remove(name))
         });
-        done.map_err(|error| failure(format!("cannot store backup {name} in {}: {error}", self.folder)))?;
+        done.map_err(|error| {
+            backup_failure(format!(
+                "cannot store backup {name} in {}: {error}",
+                self.folder
+            ))
+        })?;
         Ok(Some(()))
     }
 }
 
-fn failure(why: String) -> Failure {
-    Failure {
+fn backup_failure(why: String) -> BackupFailure {
+    BackupFailure {
         why,
-        next: LOGS.to_owned(),
+        next: BACKUP_FAILED_HINT.to_owned(),
     }
 }
 
-fn now() -> i64 {
+fn now_secs() -> i64 {
     now_ms() / 1000
 }

@@ -6,10 +6,12 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
-use machine_plan::observed::{Probe, Restored};
-use machine_plan::order::RecoverySource;
-use machine_plan::render::ETCD_DATA;
-use machine_plan::snapshot::{DataVersions, Encrypted, data_versions, encrypted};
+use machine_plan::etcd_operation::RecoverySource;
+use machine_plan::observed::{Probe, RestoreProgress};
+use machine_plan::render::ETCD_DATA_DIR;
+use machine_plan::snapshot::{
+    DataVersions, EncryptedValue, read_data_versions, sample_encrypted_values,
+};
 use rustix::fs::{FlockOperation, flock};
 
 use crate::NodeError;
@@ -17,28 +19,28 @@ use crate::durable;
 use crate::ledger::{Ledger, LedgerError};
 
 /// The subdirectory in which etcd keeps its data.
-const MEMBER: &str = "member";
+const MEMBER_DIR: &str = "member";
 
 /// The name prefix of data that an operation has set aside. The operation's ID follows it.
-const ASIDE: &str = "member.before-";
+const SET_ASIDE_PREFIX: &str = "member.before-";
 
 /// The minimum amount by which a recovery increases etcd's revision.
-const BUMP: i64 = 1_000_000_000;
+const MIN_REVISION_BUMP: i64 = 1_000_000_000;
 
 /// The prefix of the IDs of recovery operations.
-const RECOVERY: &str = "recover-";
+const RECOVERY_ID_PREFIX: &str = "recover-";
 
 /// etcd's data directory on this machine.
 #[derive(Debug, Clone)]
-pub struct Data(PathBuf);
+pub struct EtcdDataDir(PathBuf);
 
-impl Default for Data {
+impl Default for EtcdDataDir {
     fn default() -> Self {
-        Self::at(ETCD_DATA)
+        Self::at(ETCD_DATA_DIR)
     }
 }
 
-impl Data {
+impl EtcdDataDir {
     /// Uses the directory at the given path instead of the default location.
     pub fn at(folder: impl Into<PathBuf>) -> Self {
         Self(folder.into())
@@ -46,8 +48,8 @@ impl Data {
 
     /// Checks whether an etcd process has the database open. etcd holds a file lock on it until it
     /// has completely shut down.
-    pub fn runs(&self) -> Probe<()> {
-        let file = match std::fs::File::open(self.database()) {
+    pub fn probe_in_use(&self) -> Probe<()> {
+        let file = match std::fs::File::open(self.current_database()) {
             Ok(file) => file,
             Err(e) if e.kind() == ErrorKind::NotFound => return Probe::Absent,
             Err(e) => return Probe::Unreadable(e.to_string()),
@@ -61,154 +63,162 @@ impl Data {
     }
 
     /// Returns how far the given recovery operation has restored its data.
-    pub fn restored(&self, order: &str) -> Restored {
-        let whole = self.whole(order);
-        match (whole.join(MEMBER).exists(), whole.exists()) {
-            (true, _) => Restored::Whole,
+    pub fn restore_progress(&self, operation_id: &str) -> RestoreProgress {
+        let complete = self.complete_restore_dir(operation_id);
+        match (complete.join(MEMBER_DIR).exists(), complete.exists()) {
+            (true, _) => RestoreProgress::Whole,
             // The restored data has been moved out of this directory into place.
-            (false, true) => Restored::InPlace,
-            (false, false) => Restored::Nothing,
+            (false, true) => RestoreProgress::InPlace,
+            (false, false) => RestoreProgress::Nothing,
         }
     }
 
     /// Returns the IDs of the operations that have set data aside, oldest first.
-    pub fn aside(&self) -> Vec<String> {
+    pub fn set_aside_ids(&self) -> Vec<String> {
         let entries = std::fs::read_dir(&self.0).into_iter().flatten().flatten();
         let names = entries.map(|entry| entry.file_name().to_string_lossy().into_owned());
-        let orders = names.filter_map(|name| Some(name.strip_prefix(ASIDE)?.to_owned()));
-        let mut orders: Vec<_> = orders
-            .filter(|order| database(&self.kept(order)).exists())
+        let operation_ids =
+            names.filter_map(|name| Some(name.strip_prefix(SET_ASIDE_PREFIX)?.to_owned()));
+        let mut operation_ids: Vec<_> = operation_ids
+            .filter(|operation_id| database_in(&self.set_aside_dir(operation_id)).exists())
             .collect();
-        orders.sort_by_key(|order| {
-            let number = order.rsplit('-').next().unwrap_or_default();
+        operation_ids.sort_by_key(|operation_id| {
+            let number = operation_id.rsplit('-').next().unwrap_or_default();
             number.parse::<u64>().unwrap_or_default()
         });
-        orders
+        operation_ids
     }
 
     /// Reads the encrypted Secrets from the data that the given operation set aside.
-    pub fn encrypted(&self, order: &str) -> Result<Vec<Encrypted>, String> {
-        encrypted(reader(&database(&self.kept(order)))?)
+    pub fn encrypted_secrets(&self, operation_id: &str) -> Result<Vec<EncryptedValue>, String> {
+        sample_encrypted_values(reader(&database_in(&self.set_aside_dir(operation_id)))?)
     }
 
     /// Returns when the database was last written, or `None` if there is none or etcd is using it.
     pub fn idle_since(&self) -> Option<SystemTime> {
-        let modified = self.database().metadata().ok()?.modified().ok()?;
-        (self.runs() == Probe::Absent).then_some(modified)
+        let modified = self.current_database().metadata().ok()?.modified().ok()?;
+        (self.probe_in_use() == Probe::Absent).then_some(modified)
     }
 
     /// Reads which versions wrote the database. This blocks while it scans the whole file.
     pub fn versions(&self) -> Result<DataVersions, String> {
-        data_versions(reader(&self.database())?)
+        read_data_versions(reader(&self.current_database())?)
     }
 
     /// Removes the leftovers of an earlier attempt, and returns the environment file for the unit
     /// that restores the data.
-    pub fn prepare(
+    pub fn prepare_restore(
         &self,
-        order: &str,
+        operation: &str,
         from: &RecoverySource,
         name: &str,
         peer_url: &str,
         ledger: &Ledger,
     ) -> Result<String, NodeError> {
-        let part = self.part(order);
+        let part = self.partial_restore_dir(operation);
         match durable::remove_all(&part) {
-            Err(e) if e.kind() != ErrorKind::NotFound => return Err(failed("remove", &part, e)),
+            Err(e) if e.kind() != ErrorKind::NotFound => {
+                return Err(file_error("remove", &part, e));
+            }
             _ => {}
         }
         let (source, hash) = match from {
-            RecoverySource::Snapshot { sha256 } => (ledger.etcd_snapshot(sha256), ""),
+            RecoverySource::Snapshot { sha256 } => (ledger.etcd_snapshot_path(sha256), ""),
             // Unlike a snapshot, a live database file has no trailing digest.
-            RecoverySource::Data => (self.database(), "--skip-hash-check"),
-            RecoverySource::Aside { order } => (database(&self.kept(order)), "--skip-hash-check"),
+            RecoverySource::Data => (self.current_database(), "--skip-hash-check"),
+            RecoverySource::Aside { order: operation } => (
+                database_in(&self.set_aside_dir(operation)),
+                "--skip-hash-check",
+            ),
         };
         // Bump the revision by the time in microseconds since 1970, which grows faster than any
         // write rate. A second recovery from the same or an older snapshot then never reuses
         // revisions that clients saw after the first.
-        let ordered = ledger.etcd_order()?.map_or(0, |order| order.ordered_ms);
-        let bump = ordered.saturating_mul(1000).max(BUMP);
+        let requested_ms = ledger
+            .etcd_operation()?
+            .map_or(0, |operation| operation.ordered_ms);
+        let bump = requested_ms.saturating_mul(1000).max(MIN_REVISION_BUMP);
         Ok(format!(
-            "SOURCE={}\nTARGET={}\nNAME={name}\nPEER_URL={peer_url}\nTOKEN={order}\nHASH={hash}\nBUMP={bump}\n",
+            "SOURCE={}\nTARGET={}\nNAME={name}\nPEER_URL={peer_url}\nTOKEN={operation}\nHASH={hash}\nBUMP={bump}\n",
             source.display(),
             part.display()
         ))
     }
 
     /// Syncs the restored data to disk and renames it to mark it complete.
-    pub fn settle(&self, order: &str) -> Result<(), NodeError> {
-        let part = self.part(order);
-        durable::sync_all(&part).map_err(|e| failed("sync", &part, e))?;
-        self.rename(&part, &self.whole(order))
+    pub fn commit_restore(&self, operation_id: &str) -> Result<(), NodeError> {
+        let part = self.partial_restore_dir(operation_id);
+        durable::sync_tree(&part).map_err(|e| file_error("sync", &part, e))?;
+        self.rename(&part, &self.complete_restore_dir(operation_id))
     }
 
     /// Moves the restored data into place and sets the current data aside. Does nothing unless the
     /// restore is complete.
-    pub fn place(&self, order: &str, ledger: &Ledger) -> Result<(), NodeError> {
-        let whole = self.whole(order);
-        if self.restored(order) != Restored::Whole {
+    pub fn install_restored(&self, operation_id: &str, ledger: &Ledger) -> Result<(), NodeError> {
+        let complete = self.complete_restore_dir(operation_id);
+        if self.restore_progress(operation_id) != RestoreProgress::Whole {
             return Ok(());
         }
-        self.set_aside(order, ledger)?;
-        self.rename(&whole.join(MEMBER), &self.0.join(MEMBER))?;
-        durable::sync(&whole).map_err(|e| failed("sync", &whole, e))
+        self.set_aside(operation_id, ledger)?;
+        self.rename(&complete.join(MEMBER_DIR), &self.0.join(MEMBER_DIR))?;
+        durable::sync(&complete).map_err(|e| file_error("sync", &complete, e))
     }
 
     /// Sets the current data aside. The stored membership is removed first: it can be rediscovered
     /// while the data exists, but must never be used without the data.
-    pub fn set_aside(&self, order: &str, ledger: &Ledger) -> Result<(), NodeError> {
-        ledger.forget_membership()?;
-        let member = self.0.join(MEMBER);
+    pub fn set_aside(&self, operation_id: &str, ledger: &Ledger) -> Result<(), NodeError> {
+        ledger.remove_membership()?;
+        let member = self.0.join(MEMBER_DIR);
         if member.exists() {
-            self.rename(&member, &self.kept(order))
+            self.rename(&member, &self.set_aside_dir(operation_id))
         } else {
             Ok(())
         }
     }
 
     /// Marks the operation as finished in the ledger, and only then removes its working directory.
-    pub fn finish(&self, order: &str, ledger: &Ledger) -> Result<(), LedgerError> {
-        ledger.finish_etcd_order(order)?;
-        let _ = durable::remove_all(&self.whole(order));
+    pub fn finish(&self, operation_id: &str, ledger: &Ledger) -> Result<(), LedgerError> {
+        ledger.finish_etcd_operation(operation_id)?;
+        let _ = durable::remove_all(&self.complete_restore_dir(operation_id));
         Ok(())
     }
 
     /// Removes the working directories of finished or superseded recoveries, in case the agent
     /// stopped before it removed them. `open` is the ID of the operation that is still open.
-    pub fn tidy_up(&self, open: Option<&str>) {
+    pub fn remove_stale_restores(&self, open: Option<&str>) {
         for entry in std::fs::read_dir(&self.0).into_iter().flatten().flatten() {
             let name = entry.file_name().to_string_lossy().into_owned();
-            let order = name.strip_suffix(".part").unwrap_or(&name);
-            if order.starts_with(RECOVERY) && Some(order) != open {
+            let operation_id = name.strip_suffix(".part").unwrap_or(&name);
+            if operation_id.starts_with(RECOVERY_ID_PREFIX) && Some(operation_id) != open {
                 // The next run of the agent removes anything that cannot be removed now.
                 let _ = durable::remove_all(&entry.path());
             }
         }
     }
 
-    fn database(&self) -> PathBuf {
-        database(&self.0.join(MEMBER))
+    fn current_database(&self) -> PathBuf {
+        database_in(&self.0.join(MEMBER_DIR))
     }
 
-    fn kept(&self, order: &str) -> PathBuf {
-        self.0.join(format!("{ASIDE}{order}"))
+    fn set_aside_dir(&self, operation_id: &str) -> PathBuf {
+        self.0.join(format!("{SET_ASIDE_PREFIX}{operation_id}"))
     }
 
-    fn part(&self, order: &str) -> PathBuf {
-        self.0.join(format!("{order}.part"))
+    fn partial_restore_dir(&self, operation_id: &str) -> PathBuf {
+        self.0.join(format!("{operation_id}.part"))
     }
 
-    fn whole(&self, order: &str) -> PathBuf {
-        self.0.join(order)
+    fn complete_restore_dir(&self, operation_id: &str) -> PathBuf {
+        self.0.join(operation_id)
     }
 
     fn rename(&self, from: &Path, to: &Path) -> Result<(), NodeError> {
-        durable::rename(from, to).map_err(|e| failed("rename", from, e))?;
-        durable::sync(&self.0).map_err(|e| failed("sync", &self.0, e))
+        durable::rename(from, to).map_err(|e| file_error("rename", from, e))?;
+        durable::sync(&self.0).map_err(|e| file_error("sync", &self.0, e))
     }
 }
 
-fn database(member: &Path) -> PathBuf {
+fn database_in(member: &Path) -> PathBuf {
     member.join("snap").join("db")
 }
 
@@ -222,7 +232,7 @@ fn reader(path: &Path) -> Result<impl Fn(u64, usize) -> std::io::Result<Vec<u8>>
     })
 }
 
-fn failed(operation: &'static str, path: &Path, source: std::io::Error) -> NodeError {
+fn file_error(operation: &'static str, path: &Path, source: std::io::Error) -> NodeError {
     NodeError::File {
         operation,
         path: path.display().to_string(),
@@ -235,7 +245,7 @@ mod tests {
     use super::*;
     use crate::testing::Scratch;
     use crate::testing::cluster;
-    use machine_plan::order::EtcdVerb;
+    use machine_plan::etcd_operation::EtcdOperationKind;
 
     fn put(path: &Path, text: &str) {
         std::fs::create_dir_all(path.parent().unwrap()).unwrap();
@@ -243,23 +253,26 @@ mod tests {
     }
 
     #[test]
-    fn what_was_restored_takes_the_place_of_what_is_kept_however_often_it_is_asked() {
+    fn restored_data_replaces_old_data_idempotently_and_keeps_the_old_copy() {
         let scratch = Scratch::new();
         let ledger = cluster::ledger(scratch.path());
-        let data = Data::at(scratch.path().join("etcd"));
+        let data = EtcdDataDir::at(scratch.path().join("etcd"));
         let order = "recover-7";
-        let database = data.database();
+        let database = data.current_database();
         put(&database, "old");
-        assert_eq!(data.runs(), Probe::Absent);
+        assert_eq!(data.probe_in_use(), Probe::Absent);
         let held = std::fs::File::open(&database).unwrap();
         flock(&held, FlockOperation::LockExclusive).unwrap();
-        assert_eq!(data.runs(), Probe::Seen(()));
+        assert_eq!(data.probe_in_use(), Probe::Seen(()));
         drop(held);
 
         // An interrupted restore starts over.
-        put(&data.part(order).join("member/snap/db"), "half");
-        assert_eq!(data.restored(order), Restored::Nothing);
-        let told = data.prepare(
+        put(
+            &data.partial_restore_dir(order).join("member/snap/db"),
+            "half",
+        );
+        assert_eq!(data.restore_progress(order), RestoreProgress::Nothing);
+        let told = data.prepare_restore(
             order,
             &RecoverySource::Data,
             "cp1",
@@ -268,38 +281,56 @@ mod tests {
         );
         let told = told.unwrap();
         assert!(
-            told.contains("HASH=--skip-hash-check") && !data.part(order).exists(),
+            told.contains("HASH=--skip-hash-check") && !data.partial_restore_dir(order).exists(),
             "{told}"
         );
-        put(&data.part(order).join("member/snap/db"), "new");
-        data.settle(order).unwrap();
+        put(
+            &data.partial_restore_dir(order).join("member/snap/db"),
+            "new",
+        );
+        data.commit_restore(order).unwrap();
         // Simulates a crash between the two renames.
         data.set_aside(order, &ledger).unwrap();
-        for expected in [Restored::Whole, Restored::InPlace, Restored::InPlace] {
-            assert_eq!(data.restored(order), expected);
-            data.place(order, &ledger).unwrap();
+        for expected in [
+            RestoreProgress::Whole,
+            RestoreProgress::InPlace,
+            RestoreProgress::InPlace,
+        ] {
+            assert_eq!(data.restore_progress(order), expected);
+            data.install_restored(order, &ledger).unwrap();
         }
         assert_eq!(std::fs::read(&database).unwrap(), b"new");
         let kept = data.0.join("member.before-recover-7/snap/db");
         assert_eq!(std::fs::read(kept).unwrap(), b"old");
-        put(&data.part("recover-9").join("member/snap/db"), "half");
-        data.tidy_up(Some("recover-9"));
-        assert!(data.part("recover-9").exists() && !data.whole(order).exists());
-        data.tidy_up(None);
-        assert!(!data.part("recover-9").exists());
+        put(
+            &data.partial_restore_dir("recover-9").join("member/snap/db"),
+            "half",
+        );
+        data.remove_stale_restores(Some("recover-9"));
+        assert!(
+            data.partial_restore_dir("recover-9").exists()
+                && !data.complete_restore_dir(order).exists()
+        );
+        data.remove_stale_restores(None);
+        assert!(!data.partial_restore_dir("recover-9").exists());
         data.finish(order, &ledger).unwrap();
         data.set_aside("leave-8", &ledger).unwrap();
         data.set_aside("leave-8", &ledger).unwrap();
         assert!(!database.exists());
-        assert_eq!(data.aside(), ["recover-7", "leave-8"]);
-        ledger.order_etcd((EtcdVerb::Leave, false), "test").unwrap();
+        assert_eq!(data.set_aside_ids(), ["recover-7", "leave-8"]);
+        ledger
+            .request_etcd_operation((EtcdOperationKind::Leave, false), "test")
+            .unwrap();
         let of = RecoverySource::Aside {
             order: "leave-8".to_owned(),
         };
-        let told = data.prepare("recover-9", &of, "cp1", "https://a:2380", &ledger);
+        let told = data.prepare_restore("recover-9", &of, "cp1", "https://a:2380", &ledger);
         let told = told.unwrap();
         assert!(told.contains("/member.before-leave-8/snap/db\n"), "{told}");
         let bump = told.lines().find_map(|line| line.strip_prefix("BUMP="));
-        assert!(bump.unwrap().parse::<i64>().unwrap() >= BUMP, "{told}");
+        assert!(
+            bump.unwrap().parse::<i64>().unwrap() >= MIN_REVISION_BUMP,
+            "{told}"
+        );
     }
 }

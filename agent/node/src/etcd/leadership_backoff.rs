@@ -13,40 +13,44 @@ const ADDRESS_STABLE_FOR: Duration = Duration::from_secs(10);
 /// The initial delay between two transfers. It doubles, up to [`MAX_BACKOFF`], whenever the next
 /// transfer follows soon. Each transfer costs an election, and a member that keeps being re-elected
 /// may have the only disk that is fast enough to lead.
-const PAUSE: Duration = Duration::from_secs(60);
-const LONGEST: Duration = Duration::from_secs(3600);
+const INITIAL_BACKOFF: Duration = Duration::from_secs(60);
+const MAX_BACKOFF: Duration = Duration::from_secs(3600);
 
 #[derive(Debug, Default)]
-struct Leaderships {
-    here_since: Option<Instant>,
-    last: Option<(Instant, Duration)>,
+struct BackoffState {
+    triggered_since: Option<Instant>,
+    last_transfer: Option<(Instant, Duration)>,
 }
 
 /// Tracks when etcd leadership was last transferred and how long the trigger for a transfer has
 /// persisted. It is kept in memory only.
 #[derive(Debug, Default)]
-pub struct LeadershipBackoff(Mutex<Leaderships>);
+pub struct LeadershipBackoff(Mutex<BackoffState>);
 
 impl LeadershipBackoff {
     /// Records an attempt to transfer leadership, whether or not it succeeds.
-    pub fn note(&self) {
-        let mut memory = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let pause = match memory.last {
-            Some((at, pause)) if at.elapsed() < 2 * pause => LONGEST.min(2 * pause),
-            _ => PAUSE,
+    pub fn record_attempt(&self) {
+        let mut state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let pause = match state.last_transfer {
+            Some((at, pause)) if at.elapsed() < 2 * pause => MAX_BACKOFF.min(2 * pause),
+            _ => INITIAL_BACKOFF,
         };
-        memory.last = Some((Instant::now(), pause));
+        state.last_transfer = Some((Instant::now(), pause));
     }
 
     /// Whether a transfer must wait, because the last one was too recent or the trigger has not
     /// persisted long enough.
-    pub fn active(&self, here: bool) -> bool {
-        let mut memory = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        memory.here_since = here.then(|| memory.here_since.unwrap_or_else(Instant::now));
-        let stays = memory
-            .here_since
+    pub fn should_wait(&self, triggered: bool) -> bool {
+        let mut state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        state.triggered_since =
+            triggered.then(|| state.triggered_since.unwrap_or_else(Instant::now));
+        let is_stable = state
+            .triggered_since
             .is_some_and(|at| at.elapsed() >= ADDRESS_STABLE_FOR);
-        !stays || memory.last.is_some_and(|(at, pause)| at.elapsed() < pause)
+        !is_stable
+            || state
+                .last_transfer
+                .is_some_and(|(at, pause)| at.elapsed() < pause)
     }
 }
 
@@ -57,29 +61,32 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn an_address_that_passes_through_changes_nothing() {
+    async fn leadership_is_not_transferred_until_the_virtual_ip_is_stable() {
         let leadership_backoff = LeadershipBackoff::default();
-        assert!(leadership_backoff.active(true));
+        assert!(leadership_backoff.should_wait(true));
         advance(ADDRESS_STABLE_FOR / 2).await;
-        assert!(leadership_backoff.active(false) && leadership_backoff.active(true));
+        assert!(leadership_backoff.should_wait(false) && leadership_backoff.should_wait(true));
         advance(ADDRESS_STABLE_FOR / 2).await;
-        assert!(leadership_backoff.active(true), "the virtual IP was not held continuously");
+        assert!(
+            leadership_backoff.should_wait(true),
+            "the virtual IP was not held continuously"
+        );
         advance(ADDRESS_STABLE_FOR / 2).await;
-        assert!(!leadership_backoff.active(true));
+        assert!(!leadership_backoff.should_wait(true));
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_leader_that_comes_back_soon_is_sent_away_less_and_less_often() {
+    async fn repeated_leadership_transfers_back_off_exponentially_to_one_hour() {
         let leadership_backoff = LeadershipBackoff::default();
-        leadership_backoff.active(true);
+        leadership_backoff.should_wait(true);
         advance(ADDRESS_STABLE_FOR).await;
         let mut pauses = Vec::new();
         for _ in 0..8 {
-            assert!(!leadership_backoff.active(true));
-            leadership_backoff.note();
+            assert!(!leadership_backoff.should_wait(true));
+            leadership_backoff.record_attempt();
             let begun = Instant::now();
-            while leadership_backoff.active(true) {
-                advance(PAUSE).await;
+            while leadership_backoff.should_wait(true) {
+                advance(INITIAL_BACKOFF).await;
             }
             pauses.push(begun.elapsed());
         }
@@ -87,12 +94,12 @@ mod tests {
         assert_eq!(minutes, [1, 2, 4, 8, 16, 32, 60, 60]);
         // The backoff resets after a long time without a transfer. Losing the virtual IP does not
         // reset it.
-        advance(2 * LONGEST).await;
-        leadership_backoff.note();
-        assert!(leadership_backoff.active(false));
-        advance(PAUSE / 2).await;
-        assert!(leadership_backoff.active(true));
-        advance(PAUSE / 2).await;
-        assert!(!leadership_backoff.active(true));
+        advance(2 * MAX_BACKOFF).await;
+        leadership_backoff.record_attempt();
+        assert!(leadership_backoff.should_wait(false));
+        advance(INITIAL_BACKOFF / 2).await;
+        assert!(leadership_backoff.should_wait(true));
+        advance(INITIAL_BACKOFF / 2).await;
+        assert!(!leadership_backoff.should_wait(true));
     }
 }

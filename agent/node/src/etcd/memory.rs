@@ -9,15 +9,15 @@ use tokio::time::Instant;
 
 use super::leadership_backoff::LeadershipBackoff;
 use super::quorum_history::QuorumHistory;
-use super::writes::Writes;
+use super::writes::WriteLatencyMonitor;
 
 /// The minimum time between defragmentations of one member, so that a member with no space to free
 /// is not defragmented in every pass.
-const LATELY: Duration = Duration::from_secs(600);
+const DEFRAG_COOLDOWN: Duration = Duration::from_secs(600);
 
 /// The state about etcd that is kept between reconcile passes and lost when the agent restarts.
 #[derive(Debug, Default)]
-pub struct EtcdMemory {
+pub struct EtcdHistory {
     /// Tracks how long no voter has responded.
     pub quorum: QuorumHistory,
     /// The backoff for leadership transfers that are triggered by holding the virtual IP.
@@ -25,26 +25,26 @@ pub struct EtcdMemory {
     /// The backoff for leadership transfers that are triggered by a slow disk.
     pub slow_disk: LeadershipBackoff,
     /// The members that were recently defragmented.
-    pub defragmented: Defragmented,
+    pub defragmented: DefragHistory,
     /// Tracks the fsync latency of etcd's write-ahead log.
-    pub writes: Writes,
+    pub writes: WriteLatencyMonitor,
 }
 
 /// Records when the last defragmentation of each etcd member started.
 #[derive(Debug, Default)]
-pub struct Defragmented(Mutex<BTreeMap<MemberId, Instant>>);
+pub struct DefragHistory(Mutex<BTreeMap<MemberId, Instant>>);
 
-impl Defragmented {
+impl DefragHistory {
     /// Records an attempt to defragment a member, whether or not it succeeds.
-    pub fn note(&self, id: MemberId) {
-        let mut begun = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        begun.insert(id, Instant::now());
+    pub fn record_attempt(&self, id: MemberId) {
+        let mut started = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        started.insert(id, Instant::now());
     }
 
     /// Returns the members whose defragmentation started within [`DEFRAG_COOLDOWN`].
-    pub fn lately(&self) -> BTreeSet<MemberId> {
-        let mut begun = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        begun.retain(|_, at| at.elapsed() < LATELY);
-        begun.keys().copied().collect()
+    pub fn recent_members(&self) -> BTreeSet<MemberId> {
+        let mut started = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        started.retain(|_, at| at.elapsed() < DEFRAG_COOLDOWN);
+        started.keys().copied().collect()
     }
 }

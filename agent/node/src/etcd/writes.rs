@@ -8,64 +8,64 @@ use machine_plan::observed::SlowWrites;
 use tokio::time::Instant;
 
 /// etcd's histogram of write-ahead log fsync durations.
-const METRIC: &str = "etcd_disk_wal_fsync_duration_seconds";
+const FSYNC_METRIC: &str = "etcd_disk_wal_fsync_duration_seconds";
 
 /// The histogram bucket, in seconds, above which an fsync counts as slow. etcd's own alerts fire
 /// when 1% of fsyncs take longer.
-const BOUND: &str = "0.512";
+const SLOW_BUCKET: &str = "0.512";
 /// A window is slow if at least one in this many fsyncs is slow.
-const PART: u64 = 100;
+const SLOW_ONE_IN: u64 = 100;
 
 /// The minimum number of slow fsyncs in a window. Fewer may only mean that the machine was briefly
 /// busy.
-const ENOUGH: u64 = 10;
+const MIN_SLOW_WRITES: u64 = 10;
 
 /// The minimum length of a measurement window.
-const WINDOW: Duration = Duration::from_secs(60);
+const MIN_WINDOW: Duration = Duration::from_secs(60);
 
 /// The number of slow fsyncs and of all fsyncs since etcd started.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Count {
+struct FsyncCounts {
     slow: u64,
     all: u64,
 }
 
 #[derive(Debug, Default)]
-struct History {
-    last: Option<(Instant, Count)>,
+struct LatencyHistory {
+    last: Option<(Instant, FsyncCounts)>,
     /// The number of consecutive slow windows.
-    slow: u32,
-    said: Option<SlowWrites>,
+    slow_windows: u32,
+    reported: Option<SlowWrites>,
 }
 
 /// Tracks etcd's fsync latency across reconcile passes.
 #[derive(Debug, Default)]
-pub struct Writes(Mutex<History>);
+pub struct WriteLatencyMonitor(Mutex<LatencyHistory>);
 
-impl Writes {
+impl WriteLatencyMonitor {
     /// Samples the metric if a window has elapsed. Returns the last window's figures if at least
     /// two consecutive windows were slow.
-    pub async fn look(&self) -> Option<SlowWrites> {
+    pub async fn observe(&self) -> Option<SlowWrites> {
         if self.is_due() {
-            let text = super::metrics().await.unwrap_or_default();
-            self.note(counted(&text));
+            let text = super::fetch_metrics().await.unwrap_or_default();
+            self.record_sample(parse_fsync_counts(&text));
         }
-        self.seen().said.clone()
+        self.history().reported.clone()
     }
 
-    fn seen(&self) -> std::sync::MutexGuard<'_, History> {
+    fn history(&self) -> std::sync::MutexGuard<'_, LatencyHistory> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn is_due(&self) -> bool {
-        let last = self.seen().last;
-        last.is_none_or(|(at, _)| at.elapsed() >= WINDOW)
+        let last = self.history().last;
+        last.is_none_or(|(at, _)| at.elapsed() >= MIN_WINDOW)
     }
 
-    fn note(&self, count: Option<Count>) {
-        let mut seen = self.seen();
+    fn record_sample(&self, count: Option<FsyncCounts>) {
+        let mut state = self.history();
         let now = Instant::now();
-        let before = std::mem::replace(&mut seen.last, count.map(|count| (now, count)));
+        let before = std::mem::replace(&mut state.last, count.map(|count| (now, count)));
         let since = count.zip(before).and_then(|(now, (at, before))| {
             // A restarted etcd counts from zero, so such a window is skipped.
             Some(SlowWrites {
@@ -74,21 +74,23 @@ impl Writes {
                 seconds: at.elapsed().as_secs(),
             })
         });
-        let slow = since.filter(|w| w.slow >= ENOUGH && w.slow * PART >= w.all);
-        seen.slow = slow.as_ref().map_or(0, |_| seen.slow.saturating_add(1));
-        seen.said = slow.filter(|_| seen.slow > 1);
+        let slow = since.filter(|w| w.slow >= MIN_SLOW_WRITES && w.slow * SLOW_ONE_IN >= w.all);
+        state.slow_windows = slow
+            .as_ref()
+            .map_or(0, |_| state.slow_windows.saturating_add(1));
+        state.reported = slow.filter(|_| state.slow_windows > 1);
     }
 }
 
-fn counted(metrics: &str) -> Option<Count> {
+fn parse_fsync_counts(metrics: &str) -> Option<FsyncCounts> {
     let value = |name: String| {
         let mut lines = metrics.lines();
         let value = lines.find_map(|line| line.strip_prefix(&name))?;
         value.trim().parse::<u64>().ok()
     };
-    let all = value(format!("{METRIC}_count "))?;
-    let quick = value(format!("{METRIC}_bucket{{le=\"{BOUND}\"}} "))?;
-    Some(Count {
+    let all = value(format!("{FSYNC_METRIC}_count "))?;
+    let quick = value(format!("{FSYNC_METRIC}_bucket{{le=\"{SLOW_BUCKET}\"}} "))?;
+    Some(FsyncCounts {
         slow: all.checked_sub(quick)?,
         all,
     })
@@ -101,25 +103,25 @@ mod tests {
     use super::*;
 
     #[test]
-    fn etcds_own_words_are_understood() {
+    fn parses_slow_fsync_count_from_etcd_metrics() {
         let text = "etcd_disk_wal_fsync_duration_seconds_bucket{le=\"0.256\"} 900\n\
                     etcd_disk_wal_fsync_duration_seconds_bucket{le=\"0.512\"} 950\n\
                     etcd_disk_wal_fsync_duration_seconds_bucket{le=\"+Inf\"} 1000\n\
                     etcd_disk_wal_fsync_duration_seconds_sum 81.5\n\
                     etcd_disk_wal_fsync_duration_seconds_count 1000\n";
         assert_eq!(
-            counted(text),
-            Some(Count {
+            parse_fsync_counts(text),
+            Some(FsyncCounts {
                 slow: 50,
                 all: 1000
             })
         );
-        assert_eq!(counted(""), None);
+        assert_eq!(parse_fsync_counts(""), None);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_disk_is_slow_that_is_so_for_minutes() {
-        let writes = Writes::default();
+    async fn disk_is_reported_slow_only_after_consecutive_slow_windows() {
+        let writes = WriteLatencyMonitor::default();
         let mut said = Vec::new();
         for (slow, all) in [
             (0, 100),
@@ -132,10 +134,10 @@ mod tests {
             (30, 600),
             (45, 900),
         ] {
-            writes.note(Some(Count { slow, all }));
-            said.push(writes.seen().said.as_ref().map(|w| (w.slow, w.all)));
+            writes.record_sample(Some(FsyncCounts { slow, all }));
+            said.push(writes.history().reported.as_ref().map(|w| (w.slow, w.all)));
             assert!(!writes.is_due());
-            advance(WINDOW).await;
+            advance(MIN_WINDOW).await;
             assert!(writes.is_due());
         }
         let expected = [
@@ -149,7 +151,7 @@ mod tests {
             Some((15, 300)),
         ];
         assert_eq!(said, expected);
-        writes.note(None);
-        assert_eq!(writes.seen().said, None);
+        writes.record_sample(None);
+        assert_eq!(writes.history().reported, None);
     }
 }

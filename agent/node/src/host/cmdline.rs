@@ -1,17 +1,21 @@
 //! Reads the command line of the running kernel.
 
-use machine_plan::starts::MARK;
+use machine_plan::boot_entries::CONFIG_ARGS_MARKER;
 
 /// Whether the kernel was started with arguments from the config.
 pub fn has_config_arguments() -> bool {
-    read().split_whitespace().any(|word| word == MARK)
+    read()
+        .split_whitespace()
+        .any(|word| word == CONFIG_ARGS_MARKER)
 }
 
 /// Returns the running kernel's arguments that came from the config. They are at the end of the
 /// command line, after a marker.
 pub fn config_arguments() -> Vec<String> {
     let running = read();
-    let words = running.split_whitespace().skip_while(|word| *word != MARK);
+    let words = running
+        .split_whitespace()
+        .skip_while(|word| *word != CONFIG_ARGS_MARKER);
     words.skip(1).map(str::to_owned).collect()
 }
 

@@ -4,11 +4,11 @@
 use std::path::Path;
 
 /// The sysfs directory that lists PCI devices.
-pub const PCI: &str = "/sys/bus/pci/devices";
+pub const PCI_DEVICES_DIR: &str = "/sys/bus/pci/devices";
 
 /// Lists the storage and network devices that have no driver bound, as pairs of PCI address and
 /// description.
-pub fn without_driver(devices: &Path) -> Vec<(String, String)> {
+pub fn find_without_driver(devices: &Path) -> Vec<(String, String)> {
     let folders = std::fs::read_dir(devices).into_iter().flatten().flatten();
     let mut found: Vec<_> = folders
         .filter(|device| !device.path().join("driver").exists())
@@ -23,8 +23,11 @@ pub fn without_driver(devices: &Path) -> Vec<(String, String)> {
                 "02" => "network card",
                 _ => return None,
             };
-            let what = format!("{kind} {}:{}", number("vendor")?, number("device")?);
-            Some((device.file_name().to_string_lossy().into_owned(), what))
+            let description = format!("{kind} {}:{}", number("vendor")?, number("device")?);
+            Some((
+                device.file_name().to_string_lossy().into_owned(),
+                description,
+            ))
         })
         .collect();
     found.sort();
@@ -36,7 +39,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn cards_and_adapters_without_a_driver_are_named() {
+    fn reports_nics_and_storage_adapters_without_a_driver() {
         let devices = tempfile::tempdir().unwrap();
         for (place, class, driven) in [
             ("0000:00:1f.0", "0x060100", false),
@@ -58,7 +61,7 @@ mod tests {
             named("0000:00:17.0", "storage adapter 8086:1572"),
             named("0000:02:00.0", "network card 8086:1572"),
         ];
-        assert_eq!(without_driver(devices.path()), expected);
-        assert!(without_driver(Path::new("/nowhere")).is_empty());
+        assert_eq!(find_without_driver(devices.path()), expected);
+        assert!(find_without_driver(Path::new("/nowhere")).is_empty());
     }
 }

@@ -8,17 +8,17 @@ use rustix::fs::{IFlags, ioctl_getflags, ioctl_setflags};
 use crate::durable;
 
 /// The efivarfs mount point, which has one file per UEFI variable.
-pub const VARIABLES: &str = "/sys/firmware/efi/efivars";
+pub const EFIVARS_DIR: &str = "/sys/firmware/efi/efivars";
 
 /// Reads a UEFI variable's value, without the four leading attribute bytes.
-pub fn variable(name: &str) -> Option<Vec<u8>> {
-    let bytes = std::fs::read(Path::new(VARIABLES).join(name)).ok()?;
+pub fn read_variable(name: &str) -> Option<Vec<u8>> {
+    let bytes = std::fs::read(Path::new(EFIVARS_DIR).join(name)).ok()?;
     Some(bytes.get(4..)?.to_vec())
 }
 
 /// The variables that make the boot loader start an entry other than the newest good one, or wait
 /// at its menu. Other systems' installers and users of the boot menu leave them behind.
-const CHOICES: [&str; 3] = [
+const BOOT_OVERRIDE_VARIABLES: [&str; 3] = [
     "LoaderEntryOneShot-4a67b082-0a4c-41cf-b6c7-440b29bb8c4f",
     "LoaderEntryDefault-4a67b082-0a4c-41cf-b6c7-440b29bb8c4f",
     "LoaderConfigTimeout-4a67b082-0a4c-41cf-b6c7-440b29bb8c4f",
@@ -26,24 +26,26 @@ const CHOICES: [&str; 3] = [
 
 /// The UEFI variable that records that the installer image redirected the boot to the disk.
 /// `efibootmgr` has no way to express this.
-pub const SENT: &str = "MachinedSentToDisk-5b1f4a0e-6c0b-4d0e-9f0c-2f6d1c0a7e31";
+pub const SENT_TO_DISK_VARIABLE: &str = "MachinedSentToDisk-5b1f4a0e-6c0b-4d0e-9f0c-2f6d1c0a7e31";
 
 /// Deletes the boot loader's override variables. If the firmware refuses, a warning is logged and
 /// the boot loader may still follow the override.
-pub fn forget_choices() {
-    CHOICES.into_iter().for_each(forget);
+pub fn clear_boot_overrides() {
+    BOOT_OVERRIDE_VARIABLES
+        .into_iter()
+        .for_each(delete_variable);
 }
 
 /// Deletes a UEFI variable if it exists, and logs the outcome.
-pub fn forget(name: &str) {
-    let path = Path::new(VARIABLES).join(name);
+pub fn delete_variable(name: &str) {
+    let path = Path::new(EFIVARS_DIR).join(name);
     let Ok(file) = File::open(&path) else {
         return;
     };
     // efivarfs marks variables immutable to prevent accidental deletion.
-    let free =
+    let unlocked =
         ioctl_getflags(&file).and_then(|flags| ioctl_setflags(&file, flags - IFlags::IMMUTABLE));
-    match free
+    match unlocked
         .map_err(Into::into)
         .and_then(|()| durable::remove(&path))
     {

@@ -4,85 +4,89 @@
 use std::path::Path;
 use std::time::Duration;
 
-use machine_plan::render::WATCHDOG;
+use machine_plan::render::WATCHDOG_FILE;
 
 use crate::host::programs;
 
 /// The systemd drop-in with which the initrd enables the watchdog for a trial boot.
-pub const TRIAL: &str = "/run/systemd/system.conf.d/20-trial.conf";
+pub const TRIAL_DROP_IN: &str = "/run/systemd/system.conf.d/20-trial.conf";
 
 /// The watchdog device that systemd opens.
-const DEVICE: &str = "/dev/watchdog0";
+const WATCHDOG_DEVICE: &str = "/dev/watchdog0";
 
 /// The directory of watchdog drivers within the kernel's module tree.
-const DRIVERS: &str = "/drivers/watchdog/";
+const DRIVER_DIR: &str = "/drivers/watchdog/";
 
 /// The kernel's software watchdog. It helps only if user space hangs and the kernel still runs.
-const SOFTWARE: &str = "softdog";
+const SOFTWARE_DRIVER: &str = "softdog";
 
 const LOAD_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Applies the config's watchdog setting: loads a driver if the watchdog is enabled, then reloads
 /// systemd. Runs whenever the setting changes.
 pub async fn run() -> anyhow::Result<()> {
-    let there = if Path::new(WATCHDOG).exists() {
-        load().await
+    let loaded = if Path::new(WATCHDOG_FILE).exists() {
+        load_driver().await
     } else {
         Ok(())
     };
     programs::run("systemctl", &["daemon-reload"], "", LOAD_TIMEOUT).await?;
-    there
+    loaded
 }
 
 /// Enables the watchdog for a trial boot, regardless of the config. The initrd has already set
 /// systemd's watchdog timeout.
-pub async fn during_trial() {
-    let watched = async {
-        load().await?;
+pub async fn enable_for_trial_boot() {
+    let enable = async {
+        load_driver().await?;
         programs::run("systemctl", &["daemon-reload"], "", LOAD_TIMEOUT).await
     };
-    if let Err(error) = watched.await {
-        tracing::warn!("cannot enable the watchdog, so a hang during this trial boot will not reset the machine: {error:#}");
+    if let Err(error) = enable.await {
+        tracing::warn!(
+            "cannot enable the watchdog, so a hang during this trial boot will not reset the machine: {error:#}"
+        );
     }
 }
 
 /// Returns the watchdog to the config's setting after a trial boot.
-pub async fn after_trial() {
-    let _ = std::fs::remove_file(TRIAL);
+pub async fn restore_after_trial_boot() {
+    let _ = std::fs::remove_file(TRIAL_DROP_IN);
     if let Err(error) = programs::run("systemctl", &["daemon-reload"], "", LOAD_TIMEOUT).await {
         tracing::warn!("{error:#}");
     }
 }
 
 /// Loads the driver for the machine's hardware watchdog, or the software watchdog if there is none.
-async fn load() -> anyhow::Result<()> {
-    if Path::new(DEVICE).exists() {
+async fn load_driver() -> anyhow::Result<()> {
+    if Path::new(WATCHDOG_DEVICE).exists() {
         return Ok(());
     }
-    let aliases = aliases(Path::new("/sys/bus"));
+    let aliases = device_aliases(Path::new("/sys/bus"));
     let aliases = aliases.iter().map(String::as_str);
-    let words: Vec<_> = ["--all", "--quiet", "--show-depends"]
+    let args: Vec<_> = ["--all", "--quiet", "--show-depends"]
         .into_iter()
         .chain(aliases)
         .collect();
     // Ignore the exit status: modprobe fails if any device has no driver, and prints nothing for
     // that device.
-    let told = programs::heard("modprobe", &words, LOAD_TIMEOUT)
+    let output = programs::run_ignoring_status("modprobe", &args, LOAD_TIMEOUT)
         .await
         .unwrap_or_default();
-    for driver in drivers(&told).chain([SOFTWARE]) {
+    for driver in parse_driver_names(&output).chain([SOFTWARE_DRIVER]) {
         if let Err(error) = programs::run("modprobe", &[driver], "", LOAD_TIMEOUT).await {
             tracing::warn!("cannot load watchdog driver {driver}: {error:#}");
-        } else if Path::new(DEVICE).exists() {
+        } else if Path::new(WATCHDOG_DEVICE).exists() {
             tracing::info!("loaded watchdog driver {driver}");
             return Ok(());
         }
     }
-    anyhow::bail!("the machine has no hardware watchdog, and the kernel's software watchdog cannot be used")
+    anyhow::bail!(
+        "the machine has no hardware watchdog, and the kernel's software watchdog cannot be used"
+    )
 }
 
 /// Returns the modalias of every device, from which modprobe finds the drivers.
-fn aliases(buses: &Path) -> Vec<String> {
+fn device_aliases(buses: &Path) -> Vec<String> {
     let inside = |path: &Path| std::fs::read_dir(path).into_iter().flatten().flatten();
     let devices = inside(buses).flat_map(|bus| inside(&bus.path().join("devices")));
     let read = |path: std::path::PathBuf| std::fs::read_to_string(path.join("modalias")).ok();
@@ -98,9 +102,9 @@ fn aliases(buses: &Path) -> Vec<String> {
 
 /// Extracts the watchdog driver names from modprobe output such as `insmod
 /// /usr/lib/modules/…/drivers/watchdog/hpwdt.ko.xz`.
-fn drivers(told: &str) -> impl Iterator<Item = &str> {
-    let files = told.lines().filter_map(|line| line.split(' ').nth(1));
-    let files = files.filter_map(|file| Some(file.split_once(DRIVERS)?.1));
+fn parse_driver_names(output: &str) -> impl Iterator<Item = &str> {
+    let files = output.lines().filter_map(|line| line.split(' ').nth(1));
+    let files = files.filter_map(|file| Some(file.split_once(DRIVER_DIR)?.1));
     let names = files.filter_map(|file| file.rsplit('/').next()?.split('.').next());
     // `watchdog` is the core module that all drivers share.
     names.filter(|name| *name != "watchdog")
@@ -111,15 +115,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_drivers_of_watchdogs_are_loaded() {
+    fn selects_only_watchdog_drivers_from_modprobe_output() {
         let told = "insmod /usr/lib/modules/6.12/kernel/drivers/net/ethernet/intel/e1000e/e1000e.ko.xz \n\
                     builtin button\n\
                     insmod /usr/lib/modules/6.12/kernel/drivers/watchdog/i6300esb.ko.xz heartbeat=30\n";
-        assert_eq!(drivers(told).collect::<Vec<_>>(), ["i6300esb"]);
+        assert_eq!(parse_driver_names(told).collect::<Vec<_>>(), ["i6300esb"]);
     }
 
     #[test]
-    fn devices_are_asked_once_each() {
+    fn device_modaliases_are_deduplicated() {
         let folder = tempfile::tempdir().unwrap();
         for (device, alias) in [
             ("pci/devices/0", "pci:v1\n"),
@@ -130,6 +134,6 @@ mod tests {
             std::fs::create_dir_all(&at).unwrap();
             crate::durable::replace(&at.join("modalias"), alias.as_bytes(), 0o600).unwrap();
         }
-        assert_eq!(aliases(folder.path()), ["pci:v1"]);
+        assert_eq!(device_aliases(folder.path()), ["pci:v1"]);
     }
 }

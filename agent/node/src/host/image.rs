@@ -4,33 +4,33 @@ use std::path::Path;
 use std::str::FromStr;
 
 use machine_config::KubernetesVersion;
-use machine_plan::minors::Image;
-use machine_plan::release::Version;
+use machine_plan::minor_versions::OsImage;
+use machine_plan::release::OsVersion;
 
 /// Returns the versions in the running image, if it records them. They change only with a reboot.
-pub fn own() -> Option<Image> {
-    of(Path::new("/usr"))
+pub fn running_image() -> Option<OsImage> {
+    read_image(Path::new("/usr"))
 }
 
 /// Reads the versions of the image that is mounted at `usr`. An image with a single minor version
 /// of each component may record only its Kubernetes version.
-pub(crate) fn of(usr: &Path) -> Option<Image> {
+pub(crate) fn read_image(usr: &Path) -> Option<OsImage> {
     let read = |path| std::fs::read_to_string(usr.join(path)).ok();
-    let alone = || {
+    let kubernetes_only = || {
         read("lib/kubernetes/version")?
             .trim()
             .parse::<KubernetesVersion>()
             .ok()
-            .map(Image::from)
+            .map(OsImage::from)
     };
     read("lib/os-release")
-        .and_then(|text| Image::read(&text))
-        .or_else(alone)
+        .and_then(|text| OsImage::from_os_release(&text))
+        .or_else(kubernetes_only)
 }
 
 /// Returns the running OS version.
-pub fn os_version() -> Version {
-    setting(&os_release(), "IMAGE_VERSION")
+pub fn os_version() -> OsVersion {
+    os_release_value(&os_release(), "IMAGE_VERSION")
 }
 
 pub(crate) fn os_release() -> String {
@@ -38,7 +38,7 @@ pub(crate) fn os_release() -> String {
 }
 
 /// Returns a value from os-release, or the default if an older image lacks it.
-pub(crate) fn setting<T: FromStr + Default>(os_release: &str, name: &str) -> T {
+pub(crate) fn os_release_value<T: FromStr + Default>(os_release: &str, name: &str) -> T {
     let mut lines = os_release.lines();
     let value = lines.find_map(|line| line.strip_prefix(name)?.strip_prefix('='));
     value

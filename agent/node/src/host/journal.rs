@@ -13,20 +13,20 @@ use tokio::process::{Child, ChildStdout, Command};
 
 /// The maximum size in bytes of one JSON record. A larger record is replaced with a placeholder
 /// message.
-const LINE: usize = 256 * 1024;
+const MAX_RECORD_BYTES: usize = 256 * 1024;
 
 /// The maximum length of a returned log message, in bytes.
-const MESSAGE: usize = 64 * 1024;
+const MAX_MESSAGE_BYTES: usize = 64 * 1024;
 
 /// How many bytes of `journalctl`'s stderr are kept for an error message.
-const COMPLAINT: u64 = 1024;
+const MAX_STDERR_BYTES: u64 = 1024;
 
 /// The timeout for finding a unit's last log lines.
-const LAST: Duration = Duration::from_secs(10);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How many of a unit's last lines are read. The number is large because a stack trace of every
 /// thread may follow a fatal error.
-const LAST_LINES: u32 = 200;
+const TAIL_LINES: u32 = 200;
 
 /// A failure to start `journalctl` or to read its output.
 #[derive(Debug, thiserror::Error)]
@@ -43,12 +43,12 @@ pub enum JournalError {
     /// `journalctl` failed with this message, for example because the boot does not exist or the
     /// journal is unreadable.
     #[error("{0}")]
-    Ended(String),
+    Failed(String),
 }
 
 /// The fields of a journal record that the agent uses.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Line {
+pub struct JournalRecord {
     /// When the record was logged, in milliseconds since the Unix epoch.
     pub time_ms: i64,
     /// The systemd unit, or the syslog identifier if the record has no unit.
@@ -75,7 +75,7 @@ impl Default for Journal {
 impl Journal {
     /// Uses `program` instead of `journalctl`, for tests.
     #[cfg(any(test, feature = "testing"))]
-    pub fn with(program: PathBuf) -> Self {
+    pub fn with_program(program: PathBuf) -> Self {
         Self { program }
     }
 
@@ -83,7 +83,8 @@ impl Journal {
     pub fn run(
         &self,
         arguments: &[String],
-    ) -> Result<impl Stream<Item = Result<Line, JournalError>> + Send + use<>, JournalError> {
+    ) -> Result<impl Stream<Item = Result<JournalRecord, JournalError>> + Send + use<>, JournalError>
+    {
         let mut child = Command::new(&self.program)
             .args([
                 "--quiet",
@@ -105,11 +106,10 @@ impl Journal {
                 program: self.program.clone(),
                 source,
             })?;
-        let output = child
-            .stdout
-            .take()
-            .ok_or_else(|| JournalError::Ended("cannot open the stdout of journalctl".to_owned()))?;
-        let reader = Reader {
+        let output = child.stdout.take().ok_or_else(|| {
+            JournalError::Failed("cannot open the stdout of journalctl".to_owned())
+        })?;
+        let reader = RecordReader {
             child,
             output: BufReader::new(output),
             ended: false,
@@ -120,23 +120,23 @@ impl Journal {
     }
 
     /// Whether the journal has any record of the unit. Also returns `true` if the query fails.
-    pub async fn knows(&self, unit: &str) -> bool {
+    pub async fn has_records_for(&self, unit: &str) -> bool {
         let arguments = ["--lines=1".to_owned(), format!("--unit={unit}")];
         let Ok(lines) = self.run(&arguments) else {
             return true;
         };
         let mut lines = std::pin::pin!(lines);
-        let first = tokio::time::timeout(LAST, lines.next()).await;
+        let first = tokio::time::timeout(QUERY_TIMEOUT, lines.next()).await;
         !matches!(first, Ok(None))
     }
 
     /// Returns the last lines that a unit's processes logged in this boot, oldest first, or
     /// systemd's messages about the unit if there are none. Returns nothing on a failure or
     /// timeout, because the caller has a more important problem to report.
-    pub async fn last(&self, unit: &str) -> Vec<String> {
+    pub async fn last_lines(&self, unit: &str) -> Vec<String> {
         for filter in [format!("_SYSTEMD_UNIT={unit}"), format!("--unit={unit}")] {
             let arguments = [
-                format!("--lines={LAST_LINES}"),
+                format!("--lines={TAIL_LINES}"),
                 "--boot=0".to_owned(),
                 filter,
             ];
@@ -144,7 +144,7 @@ impl Journal {
                 return Vec::new();
             };
             let lines = lines.filter_map(async |line| line.ok().map(|l| l.message));
-            let lines = tokio::time::timeout(LAST, lines.collect::<Vec<_>>()).await;
+            let lines = tokio::time::timeout(QUERY_TIMEOUT, lines.collect::<Vec<_>>()).await;
             match lines {
                 Ok(lines) if lines.is_empty() => {}
                 lines => return lines.unwrap_or_default(),
@@ -156,28 +156,28 @@ impl Journal {
 
 /// Converts text to a single line of at most `max_chars` characters, and appends an ellipsis if it
 /// was cut.
-pub fn clipped(text: &str, longest: usize) -> String {
+pub fn truncate_to_line(text: &str, max_chars: usize) -> String {
     let one_line = text.trim().replace(|c: char| c.is_control(), " ");
-    match one_line.char_indices().nth(longest) {
+    match one_line.char_indices().nth(max_chars) {
         Some((at, _)) => format!("{}…", &one_line[..at]),
         None => one_line,
     }
 }
 
-struct Reader {
+struct RecordReader {
     child: Child,
     output: BufReader<ChildStdout>,
     ended: bool,
 }
 
-impl Reader {
-    async fn next(&mut self) -> Option<Result<Line, JournalError>> {
+impl RecordReader {
+    async fn next(&mut self) -> Option<Result<JournalRecord, JournalError>> {
         if self.ended {
             return None;
         }
         loop {
             let mut line = Vec::new();
-            let limit = u64::try_from(LINE).unwrap_or(u64::MAX);
+            let limit = u64::try_from(MAX_RECORD_BYTES).unwrap_or(u64::MAX);
             let read = (&mut self.output)
                 .take(limit)
                 .read_until(b'\n', &mut line)
@@ -189,14 +189,15 @@ impl Reader {
                 }
                 Ok(0) => {
                     self.ended = true;
-                    return self.verdict().await.map(Err);
+                    return self.exit_error().await.map(Err);
                 }
-                Ok(LINE) if line.last() != Some(&b'\n') => {
+                Ok(MAX_RECORD_BYTES) if line.last() != Some(&b'\n') => {
                     if self.skip_line().await.is_err() {
                         self.ended = true;
                     }
-                    let message = format!("<omitted a journal record larger than {LINE} bytes>");
-                    return Some(Ok(Line {
+                    let message =
+                        format!("<omitted a journal record larger than {MAX_RECORD_BYTES} bytes>");
+                    return Some(Ok(JournalRecord {
                         message,
                         ..Default::default()
                     }));
@@ -222,17 +223,20 @@ impl Reader {
         }
     }
 
-    async fn verdict(&mut self) -> Option<JournalError> {
-        let mut complaint = Vec::new();
+    async fn exit_error(&mut self) -> Option<JournalError> {
+        let mut stderr_bytes = Vec::new();
         if let Some(errors) = self.child.stderr.take() {
-            let _ = errors.take(COMPLAINT).read_to_end(&mut complaint).await;
+            let _ = errors
+                .take(MAX_STDERR_BYTES)
+                .read_to_end(&mut stderr_bytes)
+                .await;
         }
         match self.child.wait().await {
             Ok(status) if status.success() => None,
             Ok(status) => {
-                let complaint = String::from_utf8_lossy(&complaint);
-                let why = complaint.trim();
-                Some(JournalError::Ended(if why.is_empty() {
+                let stderr_bytes = String::from_utf8_lossy(&stderr_bytes);
+                let why = stderr_bytes.trim();
+                Some(JournalError::Failed(if why.is_empty() {
                     format!("journalctl failed with {status}")
                 } else {
                     format!("journalctl: {why}")
@@ -243,16 +247,16 @@ impl Reader {
     }
 }
 
-fn parse(line: &[u8]) -> Option<Line> {
+fn parse(line: &[u8]) -> Option<JournalRecord> {
     let record: Value = serde_json::from_slice(line).ok()?;
-    let field = |name: &str| record.get(name).map(text);
+    let field = |name: &str| record.get(name).map(field_text);
     let micros = record.get("__REALTIME_TIMESTAMP").and_then(Value::as_str);
     let time_ms = micros
         .and_then(|us| us.parse::<i64>().ok())
         .map_or(0, |us| us / 1000);
     let unit = field("UNIT").or_else(|| field("_SYSTEMD_UNIT"));
     let priority = field("PRIORITY").and_then(|p| p.parse().ok());
-    Some(Line {
+    Some(JournalRecord {
         time_ms,
         unit: unit
             .or_else(|| field("SYSLOG_IDENTIFIER"))
@@ -264,14 +268,14 @@ fn parse(line: &[u8]) -> Option<Line> {
 
 // A field is a string, an array of bytes if it is not UTF-8, or an array of such values if it
 // occurs more than once.
-fn text(value: &Value) -> String {
+fn field_text(value: &Value) -> String {
     match value {
         Value::String(text) => text.clone(),
         Value::Array(items) => {
             let byte = |item: &Value| item.as_u64().and_then(|n| u8::try_from(n).ok());
             match items.iter().map(byte).collect::<Option<Vec<u8>>>() {
                 Some(bytes) => String::from_utf8_lossy(&bytes).into_owned(),
-                None => items.iter().map(text).collect::<Vec<_>>().join("\n"),
+                None => items.iter().map(field_text).collect::<Vec<_>>().join("\n"),
             }
         }
         _ => String::new(),
@@ -279,8 +283,8 @@ fn text(value: &Value) -> String {
 }
 
 fn shorten(mut message: String) -> String {
-    if message.len() > MESSAGE {
-        message.truncate(message.floor_char_boundary(MESSAGE));
+    if message.len() > MAX_MESSAGE_BYTES {
+        message.truncate(message.floor_char_boundary(MAX_MESSAGE_BYTES));
         message.push('…');
     }
     message

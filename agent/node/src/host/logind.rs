@@ -8,20 +8,20 @@ use crate::host::systemd::Systemd;
 
 /// How long to wait for logind to accept the request. If logind hangs, the machine must be able to
 /// return to service and release the maintenance lock.
-const LOGIND: Duration = Duration::from_secs(30);
+const LOGIND_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Asks logind to reboot the machine.
 pub async fn reboot(systemd: &Systemd) -> Result<(), String> {
     let manager = manager(systemd).await?;
-    let asked = tokio::time::timeout(LOGIND, manager.reboot(false)).await;
-    asked_of_logind("reboot", asked)
+    let response = tokio::time::timeout(LOGIND_TIMEOUT, manager.reboot(false)).await;
+    flatten_logind_result("reboot", response)
 }
 
 /// Asks logind to power the machine off.
 pub async fn power_off(systemd: &Systemd) -> Result<(), String> {
     let manager = manager(systemd).await?;
-    let asked = tokio::time::timeout(LOGIND, manager.power_off(false)).await;
-    asked_of_logind("power off", asked)
+    let response = tokio::time::timeout(LOGIND_TIMEOUT, manager.power_off(false)).await;
+    flatten_logind_result("power off", response)
 }
 
 async fn manager(systemd: &Systemd) -> Result<ManagerProxy<'static>, String> {
@@ -31,15 +31,15 @@ async fn manager(systemd: &Systemd) -> Result<ManagerProxy<'static>, String> {
         .map_err(|e| format!("cannot reach logind: {e}"))
 }
 
-fn asked_of_logind(
-    what: &str,
-    asked: Result<Result<(), zbus::Error>, tokio::time::error::Elapsed>,
+fn flatten_logind_result(
+    operation: &str,
+    response: Result<Result<(), zbus::Error>, tokio::time::error::Elapsed>,
 ) -> Result<(), String> {
-    match asked {
-        Ok(said) => said.map_err(|e| format!("cannot {what} this machine: {e}")),
+    match response {
+        Ok(result) => result.map_err(|e| format!("cannot {operation} this machine: {e}")),
         Err(_) => Err(format!(
-            "cannot {what} this machine: logind did not respond within {} s",
-            LOGIND.as_secs()
+            "cannot {operation} this machine: logind did not respond within {} s",
+            LOGIND_TIMEOUT.as_secs()
         )),
     }
 }

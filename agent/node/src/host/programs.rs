@@ -13,7 +13,7 @@ pub async fn run(
     program: &str,
     arguments: &[&str],
     input: &str,
-    limit: Duration,
+    timeout: Duration,
 ) -> anyhow::Result<String> {
     let mut child = Command::new(program)
         .args(arguments)
@@ -23,33 +23,40 @@ pub async fn run(
         .kill_on_drop(true)
         .spawn()
         .with_context(|| format!("cannot run {program}"))?;
-    let told = async {
+    let finished = async {
         if let Some(mut stdin) = child.stdin.take() {
             // If the command does not read its input, it reports the cause on stderr.
             let _ = stdin.write_all(input.as_bytes()).await;
         }
         child.wait_with_output().await
     };
-    let output = tokio::time::timeout(limit, told)
+    let output = tokio::time::timeout(timeout, finished)
         .await
-        .with_context(|| format!("{program} did not finish within {} s", limit.as_secs()))?
+        .with_context(|| format!("{program} did not finish within {} s", timeout.as_secs()))?
         .with_context(|| format!("cannot read the output of {program}"))?;
     if !output.status.success() {
-        let complaint = String::from_utf8_lossy(&output.stderr);
-        let last = complaint.lines().rfind(|line| !line.trim().is_empty());
-        bail!("{program}: {}", last.unwrap_or("failed without an error message"));
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        let last = stderr.lines().rfind(|line| !line.trim().is_empty());
+        bail!(
+            "{program}: {}",
+            last.unwrap_or("failed without an error message")
+        );
     }
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
 /// Runs a command and returns its stdout, regardless of its exit status.
-pub async fn heard(program: &str, arguments: &[&str], limit: Duration) -> anyhow::Result<String> {
+pub async fn run_ignoring_status(
+    program: &str,
+    arguments: &[&str],
+    timeout: Duration,
+) -> anyhow::Result<String> {
     let mut command = Command::new(program);
     command
         .args(arguments)
         .stdin(Stdio::null())
         .kill_on_drop(true);
-    let output = tokio::time::timeout(limit, command.output()).await?;
+    let output = tokio::time::timeout(timeout, command.output()).await?;
     Ok(String::from_utf8_lossy(&output?.stdout).into_owned())
 }
 
@@ -58,7 +65,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_program_is_heard_and_its_last_complaint_is_the_error() {
+    async fn run_returns_stdout_or_fails_with_last_stderr_line_or_timeout() {
         let sh = |script: &'static str| {
             let limit = Duration::from_secs(20);
             async move { run("sh", &["-c", script], "a line\n", limit).await }

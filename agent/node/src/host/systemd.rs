@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use futures_util::future::join_all;
 use futures_util::stream::select;
-use machine_plan::observed::{Probe, UnitSeen};
+use machine_plan::observed::{ObservedUnit, Probe};
 use tokio::sync::Mutex;
 use zbus::{MatchRule, Message, MessageStream, Variant};
 use zbus_systemd::systemd1::{ManagerProxy, ServiceProxy};
@@ -14,7 +14,7 @@ use zbus_systemd::systemd1::{ManagerProxy, ServiceProxy};
 use crate::NodeError;
 
 /// One unit as returned by systemd's `ListUnitsByNames`.
-struct Listed {
+struct ListedUnit {
     name: String,
     active: String,
     sub: String,
@@ -24,27 +24,27 @@ struct Listed {
 
 /// How long to wait for a job. This exceeds systemd's default timeout of 90 s, so that systemd
 /// normally reports the result itself.
-const JOB: Duration = Duration::from_secs(180);
+const JOB_TIMEOUT: Duration = Duration::from_secs(180);
 
 /// The D-Bus object path under which systemd publishes units.
-const UNITS: &str = "/org/freedesktop/systemd1/unit";
+const UNIT_PATH_PREFIX: &str = "/org/freedesktop/systemd1/unit";
 
 /// The timeout for connecting to the system bus.
-const CONNECT: Duration = Duration::from_secs(10);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A client for the systemd manager. It connects on first use and reconnects when needed, because
 /// the bus starts in parallel with the agent and may restart.
 #[derive(Clone)]
 pub struct Systemd {
     connection: Arc<Mutex<Option<zbus::Connection>>>,
-    patience: Duration,
+    job_timeout: Duration,
 }
 
 impl Default for Systemd {
     fn default() -> Self {
         Self {
             connection: Arc::default(),
-            patience: JOB,
+            job_timeout: JOB_TIMEOUT,
         }
     }
 }
@@ -52,11 +52,11 @@ impl Default for Systemd {
 impl Systemd {
     /// Uses an existing connection, for tests.
     #[cfg(test)]
-    pub async fn on(connection: zbus::Connection) -> zbus::Result<Self> {
+    pub async fn with_connection(connection: zbus::Connection) -> zbus::Result<Self> {
         ManagerProxy::new(&connection).await?.subscribe().await?;
         Ok(Self {
             connection: Arc::new(Mutex::new(Some(connection))),
-            patience: JOB,
+            job_timeout: JOB_TIMEOUT,
         })
     }
 
@@ -73,24 +73,27 @@ impl Systemd {
             ManagerProxy::new(&connection).await?.subscribe().await?;
             Ok(connection)
         };
-        let connected = tokio::time::timeout(CONNECT, connect).await;
+        let connected = tokio::time::timeout(CONNECT_TIMEOUT, connect).await;
         let connection = connected.unwrap_or_else(|_| {
-            let silent = format!("the system bus did not respond within {} s", CONNECT.as_secs());
-            Err(zbus::Error::Failure(silent))
+            let message = format!(
+                "the system bus did not respond within {} s",
+                CONNECT_TIMEOUT.as_secs()
+            );
+            Err(zbus::Error::Failure(message))
         })?;
         *slot = Some(connection.clone());
         Ok(connection)
     }
 
     /// Returns the state of one unit, or `Absent` if systemd does not know the unit.
-    pub async fn unit(&self, name: &str) -> Probe<UnitSeen> {
-        let seen = self.units(&[name]).await.pop();
-        seen.unwrap_or(Probe::Absent)
+    pub async fn unit_state(&self, name: &str) -> Probe<ObservedUnit> {
+        let state = self.unit_states(&[name]).await.pop();
+        state.unwrap_or(Probe::Absent)
     }
 
     /// Returns the states of the named units, in the same order. They are listed in one call,
     /// because D-Bus round trips take most of the CPU time of a reconcile pass.
-    pub async fn units(&self, names: &[&str]) -> Vec<Probe<UnitSeen>> {
+    pub async fn unit_states(&self, names: &[&str]) -> Vec<Probe<ObservedUnit>> {
         let listed = match self.list(names).await {
             Ok(listed) => listed,
             Err(e) => return vec![Probe::Unreadable(e.to_string()); names.len()],
@@ -99,7 +102,7 @@ impl Systemd {
             match listed.iter().find(|listed| listed.name == **name) {
                 None => Probe::Absent,
                 Some(listed) => match self.read(listed).await {
-                    Ok(seen) => Probe::Seen(seen),
+                    Ok(state) => Probe::Seen(state),
                     Err(e) => Probe::Unreadable(e.to_string()),
                 },
             }
@@ -108,11 +111,11 @@ impl Systemd {
     }
 
     // Units that systemd does not know are omitted.
-    async fn list(&self, names: &[&str]) -> zbus::Result<Vec<Listed>> {
+    async fn list(&self, names: &[&str]) -> zbus::Result<Vec<ListedUnit>> {
         let names = names.iter().map(|&name| name.to_owned()).collect();
         let units = self.manager().await?.list_units_by_names(names).await?;
         let known = units.into_iter().filter(|unit| unit.2 != "not-found");
-        let listed = known.map(|(name, _, _, active, sub, _, path, job, ..)| Listed {
+        let listed = known.map(|(name, _, _, active, sub, _, path, job, ..)| ListedUnit {
             name,
             active,
             sub,
@@ -122,7 +125,7 @@ impl Systemd {
         Ok(listed.collect())
     }
 
-    async fn read(&self, listed: &Listed) -> zbus::Result<UnitSeen> {
+    async fn read(&self, listed: &ListedUnit) -> zbus::Result<ObservedUnit> {
         let service = ServiceProxy::builder(&self.connection().await?)
             .path(listed.path.clone())
             .cache_properties(zbus::proxy::CacheProperties::No)
@@ -134,7 +137,7 @@ impl Systemd {
             ("active", sub) if sub != "exited" => (String::from("success"), 0),
             _ => (service.result().await?, service.exec_main_status().await?),
         };
-        Ok(UnitSeen {
+        Ok(ObservedUnit {
             active_state: listed.active.clone(),
             sub_state: listed.sub.clone(),
             result,
@@ -145,7 +148,7 @@ impl Systemd {
     }
 
     /// Whether systemd is shutting the machine down. No unit can be started then.
-    pub async fn stops_all(&self) -> bool {
+    pub async fn is_shutting_down(&self) -> bool {
         let state = async { self.manager().await?.system_state().await };
         state.await.is_ok_and(|state| state == "stopping")
     }
@@ -155,7 +158,7 @@ impl Systemd {
         let reload = async { self.manager().await?.reload().await };
         reload
             .await
-            .map_err(|e| error("reload", "systemd", e.to_string()))
+            .map_err(|e| unit_error("reload", "systemd", e.to_string()))
     }
 
     /// Clears a unit's failed state, starts the unit and waits for the job to finish.
@@ -164,7 +167,7 @@ impl Systemd {
             // This fails if the unit is not in the failed state. The start reports any real error.
             let _ = manager.reset_failed_unit(unit.to_owned()).await;
         }
-        self.job("start", unit).await
+        self.run_job("start", unit).await
     }
 
     /// Reboots the machine without logind.
@@ -175,63 +178,66 @@ impl Systemd {
     /// Starts a unit with a job that cannot be replaced. In the default mode, a later start of any
     /// service would cancel a shutdown halfway and leave the machine without its API.
     async fn start_irreversibly(&self, unit: &str) -> Result<(), NodeError> {
-        self.job_in_mode("start", unit, "replace-irreversibly")
+        self.run_job_in_mode("start", unit, "replace-irreversibly")
             .await
     }
 
     /// Starts a long-running unit without waiting for the job to finish.
-    pub async fn begin(&self, unit: &str) -> Result<(), NodeError> {
-        let asked = async {
+    pub async fn start_without_waiting(&self, unit: &str) -> Result<(), NodeError> {
+        let request = async {
             let manager = self.manager().await?;
             // This fails if the unit is not in the failed state. The start reports any real error.
             let _ = manager.reset_failed_unit(unit.to_owned()).await;
             let (unit, mode) = (unit.to_owned(), "replace".to_owned());
             manager.start_unit(unit, mode).await
         };
-        let asked = asked.await.map(drop);
-        asked.map_err(|e| error("start", unit, e.to_string()))
+        let request = request.await.map(drop);
+        request.map_err(|e| unit_error("start", unit, e.to_string()))
     }
 
     /// Whether a started oneshot unit has finished. This also checks for a queued job, because the
     /// unit is inactive while its job waits. Returns `false` if systemd cannot be queried.
-    pub async fn has_ended(&self, unit: &str) -> bool {
-        let at_work = |unit: &Listed| unit.has_job || unit.active == "activating";
+    pub async fn has_finished(&self, unit: &str) -> bool {
+        let is_busy = |unit: &ListedUnit| unit.has_job || unit.active == "activating";
         let listed = self.list(&[unit]).await;
-        listed.is_ok_and(|listed| !listed.iter().any(at_work))
+        listed.is_ok_and(|listed| !listed.iter().any(is_busy))
     }
 
     /// Starts or restarts a unit.
     pub async fn restart(&self, unit: &str) -> Result<(), NodeError> {
-        self.job("restart", unit).await
+        self.run_job("restart", unit).await
     }
 
     /// Whether a unit has just exited and systemd is about to restart it.
-    pub async fn starts_again(&self, unit: &str) -> bool {
-        let seen = self.unit(unit).await;
-        seen.seen()
+    pub async fn is_restart_pending(&self, unit: &str) -> bool {
+        let state = self.unit_state(unit).await;
+        state
+            .seen()
             .is_some_and(|unit| unit.sub_state.starts_with("auto-restart"))
     }
 
     /// Reloads a unit, or starts it if it is not running.
     pub async fn reload(&self, unit: &str) -> Result<(), NodeError> {
-        self.job("reload", unit).await
+        self.run_job("reload", unit).await
     }
 
     /// Stops a unit. Succeeds if the unit is not running.
     pub async fn stop(&self, unit: &str) -> Result<(), NodeError> {
-        self.job("stop", unit).await
+        self.run_job("stop", unit).await
     }
 
     /// Streams the names of units whose job has finished or that have failed, which can happen
     /// without a job. The stream ends when the connection closes.
-    pub async fn changes(&self) -> zbus::Result<impl futures_util::Stream<Item = String> + use<>> {
+    pub async fn watch_units(
+        &self,
+    ) -> zbus::Result<impl futures_util::Stream<Item = String> + use<>> {
         let jobs = self.manager().await?.receive_job_removed().await?;
         let ended = jobs.filter_map(|signal| async move { Some(signal.args().ok()?.unit.clone()) });
         let rule = MatchRule::builder()
             .msg_type(zbus::message::Type::Signal)
             .interface("org.freedesktop.DBus.Properties")
             .member("PropertiesChanged")
-            .path_namespace(UNITS)
+            .path_namespace(UNIT_PATH_PREFIX)
             .arg(0, "org.freedesktop.systemd1.Unit")
             .build()?;
         let properties =
@@ -240,17 +246,17 @@ impl Systemd {
         Ok(select(ended.boxed(), failed.boxed()))
     }
 
-    async fn job(&self, operation: &'static str, unit: &str) -> Result<(), NodeError> {
-        self.job_in_mode(operation, unit, "replace").await
+    async fn run_job(&self, operation: &'static str, unit: &str) -> Result<(), NodeError> {
+        self.run_job_in_mode(operation, unit, "replace").await
     }
 
-    async fn job_in_mode(
+    async fn run_job_in_mode(
         &self,
         operation: &'static str,
         unit: &str,
         mode: &str,
     ) -> Result<(), NodeError> {
-        let fail = |why: String| error(operation, unit, why);
+        let fail = |why: String| unit_error(operation, unit, why);
         let queued = async {
             let manager = self.manager().await?;
             // Subscribe before creating the job, because a quick job may finish before the call
@@ -266,7 +272,7 @@ impl Systemd {
             Ok::<_, zbus::Error>((job, finished))
         };
         let (job, mut finished) = queued.await.map_err(|e| fail(e.to_string()))?;
-        let result = tokio::time::timeout(self.patience, async {
+        let result = tokio::time::timeout(self.job_timeout, async {
             while let Some(signal) = finished.next().await {
                 if let Ok(args) = signal.args()
                     && args.job == job
@@ -279,11 +285,15 @@ impl Systemd {
         .await;
         match result {
             Ok(Some(result)) if result == "done" => Ok(()),
-            Ok(Some(result)) => Err(fail(format!("the systemd job finished with result {result}"))),
-            Ok(None) => Err(fail("the D-Bus connection closed before the systemd job finished".to_owned())),
+            Ok(Some(result)) => Err(fail(format!(
+                "the systemd job finished with result {result}"
+            ))),
+            Ok(None) => Err(fail(
+                "the D-Bus connection closed before the systemd job finished".to_owned(),
+            )),
             Err(_) => Err(fail(format!(
                 "the systemd job did not finish within {} s",
-                self.patience.as_secs()
+                self.job_timeout.as_secs()
             ))),
         }
     }
@@ -296,7 +306,7 @@ impl Systemd {
     }
 }
 
-fn error(operation: &'static str, unit: &str, why: String) -> NodeError {
+fn unit_error(operation: &'static str, unit: &str, why: String) -> NodeError {
     NodeError::Unit {
         operation,
         unit: unit.to_owned(),
@@ -318,14 +328,16 @@ fn failed_unit(message: &Message) -> Option<String> {
     let label = header
         .path()?
         .as_str()
-        .strip_prefix(UNITS)?
+        .strip_prefix(UNIT_PATH_PREFIX)?
         .strip_prefix('/')?;
-    (state == "failed").then(|| unit_name(label)).flatten()
+    (state == "failed")
+        .then(|| unescape_unit_name(label))
+        .flatten()
 }
 
 // In a D-Bus object path, every byte except letters and digits is escaped as `_` and two
 // hexadecimal digits.
-fn unit_name(label: &str) -> Option<String> {
+fn unescape_unit_name(label: &str) -> Option<String> {
     let mut name = Vec::with_capacity(label.len());
     let mut rest = label.as_bytes();
     while let Some((first, after)) = rest.split_first() {

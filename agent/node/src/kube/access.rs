@@ -2,26 +2,26 @@
 
 use machine_plan::observed::Probe;
 
-use super::{ClusterAccess, Kube};
+use super::{ClusterAccess, KubeApi};
 use crate::facts;
-use crate::ledger::Entry;
-use crate::probe::limited;
+use crate::ledger::ConfigEntry;
+use crate::probe::with_probe_timeout;
 
 /// Returns the credentials and the API server that this machine uses with the given config.
-pub fn access(entry: &Entry) -> ClusterAccess {
+pub fn cluster_access(entry: &ConfigEntry) -> ClusterAccess {
     let config = &entry.bundle.config;
-    ClusterAccess::new(config, facts::look(config).node_ip)
+    ClusterAccess::new(config, facts::observe_host(config).node_ip)
 }
 
 /// Returns the access with which to drain this machine. A control plane uses the cluster's endpoint
 /// if its own API server is not ready, for example because it is still joining.
-pub async fn access_going_down(entry: &Entry) -> ClusterAccess {
-    let (own, config) = (access(entry), &entry.bundle.config);
+pub async fn access_for_drain(entry: &ConfigEntry) -> ClusterAccess {
+    let (own, config) = (cluster_access(entry), &entry.bundle.config);
     if !config.role().is_control_plane() {
         return own;
     }
-    match limited(Kube::default().ready(&own)).await {
+    match with_probe_timeout(KubeApi::default().probe_readiness(&own)).await {
         Probe::Seen(()) => own,
-        Probe::Absent | Probe::Unreadable(_) => ClusterAccess::elsewhere(config),
+        Probe::Absent | Probe::Unreadable(_) => ClusterAccess::via_endpoint(config),
     }
 }

@@ -4,46 +4,49 @@
 use std::collections::BTreeMap;
 
 use machine_plan::action::object_name;
-use machine_plan::release::Version;
-use machine_plan::render::{Applied, IF_CHANGED, KEEP, Kept, LeftOut, object_key};
+use machine_plan::release::OsVersion;
+use machine_plan::render::{
+    AppliedDigests, ClusterOwnedObject, DroppedObject, IF_CHANGED_ANNOTATION, IF_CHANGED_KEEP,
+    object_key,
+};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::objects::Metadata;
-use super::remembered::{self, Remembered};
-use super::resource::Resources;
-use super::wanted::Wanted;
-use super::{ClusterAccess, Error, Kube, NodeError};
+use super::applied_record::{self, AppliedRecord};
+use super::desired::ObjectApplier;
+use super::objects::ObjectMeta;
+use super::resource::DiscoveryCache;
+use super::{ClusterAccess, KubeApi, KubeError, NodeError};
 
 /// The field manager name that the agent uses for server-side apply.
-pub const MANAGER: &str = "machined";
+pub const FIELD_MANAGER: &str = "machined";
 
 /// The annotations that mark an object as managed by a tool that does not use server-side apply.
-const OTHERS_MARKS: [&str; 2] = [
+const OTHER_MANAGER_ANNOTATIONS: [&str; 2] = [
     "kubectl.kubernetes.io/last-applied-configuration",
     "meta.helm.sh/release-name",
 ];
 
 /// A Kubernetes object, reduced to the metadata that shows who manages it.
 #[derive(Deserialize)]
-pub struct OwnedObject {
-    metadata: Owned,
+pub struct ObjectOwnership {
+    metadata: OwnershipMetadata,
 }
 
-impl OwnedObject {
+impl ObjectOwnership {
     /// Whether the agent applied this object and no other manager has taken it over.
-    pub fn is_ours(&self) -> bool {
-        self.metadata.is_ours()
+    pub fn is_managed_by_agent(&self) -> bool {
+        self.metadata.is_managed_by_agent()
     }
 }
 
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct Owned {
+struct OwnershipMetadata {
     #[serde(default)]
     managed_fields: Vec<FieldManager>,
     #[serde(flatten)]
-    common: Metadata,
+    common: ObjectMeta,
 }
 
 /// One entry of an object's `managedFields`.
@@ -59,41 +62,42 @@ struct FieldManager {
     time: String,
 }
 
-impl Owned {
+impl OwnershipMetadata {
     /// Whether the agent applied the object and nobody else applies it. If the object is annotated
     /// to keep others' changes, any other write also takes it over.
-    fn is_ours(&self) -> bool {
+    fn is_managed_by_agent(&self) -> bool {
         let annotations = &self.common.annotations;
-        let kept = annotations.get(IF_CHANGED).is_some_and(|word| word == KEEP);
+        let kept = annotations
+            .get(IF_CHANGED_ANNOTATION)
+            .is_some_and(|value| value == IF_CHANGED_KEEP);
         let (ours, others): (Vec<_>, Vec<_>) = self
             .managed_fields
             .iter()
-            .filter(|by| by.subresource.is_empty())
-            .partition(|by| by.manager == MANAGER && by.operation == "Apply");
-        let taken = |by: &&FieldManager| kept || by.operation == "Apply";
-        let marked = OTHERS_MARKS
+            .filter(|entry| entry.subresource.is_empty())
+            .partition(|entry| entry.manager == FIELD_MANAGER && entry.operation == "Apply");
+        let taken = |entry: &&FieldManager| kept || entry.operation == "Apply";
+        let marked = OTHER_MANAGER_ANNOTATIONS
             .iter()
             .any(|mark| annotations.contains_key(*mark));
         !ours.is_empty() && !marked && !others.iter().any(taken)
     }
 }
 
-impl Owned {
+impl OwnershipMetadata {
     /// Whether the agent has not applied the object since `since_ms`, and nobody has changed it
     /// with kubectl.
-    fn was_ours_alone(&self, since_ms: i64) -> bool {
-        let later = |by: &FieldManager| {
-            let time = by.time.parse::<jiff::Timestamp>();
+    fn is_untouched_since(&self, since_ms: i64) -> bool {
+        let later = |entry: &FieldManager| {
+            let time = entry.time.parse::<jiff::Timestamp>();
             time.map_or(true, |time| time.as_millisecond() >= since_ms)
         };
-        !self
-            .managed_fields
-            .iter()
-            .any(|by| by.manager.starts_with("kubectl") || (by.manager == MANAGER && later(by)))
+        !self.managed_fields.iter().any(|entry| {
+            entry.manager.starts_with("kubectl") || (entry.manager == FIELD_MANAGER && later(entry))
+        })
     }
 }
 
-impl Kube {
+impl KubeApi {
     /// Applies the objects in order with server-side apply, except those that the cluster has taken
     /// over. If an object is rejected, the rest are still applied and the first error is returned.
     ///
@@ -104,15 +108,15 @@ impl Kube {
         &self,
         access: &ClusterAccess,
         objects: &[Value],
-        kept: &BTreeMap<String, Kept>,
-        release: Option<Version>,
+        kept: &BTreeMap<String, ClusterOwnedObject>,
+        release: Option<OsVersion>,
     ) -> Result<(), NodeError> {
-        let fail = failed("read", &remembered::object());
+        let fail = kube_error("read", &applied_record::secret_reference());
         let client = self.client(access).map_err(&fail)?;
-        let before = Remembered::read(&client).await;
+        let before = AppliedRecord::read(&client).await;
         let before = before.map_err(|e| fail(e.to_string()))?;
         let newer = before.is_newer_than(release);
-        let wanted = Wanted::new(client, objects, kept, before, newer).await;
+        let wanted = ObjectApplier::new(client, objects, kept, before, newer).await;
         let mut wanted = wanted.map_err(|e| fail(e.to_string()))?;
         let (mut applied, mut refused) = (Vec::new(), Ok(()));
         for object in objects {
@@ -125,8 +129,8 @@ impl Kube {
                 // Continue only after errors that are specific to this object, which 429 and 5xx
                 // are not. An unknown kind may be defined by a later object.
                 Err(
-                    why @ (Error::UnknownKind { .. }
-                    | Error::Refused {
+                    why @ (KubeError::UnknownKind { .. }
+                    | KubeError::Refused {
                         code: 400..=428, ..
                     }),
                 ) => {
@@ -136,24 +140,24 @@ impl Kube {
             }
         }
         let release = release.filter(|_| !newer);
-        self.remember(access, &applied, release).await?;
+        self.record_applied(access, &applied, release).await?;
         refused
     }
 
-    async fn remember(
+    async fn record_applied(
         &self,
         access: &ClusterAccess,
-        changes: &[(String, Option<Applied>)],
-        release: Option<Version>,
+        changes: &[(String, Option<AppliedDigests>)],
+        release: Option<OsVersion>,
     ) -> Result<(), NodeError> {
-        let fail = failed("change", &remembered::object());
+        let fail = kube_error("change", &applied_record::secret_reference());
         let client = self.client(access).map_err(&fail)?;
-        let done = remembered::remember(&client, changes, release).await;
+        let done = applied_record::update_record(&client, changes, release).await;
         done.map_err(|e| fail(e.to_string()))
     }
 
     /// Deletes, in order, those of the objects that exist and are still managed by the agent.
-    pub async fn take_away(
+    pub async fn delete_managed(
         &self,
         access: &ClusterAccess,
         objects: &[Value],
@@ -164,43 +168,50 @@ impl Kube {
 
     /// Deletes objects that an earlier config applied and the active config omits. Keeps an object
     /// that a user has changed since, or whose deletion would also delete other objects or data.
-    pub async fn take_left_out(
+    pub async fn prune_removed_objects(
         &self,
         access: &ClusterAccess,
-        left_out: &[LeftOut],
+        left_out: &[DroppedObject],
     ) -> Result<(), NodeError> {
-        let all = left_out.iter().map(|one| (&one.object, Some(one)));
+        let all = left_out
+            .iter()
+            .map(|removed| (&removed.object, Some(removed)));
         self.remove(access, all.collect()).await
     }
 
     async fn remove(
         &self,
         access: &ClusterAccess,
-        objects: Vec<(&Value, Option<&LeftOut>)>,
+        objects: Vec<(&Value, Option<&DroppedObject>)>,
     ) -> Result<(), NodeError> {
         // Update the record first. Otherwise a deleted object could stay recorded as applied, and
         // would not be created when it is wanted again.
         let gone = |(object, _): &(&Value, _)| (object_key(object), None);
         let gone: Vec<_> = objects.iter().map(gone).collect();
-        self.remember(access, &gone, None).await?;
-        let mut resources = Resources::default();
+        self.record_applied(access, &gone, None).await?;
+        let mut resources = DiscoveryCache::default();
         for (object, left_out) in objects {
-            let fail = failed("remove", object);
+            let fail = kube_error("remove", object);
             let client = self.client(access).map_err(&fail)?;
-            let path = match resources.path(&client, object).await {
+            let path = match resources.object_path(&client, object).await {
                 // The CRD was deleted, and the object with it.
-                Err(Error::UnknownKind { .. }) if left_out.is_some() => continue,
+                Err(KubeError::UnknownKind { .. }) if left_out.is_some() => continue,
                 path => path.map_err(|e| fail(e.to_string()))?,
             };
-            let seen = match client.get::<OwnedObject>(&path).await {
-                Err(Error::Refused { code: 404, .. }) => continue,
-                seen => seen.map_err(|e| fail(e.to_string()))?.metadata,
+            let observed = match client.get::<ObjectOwnership>(&path).await {
+                Err(KubeError::Refused { code: 404, .. }) => continue,
+                observed => observed.map_err(|e| fail(e.to_string()))?.metadata,
             };
-            if !seen.is_ours() || left_out.is_some_and(|one| !seen.was_ours_alone(one.since_ms)) {
-                tracing::info!("did not delete {}: someone else now manages it", object_name(object));
+            if !observed.is_managed_by_agent()
+                || left_out.is_some_and(|removed| !observed.is_untouched_since(removed.since_ms))
+            {
+                tracing::info!(
+                    "did not delete {}: someone else now manages it",
+                    object_name(object)
+                );
                 continue;
             }
-            if left_out.is_some_and(LeftOut::holds_others) {
+            if left_out.is_some_and(DroppedObject::needs_manual_delete) {
                 tracing::warn!(
                     "did not delete {}, although it was removed from the config, because that would also delete other objects or data; delete it with kubectl",
                     object_name(object)
@@ -208,12 +219,12 @@ impl Kube {
                 continue;
             }
             // The preconditions keep the object if someone takes it over after it was read.
-            let as_seen = json!({ "preconditions": {
-                "uid": seen.common.uid,
-                "resourceVersion": seen.common.resource_version,
+            let preconditions = json!({ "preconditions": {
+                "uid": observed.common.uid,
+                "resourceVersion": observed.common.resource_version,
             } });
-            match client.delete_if(&path, &as_seen).await {
-                Err(Error::Refused { code: 404, .. }) => {}
+            match client.delete_with_options(&path, &preconditions).await {
+                Err(KubeError::Refused { code: 404, .. }) => {}
                 gone => gone.map_err(|e| fail(e.to_string()))?,
             }
         }
@@ -221,7 +232,7 @@ impl Kube {
     }
 }
 
-fn failed(operation: &'static str, object: &Value) -> impl Fn(String) -> NodeError + use<> {
+fn kube_error(operation: &'static str, object: &Value) -> impl Fn(String) -> NodeError + use<> {
     let object = object_name(object);
     move |why| NodeError::Kube {
         operation,
@@ -243,46 +254,54 @@ mod tests {
             .collect();
         let metadata =
             json!({ "name": "coredns", "annotations": annotations, "managedFields": managers });
-        serde_json::from_value::<Owned>(metadata).unwrap().is_ours()
+        serde_json::from_value::<OwnershipMetadata>(metadata)
+            .unwrap()
+            .is_managed_by_agent()
     }
 
     #[test]
-    fn what_others_made_or_took_over_is_theirs() {
+    fn objects_created_or_taken_over_by_other_managers_are_not_owned() {
         const OURS: (&str, &str, &str) = ("machined", "Apply", "");
         const STATUS: (&str, &str, &str) = ("kube-controller-manager", "Update", "status");
         const EDITED: (&str, &str, &str) = ("kubectl-edit", "Update", "");
         let none = || json!({});
         assert!(is_ours(none(), &[OURS, STATUS]));
-        assert!(is_ours(none(), &[OURS, EDITED]), "an edit does not transfer ownership");
+        assert!(
+            is_ours(none(), &[OURS, EDITED]),
+            "an edit does not transfer ownership"
+        );
         assert!(!is_ours(none(), &[]));
         assert!(!is_ours(
             none(),
             &[("kubectl-create", "Update", ""), STATUS]
         ));
         assert!(!is_ours(none(), &[OURS, ("flux", "Apply", "")]));
-        for mark in OTHERS_MARKS {
+        for mark in OTHER_MANAGER_ANNOTATIONS {
             assert!(!is_ours(json!({ mark: "x" }), &[OURS, EDITED]), "{mark}");
         }
-        let keep = || json!({ IF_CHANGED: KEEP });
+        let keep = || json!({ IF_CHANGED_ANNOTATION: IF_CHANGED_KEEP });
         assert!(is_ours(keep(), &[OURS, STATUS]));
         assert!(!is_ours(keep(), &[OURS, EDITED]));
     }
 
     #[test]
-    fn what_was_applied_later_or_changed_by_people_is_not_taken_back() {
+    fn objects_reapplied_later_or_edited_by_users_are_not_pruned() {
         let by = |manager: &str, time: &str| json!({ "manager": manager, "operation": "Update", "time": time });
-        let alone = |managers: &[Value]| {
+        let is_prunable = |managers: &[Value]| {
             let metadata = json!({ "name": "a", "managedFields": managers });
-            let owned: Owned = serde_json::from_value(metadata).unwrap();
-            owned.was_ours_alone(1_800_000_000_000)
+            let owned: OwnershipMetadata = serde_json::from_value(metadata).unwrap();
+            owned.is_untouched_since(1_800_000_000_000)
         };
         let (before, after) = ("2027-01-15T07:59:59Z", "2027-01-15T08:00:00Z");
-        assert!(alone(&[
-            by(MANAGER, before),
+        assert!(is_prunable(&[
+            by(FIELD_MANAGER, before),
             by("kube-controller-manager", after)
         ]));
-        assert!(!alone(&[by(MANAGER, after)]));
-        assert!(!alone(&[by(MANAGER, "")]));
-        assert!(!alone(&[by(MANAGER, before), by("kubectl-edit", before)]));
+        assert!(!is_prunable(&[by(FIELD_MANAGER, after)]));
+        assert!(!is_prunable(&[by(FIELD_MANAGER, "")]));
+        assert!(!is_prunable(&[
+            by(FIELD_MANAGER, before),
+            by("kubectl-edit", before)
+        ]));
     }
 }

@@ -15,38 +15,38 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 use tokio::time::{Instant, timeout, timeout_at};
 
-use super::connector::{Connector, Sender};
-use super::error::Error;
+use super::connector::{ApiServerConnector, RequestSender};
+use super::error::KubeError;
 
 /// The timeout for a request.
-const ANSWER: Duration = Duration::from_secs(30);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How long the API server is asked to keep a watch open (`timeoutSeconds`).
-const WATCH: Duration = Duration::from_secs(290);
+const WATCH_DURATION: Duration = Duration::from_secs(290);
 
 /// How long after [`WATCH_DURATION`] the client waits for the API server to close the watch.
-const LATE: Duration = Duration::from_secs(30);
+const WATCH_GRACE_PERIOD: Duration = Duration::from_secs(30);
 
 /// How long an idle connection is reused. The API server closes connections after 90 s of
 /// inactivity.
-const IDLE: Duration = Duration::from_secs(60);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The size of the connection pool, which matches the number of concurrent requests in a reconcile
 /// pass.
-const MOST_IDLE: usize = 4;
+const MAX_IDLE_CONNECTIONS: usize = 4;
 
 /// An HTTP client for one API server. It keeps idle connections for reuse.
 #[derive(Clone)]
 pub struct KubeClient(Arc<Inner>);
 
 struct Inner {
-    connector: Connector,
-    idle: Mutex<Vec<(Instant, Sender)>>,
+    connector: ApiServerConnector,
+    idle: Mutex<Vec<(Instant, RequestSender)>>,
 }
 
 /// The type of a PATCH request, which selects its content type.
 #[derive(Debug, Clone, Copy)]
-pub enum Patch {
+pub enum PatchType {
     /// Server-side apply.
     Apply,
     /// A JSON merge patch.
@@ -65,7 +65,7 @@ pub struct WatchEvent<T> {
 }
 
 #[derive(Deserialize)]
-struct Refusal {
+struct ErrorStatus {
     message: String,
     #[serde(default)]
     details: Details,
@@ -94,52 +94,54 @@ struct StatusHead {
 
 impl KubeClient {
     /// Creates a client. It does not connect until the first request.
-    pub fn new(connector: Connector) -> Self {
+    pub fn new(connector: ApiServerConnector) -> Self {
         let idle = Mutex::default();
         Self(Arc::new(Inner { connector, idle }))
     }
 
     /// Sends a GET request and parses the JSON response.
-    pub async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, Error> {
-        parsed(&self.ask(Method::GET, path, None).await?)
+    pub async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, KubeError> {
+        parse_body(&self.execute(Method::GET, path, None).await?)
     }
 
     /// Sends a GET request and checks only that the status is successful.
-    pub async fn check(&self, path: &str) -> Result<(), Error> {
-        self.ask(Method::GET, path, None).await.map(drop)
+    pub async fn check(&self, path: &str) -> Result<(), KubeError> {
+        self.execute(Method::GET, path, None).await.map(drop)
     }
 
     /// Sends a PATCH request of the given type.
-    pub async fn patch(&self, path: &str, patch: Patch, body: &Value) -> Result<(), Error> {
+    pub async fn patch(&self, path: &str, patch: PatchType, body: &Value) -> Result<(), KubeError> {
         let kind = match patch {
-            Patch::Apply => "application/apply-patch+yaml",
-            Patch::Merge => "application/merge-patch+json",
+            PatchType::Apply => "application/apply-patch+yaml",
+            PatchType::Merge => "application/merge-patch+json",
         };
-        let asked = self.ask(Method::PATCH, path, Some((kind, body)));
-        asked.await.map(drop)
+        let pending = self.execute(Method::PATCH, path, Some((kind, body)));
+        pending.await.map(drop)
     }
 
     /// Sends a POST request to create an object.
-    pub async fn post(&self, path: &str, body: &Value) -> Result<(), Error> {
-        let asked = self.ask(Method::POST, path, Some(("application/json", body)));
-        let answer = asked.await?;
+    pub async fn post(&self, path: &str, body: &Value) -> Result<(), KubeError> {
+        let pending = self.execute(Method::POST, path, Some(("application/json", body)));
+        let response = pending.await?;
         // An eviction of a pod with two PodDisruptionBudgets returns 201 Created, and reports the
         // failure only in the body.
-        match serde_json::from_slice::<StatusHead>(&answer) {
-            Ok(StatusHead { status, code }) if status == "Failure" => Err(refusal(code, &answer)),
+        match serde_json::from_slice::<StatusHead>(&response) {
+            Ok(StatusHead { status, code }) if status == "Failure" => {
+                Err(status_error(code, &response))
+            }
             _ => Ok(()),
         }
     }
 
     /// Sends a DELETE request for the object at `path`.
-    pub async fn delete(&self, path: &str) -> Result<(), Error> {
-        self.ask(Method::DELETE, path, None).await.map(drop)
+    pub async fn delete(&self, path: &str) -> Result<(), KubeError> {
+        self.execute(Method::DELETE, path, None).await.map(drop)
     }
 
     /// Sends a DELETE request with `DeleteOptions`, such as preconditions.
-    pub async fn delete_if(&self, path: &str, options: &Value) -> Result<(), Error> {
-        let asked = self.ask(Method::DELETE, path, Some(("application/json", options)));
-        asked.await.map(drop)
+    pub async fn delete_with_options(&self, path: &str, options: &Value) -> Result<(), KubeError> {
+        let pending = self.execute(Method::DELETE, path, Some(("application/json", options)));
+        pending.await.map(drop)
     }
 
     /// Streams the changes to a collection since resource version `version`, until the API server
@@ -148,24 +150,26 @@ impl KubeClient {
         &self,
         list: &str,
         version: &str,
-    ) -> Result<impl Stream<Item = WatchEvent<T>> + use<T>, Error> {
-        let seconds = WATCH.as_secs();
+    ) -> Result<impl Stream<Item = WatchEvent<T>> + use<T>, KubeError> {
+        let seconds = WATCH_DURATION.as_secs();
         let more = if list.contains('?') { '&' } else { '?' };
         let path =
             format!("{list}{more}watch=true&resourceVersion={version}&timeoutSeconds={seconds}");
-        let until = Instant::now() + WATCH + LATE;
-        let asked = self.send(self.request(Method::GET, &path, None)?);
-        let (sender, answer) = timeout(ANSWER, asked).await.map_err(slow)??;
-        if !answer.status().is_success() {
-            let code = answer.status().as_u16();
-            let body = timeout(ANSWER, answer.into_body().collect());
-            let body = body.await.map_err(slow)??.to_bytes();
-            return Err(refusal(code, &body));
+        let deadline = Instant::now() + WATCH_DURATION + WATCH_GRACE_PERIOD;
+        let pending = self.send(self.build_request(Method::GET, &path, None)?);
+        let (sender, response) = timeout(REQUEST_TIMEOUT, pending)
+            .await
+            .map_err(timeout_error)??;
+        if !response.status().is_success() {
+            let code = response.status().as_u16();
+            let body = timeout(REQUEST_TIMEOUT, response.into_body().collect());
+            let body = body.await.map_err(timeout_error)??.to_bytes();
+            return Err(status_error(code, &body));
         }
-        let lines = Lines {
-            body: answer.into_body(),
-            read: Vec::new(),
-            until,
+        let lines = BodyLines {
+            body: response.into_body(),
+            buffer: Vec::new(),
+            deadline,
             _sender: sender,
         };
         Ok(futures_util::stream::unfold(lines, async |mut lines| {
@@ -174,37 +178,39 @@ impl KubeClient {
         }))
     }
 
-    async fn ask(
+    async fn execute(
         &self,
         method: Method,
         path: &str,
         body: Option<(&str, &Value)>,
-    ) -> Result<Bytes, Error> {
-        let request = self.request(method, path, body)?;
-        let asked = async {
-            let (sender, answer) = self.send(request).await?;
-            let code = answer.status();
-            let body = answer.into_body().collect().await?.to_bytes();
-            self.keep(sender);
+    ) -> Result<Bytes, KubeError> {
+        let request = self.build_request(method, path, body)?;
+        let pending = async {
+            let (sender, response) = self.send(request).await?;
+            let code = response.status();
+            let body = response.into_body().collect().await?.to_bytes();
+            self.return_to_pool(sender);
             if code.is_success() {
                 Ok(body)
             } else {
-                Err(refusal(code.as_u16(), &body))
+                Err(status_error(code.as_u16(), &body))
             }
         };
-        timeout(ANSWER, asked).await.map_err(slow)?
+        timeout(REQUEST_TIMEOUT, pending)
+            .await
+            .map_err(timeout_error)?
     }
 
-    fn request(
+    fn build_request(
         &self,
         method: Method,
         path: &str,
         body: Option<(&str, &Value)>,
-    ) -> Result<Request<Full<Bytes>>, Error> {
+    ) -> Result<Request<Full<Bytes>>, KubeError> {
         let mut request = Request::builder()
             .method(method)
             .uri(path)
-            .header(HOST, self.0.connector.authority())
+            .header(HOST, self.0.connector.host_header())
             .header(USER_AGENT, concat!("machined/", env!("CARGO_PKG_VERSION")))
             .header(ACCEPT, "application/json");
         let mut bytes = Bytes::new();
@@ -214,7 +220,7 @@ impl KubeClient {
         }
         request
             .body(Full::new(bytes))
-            .map_err(|e| Error::Unreadable(e.to_string()))
+            .map_err(|e| KubeError::Unreadable(e.to_string()))
     }
 
     // Sends on a pooled connection, or on a new one if the API server has closed them all. Every
@@ -222,81 +228,81 @@ impl KubeClient {
     async fn send(
         &self,
         request: Request<Full<Bytes>>,
-    ) -> Result<(Sender, Response<Incoming>), Error> {
-        while let Some(mut sender) = self.kept() {
+    ) -> Result<(RequestSender, Response<Incoming>), KubeError> {
+        while let Some(mut sender) = self.take_idle() {
             if sender.ready().await.is_ok()
-                && let Ok(answer) = sender.send_request(request.clone()).await
+                && let Ok(response) = sender.send_request(request.clone()).await
             {
-                return Ok((sender, answer));
+                return Ok((sender, response));
             }
         }
         let mut sender = self.0.connector.open().await?;
-        let answer = sender.send_request(request).await?;
-        Ok((sender, answer))
+        let response = sender.send_request(request).await?;
+        Ok((sender, response))
     }
 
-    fn kept(&self) -> Option<Sender> {
+    fn take_idle(&self) -> Option<RequestSender> {
         let mut idle = self.0.idle.lock().unwrap_or_else(PoisonError::into_inner);
-        idle.retain(|(since, sender)| since.elapsed() < IDLE && !sender.is_closed());
+        idle.retain(|(since, sender)| since.elapsed() < IDLE_TIMEOUT && !sender.is_closed());
         idle.pop().map(|(_, sender)| sender)
     }
 
-    fn keep(&self, sender: Sender) {
+    fn return_to_pool(&self, sender: RequestSender) {
         let mut idle = self.0.idle.lock().unwrap_or_else(PoisonError::into_inner);
-        if idle.len() < MOST_IDLE {
+        if idle.len() < MAX_IDLE_CONNECTIONS {
             idle.push((Instant::now(), sender));
         }
     }
 }
 
 /// Reads a streamed response body line by line.
-struct Lines {
+struct BodyLines {
     body: Incoming,
-    read: Vec<u8>,
-    until: Instant,
+    buffer: Vec<u8>,
+    deadline: Instant,
     /// Held only to keep the connection open.
-    _sender: Sender,
+    _sender: RequestSender,
 }
 
-impl Lines {
+impl BodyLines {
     async fn next(&mut self) -> Option<Vec<u8>> {
         loop {
-            if let Some(end) = self.read.iter().position(|byte| *byte == b'\n') {
-                let rest = self.read.split_off(end + 1);
-                return Some(std::mem::replace(&mut self.read, rest));
+            if let Some(end) = self.buffer.iter().position(|byte| *byte == b'\n') {
+                let rest = self.buffer.split_off(end + 1);
+                return Some(std::mem::replace(&mut self.buffer, rest));
             }
-            let frame = timeout_at(self.until, self.body.frame()).await;
+            let frame = timeout_at(self.deadline, self.body.frame()).await;
             if let Ok(more) = frame.ok()??.ok()?.into_data() {
-                self.read.extend_from_slice(&more);
+                self.buffer.extend_from_slice(&more);
             }
         }
     }
 }
 
-fn slow(_: tokio::time::error::Elapsed) -> Error {
-    Error::Slow(ANSWER.as_secs())
+fn timeout_error(_: tokio::time::error::Elapsed) -> KubeError {
+    KubeError::Timeout(REQUEST_TIMEOUT.as_secs())
 }
 
-fn parsed<T: DeserializeOwned>(body: &[u8]) -> Result<T, Error> {
-    serde_json::from_slice(body).map_err(|e| Error::Unreadable(e.to_string()))
+fn parse_body<T: DeserializeOwned>(body: &[u8]) -> Result<T, KubeError> {
+    serde_json::from_slice(body).map_err(|e| KubeError::Unreadable(e.to_string()))
 }
 
 // The body can be plain text, as from `/readyz` or from a proxy in front of the API server.
-fn refusal(code: u16, body: &[u8]) -> Error {
-    let status = serde_json::from_slice(body).map(|status: Refusal| {
+fn status_error(code: u16, body: &[u8]) -> KubeError {
+    let status = serde_json::from_slice(body).map(|status: ErrorStatus| {
         // Only the causes name the PodDisruptionBudget that blocks an eviction.
         let causes = status.details.causes.iter();
         let causes = causes.filter(|cause| code == 429 && !cause.message.is_empty());
-        causes.fold(status.message, |said, cause| {
-            format!("{said} {}", cause.message)
+        causes.fold(status.message, |text, cause| {
+            format!("{text} {}", cause.message)
         })
     });
     let message = status.unwrap_or_else(|_| String::from_utf8_lossy(body).into_owned());
-    Error::Refused { code, message }
+    KubeError::Refused { code, message }
 }
 
 /// Percent-encodes text for use as a path segment or a query value.
-pub fn escaped(text: &str) -> String {
+pub fn percent_encode(text: &str) -> String {
     let mut out = String::with_capacity(text.len());
     for byte in text.bytes() {
         match byte {

@@ -17,10 +17,10 @@ use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
-use super::error::Error;
+use super::error::KubeError;
 
 /// The timeout for connecting, including the TLS handshake.
-const CONNECT: Duration = Duration::from_secs(5);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The idle time before the first TCP keepalive probe. With the two settings below, a dead peer is
 /// detected after about a minute.
@@ -31,10 +31,10 @@ const KEEPALIVE_EVERY: Duration = Duration::from_secs(10);
 const KEEPALIVE_COUNT: u32 = 3;
 
 /// The handle that sends requests on one HTTP connection.
-pub type Sender = SendRequest<Full<Bytes>>;
+pub type RequestSender = SendRequest<Full<Bytes>>;
 
 /// The address and the TLS settings with which to connect to one API server.
-pub struct Connector {
+pub struct ApiServerConnector {
     host: String,
     port: u16,
     name: ServerName<'static>,
@@ -49,18 +49,18 @@ pub struct ClientIdentity {
     pub key: Secret,
 }
 
-impl Connector {
+impl ApiServerConnector {
     /// Creates a connector that verifies the server against `ca_pem`, and presents `identity` if it
     /// is given.
     pub fn new(
         host: &str,
         port: u16,
-        authority: &str,
+        ca_pem: &str,
         identity: Option<&ClientIdentity>,
     ) -> Result<Self, String> {
         let name = ServerName::try_from(host.to_owned())
             .map_err(|_| format!("{host} is not a valid DNS name or IP address"))?;
-        let config = tls(authority, identity)?;
+        let config = client_tls_config(ca_pem, identity)?;
         Ok(Self {
             host: host.to_owned(),
             port,
@@ -70,7 +70,7 @@ impl Connector {
     }
 
     /// Returns `host:port` for the HTTP `Host` header, with an IPv6 address in brackets.
-    pub fn authority(&self) -> String {
+    pub fn host_header(&self) -> String {
         match self.name {
             ServerName::IpAddress(rustls_pki_types::IpAddr::V6(_)) => {
                 format!("[{}]:{}", self.host, self.port)
@@ -80,18 +80,21 @@ impl Connector {
     }
 
     /// Opens a new connection, which closes when the returned sender is dropped.
-    pub async fn open(&self) -> Result<Sender, Error> {
+    pub async fn open(&self) -> Result<RequestSender, KubeError> {
         let stream = async {
             let tcp = TcpStream::connect((self.host.as_str(), self.port)).await?;
             tcp.set_nodelay(true)?;
             keep_alive(&tcp)?;
             self.tls.connect(self.name.clone(), tcp).await
         };
-        let stream = match tokio::time::timeout(CONNECT, stream).await {
-            Ok(stream) => stream.map_err(Error::Connect)?,
+        let stream = match tokio::time::timeout(CONNECT_TIMEOUT, stream).await {
+            Ok(stream) => stream.map_err(KubeError::Connect)?,
             Err(_) => {
-                let why = format!("connection timed out after {} s", CONNECT.as_secs());
-                return Err(Error::Connect(io::Error::new(io::ErrorKind::TimedOut, why)));
+                let why = format!("connection timed out after {} s", CONNECT_TIMEOUT.as_secs());
+                return Err(KubeError::Connect(io::Error::new(
+                    io::ErrorKind::TimedOut,
+                    why,
+                )));
             }
         };
         let (sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
@@ -104,9 +107,12 @@ impl Connector {
 }
 
 /// Builds a TLS 1.3 client config that trusts only the CA certificates in `ca_pem`.
-pub fn tls(authority: &str, identity: Option<&ClientIdentity>) -> Result<ClientConfig, String> {
+pub fn client_tls_config(
+    ca_pem: &str,
+    identity: Option<&ClientIdentity>,
+) -> Result<ClientConfig, String> {
     let mut roots = RootCertStore::empty();
-    for root in CertificateDer::pem_slice_iter(authority.as_bytes()) {
+    for root in CertificateDer::pem_slice_iter(ca_pem.as_bytes()) {
         let root = root.map_err(|e| format!("cannot parse the CA certificate: {e}"))?;
         let added = roots.add(root);
         added.map_err(|e| format!("invalid CA certificate: {e}"))?;

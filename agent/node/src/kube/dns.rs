@@ -2,19 +2,19 @@
 
 use machine_plan::observed::Probe;
 
-use super::{KubeClient, List, Pod, escaped};
+use super::{KubeClient, ObjectList, Pod, percent_encode};
 
 /// Checks whether a CoreDNS pod on this node passes its readiness probe.
-pub(super) async fn answers(client: &KubeClient, node: &str) -> Probe<()> {
-    let (which, here) = ("k8s-app=kube-dns", format!("spec.nodeName={node}"));
+pub(super) async fn probe_coredns(client: &KubeClient, node: &str) -> Probe<()> {
+    let (labels, fields) = ("k8s-app=kube-dns", format!("spec.nodeName={node}"));
     let path = format!(
         "/api/v1/namespaces/kube-system/pods?labelSelector={}&fieldSelector={}",
-        escaped(which),
-        escaped(&here)
+        percent_encode(labels),
+        percent_encode(&fields)
     );
-    let pods = client.get::<List<Pod>>(&path).await;
-    match pods.map(List::items) {
-        Ok(pods) if pods.iter().any(Pod::ready) => Probe::Seen(()),
+    let pods = client.get::<ObjectList<Pod>>(&path).await;
+    match pods.map(ObjectList::items) {
+        Ok(pods) if pods.iter().any(Pod::is_ready) => Probe::Seen(()),
         Ok(_) => Probe::Absent,
         Err(e) => Probe::Unreadable(e.to_string()),
     }

@@ -12,15 +12,18 @@ use tokio::time::Instant;
 
 use crate::NodeError;
 use crate::boot;
-use crate::kube::cordon::MARK;
-use crate::kube::{Error, KubeClient, List, NODES, NodeObject, Patch, eviction_version, node_path};
+use crate::kube::cordon::CORDON_ANNOTATION;
+use crate::kube::{
+    KubeClient, KubeError, NODES_PATH, NodeObject, ObjectList, PatchType, eviction_version,
+    node_path,
+};
 
 /// The delay between drain passes. Each pass retries the evictions that a PodDisruptionBudget
 /// blocked.
 const EVICTION_RETRY: Duration = Duration::from_secs(1);
 
 /// The timeout for one drain pass.
-const PASS: Duration = Duration::from_secs(60);
+const PASS_TIMEOUT: Duration = Duration::from_secs(60);
 
 const ONLY_NODE: &str = "the cluster has no other node that could run the pods";
 
@@ -33,10 +36,12 @@ pub async fn uncordon(client: Result<KubeClient, String>, name: &str) -> Result<
     };
     let client = client.map_err(fail)?;
     let patch = json!({
-        "metadata": { "annotations": { MARK: null } },
+        "metadata": { "annotations": { CORDON_ANNOTATION: null } },
         "spec": { "unschedulable": null },
     });
-    let patched = client.patch(&node_path(name), Patch::Merge, &patch).await;
+    let patched = client
+        .patch(&node_path(name), PatchType::Merge, &patch)
+        .await;
     patched.map_err(|e| fail(e.to_string()))
 }
 
@@ -47,10 +52,10 @@ pub async fn drain(
     limits: DrainLimits,
     report: &(impl Fn(String) + Sync),
 ) {
-    let mut drain = Draining::new(limits);
+    let mut drain = DrainSession::new(limits);
     loop {
-        drain.pass(&client, name, report).await;
-        if drain.seen.is_over() {
+        drain.run_pass(&client, name, report).await;
+        if drain.status.is_over() {
             return;
         }
         tokio::time::sleep(EVICTION_RETRY).await;
@@ -72,10 +77,10 @@ pub async fn preview(
     }
     let pods = pods::list(client, name).await.map_err(|e| e.to_string())?;
     let pods: Vec<_> = pods.iter().map(pods::DrainPod::facts).collect();
-    let evicted = pods.iter().filter(|pod| pod.is_evicted());
+    let evicted = pods.iter().filter(|pod| pod.should_evict());
     Ok(DrainPreview {
         pods: evicted.map(|pod| pod.id.to_string()).collect(),
-        warnings: rules::warnings(&pods, max_grace),
+        warnings: rules::drain_warnings(&pods, max_grace),
     })
 }
 
@@ -90,11 +95,11 @@ pub struct DrainPreview {
 
 /// The state of a drain in progress, which is kept between passes.
 #[derive(Clone)]
-pub struct Draining {
-    pub seen: Drain,
+pub struct DrainSession {
+    pub status: Drain,
     limits: DrainLimits,
     drainer: Drainer,
-    began: Instant,
+    started_at: Instant,
     /// The API version of evictions. It is set once the node is cordoned.
     version: Option<String>,
 }
@@ -106,43 +111,43 @@ enum Interrupted {
     ApiError(String),
 }
 
-impl From<Error> for Interrupted {
-    fn from(error: Error) -> Self {
+impl From<KubeError> for Interrupted {
+    fn from(error: KubeError) -> Self {
         Self::ApiError(error.to_string())
     }
 }
 
-impl Draining {
+impl DrainSession {
     pub fn new(limits: DrainLimits) -> Self {
         Self {
-            seen: Drain::default(),
+            status: Drain::default(),
             limits,
             drainer: Drainer::new(limits),
-            began: Instant::now(),
+            started_at: Instant::now(),
             version: None,
         }
     }
 
     /// Requests each pending eviction once, updates `status`, and reports new events.
-    pub async fn pass(
+    pub async fn run_pass(
         &mut self,
         client: &Result<KubeClient, String>,
         name: &str,
         report: &(impl Fn(String) + Sync),
     ) {
-        let started = self.began.elapsed();
+        let started = self.started_at.elapsed();
         let timeout = self
             .limits
             .hard_limit()
-            .map_or(PASS, |limit| limit.min(PASS));
+            .map_or(PASS_TIMEOUT, |limit| limit.min(PASS_TIMEOUT));
         let result = tokio::time::timeout(timeout, self.evict(client, name)).await;
         let unanswered = |_| {
             Err(Interrupted::ApiError(
                 "the API server did not respond".to_owned(),
             ))
         };
-        let now = self.began.elapsed();
-        self.seen = match result.unwrap_or_else(unanswered) {
+        let now = self.started_at.elapsed();
+        self.status = match result.unwrap_or_else(unanswered) {
             Ok(()) => self.drainer.finish_pass(Ok(()), started, now),
             Err(Interrupted::ApiError(error)) => self.drainer.finish_pass(Err(error), started, now),
             Err(Interrupted::NothingToDrain(reason)) => self.drainer.skip(&reason, now),
@@ -167,21 +172,26 @@ impl Draining {
         };
         let on_node = pods::list(client, name).await?;
         let facts: Vec<_> = on_node.iter().map(pods::DrainPod::facts).collect();
-        for pod in self.drainer.listed(&facts, self.began.elapsed()) {
+        for pod in self.drainer.record_pods(&facts, self.started_at.elapsed()) {
             let result = pods::evict(client, &pod, version).await;
             let result = result.map_err(|error| error.to_string());
-            self.drainer.evicted(&pod, result, self.began.elapsed());
+            self.drainer
+                .record_eviction(&pod, result, self.started_at.elapsed());
         }
-        if self.drainer.pods_are_done(self.began.elapsed()) {
+        if self.drainer.pods_are_done(self.started_at.elapsed()) {
             let volumes = volumes::unused(client, name, &on_node).await?;
-            self.drainer.volumes_left(volumes, self.began.elapsed());
+            self.drainer
+                .record_attached_volumes(volumes, self.started_at.elapsed());
         }
         Ok(())
     }
 }
 
-async fn list_nodes(client: &KubeClient) -> Result<Vec<NodeObject>, Error> {
-    Ok(client.get::<List<NodeObject>>(NODES).await?.items())
+async fn list_nodes(client: &KubeClient) -> Result<Vec<NodeObject>, KubeError> {
+    Ok(client
+        .get::<ObjectList<NodeObject>>(NODES_PATH)
+        .await?
+        .items())
 }
 
 /// Returns this machine's node, or the reason why it is not drained.
@@ -212,10 +222,12 @@ async fn cordon(
         return Ok(());
     }
     let patch = json!({
-        "metadata": { "annotations": { MARK: boot::run_id() } },
+        "metadata": { "annotations": { CORDON_ANNOTATION: boot::invocation_id() } },
         "spec": { "unschedulable": true },
     });
-    Ok(client.patch(&node_path(name), Patch::Merge, &patch).await?)
+    Ok(client
+        .patch(&node_path(name), PatchType::Merge, &patch)
+        .await?)
 }
 
 #[cfg(test)]

@@ -6,130 +6,150 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use machine_config::{ClusterSecrets, MachineConfig};
-use machine_plan::observed::EndpointSilence;
-use machine_plan::render::API_PORT;
+use machine_plan::observed::EndpointOutage;
+use machine_plan::render::API_SERVER_PORT;
 use tokio::net::TcpStream;
 
-use crate::kube::{Connector, Error, KubeClient};
-use crate::ledger::Entry;
+use crate::kube::{ApiServerConnector, KubeClient, KubeError};
+use crate::ledger::ConfigEntry;
 
 /// The timeout for one probe of the endpoint.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How long to wait for a host on the local network to respond at a virtual IP.
-const ANYBODY: Duration = Duration::from_secs(3);
+const CONFLICT_PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// How often a machine that has joined the cluster probes the endpoint.
-const EVERY: Duration = Duration::from_secs(60);
+const PROBE_INTERVAL: Duration = Duration::from_secs(60);
 /// How often the endpoint is probed after a failed probe.
-const AGAIN: Duration = Duration::from_secs(10);
+const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Whether an API server with a certificate from this cluster's CA responds at the endpoint. Any
 /// HTTP response counts, including an error status. A server of another cluster does not count.
-pub async fn answers(config: &MachineConfig, secrets: &ClusterSecrets) -> bool {
-    match client(config, secrets) {
-        Some(client) => says(&client).await.is_ok(),
+pub async fn is_cluster_reachable(config: &MachineConfig, secrets: &ClusterSecrets) -> bool {
+    match anonymous_client(config, secrets) {
+        Some(client) => probe_endpoint(&client).await.is_ok(),
         None => false,
     }
 }
 
-async fn says(client: &KubeClient) -> Result<(), Error> {
-    let asked = tokio::time::timeout(REQUEST_TIMEOUT, client.check("/version")).await;
-    match asked {
-        Ok(Ok(()) | Err(Error::Refused { .. })) => Ok(()),
+async fn probe_endpoint(client: &KubeClient) -> Result<(), KubeError> {
+    let probe = tokio::time::timeout(REQUEST_TIMEOUT, client.check("/version")).await;
+    match probe {
+        Ok(Ok(()) | Err(KubeError::Refused { .. })) => Ok(()),
         Ok(other) => other,
-        Err(_) => Err(Error::Slow(REQUEST_TIMEOUT.as_secs())),
+        Err(_) => Err(KubeError::Timeout(REQUEST_TIMEOUT.as_secs())),
     }
 }
 
 /// Probes the control plane endpoint in the background, because other machines need it even if this
 /// one does not. A reconcile pass never waits for a probe.
 #[derive(Default)]
-pub struct EndpointMemory(Arc<Mutex<Asked>>);
+pub struct EndpointMonitor(Arc<Mutex<EndpointProbeState>>);
 
 #[derive(Default)]
-struct Asked {
+struct EndpointProbeState {
     pending: bool,
-    last: Option<Instant>,
-    silent: Option<(Instant, String)>,
+    last_probe: Option<Instant>,
+    failing_since: Option<(Instant, String)>,
 }
 
-impl EndpointMemory {
+impl EndpointMonitor {
     /// Returns how long and why the endpoint has been unreachable, if it is, and starts a probe if
     /// one is due. Does nothing unless the machine has `joined` a cluster.
-    pub fn look(&self, entry: &Entry, joined: bool, own: &[IpAddr]) -> Option<EndpointSilence> {
+    pub fn observe(
+        &self,
+        entry: &ConfigEntry,
+        joined: bool,
+        own: &[IpAddr],
+    ) -> Option<EndpointOutage> {
         let (config, secrets) = (&entry.bundle.config, &entry.bundle.secrets);
-        let here = config.control_plane_endpoint().ip();
-        let mut asked = lock(&self.0);
-        if !joined || here.is_some_and(|ip| own.contains(&ip)) {
-            (asked.last, asked.silent) = (None, None);
+        let endpoint_ip = config.control_plane_endpoint().ip();
+        let mut probe = lock(&self.0);
+        if !joined || endpoint_ip.is_some_and(|ip| own.contains(&ip)) {
+            (probe.last_probe, probe.failing_since) = (None, None);
             return None;
         }
-        let pause = if asked.silent.is_some() { AGAIN } else { EVERY };
-        if !asked.pending
-            && asked.last.is_none_or(|last| last.elapsed() >= pause)
-            && let Some(client) = secrets.as_ref().and_then(|all| client(config, all))
+        let interval = if probe.failing_since.is_some() {
+            RETRY_INTERVAL
+        } else {
+            PROBE_INTERVAL
+        };
+        if !probe.pending
+            && probe
+                .last_probe
+                .is_none_or(|last| last.elapsed() >= interval)
+            && let Some(client) = secrets
+                .as_ref()
+                .and_then(|all| anonymous_client(config, all))
         {
-            asked.pending = true;
+            probe.pending = true;
             let all = Arc::clone(&self.0);
-            let behind = config.role().is_control_plane();
+            let is_backend = config.role().is_control_plane();
             tokio::spawn(async move {
-                let answer = match says(&client).await {
+                let result = match probe_endpoint(&client).await {
                     // Ignore a timeout on a control plane: some load balancers do not answer their
                     // own backends.
-                    Err(why) if !(behind && why.is_silence()) => Err(why.to_string()),
+                    Err(why) if !(is_backend && why.is_timeout()) => Err(why.to_string()),
                     _ => Ok(()),
                 };
-                lock(&all).note(answer);
+                lock(&all).record(result);
             });
         }
         // Report the first probe as pending, so that the next reconcile pass runs soon. Later
         // results are picked up by whichever pass comes next.
-        let begins =
-            (asked.last.is_none() && asked.pending).then(|| (0, "the endpoint has not responded yet".to_owned()));
-        let silent = asked.silent.as_ref();
-        let silent = silent.map(|(since, why)| (since.elapsed().as_secs(), why.clone()));
-        let (seconds, why) = silent.or(begins)?;
-        Some(EndpointSilence { seconds, why })
+        let first_pending = (probe.last_probe.is_none() && probe.pending)
+            .then(|| (0, "the endpoint has not responded yet".to_owned()));
+        let failure = probe.failing_since.as_ref();
+        let failure = failure.map(|(since, why)| (since.elapsed().as_secs(), why.clone()));
+        let (seconds, why) = failure.or(first_pending)?;
+        Some(EndpointOutage { seconds, why })
     }
 }
 
-impl Asked {
-    fn note(&mut self, answer: Result<(), String>) {
+impl EndpointProbeState {
+    fn record(&mut self, result: Result<(), String>) {
         let now = Instant::now();
-        (self.pending, self.last) = (false, Some(now));
-        let since = self.silent.as_ref().map_or(now, |(since, _)| *since);
-        self.silent = answer.err().map(|why| (since, why));
+        (self.pending, self.last_probe) = (false, Some(now));
+        let since = self.failing_since.as_ref().map_or(now, |(since, _)| *since);
+        self.failing_since = result.err().map(|why| (since, why));
     }
 }
 
-fn lock(asked: &Mutex<Asked>) -> MutexGuard<'_, Asked> {
-    asked.lock().unwrap_or_else(PoisonError::into_inner)
+fn lock(probe: &Mutex<EndpointProbeState>) -> MutexGuard<'_, EndpointProbeState> {
+    probe.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Checks that no other host uses a virtual IP from the config. Before the cluster is bootstrapped,
 /// nothing may respond at these addresses.
-pub async fn is_free(config: &MachineConfig) -> Result<(), String> {
-    for shared in config.virtual_ips() {
-        let asked = tokio::time::timeout(ANYBODY, TcpStream::connect((shared, API_PORT))).await;
-        let there = match asked {
+pub async fn check_virtual_ips_unused(config: &MachineConfig) -> Result<(), String> {
+    for virtual_ip in config.virtual_ips() {
+        let probe = tokio::time::timeout(
+            CONFLICT_PROBE_TIMEOUT,
+            TcpStream::connect((virtual_ip, API_SERVER_PORT)),
+        )
+        .await;
+        let in_use = match probe {
             Ok(Err(e)) => e.kind() == std::io::ErrorKind::ConnectionRefused,
             Ok(Ok(_)) => true,
             Err(_) => false,
         };
-        if there {
+        if in_use {
             return Err(format!(
-                "another host already uses cluster.virtualIP ({shared}) and would lose its connections; choose an unused address"
+                "another host already uses cluster.virtualIP ({virtual_ip}) and would lose its connections; choose an unused address"
             ));
         }
     }
     Ok(())
 }
 
-pub(crate) fn client(config: &MachineConfig, secrets: &ClusterSecrets) -> Option<KubeClient> {
-    let at = config.control_plane_endpoint();
-    let authority = &secrets.kubernetes_ca.as_ref()?.certificate;
-    let connector = Connector::new(at.host(), at.port(), authority, None);
+pub(crate) fn anonymous_client(
+    config: &MachineConfig,
+    secrets: &ClusterSecrets,
+) -> Option<KubeClient> {
+    let endpoint = config.control_plane_endpoint();
+    let ca_pem = &secrets.kubernetes_ca.as_ref()?.certificate;
+    let connector = ApiServerConnector::new(endpoint.host(), endpoint.port(), ca_pem, None);
     connector.ok().map(KubeClient::new)
 }
 
@@ -140,13 +160,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn silence_lasts_from_the_first_question_to_an_answer() {
-        let mut asked = Asked::default();
-        asked.note(Err("one".to_owned()));
-        let since = asked.silent.clone().unwrap().0;
-        asked.note(Err("two".to_owned()));
-        assert_eq!(asked.silent, Some((since, "two".to_owned())));
-        asked.note(Ok(()));
-        assert_eq!(asked.silent, None);
+    fn endpoint_outage_lasts_from_first_failed_probe_until_a_success() {
+        let mut probe = EndpointProbeState::default();
+        probe.record(Err("one".to_owned()));
+        let since = probe.failing_since.clone().unwrap().0;
+        probe.record(Err("two".to_owned()));
+        assert_eq!(probe.failing_since, Some((since, "two".to_owned())));
+        probe.record(Ok(()));
+        assert_eq!(probe.failing_since, None);
     }
 }

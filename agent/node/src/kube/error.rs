@@ -5,7 +5,7 @@ use std::io;
 /// A failed Kubernetes API request. The message shows only the innermost cause, because the outer
 /// layers add nothing but "error trying to connect".
 #[derive(Debug, thiserror::Error)]
-pub enum Error {
+pub enum KubeError {
     /// The API server responded with an error status.
     #[error("{message}")]
     Refused {
@@ -26,33 +26,33 @@ pub enum Error {
     #[error(transparent)]
     Connect(io::Error),
     /// The connection failed during a request.
-    #[error("{}", innermost(.0))]
+    #[error("{}", root_cause(.0))]
     Broken(#[from] hyper::Error),
     /// The request timed out after this many seconds.
     #[error("no response within {0} s")]
-    Slow(u64),
+    Timeout(u64),
     /// The request could not be built, or the response could not be parsed.
     #[error("cannot parse the API server's response: {0}")]
     Unreadable(String),
 }
 
-impl Error {
+impl KubeError {
     /// Whether the connection was refused because nothing listens on the port.
-    pub fn nobody_listens(&self) -> bool {
+    pub fn is_connection_refused(&self) -> bool {
         matches!(self, Self::Connect(e) if e.kind() == io::ErrorKind::ConnectionRefused)
     }
 
     /// Whether the connection attempt or the request timed out.
-    pub fn is_silence(&self) -> bool {
+    pub fn is_timeout(&self) -> bool {
         match self {
             Self::Connect(e) => e.kind() == io::ErrorKind::TimedOut,
-            Self::Slow(_) => true,
+            Self::Timeout(_) => true,
             _ => false,
         }
     }
 }
 
-fn innermost(error: &hyper::Error) -> String {
+fn root_cause(error: &hyper::Error) -> String {
     let mut cause: &dyn std::error::Error = error;
     while let Some(inner) = cause.source() {
         cause = inner;

@@ -15,31 +15,38 @@ pub struct Kubeconfig {
     /// The API server's URL.
     pub server: String,
     /// The CA certificate, in PEM format.
-    pub authority: String,
+    pub ca_pem: String,
     pub identity: ClientIdentity,
 }
 
 /// Parses a kubeconfig and reads the files that it refers to. Errors contain paths but never file
 /// contents.
-pub fn read(path: &str, text: &Secret) -> Result<Kubeconfig, String> {
-    let wrong = |why: &str| format!("{path}: {why}");
-    let config = yaml::read_one(text.expose()).map_err(|_| wrong("the file is not a valid kubeconfig"))?;
+pub fn parse_kubeconfig(path: &str, text: &Secret) -> Result<Kubeconfig, String> {
+    let invalid = |why: &str| format!("{path}: {why}");
+    let config = yaml::parse_single_document(text.expose())
+        .map_err(|_| invalid("the file is not a valid kubeconfig"))?;
     let current = config["current-context"].as_str().unwrap_or_default();
-    let context = named(&config["contexts"], current).map(|entry| &entry["context"]);
-    let context = context.ok_or_else(|| wrong("the kubeconfig has no current context"))?;
+    let context = find_by_name(&config["contexts"], current).map(|entry| &entry["context"]);
+    let context = context.ok_or_else(|| invalid("the kubeconfig has no current context"))?;
     let find = |list: &str, kind: &str| {
         let name = context[kind].as_str().unwrap_or_default();
-        let entry = named(&config[list], name).map(|entry| &entry[kind]);
-        entry.ok_or_else(|| wrong(&format!("the kubeconfig has no {kind} for its current context")))
+        let entry = find_by_name(&config[list], name).map(|entry| &entry[kind]);
+        entry.ok_or_else(|| {
+            invalid(&format!(
+                "the kubeconfig has no {kind} for its current context"
+            ))
+        })
     };
     let (cluster, user) = (find("clusters", "cluster")?, find("users", "user")?);
     let server = cluster["server"].as_str();
     // Relative paths are resolved against the kubeconfig's directory.
     let folder = Path::new(path).parent().unwrap_or(Path::new("/"));
-    let pem = |of: &Value, field: &str| pem(folder, of, field).map_err(|why| wrong(&why));
+    let pem = |of: &Value, field: &str| read_pem(folder, of, field).map_err(|why| invalid(&why));
     Ok(Kubeconfig {
-        server: server.ok_or_else(|| wrong("the kubeconfig's cluster has no server"))?.to_owned(),
-        authority: pem(cluster, "certificate-authority")?.expose().to_owned(),
+        server: server
+            .ok_or_else(|| invalid("the kubeconfig's cluster has no server"))?
+            .to_owned(),
+        ca_pem: pem(cluster, "certificate-authority")?.expose().to_owned(),
         identity: ClientIdentity {
             certificate: pem(user, "client-certificate")?.expose().to_owned(),
             key: pem(user, "client-key")?,
@@ -47,21 +54,24 @@ pub fn read(path: &str, text: &Secret) -> Result<Kubeconfig, String> {
     })
 }
 
-fn named<'a>(list: &'a Value, name: &str) -> Option<&'a Value> {
+fn find_by_name<'a>(list: &'a Value, name: &str) -> Option<&'a Value> {
     let mut entries = list.as_array()?.iter();
     entries.find(|entry| entry["name"].as_str() == Some(name))
 }
 
-fn pem(folder: &Path, of: &Value, field: &str) -> Result<Secret, String> {
-    if let Some(data) = of[format!("{field}-data")].as_str() {
+fn read_pem(folder: &Path, entry: &Value, field: &str) -> Result<Secret, String> {
+    if let Some(data) = entry[format!("{field}-data")].as_str() {
         let bytes = BASE64.decode(data.as_bytes()).ok();
         let text = bytes.and_then(|bytes| String::from_utf8(bytes).ok());
         let text = text.ok_or_else(|| format!("{field}-data is not base64-encoded text"))?;
         return Ok(Secret::new(text));
     }
-    let file = of[field].as_str().ok_or_else(|| format!("the kubeconfig has no {field}"))?;
+    let file = entry[field]
+        .as_str()
+        .ok_or_else(|| format!("the kubeconfig has no {field}"))?;
     let file = folder.join(file);
-    let text = std::fs::read_to_string(&file).map_err(|e| format!("cannot read {}: {e}", file.display()))?;
+    let text = std::fs::read_to_string(&file)
+        .map_err(|e| format!("cannot read {}: {e}", file.display()))?;
     Ok(Secret::new(text))
 }
 
@@ -76,52 +86,65 @@ mod tests {
         users:\n- name: kubelet\n  user:\n    client-certificate: pki/own.pem\n    \
         client-key: pki/own.pem\n";
 
-    fn refused(path: &str, text: &str) -> String {
-        match read(path, &Secret::new(text.to_owned())) {
+    fn read_error(path: &str, text: &str) -> String {
+        match parse_kubeconfig(path, &Secret::new(text.to_owned())) {
             Ok(_) => panic!("the kubeconfig was accepted: {text}"),
             Err(why) => why,
         }
     }
 
     #[test]
-    fn a_kubelets_names_its_certificates_file() {
+    fn reads_client_certificate_from_a_path_relative_to_the_kubeconfig() {
         let folder = tempfile::tempdir().unwrap();
         std::fs::create_dir(folder.path().join("pki")).unwrap();
         let pem = folder.path().join("pki/own.pem");
         crate::durable::replace(&pem, b"both", 0o600).unwrap();
         let path = folder.path().join("kubelet.conf").display().to_string();
-        let read = read(&path, &Secret::new(TEXT.to_owned())).ok().unwrap();
+        let read = parse_kubeconfig(&path, &Secret::new(TEXT.to_owned()))
+            .ok()
+            .unwrap();
         assert_eq!(read.server, "https://a:6443");
-        assert_eq!(read.authority, "ca");
+        assert_eq!(read.ca_pem, "ca");
         assert_eq!(read.identity.certificate, "both");
         assert_eq!(read.identity.key.expose(), "both");
     }
 
     #[test]
-    fn ours_reads_back() {
+    fn rendered_kubeconfig_can_be_parsed() {
         let key = Secret::new("key".to_owned());
         let text = machine_plan::render::kubeconfig("demo", "https://b:1", "ca", "me", "own", &key);
-        let read = read("admin.conf", &text).ok().unwrap();
+        let read = parse_kubeconfig("admin.conf", &text).ok().unwrap();
         assert_eq!(read.server, "https://b:1");
         assert_eq!(read.identity.certificate, "own");
         assert_eq!(read.identity.key, key);
     }
 
     #[test]
-    fn what_is_missing_is_said_and_no_secret() {
-        let gone = refused("/etc/kubernetes/kubelet.conf", TEXT);
+    fn kubeconfig_errors_name_the_problem_without_leaking_secrets() {
+        let gone = read_error("/etc/kubernetes/kubelet.conf", TEXT);
         assert!(
-            gone.starts_with("/etc/kubernetes/kubelet.conf: cannot read /etc/kubernetes/pki/own.pem: "),
+            gone.starts_with(
+                "/etc/kubernetes/kubelet.conf: cannot read /etc/kubernetes/pki/own.pem: "
+            ),
             "{gone}"
         );
-        assert_eq!(refused("a", "{"), "a: the file is not a valid kubeconfig");
+        assert_eq!(
+            read_error("a", "{"),
+            "a: the file is not a valid kubeconfig"
+        );
         let other = TEXT.replace("current-context: own", "current-context: none");
-        assert_eq!(refused("a", &other), "a: the kubeconfig has no current context");
+        assert_eq!(
+            read_error("a", &other),
+            "a: the kubeconfig has no current context"
+        );
         let other = TEXT.replace("user: kubelet", "user: other");
-        assert_eq!(refused("a", &other), "a: the kubeconfig has no user for its current context");
+        assert_eq!(
+            read_error("a", &other),
+            "a: the kubeconfig has no user for its current context"
+        );
         let other = TEXT.replace("Y2E=", "secret!");
         assert_eq!(
-            refused("a", &other),
+            read_error("a", &other),
             "a: certificate-authority-data is not base64-encoded text"
         );
     }

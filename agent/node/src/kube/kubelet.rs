@@ -7,52 +7,58 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
 use machine_config::MachineIdentity;
-use machine_pki::{CertificateFacts, Secret, inspect, is_current};
+use machine_pki::{CertificateFacts, Secret, inspect_certificate, is_valid_at};
 use machine_plan::observed::Probe;
 use machine_plan::render::node_user;
 
 use crate::durable;
-use crate::paths::unit_note;
+use crate::paths::unit_note_path;
 use crate::{NodeError, files};
 
 /// The name of kubelet's systemd unit.
-pub const UNIT: &str = "kubelet.service";
+pub const KUBELET_UNIT: &str = "kubelet.service";
 /// The directory in which kubelet stores its certificates.
-pub const PKI: &str = "/var/lib/kubelet/pki";
-const CURRENT: &str = "kubelet-client-current.pem";
-const SERVING: &str = "kubelet-server-current.pem";
+pub const KUBELET_PKI_DIR: &str = "/var/lib/kubelet/pki";
+const CLIENT_CERT_LINK: &str = "kubelet-client-current.pem";
+const SERVING_CERT_LINK: &str = "kubelet-server-current.pem";
 
 /// Tracks failed requests to a control plane for kubelet's client certificate. A failure counts
 /// only if the request started after the cluster's endpoint first responded.
 #[derive(Default)]
-pub struct CertificateRequests(Mutex<RequestState>);
+pub struct CertificateRequestTracker(Mutex<RequestState>);
 
 #[derive(Default)]
 struct RequestState {
-    answered: Option<Instant>,
-    refused: Option<(Instant, String)>,
+    endpoint_up_since: Option<Instant>,
+    last_failure: Option<(Instant, String)>,
 }
 
-impl CertificateRequests {
+impl CertificateRequestTracker {
     /// Records that the cluster's endpoint responds.
-    pub fn endpoint_answers(&self) {
-        self.state().answered.get_or_insert_with(Instant::now);
+    pub fn record_endpoint_up(&self) {
+        self.state()
+            .endpoint_up_since
+            .get_or_insert_with(Instant::now);
     }
 
     /// Records that the request that started at `requested_at` failed.
-    pub fn refused(&self, asked: Instant, why: String) {
-        self.state().refused = Some((asked, why));
+    pub fn record_failure(&self, requested_at: Instant, why: String) {
+        self.state().last_failure = Some((requested_at, why));
     }
 
     /// Checks whether kubelet has a usable certificate. `Unreadable` means that it has none and a
     /// request to sign one failed.
-    pub fn look(&self, folder: &Path, node: &str, now: SystemTime) -> Probe<()> {
+    pub fn observe(&self, folder: &Path, node: &str, now: SystemTime) -> Probe<()> {
         if has_certificate(folder, node, now) {
             return Probe::Seen(());
         }
         let state = self.state();
-        match &state.refused {
-            Some((asked, why)) if state.answered.is_some_and(|at| at <= *asked) => {
+        match &state.last_failure {
+            Some((requested_at, why))
+                if state
+                    .endpoint_up_since
+                    .is_some_and(|at| at <= *requested_at) =>
+            {
                 Probe::Unreadable(why.clone())
             }
             _ => Probe::Absent,
@@ -66,29 +72,29 @@ impl CertificateRequests {
 
 /// Whether kubelet has a client certificate that is issued to this node and currently valid.
 pub fn has_certificate(folder: &Path, node: &str, now: SystemTime) -> bool {
-    let text = std::fs::read_to_string(folder.join(CURRENT)).map(Secret::new);
-    text.is_ok_and(|text| is_of(text.expose(), node) && is_current(text.expose(), now))
+    let text = std::fs::read_to_string(folder.join(CLIENT_CERT_LINK)).map(Secret::new);
+    text.is_ok_and(|text| is_issued_to(text.expose(), node) && is_valid_at(text.expose(), now))
 }
 
-fn is_of(text: &str, node: &str) -> bool {
-    inspect(text).is_ok_and(|facts| facts.common_name == node_user(node))
+fn is_issued_to(text: &str, node: &str) -> bool {
+    inspect_certificate(text).is_ok_and(|facts| facts.common_name == node_user(node))
 }
 
 /// Whether kubelet would load this certificate and then be rejected. client-go's certificate
 /// manager checks neither the subject nor the start of the validity period.
-fn misleads(text: &str, node: &str, now: SystemTime) -> bool {
-    let begun = |facts: CertificateFacts| {
+fn would_be_rejected(text: &str, node: &str, now: SystemTime) -> bool {
+    let has_started = |facts: CertificateFacts| {
         let now = now.duration_since(UNIX_EPOCH).unwrap_or_default();
         i64::try_from(now.as_secs()).is_ok_and(|now| facts.not_before <= now)
     };
-    !is_of(text, node) || !inspect(text).is_ok_and(begun)
+    !is_issued_to(text, node) || !inspect_certificate(text).is_ok_and(has_started)
 }
 
 /// Whether kubelet's client certificate is for another node, not yet valid or corrupt. Restarting
 /// kubelet fixes this.
-pub fn is_misled(folder: &Path, node: &str, now: SystemTime) -> bool {
-    let text = std::fs::read_to_string(folder.join(CURRENT)).map(Secret::new);
-    text.is_ok_and(|text| misleads(text.expose(), node, now))
+pub fn has_unusable_certificate(folder: &Path, node: &str, now: SystemTime) -> bool {
+    let text = std::fs::read_to_string(folder.join(CLIENT_CERT_LINK)).map(Secret::new);
+    text.is_ok_and(|text| would_be_rejected(text.expose(), node, now))
 }
 
 /// Removes the symlinks to unusable certificates, so that kubelet requests new ones.
@@ -96,8 +102,12 @@ pub fn is_misled(folder: &Path, node: &str, now: SystemTime) -> bool {
 /// kubelet does not fsync these files, so a power cut can leave an empty one that makes kubelet
 /// exit on every start. A certificate also becomes unusable if the machine is renamed or its clock
 /// is set back.
-pub fn drop_lost(folder: &Path, node: &str, now: SystemTime) -> Result<(), NodeError> {
-    for name in [CURRENT, SERVING] {
+pub fn remove_unusable_certificates(
+    folder: &Path,
+    node: &str,
+    now: SystemTime,
+) -> Result<(), NodeError> {
+    for name in [CLIENT_CERT_LINK, SERVING_CERT_LINK] {
         let link = folder.join(name);
         let failed = |operation| {
             let path = link.display().to_string();
@@ -107,13 +117,13 @@ pub fn drop_lost(folder: &Path, node: &str, now: SystemTime) -> Result<(), NodeE
                 source,
             }
         };
-        let lost = match std::fs::read_to_string(&link).map(Secret::new) {
-            Ok(text) => misleads(text.expose(), node, now),
+        let unusable = match std::fs::read_to_string(&link).map(Secret::new) {
+            Ok(text) => would_be_rejected(text.expose(), node, now),
             Err(e) if e.kind() == io::ErrorKind::NotFound => false,
             Err(e) if e.kind() == io::ErrorKind::InvalidData => true,
             Err(e) => return Err(failed("read")(e)),
         };
-        if lost {
+        if unusable {
             durable::remove(&link).map_err(failed("remove"))?;
         }
     }
@@ -122,17 +132,22 @@ pub fn drop_lost(folder: &Path, node: &str, now: SystemTime) -> Result<(), NodeE
 
 /// Makes the next reconcile pass restart kubelet if it is running, because it is unknown which
 /// certificate kubelet has loaded.
-pub fn starts_again() -> Result<(), NodeError> {
-    let note = unit_note(UNIT);
-    match files::note(&note) {
-        Some(_) => files::doubt_note(&note),
+pub fn schedule_restart() -> Result<(), NodeError> {
+    let note = unit_note_path(KUBELET_UNIT);
+    match files::read_note(&note) {
+        Some(_) => files::invalidate_note(&note),
         None => Ok(()),
     }
 }
 
 /// Installs a client certificate, unless kubelet has obtained one in the meantime. A power cut
 /// before the symlink is updated only leaves an unused file.
-pub fn keep(folder: &Path, node: &str, own: &MachineIdentity, now: SystemTime) -> io::Result<()> {
+pub fn install_certificate(
+    folder: &Path,
+    node: &str,
+    identity: &MachineIdentity,
+    now: SystemTime,
+) -> io::Result<()> {
     durable::make_directories(folder)?;
     let moment = jiff::Timestamp::try_from(now).map_err(io::Error::other)?;
     let file = folder.join(
@@ -140,28 +155,28 @@ pub fn keep(folder: &Path, node: &str, own: &MachineIdentity, now: SystemTime) -
             .strftime("kubelet-client-%Y-%m-%d-%H-%M-%S.pem")
             .to_string(),
     );
-    let text = Secret::new(format!("{}{}", own.certificate, own.key.expose()));
+    let text = Secret::new(format!("{}{}", identity.certificate, identity.key.expose()));
     durable::replace(&file, text.expose().as_bytes(), 0o600)?;
     if has_certificate(folder, node, now) {
         return std::fs::remove_file(file);
     }
-    durable::link(&folder.join(CURRENT), &file)
+    durable::replace_symlink(&folder.join(CLIENT_CERT_LINK), &file)
 }
 
 #[cfg(test)]
 mod tests {
     #[test]
-    fn a_refusal_counts_once_the_cluster_answers() {
+    fn certificate_request_failure_is_reported_only_after_the_endpoint_responds() {
         let folder = Path::new("/nonexistent");
-        let (asked, now) = (CertificateRequests::default(), SystemTime::now());
+        let (tracker, now) = (CertificateRequestTracker::default(), SystemTime::now());
         let before = Instant::now();
-        asked.refused(before, "connection refused".to_owned());
-        assert_eq!(asked.look(folder, "w1", now), Probe::Absent);
-        asked.endpoint_answers();
-        assert_eq!(asked.look(folder, "w1", now), Probe::Absent);
-        asked.refused(Instant::now(), "port 50000 is closed".to_owned());
+        tracker.record_failure(before, "connection refused".to_owned());
+        assert_eq!(tracker.observe(folder, "w1", now), Probe::Absent);
+        tracker.record_endpoint_up();
+        assert_eq!(tracker.observe(folder, "w1", now), Probe::Absent);
+        tracker.record_failure(Instant::now(), "port 50000 is closed".to_owned());
         let refused = Probe::Unreadable("port 50000 is closed".to_owned());
-        assert_eq!(asked.look(folder, "w1", now), refused);
+        assert_eq!(tracker.observe(folder, "w1", now), refused);
     }
 
     use std::time::Duration;
@@ -170,7 +185,7 @@ mod tests {
     use crate::testing::cluster::cluster;
 
     #[test]
-    fn kubelets_own_certificate_stays_and_an_expired_one_is_replaced() {
+    fn valid_kubelet_certificate_is_kept_and_an_unusable_one_is_replaced() {
         let directory = tempfile::tempdir().unwrap();
         let folder = &directory.path().join("pki");
         let now = SystemTime::now();
@@ -182,42 +197,44 @@ mod tests {
             }
         };
         let (first, second) = (issued(), issued());
-        let read = || std::fs::read_to_string(folder.join(CURRENT)).unwrap();
+        let read = || std::fs::read_to_string(folder.join(CLIENT_CERT_LINK)).unwrap();
         assert!(!has_certificate(folder, "w1", now));
-        keep(folder, "w1", &first, now).unwrap();
+        install_certificate(folder, "w1", &first, now).unwrap();
         assert!(has_certificate(folder, "w1", now));
         assert!(read().starts_with(&first.certificate) && read().contains("PRIVATE KEY"));
 
-        keep(folder, "w1", &second, now + Duration::from_secs(5)).unwrap();
+        install_certificate(folder, "w1", &second, now + Duration::from_secs(5)).unwrap();
         assert!(read().starts_with(&first.certificate));
         assert_eq!(std::fs::read_dir(folder).unwrap().count(), 2);
 
-        drop_lost(folder, "w1", now).unwrap();
+        remove_unusable_certificates(folder, "w1", now).unwrap();
         assert!(has_certificate(folder, "w1", now));
-        let newest = std::fs::canonicalize(folder.join(CURRENT)).unwrap();
+        let newest = std::fs::canonicalize(folder.join(CLIENT_CERT_LINK)).unwrap();
         std::fs::File::create(&newest).unwrap();
-        drop_lost(folder, "w1", now).unwrap();
-        assert!(std::fs::symlink_metadata(folder.join(CURRENT)).is_err());
-        keep(folder, "w1", &first, now + Duration::from_secs(7)).unwrap();
+        remove_unusable_certificates(folder, "w1", now).unwrap();
+        assert!(std::fs::symlink_metadata(folder.join(CLIENT_CERT_LINK)).is_err());
+        install_certificate(folder, "w1", &first, now + Duration::from_secs(7)).unwrap();
         assert!(read().starts_with(&first.certificate));
 
         // The node was renamed, or the certificate was issued while the clock was ahead.
         let earlier = now - Duration::from_secs(3600);
         for (node, now) in [("w2", now), ("w1", earlier)] {
-            assert!(is_misled(folder, node, now) && !has_certificate(folder, node, now));
-            drop_lost(folder, node, now).unwrap();
-            assert!(std::fs::symlink_metadata(folder.join(CURRENT)).is_err());
-            keep(folder, "w1", &first, now + Duration::from_secs(8)).unwrap();
+            assert!(
+                has_unusable_certificate(folder, node, now) && !has_certificate(folder, node, now)
+            );
+            remove_unusable_certificates(folder, node, now).unwrap();
+            assert!(std::fs::symlink_metadata(folder.join(CLIENT_CERT_LINK)).is_err());
+            install_certificate(folder, "w1", &first, now + Duration::from_secs(8)).unwrap();
         }
 
         let later = now + Duration::from_secs(10 * 365 * 24 * 3600);
         assert!(!has_certificate(folder, "w1", later));
-        keep(folder, "w1", &second, later).unwrap();
+        install_certificate(folder, "w1", &second, later).unwrap();
         assert!(read().starts_with(&second.certificate));
         // kubelet refuses to renew its certificate if this path is a regular file instead of a
         // symlink.
         assert!(
-            std::fs::symlink_metadata(folder.join(CURRENT))
+            std::fs::symlink_metadata(folder.join(CLIENT_CERT_LINK))
                 .unwrap()
                 .is_symlink()
         );

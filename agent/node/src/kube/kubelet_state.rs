@@ -8,22 +8,22 @@ use std::io::ErrorKind;
 use std::path::Path;
 
 use anyhow::Context;
-use machine_plan::desired::Unit;
+use machine_plan::desired::DesiredUnit;
 use serde_json::{Map, Value};
 
 use crate::durable;
 
-const FOLDER: &str = "/var/lib/kubelet";
-const CONFIG: &str = "/var/lib/kubelet/config.yaml";
+const KUBELET_DIR: &str = "/var/lib/kubelet";
+const KUBELET_CONFIG: &str = "/var/lib/kubelet/config.yaml";
 
 /// The state files of kubelet's CPU manager and memory manager.
-const MEMORIES: [&str; 2] = ["cpu_manager_state", "memory_manager_state"];
+const MANAGER_STATE_FILES: [&str; 2] = ["cpu_manager_state", "memory_manager_state"];
 
 /// The file that records the settings and hardware with which the state files were created.
-const MADE_WITH: &str = "managers.json";
+const FINGERPRINT_FILE: &str = "managers.json";
 
 /// The fields of kubelet's configuration on which the state files depend.
-const FIELDS: [&str; 8] = [
+const MANAGER_SETTINGS: [&str; 8] = [
     "cpuManagerPolicy",
     "cpuManagerPolicyOptions",
     "evictionHard",
@@ -36,22 +36,33 @@ const FIELDS: [&str; 8] = [
 
 /// Deletes kubelet's CPU and memory manager state if the settings or the hardware have changed.
 pub fn run() -> anyhow::Result<()> {
-    if forget(Path::new(FOLDER), &machine())? {
-        tracing::info!("deleted kubelet's stored CPU and memory assignments because the settings or the hardware changed");
+    if remove_stale_state(Path::new(KUBELET_DIR), &hardware_summary())? {
+        tracing::info!(
+            "deleted kubelet's stored CPU and memory assignments because the settings or the hardware changed"
+        );
     }
     Ok(())
 }
 
 /// Whether starting kubelet with the desired config resets exclusive CPU or memory assignments.
 /// That requires a manager policy other than `none`, before or after the change.
-pub fn gives_anew(desired: &Unit) -> bool {
-    let config = desired.files.iter().find(|file| file.path == CONFIG);
-    config.is_some_and(|file| changes(Path::new(FOLDER), file.content.expose(), &machine()))
+pub fn will_reset_assignments(desired: &DesiredUnit) -> bool {
+    let config = desired
+        .files
+        .iter()
+        .find(|file| file.path == KUBELET_CONFIG);
+    config.is_some_and(|file| {
+        affects_assignments(
+            Path::new(KUBELET_DIR),
+            file.content.expose(),
+            &hardware_summary(),
+        )
+    })
 }
 
-fn changes(folder: &Path, config: &str, machine: &[String]) -> bool {
-    let before = std::fs::read(folder.join(MADE_WITH)).unwrap_or_default();
-    let Ok(now) = made_with(config, machine) else {
+fn affects_assignments(folder: &Path, config: &str, hardware: &[String]) -> bool {
+    let before = std::fs::read(folder.join(FINGERPRINT_FILE)).unwrap_or_default();
+    let Ok(now) = fingerprint(config, hardware) else {
         return false;
     };
     let exclusive = |settings: &[u8]| {
@@ -66,7 +77,7 @@ fn changes(folder: &Path, config: &str, machine: &[String]) -> bool {
 }
 
 /// Returns the machine's online CPUs and its total memory.
-fn machine() -> [String; 2] {
+fn hardware_summary() -> [String; 2] {
     let cpus = std::fs::read_to_string("/sys/devices/system/cpu/online").unwrap_or_default();
     let memory = std::fs::read_to_string("/proc/meminfo").unwrap_or_default();
     let memory = memory.lines().next().unwrap_or_default();
@@ -74,18 +85,18 @@ fn machine() -> [String; 2] {
 }
 
 /// Deletes the state files if the fingerprint has changed. Returns whether any file was deleted.
-fn forget(folder: &Path, machine: &[String]) -> anyhow::Result<bool> {
+fn remove_stale_state(folder: &Path, hardware: &[String]) -> anyhow::Result<bool> {
     let config = match std::fs::read_to_string(folder.join("config.yaml")) {
         // kubelet does not start without its configuration either.
         Err(e) if e.kind() == ErrorKind::NotFound => return Ok(false),
         config => config.context("cannot read kubelet's configuration")?,
     };
-    let now = made_with(&config, machine)?;
-    if std::fs::read(folder.join(MADE_WITH)).is_ok_and(|before| before == now) {
+    let now = fingerprint(&config, hardware)?;
+    if std::fs::read(folder.join(FINGERPRINT_FILE)).is_ok_and(|before| before == now) {
         return Ok(false);
     }
     let mut any = false;
-    for name in MEMORIES {
+    for name in MANAGER_STATE_FILES {
         match std::fs::remove_file(folder.join(name)) {
             Err(e) if e.kind() == ErrorKind::NotFound => {}
             removed => {
@@ -95,18 +106,20 @@ fn forget(folder: &Path, machine: &[String]) -> anyhow::Result<bool> {
         }
     }
     // Write the fingerprint last, so that the cleanup is repeated after a power cut.
-    let path = folder.join(MADE_WITH);
-    durable::replace(&path, &now, 0o644).with_context(|| format!("cannot write {}", path.display()))?;
+    let path = folder.join(FINGERPRINT_FILE);
+    durable::replace(&path, &now, 0o644)
+        .with_context(|| format!("cannot write {}", path.display()))?;
     Ok(any)
 }
 
-fn made_with(config: &str, machine: &[String]) -> anyhow::Result<Vec<u8>> {
-    let document = machine_plan::yaml::read_one(config)
+fn fingerprint(config: &str, hardware: &[String]) -> anyhow::Result<Vec<u8>> {
+    let document = machine_plan::yaml::parse_single_document(config)
         .map_err(|_| anyhow::anyhow!("kubelet's configuration is not valid YAML"))?;
     let fields = document.as_object();
-    let of = |name: &&str| Some(((*name).to_owned(), fields?.get(*name)?.clone()));
-    let mut settings: Map<String, Value> = FIELDS.iter().filter_map(of).collect();
-    settings.insert("machine".to_owned(), machine.into());
+    let field_entry = |name: &&str| Some(((*name).to_owned(), fields?.get(*name)?.clone()));
+    let mut settings: Map<String, Value> =
+        MANAGER_SETTINGS.iter().filter_map(field_entry).collect();
+    settings.insert("machine".to_owned(), hardware.into());
     Ok(serde_json::to_vec(&settings)?)
 }
 
@@ -115,25 +128,31 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_made_with_other_settings_goes_once() {
+    fn cpu_and_memory_manager_state_is_removed_once_when_settings_change() {
         let folder = tempfile::tempdir().unwrap();
         let at = |name: &str| folder.path().join(name);
         let put = |name: &str, text: &str| durable::replace(&at(name), text.as_bytes(), 0o600);
         let machine = ["0-3", "MemTotal: 4 kB"].map(str::to_owned);
-        assert!(!forget(folder.path(), &machine).unwrap(), "no kubelet yet");
+        assert!(
+            !remove_stale_state(folder.path(), &machine).unwrap(),
+            "no kubelet yet"
+        );
 
         put("config.yaml", "kind: KubeletConfiguration\nmaxPods: 110\n").unwrap();
         // State left by an earlier release, which did not record its settings.
         put("cpu_manager_state", "{\"policyName\":\"none\"}").unwrap();
-        assert!(forget(folder.path(), &machine).unwrap());
+        assert!(remove_stale_state(folder.path(), &machine).unwrap());
         assert!(!at("cpu_manager_state").exists());
 
         put("cpu_manager_state", "{\"policyName\":\"none\"}").unwrap();
         put("config.yaml", "kind: KubeletConfiguration\nmaxPods: 50\n").unwrap();
-        assert!(!forget(folder.path(), &machine).unwrap(), "maxPods does not affect the state");
+        assert!(
+            !remove_stale_state(folder.path(), &machine).unwrap(),
+            "maxPods does not affect the state"
+        );
         assert!(at("cpu_manager_state").exists());
 
-        let changes = |config: &str| changes(folder.path(), config, &machine);
+        let changes = |config: &str| affects_assignments(folder.path(), config, &machine);
         let exclusive = "cpuManagerPolicy: static\n";
         assert!(
             !changes("cpuManagerPolicy: none\n"),
@@ -141,13 +160,19 @@ mod tests {
         );
         assert!(changes(exclusive));
         put("config.yaml", exclusive).unwrap();
-        assert!(forget(folder.path(), &machine).unwrap());
+        assert!(remove_stale_state(folder.path(), &machine).unwrap());
         assert!(!changes(exclusive));
-        assert!(changes("maxPods: 5\n"), "pods with exclusive CPUs lose them");
+        assert!(
+            changes("maxPods: 5\n"),
+            "pods with exclusive CPUs lose them"
+        );
         let smaller = ["0-1", "MemTotal: 4 kB"].map(str::to_owned);
         put("memory_manager_state", "{}").unwrap();
-        assert!(!forget(folder.path(), &machine).unwrap());
-        assert!(forget(folder.path(), &smaller).unwrap());
-        assert!(!at("memory_manager_state").exists(), "the machine has fewer CPUs than before");
+        assert!(!remove_stale_state(folder.path(), &machine).unwrap());
+        assert!(remove_stale_state(folder.path(), &smaller).unwrap());
+        assert!(
+            !at("memory_manager_state").exists(),
+            "the machine has fewer CPUs than before"
+        );
     }
 }

@@ -2,15 +2,15 @@
 
 use serde_json::{Value, json};
 
-use super::{Error, KubeClient, Patch};
+use super::{KubeClient, KubeError, PatchType};
 
-const NAMESPACES: &str = "/api/v1/namespaces";
+const NAMESPACES_PATH: &str = "/api/v1/namespaces";
 const NAMESPACE: &str = "kube-system";
 /// The API path of the Leases in `kube-system`, where the controllers keep theirs.
-pub const LEASES: &str = "/apis/coordination.k8s.io/v1/namespaces/kube-system/leases";
+pub const LEASES_PATH: &str = "/apis/coordination.k8s.io/v1/namespaces/kube-system/leases";
 
 /// How long a lease stays valid without renewal, in seconds. The controllers use the same value.
-pub const LASTS: u64 = 15;
+pub const LEASE_DURATION_SECONDS: u64 = 15;
 
 /// Acquires an unheld lease for this machine's agent. It does not wait for another holder's lease
 /// to expire.
@@ -18,22 +18,24 @@ pub const LASTS: u64 = 15;
 /// # Errors
 ///
 /// Fails if the lease has another holder, or if the API request fails.
-pub async fn take(client: &KubeClient, name: &str, hostname: &str) -> Result<(), String> {
-    let path = format!("{LEASES}/{name}");
+pub async fn acquire_lease(client: &KubeClient, name: &str, hostname: &str) -> Result<(), String> {
+    let path = format!("{LEASES_PATH}/{name}");
     let now = jiff::Timestamp::now().strftime("%Y-%m-%dT%H:%M:%S.%6fZ");
     let now = now.to_string();
     let spec = json!({
-        "holderIdentity": holder(hostname),
-        "leaseDurationSeconds": LASTS,
+        "holderIdentity": agent_holder_identity(hostname),
+        "leaseDurationSeconds": LEASE_DURATION_SECONDS,
         "acquireTime": now,
         "renewTime": now,
     });
     let lease = match client.get::<Value>(&path).await {
         Ok(lease) => lease,
-        Err(Error::Refused { code: 404, .. }) => {
+        Err(KubeError::Refused { code: 404, .. }) => {
             let lease =
                 json!({ "metadata": { "name": name, "namespace": NAMESPACE }, "spec": spec });
-            return made(client, &lease).await.map_err(|e| e.to_string());
+            return create_lease(client, &lease)
+                .await
+                .map_err(|e| e.to_string());
         }
         Err(error) => return Err(error.to_string()),
     };
@@ -47,26 +49,26 @@ pub async fn take(client: &KubeClient, name: &str, hostname: &str) -> Result<(),
     }
     let version = lease.pointer("/metadata/resourceVersion");
     let patch = json!({ "metadata": { "resourceVersion": version }, "spec": spec });
-    let taken = client.patch(&path, Patch::Merge, &patch).await;
+    let taken = client.patch(&path, PatchType::Merge, &patch).await;
     taken.map_err(|e| e.to_string())
 }
 
 /// Creates the lease, and its namespace if needed. In a cluster's first minute, the API server may
 /// not have created the namespace yet.
-async fn made(client: &KubeClient, lease: &Value) -> Result<(), Error> {
-    match client.post(LEASES, lease).await {
-        Err(Error::Refused { code: 404, .. }) => {}
+async fn create_lease(client: &KubeClient, lease: &Value) -> Result<(), KubeError> {
+    match client.post(LEASES_PATH, lease).await {
+        Err(KubeError::Refused { code: 404, .. }) => {}
         done => return done,
     }
     let namespace = json!({ "metadata": { "name": NAMESPACE } });
-    match client.post(NAMESPACES, &namespace).await {
-        Ok(()) | Err(Error::Refused { code: 409, .. }) => client.post(LEASES, lease).await,
+    match client.post(NAMESPACES_PATH, &namespace).await {
+        Ok(()) | Err(KubeError::Refused { code: 409, .. }) => client.post(LEASES_PATH, lease).await,
         failed => failed,
     }
 }
 
 /// Returns the `holderIdentity` with which this machine's agent acquires leases.
-pub fn holder(hostname: &str) -> String {
+pub fn agent_holder_identity(hostname: &str) -> String {
     format!("{hostname}_machined")
 }
 
@@ -80,31 +82,31 @@ fn holder_of(lease: &Value) -> Option<&str> {
 /// # Errors
 ///
 /// Fails if the API request fails.
-pub async fn give_up(
+pub async fn release_lease(
     client: &KubeClient,
     name: &str,
     holds: impl Fn(&str) -> bool,
-) -> Result<(), Error> {
-    let path = format!("{LEASES}/{name}");
+) -> Result<(), KubeError> {
+    let path = format!("{LEASES_PATH}/{name}");
     let lease = match client.get::<Value>(&path).await {
         Ok(lease) => lease,
         // Older Kubernetes versions do not use a Lease for leader election.
-        Err(Error::Refused { code: 404, .. }) => return Ok(()),
+        Err(KubeError::Refused { code: 404, .. }) => return Ok(()),
         Err(error) => return Err(error),
     };
-    let Some(patch) = given_up(&lease, holds) else {
+    let Some(patch) = release_patch(&lease, holds) else {
         return Ok(());
     };
-    match client.patch(&path, Patch::Merge, &patch).await {
+    match client.patch(&path, PatchType::Merge, &patch).await {
         // Another holder has acquired the lease since it was read.
-        Err(Error::Refused { code: 409, .. }) => Ok(()),
+        Err(KubeError::Refused { code: 409, .. }) => Ok(()),
         done => done,
     }
 }
 
 /// Builds the patch that clears the holder of exactly this version of the lease. A candidate
 /// acquires a lease without a holder immediately.
-fn given_up(lease: &Value, holds: impl Fn(&str) -> bool) -> Option<Value> {
+fn release_patch(lease: &Value, holds: impl Fn(&str) -> bool) -> Option<Value> {
     holder_of(lease).filter(|holder| holds(holder))?;
     let version = lease.pointer("/metadata/resourceVersion")?;
     Some(json!({

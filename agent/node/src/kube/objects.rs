@@ -5,22 +5,22 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use ipnet::IpNet;
-use machine_config::{WORKER_ROLE, is_label_value};
-use machine_plan::observed::{KnownBy, NodeSeen, PeerSeen, Probe};
-use machine_plan::render::{ASKS_ROLE, NO_ROLE};
+use machine_config::{WORKER_ROLE_LABEL, is_label_value};
+use machine_plan::observed::{NodeAddresses, ObservedNode, ObservedPeerNode, Probe};
+use machine_plan::render::{REMOVE_WORKER_ROLE, WORKER_ROLE_ANNOTATION};
 use serde::{Deserialize, Serialize};
 
 /// A Kubernetes list response, such as a `NodeList`.
 #[derive(Debug, Deserialize)]
-pub struct List<T> {
+pub struct ObjectList<T> {
     #[serde(default)]
-    metadata: Metadata,
+    metadata: ObjectMeta,
     items: Option<Vec<T>>,
 }
 
-impl<T> List<T> {
+impl<T> ObjectList<T> {
     /// Returns the list's resource version, from which a watch can start.
-    pub fn version(&self) -> &str {
+    pub fn resource_version(&self) -> &str {
         self.metadata.resource_version.as_deref().unwrap_or("0")
     }
 
@@ -33,7 +33,7 @@ impl<T> List<T> {
 /// The standard `metadata` fields of a Kubernetes object.
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-pub struct Metadata {
+pub struct ObjectMeta {
     pub name: String,
     pub namespace: String,
     pub uid: String,
@@ -43,9 +43,9 @@ pub struct Metadata {
     pub annotations: BTreeMap<String, String>,
 }
 
-impl Metadata {
+impl ObjectMeta {
     /// Returns the creation time in Unix seconds, or 0 if it is missing or invalid.
-    fn created(&self) -> i64 {
+    fn creation_time(&self) -> i64 {
         let at = self.creation_timestamp.as_deref().unwrap_or_default();
         at.parse::<jiff::Timestamp>()
             .map_or(0, jiff::Timestamp::as_second)
@@ -56,7 +56,7 @@ impl Metadata {
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(default)]
 pub struct NodeObject {
-    pub metadata: Metadata,
+    pub metadata: ObjectMeta,
     pub spec: NodeSpec,
     pub status: NodeStatus,
 }
@@ -123,7 +123,7 @@ struct Address {
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(default)]
 pub struct Pod {
-    pub metadata: Metadata,
+    pub metadata: ObjectMeta,
     pub status: PodStatus,
 }
 
@@ -136,7 +136,7 @@ pub struct PodStatus {
 
 impl Pod {
     /// Whether the Pod's `Ready` condition is true.
-    pub fn ready(&self) -> bool {
+    pub fn is_ready(&self) -> bool {
         let mut conditions = self.status.conditions.iter();
         conditions.any(|c| c.kind == "Ready" && c.status == "True")
     }
@@ -144,19 +144,19 @@ impl Pod {
 
 /// The labels that mark a control plane Node. A kubelet cannot set them. Before 1.20, kubeadm sets
 /// only the second.
-const CONTROL_PLANE: [&str; 2] = [
+const CONTROL_PLANE_LABELS: [&str; 2] = [
     "node-role.kubernetes.io/control-plane",
     "node-role.kubernetes.io/master",
 ];
 
 impl NodeObject {
     /// Returns the Node's `Ready` condition, if it has one yet.
-    pub fn ready(&self) -> Option<&ObjectCondition> {
+    pub fn ready_condition(&self) -> Option<&ObjectCondition> {
         self.status.conditions.iter().find(|c| c.kind == "Ready")
     }
 
-    fn known_by(&self) -> KnownBy {
-        let mut known = KnownBy::default();
+    fn names_and_addresses(&self) -> NodeAddresses {
+        let mut known = NodeAddresses::default();
         for Address { kind, address } in &self.status.addresses {
             let ip = address.parse::<IpAddr>().map(|ip| ip.to_canonical());
             match (kind.as_str(), ip) {
@@ -173,19 +173,19 @@ impl NodeObject {
     }
 
     /// Converts the Node to the planner's observation of another machine.
-    pub fn peer(&self) -> PeerSeen {
+    pub fn to_observed_peer(&self) -> ObservedPeerNode {
         let addresses = self.status.addresses.iter();
         let labels = &self.metadata.labels;
-        let asked = self.metadata.annotations.get(ASKS_ROLE);
-        PeerSeen {
+        let requested_role = self.metadata.annotations.get(WORKER_ROLE_ANNOTATION);
+        ObservedPeerNode {
             name: self.metadata.name.clone(),
-            control_plane: CONTROL_PLANE
+            control_plane: CONTROL_PLANE_LABELS
                 .iter()
                 .any(|label| labels.contains_key(*label)),
-            asks_role: asked
+            asks_role: requested_role
                 .filter(|value| match value.as_str() {
-                    NO_ROLE => labels.contains_key(WORKER_ROLE),
-                    _ => is_label_value(value) && labels.get(WORKER_ROLE) != Some(value),
+                    REMOVE_WORKER_ROLE => labels.contains_key(WORKER_ROLE_LABEL),
+                    _ => is_label_value(value) && labels.get(WORKER_ROLE_LABEL) != Some(value),
                 })
                 .cloned(),
             addresses: addresses
@@ -193,23 +193,24 @@ impl NodeObject {
                 .filter_map(|a| a.address.parse().ok())
                 .collect(),
             pod_cidrs: self.pod_cidrs(),
-            known_by: self.known_by(),
+            known_by: self.names_and_addresses(),
         }
     }
 
     /// Converts the Node to the planner's observation of this machine's own Node.
-    pub fn seen(self) -> NodeSeen {
-        let ready = self.ready();
+    pub fn into_observed_node(self) -> ObservedNode {
+        let ready = self.ready_condition();
         let message = ready.and_then(|c| c.message.clone());
-        NodeSeen {
+        ObservedNode {
             ready: ready.is_some_and(|c| c.status == "True"),
             silent: ready.is_some_and(|c| c.status == "Unknown"),
-            ready_message: message.unwrap_or_else(|| "the node has no Ready condition yet".to_owned()),
-            cordoned_here: super::cordon::cordoned_here(&self.metadata.annotations),
+            ready_message: message
+                .unwrap_or_else(|| "the node has no Ready condition yet".to_owned()),
+            cordoned_here: super::cordon::is_cordoned_by_agent(&self.metadata.annotations),
             dns: Probe::Absent,
             pod_cidrs: self.pod_cidrs(),
-            registered: self.metadata.created(),
-            known_by: self.known_by(),
+            registered: self.metadata.creation_time(),
+            known_by: self.names_and_addresses(),
             kubelet_version: self.status.node_info.kubelet_version,
             labels: self.metadata.labels,
             annotations: self.metadata.annotations,

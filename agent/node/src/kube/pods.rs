@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 
 use machine_plan::files::RenderedFile;
 
-const NAMES: [&str; 4] = [
+const STATIC_POD_NAMES: [&str; 4] = [
     "etcd",
     "kube-apiserver",
     "kube-controller-manager",
@@ -17,24 +17,29 @@ const NAMES: [&str; 4] = [
 ];
 
 /// How many bytes are read from the end of a container log.
-const TAIL: u64 = 16 * 1024;
+const TAIL_BYTES: u64 = 16 * 1024;
 
 /// Returns the restart count of each control plane container that has a log.
-pub fn restarts(logs: &str, hostname: &str) -> BTreeMap<String, u32> {
-    let count = |name: &str| Some((name.to_owned(), newest(Path::new(logs), name, hostname)?.0));
-    NAMES.into_iter().filter_map(count).collect()
+pub fn restart_counts(logs: &str, hostname: &str) -> BTreeMap<String, u32> {
+    let count = |name: &str| {
+        Some((
+            name.to_owned(),
+            newest_log(Path::new(logs), name, hostname)?.0,
+        ))
+    };
+    STATIC_POD_NAMES.into_iter().filter_map(count).collect()
 }
 
 /// Returns the last lines of the container's newest log file.
-pub fn last_lines(logs: &str, name: &str, hostname: &str) -> Vec<String> {
-    let newest = newest(Path::new(logs), name, hostname);
+pub fn last_log_lines(logs: &str, name: &str, hostname: &str) -> Vec<String> {
+    let newest = newest_log(Path::new(logs), name, hostname);
     newest.map(|(_, path)| tail(&path)).unwrap_or_default()
 }
 
 /// Whether the manifest on disk matches `desired`, apart from its UID, and kubelet has started a
 /// container for that manifest.
-pub(crate) fn has_begun(logs: &str, name: &str, hostname: &str, wanted: &RenderedFile) -> bool {
-    let written = std::fs::read_to_string(&wanted.path).unwrap_or_default();
+pub(crate) fn has_started(logs: &str, name: &str, hostname: &str, desired: &RenderedFile) -> bool {
+    let written = std::fs::read_to_string(&desired.path).unwrap_or_default();
     let uid = |line: &str| {
         Some(
             line.trim()
@@ -44,7 +49,7 @@ pub(crate) fn has_begun(logs: &str, name: &str, hostname: &str, wanted: &Rendere
         )
     };
     // Ignore the UID, which changes whenever the pod's certificate is reissued.
-    let rest = |text: &str| {
+    let without_uid = |text: &str| {
         text.lines()
             .filter(|line| uid(line).is_none())
             .map(str::to_owned)
@@ -54,12 +59,12 @@ pub(crate) fn has_begun(logs: &str, name: &str, hostname: &str, wanted: &Rendere
         let folder = Path::new(logs).join(format!("kube-system_{name}-{hostname}_{uid}/{name}"));
         std::fs::read_dir(folder).is_ok_and(|mut files| files.next().is_some())
     };
-    rest(&written) == rest(wanted.content.expose())
+    without_uid(&written) == without_uid(desired.content.expose())
         && written.lines().find_map(uid).is_some_and(started)
 }
 
 // A changed manifest creates a new pod with its own log directory, so use the newest directory.
-fn newest(logs: &Path, name: &str, hostname: &str) -> Option<(u32, PathBuf)> {
+fn newest_log(logs: &Path, name: &str, hostname: &str) -> Option<(u32, PathBuf)> {
     let pod = format!("kube-system_{name}-{hostname}_");
     let folders = std::fs::read_dir(logs).ok()?.filter_map(Result::ok);
     let folders = folders.filter(|f| f.file_name().to_string_lossy().starts_with(&pod));
@@ -77,9 +82,9 @@ fn tail(path: &Path) -> Vec<String> {
     let read = || -> std::io::Result<Vec<u8>> {
         let mut file = File::open(path)?;
         let length = file.metadata()?.len();
-        file.seek(SeekFrom::Start(length.saturating_sub(TAIL)))?;
+        file.seek(SeekFrom::Start(length.saturating_sub(TAIL_BYTES)))?;
         let mut bytes = Vec::new();
-        file.take(TAIL).read_to_end(&mut bytes)?;
+        file.take(TAIL_BYTES).read_to_end(&mut bytes)?;
         Ok(bytes)
     };
     let bytes = read().unwrap_or_default();
@@ -96,7 +101,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_newest_pods_last_start_is_found_and_quoted() {
+    fn finds_latest_static_pod_log_and_returns_its_last_lines() {
         let logs = tempfile::tempdir().unwrap();
         let folder = logs.path().join("kube-system_etcd-cp1_0123/etcd");
         std::fs::create_dir_all(&folder).unwrap();
@@ -109,10 +114,10 @@ mod tests {
             "2026-01-01T00:00:01Z stderr F panic: no data\n2026-01-01T00:00:02Z stderr F bye\n",
         );
         put("10.log.gz", "junk");
-        let (count, path) = newest(logs.path(), "etcd", "cp1").unwrap();
+        let (count, path) = newest_log(logs.path(), "etcd", "cp1").unwrap();
         assert_eq!(count, 10);
         assert_eq!(tail(&path), ["panic: no data", "bye"]);
-        assert!(newest(logs.path(), "etcd", "cp2").is_none());
-        assert!(newest(logs.path(), "kube-apiserver", "cp1").is_none());
+        assert!(newest_log(logs.path(), "etcd", "cp2").is_none());
+        assert!(newest_log(logs.path(), "kube-apiserver", "cp1").is_none());
     }
 }

@@ -6,13 +6,13 @@ use std::collections::BTreeMap;
 use serde::Deserialize;
 use serde_json::Value;
 
-use super::client::{KubeClient, escaped};
-use super::error::Error;
+use super::client::{KubeClient, percent_encode};
+use super::error::KubeError;
 
 /// Caches API discovery results by group and version. It should be short-lived, because the next
 /// applied object may define a new kind.
 #[derive(Default)]
-pub struct Resources(BTreeMap<String, Vec<Resource>>);
+pub struct DiscoveryCache(BTreeMap<String, Vec<Resource>>);
 
 #[derive(Deserialize)]
 struct ResourceList {
@@ -55,47 +55,48 @@ struct GroupVersion {
 
 /// Resolves a resource name as kubectl does, by plural, kind or short name. Returns the
 /// collection's path in one namespace or in all, or `None` if the cluster has no such resource.
-pub async fn collection(
+pub async fn collection_path(
     client: &KubeClient,
-    word: &str,
+    resource_name: &str,
     group: Option<&str>,
     namespace: Option<&str>,
-) -> Result<Option<String>, Error> {
+) -> Result<Option<String>, KubeError> {
     let groups = client.get::<GroupList>("/apis").await?.groups;
     // Like kubectl, accept a prefix of the group's name.
-    let meant = groups.iter().filter(|one| {
-        group.is_none_or(|group| format!("{}.", one.name).starts_with(&format!("{group}.")))
+    let matching_groups = groups.iter().filter(|candidate| {
+        group.is_none_or(|group| format!("{}.", candidate.name).starts_with(&format!("{group}.")))
     });
-    let versions = meant.flat_map(|one| {
-        std::iter::once(&one.preferred_version).chain(
-            one.versions
+    let versions = matching_groups.flat_map(|candidate| {
+        std::iter::once(&candidate.preferred_version).chain(
+            candidate
+                .versions
                 .iter()
-                .filter(|other| other.group_version != one.preferred_version.group_version),
+                .filter(|other| other.group_version != candidate.preferred_version.group_version),
         )
     });
     let versions: Vec<_> = group
         .is_none()
         .then_some("v1")
         .into_iter()
-        .chain(versions.map(|one| one.group_version.as_str()))
+        .chain(versions.map(|candidate| candidate.group_version.as_str()))
         .collect();
-    let called = |r: &Resource| {
+    let matches_name = |r: &Resource| {
         !r.name.contains('/')
-            && (r.name == word
-                || r.kind.eq_ignore_ascii_case(word)
-                || r.short_names.iter().any(|short| short == word))
+            && (r.name == resource_name
+                || r.kind.eq_ignore_ascii_case(resource_name)
+                || r.short_names.iter().any(|short| short == resource_name))
     };
-    let mut unread = None;
+    let mut last_error = None;
     for version in versions {
-        match client.get::<ResourceList>(&root(version)).await {
+        match client.get::<ResourceList>(&api_root(version)).await {
             Ok(found) => {
-                if let Some(found) = found.resources.into_iter().find(called) {
+                if let Some(found) = found.resources.into_iter().find(matches_name) {
                     let within = namespace
                         .filter(|_| found.namespaced)
-                        .map(|name| format!("/namespaces/{}", escaped(name)));
+                        .map(|name| format!("/namespaces/{}", percent_encode(name)));
                     return Ok(Some(format!(
                         "{}{}/{}",
-                        root(version),
+                        api_root(version),
                         within.unwrap_or_default(),
                         found.name
                     )));
@@ -103,44 +104,48 @@ pub async fn collection(
             }
             // This is usually an aggregated API whose pod is being rescheduled. Another group may
             // still have the resource.
-            Err(error) => unread = Some(error),
+            Err(error) => last_error = Some(error),
         }
     }
-    unread.map_or(Ok(None), Err)
+    last_error.map_or(Ok(None), Err)
 }
 
 /// Returns the API version in which the API server accepts evictions: `policy/v1` since 1.22, and
 /// `policy/v1beta1` before.
-pub async fn eviction_version(client: &KubeClient) -> Result<String, Error> {
-    let found = client.get::<ResourceList>(&root("v1")).await?.resources;
+pub async fn eviction_version(client: &KubeClient) -> Result<String, KubeError> {
+    let found = client.get::<ResourceList>(&api_root("v1")).await?.resources;
     let eviction = found.into_iter().find(|r| r.name == "pods/eviction");
     eviction
         .map(|r| format!("{}/{}", r.group, r.version))
-        .ok_or_else(|| Error::UnknownKind {
+        .ok_or_else(|| KubeError::UnknownKind {
             kind: "Eviction".to_owned(),
             version: "v1".to_owned(),
         })
 }
 
-impl Resources {
+impl DiscoveryCache {
     /// Returns the API path of an object, based on its `apiVersion`, kind, namespace and name.
-    pub async fn path(&mut self, client: &KubeClient, object: &Value) -> Result<String, Error> {
+    pub async fn object_path(
+        &mut self,
+        client: &KubeClient,
+        object: &Value,
+    ) -> Result<String, KubeError> {
         let text = |pointer| {
             let value = object.pointer(pointer).and_then(Value::as_str);
             value.unwrap_or_default()
         };
         let (version, kind) = (text("/apiVersion"), text("/kind"));
         let resource = self.find(client, version, kind).await?;
-        let mut path = root(version);
+        let mut path = api_root(version);
         if resource.namespaced {
             // Like kubectl, use the namespace `default` if none is given.
             let namespace = match text("/metadata/namespace") {
                 "" => "default",
                 given => given,
             };
-            path += &format!("/namespaces/{}", escaped(namespace));
+            path += &format!("/namespaces/{}", percent_encode(namespace));
         }
-        let name = escaped(text("/metadata/name"));
+        let name = percent_encode(text("/metadata/name"));
         Ok(format!("{path}/{}/{name}", resource.name))
     }
 
@@ -149,30 +154,34 @@ impl Resources {
         client: &KubeClient,
         version: &str,
         kind: &str,
-    ) -> Result<Resource, Error> {
+    ) -> Result<Resource, KubeError> {
         // Skip subresources, which also have a kind but have a slash in their name.
         let wanted = |r: &&Resource| r.kind == kind && !r.name.contains('/');
         let known = self.0.get(version).and_then(|all| all.iter().find(wanted));
         if let Some(known) = known {
             return Ok(known.clone());
         }
-        let found = match client.get::<ResourceList>(&root(version)).await {
+        let found = match client.get::<ResourceList>(&api_root(version)).await {
             Ok(found) => found.resources,
-            Err(Error::Refused { code: 404, .. }) => Vec::new(),
+            Err(KubeError::Refused { code: 404, .. }) => Vec::new(),
             Err(e) => return Err(e),
         };
         let resource = found.iter().find(wanted).cloned();
         self.0.insert(version.to_owned(), found);
-        resource.ok_or_else(|| Error::UnknownKind {
+        resource.ok_or_else(|| KubeError::UnknownKind {
             kind: kind.to_owned(),
             version: version.to_owned(),
         })
     }
 }
 
-fn root(version: &str) -> String {
+fn api_root(version: &str) -> String {
     match version.split_once('/') {
-        Some((group, version)) => format!("/apis/{}/{}", escaped(group), escaped(version)),
-        None => format!("/api/{}", escaped(version)),
+        Some((group, version)) => format!(
+            "/apis/{}/{}",
+            percent_encode(group),
+            percent_encode(version)
+        ),
+        None => format!("/api/{}", percent_encode(version)),
     }
 }

@@ -5,36 +5,38 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
 use machine_plan::observed::Probe;
-use machine_plan::render::CONTROLLERS;
+use machine_plan::render::LEADER_ELECTED_COMPONENTS;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use crate::NodeError;
-use crate::kube::{ClusterAccess, Kube, KubeClient, leases};
+use crate::kube::{ClusterAccess, KubeApi, KubeClient, leases};
 
 /// How long to wait for a static pod to exit. Its grace period is 30 s, and kubelet rescans the
 /// manifest directory after 20 s if it missed the change.
-const END: Duration = Duration::from_secs(60);
+const EXIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The interval between checks whether a component is still listening.
-const LOOKS: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The timeout for connecting to a component on localhost.
-const CONNECT: Duration = Duration::from_secs(1);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Waits until the controller manager and the scheduler have exited.
 ///
 /// # Errors
 ///
 /// Fails if either is still running after a minute.
-pub async fn controllers_end() -> Result<(), NodeError> {
-    for (name, port) in CONTROLLERS {
+pub async fn wait_for_controllers_exit() -> Result<(), NodeError> {
+    for (name, port) in LEADER_ELECTED_COMPONENTS {
         let ended = async {
-            while listens(port).await {
-                tokio::time::sleep(LOOKS).await;
+            while is_listening(port).await {
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
         };
-        timeout(END, ended).await.map_err(|_| late(name))?;
+        timeout(EXIT_TIMEOUT, ended)
+            .await
+            .map_err(|_| exit_timeout_error(name))?;
     }
     Ok(())
 }
@@ -44,15 +46,18 @@ pub async fn controllers_end() -> Result<(), NodeError> {
 /// # Errors
 ///
 /// Fails if it is still listening after a minute.
-pub async fn api_server_ends(kube: &Kube, access: &ClusterAccess) -> Result<(), NodeError> {
+pub async fn wait_for_api_server_exit(
+    kube: &KubeApi,
+    access: &ClusterAccess,
+) -> Result<(), NodeError> {
     let ended = async {
-        while kube.ready(access).await != Probe::Absent {
-            tokio::time::sleep(LOOKS).await;
+        while kube.probe_readiness(access).await != Probe::Absent {
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     };
-    timeout(END, ended)
+    timeout(EXIT_TIMEOUT, ended)
         .await
-        .map_err(|_| late("kube-apiserver"))
+        .map_err(|_| exit_timeout_error("kube-apiserver"))
 }
 
 /// Waits for pods to exit, but gives up if kubelet stops, because nothing would stop the pods then.
@@ -60,14 +65,14 @@ pub async fn api_server_ends(kube: &Kube, access: &ClusterAccess) -> Result<(), 
 /// # Errors
 ///
 /// Returns the error of `ended`, or an error that kubelet is not running.
-pub async fn unless_left_alone(
+pub async fn wait_while_kubelet_runs(
     ended: impl Future<Output = Result<(), NodeError>>,
-    kubelet_away: impl Future<Output = ()>,
+    kubelet_stopped: impl Future<Output = ()>,
 ) -> Result<(), NodeError> {
     tokio::select! {
         biased;
         ended = ended => ended,
-        () = kubelet_away => Err(NodeError::Kube {
+        () = kubelet_stopped => Err(NodeError::Kube {
             operation: "wait for the shutdown of",
             object: "pods".to_owned(),
             why: "kubelet is not running and cannot stop the pods; the machine shuts down with the pods still running".to_owned(),
@@ -81,7 +86,7 @@ pub async fn unless_left_alone(
 /// # Errors
 ///
 /// Fails if the API request for either lease fails. The other lease is still released.
-pub async fn give_leases_up(
+pub async fn release_controller_leases(
     client: Result<KubeClient, String>,
     hostname: &str,
 ) -> Result<(), NodeError> {
@@ -91,39 +96,41 @@ pub async fn give_leases_up(
         why,
     };
     let client = client.map_err(|why| fail("leases".to_owned(), why))?;
-    let mut given = Ok(());
-    for (name, _) in CONTROLLERS {
-        let done = leases::give_up(&client, name, |holder| is_of(holder, hostname)).await;
+    let mut result = Ok(());
+    for (name, _) in LEADER_ELECTED_COMPONENTS {
+        let done =
+            leases::release_lease(&client, name, |holder| is_holder_on_host(holder, hostname))
+                .await;
         let done = done.map_err(|e| fail(format!("lease {name}"), e.to_string()));
-        given = given.and(done);
+        result = result.and(done);
     }
-    given
+    result
 }
 
 /// Whether a lease holder is a controller on this machine. Its identity is the hostname, an
 /// underscore and a per-process ID.
-fn is_of(holder: &str, hostname: &str) -> bool {
+fn is_holder_on_host(holder: &str, hostname: &str) -> bool {
     let rest = holder.strip_prefix(hostname);
     rest.is_some_and(|rest| rest.starts_with('_'))
 }
 
-pub(crate) async fn listens(port: u16) -> bool {
-    let at = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
+pub(crate) async fn is_listening(port: u16) -> bool {
+    let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
     let refused = |tried: std::io::Result<TcpStream>| {
         tried.is_err_and(|e| e.kind() == std::io::ErrorKind::ConnectionRefused)
     };
-    !timeout(CONNECT, TcpStream::connect(at))
+    !timeout(CONNECT_TIMEOUT, TcpStream::connect(address))
         .await
         .is_ok_and(refused)
 }
 
-fn late(name: &str) -> NodeError {
+fn exit_timeout_error(name: &str) -> NodeError {
     NodeError::Kube {
         operation: "wait for the shutdown of",
         object: format!("pod {name}"),
         why: format!(
             "the pod is still running after {} s; the machine shuts down anyway",
-            END.as_secs()
+            EXIT_TIMEOUT.as_secs()
         ),
     }
 }

@@ -7,26 +7,26 @@ use data_encoding::BASE64;
 use futures_util::{Stream, StreamExt, stream};
 use machine_plan::action::Action;
 use machine_plan::observed::Probe;
-use machine_plan::serving::{SIGNER, ServingRequest};
+use machine_plan::serving::{KUBELET_SERVING_SIGNER, KubeletServingCsr};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::objects::{List, Metadata, ObjectCondition};
-use super::watched::Watched;
-use super::{ClusterAccess, Error, Kube, KubeClient, Patch, escaped};
+use super::objects::{ObjectCondition, ObjectList, ObjectMeta};
+use super::watch_cache::WatchCache;
+use super::{ClusterAccess, KubeApi, KubeClient, KubeError, PatchType, percent_encode};
 use crate::NodeError;
 
-const REQUESTS: &str = "/apis/certificates.k8s.io/v1/certificatesigningrequests";
+const CSRS_PATH: &str = "/apis/certificates.k8s.io/v1/certificatesigningrequests";
 
 /// The maximum length of a base64-encoded request. No kubelet's request is this long, and a longer
 /// one is not parsed.
-const LONGEST: usize = 16 * 1024;
+const MAX_REQUEST_LEN: usize = 16 * 1024;
 
 /// A CertificateSigningRequest, with only the fields that the agent reads.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 struct Csr {
-    metadata: Metadata,
+    metadata: ObjectMeta,
     spec: Spec,
     status: RequestStatus,
 }
@@ -51,38 +51,40 @@ struct RequestStatus {
 
 impl Csr {
     /// Whether this is a kubelet serving CSR that has not been approved, denied, failed or issued.
-    fn is_open(&self) -> bool {
+    fn is_pending(&self) -> bool {
         let decides =
             |c: &ObjectCondition| matches!(c.kind.as_str(), "Approved" | "Denied" | "Failed");
-        self.spec.signer_name == SIGNER
+        self.spec.signer_name == KUBELET_SERVING_SIGNER
             && self.status.certificate.is_none()
             && !self.status.conditions.iter().any(decides)
     }
 
     /// Converts the CSR to the form that the planner evaluates.
-    fn seen(self) -> ServingRequest {
+    fn into_request(self) -> KubeletServingCsr {
         let spec = self.spec;
         let made = self.metadata.creation_timestamp.unwrap_or_default();
-        ServingRequest {
+        KubeletServingCsr {
             name: self.metadata.name,
             uid: self.metadata.uid,
             username: spec.username,
             groups: spec.groups,
             usages: spec.usages,
-            asks: asked(&spec.request).map_or_else(Probe::Unreadable, Probe::Seen),
+            asks: parse_request(&spec.request).map_or_else(Probe::Unreadable, Probe::Seen),
             made: made.parse().map_or(0, jiff::Timestamp::as_second),
         }
     }
 }
 
-fn asked(request: &str) -> Result<machine_pki::RequestFacts, String> {
-    if request.len() > LONGEST {
-        return Err(format!("the request is longer than {LONGEST} bytes"));
+fn parse_request(request: &str) -> Result<machine_pki::CsrFacts, String> {
+    if request.len() > MAX_REQUEST_LEN {
+        return Err(format!(
+            "the request is longer than {MAX_REQUEST_LEN} bytes"
+        ));
     }
     let pem = BASE64.decode(request.as_bytes()).ok();
     let pem = pem.and_then(|pem| String::from_utf8(pem).ok());
     let pem = pem.ok_or("the request is not base64-encoded text")?;
-    machine_pki::inspect_request(&pem).map_err(|e| e.to_string())
+    machine_pki::inspect_csr(&pem).map_err(|e| e.to_string())
 }
 
 /// The reasons that were reported for not approving CSRs, by requester.
@@ -90,53 +92,61 @@ type ServingRemarks = BTreeMap<String, BTreeSet<String>>;
 
 /// Remembers which reasons for not approving a CSR this run of the agent has already reported.
 #[derive(Default)]
-pub struct SaidRemarks(Mutex<ServingRemarks>);
+pub struct ReportedRemarks(Mutex<ServingRemarks>);
 
-impl SaidRemarks {
+impl ReportedRemarks {
     /// Records that `why` was reported about a CSR from `requester`.
-    pub fn note(&self, whom: &str, why: &str) {
-        let mut told = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        told.entry(whom.to_owned())
+    pub fn record(&self, requester: &str, why: &str) {
+        let mut reported = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        reported
+            .entry(requester.to_owned())
             .or_default()
             .insert(why.to_owned());
     }
 
     /// Returns all reported reasons, after dropping those of requesters that have no pending CSR.
-    pub fn of(&self, open: &Probe<Arc<[ServingRequest]>>) -> ServingRemarks {
-        let mut told = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Probe::Seen(open) = open
-            && !told.is_empty()
+    pub fn prune_and_list(&self, pending: &Probe<Arc<[KubeletServingCsr]>>) -> ServingRemarks {
+        let mut reported = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Probe::Seen(pending) = pending
+            && !reported.is_empty()
         {
-            let whose: BTreeSet<_> = open.iter().map(ServingRequest::whom).collect();
-            told.retain(|whom, _| whose.contains(whom));
+            let requesters: BTreeSet<_> = pending
+                .iter()
+                .map(KubeletServingCsr::display_requester)
+                .collect();
+            reported.retain(|requester, _| requesters.contains(requester));
         }
-        told.clone()
+        reported.clone()
     }
 }
 
-impl Kube {
+impl KubeApi {
     /// Returns the pending serving CSRs from the watch cache, or `Absent` while no watch is
     /// running, and the reasons already reported about them.
-    pub fn serving(&self) -> (Probe<Arc<[ServingRequest]>>, ServingRemarks) {
-        let open = self.serving.all().map_or(Probe::Absent, Probe::Seen);
-        let told = self.told.of(&open);
-        (open, told)
+    pub fn pending_serving_csrs(&self) -> (Probe<Arc<[KubeletServingCsr]>>, ServingRemarks) {
+        let pending = self.csr_cache.all().map_or(Probe::Absent, Probe::Seen);
+        let reported = self.reported_remarks.prune_and_list(&pending);
+        (pending, reported)
     }
 
     /// Watches serving CSRs and yields an item for each change, until the connection closes. The
     /// first item signals that the watch has started.
-    pub async fn serving_changes(
+    pub async fn watch_serving_csrs(
         &self,
         access: &ClusterAccess,
     ) -> Result<impl Stream<Item = ()> + use<>, String> {
         let client = self.client(access)?;
-        let changes = changes(&client, &self.serving).await;
+        let changes = watch_csrs(&client, &self.csr_cache).await;
         changes.map_err(|e| e.to_string())
     }
 
     /// Carries out the planner's decision on a CSR: approves it, or records that the reason for not
     /// approving it was reported.
-    pub async fn decide(&self, access: &ClusterAccess, action: &Action) -> Result<(), NodeError> {
+    pub async fn apply_csr_decision(
+        &self,
+        access: &ClusterAccess,
+        action: &Action,
+    ) -> Result<(), NodeError> {
         match action {
             Action::ApproveServing { name, uid, node } => {
                 let fail = |why: String| NodeError::Kube {
@@ -149,62 +159,78 @@ impl Kube {
                 // Remove the CSR from the cache now, so that it does not look pending until the
                 // watch event arrives.
                 if done.map_err(|e| fail(e.to_string()))? {
-                    self.serving.gone(name);
+                    self.csr_cache.remove(name);
                 }
             }
-            Action::TellServing { whom, why, .. } => self.told.note(whom, why),
+            Action::TellServing {
+                whom: requester,
+                why,
+                ..
+            } => self.reported_remarks.record(requester, why),
             _ => {}
         }
         Ok(())
     }
 }
 
-async fn changes(
+async fn watch_csrs(
     client: &KubeClient,
-    known: &Watched<ServingRequest>,
-) -> Result<impl Stream<Item = ()> + use<>, Error> {
-    let of = escaped(&format!("spec.signerName={SIGNER}"));
-    let path = format!("{REQUESTS}?fieldSelector={of}");
+    cache: &WatchCache<KubeletServingCsr>,
+) -> Result<impl Stream<Item = ()> + use<>, KubeError> {
+    let selector = percent_encode(&format!("spec.signerName={KUBELET_SERVING_SIGNER}"));
+    let path = format!("{CSRS_PATH}?fieldSelector={selector}");
     // List from the API server's cache, which is recent enough and puts no load on etcd.
     let cached = format!("{path}&resourceVersion=0");
-    let listed = client.get::<List<Csr>>(&cached).await?;
-    let events = client.watch::<Csr>(&path, listed.version()).await?;
-    let open = listed.items().into_iter().filter(Csr::is_open);
-    let going = known.begin(open.map(Csr::seen));
-    let news = events.filter_map(move |event| {
+    let listed = client.get::<ObjectList<Csr>>(&cached).await?;
+    let events = client
+        .watch::<Csr>(&path, listed.resource_version())
+        .await?;
+    let pending = listed.items().into_iter().filter(Csr::is_pending);
+    let watch = cache.start(pending.map(Csr::into_request));
+    let changed = events.filter_map(move |event| {
         let csr = event.object;
-        let news = match event.kind.as_str() {
-            "ADDED" | "MODIFIED" if csr.is_open() => going.seen(csr.seen()),
-            "ADDED" | "MODIFIED" | "DELETED" => going.gone(&csr.metadata.name),
+        let changed = match event.kind.as_str() {
+            "ADDED" | "MODIFIED" if csr.is_pending() => watch.upsert(csr.into_request()),
+            "ADDED" | "MODIFIED" | "DELETED" => watch.remove(&csr.metadata.name),
             _ => false,
         };
-        std::future::ready(news.then_some(()))
+        std::future::ready(changed.then_some(()))
     });
-    Ok(stream::once(std::future::ready(())).chain(news))
+    Ok(stream::once(std::future::ready(())).chain(changed))
 }
 
 /// Approves a CSR and returns whether it is done with: approved, otherwise decided or deleted.
 /// Returns `false` after a conflict, so that it is evaluated again.
-async fn approve(client: &KubeClient, name: &str, uid: &str, node: &str) -> Result<bool, Error> {
-    match approved(client, name, uid, node).await {
-        Err(Error::Refused { code: 409, .. }) => Ok(false),
-        Err(Error::Refused { code: 404, .. }) => Ok(true),
+async fn approve(
+    client: &KubeClient,
+    name: &str,
+    uid: &str,
+    node: &str,
+) -> Result<bool, KubeError> {
+    match try_approve(client, name, uid, node).await {
+        Err(KubeError::Refused { code: 409, .. }) => Ok(false),
+        Err(KubeError::Refused { code: 404, .. }) => Ok(true),
         done => done,
     }
 }
 
-async fn approved(client: &KubeClient, name: &str, uid: &str, node: &str) -> Result<bool, Error> {
-    let path = format!("{REQUESTS}/{}", escaped(name));
-    let whole = client.get::<Value>(&path).await?;
-    let csr = Csr::deserialize(&whole).map_err(|e| Error::Unreadable(e.to_string()))?;
+async fn try_approve(
+    client: &KubeClient,
+    name: &str,
+    uid: &str,
+    node: &str,
+) -> Result<bool, KubeError> {
+    let path = format!("{CSRS_PATH}/{}", percent_encode(name));
+    let object = client.get::<Value>(&path).await?;
+    let csr = Csr::deserialize(&object).map_err(|e| KubeError::Unreadable(e.to_string()))?;
     // A CSR that was recreated under the same name has not been evaluated yet.
     if csr.metadata.uid != uid {
         return Ok(false);
     }
-    if !csr.is_open() {
+    if !csr.is_pending() {
         return Ok(true);
     }
-    let mut conditions = match &whole["status"]["conditions"] {
+    let mut conditions = match &object["status"]["conditions"] {
         Value::Array(conditions) => conditions.clone(),
         _ => Vec::new(),
     };
@@ -220,7 +246,7 @@ async fn approved(client: &KubeClient, name: &str, uid: &str, node: &str) -> Res
         "status": { "conditions": conditions },
     });
     let path = format!("{path}/approval");
-    client.patch(&path, Patch::Merge, &patch).await?;
+    client.patch(&path, PatchType::Merge, &patch).await?;
     Ok(true)
 }
 

@@ -3,16 +3,16 @@
 
 mod real;
 
-use super::failing;
+use super::summarize_readyz;
 
 #[test]
-fn only_hooks_that_fail_are_named() {
+fn readyz_summary_lists_only_the_failing_checks() {
     let answer = "[+]ping ok\n[+]log ok\n[-]etcd failed: reason withheld\n\
         [-]poststarthook/rbac/bootstrap-roles failed: reason withheld\nreadyz check failed";
     assert_eq!(
-        failing(answer),
+        summarize_readyz(answer),
         "failing readiness checks: etcd, poststarthook/rbac/bootstrap-roles"
     );
-    assert_eq!(failing("Unauthorized"), "Unauthorized");
-    assert!(failing(&"x".repeat(9000)).len() < 400);
+    assert_eq!(summarize_readyz("Unauthorized"), "Unauthorized");
+    assert!(summarize_readyz(&"x".repeat(9000)).len() < 400);
 }

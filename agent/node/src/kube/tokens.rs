@@ -6,17 +6,17 @@ use std::time::SystemTime;
 
 use data_encoding::BASE64;
 use machine_pki::Secret;
-use machine_plan::render::{TOKEN_TYPE, TOKEN_USAGES, is_token_id, token_object};
+use machine_plan::render::{TOKEN_SECRET_TYPE, TOKEN_USAGES, is_token_id, token_secret_name};
 use serde::Deserialize;
 use serde_json::Value;
 
-use super::client::{KubeClient, escaped};
-use super::error::Error;
-use super::objects::{List, Metadata};
+use super::client::{KubeClient, percent_encode};
+use super::error::KubeError;
+use super::objects::{ObjectList, ObjectMeta};
 
 /// A bootstrap token as listed from the cluster, without its secret part.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct TokenSeen {
+pub struct BootstrapTokenInfo {
     /// The token's public ID, which is its first six characters.
     pub id: String,
     /// The expiry time in milliseconds since the Unix epoch, or `None` if the token never expires.
@@ -51,13 +51,13 @@ pub enum TokenError {
     },
 }
 
-const SECRETS: &str = "/api/v1/namespaces/kube-system/secrets";
+const SECRETS_PATH: &str = "/api/v1/namespaces/kube-system/secrets";
 
 /// A bootstrap token's Secret, with only the fields that are read here.
 #[derive(Deserialize)]
-struct TokenObject {
+struct TokenSecret {
     #[serde(default)]
-    metadata: Metadata,
+    metadata: ObjectMeta,
     /// The Secret's values, base64-encoded.
     #[serde(default)]
     data: BTreeMap<String, Secret>,
@@ -65,13 +65,13 @@ struct TokenObject {
 
 /// Creates a bootstrap token. Succeeds if an identical token already exists.
 pub async fn create(client: &KubeClient, id: &str, secret: &Value) -> Result<(), TokenError> {
-    let fail = |error: Error| failed("make", format!("token {id}"), &error);
-    match client.post(SECRETS, secret).await {
+    let fail = |error: KubeError| cluster_error("make", format!("token {id}"), &error);
+    match client.post(SECRETS_PATH, secret).await {
         // This call may have created the token itself, because a request is resent if its response
         // is lost.
-        Err(Error::Refused { code: 409, .. }) => {
-            let there = client.get::<TokenObject>(&path(id)).await.map_err(fail)?;
-            if same(&there, secret) {
+        Err(KubeError::Refused { code: 409, .. }) => {
+            let existing = client.get::<TokenSecret>(&path(id)).await.map_err(fail)?;
+            if has_same_data(&existing, secret) {
                 Ok(())
             } else {
                 Err(TokenError::Exists(id.to_owned()))
@@ -82,29 +82,35 @@ pub async fn create(client: &KubeClient, id: &str, secret: &Value) -> Result<(),
 }
 
 /// Lists all bootstrap tokens, sorted by ID.
-pub async fn list(client: &KubeClient) -> Result<Vec<TokenSeen>, TokenError> {
-    let fail = |error: Error| failed("list", "tokens".to_owned(), &error);
-    let all = format!("{SECRETS}?fieldSelector=type%3D{}", escaped(TOKEN_TYPE));
-    let found = client.get::<List<TokenObject>>(&all).await.map_err(fail)?;
+pub async fn list(client: &KubeClient) -> Result<Vec<BootstrapTokenInfo>, TokenError> {
+    let fail = |error: KubeError| cluster_error("list", "tokens".to_owned(), &error);
+    let all = format!(
+        "{SECRETS_PATH}?fieldSelector=type%3D{}",
+        percent_encode(TOKEN_SECRET_TYPE)
+    );
+    let found = client
+        .get::<ObjectList<TokenSecret>>(&all)
+        .await
+        .map_err(fail)?;
     let now = SystemTime::now();
-    let mut seen: Vec<_> = found.items().iter().map(|one| one.seen(now)).collect();
-    seen.sort_by(|one, other| one.id.cmp(&other.id));
-    Ok(seen)
+    let mut tokens: Vec<_> = found.items().iter().map(|one| one.to_info(now)).collect();
+    tokens.sort_by(|one, other| one.id.cmp(&other.id));
+    Ok(tokens)
 }
 
 /// Deletes the bootstrap token with this ID.
 pub async fn delete(client: &KubeClient, id: &str) -> Result<(), TokenError> {
     match client.delete(&path(id)).await {
-        Err(Error::Refused { code: 404, .. }) => Err(TokenError::Unknown(id.to_owned())),
-        done => done.map_err(|error| failed("delete", format!("token {id}"), &error)),
+        Err(KubeError::Refused { code: 404, .. }) => Err(TokenError::Unknown(id.to_owned())),
+        done => done.map_err(|error| cluster_error("delete", format!("token {id}"), &error)),
     }
 }
 
 fn path(id: &str) -> String {
-    format!("{SECRETS}/{}", escaped(&token_object(id)))
+    format!("{SECRETS_PATH}/{}", percent_encode(&token_secret_name(id)))
 }
 
-fn failed(operation: &'static str, object: String, error: &Error) -> TokenError {
+fn cluster_error(operation: &'static str, object: String, error: &KubeError) -> TokenError {
     TokenError::Cluster {
         operation,
         object,
@@ -112,62 +118,65 @@ fn failed(operation: &'static str, object: String, error: &Error) -> TokenError 
     }
 }
 
-fn same(there: &TokenObject, wanted: &Value) -> bool {
+fn has_same_data(existing: &TokenSecret, wanted: &Value) -> bool {
     let wanted = wanted["data"].as_object();
     wanted.is_some_and(|wanted| {
-        wanted.len() == there.data.len()
-            && there
+        wanted.len() == existing.data.len()
+            && existing
                 .data
                 .iter()
                 .all(|(key, value)| wanted.get(key).and_then(Value::as_str) == Some(value.expose()))
     })
 }
 
-impl TokenObject {
-    fn seen(&self, now: SystemTime) -> TokenSeen {
+impl TokenSecret {
+    fn to_info(&self, now: SystemTime) -> BootstrapTokenInfo {
         let words = |text: Option<String>| {
             let text = text.unwrap_or_default();
             let words = text.split(',').filter(|word| !word.is_empty());
             words.map(str::to_owned).collect()
         };
-        let good_for = |usage: &&str| {
+        let allows = |usage: &&str| {
             self.text(&format!("usage-bootstrap-{usage}")).as_deref() == Some("true")
         };
-        let usages = TOKEN_USAGES.into_iter().filter(good_for);
-        let (expires_ms, problem) = self.expires(now);
-        TokenSeen {
+        let usages = TOKEN_USAGES.into_iter().filter(allows);
+        let (expires_ms, problem) = self.expiry(now);
+        BootstrapTokenInfo {
             id: self.text("token-id").unwrap_or_default(),
             expires_ms,
             description: self.text("description").unwrap_or_default(),
             usages: usages.map(str::to_owned).collect(),
             groups: words(self.text("auth-extra-groups")),
-            problem: self.misnamed().or(problem).unwrap_or_default(),
+            problem: self.naming_problem().or(problem).unwrap_or_default(),
         }
     }
 
     /// Returns the expiry time, and a problem message if the token has expired or the time is
     /// invalid.
-    fn expires(&self, now: SystemTime) -> (Option<i64>, Option<String>) {
+    fn expiry(&self, now: SystemTime) -> (Option<i64>, Option<String>) {
         if !self.data.contains_key("expiration") {
             return (None, None);
         }
         let text = self.text("expiration").unwrap_or_default();
         let Ok(expires) = text.parse::<jiff::Timestamp>() else {
-            return (None, Some("the token's expiration is not a valid timestamp".to_owned()));
+            return (
+                None,
+                Some("the token's expiration is not a valid timestamp".to_owned()),
+            );
         };
-        let over = SystemTime::from(expires) <= now;
-        let over = over.then(|| "the token has expired".to_owned());
-        (Some(expires.as_millisecond()), over)
+        let expired = SystemTime::from(expires) <= now;
+        let expired = expired.then(|| "the token has expired".to_owned());
+        (Some(expires.as_millisecond()), expired)
     }
 
     /// Returns a problem message if the Secret's name does not match the token ID. The API server
     /// finds a token only by that name.
-    fn misnamed(&self) -> Option<String> {
+    fn naming_problem(&self) -> Option<String> {
         let (name, id) = (
             &self.metadata.name,
             self.text("token-id").unwrap_or_default(),
         );
-        let right = is_token_id(&id) && *name == token_object(&id);
+        let right = is_token_id(&id) && *name == token_secret_name(&id);
         (!right).then(|| format!("the name of Secret {name} does not match the token's id"))
     }
 

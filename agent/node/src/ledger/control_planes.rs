@@ -12,7 +12,7 @@ const FILE: &str = "control-planes";
 const VERSION: u32 = 1;
 
 #[derive(Default, Serialize, Deserialize)]
-struct Kept {
+struct StoredAddresses {
     version: u32,
     addresses: Vec<IpAddr>,
 }
@@ -20,22 +20,22 @@ struct Kept {
 // A damaged file is treated as missing. It is only a cache, and without it the machine uses the
 // endpoint.
 pub(super) fn read(directory: &Path) -> Vec<IpAddr> {
-    let kept: Kept = std::fs::read(directory.join(FILE))
+    let stored: StoredAddresses = std::fs::read(directory.join(FILE))
         .ok()
         .and_then(|bytes| serde_json::from_slice(&bytes).ok())
         .unwrap_or_default();
-    match kept.version {
-        VERSION => kept.addresses,
+    match stored.version {
+        VERSION => stored.addresses,
         _ => Vec::new(),
     }
 }
 
-pub(super) fn keep(directory: &Path, addresses: &[IpAddr]) -> Result<(), LedgerError> {
-    let kept = Kept {
+pub(super) fn write(directory: &Path, addresses: &[IpAddr]) -> Result<(), LedgerError> {
+    let stored = StoredAddresses {
         version: VERSION,
         addresses: addresses.to_vec(),
     };
-    super::write(directory, FILE, &kept)
+    super::write_json(directory, FILE, &stored)
 }
 
 #[cfg(test)]
@@ -45,11 +45,11 @@ mod tests {
     use crate::testing::Scratch;
 
     #[test]
-    fn what_was_kept_is_read_and_what_is_damaged_is_not_there() {
+    fn stored_addresses_round_trip_and_a_damaged_file_reads_as_empty() {
         let scratch = Scratch::new();
         assert_eq!(read(scratch.path()), [] as [IpAddr; 0]);
         let addresses = ["10.0.0.1".parse().unwrap(), "fd00::1".parse().unwrap()];
-        keep(scratch.path(), &addresses).unwrap();
+        write(scratch.path(), &addresses).unwrap();
         assert_eq!(read(scratch.path()), addresses);
         let frozen = std::fs::read_to_string(scratch.path().join(FILE)).unwrap();
         assert_eq!(

@@ -3,24 +3,26 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use machine_config::Bundle;
+use machine_config::ConfigBundle;
 use machine_pki::Secret;
-use machine_plan::minors::{Image, Pins};
+use machine_plan::minor_versions::{OsImage, PinnedVersions};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
-use super::{Acceptance, LedgerError, Now, Witnesses, io, witnesses};
+use super::{
+    ClockReading, ConfigSubmission, LedgerError, RespondingPeers, io_error, network_trial,
+};
 use crate::durable;
 
 /// The extension of the file that marks a generation as being in a network trial.
-const UNPROVEN: &str = "unproven";
+const NETWORK_TRIAL_EXTENSION: &str = "unproven";
 
 const HEADER: &str = "machined-ledger/v1 sha256:";
 
 /// The apply mode of a config, which determines when it becomes active.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Mode {
+pub enum ActivationMode {
     /// The config becomes active immediately.
     Auto,
     /// The config becomes active at the next boot.
@@ -48,7 +50,7 @@ pub struct Generation {
     /// The identity of the client that sent the config.
     pub by: String,
     /// The apply mode with which the config was sent.
-    pub mode: Mode,
+    pub mode: ActivationMode,
     /// The ID of the boot in which the config was accepted.
     pub boot_id: String,
     /// When the config was accepted, in milliseconds since boot (`CLOCK_BOOTTIME`).
@@ -62,7 +64,7 @@ pub struct Generation {
 /// The state of a config generation, derived from its mode, its marker files and the current time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
-pub enum State {
+pub enum GenerationState {
     /// The generation is permanent.
     Confirmed,
     /// The generation is active until its `try` timeout expires.
@@ -73,9 +75,9 @@ pub enum State {
     Reverted,
 }
 
-impl State {
+impl GenerationState {
     /// Returns the state's name as it appears in the API.
-    pub const fn word(self) -> &'static str {
+    pub const fn as_str(self) -> &'static str {
         match self {
             Self::Confirmed => "confirmed",
             Self::Trying => "trying",
@@ -87,86 +89,91 @@ impl State {
 
 /// A config generation that was read from the ledger, with its text and its parsed form.
 #[derive(Debug, Clone)]
-pub struct Entry {
+pub struct ConfigEntry {
     /// The generation's number and other metadata.
     pub generation: Generation,
     /// The config's YAML text as it was accepted. It may contain secrets.
     pub text: Secret,
     /// The parsed config, with its versions resolved for the running image.
-    pub bundle: Bundle,
+    pub bundle: ConfigBundle,
     /// The SHA-256 digest of `text`, in hexadecimal.
     pub digest: String,
     pub(super) confirmed: bool,
     pub(super) reverted: bool,
     /// The peers that must respond before this generation is kept, if it has a network trial.
-    pub(super) unproven: Option<Witnesses>,
+    pub(super) network_trial: Option<RespondingPeers>,
 }
 
-impl Entry {
-    pub(super) fn new(number: u64, acceptance: Acceptance, now: &Now) -> Self {
+impl ConfigEntry {
+    pub(super) fn new(number: u64, submission: ConfigSubmission, now: &ClockReading) -> Self {
         let generation = Generation {
             number,
             accepted_ms: now.wall_ms,
-            sent_ms: acceptance.sent_ms,
-            by: acceptance.by,
-            mode: acceptance.mode,
+            sent_ms: submission.sent_ms,
+            by: submission.by,
+            mode: submission.mode,
             boot_id: now.boot_id.clone(),
             boottime_ms: now.boottime_ms,
             takes_objects_back: true,
         };
         Self {
             generation,
-            digest: hex(acceptance.text.as_bytes()),
-            text: Secret::new(acceptance.text),
-            bundle: acceptance.bundle,
+            digest: sha256_hex(submission.text.as_bytes()),
+            text: Secret::new(submission.text),
+            bundle: submission.bundle,
             confirmed: false,
             reverted: false,
-            unproven: None,
+            network_trial: None,
         }
     }
 
-    pub(super) fn run_on(&mut self, image: Option<&Image>, pins: &Pins) {
+    pub(super) fn resolve_versions(&mut self, image: Option<&OsImage>, pins: &PinnedVersions) {
         if let Some(image) = image {
-            self.bundle.config = pins.run(self.bundle.config.clone(), image);
+            self.bundle.config = pins.resolve_versions(self.bundle.config.clone(), image);
         }
     }
 
     pub(super) fn write(&self, directory: &Path) -> Result<(), LedgerError> {
         // Write the trial file first. It has no effect without the generation file, and the
         // generation must never exist without it.
-        let unproven = file(directory, self.generation.number, UNPROVEN);
-        match self.unproven {
-            Some(witnesses) => witnesses::keep(&unproven, witnesses)?,
+        let unproven = file(directory, self.generation.number, NETWORK_TRIAL_EXTENSION);
+        match self.network_trial {
+            Some(witnesses) => network_trial::write(&unproven, witnesses)?,
             // A failed earlier write of this generation number may have left a trial file.
             None => drop(durable::remove(&unproven)),
         }
         let path = file(directory, self.generation.number, "generation");
-        let meta =
-            serde_json::to_string(&self.generation).map_err(|e| io("encode", &path)(e.into()))?;
+        let meta = serde_json::to_string(&self.generation)
+            .map_err(|e| io_error("encode", &path)(e.into()))?;
         let body = format!("{meta}\n{}", self.text.expose());
-        let whole = Secret::new(format!("{HEADER}{}\n{body}", hex(body.as_bytes())));
-        durable::replace(&path, whole.expose().as_bytes(), 0o600).map_err(io("write", &path))
+        let content = Secret::new(format!("{HEADER}{}\n{body}", sha256_hex(body.as_bytes())));
+        durable::replace(&path, content.expose().as_bytes(), 0o600)
+            .map_err(io_error("write", &path))
     }
 
     fn read(path: &Path) -> Result<Self, String> {
-        let whole = std::fs::read_to_string(path).map_err(|e| e.to_string())?;
-        let whole = Secret::new(whole);
-        let (header, body) = whole.expose().split_once('\n').ok_or("the file has no header line")?;
+        let content = std::fs::read_to_string(path).map_err(|e| e.to_string())?;
+        let content = Secret::new(content);
+        let (header, body) = content
+            .expose()
+            .split_once('\n')
+            .ok_or("the file has no header line")?;
         let digest = header
             .strip_prefix(HEADER)
             .ok_or("the file is not a version 1 ledger file")?;
-        if digest != hex(body.as_bytes()) {
+        if digest != sha256_hex(body.as_bytes()) {
             return Err("the file's checksum does not match its content".to_owned());
         }
         let (meta, text) = body.split_once('\n').ok_or("the file contains no config")?;
         let generation: Generation = serde_json::from_str(meta).map_err(|e| e.to_string())?;
-        let bundle = machine_config::read_stored(text.as_bytes())
-            .map_err(|problems| format!("the stored config is not valid for this version of the agent: {problems}"))?;
+        let bundle = machine_config::read_stored(text.as_bytes()).map_err(|problems| {
+            format!("the stored config is not valid for this version of the agent: {problems}")
+        })?;
         Ok(Self {
             confirmed: path.with_extension("confirmed").exists(),
             reverted: path.with_extension("reverted").exists(),
-            unproven: witnesses::read(&path.with_extension(UNPROVEN)),
-            digest: hex(text.as_bytes()),
+            network_trial: network_trial::read(&path.with_extension(NETWORK_TRIAL_EXTENSION)),
+            digest: sha256_hex(text.as_bytes()),
             text: Secret::new(text.to_owned()),
             generation,
             bundle,
@@ -174,15 +181,15 @@ impl Entry {
     }
 }
 
-type ReadEntries = (Vec<Arc<Entry>>, Vec<(u64, String)>, u64);
+type ReadEntries = (Vec<Arc<ConfigEntry>>, Vec<(u64, String)>, u64);
 
 /// Reads all generations in a directory. Returns the readable entries, oldest first, an error
 /// message for each unreadable file, and the highest number in any file name, so that no number is
 /// reused.
 pub(super) fn read_all(directory: &Path) -> Result<ReadEntries, LedgerError> {
     let (mut entries, mut unreadable, mut newest) = (Vec::new(), Vec::new(), 0);
-    for item in std::fs::read_dir(directory).map_err(io("list", directory))? {
-        let path = item.map_err(io("list", directory))?.path();
+    for item in std::fs::read_dir(directory).map_err(io_error("list", directory))? {
+        let path = item.map_err(io_error("list", directory))?.path();
         if path.extension().is_none_or(|e| e != "generation") {
             continue;
         }
@@ -191,7 +198,7 @@ pub(super) fn read_all(directory: &Path) -> Result<ReadEntries, LedgerError> {
             .and_then(|s| s.to_str())
             .and_then(|s| s.parse::<u64>().ok());
         newest = newest.max(number.unwrap_or(0));
-        match Entry::read(&path) {
+        match ConfigEntry::read(&path) {
             Ok(entry) => entries.push(Arc::new(entry)),
             // A file without a number in its name could be of any age, so treat it as the newest.
             Err(why) => unreadable.push((
@@ -204,19 +211,32 @@ pub(super) fn read_all(directory: &Path) -> Result<ReadEntries, LedgerError> {
     Ok((entries, unreadable, newest))
 }
 
-pub(super) fn mark(directory: &Path, number: u64, what: &str) -> Result<(), LedgerError> {
-    let path = file(directory, number, what);
-    durable::replace(&path, b"", 0o600).map_err(io("write", &path))
+pub(super) fn write_marker(
+    directory: &Path,
+    number: u64,
+    extension: &str,
+) -> Result<(), LedgerError> {
+    let path = file(directory, number, extension);
+    durable::replace(&path, b"", 0o600).map_err(io_error("write", &path))
 }
 
 pub(super) fn remove(directory: &Path, number: u64) {
     // Remove the generation file last. A marker without a generation file is ignored.
-    for what in ["confirmed", "reverted", UNPROVEN, "generation"] {
-        let _ = std::fs::remove_file(file(directory, number, what));
+    for extension in [
+        "confirmed",
+        "reverted",
+        NETWORK_TRIAL_EXTENSION,
+        "generation",
+    ] {
+        let _ = std::fs::remove_file(file(directory, number, extension));
     }
 }
 
-pub(super) fn change(entries: &mut [Arc<Entry>], number: u64, edit: impl FnOnce(&mut Entry)) {
+pub(super) fn update_entry(
+    entries: &mut [Arc<ConfigEntry>],
+    number: u64,
+    edit: impl FnOnce(&mut ConfigEntry),
+) {
     if let Some(entry) = entries.iter_mut().find(|e| e.generation.number == number) {
         edit(Arc::make_mut(entry));
     }
@@ -226,6 +246,6 @@ fn file(directory: &Path, number: u64, extension: &str) -> PathBuf {
     directory.join(format!("{number:010}.{extension}"))
 }
 
-fn hex(bytes: &[u8]) -> String {
+fn sha256_hex(bytes: &[u8]) -> String {
     data_encoding::HEXLOWER.encode(&Sha256::digest(bytes))
 }

@@ -3,30 +3,32 @@
 
 use std::path::{Path, PathBuf};
 
-use machine_plan::order::{EtcdOrder, EtcdVerb, RecoverySource};
+use machine_plan::etcd_operation::{EtcdOperation, EtcdOperationKind, RecoverySource};
 
-use super::{LedgerError, Now};
+use super::{ClockReading, LedgerError};
 use crate::durable;
 
 const FILE: &str = "etcd.order";
 
 /// The name prefix of snapshot files. The snapshot's digest follows it.
-const SNAPSHOT: &str = "etcd-snapshot-";
+const SNAPSHOT_PREFIX: &str = "etcd-snapshot-";
 
-pub(super) fn read(directory: &Path) -> Result<Option<EtcdOrder>, LedgerError> {
-    super::read_known(directory, FILE, EtcdOrder::VERSION, |kept| kept.version)
+pub(super) fn read(directory: &Path) -> Result<Option<EtcdOperation>, LedgerError> {
+    super::read_versioned_json(directory, FILE, EtcdOperation::VERSION, |stored| {
+        stored.version
+    })
 }
 
-pub(super) fn order(
+pub(super) fn request(
     directory: &Path,
-    verb: EtcdVerb,
+    verb: EtcdOperationKind,
     force: bool,
     by: &str,
-    now: &Now,
+    now: &ClockReading,
 ) -> Result<String, LedgerError> {
     let last = read(directory)?;
-    let again = |last: &&EtcdOrder| !last.done && last.verb == verb && last.force == force;
-    if let Some(last) = last.as_ref().filter(again) {
+    let is_repeat = |last: &&EtcdOperation| !last.done && last.verb == verb && last.force == force;
+    if let Some(last) = last.as_ref().filter(is_repeat) {
         return Ok(last.id.clone());
     }
     // Keep IDs increasing even if the clock was set back, because they appear in the names of
@@ -34,12 +36,12 @@ pub(super) fn order(
     let after = last.map_or(0, |last| last.ordered_ms + 1);
     let ordered_ms = now.wall_ms.max(after);
     let boot = match verb {
-        EtcdVerb::Recover(_) => now.boot_id.clone(),
-        EtcdVerb::Leave | EtcdVerb::Discard => String::new(),
+        EtcdOperationKind::Recover(_) => now.boot_id.clone(),
+        EtcdOperationKind::Leave | EtcdOperationKind::Discard => String::new(),
     };
-    let order = EtcdOrder {
-        version: EtcdOrder::VERSION,
-        id: format!("{}-{ordered_ms}", verb.word()),
+    let operation = EtcdOperation {
+        version: EtcdOperation::VERSION,
+        id: format!("{}-{ordered_ms}", verb.as_str()),
         by: by.to_owned(),
         ordered_ms,
         verb,
@@ -47,77 +49,81 @@ pub(super) fn order(
         force,
         done: false,
     };
-    write(directory, &order)?;
-    tidy(directory, Some(&order));
-    Ok(order.id)
+    write(directory, &operation)?;
+    remove_unneeded_snapshots(directory, Some(&operation));
+    Ok(operation.id)
 }
 
 pub(super) fn finish(directory: &Path, id: &str) -> Result<(), LedgerError> {
-    if let Some(order) = read(directory)?.filter(|order| order.id == id && !order.done) {
+    if let Some(operation) =
+        read(directory)?.filter(|operation| operation.id == id && !operation.done)
+    {
         write(
             directory,
-            &EtcdOrder {
+            &EtcdOperation {
                 boot: String::new(),
                 done: true,
-                ..order
+                ..operation
             },
         )?;
-        tidy(directory, None);
+        remove_unneeded_snapshots(directory, None);
     }
     Ok(())
 }
 
 /// Cancels the open operation, or the effect of a finished leave that keeps this machine out of
 /// etcd.
-pub(super) fn forget(directory: &Path) -> Result<(), LedgerError> {
-    if let Some(order) = read(directory)? {
+pub(super) fn cancel(directory: &Path) -> Result<(), LedgerError> {
+    if let Some(operation) = read(directory)? {
         // Keep the timestamp, so that later IDs are greater.
-        let verb = EtcdVerb::Discard;
+        let verb = EtcdOperationKind::Discard;
         write(
             directory,
-            &EtcdOrder {
+            &EtcdOperation {
                 verb,
                 boot: String::new(),
                 done: true,
-                ..order
+                ..operation
             },
         )?;
-        tidy(directory, None);
+        remove_unneeded_snapshots(directory, None);
     }
     Ok(())
 }
 
 /// Returns the path of the snapshot with this digest.
-pub(super) fn snapshot(directory: &Path, sha256: &str) -> PathBuf {
-    directory.join(format!("{SNAPSHOT}{sha256}"))
+pub(super) fn snapshot_path(directory: &Path, sha256: &str) -> PathBuf {
+    directory.join(format!("{SNAPSHOT_PREFIX}{sha256}"))
 }
 
 /// Removes snapshots that were left when the agent stopped before it stored an operation or after
 /// it finished one. Removes nothing if the operation cannot be read, because it may still need its
 /// snapshot.
-pub(super) fn tidy_up(directory: &Path) {
+pub(super) fn remove_orphaned_snapshots(directory: &Path) {
     if let Ok(last) = read(directory) {
-        tidy(directory, last.filter(|order| !order.done).as_ref());
+        remove_unneeded_snapshots(directory, last.filter(|operation| !operation.done).as_ref());
     }
 }
 
 // A snapshot contains every Secret, so it must not outlive its operation. A failed removal is
 // retried by the next operation or the next run of the agent.
-fn tidy(directory: &Path, order: Option<&EtcdOrder>) {
-    let needed = order.and_then(|order| match &order.verb {
-        EtcdVerb::Recover(RecoverySource::Snapshot { sha256 }) => Some(snapshot(directory, sha256)),
+fn remove_unneeded_snapshots(directory: &Path, operation: Option<&EtcdOperation>) {
+    let needed = operation.and_then(|operation| match &operation.verb {
+        EtcdOperationKind::Recover(RecoverySource::Snapshot { sha256 }) => {
+            Some(snapshot_path(directory, sha256))
+        }
         _ => None,
     });
     for file in std::fs::read_dir(directory).into_iter().flatten().flatten() {
-        let is_one = file.file_name().to_string_lossy().contains(SNAPSHOT);
-        if is_one && Some(file.path()) != needed {
+        let is_snapshot = file.file_name().to_string_lossy().contains(SNAPSHOT_PREFIX);
+        if is_snapshot && Some(file.path()) != needed {
             let _ = durable::remove(&file.path());
         }
     }
 }
 
-fn write(directory: &Path, order: &EtcdOrder) -> Result<(), LedgerError> {
-    super::write(directory, FILE, order)
+fn write(directory: &Path, operation: &EtcdOperation) -> Result<(), LedgerError> {
+    super::write_json(directory, FILE, operation)
 }
 
 #[cfg(test)]
@@ -125,8 +131,8 @@ mod tests {
     use super::*;
     use crate::testing::Scratch;
 
-    fn now(wall_ms: i64) -> Now {
-        Now {
+    fn now(wall_ms: i64) -> ClockReading {
+        ClockReading {
             wall_ms,
             boot_id: "boot".to_owned(),
             boottime_ms: 0,
@@ -134,41 +140,44 @@ mod tests {
     }
 
     #[test]
-    fn an_order_is_kept_carried_out_once_and_its_snapshot_goes_with_it() {
+    fn etcd_operation_is_stored_once_and_its_snapshot_is_deleted_when_done() {
         let scratch = Scratch::new();
         let at = scratch.path();
         let recover = |sha256: &str| {
-            EtcdVerb::Recover(RecoverySource::Snapshot {
+            EtcdOperationKind::Recover(RecoverySource::Snapshot {
                 sha256: sha256.to_owned(),
             })
         };
-        durable::replace(&snapshot(at, "aa"), b"old", 0o600).unwrap();
-        durable::replace(&snapshot(at, "bb"), b"new", 0o600).unwrap();
-        let id = order(at, recover("bb"), false, "alice", &now(7)).unwrap();
+        durable::replace(&snapshot_path(at, "aa"), b"old", 0o600).unwrap();
+        durable::replace(&snapshot_path(at, "bb"), b"new", 0o600).unwrap();
+        let id = request(at, recover("bb"), false, "alice", &now(7)).unwrap();
         assert_eq!(id, "recover-7");
         assert_eq!(
-            order(at, recover("bb"), false, "bob", &now(9)).unwrap(),
+            request(at, recover("bb"), false, "bob", &now(9)).unwrap(),
             id,
             "repeating the request must return the same ID"
         );
-        assert!(!snapshot(at, "aa").exists() && snapshot(at, "bb").exists());
+        assert!(!snapshot_path(at, "aa").exists() && snapshot_path(at, "bb").exists());
         finish(at, "recover-6").unwrap();
-        assert!(!read(at).unwrap().unwrap().done, "finishing another operation must have no effect");
+        assert!(
+            !read(at).unwrap().unwrap().done,
+            "finishing another operation must have no effect"
+        );
         finish(at, &id).unwrap();
-        assert!(read(at).unwrap().unwrap().done && !snapshot(at, "bb").exists());
+        assert!(read(at).unwrap().unwrap().done && !snapshot_path(at, "bb").exists());
         // The next operation gets a higher ID even though the clock went backwards.
-        durable::replace(&snapshot(at, "cc"), b"of no order", 0o600).unwrap();
-        tidy_up(at);
-        assert!(!snapshot(at, "cc").exists());
-        let leave = order(at, EtcdVerb::Leave, false, "alice", &now(3)).unwrap();
+        durable::replace(&snapshot_path(at, "cc"), b"of no order", 0o600).unwrap();
+        remove_orphaned_snapshots(at);
+        assert!(!snapshot_path(at, "cc").exists());
+        let leave = request(at, EtcdOperationKind::Leave, false, "alice", &now(3)).unwrap();
         assert_eq!(leave, "leave-8");
-        forget(at).unwrap();
+        cancel(at).unwrap();
         let last = read(at).unwrap().unwrap();
-        assert!(last.done && last.verb != EtcdVerb::Leave);
+        assert!(last.done && last.verb != EtcdOperationKind::Leave);
     }
 
     #[test]
-    fn an_order_on_disk_is_read_as_it_was_written() {
+    fn stored_etcd_operation_round_trips_and_a_newer_format_is_rejected() {
         let scratch = Scratch::new();
         let text = r#"{"version":1,"id":"recover-7","by":"alice","ordered_ms":7,"verb":{"recover":{"snapshot":{"sha256":"aa"}}},"done":false}"#;
         durable::replace(&scratch.path().join(FILE), text.as_bytes(), 0o600).unwrap();

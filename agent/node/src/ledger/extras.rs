@@ -15,26 +15,26 @@ const VERSION: u32 = 1;
 
 /// The stored history of which extra settings worked for each component and which did not.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Extras {
+pub struct ExtraSettingsHistory {
     version: u32,
     /// The last settings with which each component ran successfully, by component name.
-    pub ran: BTreeMap<String, Ran>,
+    pub ran: BTreeMap<String, WorkingSettings>,
     /// The settings with which each component crashed, by component name.
     pub refused: BTreeMap<String, RefusedSettings>,
 }
 
 /// Identifies the extra settings with which a component ran successfully.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Ran {
+pub struct WorkingSettings {
     /// The config generation that contained the settings.
     pub generation: u64,
     /// The image's Kubernetes version at the time. Another version may reject the same settings.
     pub kubernetes: Option<String>,
 }
 
-impl Ran {
+impl WorkingSettings {
     /// Creates a record for `generation` and the running image's Kubernetes version.
-    pub fn on(generation: u64, image: Option<KubernetesVersion>) -> Self {
+    pub fn new(generation: u64, image: Option<KubernetesVersion>) -> Self {
         Self {
             generation,
             kubernetes: image.map(|version| version.to_string()),
@@ -54,23 +54,23 @@ pub struct RefusedSettings {
 
 // Returns `None` if the file was never written, and an empty history if it is damaged or from a
 // newer release.
-pub(super) fn read(directory: &Path) -> Option<Extras> {
+pub(super) fn read(directory: &Path) -> Option<ExtraSettingsHistory> {
     let bytes = match std::fs::read(directory.join(FILE)) {
         Err(e) if e.kind() == std::io::ErrorKind::NotFound => return None,
         read => read.unwrap_or_default(),
     };
-    let kept = serde_json::from_slice::<Extras>(&bytes).ok();
-    let kept = kept.filter(|kept| kept.version == VERSION);
-    Some(kept.unwrap_or_default())
+    let stored = serde_json::from_slice::<ExtraSettingsHistory>(&bytes).ok();
+    let stored = stored.filter(|stored| stored.version == VERSION);
+    Some(stored.unwrap_or_default())
 }
 
-pub(super) fn keep(directory: &Path, extras: &Extras) -> Result<(), LedgerError> {
+pub(super) fn write(directory: &Path, extras: &ExtraSettingsHistory) -> Result<(), LedgerError> {
     let version = VERSION;
-    let extras = Extras {
+    let extras = ExtraSettingsHistory {
         version,
         ..extras.clone()
     };
-    super::write(directory, FILE, &extras)
+    super::write_json(directory, FILE, &extras)
 }
 
 #[cfg(test)]
@@ -80,20 +80,20 @@ mod tests {
     use crate::testing::Scratch;
 
     #[test]
-    fn what_was_kept_is_read_for_ever_and_what_is_damaged_says_nothing() {
+    fn version_1_record_stays_readable_and_a_damaged_file_reads_as_default() {
         let scratch = Scratch::new();
         assert_eq!(read(scratch.path()), None);
         let text = r#"{"version":1,"ran":{"kubelet":{"generation":3,"kubernetes":"v1.37.3"}},"refused":{"kube-apiserver":{"generation":4,"log":["bye"]}}}"#;
         let path = scratch.path().join(FILE);
         durable::replace(&path, text.as_bytes(), 0o600).unwrap();
-        let kept = read(scratch.path()).unwrap();
-        assert_eq!(kept.ran["kubelet"].generation, 3);
-        assert_eq!(kept.refused["kube-apiserver"].log, ["bye"]);
-        keep(scratch.path(), &kept).unwrap();
+        let stored = read(scratch.path()).unwrap();
+        assert_eq!(stored.ran["kubelet"].generation, 3);
+        assert_eq!(stored.refused["kube-apiserver"].log, ["bye"]);
+        write(scratch.path(), &stored).unwrap();
         assert_eq!(std::fs::read_to_string(&path).unwrap(), text);
         for damaged in ["", "{", &text.replace("\"version\":1", "\"version\":2")] {
             durable::replace(&path, damaged.as_bytes(), 0o600).unwrap();
-            assert_eq!(read(scratch.path()), Some(Extras::default()));
+            assert_eq!(read(scratch.path()), Some(ExtraSettingsHistory::default()));
         }
     }
 }

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::sync::{Arc, PoisonError};
 
 use machine_config::MachineConfig;
-use machine_plan::minors::{Image, Misfit, Pins};
+use machine_plan::minor_versions::{OsImage, PinnedVersions, VersionMismatch};
 use serde::{Deserialize, Serialize};
 
 use super::{Inner, Ledger, LedgerError};
@@ -16,24 +16,26 @@ const FILES: [&str; 2] = ["minors", "minors.copy"];
 const VERSION: u32 = 1;
 
 #[derive(Serialize, Deserialize)]
-struct Stored {
+struct StoredPins {
     version: u32,
     #[serde(flatten)]
-    pins: Pins,
+    pins: PinnedVersions,
 }
 
 /// Returns the stored pins. If neither file can be read, returns the defaults and the error, if
 /// there was one.
-pub(super) fn read(directory: &Path) -> (Pins, Option<String>) {
-    let mut wrong = None;
+pub(super) fn read(directory: &Path) -> (PinnedVersions, Option<String>) {
+    let mut problem = None;
     for file in FILES {
-        match super::read_known(directory, file, VERSION, |stored: &Stored| stored.version) {
+        match super::read_versioned_json(directory, file, VERSION, |stored: &StoredPins| {
+            stored.version
+        }) {
             Ok(Some(stored)) => return (stored.pins, None),
             Ok(None) => {}
-            Err(error) => wrong = Some(super::describe(&error)),
+            Err(error) => problem = Some(super::describe(&error)),
         }
     }
-    (Pins::default(), wrong)
+    (PinnedVersions::default(), problem)
 }
 
 pub(super) fn files_differ(directory: &Path) -> bool {
@@ -42,14 +44,14 @@ pub(super) fn files_differ(directory: &Path) -> bool {
 }
 
 /// Reads the pinned minor versions from a ledger directory without opening the ledger.
-pub fn pins(directory: &Path) -> Pins {
+pub fn read_pins(directory: &Path) -> PinnedVersions {
     read(directory).0
 }
 
 impl Inner {
-    fn run_on(&mut self, image: Option<&Image>) {
+    fn resolve_versions(&mut self, image: Option<&OsImage>) {
         for entry in &mut self.entries {
-            Arc::make_mut(entry).run_on(image, &self.pins);
+            Arc::make_mut(entry).resolve_versions(image, &self.pins);
         }
     }
 }
@@ -57,43 +59,46 @@ impl Inner {
 impl Ledger {
     /// Sets the running image, if it is known, and resolves the versions of all stored configs
     /// against it.
-    pub fn on_image(mut self, image: Option<Image>) -> Self {
+    pub fn with_image(mut self, image: Option<OsImage>) -> Self {
         self.inner
             .get_mut()
             .unwrap_or_else(PoisonError::into_inner)
-            .run_on(image.as_ref());
+            .resolve_versions(image.as_ref());
         Self { image, ..self }
     }
 
     /// Returns the versions in the running image, if they are known.
-    pub const fn image(&self) -> Option<&Image> {
+    pub const fn image(&self) -> Option<&OsImage> {
         self.image.as_ref()
     }
 
     /// Returns the Kubernetes and etcd minor versions to which the machine is pinned.
-    pub fn pins(&self) -> Pins {
+    pub fn pins(&self) -> PinnedVersions {
         self.lock().pins.clone()
     }
 
     /// Returns `config` with the Kubernetes and etcd versions that this machine would actually run.
-    pub fn as_run(&self, config: MachineConfig) -> MachineConfig {
+    pub fn resolve_config(&self, config: MachineConfig) -> MachineConfig {
         match &self.image {
-            Some(image) => self.pins().run(config, image),
+            Some(image) => self.pins().resolve_versions(config, image),
             None => config,
         }
     }
 
     /// Returns the reason if the config's Kubernetes version is not the one that this machine would
     /// run.
-    pub fn misfit(&self, config: &MachineConfig) -> Option<Misfit> {
-        self.pins().misfit(config, self.image.as_ref()?)
+    pub fn version_mismatch(&self, config: &MachineConfig) -> Option<VersionMismatch> {
+        self.pins().version_mismatch(config, self.image.as_ref()?)
     }
 
     /// Updates the pinned minor versions and returns whether they changed. The change is durable
     /// and active when this returns.
-    pub fn change_pins(&self, change: impl FnOnce(Pins) -> Pins) -> Result<bool, LedgerError> {
+    pub fn change_pins(
+        &self,
+        change: impl FnOnce(PinnedVersions) -> PinnedVersions,
+    ) -> Result<bool, LedgerError> {
         let mut inner = self.lock();
-        let stored = Stored {
+        let stored = StoredPins {
             version: VERSION,
             pins: change(inner.pins.clone()),
         };
@@ -101,66 +106,73 @@ impl Ledger {
         if !changed && !inner.copy_is_behind {
             return Ok(false);
         }
-        self.watched(super::write(&self.directory, FILES[0], &stored))?;
-        if let Err(error) = super::write(&self.directory, FILES[1], &stored) {
+        self.track_write_failure(super::write_json(&self.directory, FILES[0], &stored))?;
+        if let Err(error) = super::write_json(&self.directory, FILES[1], &stored) {
             tracing::warn!("{}", super::describe(&error));
         }
         (inner.pins, inner.copy_is_behind) = (stored.pins, false);
-        inner.run_on(self.image.as_ref());
+        inner.resolve_versions(self.image.as_ref());
         Ok(changed)
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use machine_plan::minors::Part;
+    use machine_plan::minor_versions::VersionedComponent;
 
     use super::*;
     use crate::durable;
-    use crate::ledger::Acceptance;
+    use crate::ledger::ConfigSubmission;
     use crate::testing::{Scratch, cluster::cluster};
 
-    const KEPT: &str = r#"{"version":1,"began":35,"etcd":6,"apiServer":37,"controllers":36,"kubelet":35,"nextKubelet":[36,"an earlier boot"],
+    const STORED_RECORD: &str = r#"{"version":1,"began":35,"etcd":6,"apiServer":37,"controllers":36,"kubelet":35,"nextKubelet":[36,"an earlier boot"],
         "raisedOn":"1.2.0","apiServerBefore":36,"wentBack":null,"ofALaterRelease":true}"#;
 
     #[test]
-    fn minors_are_read_for_ever_and_outlive_a_damaged_file() {
+    fn pinned_minor_versions_stay_readable_and_survive_one_damaged_file() {
         let scratch = Scratch::new();
         let open = || {
-            let image = Image::read(
+            let image = OsImage::from_os_release(
                 "MACHINED_KUBERNETES=v1.37.3 v1.36.8 v1.35.12\nMACHINED_ETCD=v3.7.4 v3.6.18",
             );
             Ledger::open(scratch.path(), crate::boot::clock())
                 .unwrap()
-                .on_image(image)
+                .with_image(image)
         };
         let runs = |ledger: &Ledger| {
-            Part::ALL.map(|part| part.of(&ledger.current().unwrap().bundle.config).unwrap())
+            VersionedComponent::ALL.map(|part| {
+                part.desired_minor(&ledger.current().unwrap().bundle.config)
+                    .unwrap()
+            })
         };
         let put = |file, text: &str| {
             durable::replace(&scratch.path().join(file), text.as_bytes(), 0o600).unwrap()
         };
-        put(FILES[0], KEPT);
+        put(FILES[0], STORED_RECORD);
         let (ledger, text) = (open(), cluster().control_plane.clone());
         let bundle = machine_config::read(text.as_bytes()).unwrap();
         ledger
-            .accept(Acceptance::new(text, bundle, "ann".to_owned()))
+            .accept(ConfigSubmission::new(text, bundle, "ann".to_owned()))
             .unwrap();
         assert_eq!(runs(&ledger), [6, 37, 36, 36]);
 
         assert!(
             ledger
-                .change_pins(|pins| pins.tried(Some("why".to_owned())))
+                .change_pins(|pins| pins.finish_api_server_trial(Some("why".to_owned())))
                 .unwrap()
         );
         assert_eq!(runs(&ledger), [6, 36, 36, 36]);
-        assert!(!ledger.change_pins(|pins| pins.tried(None)).unwrap());
+        assert!(
+            !ledger
+                .change_pins(|pins| pins.finish_api_server_trial(None))
+                .unwrap()
+        );
         put(FILES[0], "{");
         assert_eq!(
-            (runs(&open()), open().unreadable().len()),
+            (runs(&open()), open().unreadable_files().len()),
             ([6, 36, 36, 36], 0)
         );
         put(FILES[1], "");
-        assert!(open().unreadable()[0].contains("minors"));
+        assert!(open().unreadable_files()[0].contains("minors"));
     }
 }

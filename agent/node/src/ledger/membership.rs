@@ -5,25 +5,27 @@ use std::path::Path;
 
 use machine_plan::membership::Membership;
 
-use super::{LedgerError, io};
+use super::{LedgerError, io_error};
 use crate::durable;
 
 const FILE: &str = "etcd.membership";
 
 pub(super) fn read(directory: &Path) -> Result<Option<Membership>, LedgerError> {
-    super::read_known(directory, FILE, Membership::VERSION, |kept| kept.version)
+    super::read_versioned_json(directory, FILE, Membership::VERSION, |stored| {
+        stored.version
+    })
 }
 
-pub(super) fn keep(directory: &Path, membership: &Membership) -> Result<(), LedgerError> {
-    super::write(directory, FILE, membership)
+pub(super) fn write(directory: &Path, membership: &Membership) -> Result<(), LedgerError> {
+    super::write_json(directory, FILE, membership)
 }
 
 /// Removes the stored membership. Succeeds if there is none.
-pub(super) fn forget(directory: &Path) -> Result<(), LedgerError> {
+pub(super) fn remove(directory: &Path) -> Result<(), LedgerError> {
     let path = directory.join(FILE);
     match durable::remove(&path) {
         Err(e) if e.kind() == std::io::ErrorKind::NotFound => return Ok(()),
-        removed => removed.map_err(io("remove", &path))?,
+        removed => removed.map_err(io_error("remove", &path))?,
     }
-    durable::sync(directory).map_err(io("write", directory))
+    durable::sync(directory).map_err(io_error("write", directory))
 }

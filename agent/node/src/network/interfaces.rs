@@ -17,62 +17,62 @@ pub(crate) fn mtu(interface: &str) -> Option<u32> {
 /// omitted, because pods cannot reach them.
 pub fn nameservers() -> Vec<IpAddr> {
     let text = std::fs::read_to_string("/run/systemd/resolve/resolv.conf");
-    nameservers_of(&text.unwrap_or_default())
+    parse_nameservers(&text.unwrap_or_default())
 }
 
-fn nameservers_of(resolv_conf: &str) -> Vec<IpAddr> {
-    let named = |line: &str| {
-        let mut words = line.split_whitespace();
-        let ip = (words.next() == Some("nameserver")).then(|| words.next());
+fn parse_nameservers(resolv_conf: &str) -> Vec<IpAddr> {
+    let parse_line = |line: &str| {
+        let mut fields = line.split_whitespace();
+        let ip = (fields.next() == Some("nameserver")).then(|| fields.next());
         ip.flatten()?.parse::<IpAddr>().ok()
     };
-    resolv_conf.lines().filter_map(named).collect()
+    resolv_conf.lines().filter_map(parse_line).collect()
 }
 
 /// Returns the interface of the best default route of each address family, with `true` for IPv4.
-pub(crate) fn outward() -> Vec<(String, bool)> {
+pub(crate) fn default_route_interfaces() -> Vec<(String, bool)> {
     let read = |path: &str| std::fs::read_to_string(path).unwrap_or_default();
-    let v4 = outward_v4(&read("/proc/net/route")).map(|name| (name, true));
-    let v6 = outward_v6(&read("/proc/net/ipv6_route")).map(|name| (name, false));
+    let v4 = default_interface_v4(&read("/proc/net/route")).map(|name| (name, true));
+    let v6 = default_interface_v6(&read("/proc/net/ipv6_route")).map(|name| (name, false));
     v4.into_iter().chain(v6).collect()
 }
 
 // The columns are: interface, destination, gateway, flags, two counters, metric, mask.
-fn outward_v4(table: &str) -> Option<String> {
+fn default_interface_v4(table: &str) -> Option<String> {
     let routes = table
         .lines()
         .map(|line| line.split_whitespace().collect::<Vec<_>>());
-    let defaults =
-        routes.filter(|words| words.len() > 7 && words[1] == "00000000" && words[7] == "00000000");
-    let best = defaults.min_by_key(|words| words[6].parse::<u32>().unwrap_or(u32::MAX));
-    best.map(|words| words[0].to_owned())
+    let defaults = routes
+        .filter(|fields| fields.len() > 7 && fields[1] == "00000000" && fields[7] == "00000000");
+    let best = defaults.min_by_key(|fields| fields[6].parse::<u32>().unwrap_or(u32::MAX));
+    best.map(|fields| fields[0].to_owned())
 }
 
 // The columns are: destination, its prefix length, source, its prefix length, next hop, metric, two
 // counters, flags, interface. The last route is the kernel's reject route on loopback.
-fn outward_v6(table: &str) -> Option<String> {
+fn default_interface_v6(table: &str) -> Option<String> {
     let routes = table
         .lines()
         .map(|line| line.split_whitespace().collect::<Vec<_>>());
-    let defaults = routes.filter(|words| {
-        words.len() > 9
-            && words[0].bytes().all(|b| b == b'0')
-            && words[1] == "00"
-            && words[9] != "lo"
+    let defaults = routes.filter(|fields| {
+        fields.len() > 9
+            && fields[0].bytes().all(|b| b == b'0')
+            && fields[1] == "00"
+            && fields[9] != "lo"
     });
-    let best = defaults.min_by_key(|words| u32::from_str_radix(words[5], 16).unwrap_or(u32::MAX));
-    best.map(|words| words[9].to_owned())
+    let best = defaults.min_by_key(|fields| u32::from_str_radix(fields[5], 16).unwrap_or(u32::MAX));
+    best.map(|fields| fields[9].to_owned())
 }
 
 /// Whether the control planes' virtual IP is currently assigned to this machine.
 pub fn holds_virtual_ip(config: &MachineConfig) -> bool {
-    let wish = config.virtual_ip();
-    wish.is_some_and(|wish| addresses().contains(&wish.address))
+    let virtual_ip = config.virtual_ip();
+    virtual_ip.is_some_and(|virtual_ip| addresses().contains(&virtual_ip.address))
 }
 
 /// The name prefixes of pod network interfaces, of both the built-in and other CNIs. Their
 /// addresses do not count as the machine's.
-const OF_PODS: [&str; 11] = [
+const POD_INTERFACE_PREFIXES: [&str; 11] = [
     "cali",
     "cilium",
     "cni",
@@ -98,7 +98,7 @@ pub(crate) fn interfaces() -> impl Iterator<Item = (String, IpNet)> {
         a.flags.contains(InterfaceFlags::IFF_UP) && !a.flags.contains(InterfaceFlags::IFF_LOOPBACK)
     })
     .filter(|a| {
-        !OF_PODS
+        !POD_INTERFACE_PREFIXES
             .iter()
             .any(|name| a.interface_name.starts_with(name))
     })
@@ -121,27 +121,27 @@ pub(crate) fn interfaces() -> impl Iterator<Item = (String, IpNet)> {
 
 #[cfg(test)]
 mod tests {
-    use super::{nameservers_of, outward_v4, outward_v6};
+    use super::{default_interface_v4, default_interface_v6, parse_nameservers};
 
     #[test]
-    fn dns_servers_are_those_that_a_pod_can_reach() {
+    fn nameservers_are_parsed_without_link_local_addresses() {
         let text = "# a comment\nnameserver 10.0.2.3\nnameserver fe80::1%eth0\nnameserver fd00::53\nsearch .\n";
-        let found: Vec<_> = nameservers_of(text)
+        let found: Vec<_> = parse_nameservers(text)
             .iter()
             .map(ToString::to_string)
             .collect();
         assert_eq!(found, ["10.0.2.3", "fd00::53"]);
-        assert!(nameservers_of("# No DNS servers known.\nsearch .\n").is_empty());
+        assert!(parse_nameservers("# No DNS servers known.\nsearch .\n").is_empty());
     }
 
     #[test]
-    fn a_default_route_names_its_interface() {
+    fn default_interface_is_that_of_the_lowest_metric_default_route() {
         let table = "Iface\tDestination\tGateway \tFlags\tRefCnt\tUse\tMetric\tMask\t\tMTU\tWindow\tIRTT\n\
                      eth0\t0000000A\t00000000\t0001\t0\t0\t0\t00FFFFFF\t0\t0\t0\n\
                      eth2\t00000000\t0101A8C0\t0003\t0\t0\t2048\t00000000\t0\t0\t0\n\
                      eth1\t00000000\t0101A8C0\t0003\t0\t0\t1024\t00000000\t0\t0\t0\n";
-        assert_eq!(outward_v4(table).as_deref(), Some("eth1"));
-        assert_eq!(outward_v4("Iface\n"), None);
+        assert_eq!(default_interface_v4(table).as_deref(), Some("eth1"));
+        assert_eq!(default_interface_v4("Iface\n"), None);
         let zero = "0".repeat(32);
         let row = |length: &str, metric: &str, name: &str| {
             format!("{zero} {length} {zero} 00 {zero} {metric} 00000001 00000000 00000003 {name}\n")
@@ -149,7 +149,7 @@ mod tests {
         let table = row("40", "00000100", "eth0")
             + &row("00", "00000400", "eth1")
             + &row("00", "ffffffff", "lo");
-        assert_eq!(outward_v6(&table).as_deref(), Some("eth1"));
-        assert_eq!(outward_v6(&row("00", "ffffffff", "lo")), None);
+        assert_eq!(default_interface_v6(&table).as_deref(), Some("eth1"));
+        assert_eq!(default_interface_v6(&row("00", "ffffffff", "lo")), None);
     }
 }

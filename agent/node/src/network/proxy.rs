@@ -4,47 +4,47 @@
 
 use std::io;
 
-use machine_plan::observed::ProxyLeft;
+use machine_plan::observed::KubeProxyRemnants;
 use rustix::net::netlink::{NETFILTER, SocketAddrNetlink};
 use rustix::net::{
     AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType, recv, sendto, socket_with,
 };
 
-const NAME: &str = "kube-proxy";
+const KUBE_PROXY: &str = "kube-proxy";
 /// The table and the chain at which kube-proxy's iptables rules start.
-const SERVICES: (&str, &str) = ("nat", "KUBE-SERVICES");
+const SERVICES_CHAIN: (&str, &str) = ("nat", "KUBE-SERVICES");
 
 // These values are from linux/netlink.h, linux/netfilter/nfnetlink.h and nf_tables.h.
 const GET_CHAINS: u16 = (10 << 8) | 4;
 const REQUEST_DUMP: u16 = 0x301;
-const MESSAGE: usize = 16;
-const FAMILY: usize = 4;
-const ERROR: u16 = 2;
-const DONE: u16 = 3;
+const HEADER_LEN: usize = 16;
+const FAMILY_HEADER_LEN: usize = 4;
+const NLMSG_ERROR: u16 = 2;
+const NLMSG_DONE: u16 = 3;
 const CHAIN_TABLE: u16 = 1;
 const CHAIN_NAME: u16 = 3;
 
 /// Checks whether kube-proxy is running or has left rules. A failed query counts as no rules: it is
 /// repeated later, and a reboot clears the rules anyway.
-pub fn look() -> ProxyLeft {
-    if runs() {
-        return ProxyLeft::Runs;
+pub fn observe_kube_proxy() -> KubeProxyRemnants {
+    if is_running() {
+        return KubeProxyRemnants::Runs;
     }
     match has_rules() {
-        Ok(true) => ProxyLeft::Rules,
-        Ok(false) => ProxyLeft::Nothing,
+        Ok(true) => KubeProxyRemnants::Rules,
+        Ok(false) => KubeProxyRemnants::Nothing,
         Err(error) => {
             tracing::debug!("cannot list nftables chains: {error}");
-            ProxyLeft::Nothing
+            KubeProxyRemnants::Nothing
         }
     }
 }
 
-fn runs() -> bool {
+fn is_running() -> bool {
     let processes = std::fs::read_dir("/proc").into_iter().flatten().flatten();
     let mut names =
-        processes.filter_map(|one| std::fs::read_to_string(one.path().join("comm")).ok());
-    names.any(|name| name.trim_end() == NAME)
+        processes.filter_map(|process| std::fs::read_to_string(process.path().join("comm")).ok());
+    names.any(|name| name.trim_end() == KUBE_PROXY)
 }
 
 fn has_rules() -> io::Result<bool> {
@@ -54,7 +54,7 @@ fn has_rules() -> io::Result<bool> {
         SocketFlags::CLOEXEC,
         Some(NETFILTER),
     )?;
-    let mut request = Vec::with_capacity(MESSAGE + FAMILY);
+    let mut request = Vec::with_capacity(HEADER_LEN + FAMILY_HEADER_LEN);
     request.extend(20_u32.to_ne_bytes());
     request.extend(GET_CHAINS.to_ne_bytes());
     request.extend(REQUEST_DUMP.to_ne_bytes());
@@ -73,35 +73,35 @@ fn has_rules() -> io::Result<bool> {
         if messages.is_empty() {
             return Ok(false);
         }
-        while let Some((kind, body, rest)) = message(messages) {
+        while let Some((kind, body, rest)) = split_message(messages) {
             match kind {
-                DONE => return Ok(false),
-                ERROR => return Err(error(body)),
-                _ if is_of_proxy(body) => return Ok(true),
+                NLMSG_DONE => return Ok(false),
+                NLMSG_ERROR => return Err(parse_error(body)),
+                _ if is_kube_proxy_chain(body) => return Ok(true),
                 _ => messages = rest,
             }
         }
     }
 }
 
-fn error(body: &[u8]) -> io::Error {
+fn parse_error(body: &[u8]) -> io::Error {
     let code = body.first_chunk().copied().map_or(0, i32::from_ne_bytes);
     io::Error::from_raw_os_error(-code)
 }
 
 /// Splits off the first netlink message, and returns its type, its body and the remaining bytes.
-fn message(bytes: &[u8]) -> Option<(u16, &[u8], &[u8])> {
+fn split_message(bytes: &[u8]) -> Option<(u16, &[u8], &[u8])> {
     let length = u32::from_ne_bytes(*bytes.first_chunk()?);
     let length = usize::try_from(length).ok()?;
     let kind = u16::from_ne_bytes(*bytes.get(4..)?.first_chunk()?);
     let rest = bytes.get(length.next_multiple_of(4)..).unwrap_or_default();
-    Some((kind, bytes.get(MESSAGE..length)?, rest))
+    Some((kind, bytes.get(HEADER_LEN..length)?, rest))
 }
 
-fn is_of_proxy(chain: &[u8]) -> bool {
+fn is_kube_proxy_chain(chain: &[u8]) -> bool {
     let (mut table, mut name) = ("", "");
-    let mut attributes = chain.get(FAMILY..).unwrap_or_default();
-    while let Some((kind, value, rest)) = attribute(attributes) {
+    let mut attributes = chain.get(FAMILY_HEADER_LEN..).unwrap_or_default();
+    while let Some((kind, value, rest)) = split_attribute(attributes) {
         let text = std::str::from_utf8(value).unwrap_or_default();
         match kind {
             CHAIN_TABLE => table = text.trim_end_matches('\0'),
@@ -110,10 +110,10 @@ fn is_of_proxy(chain: &[u8]) -> bool {
         }
         attributes = rest;
     }
-    table == NAME || (table, name) == SERVICES
+    table == KUBE_PROXY || (table, name) == SERVICES_CHAIN
 }
 
-fn attribute(bytes: &[u8]) -> Option<(u16, &[u8], &[u8])> {
+fn split_attribute(bytes: &[u8]) -> Option<(u16, &[u8], &[u8])> {
     let length = usize::from(u16::from_ne_bytes(*bytes.first_chunk()?));
     let kind = u16::from_ne_bytes(*bytes.get(2..)?.first_chunk()?);
     let rest = bytes.get(length.next_multiple_of(4)..).unwrap_or_default();

@@ -10,33 +10,34 @@ use rtnetlink::packet_route::neighbour::{NeighbourAddress, NeighbourAttribute, N
 use rtnetlink::packet_route::route::{RouteAddress, RouteAttribute, RouteMessage};
 use tokio::net::{TcpStream, UdpSocket};
 
-use crate::ledger::{Ledger, Witnesses};
+use crate::ledger::{Ledger, RespondingPeers};
 use crate::network::interfaces;
-use crate::network::routes::{connect, why};
+use crate::network::routes::{connect, describe_netlink_error};
 
 /// How long to wait for a gateway. It responds within milliseconds, but the kernel probes a known
 /// neighbor only 5 s after a packet is sent to it.
-const ANSWERS: Duration = Duration::from_secs(8);
+const GATEWAY_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// The timeout for connecting to a control plane's machine API.
-const CONNECTS: Duration = Duration::from_secs(4);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(4);
 
-const ASKED_EVERY: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The UDP discard port. Nothing needs to listen on it: sending a packet only makes the kernel
 /// resolve the gateway's hardware address.
-const DISCARD: u16 = 9;
+const DISCARD_PORT: u16 = 9;
 
 /// Probes the default gateways and the other control planes, and returns which of them respond.
-pub async fn witnesses(ledger: &Ledger) -> Witnesses {
-    let (gateways, control_plane) = tokio::join!(gateways(), control_plane_answers(ledger));
-    Witnesses {
+pub async fn probe_peers(ledger: &Ledger) -> RespondingPeers {
+    let (gateways, control_plane) =
+        tokio::join!(probe_gateways(), any_control_plane_responds(ledger));
+    RespondingPeers {
         control_plane,
         ..gateways
     }
 }
 
-async fn control_plane_answers(ledger: &Ledger) -> bool {
+async fn any_control_plane_responds(ledger: &Ledger) -> bool {
     let own = interfaces::addresses();
     let mut known = ledger.control_planes();
     if let Some(entry) = ledger.current() {
@@ -45,29 +46,32 @@ async fn control_plane_answers(ledger: &Ledger) -> bool {
     known.retain(|ip| !own.contains(ip));
     known.sort();
     known.dedup();
-    let asked = known.into_iter().map(|ip| async move {
+    let probes = known.into_iter().map(|ip| async move {
         let connected = TcpStream::connect((ip, machined_proto::PORT));
-        matches!(tokio::time::timeout(CONNECTS, connected).await, Ok(Ok(_)))
+        matches!(
+            tokio::time::timeout(CONNECT_TIMEOUT, connected).await,
+            Ok(Ok(_))
+        )
     });
-    join_all(asked).await.contains(&true)
+    join_all(probes).await.contains(&true)
 }
 
 /// Returns the address families in which a default gateway responds to ARP or neighbor discovery.
-pub async fn gateways() -> Witnesses {
-    match ask_gateways().await {
-        Ok((ipv4, ipv6)) => Witnesses {
+pub async fn probe_gateways() -> RespondingPeers {
+    match resolve_gateways().await {
+        Ok((ipv4, ipv6)) => RespondingPeers {
             ipv4,
             ipv6,
             control_plane: false,
         },
         Err(error) => {
             tracing::warn!("cannot check whether the default gateways respond: {error}");
-            Witnesses::default()
+            RespondingPeers::default()
         }
     }
 }
 
-async fn ask_gateways() -> Result<(bool, bool), String> {
+async fn resolve_gateways() -> Result<(bool, bool), String> {
     let handle = connect()?;
     let mut gateways = Vec::new();
     for message in [
@@ -75,21 +79,29 @@ async fn ask_gateways() -> Result<(bool, bool), String> {
         RouteMessageBuilder::<std::net::Ipv6Addr>::new().build(),
     ] {
         let mut routes = handle.route().get(message).execute();
-        while let Some(route) = routes.try_next().await.map_err(|e| why(&e))? {
-            gateways.extend(gateway(&route));
+        while let Some(route) = routes
+            .try_next()
+            .await
+            .map_err(|e| describe_netlink_error(&e))?
+        {
+            gateways.extend(default_gateway(&route));
         }
     }
-    let began = Instant::now();
-    let mut answers = (false, false);
+    let started = Instant::now();
+    let mut responded = (false, false);
     // Repeat until one gateway of each address family has responded.
-    while !gateways.is_empty() && began.elapsed() < ANSWERS {
+    while !gateways.is_empty() && started.elapsed() < GATEWAY_TIMEOUT {
         for gateway in &gateways {
-            ask(*gateway).await;
+            send_probe(*gateway).await;
         }
-        tokio::time::sleep(ASKED_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
         let mut neighbours = handle.neighbours().get().execute();
-        while let Some(neighbour) = neighbours.try_next().await.map_err(|e| why(&e))? {
-            let heard = matches!(
+        while let Some(neighbour) = neighbours
+            .try_next()
+            .await
+            .map_err(|e| describe_netlink_error(&e))?
+        {
+            let is_reachable = matches!(
                 neighbour.header.state,
                 NeighbourState::Reachable | NeighbourState::Permanent
             );
@@ -105,19 +117,19 @@ async fn ask_gateways() -> Result<(bool, bool), String> {
                     }
                     _ => None,
                 });
-            if heard && gateways.iter().any(|gateway| Some(gateway.ip()) == ip) {
-                answers.0 |= ip.is_some_and(|ip| ip.is_ipv4());
-                answers.1 |= ip.is_some_and(|ip| ip.is_ipv6());
+            if is_reachable && gateways.iter().any(|gateway| Some(gateway.ip()) == ip) {
+                responded.0 |= ip.is_some_and(|ip| ip.is_ipv4());
+                responded.1 |= ip.is_some_and(|ip| ip.is_ipv6());
             }
         }
-        let (ipv4, ipv6) = answers;
+        let (ipv4, ipv6) = responded;
         gateways.retain(|gateway| !(gateway.is_ipv4() && ipv4 || gateway.is_ipv6() && ipv6));
     }
-    Ok(answers)
+    Ok(responded)
 }
 
 /// Returns the route's gateway if the route is a default route.
-fn gateway(route: &RouteMessage) -> Option<SocketAddr> {
+fn default_gateway(route: &RouteMessage) -> Option<SocketAddr> {
     let (mut via, mut link) = (None, 0);
     for attribute in &route.attributes {
         match attribute {
@@ -130,12 +142,12 @@ fn gateway(route: &RouteMessage) -> Option<SocketAddr> {
     let via = via.filter(|_| route.header.destination_prefix_length == 0)?;
     Some(match via {
         // The scope ID is needed for a link-local gateway.
-        IpAddr::V6(ip) => SocketAddr::V6(SocketAddrV6::new(ip, DISCARD, 0, link)),
-        IpAddr::V4(_) => SocketAddr::new(via, DISCARD),
+        IpAddr::V6(ip) => SocketAddr::V6(SocketAddrV6::new(ip, DISCARD_PORT, 0, link)),
+        IpAddr::V4(_) => SocketAddr::new(via, DISCARD_PORT),
     })
 }
 
-async fn ask(gateway: SocketAddr) {
+async fn send_probe(gateway: SocketAddr) {
     let any = match gateway {
         SocketAddr::V4(_) => "0.0.0.0:0",
         SocketAddr::V6(_) => "[::]:0",

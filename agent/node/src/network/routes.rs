@@ -4,7 +4,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use futures_util::TryStreamExt;
 use ipnet::IpNet;
-use machine_plan::observed::{Probe, Route};
+use machine_plan::observed::{PodRoute, Probe};
 use rtnetlink::packet_route::route::{
     RouteAddress, RouteAttribute, RouteHeader, RouteMessage, RouteProtocol,
 };
@@ -14,17 +14,17 @@ use crate::NodeError;
 
 /// The route protocol number that marks the agent's routes. Neither the kernel (rtnetlink.h) nor
 /// iproute2 assigns it to a routing daemon.
-const OURS: RouteProtocol = RouteProtocol::Other(77);
+const AGENT_PROTOCOL: RouteProtocol = RouteProtocol::Other(77);
 
 /// Returns the agent's IPv4 and IPv6 routes in the main table.
-pub async fn look() -> Probe<Vec<Route>> {
-    match all().await {
+pub async fn observe_routes() -> Probe<Vec<PodRoute>> {
+    match list_routes().await {
         Ok(routes) => Probe::Seen(routes),
         Err(why) => Probe::Unreadable(why),
     }
 }
 
-async fn all() -> Result<Vec<Route>, String> {
+async fn list_routes() -> Result<Vec<PodRoute>, String> {
     let handle = connect()?;
     let mut found = Vec::new();
     for message in [
@@ -32,8 +32,12 @@ async fn all() -> Result<Vec<Route>, String> {
         RouteMessageBuilder::<Ipv6Addr>::new().build(),
     ] {
         let mut routes = handle.route().get(message).execute();
-        while let Some(message) = routes.try_next().await.map_err(|e| why(&e))? {
-            found.extend(ours(&message));
+        while let Some(message) = routes
+            .try_next()
+            .await
+            .map_err(|e| describe_netlink_error(&e))?
+        {
+            found.extend(parse_agent_route(&message));
         }
     }
     Ok(found)
@@ -41,33 +45,36 @@ async fn all() -> Result<Vec<Route>, String> {
 
 /// Adds or replaces the routes in `add`, and deletes those in `remove`. A rejected route does not
 /// stop the others, and a route that is already in the desired state is not an error.
-pub async fn set(add: &[Route], remove: &[Route]) -> Result<(), NodeError> {
+pub async fn update_routes(add: &[PodRoute], remove: &[PodRoute]) -> Result<(), NodeError> {
     let fail = |object: String, why: String| NodeError::Route { object, why };
     let handle = connect().map_err(|why| fail("to other nodes' pods".to_owned(), why))?;
-    let mut refused = Ok(());
+    let mut result = Ok(());
     for route in add {
         let done = async {
-            let message = message(route)?;
+            let message = route_message(route)?;
             let request = handle.route().add(message).replace();
-            request.execute().await.map_err(|e| why(&e))
+            request
+                .execute()
+                .await
+                .map_err(|e| describe_netlink_error(&e))
         };
         if let Err(why) = done.await {
-            refused = Err(fail(format!("to {} via {}", route.to, route.via), why));
+            result = Err(fail(format!("to {} via {}", route.to, route.via), why));
         }
     }
     for route in remove {
         let done = async {
-            let message = message(route)?;
+            let message = route_message(route)?;
             match handle.route().del(message).execute().await {
                 Err(Error::NetlinkError(e)) if e.raw_code() == -NO_SUCH_ROUTE => Ok(()),
-                done => done.map_err(|e| why(&e)),
+                done => done.map_err(|e| describe_netlink_error(&e)),
             }
         };
         if let Err(why) = done.await {
-            refused = Err(fail(format!("to {} (deleting it)", route.to), why));
+            result = Err(fail(format!("to {} (deleting it)", route.to), why));
         }
     }
-    refused
+    result
 }
 
 /// `ESRCH`, which the kernel returns for a route that does not exist.
@@ -75,23 +82,24 @@ const NO_SUCH_ROUTE: i32 = 3;
 
 // The connection's task ends when the handle is dropped.
 pub(crate) fn connect() -> Result<Handle, String> {
-    let (connection, handle, _) = new_connection().map_err(|e| format!("cannot open a netlink socket: {e}"))?;
+    let (connection, handle, _) =
+        new_connection().map_err(|e| format!("cannot open a netlink socket: {e}"))?;
     tokio::spawn(connection);
     Ok(handle)
 }
 
-fn message(route: &Route) -> Result<RouteMessage, String> {
+fn route_message(route: &PodRoute) -> Result<RouteMessage, String> {
     let builder = RouteMessageBuilder::<IpAddr>::new()
-        .protocol(OURS)
+        .protocol(AGENT_PROTOCOL)
         .destination_prefix(route.to.network(), route.to.prefix_len())
         .and_then(|builder| builder.gateway(route.via))
         .map_err(|e| e.to_string())?;
     Ok(builder.build())
 }
 
-fn ours(message: &RouteMessage) -> Option<Route> {
+fn parse_agent_route(message: &RouteMessage) -> Option<PodRoute> {
     let header = &message.header;
-    if header.protocol != OURS || header.table != RouteHeader::RT_TABLE_MAIN {
+    if header.protocol != AGENT_PROTOCOL || header.table != RouteHeader::RT_TABLE_MAIN {
         return None;
     }
     let address = |address: &RouteAddress| match address {
@@ -107,13 +115,13 @@ fn ours(message: &RouteMessage) -> Option<Route> {
             _ => {}
         }
     }
-    Some(Route {
+    Some(PodRoute {
         to: IpNet::new(to?, header.destination_prefix_length).ok()?,
         via: via?,
     })
 }
 
-pub(crate) fn why(error: &Error) -> String {
+pub(crate) fn describe_netlink_error(error: &Error) -> String {
     match error {
         Error::NetlinkError(message) => message.to_io().to_string(),
         other => other.to_string(),

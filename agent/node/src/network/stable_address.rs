@@ -7,17 +7,17 @@ use std::net::{IpAddr, Ipv6Addr};
 use ipnet::IpNet;
 
 /// The kernel's flags for an unstable IPv6 address: temporary, duplicate, deprecated or tentative.
-const PASSES: u8 = 0x01 | 0x08 | 0x20 | 0x40;
+const UNSTABLE_FLAGS: u8 = 0x01 | 0x08 | 0x20 | 0x40;
 /// The kernel's flag for a statically configured address, which never expires.
-const PERMANENT: u8 = 0x80;
+const PERMANENT_FLAG: u8 = 0x80;
 
 /// Parses `/proc/net/if_inet6` into the flags of each address.
-pub(crate) fn flags(table: &str) -> BTreeMap<Ipv6Addr, u8> {
+pub(crate) fn parse_ipv6_flags(table: &str) -> BTreeMap<Ipv6Addr, u8> {
     // The columns are: address, interface index, prefix length, scope, flags, interface name.
     let line = |line: &str| {
-        let mut words = line.split_whitespace();
-        let address = u128::from_str_radix(words.next()?, 16).ok()?;
-        let flags = u8::from_str_radix(words.nth(3)?, 16).ok()?;
+        let mut fields = line.split_whitespace();
+        let address = u128::from_str_radix(fields.next()?, 16).ok()?;
+        let flags = u8::from_str_radix(fields.nth(3)?, 16).ok()?;
         Some((Ipv6Addr::from(address), flags))
     };
     table.lines().filter_map(line).collect()
@@ -26,19 +26,19 @@ pub(crate) fn flags(table: &str) -> BTreeMap<Ipv6Addr, u8> {
 /// Returns a sort key; the address with the smallest key becomes the node IP. Addresses that the
 /// config lists (`configured`) come first. SLAAC ranks before DHCPv6, because it is available
 /// earlier and would otherwise be replaced in every boot. IPv4 addresses keep the kernel's order.
-pub(crate) fn rank(
+pub(crate) fn node_ip_rank(
     net: &IpNet,
     flags: &BTreeMap<Ipv6Addr, u8>,
-    named: &[IpAddr],
+    configured: &[IpAddr],
 ) -> (bool, bool, bool, u8, u128) {
     let IpAddr::V6(address) = net.addr() else {
-        return (!named.contains(&net.addr()), false, false, 0, 0);
+        return (!configured.contains(&net.addr()), false, false, 0, 0);
     };
     let flags = flags.get(&address).copied().unwrap_or_default();
     (
-        !named.contains(&net.addr()),
-        flags & PASSES != 0,
-        flags & PERMANENT == 0,
+        !configured.contains(&net.addr()),
+        flags & UNSTABLE_FLAGS != 0,
+        flags & PERMANENT_FLAG == 0,
         net.prefix_len(),
         u128::from(address),
     )
@@ -49,38 +49,38 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_same_address_is_the_nodes_in_whatever_order_they_came() {
+    fn node_ip_does_not_depend_on_the_order_of_ipv6_addresses() {
         let table = "\
             fd000000000000000000000000000aaa 02 80 00 00     eth0\n\
             fd00000000000000505400fffe123456 02 40 00 00     eth0\n\
             fd000000000000001111222233334444 02 40 00 01     eth0\n\
             fd000000000000000000000000000005 02 40 00 80     eth0\n\
             fe80000000000000505400fffe123456 02 40 20 80     eth0\n";
-        let flags = flags(table);
+        let flags = parse_ipv6_flags(table);
         assert_eq!(flags.len(), 5);
-        let chosen = |addresses: &[&str], named: &[&str]| {
-            let named: Vec<IpAddr> = named.iter().map(|ip| ip.parse().unwrap()).collect();
+        let chosen = |addresses: &[&str], configured: &[&str]| {
+            let configured: Vec<IpAddr> = configured.iter().map(|ip| ip.parse().unwrap()).collect();
             let nets = addresses.iter().map(|net| net.parse::<IpNet>().unwrap());
-            let least = nets.min_by_key(|net| rank(net, &flags, &named));
-            least.unwrap().addr().to_string()
+            let best = nets.min_by_key(|net| node_ip_rank(net, &flags, &configured));
+            best.unwrap().addr().to_string()
         };
-        let (dhcp, made) = ("fd00::aaa/128", "fd00::5054:ff:fe12:3456/64");
-        let (passing, fixed) = ("fd00::1111:2222:3333:4444/64", "fd00::5/64");
-        for (addresses, named, expected) in [
+        let (dhcp, slaac) = ("fd00::aaa/128", "fd00::5054:ff:fe12:3456/64");
+        let (temporary, permanent) = ("fd00::1111:2222:3333:4444/64", "fd00::5/64");
+        for (addresses, configured, expected) in [
             (
-                &[dhcp, made, passing][..],
+                &[dhcp, slaac, temporary][..],
                 &[][..],
                 "fd00::5054:ff:fe12:3456",
             ),
-            (&[passing, made, dhcp], &[], "fd00::5054:ff:fe12:3456"),
-            (&[passing, dhcp], &[], "fd00::aaa"),
-            (&[made, dhcp, fixed], &[], "fd00::5"),
-            (&[made, fixed, dhcp], &["fd00::aaa"], "fd00::aaa"),
+            (&[temporary, slaac, dhcp], &[], "fd00::5054:ff:fe12:3456"),
+            (&[temporary, dhcp], &[], "fd00::aaa"),
+            (&[slaac, dhcp, permanent], &[], "fd00::5"),
+            (&[slaac, permanent, dhcp], &["fd00::aaa"], "fd00::aaa"),
             // For IPv4, the kernel's first address wins, because the kernel uses it as the source
             // address.
             (&["10.0.0.9/24", "10.0.0.2/24"], &[], "10.0.0.9"),
         ] {
-            assert_eq!(chosen(addresses, named), expected, "{addresses:?}");
+            assert_eq!(chosen(addresses, configured), expected, "{addresses:?}");
         }
     }
 }

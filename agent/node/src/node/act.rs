@@ -7,45 +7,52 @@ use std::time::SystemTime;
 
 use machine_plan::action::Action;
 use machine_plan::drain::DrainLimits;
-use machine_plan::render::MANIFESTS;
+use machine_plan::render::STATIC_POD_DIR;
 
 use crate::host::image;
 use crate::kube::{drain, kubelet};
-use crate::ledger::Entry;
+use crate::ledger::ConfigEntry;
 use crate::network::{links, routes};
-use crate::paths::{note, unit_note};
+use crate::paths::{note_path, unit_note_path};
 use crate::pki::certs;
 use crate::time::now_ms;
 use crate::upgrade::trial;
 use crate::{Node, NodeError, facts, files};
 
 impl Node {
-    fn renews(&self) {
-        self.renewed.store(now_ms() / 1000, Ordering::Relaxed);
+    fn record_restart(&self) {
+        self.last_restart.store(now_ms() / 1000, Ordering::Relaxed);
     }
 
     /// Executes one action. Succeeds if the machine is already in the state that the action
     /// produces.
-    pub async fn execute(&self, entry: &Entry, action: &Action) -> Result<(), NodeError> {
+    pub async fn execute(&self, entry: &ConfigEntry, action: &Action) -> Result<(), NodeError> {
         match action {
             Action::WriteFile { file } => {
                 // etcd's manifest is excluded, because the maintenance lock covers its restart.
-                let pod = file.path.starts_with(MANIFESTS) && !file.path.ends_with("/etcd.yaml");
-                if pod && files::look(&file.path).seen().is_some() {
-                    self.renews();
+                let pod =
+                    file.path.starts_with(STATIC_POD_DIR) && !file.path.ends_with("/etcd.yaml");
+                if pod && files::observe_file(&file.path).seen().is_some() {
+                    self.record_restart();
                 }
                 files::write(file)
             }
             Action::RemoveFile { path } => files::remove(path),
             Action::SetHostname { name } => facts::set_hostname(name),
-            Action::RemoveLink { name } => links::remove(&self.systemd, name).await,
+            Action::RemoveLink { name } => links::remove_interface(&self.systemd, name).await,
             Action::IssueLeaf { leaf, .. } => {
                 let now = SystemTime::now();
                 certs::issue(leaf, &entry.bundle, now)?;
                 // kubelet has copied the previous certificate and would keep using that copy.
-                let misled = || kubelet::is_misled(Path::new(kubelet::PKI), node(entry), now);
-                if leaf.name == "kubelet.conf" && misled() {
-                    kubelet::starts_again()
+                let has_unusable = || {
+                    kubelet::has_unusable_certificate(
+                        Path::new(kubelet::KUBELET_PKI_DIR),
+                        node_name(entry),
+                        now,
+                    )
+                };
+                if leaf.name == "kubelet.conf" && has_unusable() {
+                    kubelet::schedule_restart()
                 } else {
                     Ok(())
                 }
@@ -55,36 +62,38 @@ impl Node {
             // interruption, the old note could match the inputs again although the unit runs with
             // others.
             Action::RestartUnit { unit, inputs } => {
-                if unit == kubelet::UNIT && files::note(&unit_note(unit)).is_some() {
-                    self.renews();
+                if unit == kubelet::KUBELET_UNIT
+                    && files::read_note(&unit_note_path(unit)).is_some()
+                {
+                    self.record_restart();
                 }
-                files::doubt_note(&unit_note(unit))?;
-                prepare(unit, entry)?;
+                files::invalidate_note(&unit_note_path(unit))?;
+                prepare_unit_start(unit, entry)?;
                 let restarted = self.systemd.restart(unit).await;
                 // If systemd is about to restart the unit, it has the new inputs. Restarting it
                 // again would reset its restart count and hide that it crashes with them.
-                if restarted.is_err() && !self.systemd.starts_again(unit).await {
+                if restarted.is_err() && !self.systemd.is_restart_pending(unit).await {
                     return restarted;
                 }
-                files::set_note(&unit_note(unit), inputs)
+                files::set_note(&unit_note_path(unit), inputs)
             }
             Action::ReloadUnit { unit, inputs } => {
-                files::doubt_note(&unit_note(unit))?;
+                files::invalidate_note(&unit_note_path(unit))?;
                 self.systemd.reload(unit).await?;
-                files::set_note(&unit_note(unit), inputs)
+                files::set_note(&unit_note_path(unit), inputs)
             }
             Action::StartUnit { unit, inputs } => {
-                files::doubt_note(&unit_note(unit))?;
-                prepare(unit, entry)?;
+                files::invalidate_note(&unit_note_path(unit))?;
+                prepare_unit_start(unit, entry)?;
                 self.systemd.start(unit).await?;
-                files::set_note(&unit_note(unit), inputs)
+                files::set_note(&unit_note_path(unit), inputs)
             }
             Action::StopUnit { unit } => {
                 self.systemd.stop(unit).await?;
-                files::forget_note(&unit_note(unit))
+                files::remove_note(&unit_note_path(unit))
             }
             Action::KeepControlPlanes { addresses } => {
-                Ok(self.ledger.keep_control_planes(addresses)?)
+                Ok(self.ledger.store_control_planes(addresses)?)
             }
             Action::ApplyObjects {
                 objects,
@@ -93,19 +102,19 @@ impl Node {
                 left_out,
                 digest,
             } => {
-                files::doubt_note(&note("applied"))?;
+                files::invalidate_note(&note_path("applied"))?;
                 let access = self.access(entry);
                 // Record no release during a trial boot: its objects would stay in the cluster
                 // after a rollback.
-                let release = (!trial::goes_on()).then(image::os_version);
+                let release = (!trial::trial_in_progress()).then(image::os_version);
                 self.kube.apply(&access, objects, kept, release).await?;
-                self.kube.take_away(&access, unwanted).await?;
-                self.kube.take_left_out(&access, left_out).await?;
-                files::set_note(&note("applied"), digest)
+                self.kube.delete_managed(&access, unwanted).await?;
+                self.kube.prune_removed_objects(&access, left_out).await?;
+                files::set_note(&note_path("applied"), digest)
             }
             Action::MarkNode { name, change } => {
                 let (kube, at) = self.api_access(entry);
-                kube.mark(&at, name, change).await
+                kube.update_node(&at, name, change).await
             }
             Action::UntaintNode { name, key } => {
                 let (kube, at) = self.api_access(entry);
@@ -121,29 +130,31 @@ impl Node {
             Action::ApproveServing { .. } | Action::TellServing { .. } => {
                 self.execute_serving(entry, action).await
             }
-            Action::SetRoutes { add, remove } => routes::set(add, remove).await,
+            Action::SetRoutes { add, remove } => routes::update_routes(add, remove).await,
             Action::DrainNode { name } => {
                 let (kube, at) = self.api_access(entry);
-                let tell = |message: String| tracing::info!("drain of {name}: {message}");
+                let report = |message: String| tracing::info!("drain of {name}: {message}");
                 // No user requested this drain, so it must never block the restart.
                 drain::drain(
                     kube.client(&at),
                     name,
                     DrainLimits::BEFORE_KUBELET_RESTART,
-                    &tell,
+                    &report,
                 )
                 .await;
                 Ok(())
             }
             // This action was planned before a shutdown was requested.
-            Action::UncordonNode { .. } if self.orders.in_progress() => Ok(()),
+            Action::UncordonNode { .. } if self.operations.in_progress() => Ok(()),
             Action::UncordonNode { name } => {
                 let (kube, at) = self.api_access(entry);
                 drain::uncordon(kube.client(&at), name).await
             }
-            Action::BackUpEtcd { id, take, over } => {
-                self.begin_backup(entry, *id, *take, *over).await
-            }
+            Action::BackUpEtcd {
+                id,
+                take,
+                over: expected,
+            } => self.start_backup(entry, *id, *take, *expected).await,
             Action::JoinEtcd { .. }
             | Action::PromoteMember { .. }
             | Action::UpdateMember { .. }
@@ -157,32 +168,46 @@ impl Node {
             | Action::RestoreEtcd { .. }
             | Action::PlaceEtcd { .. }
             | Action::SetEtcdAside { .. }
-            | Action::FinishEtcdOrder { .. } => self.execute_order(entry, action).await,
-            Action::ReleaseVirtualIp { order } => self.release_virtual_ip(entry, order).await,
-            Action::EvictPods { order, .. } => Box::pin(self.evict_pods(entry, order)).await,
+            | Action::FinishEtcdOrder { .. } => self.execute_etcd_operation(entry, action).await,
+            Action::ReleaseVirtualIp {
+                order: operation_id,
+            } => self.release_virtual_ip(entry, operation_id).await,
+            Action::EvictPods {
+                order: operation_id,
+                ..
+            } => Box::pin(self.evict_pods(entry, operation_id)).await,
             Action::StopPods {
-                order,
+                order: operation_id,
                 pods,
                 manifests,
-            } => Box::pin(self.stop_pods(entry, order, *pods, manifests)).await,
-            Action::GoDown { order } => Box::pin(self.go_down(entry, order)).await,
-            Action::CallOff { order, why } => self.call_off(order, why).await,
-            Action::KeepMembership { membership } => Ok(self.ledger.keep_membership(membership)?),
+            } => Box::pin(self.stop_pods(entry, operation_id, *pods, manifests)).await,
+            Action::GoDown {
+                order: operation_id,
+            } => Box::pin(self.reboot_or_power_off(entry, operation_id)).await,
+            Action::CallOff {
+                order: operation_id,
+                why,
+            } => self.cancel_operation(operation_id, why).await,
+            Action::KeepMembership { membership } => {
+                Ok(self.ledger.store_membership(membership)?)
+            }
             Action::FinishBootstrap => Ok(self.ledger.finish_bootstrap()?),
         }
     }
 }
 
 /// Removes files that would prevent the unit from starting.
-fn prepare(unit: &str, entry: &Entry) -> Result<(), NodeError> {
+fn prepare_unit_start(unit: &str, entry: &ConfigEntry) -> Result<(), NodeError> {
     match unit {
-        kubelet::UNIT => {
-            kubelet::drop_lost(Path::new(kubelet::PKI), node(entry), SystemTime::now())
-        }
+        kubelet::KUBELET_UNIT => kubelet::remove_unusable_certificates(
+            Path::new(kubelet::KUBELET_PKI_DIR),
+            node_name(entry),
+            SystemTime::now(),
+        ),
         _ => Ok(()),
     }
 }
 
-fn node(entry: &Entry) -> &str {
+fn node_name(entry: &ConfigEntry) -> &str {
     entry.bundle.config.hostname().as_str()
 }

@@ -5,35 +5,35 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use machine_config::MachineConfig;
-use machine_plan::observed::{NodeSeen, PeerSeen, Probe};
+use machine_plan::observed::{ObservedNode, ObservedPeerNode, Probe};
 
-use crate::kube::access::access;
-use crate::kube::{ClusterAccess, Kube};
-use crate::ledger::Entry;
-use crate::probe::{PendingProbe, limited};
+use crate::kube::access::cluster_access;
+use crate::kube::{ClusterAccess, KubeApi};
+use crate::ledger::ConfigEntry;
+use crate::probe::{BackgroundProbe, with_probe_timeout};
 use crate::{Node, facts};
 
 /// Background requests to API servers that may still be starting, or may not exist yet.
 #[derive(Default)]
-pub struct Elsewhere {
-    served: AtomicBool,
-    ready: PendingProbe<()>,
-    node: PendingProbe<NodeSeen>,
-    peers: PendingProbe<Arc<[PeerSeen]>>,
-    control_planes: PendingProbe<Vec<IpAddr>>,
+pub struct PendingApiProbes {
+    local_was_ready: AtomicBool,
+    ready: BackgroundProbe<()>,
+    node: BackgroundProbe<ObservedNode>,
+    peers: BackgroundProbe<Arc<[ObservedPeerNode]>>,
+    control_planes: BackgroundProbe<Vec<IpAddr>>,
 }
 
 impl Node {
-    pub(super) fn access(&self, entry: &Entry) -> ClusterAccess {
-        access(entry)
+    pub(super) fn access(&self, entry: &ConfigEntry) -> ClusterAccess {
+        cluster_access(entry)
     }
 
     /// Returns the client and the API server with which to read and update this machine's Node.
-    pub(super) fn api_access(&self, entry: &Entry) -> (&Kube, ClusterAccess) {
-        if self.asks_elsewhere(entry) {
+    pub(super) fn api_access(&self, entry: &ConfigEntry) -> (&KubeApi, ClusterAccess) {
+        if self.uses_endpoint(entry) {
             (
                 &self.endpoint,
-                ClusterAccess::elsewhere(&entry.bundle.config),
+                ClusterAccess::via_endpoint(&entry.bundle.config),
             )
         } else {
             (&self.kube, self.access(entry))
@@ -41,54 +41,71 @@ impl Node {
     }
 
     /// Checks whether this machine's API server is ready.
-    pub(super) async fn own_api(&self, entry: &Entry) -> Probe<()> {
-        let at = self.access(entry);
-        if self.elsewhere.served.load(Ordering::Relaxed) {
-            return limited(self.kube.ready(&at)).await;
+    pub(super) async fn probe_local_api_server(&self, entry: &ConfigEntry) -> Probe<()> {
+        let access = self.access(entry);
+        if self.api_probes.local_was_ready.load(Ordering::Relaxed) {
+            return with_probe_timeout(self.kube.probe_readiness(&access)).await;
         }
         let kube = Arc::clone(&self.kube);
-        let asked = async move { kube.ready(&at).await };
+        let request = async move { kube.probe_readiness(&access).await };
         // Do not reuse an earlier `Absent` result, because the API server may have started since.
-        let stands = |last: &Probe<()>| *last != Probe::Absent;
-        let ready = self.elsewhere.ready.ask(asked, stands).await;
-        let ready = ready.unwrap_or_else(unanswered);
-        let served = ready.seen().is_some();
-        self.elsewhere.served.store(served, Ordering::Relaxed);
+        let is_reusable = |last: &Probe<()>| *last != Probe::Absent;
+        let ready = self
+            .api_probes
+            .ready
+            .poll_or_start(request, is_reusable)
+            .await;
+        let ready = ready.unwrap_or_else(pending_response);
+        let is_ready = ready.seen().is_some();
+        self.api_probes
+            .local_was_ready
+            .store(is_ready, Ordering::Relaxed);
         ready
     }
 
     /// Fetches this machine's Node.
-    pub(super) async fn own_node(&self, entry: &Entry, name: &str) -> Probe<NodeSeen> {
-        if !self.asks_elsewhere(entry) {
-            return limited(self.kube.node(&self.access(entry), name)).await;
+    pub(super) async fn own_node(&self, entry: &ConfigEntry, name: &str) -> Probe<ObservedNode> {
+        if !self.uses_endpoint(entry) {
+            return with_probe_timeout(self.kube.observe_node(&self.access(entry), name)).await;
         }
-        let at = ClusterAccess::elsewhere(&entry.bundle.config);
+        let access = ClusterAccess::via_endpoint(&entry.bundle.config);
         let (kube, name) = (Arc::clone(&self.endpoint), name.to_owned());
-        let asked = async move { kube.node(&at, &name).await };
-        let seen = self.elsewhere.node.ask(asked, |_| true).await;
-        seen.unwrap_or_else(unanswered)
+        let request = async move { kube.observe_node(&access, &name).await };
+        let observed = self.api_probes.node.poll_or_start(request, |_| true).await;
+        observed.unwrap_or_else(pending_response)
     }
 
     /// Returns all Nodes except this machine's.
-    pub(super) async fn other_nodes(&self, entry: &Entry, name: &str) -> Probe<Arc<[PeerSeen]>> {
-        if !self.asks_elsewhere(entry) {
-            return limited(self.kube.peers(&self.access(entry), name)).await;
+    pub(super) async fn other_nodes(
+        &self,
+        entry: &ConfigEntry,
+        name: &str,
+    ) -> Probe<Arc<[ObservedPeerNode]>> {
+        if !self.uses_endpoint(entry) {
+            return with_probe_timeout(self.kube.list_peers(&self.access(entry), name)).await;
         }
-        let at = ClusterAccess::elsewhere(&entry.bundle.config);
+        let access = ClusterAccess::via_endpoint(&entry.bundle.config);
         let (kube, name) = (Arc::clone(&self.endpoint), name.to_owned());
-        let asked = async move { kube.peers(&at, &name).await };
-        let seen = self.elsewhere.peers.ask(asked, |_| true).await;
-        seen.unwrap_or_else(unanswered)
+        let request = async move { kube.list_peers(&access, &name).await };
+        let observed = self.api_probes.peers.poll_or_start(request, |_| true).await;
+        observed.unwrap_or_else(pending_response)
     }
 
     /// Returns the other control planes' addresses from the API at the cluster's endpoint, or
     /// `None` while that request is pending. A request to an unassigned virtual IP takes seconds to
     /// fail.
-    pub(super) async fn control_planes_known(&self, config: &MachineConfig) -> Option<Vec<IpAddr>> {
-        let at = ClusterAccess::elsewhere(config);
+    pub(super) async fn control_planes_from_api(
+        &self,
+        config: &MachineConfig,
+    ) -> Option<Vec<IpAddr>> {
+        let access = ClusterAccess::via_endpoint(config);
         let (kube, name) = (Arc::clone(&self.endpoint), config.hostname().to_string());
-        let asked = async move { kube.control_planes(&at, &name).await };
-        let known = self.elsewhere.control_planes.ask(asked, |_| true).await?;
+        let request = async move { kube.control_plane_addresses(&access, &name).await };
+        let known = self
+            .api_probes
+            .control_planes
+            .poll_or_start(request, |_| true)
+            .await?;
         Some(known.seen().cloned().unwrap_or_default())
     }
 
@@ -96,24 +113,28 @@ impl Node {
     /// is still joining etcd has no API server yet. After joining, it uses the endpoint until its
     /// own server has been ready once, because that server accepts connections seconds before it
     /// responds.
-    fn asks_elsewhere(&self, entry: &Entry) -> bool {
+    fn uses_endpoint(&self, entry: &ConfigEntry) -> bool {
         let config = &entry.bundle.config;
         let stacked = config.role().is_control_plane() && config.has_etcd_member();
-        let joins = stacked && self.joins();
+        let joins = stacked && self.is_joining_etcd();
         if joins {
             // The machine has left etcd, so its API server's earlier readiness no longer counts.
-            self.elsewhere.served.store(false, Ordering::Relaxed);
+            self.api_probes
+                .local_was_ready
+                .store(false, Ordering::Relaxed);
         }
-        joins || stacked && self.starts_beside(facts::look(config).node_ip)
+        joins || stacked && self.is_starting_among_peers(facts::observe_host(config).node_ip)
     }
 
-    fn starts_beside(&self, own: IpAddr) -> bool {
+    fn is_starting_among_peers(&self, own: IpAddr) -> bool {
         let others = self.ledger.control_planes().iter().any(|ip| *ip != own);
-        others && !self.elsewhere.served.load(Ordering::Relaxed) && !self.ledger.bootstrapping()
+        others
+            && !self.api_probes.local_was_ready.load(Ordering::Relaxed)
+            && !self.ledger.is_bootstrapping()
     }
 }
 
-fn unanswered<T>() -> Probe<T> {
+fn pending_response<T>() -> Probe<T> {
     Probe::Unreadable("the API server has not responded yet".to_owned())
 }
 
@@ -123,58 +144,80 @@ mod tests {
 
     use super::*;
     use crate::host::systemd::tests::bench::Bench;
-    use crate::kube::access::access_going_down;
+    use crate::kube::access::access_for_drain;
     use crate::ledger::Ledger;
-    use crate::node::orders::Orders;
+    use crate::node::operations::OperationStore;
     use crate::testing::Scratch;
     use crate::testing::cluster::{cluster, enrolled};
 
     const OTHER: &str = "192.0.2.11";
 
-    async fn node(directory: &Path, document: &str) -> (Node, Arc<Ledger>, Arc<Entry>) {
+    async fn node(directory: &Path, document: &str) -> (Node, Arc<Ledger>, Arc<ConfigEntry>) {
         let ledger = enrolled(directory, document);
         let systemd = Bench::scripted().await.systemd;
-        let asked = Arc::default();
-        let node = Node::new(systemd, Arc::clone(&ledger), asked, Orders::none());
+        let certificate_requests = Arc::default();
+        let node = Node::new(
+            systemd,
+            Arc::clone(&ledger),
+            certificate_requests,
+            OperationStore::empty(),
+        );
         let entry = ledger.current().unwrap();
         (node, ledger, entry)
     }
 
     #[tokio::test]
-    async fn who_joins_asks_where_the_endpoint_leads_and_who_founds_asks_itself() {
+    async fn joining_machine_uses_cluster_endpoint_and_bootstrapping_one_uses_local_api() {
         let scratch = Scratch::new();
         let (node, ledger, entry) = node(scratch.path(), &cluster().control_plane).await;
-        let elsewhere = ClusterAccess::elsewhere(&entry.bundle.config);
-        let at = || node.api_access(&entry).1;
-        assert_eq!(at(), elsewhere, "the machine has no cluster yet");
-        ledger.order_bootstrap("test").unwrap();
-        assert_eq!(at(), access(&entry), "the machine is bootstrapping a cluster");
+        let remote_access = ClusterAccess::via_endpoint(&entry.bundle.config);
+        let current_access = || node.api_access(&entry).1;
+        assert_eq!(
+            current_access(),
+            remote_access,
+            "the machine has no cluster yet"
+        );
+        ledger.request_bootstrap("test").unwrap();
+        assert_eq!(
+            current_access(),
+            cluster_access(&entry),
+            "the machine is bootstrapping a cluster"
+        );
         // A bootstrapping machine keeps using its own API server even after other machines have
         // joined.
         let others = [OTHER.parse().unwrap()];
-        ledger.keep_control_planes(&others).unwrap();
-        assert_eq!(at(), access(&entry), "the machine is still bootstrapping");
+        ledger.store_control_planes(&others).unwrap();
+        assert_eq!(
+            current_access(),
+            cluster_access(&entry),
+            "the machine is still bootstrapping"
+        );
         // The bootstrap has finished but the etcd data is gone, so the machine has to rejoin.
         ledger.finish_bootstrap().unwrap();
-        node.elsewhere.served.store(true, Ordering::Relaxed);
-        assert_eq!(at(), elsewhere);
-        let served = node.elsewhere.served.load(Ordering::Relaxed);
-        assert!(!served, "the readiness of the previously used API server must be reset");
+        node.api_probes
+            .local_was_ready
+            .store(true, Ordering::Relaxed);
+        assert_eq!(current_access(), remote_access);
+        let served = node.api_probes.local_was_ready.load(Ordering::Relaxed);
+        assert!(
+            !served,
+            "the readiness of the previously used API server must be reset"
+        );
     }
 
     #[tokio::test]
-    async fn a_worker_asks_as_its_kubelet_also_when_it_goes_down() {
+    async fn worker_uses_kubelet_credentials_even_during_shutdown() {
         let scratch = Scratch::new();
         let (node, _, entry) = node(scratch.path(), &cluster().worker).await;
-        assert_eq!(node.api_access(&entry).1, access(&entry));
-        assert_eq!(access_going_down(&entry).await, access(&entry));
+        assert_eq!(node.api_access(&entry).1, cluster_access(&entry));
+        assert_eq!(access_for_drain(&entry).await, cluster_access(&entry));
     }
 
     #[tokio::test]
-    async fn who_goes_down_without_an_api_server_asks_another() {
+    async fn shutdown_uses_cluster_endpoint_if_local_api_server_is_down() {
         let scratch = Scratch::new();
         let (_, _, entry) = node(scratch.path(), &cluster().control_plane).await;
-        let elsewhere = ClusterAccess::elsewhere(&entry.bundle.config);
-        assert_eq!(access_going_down(&entry).await, elsewhere);
+        let remote_access = ClusterAccess::via_endpoint(&entry.bundle.config);
+        assert_eq!(access_for_drain(&entry).await, remote_access);
     }
 }

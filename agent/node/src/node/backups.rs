@@ -3,52 +3,58 @@
 
 use std::time::Duration;
 
-use machine_plan::backup::{BackupsSeen, Failure, RecordSeen, RunEnd, Runs};
+use machine_plan::backup::{
+    BackupFailure, BackupRunResult, ObservedBackupRecord, ObservedBackups, RunHistory,
+};
 use machine_plan::membership::MemberId;
-use machine_plan::minors::{FreshCopy, fresh_copy};
+use machine_plan::minor_versions::{PreUpgradeBackup, pre_upgrade_backup_state};
 use machine_plan::observed::Probe;
 
-use crate::etcd::backup::folder::Folder;
-use crate::etcd::backup::job::{Job, Work};
-use crate::etcd::backup::{SENDS, TAKES};
-use crate::ledger::Entry;
+use crate::etcd::backup::folder::BackupDirectory;
+use crate::etcd::backup::job::{BackupJob, HelperProcess};
+use crate::etcd::backup::{BACKUP_HELPER, UPLOAD_HELPER};
+use crate::ledger::ConfigEntry;
 use crate::time::now_ms;
 use crate::{Node, NodeError, facts, files};
 
 /// How long a unit may take to start before it is checked for an early exit.
-const BEGINS: Duration = Duration::from_secs(10);
+const START_GRACE_PERIOD: Duration = Duration::from_secs(10);
 
 impl Node {
     /// Observes the backup and upload runs. Upload results are ignored unless the config has S3
     /// storage (`uploads`), so that failures under an earlier config clear.
-    pub(crate) async fn backups(&self, record: Probe<RecordSeen>, sends: bool) -> BackupsSeen {
-        BackupsSeen {
+    pub(crate) async fn observe_backups(
+        &self,
+        record: Probe<ObservedBackupRecord>,
+        uploads: bool,
+    ) -> ObservedBackups {
+        ObservedBackups {
             record,
-            taking: self.runs(&TAKES).await,
-            sending: if sends {
-                self.runs(&SENDS).await
+            backup_runs: self.observe_runs(&BACKUP_HELPER).await,
+            upload_runs: if uploads {
+                self.observe_runs(&UPLOAD_HELPER).await
             } else {
-                Runs::default()
+                RunHistory::default()
             },
         }
     }
 
     /// Reads a helper's runs, and detects a process that exited without a result. systemd is
     /// queried only while a run is open.
-    async fn runs(&self, work: &Work) -> Runs {
-        let runs = work.runs();
+    async fn observe_runs(&self, helper: &HelperProcess) -> RunHistory {
+        let runs = helper.read_runs();
         let running = runs.last.as_ref().filter(|run| run.ended.is_none());
         let since = running.map(|run| Duration::from_secs(run.began));
-        if since.is_none_or(|began| crate::boot::uptime() <= began + BEGINS) {
+        if since.is_none_or(|began| crate::boot::uptime() <= began + START_GRACE_PERIOD) {
             return runs;
         }
-        let ended = self.systemd.has_ended(work.unit).await;
+        let ended = self.systemd.has_finished(helper.unit).await;
         // Read again, because the run may have finished during the systemd query.
-        let mut runs = work.runs();
+        let mut runs = helper.read_runs();
         if let Some(run) = runs.last.as_mut().filter(|run| run.ended.is_none())
             && ended
         {
-            let end = broken_off(work);
+            let end = interrupted_result(helper);
             run.ended = Some(end.clone());
             runs.end = Some(end);
         }
@@ -57,16 +63,20 @@ impl Node {
 
     /// Whether this machine has a verified backup that was just taken. If not, starts one unless
     /// one is running. The error is the reason why the last backup failed.
-    pub async fn has_fresh_copy(&self, entry: &Entry, member: MemberId) -> Result<bool, String> {
-        let last = self.runs(&TAKES).await.last;
-        let copies = Folder::default().list().unwrap_or_default();
-        let proven: Vec<_> = copies.iter().map(|one| one.proven).collect();
-        match fresh_copy(&proven, last.as_ref(), now_ms() / 1000) {
-            FreshCopy::There => Ok(true),
-            FreshCopy::OnItsWay => Ok(false),
-            FreshCopy::Failed(why) => Err(why),
-            FreshCopy::Missing => self
-                .begin_backup(entry, member, true, None)
+    pub async fn ensure_fresh_backup(
+        &self,
+        entry: &ConfigEntry,
+        member: MemberId,
+    ) -> Result<bool, String> {
+        let last = self.observe_runs(&BACKUP_HELPER).await.last;
+        let backups = BackupDirectory::default().list().unwrap_or_default();
+        let verified_at: Vec<_> = backups.iter().map(|backup| backup.proven).collect();
+        match pre_upgrade_backup_state(&verified_at, last.as_ref(), now_ms() / 1000) {
+            PreUpgradeBackup::Ready => Ok(true),
+            PreUpgradeBackup::InProgress => Ok(false),
+            PreUpgradeBackup::Failed(why) => Err(why),
+            PreUpgradeBackup::Missing => self
+                .start_backup(entry, member, true, None)
                 .await
                 .map(|()| false)
                 .map_err(|e| e.to_string()),
@@ -75,60 +85,62 @@ impl Node {
 
     /// Starts the unit that takes a backup (`take`) or uploads backups, without waiting. The unit's
     /// exit wakes the reconciler.
-    pub(crate) async fn begin_backup(
+    pub(crate) async fn start_backup(
         &self,
-        entry: &Entry,
+        entry: &ConfigEntry,
         member: MemberId,
         take: bool,
-        over: Option<i64>,
+        expected_revision: Option<i64>,
     ) -> Result<(), NodeError> {
         let config = &entry.bundle.config;
         let secrets = entry.bundle.secrets.as_ref();
         let host = self.facts(entry);
-        let by = |url: &str| machine_plan::render::proxy_for(config, &host, secrets, url);
-        let job = Job::new(
+        let proxy_for = |url: &str| machine_plan::render::proxy_for(config, &host, secrets, url);
+        let job = BackupJob::new(
             config,
             secrets,
             member,
-            facts::look(config).node_ip,
-            over,
-            by,
+            facts::observe_host(config).node_ip,
+            expected_revision,
+            proxy_for,
         );
-        let text = job.written().map_err(|error| NodeError::Etcd {
+        let text = job.to_json().map_err(|error| NodeError::Etcd {
             operation: "begin",
             object: "an etcd backup".to_owned(),
             why: format!("{error:#}"),
         })?;
-        let folder = Folder::default();
-        folder.make().map_err(|source| NodeError::File {
-            operation: "make",
-            path: folder.to_string(),
-            source,
-        })?;
-        let work = if take { &TAKES } else { &SENDS };
-        files::set_note(&work.path(), text.expose())?;
-        self.systemd.begin(work.unit).await
+        let folder = BackupDirectory::default();
+        folder
+            .create_if_missing()
+            .map_err(|source| NodeError::File {
+                operation: "make",
+                path: folder.to_string(),
+                source,
+            })?;
+        let helper = if take { &BACKUP_HELPER } else { &UPLOAD_HELPER };
+        files::set_note(&helper.job_path(), text.expose())?;
+        self.systemd.start_without_waiting(helper.unit).await
     }
 }
 
 /// Returns the result for a run whose process exited without writing one.
-fn broken_off(work: &Work) -> RunEnd {
-    let unit = work.unit.trim_end_matches(".service");
-    let failure = |what: &str| Failure {
-        why: format!("{what} was interrupted: its process exited without reporting a result"),
+fn interrupted_result(helper: &HelperProcess) -> BackupRunResult {
+    let unit = helper.unit.trim_end_matches(".service");
+    let failure = |subject: &str| BackupFailure {
+        why: format!("{subject} was interrupted: its process exited without reporting a result"),
         next: format!("machinectl logs {unit}"),
     };
-    let end = RunEnd {
+    let end = BackupRunResult {
         at: now_ms() / 1000,
-        ..RunEnd::default()
+        ..BackupRunResult::default()
     };
-    if work.unit == SENDS.unit {
-        RunEnd {
+    if helper.unit == UPLOAD_HELPER.unit {
+        BackupRunResult {
             unsent: Some(failure("sending")),
             ..end
         }
     } else {
-        RunEnd {
+        BackupRunResult {
             failed: Some(failure("the etcd backup")),
             ..end
         }

@@ -4,114 +4,125 @@
 use std::time::Duration;
 
 use machine_config::removed_apis;
-use machine_plan::desired::Desired;
-use machine_plan::minors::{Part, minor_of, skew};
-use machine_plan::observed::Observed;
-use machine_plan::render::CONTROLLERS;
+use machine_plan::desired::DesiredState;
+use machine_plan::minor_versions::{VersionedComponent, parse_minor_version, skew};
+use machine_plan::observed::ObservedState;
+use machine_plan::render::LEADER_ELECTED_COMPONENTS;
 use serde_json::Value;
 
 use crate::Node;
-use crate::kube::{ClusterAccess, Error, KubeClient};
+use crate::kube::{ClusterAccess, KubeClient, KubeError};
 use crate::kube::{endpoint, pods, retire};
-use crate::ledger::Entry;
+use crate::ledger::ConfigEntry;
 use crate::upgrade::rollout::cluster;
 
-const ANSWERS: Duration = Duration::from_secs(5);
+const VERSION_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How many objects of a removed API are named in a message.
-const NAMED: usize = 5;
+const MAX_LISTED_OBJECTS: usize = 5;
 
-pub(crate) async fn of_api_server(client: &KubeClient) -> Option<u16> {
-    version(client).await.ok()?
+pub(crate) async fn query_api_server_minor(client: &KubeClient) -> Option<u16> {
+    fetch_minor_version(client).await.ok()?
 }
 
-async fn version(client: &KubeClient) -> Result<Option<u16>, Error> {
-    let answer = tokio::time::timeout(ANSWERS, client.get::<Value>("/version")).await;
-    let answer = answer.map_err(|_| Error::Slow(ANSWERS.as_secs()))??;
-    Ok(answer["gitVersion"].as_str().and_then(minor_of))
+async fn fetch_minor_version(client: &KubeClient) -> Result<Option<u16>, KubeError> {
+    let response = tokio::time::timeout(VERSION_TIMEOUT, client.get::<Value>("/version")).await;
+    let response = response.map_err(|_| KubeError::Timeout(VERSION_TIMEOUT.as_secs()))??;
+    Ok(response["gitVersion"]
+        .as_str()
+        .and_then(parse_minor_version))
 }
 
 impl Node {
     /// Returns the minor version of the API server at the cluster's endpoint. If the API server refuses
     /// anonymous requests, the request is repeated with this machine's certificate.
-    pub async fn cluster_minor(&self, entry: &Entry) -> Option<u16> {
+    pub async fn cluster_minor(&self, entry: &ConfigEntry) -> Option<u16> {
         let config = &entry.bundle.config;
-        let anonymous = endpoint::client(config, entry.bundle.secrets.as_ref()?)?;
-        match version(&anonymous).await {
-            Err(Error::Refused { .. }) => {
+        let anonymous = endpoint::anonymous_client(config, entry.bundle.secrets.as_ref()?)?;
+        match fetch_minor_version(&anonymous).await {
+            Err(KubeError::Refused { .. }) => {
                 let access = if config.role().is_control_plane() {
-                    ClusterAccess::elsewhere(config)
+                    ClusterAccess::via_endpoint(config)
                 } else {
                     self.access(entry)
                 };
-                of_api_server(&self.endpoint.client(&access).ok()?).await
+                query_api_server_minor(&self.endpoint.client(&access).ok()?).await
             }
-            answer => answer.ok()?,
+            response => response.ok()?,
         }
     }
 
-    pub(crate) async fn api_server_minor(&self, entry: &Entry) -> Option<u16> {
-        of_api_server(&self.kube.client(&self.access(entry)).ok()?).await
+    pub(crate) async fn api_server_minor(&self, entry: &ConfigEntry) -> Option<u16> {
+        query_api_server_minor(&self.kube.client(&self.access(entry)).ok()?).await
     }
 
     /// Returns the minor version that a component is running, if it responds. The controllers do
     /// not report a version, so that of their manifests is used once their pods have started and
     /// listen; kubelet stops the previous pod first.
-    pub async fn answers(
+    pub async fn running_minor(
         &self,
-        entry: &Entry,
-        part: Part,
-        desired: &Desired,
-        observed: &Observed,
+        entry: &ConfigEntry,
+        component: VersionedComponent,
+        desired: &DesiredState,
+        observed: &ObservedState,
     ) -> Option<u16> {
-        match part {
-            Part::Etcd => {
-                let own = observed.etcd.own_id(&desired.etcd.peer_url)?;
-                minor_of(&observed.etcd.told.get(&own)?.version)
+        match component {
+            VersionedComponent::Etcd => {
+                let own = observed.etcd.own_member_id(&desired.etcd.peer_url)?;
+                parse_minor_version(&observed.etcd.told.get(&own)?.version)
             }
-            Part::ApiServer => self.api_server_minor(entry).await,
-            Part::Controllers => {
-                for ((name, port), wanted) in CONTROLLERS.into_iter().zip(&desired.controllers) {
-                    if !pods::has_begun(desired.pod_logs(), name, &desired.hostname, wanted)
-                        || !retire::listens(port).await
+            VersionedComponent::ApiServer => self.api_server_minor(entry).await,
+            VersionedComponent::Controllers => {
+                for ((name, port), manifest) in LEADER_ELECTED_COMPONENTS
+                    .into_iter()
+                    .zip(&desired.controllers)
+                {
+                    if !pods::has_started(desired.pod_logs_dir(), name, &desired.hostname, manifest)
+                        || !retire::is_listening(port).await
                     {
                         return None;
                     }
                 }
-                desired.minor(part)
+                desired.minor_version(component)
             }
-            Part::Kubelet => minor_of(&observed.kube.node.seen()?.kubelet_version),
+            VersionedComponent::Kubelet => {
+                parse_minor_version(&observed.kube.node.seen()?.kubelet_version)
+            }
         }
     }
 
     /// Returns the reasons why the API servers cannot be upgraded from minor version `from` to
     /// `to`: kubelets that would be too old, and objects of removed APIs that would be lost.
-    pub async fn objections(
+    pub async fn upgrade_blockers(
         &self,
-        entry: &Entry,
+        entry: &ConfigEntry,
         from: u16,
         to: u16,
     ) -> Result<Vec<String>, String> {
         let client = self.kube.client(&self.access(entry))?;
-        let mut found = skew::against(to, &cluster::kubelets(&client).await?);
+        let mut blockers =
+            skew::upgrade_blockers(to, &cluster::list_kubelet_versions(&client).await?);
         for minor in from + 1..=to {
-            for api in removed_apis(minor).into_iter().filter(|api| !api.lives_on) {
-                let what = format!("{} in {}", api.resource, api.api_version);
+            for api in removed_apis(minor)
+                .into_iter()
+                .filter(|api| !api.has_other_version)
+            {
+                let resource = format!("{} in {}", api.resource, api.api_version);
                 let list = match client
                     .get::<Value>(&format!(
-                        "/apis/{}/{}?limit={NAMED}",
+                        "/apis/{}/{}?limit={MAX_LISTED_OBJECTS}",
                         api.api_version, api.resource
                     ))
                     .await
                 {
-                    Err(Error::Refused { code: 404, .. }) => continue,
-                    list => list.map_err(|e| format!("cannot list {what}: {e}"))?,
+                    Err(KubeError::Refused { code: 404, .. }) => continue,
+                    list => list.map_err(|e| format!("cannot list {resource}: {e}"))?,
                 };
                 let name = |object: &Value| {
-                    let words = ["namespace", "name"]
+                    let parts = ["namespace", "name"]
                         .iter()
                         .filter_map(|key| object["metadata"][key].as_str());
-                    words.collect::<Vec<_>>().join("/")
+                    parts.collect::<Vec<_>>().join("/")
                 };
                 let names: Vec<_> = list["items"]
                     .as_array()
@@ -128,13 +139,13 @@ impl Node {
                     ""
                 };
                 if !names.is_empty() {
-                    found.push(format!(
-                        "Kubernetes v1.{minor} cannot read {what}: delete {}{more}",
+                    blockers.push(format!(
+                        "Kubernetes v1.{minor} cannot read {resource}: delete {}{more}",
                         names.join(", ")
                     ));
                 }
             }
         }
-        Ok(found)
+        Ok(blockers)
     }
 }

@@ -3,21 +3,26 @@
 use futures_util::Stream;
 use machine_plan::action::Action;
 
-use crate::ledger::Entry;
+use crate::ledger::ConfigEntry;
 use crate::{Node, NodeError};
 
 impl Node {
     /// Yields an item for each change of the kubelets' serving CSRs, until the API server ends the
     /// watch. Runs on control planes.
-    pub async fn serving(&self, entry: &Entry) -> Result<impl Stream<Item = ()> + use<>, String> {
-        self.kube.serving_changes(&self.access(entry)).await
+    pub async fn watch_serving_csrs(
+        &self,
+        entry: &ConfigEntry,
+    ) -> Result<impl Stream<Item = ()> + use<>, String> {
+        self.kube.watch_serving_csrs(&self.access(entry)).await
     }
 
     pub(crate) async fn execute_serving(
         &self,
-        entry: &Entry,
+        entry: &ConfigEntry,
         action: &Action,
     ) -> Result<(), NodeError> {
-        self.kube.decide(&self.access(entry), action).await
+        self.kube
+            .apply_csr_decision(&self.access(entry), action)
+            .await
     }
 }

@@ -6,11 +6,14 @@ use std::path::Path;
 use std::sync::{Mutex, PoisonError};
 use std::time::SystemTime;
 
-use machine_config::{Bundle, ClusterSecrets};
-use machine_pki::{Authority, AuthorityKind, Secret, inspect, issued_by, key_matches};
+use machine_config::{ClusterSecrets, ConfigBundle};
+use machine_pki::{
+    CaKind, CertificateAuthority, Secret, inspect_certificate, is_issued_by,
+    key_matches_certificate,
+};
 use machine_plan::digest::digest;
-use machine_plan::observed::{LeafSeen, Probe};
-use machine_plan::render::{self, Leaf, Place};
+use machine_plan::observed::{ObservedLeaf, Probe};
+use machine_plan::render::{self, LeafLocation, LeafSpec};
 use machine_plan::yaml;
 use serde_json::Value;
 
@@ -20,66 +23,69 @@ use crate::{NodeError, files};
 /// Caches the inspection result of each leaf certificate until its files change. Checking
 /// signatures and keys is otherwise the main cost of a reconcile pass on a settled machine.
 #[derive(Default)]
-pub struct LeafCache(Mutex<BTreeMap<&'static str, (String, LeafSeen)>>);
+pub struct LeafCache(Mutex<BTreeMap<&'static str, (String, ObservedLeaf)>>);
 
 /// Reads and inspects each leaf certificate and its key on disk. Returns the results by certificate
 /// name.
-pub fn look(
-    leaves: &[Leaf],
-    bundle: &Bundle,
-    before: &LeafCache,
-) -> BTreeMap<String, Probe<LeafSeen>> {
+pub fn observe_leaves(
+    leaves: &[LeafSpec],
+    bundle: &ConfigBundle,
+    cache: &LeafCache,
+) -> BTreeMap<String, Probe<ObservedLeaf>> {
     leaves
         .iter()
-        .map(|leaf| (leaf.name.to_owned(), look_at(leaf, bundle, before)))
+        .map(|leaf| (leaf.name.to_owned(), observe_leaf(leaf, bundle, cache)))
         .collect()
 }
 
-fn look_at(leaf: &Leaf, bundle: &Bundle, before: &LeafCache) -> Probe<LeafSeen> {
+fn observe_leaf(leaf: &LeafSpec, bundle: &ConfigBundle, cache: &LeafCache) -> Probe<ObservedLeaf> {
     let missing = |path: &str| !Path::new(path).exists();
     let found = match &leaf.place {
-        Place::Pair { certificate, key } if missing(certificate) || missing(key) => {
+        LeafLocation::Pair { certificate, key } if missing(certificate) || missing(key) => {
             return Probe::Absent;
         }
-        Place::Kubeconfig { path, .. } if missing(path) => return Probe::Absent,
-        Place::Pair { certificate, key } => read_pair(certificate, key),
-        Place::Kubeconfig { path, .. } => read_kubeconfig(path),
+        LeafLocation::Kubeconfig { path, .. } if missing(path) => return Probe::Absent,
+        LeafLocation::Pair { certificate, key } => read_pair(certificate, key),
+        LeafLocation::Kubeconfig { path, .. } => read_kubeconfig(path),
     };
-    let seen = found.and_then(|found| before.check(leaf, found, bundle));
-    seen.map_or_else(Probe::Unreadable, Probe::Seen)
+    let observed = found.and_then(|found| cache.check(leaf, found, bundle));
+    observed.map_or_else(Probe::Unreadable, Probe::Seen)
 }
 
 impl LeafCache {
     fn check(
         &self,
-        leaf: &Leaf,
+        leaf: &LeafSpec,
         (certificate, key, server): (String, Secret, Option<String>),
-        bundle: &Bundle,
-    ) -> Result<LeafSeen, String> {
+        bundle: &ConfigBundle,
+    ) -> Result<ObservedLeaf, String> {
         let secrets = bundle.secrets.as_ref();
-        let authority = secrets.and_then(|s| authority_certificate(s, leaf.authority));
+        let authority = secrets.and_then(|s| ca_certificate(s, leaf.authority));
         let parts = [
             certificate.as_str(),
             key.expose(),
             authority.unwrap_or_default(),
             server.as_deref().unwrap_or_default(),
         ];
-        let mark = digest_of(&parts);
-        let mut before = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some((_, seen)) = before.get(leaf.name).filter(|(known, _)| *known == mark) {
-            return Ok(seen.clone());
+        let fingerprint = digest_of(&parts);
+        let mut cache = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some((_, observed)) = cache
+            .get(leaf.name)
+            .filter(|(known, _)| *known == fingerprint)
+        {
+            return Ok(observed.clone());
         }
-        let seen = LeafSeen {
-            facts: inspect(&certificate).map_err(|e| e.to_string())?,
-            key_matches: key_matches(&certificate, &key),
-            authority_matches: authority.is_some_and(|ca| issued_by(&certificate, ca)),
+        let observed = ObservedLeaf {
+            facts: inspect_certificate(&certificate).map_err(|e| e.to_string())?,
+            key_matches: key_matches_certificate(&certificate, &key),
+            authority_matches: authority.is_some_and(|ca| is_issued_by(&certificate, ca)),
             authority_ends: authority
-                .and_then(|ca| inspect(ca).ok())
+                .and_then(|ca| inspect_certificate(ca).ok())
                 .map_or(0, |facts| facts.not_after),
             server,
         };
-        before.insert(leaf.name, (mark, seen.clone()));
-        Ok(seen)
+        cache.insert(leaf.name, (fingerprint, observed.clone()));
+        Ok(observed)
     }
 }
 
@@ -89,16 +95,17 @@ fn digest_of(parts: &[&str]) -> String {
     digest(each.join(" ").as_bytes())
 }
 
-type ReadPair = Result<(String, Secret, Option<String>), String>;
+type KeyPairResult = Result<(String, Secret, Option<String>), String>;
 
-fn read_pair(certificate: &str, key: &str) -> ReadPair {
+fn read_pair(certificate: &str, key: &str) -> KeyPairResult {
     let read = |path: &str| std::fs::read_to_string(path).map_err(|e| format!("{path}: {e}"));
     Ok((read(certificate)?, Secret::new(read(key)?), None))
 }
 
-fn read_kubeconfig(path: &str) -> ReadPair {
+fn read_kubeconfig(path: &str) -> KeyPairResult {
     let text = Secret::new(std::fs::read_to_string(path).map_err(|e| format!("{path}: {e}"))?);
-    let config = yaml::read_one(text.expose()).map_err(|_| format!("{path} is not valid YAML"))?;
+    let config = yaml::parse_single_document(text.expose())
+        .map_err(|_| format!("{path} is not valid YAML"))?;
     let field = |pointer: &str| {
         let value = config.pointer(pointer).and_then(Value::as_str);
         value.ok_or_else(|| format!("kubeconfig {path} has no field {pointer}"))
@@ -118,7 +125,7 @@ fn read_kubeconfig(path: &str) -> ReadPair {
 }
 
 /// Generates a key, issues a leaf certificate for it, and writes both to disk.
-pub fn issue(leaf: &Leaf, bundle: &Bundle, now: SystemTime) -> Result<(), NodeError> {
+pub fn issue(leaf: &LeafSpec, bundle: &ConfigBundle, now: SystemTime) -> Result<(), NodeError> {
     let fail = |why: String| NodeError::Leaf {
         leaf: leaf.name.to_owned(),
         why,
@@ -127,23 +134,23 @@ pub fn issue(leaf: &Leaf, bundle: &Bundle, now: SystemTime) -> Result<(), NodeEr
         .secrets
         .as_ref()
         .ok_or_else(|| fail("this machine's config has no cluster secrets".into()))?;
-    let authority = authority(secrets, leaf.authority).map_err(fail)?;
+    let authority = load_ca(secrets, leaf.authority).map_err(fail)?;
     let issued = authority
         .issue(&leaf.request, now)
         .map_err(|e| fail(e.to_string()))?;
     let written = match &leaf.place {
         // Write the key first. After a power failure between the two writes, the key and
         // certificate do not match, and the next reconcile pass reissues them.
-        Place::Pair { certificate, key } => put(key, issued.key.expose(), 0o600)
-            .and_then(|()| put(certificate, &issued.certificate_pem, 0o644)),
-        Place::Kubeconfig {
+        LeafLocation::Pair { certificate, key } => write_file(key, issued.key.expose(), 0o600)
+            .and_then(|()| write_file(certificate, &issued.certificate_pem, 0o644)),
+        LeafLocation::Kubeconfig {
             path,
             server,
             user,
             cluster,
         } => {
             // Embed the certificate of the CA that has just signed the leaf certificate.
-            let ca = authority_certificate(secrets, leaf.authority).unwrap_or_default();
+            let ca = ca_certificate(secrets, leaf.authority).unwrap_or_default();
             let text = render::kubeconfig(
                 cluster,
                 server,
@@ -152,13 +159,13 @@ pub fn issue(leaf: &Leaf, bundle: &Bundle, now: SystemTime) -> Result<(), NodeEr
                 &issued.certificate_pem,
                 &issued.key,
             );
-            put(path, text.expose(), 0o600)
+            write_file(path, text.expose(), 0o600)
         }
     };
     written.map_err(|e| fail(e.to_string()))
 }
 
-fn put(path: &str, text: &str, mode: u32) -> std::io::Result<()> {
+fn write_file(path: &str, text: &str, mode: u32) -> std::io::Result<()> {
     let path = Path::new(path);
     // Certificate directories are world-readable because pods mount them.
     files::make_parent(path, 0o644)?;
@@ -167,16 +174,16 @@ fn put(path: &str, text: &str, mode: u32) -> std::io::Result<()> {
 
 /// Loads the CA of the given kind for signing. Fails if this machine does not hold the CA's private
 /// key.
-pub fn authority(secrets: &ClusterSecrets, kind: AuthorityKind) -> Result<Authority, String> {
+pub fn load_ca(secrets: &ClusterSecrets, kind: CaKind) -> Result<CertificateAuthority, String> {
     let pair = secrets.ca(kind);
     let pair = pair.ok_or_else(|| format!("the cluster secrets contain no {kind:?} CA"))?;
     let key = pair
         .key
         .as_ref()
         .ok_or_else(|| format!("this machine does not have the private key of the {kind:?} CA"))?;
-    Authority::from_pem(kind, &pair.certificate, key).map_err(|e| e.to_string())
+    CertificateAuthority::from_pem(kind, &pair.certificate, key).map_err(|e| e.to_string())
 }
 
-fn authority_certificate(secrets: &ClusterSecrets, kind: AuthorityKind) -> Option<&str> {
+fn ca_certificate(secrets: &ClusterSecrets, kind: CaKind) -> Option<&str> {
     secrets.ca(kind).map(|pair| pair.certificate.as_str())
 }

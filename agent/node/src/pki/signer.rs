@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::Context;
 use hyper_util::rt::TokioIo;
 use machine_config::{ClusterSecrets, MachineIdentity};
-use machine_pki::SigningRequest;
+use machine_pki::CsrWithKey;
 use machined_proto::v1;
 use machined_proto::v1::machine_service_client::MachineServiceClient;
 use rustls::crypto::aws_lc_rs;
@@ -22,9 +22,9 @@ use tonic::transport::{Channel, Endpoint};
 const SIGNING_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A mutual TLS connection to another machine's API.
-pub struct Link {
+pub struct MachineConnection {
     /// The remote `host:port`, used in messages.
-    pub at: String,
+    pub address: String,
     pub(crate) channel: Channel,
 }
 
@@ -33,22 +33,22 @@ pub struct Link {
 pub async fn connect(
     at: (&str, u16),
     secrets: &ClusterSecrets,
-    own: &MachineIdentity,
-) -> anyhow::Result<Link> {
-    connect_to(at.0, at.0, at.1, secrets, own).await
+    identity: &MachineIdentity,
+) -> anyhow::Result<MachineConnection> {
+    connect_with_server_name(at.0, at.0, at.1, secrets, identity).await
 }
 
 /// Connects to the machine API at `host` and `port`, and requires the server certificate to be
 /// valid for `name`.
-pub(crate) async fn connect_to(
+pub(crate) async fn connect_with_server_name(
     name: &str,
     host: &str,
     port: u16,
     secrets: &ClusterSecrets,
-    own: &MachineIdentity,
-) -> anyhow::Result<Link> {
+    identity: &MachineIdentity,
+) -> anyhow::Result<MachineConnection> {
     let at = format!("{host}:{port}");
-    let tls = client(secrets, own)?;
+    let tls = tls_client_config(secrets, identity)?;
     let stream = async {
         let tcp = TcpStream::connect((host, port)).await?;
         let name = ServerName::try_from(name.to_owned()).map_err(std::io::Error::other)?;
@@ -73,47 +73,53 @@ pub(crate) async fn connect_to(
         .connect_with_connector(connector)
         .await
         .with_context(|| format!("HTTP/2 handshake with {at} failed"))?;
-    Ok(Link { at, channel })
+    Ok(MachineConnection {
+        address: at,
+        channel,
+    })
 }
 
 /// Whether the call failed with gRPC status `Unavailable`, which means that the server is not ready
 /// yet.
-pub fn too_early(error: &anyhow::Error) -> bool {
+pub fn is_unavailable(error: &anyhow::Error) -> bool {
     let status = error.downcast_ref::<tonic::Status>();
     status.is_some_and(|status| status.code() == tonic::Code::Unavailable)
 }
 
 /// Generates a key and has the connected control plane machine issue a certificate for it.
-pub async fn sign(
-    link: &Link,
+pub async fn request_certificate(
+    connection: &MachineConnection,
     name: &str,
     purpose: v1::CertificatePurpose,
 ) -> anyhow::Result<MachineIdentity> {
-    let asked = SigningRequest::generate(name)?;
+    let signing_request = CsrWithKey::generate(name)?;
     let request = v1::SignCertificateRequest {
-        csr_pem: asked.csr_pem,
+        csr_pem: signing_request.csr_pem,
         purpose: purpose.into(),
     };
-    let answer = MachineServiceClient::new(link.channel.clone())
+    let response = MachineServiceClient::new(connection.channel.clone())
         .sign_certificate(request)
         .await
         .map_err(|status| {
-            let why = format!("{}: {}", link.at, status.message());
+            let why = format!("{}: {}", connection.address, status.message());
             anyhow::Error::new(status).context(why)
         })?;
     Ok(MachineIdentity {
-        certificate: answer.into_inner().certificate_pem,
-        key: asked.key,
+        certificate: response.into_inner().certificate_pem,
+        key: signing_request.key,
     })
 }
 
-fn client(secrets: &ClusterSecrets, own: &MachineIdentity) -> anyhow::Result<Arc<ClientConfig>> {
+fn tls_client_config(
+    secrets: &ClusterSecrets,
+    identity: &MachineIdentity,
+) -> anyhow::Result<Arc<ClientConfig>> {
     let mut roots = RootCertStore::empty();
     for root in CertificateDer::pem_slice_iter(secrets.machine_ca.certificate.as_bytes()) {
         roots.add(root?)?;
     }
-    let chain = CertificateDer::pem_slice_iter(own.certificate.as_bytes());
-    let key = PrivateKeyDer::from_pem_slice(own.key.expose().as_bytes())?;
+    let chain = CertificateDer::pem_slice_iter(identity.certificate.as_bytes());
+    let key = PrivateKeyDer::from_pem_slice(identity.key.expose().as_bytes())?;
     let mut config = ClientConfig::builder_with_provider(Arc::new(aws_lc_rs::default_provider()))
         .with_protocol_versions(&[&rustls::version::TLS13])?
         .with_root_certificates(roots)

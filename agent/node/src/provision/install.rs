@@ -2,9 +2,9 @@
 
 mod boot_entry;
 mod fat;
+pub mod installer_image;
 mod layout;
-pub mod medium;
-mod renew;
+mod reinstall;
 pub(crate) mod state;
 mod sync_time;
 mod write;
@@ -15,35 +15,35 @@ use std::time::Duration;
 
 use anyhow::Context;
 use machine_config::DiskSelector;
-use machine_plan::disks::{self as plan, Disk, Refusal};
+use machine_plan::disks::{self as plan, Disk, DiskRefusal};
 use tokio::sync::watch;
 
-use crate::Tell;
+use crate::EventSink;
 use crate::boot;
 use crate::host::systemd::Systemd;
-use crate::ledger::Acceptance;
+use crate::ledger::ConfigSubmission;
 use crate::storage::disks;
 use crate::upgrade::kernel_arguments;
 
 use write::InstallSource;
 
 /// The `systemd-repart` definitions that create the etcd and state partitions on every system disk.
-const DEFINITIONS: &str = "/usr/lib/repart.d";
+const REPART_DEFINITIONS: &str = "/usr/lib/repart.d";
 
 /// Delay before the reboot, so that clients that watch the install receive its result.
-const LAST_WORD: Duration = Duration::from_secs(2);
+const REBOOT_DELAY: Duration = Duration::from_secs(2);
 
 /// The progress, in percent, that is reported once the image has been copied.
-const COPIED: u64 = 85;
+const PERCENT_AFTER_COPY: u64 = 85;
 
 /// The state of an install to disk.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub enum Progress {
+pub enum InstallProgress {
     /// No install has started.
     #[default]
     None,
     /// An install is running.
-    Doing {
+    Running {
         /// The device path of the target disk.
         device: String,
         /// The name of the current step.
@@ -61,165 +61,180 @@ pub enum Progress {
 /// Installs the OS to a disk. Only one install runs at a time.
 pub struct Installer {
     source: InstallSource,
-    heard: Tell,
-    progress: watch::Sender<Progress>,
+    emit_event: EventSink,
+    progress: watch::Sender<InstallProgress>,
 }
 
 impl Installer {
     /// Creates an installer that copies the files in `source` from the installer image.
-    pub fn new(source: InstallSource, heard: Tell) -> Arc<Self> {
+    pub fn new(source: InstallSource, emit_event: EventSink) -> Arc<Self> {
         Arc::new(Self {
             source,
-            heard,
+            emit_event,
             progress: watch::Sender::default(),
         })
     }
 
     /// Returns a receiver for the current install progress and its updates.
-    pub fn progress(&self) -> watch::Receiver<Progress> {
+    pub fn progress(&self) -> watch::Receiver<InstallProgress> {
         self.progress.subscribe()
     }
 
     /// Reboots into a disk that already has an installation. Returns `false` without rebooting if
     /// repeated attempts to boot that disk have failed or there are no EFI variables.
-    pub async fn go_to(&self, disk: &Disk) -> anyhow::Result<bool> {
-        let told = boot_entry::send_to(disk).await?;
-        if told {
-            restart(&self.heard).await;
+    pub async fn reboot_into_disk(&self, disk: &Disk) -> anyhow::Result<bool> {
+        let selected = boot_entry::set_next_boot_disk(disk).await?;
+        if selected {
+            restart(&self.emit_event).await;
         }
-        Ok(told)
+        Ok(selected)
     }
 
     /// Starts an install in the background, unless one is already running. [`Installer::progress`]
     /// reports the result.
-    pub fn begin(self: &Arc<Self>, disk: &Disk, accepted: Acceptance) {
+    pub fn start_install(self: &Arc<Self>, disk: &Disk, accepted: ConfigSubmission) {
         let device = disk.path.clone();
-        if !self.claim(&device) {
+        if !self.try_claim(&device) {
             return;
         }
         let name = accepted.bundle.config.hostname().to_string();
-        self.tell(&name, &format!("is being installed on {disk}"));
+        self.report(&name, &format!("is being installed on {disk}"));
         let this = Arc::clone(self);
         tokio::spawn(async move {
             match this.install(PathBuf::from(&device), accepted).await {
                 Ok(speed) => {
-                    this.tell(
+                    this.report(
                         &name,
                         &format!("is installed on {device} and will reboot from that disk"),
                     );
                     let speed = speed.unwrap_or_default();
                     if !speed.is_empty() {
-                        this.tell(&device, &speed);
+                        this.report(&device, &speed);
                     }
-                    this.progress.send_replace(Progress::Done(speed));
-                    tokio::time::sleep(LAST_WORD).await;
-                    restart(&this.heard).await;
+                    this.progress.send_replace(InstallProgress::Done(speed));
+                    tokio::time::sleep(REBOOT_DELAY).await;
+                    restart(&this.emit_event).await;
                 }
                 Err(error) => {
                     let why = format!("{error:#}");
-                    this.tell(&name, &format!("could not be installed on {device}: {why}"));
-                    this.progress.send_replace(Progress::Failed(why));
+                    this.report(&name, &format!("could not be installed on {device}: {why}"));
+                    this.progress.send_replace(InstallProgress::Failed(why));
                 }
             }
         });
     }
 
     /// Marks an install as running. Returns `false` if another install is running or has succeeded.
-    fn claim(&self, device: &str) -> bool {
+    fn try_claim(&self, device: &str) -> bool {
         self.progress.send_if_modified(|progress| {
-            let free = !matches!(progress, Progress::Doing { .. } | Progress::Done(_));
+            let free = !matches!(
+                progress,
+                InstallProgress::Running { .. } | InstallProgress::Done(_)
+            );
             if free {
-                *progress = doing(device, "partitions", 0);
+                *progress = running_progress(device, "partitions", 0);
             }
             free
         })
     }
 
-    fn tell(&self, name: &str, what: &str) {
-        boot::console(&format!("machined: {name} {what}"));
-        (self.heard)(name, what.to_owned());
+    fn report(&self, name: &str, message: &str) {
+        boot::write_to_consoles(&format!("machined: {name} {message}"));
+        (self.emit_event)(name, message.to_owned());
     }
 
-    async fn install(&self, disk: PathBuf, accepted: Acceptance) -> anyhow::Result<Option<String>> {
+    async fn install(
+        &self,
+        disk: PathBuf,
+        accepted: ConfigSubmission,
+    ) -> anyhow::Result<Option<String>> {
         let device = disk.display().to_string();
         let at = |step: &'static str, percent: u32| {
-            self.progress.send_replace(doing(&device, step, percent));
+            self.progress
+                .send_replace(running_progress(&device, step, percent));
         };
-        let layout = write::partition(&self.source, &disk).await?;
+        let layout = write::write_partition_table(&self.source, &disk).await?;
         let (source, target) = (self.source.clone(), disk.clone());
         let (progress, copied) = (self.progress.clone(), device.clone());
-        blocking(move || {
-            write::copy(&source, &target, layout, |done, all| {
-                let percent = u32::try_from(done * COPIED / all.max(1)).unwrap_or(0);
-                progress.send_replace(doing(&copied, "copying", percent));
+        run_blocking(move || {
+            write::copy_image(&source, &target, layout, |done, all| {
+                let percent = u32::try_from(done * PERCENT_AFTER_COPY / all.max(1)).unwrap_or(0);
+                progress.send_replace(running_progress(&copied, "copying", percent));
             })
         })
         .await?;
         at("file systems", 85);
-        write::make_state(&disk, Path::new(DEFINITIONS)).await?;
+        write::create_state_partitions(&disk, Path::new(REPART_DEFINITIONS)).await?;
         at("config", 95);
         let arguments = accepted.bundle.config.hardware().kernel_arguments.clone();
-        let partition = disks::partition(&disk, "state").await?;
-        write::forget(&partition)?;
-        let speed = blocking(move || state::keep(&partition, accepted)).await?;
+        let partition = disks::wait_for_partition(&disk, "state").await?;
+        write::drop_page_cache(&partition)?;
+        let speed = run_blocking(move || state::store_first_config(&partition, accepted)).await?;
         let (source, target) = (self.source.clone(), disk.clone());
-        blocking(move || write::finish(&source, &target, layout)).await?;
+        run_blocking(move || write::write_boot_block(&source, &target, layout)).await?;
         at("boot entry", 99);
-        self.start_from(&disk, &arguments).await;
+        self.configure_boot(&disk, &arguments).await;
         Ok(speed)
     }
 
     /// Writes the kernel arguments for the boot loader, and puts the disk first in the firmware's
     /// boot order.
-    async fn start_from(&self, disk: &Path, arguments: &[String]) {
+    async fn configure_boot(&self, disk: &Path, arguments: &[String]) {
         // These arguments need no trial boot. If writing them fails now, the agent writes them
         // again after the first boot.
-        let told = async {
-            let loader = disks::partition(disk, "esp").await?;
-            write::forget(&loader)?;
-            kernel_arguments::install(&loader, arguments).await
+        let selected = async {
+            let loader = disks::wait_for_partition(disk, "esp").await?;
+            write::drop_page_cache(&loader)?;
+            kernel_arguments::install_kernel_arguments(&loader, arguments).await
         };
-        if let Err(error) = told.await {
-            self.tell(
+        if let Err(error) = selected.await {
+            self.report(
                 "the machine",
-                &format!("will boot without its configured kernel arguments the first time: {error:#}"),
+                &format!(
+                    "will boot without its configured kernel arguments the first time: {error:#}"
+                ),
             );
         }
-        if let Err(error) = boot_entry::prefer(disk).await {
+        if let Err(error) = boot_entry::set_default_boot_disk(disk).await {
             let why = format!(
                 "cannot put {} first in the firmware's boot order: {error:#}",
                 disk.display()
             );
-            self.tell("the machine", &why);
+            self.report("the machine", &why);
         }
     }
 }
 
-fn doing(device: &str, step: &'static str, percent: u32) -> Progress {
-    Progress::Doing {
+fn running_progress(device: &str, step: &'static str, percent: u32) -> InstallProgress {
+    InstallProgress::Running {
         device: device.to_owned(),
         step,
         percent,
     }
 }
 
-async fn blocking<T: Send + 'static>(
+async fn run_blocking<T: Send + 'static>(
     work: impl FnOnce() -> anyhow::Result<T> + Send + 'static,
 ) -> anyhow::Result<T> {
     let done = tokio::task::spawn_blocking(work).await;
     done.context("the install task panicked or was canceled")?
 }
 
-async fn restart(heard: &Tell) {
+async fn restart(emit_event: &EventSink) {
     if let Err(error) = Systemd::default().reboot().await {
-        boot::console(&format!("machined: cannot reboot; power-cycle this machine: {error}"));
-        heard("restart", error.to_string());
+        boot::write_to_consoles(&format!(
+            "machined: cannot reboot; power-cycle this machine: {error}"
+        ));
+        emit_event("restart", error.to_string());
     }
 }
 
 /// Returns the disk that a config's disk selector matches.
-pub fn choose<'a>(disks: &'a [Disk], wish: &DiskSelector) -> Result<&'a Disk, Refusal> {
-    plan::choose(disks, &disks::followed(wish))
+pub fn select_install_disk<'a>(
+    disks: &'a [Disk],
+    selector: &DiskSelector,
+) -> Result<&'a Disk, DiskRefusal> {
+    plan::choose_install_disk(disks, &disks::resolve_selector_path(selector))
 }
 
 #[cfg(test)]

@@ -12,72 +12,72 @@ use std::path::Path;
 
 use anyhow::{Context, ensure};
 use machine_config::MachineConfig;
-use machine_plan::render::ETCD_DATA;
-use machine_plan::reset::{Storage, Wipe};
+use machine_plan::render::ETCD_DATA_DIR;
+use machine_plan::reset::{StorageInventory, WipeTargets};
 use rustix::fs::{StatVfsMountFlags, statvfs};
 
 use crate::host::systemd::Systemd;
 use crate::storage::disks;
-use crate::storage::disks::table::{self, Entry};
-use crate::upgrade::boot_loader::esp::{self, Esp};
+use crate::storage::disks::table::{self, PartitionEntry};
+use crate::upgrade::boot_loader::esp::{self, MountedEsp};
 use crate::{durable, files};
 
 /// The state partition of the running system's disk, under either of its partition names
 /// (image/initrd/init).
-const OWN: &str = "/dev/machined/state";
+const STATE_DEVICE: &str = "/dev/machined/state";
 
 /// udev's link to any device with the label of a NoCloud seed.
-const SEED: &str = "/dev/machined/seed";
+const SEED_DEVICE: &str = "/dev/machined/seed";
 
 /// The normal GPT name of the state partition.
-const STATE: &str = "state";
+const STATE_NAME: &str = "state";
 /// The GPT name of the state partition while a wipe is pending.
-const DOOMED: &str = "state-reset";
+const PENDING_WIPE_NAME: &str = "state-reset";
 
 /// The file in which the agent passes the wipe request to [`run`].
-const ORDER: &str = "/run/machined/reset-order";
+const REQUEST_PATH: &str = "/run/machined/reset-order";
 
 /// The copy of the wipe request on the EFI system partition. It has no effect unless the state
 /// partition has been renamed.
-const RECORD: &str = "reset.json";
+const RECORD_FILE: &str = "reset.json";
 
 /// The free space, in bytes, that the record needs on the EFI system partition.
-const ROOM: u64 = 256 << 10;
+const MIN_FREE_BYTES: u64 = 256 << 10;
 
 /// The privileged unit that checks the EFI system partition.
-const CHECKS: &str = "machined-reset@check.service";
+const CHECK_UNIT: &str = "machined-reset@check.service";
 
 /// Collects the disk information needed to plan a reset. If the disks cannot be listed, the list is
 /// empty, which only prevents wiping additional disks.
-pub async fn storage(config: &MachineConfig, systemd: &Systemd) -> Storage {
-    let unfit = systemd.start(CHECKS).await.err().map(|_| {
-        format!("cannot record a reset on the boot partition; for the cause, run: machinectl logs {CHECKS}")
+pub async fn observe_storage(config: &MachineConfig, systemd: &Systemd) -> StorageInventory {
+    let unfit = systemd.start(CHECK_UNIT).await.err().map(|_| {
+        format!("cannot record a reset on the boot partition; for the cause, run: machinectl logs {CHECK_UNIT}")
     });
-    let listed = disks::known_and_pod_volumes()
+    let listed = disks::list_disks_and_pod_volumes()
         .await
         .inspect_err(|error| tracing::warn!("cannot list the disks: {error:#}"));
     let etcd = config
         .volumes()
         .iter()
-        .find(|volume| volume.mount_path == ETCD_DATA);
+        .find(|volume| volume.mount_path == ETCD_DATA_DIR);
     let (disks, pod_volumes) = listed.unwrap_or_default();
-    Storage {
+    StorageInventory {
         disks,
         pod_volumes,
-        has_seed: Path::new(SEED).exists(),
-        state: std::fs::canonicalize(OWN)
+        has_seed: Path::new(SEED_DEVICE).exists(),
+        state_partition: std::fs::canonicalize(STATE_DEVICE)
             .unwrap_or_default()
             .display()
             .to_string(),
-        etcd: etcd.map(|volume| disks::followed(&volume.disk)),
-        unfit,
+        etcd_disk: etcd.map(|volume| disks::resolve_selector_path(&volume.disk)),
+        wipe_blocker: unfit,
     }
 }
 
 /// Stores a wipe request for [`run`] to carry out.
-pub(crate) fn order(wipe: &Wipe) -> anyhow::Result<()> {
+pub(crate) fn store_wipe_request(wipe: &WipeTargets) -> anyhow::Result<()> {
     Ok(files::set_note(
-        Path::new(ORDER),
+        Path::new(REQUEST_PATH),
         &serde_json::to_string(wipe)?,
     )?)
 }
@@ -97,18 +97,19 @@ pub enum ResetStep {
 
 /// Runs one step in the helper process.
 pub async fn run(step: ResetStep) -> anyhow::Result<()> {
-    let disk = esp::disk(Path::new(OWN))?;
+    let disk = esp::parent_disk(Path::new(STATE_DEVICE))?;
     match step {
         ResetStep::Check => check(&disk).await,
         ResetStep::Start => {
-            let order = std::fs::read(ORDER).with_context(|| format!("cannot read {ORDER}"))?;
-            let esp = Esp::mount(Path::new(esp::OWN)).await?;
-            durable::replace(&esp.path().join(RECORD), &order, 0o600)
+            let request = std::fs::read(REQUEST_PATH)
+                .with_context(|| format!("cannot read {REQUEST_PATH}"))?;
+            let esp = MountedEsp::mount(Path::new(esp::SYSTEM_ESP_DEVICE)).await?;
+            durable::replace(&esp.path().join(RECORD_FILE), &request, 0o600)
                 .context("cannot write the wipe request to the boot partition")?;
             drop(esp);
-            call_state(&disk, DOOMED).await
+            rename_state_partition(&disk, PENDING_WIPE_NAME).await
         }
-        ResetStep::Cancel => call_state(&disk, STATE).await,
+        ResetStep::Cancel => rename_state_partition(&disk, STATE_NAME).await,
         ResetStep::Wipe => wipe::run(&disk).await,
     }
 }
@@ -116,29 +117,30 @@ pub async fn run(step: ResetStep) -> anyhow::Result<()> {
 /// Checks the preconditions of `Start` in advance. `Start` runs after the machine has left etcd,
 /// which is too late to refuse the reset.
 async fn check(disk: &Path) -> anyhow::Result<()> {
-    state(disk).await?;
-    let esp = Esp::mount(Path::new(esp::OWN)).await?;
-    let room = statvfs(esp.path()).context("cannot read the free space of the boot partition")?;
+    find_state_partition(disk).await?;
+    let esp = MountedEsp::mount(Path::new(esp::SYSTEM_ESP_DEVICE)).await?;
+    let stats = statvfs(esp.path()).context("cannot read the free space of the boot partition")?;
     ensure!(
-        !room.f_flag.contains(StatVfsMountFlags::RDONLY),
+        !stats.f_flag.contains(StatVfsMountFlags::RDONLY),
         "the boot partition is read-only"
     );
     ensure!(
-        room.f_bavail.saturating_mul(room.f_frsize) >= ROOM,
+        stats.f_bavail.saturating_mul(stats.f_frsize) >= MIN_FREE_BYTES,
         "the boot partition is full"
     );
     Ok(())
 }
 
-async fn state(disk: &Path) -> anyhow::Result<Entry> {
-    let mut entries = table::read(disk).await?.into_iter();
-    let found = entries.find(|entry| [STATE, DOOMED].contains(&entry.name.as_str()));
+async fn find_state_partition(disk: &Path) -> anyhow::Result<PartitionEntry> {
+    let mut entries = table::read_partitions(disk).await?.into_iter();
+    let found =
+        entries.find(|entry| [STATE_NAME, PENDING_WIPE_NAME].contains(&entry.name.as_str()));
     found.with_context(|| format!("{} has no state partition", disk.display()))
 }
 
-async fn call_state(disk: &Path, name: &str) -> anyhow::Result<()> {
-    match state(disk).await? {
+async fn rename_state_partition(disk: &Path, name: &str) -> anyhow::Result<()> {
+    match find_state_partition(disk).await? {
         entry if entry.name == name => Ok(()),
-        entry => entry.call(disk, name, None).await,
+        entry => entry.rename(disk, name, None).await,
     }
 }

@@ -8,21 +8,21 @@ pub mod seed_network;
 use std::path::Path;
 use std::time::Duration;
 
-use machine_config::medium::Medium;
+use machine_config::installer_data::InstallerData;
 use machine_pki::Secret;
 
-use crate::provision::install::medium;
+use crate::provision::install::installer_image;
 
 /// The delay before a failed config source is tried again.
-pub const RETRY: Duration = Duration::from_secs(60);
+pub const SOURCE_RETRY_DELAY: Duration = Duration::from_secs(60);
 
 /// A config found at boot, and the source that provided it.
 #[derive(Debug)]
-pub struct Found {
+pub struct DiscoveredConfig {
     /// The config's YAML text.
     pub text: Secret,
     /// The name of the source, as recorded in the ledger.
-    pub by: &'static str,
+    pub source: &'static str,
 }
 
 /// Returns the config from the first source that has one.
@@ -30,19 +30,22 @@ pub struct Found {
 /// A source that should have a config but cannot provide it is an error, because a later source may
 /// hold another machine's config. If `has_enrolment` is set, access to this machine was fixed
 /// before boot, so a NoCloud seed that someone plugs in is ignored.
-pub async fn first(medium: &Medium, anchored: bool) -> anyhow::Result<Option<Found>> {
-    let of_medium = medium
-        .document(&medium::names())
+pub async fn find_initial_config(
+    medium: &InstallerData,
+    has_enrolment: bool,
+) -> anyhow::Result<Option<DiscoveredConfig>> {
+    let embedded = medium
+        .config_for(&installer_image::hardware_ids())
         .map_err(anyhow::Error::msg)?;
-    if let Some(text) = of_medium {
-        let (text, by) = (text.clone(), "medium");
-        return Ok(Some(Found { text, by }));
+    if let Some(text) = embedded {
+        let (text, source) = (text.clone(), "medium");
+        return Ok(Some(DiscoveredConfig { text, source }));
     }
-    if let Some((text, _)) = credential("machined.config")? {
-        let by = "credential";
-        return Ok(Some(Found { text, by }));
+    if let Some((text, _)) = read_credential("machined.config")? {
+        let source = "credential";
+        return Ok(Some(DiscoveredConfig { text, source }));
     }
-    let seed = seed::read(Path::new(seed::DEVICE)).await;
+    let seed = seed::read(Path::new(seed::SEED_DEVICE)).await;
     let (user_data, network_config) = match seed {
         Ok(Some(seed)) => (Some(seed.user_data), seed.network_config),
         Ok(None) => (None, None),
@@ -51,46 +54,49 @@ pub async fn first(medium: &Medium, anchored: bool) -> anyhow::Result<Option<Fou
     // Apply the seed's network even with an enrolment bundle: like a DHCP lease, an address grants
     // no access.
     seed_network::update(network_config).await;
-    if !anchored && let Some(text) = user_data {
-        let by = "NoCloud seed";
-        return Ok(Some(Found { text: text?, by }));
+    if !has_enrolment && let Some(text) = user_data {
+        let source = "NoCloud seed";
+        return Ok(Some(DiscoveredConfig {
+            text: text?,
+            source,
+        }));
     }
     let cmdline = std::fs::read_to_string("/proc/cmdline").unwrap_or_default();
-    let Some(asked) = fetch::asked(&cmdline)? else {
+    let Some(config_url) = fetch::parse_config_url(&cmdline)? else {
         anyhow::ensure!(
-            !anchored || !Path::new(seed::DEVICE).exists(),
+            !has_enrolment || !Path::new(seed::SEED_DEVICE).exists(),
             "the NoCloud seed's user-data is ignored, because this machine has an enrolment bundle: send the config with machinectl, or \
              remove the bundle"
         );
         return Ok(None);
     };
-    let (text, by) = (fetch::get(asked).await?, "URL");
-    Ok(Some(Found { text, by }))
+    let (text, source) = (fetch::download_config(config_url).await?, "URL");
+    Ok(Some(DiscoveredConfig { text, source }))
 }
 
 /// Reads a systemd credential of this unit. Returns its text and a description for messages, or
 /// `None` if it is not set.
-pub fn credential(name: &str) -> anyhow::Result<Option<(Secret, String)>> {
+pub fn read_credential(name: &str) -> anyhow::Result<Option<(Secret, String)>> {
     use anyhow::Context;
     let Some(directory) = std::env::var_os("CREDENTIALS_DIRECTORY") else {
         return Ok(None);
     };
     let path = Path::new(&directory).join(name);
-    let whose = format!("systemd credential {name}");
+    let description = format!("systemd credential {name}");
     match std::fs::read(&path) {
         Ok(bytes) => {
             let text = decode(bytes)
-                .with_context(|| format!("{whose} is neither UTF-8 nor UTF-16 text"))?;
-            Ok(Some((text, whose)))
+                .with_context(|| format!("{description} is neither UTF-8 nor UTF-16 text"))?;
+            Ok(Some((text, description)))
         }
         Err(e) if e.kind() == std::io::ErrorKind::NotFound => Ok(None),
-        Err(e) => Err(e).with_context(|| format!("cannot read {whose}")),
+        Err(e) => Err(e).with_context(|| format!("cannot read {description}")),
     }
 }
 
 /// Decodes a config file as `machinectl validate` does.
 fn decode(bytes: Vec<u8>) -> Option<Secret> {
-    String::from_utf8(machine_config::decoded(bytes))
+    String::from_utf8(machine_config::decode_to_utf8(bytes))
         .ok()
         .map(Secret::new)
 }

@@ -3,30 +3,30 @@
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
 
-use machine_plan::observed::{Probe, Room};
+use machine_plan::observed::{FileSystemSpace, Probe};
 
 /// The mount points to check: the state partition, the etcd partition if there is one, and the two
 /// in-memory file systems that pods are most likely to fill.
-const PLACES: [&str; 4] = ["/var", "/var/lib/etcd", "/", "/etc"];
+const MOUNT_POINTS: [&str; 4] = ["/var", "/var/lib/etcd", "/", "/etc"];
 
 /// Returns the size and free space by mount point. Each file system is listed only once.
-pub fn look() -> BTreeMap<String, Probe<Room>> {
+pub fn observe_disk_space() -> BTreeMap<String, Probe<FileSystemSpace>> {
     let (mut seen, mut found) = (Vec::new(), BTreeMap::new());
-    for place in PLACES {
-        let probe = match rustix::fs::statvfs(place) {
-            Ok(facts) if seen.contains(&facts.f_fsid) => continue,
-            Ok(facts) => {
-                seen.push(facts.f_fsid);
-                Probe::Seen(Room {
-                    bytes: facts.f_blocks.saturating_mul(facts.f_frsize),
-                    free_bytes: facts.f_bavail.saturating_mul(facts.f_frsize),
-                    free_files: (facts.f_files > 0).then_some(facts.f_favail),
+    for mount_point in MOUNT_POINTS {
+        let probe = match rustix::fs::statvfs(mount_point) {
+            Ok(stats) if seen.contains(&stats.f_fsid) => continue,
+            Ok(stats) => {
+                seen.push(stats.f_fsid);
+                Probe::Seen(FileSystemSpace {
+                    bytes: stats.f_blocks.saturating_mul(stats.f_frsize),
+                    free_bytes: stats.f_bavail.saturating_mul(stats.f_frsize),
+                    free_files: (stats.f_files > 0).then_some(stats.f_favail),
                 })
             }
             Err(e) if std::io::Error::from(e).kind() == ErrorKind::NotFound => continue,
             Err(e) => Probe::Unreadable(e.to_string()),
         };
-        found.insert(place.to_owned(), probe);
+        found.insert(mount_point.to_owned(), probe);
     }
     found
 }

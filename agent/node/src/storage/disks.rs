@@ -11,39 +11,39 @@ use std::time::Duration;
 use anyhow::Context;
 use futures_util::future::join_all;
 use machine_config::DiskSelector;
-use machine_plan::disks::{Disk, Holds, IN_USE, Part};
+use machine_plan::disks::{DISK_IN_USE, Disk, DiskContents, DiskPartition};
 use serde::Deserialize;
 
 use crate::host::programs;
 
-pub use partition::partition;
+pub use partition::wait_for_partition;
 
-const LIST: Duration = Duration::from_secs(30);
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(30);
 
 // `lsblk` nests partitions under their disks only if the NAME column is requested.
 const COLUMNS: &str =
     "NAME,KNAME,PATH,TYPE,SIZE,MODEL,SERIAL,WWN,TRAN,RO,FSTYPE,LABEL,PARTLABEL,MOUNTPOINTS";
 
 /// The label of the installer image's ISO file system (image/media.sh).
-const MEDIUM: &str = "MACHINED";
+const INSTALLER_LABEL: &str = "MACHINED";
 
 /// Name prefixes of virtual block devices.
-const MADE: [&str; 5] = ["drbd", "nbd", "rbd", "ublk", "zram"];
+const VIRTUAL_PREFIXES: [&str; 5] = ["drbd", "nbd", "rbd", "ublk", "zram"];
 
 /// Network transports. Only a running system can reach such disks, so they are pod volumes and
 /// never boot disks.
-const REMOTE: [&str; 3] = ["iscsi", "rdma", "tcp"];
+const REMOTE_TRANSPORTS: [&str; 3] = ["iscsi", "rdma", "tcp"];
 
 /// The maximum number of file systems named in the description of a disk's contents.
-const TOLD: usize = 4;
+const MAX_CONTENTS_SHOWN: usize = 4;
 
 #[derive(Deserialize)]
-struct Listed {
-    blockdevices: Vec<Device>,
+struct LsblkOutput {
+    blockdevices: Vec<BlockDevice>,
 }
 
 #[derive(Deserialize)]
-struct Device {
+struct BlockDevice {
     /// The kernel's name, which differs from the path's for device-mapper devices.
     #[serde(default)]
     kname: String,
@@ -61,38 +61,38 @@ struct Device {
     #[serde(default)]
     mountpoints: Vec<Option<String>>,
     #[serde(default)]
-    children: Vec<Device>,
+    children: Vec<BlockDevice>,
 }
 
 /// Lists all disks, and probes the devices that appear empty for data.
-pub async fn list() -> anyhow::Result<Vec<Disk>> {
+pub async fn list_disks() -> anyhow::Result<Vec<Disk>> {
     // A partition has no name until udev has processed it. If udev is not running, `lsblk` probes
     // the devices itself.
-    if let Err(error) = programs::run("udevadm", &["settle"], "", LIST).await {
+    if let Err(error) = programs::run("udevadm", &["settle"], "", COMMAND_TIMEOUT).await {
         tracing::debug!("cannot wait for udev: {error:#}");
     }
-    let mut devices = devices().await?;
-    join_all(devices.iter_mut().map(look_closer)).await;
-    Ok(once_each(devices.into_iter().map(disk).collect()))
+    let mut devices = list_block_devices().await?;
+    join_all(devices.iter_mut().map(probe_empty_devices)).await;
+    Ok(merge_multipath(devices.into_iter().map(to_disk).collect()))
 }
 
 /// Returns the disks, and the device paths of the disks that pods use as CSI volumes.
 ///
 /// This uses only udev's data because the agent may not open disks, so a disk that appears empty
 /// may contain data.
-pub async fn known_and_pod_volumes() -> anyhow::Result<(Vec<Disk>, Vec<String>)> {
-    let devices = devices().await?;
+pub async fn list_disks_and_pod_volumes() -> anyhow::Result<(Vec<Disk>, Vec<String>)> {
+    let devices = list_block_devices().await?;
     let mounts = std::fs::read("/proc/self/mountinfo").context("cannot read the mount table")?;
-    let pod_volumes = pod_volumes::among(&devices, &String::from_utf8_lossy(&mounts));
+    let pod_volumes = pod_volumes::find_csi_disks(&devices, &String::from_utf8_lossy(&mounts));
     Ok((
-        once_each(devices.into_iter().map(disk).collect()),
+        merge_multipath(devices.into_iter().map(to_disk).collect()),
         pod_volumes,
     ))
 }
 
-async fn devices() -> anyhow::Result<Vec<Device>> {
+async fn list_block_devices() -> anyhow::Result<Vec<BlockDevice>> {
     let arguments = ["--json", "--bytes", "--output", COLUMNS];
-    let mut devices = read(&programs::run("lsblk", &arguments, "", LIST).await?)?;
+    let mut devices = parse_lsblk(&programs::run("lsblk", &arguments, "", COMMAND_TIMEOUT).await?)?;
     for device in &mut devices {
         let in_sysfs = Path::new("/sys/block").join(&device.kname);
         device.tran = nvme_fabric(&in_sysfs).or(device.tran.take());
@@ -108,46 +108,48 @@ fn nvme_fabric(disk_in_sysfs: &Path) -> Option<String> {
     let mut controllers = entries.map(|entry| entry.path()).chain([device.clone()]);
     controllers.find_map(|controller| {
         let transport = std::fs::read_to_string(controller.join("transport")).ok()?;
-        REMOTE
+        REMOTE_TRANSPORTS
             .contains(&transport.trim())
             .then(|| transport.trim().to_owned())
     })
 }
 
-fn read(text: &str) -> anyhow::Result<Vec<Device>> {
-    let listed: Listed = serde_json::from_str(text).context("cannot parse the output of lsblk")?;
+fn parse_lsblk(text: &str) -> anyhow::Result<Vec<BlockDevice>> {
+    let listed: LsblkOutput =
+        serde_json::from_str(text).context("cannot parse the output of lsblk")?;
     let mut disks = listed.blockdevices;
-    disks.retain(Device::is_disk);
+    disks.retain(BlockDevice::is_disk);
     disks.sort_by(|a, b| a.path.cmp(&b.path));
     Ok(disks)
 }
 
 /// Probes a disk and its partitions directly if `lsblk` reports no file system on them.
-async fn look_closer(disk: &mut Device) {
+async fn probe_empty_devices(disk: &mut BlockDevice) {
     if disk.fstype.is_none() {
-        disk.fstype = content::unseen(&disk.path, !disk.children.is_empty()).await;
+        disk.fstype = content::detect_hidden_content(&disk.path, !disk.children.is_empty()).await;
     }
     for part in &mut disk.children {
         if part.fstype.is_none() && part.children.is_empty() {
-            part.fstype = content::unseen(&part.path, false).await;
+            part.fstype = content::detect_hidden_content(&part.path, false).await;
         }
     }
 }
 
 /// Merges the devices of a multipath disk into one entry. Any of its paths can be used.
-fn once_each(disks: Vec<Disk>) -> Vec<Disk> {
+fn merge_multipath(disks: Vec<Disk>) -> Vec<Disk> {
     let mut all: Vec<Disk> = Vec::new();
     for disk in disks {
-        let known = |one: &&mut Disk| {
+        let known = |existing: &&mut Disk| {
             !disk.wwn.is_empty()
-                && (&one.wwn, &one.serial, one.bytes) == (&disk.wwn, &disk.serial, disk.bytes)
+                && (&existing.wwn, &existing.serial, existing.bytes)
+                    == (&disk.wwn, &disk.serial, disk.bytes)
         };
         match all.iter_mut().find(known) {
-            Some(one) => {
-                one.others.push(disk.path);
-                one.unusable = one.unusable.or(disk.unusable);
-                if one.holds == Holds::Nothing {
-                    one.holds = disk.holds;
+            Some(existing) => {
+                existing.other_paths.push(disk.path);
+                existing.unusable = existing.unusable.or(disk.unusable);
+                if existing.contents == DiskContents::Empty {
+                    existing.contents = disk.contents;
                 }
             }
             None => all.push(disk),
@@ -156,15 +158,15 @@ fn once_each(disks: Vec<Disk>) -> Vec<Disk> {
     all
 }
 
-fn disk(device: Device) -> Disk {
+fn to_disk(device: BlockDevice) -> Disk {
     let text = |text: &Option<String>| text.as_deref().unwrap_or_default().trim().to_owned();
-    let medium =
-        device.fstype.as_deref() == Some("iso9660") && device.label.as_deref() == Some(MEDIUM);
+    let is_installer = device.fstype.as_deref() == Some("iso9660")
+        && device.label.as_deref() == Some(INSTALLER_LABEL);
     let unusable = match () {
-        () if medium => Some("it is an installer image"),
+        () if is_installer => Some("it is an installer image"),
         () if device.is_remote() => Some("it is a network-attached disk"),
         () if device.ro => Some("it is read-only"),
-        () if device.is_used() => Some(IN_USE),
+        () if device.is_used() => Some(DISK_IN_USE),
         () => None,
     };
     Disk {
@@ -174,15 +176,15 @@ fn disk(device: Device) -> Disk {
         bytes: device.size.unwrap_or_default(),
         usb: device.tran.as_deref() == Some("usb"),
         unusable,
-        holds: device.holds(),
-        parts: device.children.iter().map(part).collect(),
+        contents: device.contents(),
+        partitions: device.children.iter().map(to_partition).collect(),
         path: device.path,
-        others: Vec::new(),
+        other_paths: Vec::new(),
     }
 }
 
-fn part(device: &Device) -> Part {
-    Part {
+fn to_partition(device: &BlockDevice) -> DiskPartition {
+    DiskPartition {
         path: device.path.clone(),
         name: device.partlabel.clone().unwrap_or_default(),
         formatted: device.fstype.is_some(),
@@ -190,37 +192,41 @@ fn part(device: &Device) -> Part {
 }
 
 /// Returns the selector with its path resolved, if the path is a udev symlink.
-pub fn followed(wish: &DiskSelector) -> DiskSelector {
-    let mut wish = wish.clone();
-    let real = wish
+pub fn resolve_selector_path(selector: &DiskSelector) -> DiskSelector {
+    let mut selector = selector.clone();
+    let real = selector
         .path
         .as_ref()
         .and_then(|path| std::fs::canonicalize(path).ok());
     if let Some(real) = real {
-        wish.path = Some(real.display().to_string());
+        selector.path = Some(real.display().to_string());
     }
-    wish
+    selector
 }
 
-impl Device {
+impl BlockDevice {
     /// Whether the device is a real disk. Excludes eMMC boot and RPMB areas, and virtual devices
     /// that pods create.
     fn is_disk(&self) -> bool {
         let name = self.path.trim_start_matches("/dev/");
         let area = name.starts_with("mmcblk") && (name.contains("boot") || name.contains("rpmb"));
-        let made = MADE.iter().any(|prefix| name.starts_with(prefix));
-        self.r#type == "disk" && self.size.is_some_and(|size| size > 0) && !area && !made
+        let is_virtual = VIRTUAL_PREFIXES
+            .iter()
+            .any(|prefix| name.starts_with(prefix));
+        self.r#type == "disk" && self.size.is_some_and(|size| size > 0) && !area && !is_virtual
     }
 
     fn is_remote(&self) -> bool {
-        self.tran.as_deref().is_some_and(|by| REMOTE.contains(&by))
+        self.tran
+            .as_deref()
+            .is_some_and(|transport| REMOTE_TRANSPORTS.contains(&transport))
     }
 
     fn is_used(&self) -> bool {
         self.mountpoints.iter().any(Option::is_some) || self.children.iter().any(Self::is_used)
     }
 
-    fn holds(&self) -> Holds {
+    fn contents(&self) -> DiskContents {
         let part = |name: &str| {
             let named = |part: &&Self| {
                 part.partlabel
@@ -234,22 +240,26 @@ impl Device {
             // (install/write.rs).
             let has_run = part("state").or(part("etcd")).is_some();
             return match esp.fstype.as_deref() {
-                Some("vfat") => Holds::Machine,
-                Some(content::UNFINISHED) => Holds::Unfinished,
-                None if !has_run => Holds::Unfinished,
-                _ => Holds::Damaged,
+                Some("vfat") => DiskContents::Installation,
+                Some(content::UNFINISHED_INSTALL_MARKER) => DiskContents::UnfinishedInstall,
+                None if !has_run => DiskContents::UnfinishedInstall,
+                _ => DiskContents::DamagedInstallation,
             };
         }
         let mut found = Vec::new();
         self.describe(&mut found);
         match (found.len(), self.children.len()) {
-            (0, 0) => Holds::Nothing,
-            (0, 1) => Holds::Data("a partition".to_owned()),
-            (0, count) => Holds::Data(format!("{count} partitions")),
+            (0, 0) => DiskContents::Empty,
+            (0, 1) => DiskContents::Data("a partition".to_owned()),
+            (0, count) => DiskContents::Data(format!("{count} partitions")),
             (count, _) => {
-                found.truncate(TOLD);
-                let more = if count > TOLD { ", …" } else { "" };
-                Holds::Data(format!("{}{more}", found.join(", ")))
+                found.truncate(MAX_CONTENTS_SHOWN);
+                let more = if count > MAX_CONTENTS_SHOWN {
+                    ", …"
+                } else {
+                    ""
+                };
+                DiskContents::Data(format!("{}{more}", found.join(", ")))
             }
         }
     }
@@ -271,16 +281,16 @@ mod tests {
 
     const DAMAGED: &str = "a machined installation whose boot partition is damaged";
 
-    fn one(rest: &str) -> Disk {
+    fn parse_disk(rest: &str) -> Disk {
         let text = format!(
             r#"{{"blockdevices": [
                 {{"path":"/dev/loop0","type":"loop","size":1,"ro":true}},
                 {{"path":"/dev/sda","type":"disk","size":480103981056,"model":"Acme SSD  ","serial":"S1",
                   "wwn":"0x5000","tran":"sata","ro":false,"mountpoints":[null]{rest}}}]}}"#
         );
-        let mut disks = read(&text).unwrap();
+        let mut disks = parse_lsblk(&text).unwrap();
         assert_eq!(disks.len(), 1, "loop devices must not be listed as disks");
-        disk(disks.remove(0))
+        to_disk(disks.remove(0))
     }
 
     #[test]
@@ -315,11 +325,11 @@ mod tests {
     }
 
     #[test]
-    fn a_disk_says_what_is_on_it() {
-        let plain = one("");
+    fn disk_contents_are_described_from_lsblk_output() {
+        let plain = parse_disk("");
         assert_eq!(
-            (plain.model.as_str(), &plain.holds),
-            ("Acme SSD", &Holds::Nothing)
+            (plain.model.as_str(), &plain.contents),
+            ("Acme SSD", &DiskContents::Empty)
         );
         assert_eq!(plain.unusable, None);
         for (rest, holds) in [
@@ -350,7 +360,7 @@ mod tests {
             ),
             (
                 parts(&[
-                    ("esp", content::UNFINISHED),
+                    ("esp", content::UNFINISHED_INSTALL_MARKER),
                     ("usr-1", "erofs"),
                     ("state", "ext4"),
                 ]),
@@ -364,22 +374,19 @@ mod tests {
                 parts(&[("esp", ""), ("usr-1", ""), ("etcd", ""), ("state", "")]),
                 DAMAGED,
             ),
-            (
-                parts(&[("esp", "unreadable data"), ("usr-1", "")]),
-                DAMAGED,
-            ),
+            (parts(&[("esp", "unreadable data"), ("usr-1", "")]), DAMAGED),
             (parts(&[("", ""), ("state", "ext4")]), "ext4 \"state\""),
         ] {
-            assert_eq!(one(&rest).holds.to_string(), holds, "{rest}");
+            assert_eq!(parse_disk(&rest).contents.to_string(), holds, "{rest}");
         }
-        let medium = one(r#","fstype":"iso9660","label":"MACHINED""#);
-        assert!(medium.unusable.is_some());
+        let installer = parse_disk(r#","fstype":"iso9660","label":"MACHINED""#);
+        assert!(installer.unusable.is_some());
         let mounted = r#","children":[{"path":"/dev/sda1","type":"part","size":1,"ro":false,"mountpoints":["/var"]}]"#;
-        assert_eq!(one(mounted).unusable, Some("the disk is in use"));
+        assert_eq!(parse_disk(mounted).unusable, Some("the disk is in use"));
     }
 
     #[test]
-    fn what_is_no_disk_of_the_machines_is_not_taken_for_one() {
+    fn disk_list_skips_emmc_boot_areas_merges_multipath_and_flags_iscsi() {
         let device = |path: &str, more: &str| {
             format!(r#"{{"path":"/dev/{path}","type":"disk","size":64000000000,"ro":false{more}}}"#)
         };
@@ -397,10 +404,17 @@ mod tests {
             device("sdd", r#","tran":"iscsi""#),
         ];
         let text = format!(r#"{{"blockdevices":[{}]}}"#, all.join(","));
-        let disks = read(&text).unwrap().into_iter().map(disk).collect();
-        let told: Vec<String> = once_each(disks).iter().map(ToString::to_string).collect();
+        let disks = parse_lsblk(&text)
+            .unwrap()
+            .into_iter()
+            .map(to_disk)
+            .collect();
+        let descriptions: Vec<String> = merge_multipath(disks)
+            .iter()
+            .map(ToString::to_string)
+            .collect();
         assert_eq!(
-            told,
+            descriptions,
             [
                 "/dev/mmcblk0, 64 GB, serial 0x1: empty",
                 "/dev/sda, 64 GB, serial S1, also attached as /dev/sdb: ext4",

@@ -8,12 +8,12 @@ use std::path::{Path, PathBuf};
 
 use serde::Deserialize;
 
-use crate::conditions::{Condition, Kind};
+use crate::conditions::{Condition, ConditionKind};
 
 /// containerd keeps a directory here for each running container.
-const CONTAINERS: &str = "/run/containerd/io.containerd.runtime.v2.task/k8s.io";
+const CONTAINERS_DIR: &str = "/run/containerd/io.containerd.runtime.v2.task/k8s.io";
 /// The host's mounts. The agent's own mount namespace has additional ones.
-const MOUNTS: &str = "/proc/1/mountinfo";
+const HOST_MOUNTINFO: &str = "/proc/1/mountinfo";
 
 /// The fields of an OCI runtime spec that are needed here.
 #[derive(Deserialize)]
@@ -45,7 +45,7 @@ pub struct HostPathCheck {
 impl HostPathCheck {
     /// Returns one condition for each pod that has a writable host path in memory.
     pub fn conditions(&mut self) -> Vec<Condition> {
-        self.check(Path::new(CONTAINERS), Path::new(MOUNTS))
+        self.check(Path::new(CONTAINERS_DIR), Path::new(HOST_MOUNTINFO))
     }
 
     fn check(&mut self, containers: &Path, mountinfo: &Path) -> Vec<Condition> {
@@ -80,7 +80,7 @@ impl HostPathCheck {
             let message = format!(
                 "the pod's data in {paths} is in memory, and will be lost at the next reboot"
             );
-            Condition::new(Kind::HostPathInMemory, pod, message)
+            Condition::new(ConditionKind::HostPathInMemory, pod, message)
         };
         by_pod.into_iter().map(condition).collect()
     }
@@ -135,7 +135,7 @@ mod tests {
 ";
 
     #[test]
-    fn only_paths_on_the_root_tmpfs_count() {
+    fn only_host_paths_on_the_root_tmpfs_are_reported_as_in_memory() {
         for path in ["/data", "/root/cache", "/optional", "/variable/db"] {
             assert!(is_data_in_memory(Path::new(path), MOUNTINFO), "{path}");
             let root_on_disk = MOUNTINFO.replace("tmpfs root", "ext4 /dev/sda1");
@@ -155,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn the_condition_names_the_pod_and_ends_with_its_containers() {
+    fn in_memory_data_condition_names_the_pod_and_clears_when_it_exits() {
         let folder = tempfile::tempdir().unwrap();
         let (containers, mountinfo) =
             (folder.path().join("tasks"), folder.path().join("mountinfo"));
@@ -177,7 +177,7 @@ mod tests {
         let mut found = || {
             let conditions = check.check(&containers, &mountinfo).into_iter();
             conditions
-                .map(|one| format!("{}: {}", one.object, one.message))
+                .map(|condition| format!("{}: {}", condition.object, condition.message))
                 .collect::<Vec<_>>()
         };
         assert!(found().is_empty());

@@ -1,14 +1,14 @@
 //! Fake etcd backups for tests that do not run etcd.
 
-use machine_plan::backup::name;
+use machine_plan::backup::backup_name;
 
 use crate::durable;
-use crate::etcd::backup::folder::{Folder, Kept};
+use crate::etcd::backup::folder::{BackupDirectory, BackupMetadata};
 
-pub fn kept(taken: i64) -> Kept {
-    Kept {
-        version: Kept::VERSION,
-        name: name(taken, "cp1"),
+pub fn fake_backup(taken: i64) -> BackupMetadata {
+    BackupMetadata {
+        version: BackupMetadata::VERSION,
+        name: backup_name(taken, "cp1"),
         machine: "cp1".to_owned(),
         taken,
         revision: 7,
@@ -20,7 +20,7 @@ pub fn kept(taken: i64) -> Kept {
     }
 }
 
-pub fn put(folder: &Folder, kept: &Kept) {
-    durable::replace(&folder.part(&kept.name), b"data", 0o600).unwrap();
-    folder.keep(kept).unwrap();
+pub fn put(folder: &BackupDirectory, backup: &BackupMetadata) {
+    durable::replace(&folder.partial_path(&backup.name), b"data", 0o600).unwrap();
+    folder.commit(backup).unwrap();
 }

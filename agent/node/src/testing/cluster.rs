@@ -5,18 +5,20 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, SystemTime};
 
 use machine_config::generate::{self, ClusterDescription, NodeDescription, NodeDocuments};
-use machine_config::{ClusterSecrets, EtcdClient, Role};
-use machine_pki::{Authority, AuthorityKind, Issued, LeafRequest, Secret, Usage};
+use machine_config::{ClusterSecrets, ExternalEtcdCredentials, Role};
+use machine_pki::{
+    CaKind, CertificateAuthority, IssuedCertificate, LeafCertificateSpec, Secret, TlsUsage,
+};
 use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 
 use super::kubernetes_version;
-use crate::ledger::{Acceptance, Ledger};
+use crate::ledger::{ConfigSubmission, Ledger};
 
 /// The CA and config documents of a test cluster. They are generated once, because key generation
 /// is slow.
 pub struct TestCluster {
-    pub authority: Authority,
+    pub authority: CertificateAuthority,
     pub control_plane: String,
     pub worker: String,
     /// The control plane's config without its secrets.
@@ -32,11 +34,11 @@ pub fn documents(endpoint: &str) -> (ClusterSecrets, [NodeDocuments; 2]) {
 /// credentials of an external etcd.
 pub fn documents_on(
     endpoint: &str,
-    etcd: Option<(String, EtcdClient)>,
-    made: SystemTime,
+    etcd: Option<(String, ExternalEtcdCredentials)>,
+    created: SystemTime,
 ) -> (ClusterSecrets, [NodeDocuments; 2]) {
     let (url, client) = etcd.unzip();
-    let secrets = generate::secrets_with(client, made).unwrap();
+    let secrets = generate::new_secrets_with_etcd(client, created).unwrap();
     let secrets = machine_config::read_secrets(secrets.expose().as_bytes()).unwrap();
     let node = |hostname: &str, role| NodeDescription {
         hostname: hostname.to_owned(),
@@ -50,31 +52,32 @@ pub fn documents_on(
         etcd_endpoints: url.into_iter().collect(),
         ..ClusterDescription::default()
     };
-    let nodes = generate::documents(&description, &secrets, made).unwrap();
+    let nodes = generate::node_documents(&description, &secrets, created).unwrap();
     (secrets, nodes.try_into().unwrap())
 }
 
 impl TestCluster {
     fn make() -> Self {
         let (secrets, [node, worker]) = documents("10.0.2.15:6443");
-        let worker = worker.stream().expose().to_owned();
+        let worker = worker.to_yaml_stream().expose().to_owned();
         let pair = &secrets.machine_ca;
         let key = pair.key.as_ref().unwrap();
         Self {
-            authority: Authority::from_pem(AuthorityKind::Machine, &pair.certificate, key).unwrap(),
-            control_plane: node.stream().expose().to_owned(),
+            authority: CertificateAuthority::from_pem(CaKind::Machine, &pair.certificate, key)
+                .unwrap(),
+            control_plane: node.to_yaml_stream().expose().to_owned(),
             worker,
             config: node.config,
         }
     }
 
     /// Issues a machine certificate for `name`.
-    pub fn machine(&self, name: &str) -> Issued {
-        let request = request(name, machine_config::MACHINE_GROUP, Usage::Both);
+    pub fn machine(&self, name: &str) -> IssuedCertificate {
+        let request = request(name, machine_config::MACHINE_GROUP, TlsUsage::Both);
         self.authority.issue(&request, SystemTime::now()).unwrap()
     }
 
-    pub fn client(&self, name: &str, organization: &str) -> Issued {
+    pub fn client(&self, name: &str, organization: &str) -> IssuedCertificate {
         client(&self.authority, name, organization)
     }
 }
@@ -84,33 +87,37 @@ pub fn cluster() -> &'static TestCluster {
     CLUSTER.get_or_init(TestCluster::make)
 }
 
-pub fn client(authority: &Authority, name: &str, organization: &str) -> Issued {
+pub fn client(
+    authority: &CertificateAuthority,
+    name: &str,
+    organization: &str,
+) -> IssuedCertificate {
     authority
         .issue(
-            &request(name, organization, Usage::Client),
+            &request(name, organization, TlsUsage::Client),
             SystemTime::now(),
         )
         .unwrap()
 }
 
 /// Issues an admin certificate with the given lifetime.
-pub fn admin_for(lifetime: Duration) -> Issued {
-    let request = LeafRequest {
+pub fn admin_for(lifetime: Duration) -> IssuedCertificate {
+    let request = LeafCertificateSpec {
         lifetime,
-        ..request("alice", "machined:admin", Usage::Client)
+        ..request("alice", "machined:admin", TlsUsage::Client)
     };
     let authority = &cluster().authority;
     authority.issue(&request, SystemTime::now()).unwrap()
 }
 
 /// Issues an admin certificate that is valid for one hour from `not_before`.
-pub fn admin_from(authority: &Authority, begin: SystemTime) -> Issued {
-    let request = request("alice", "machined:admin", Usage::Client);
-    authority.issue(&request, begin).unwrap()
+pub fn admin_from(authority: &CertificateAuthority, not_before: SystemTime) -> IssuedCertificate {
+    let request = request("alice", "machined:admin", TlsUsage::Client);
+    authority.issue(&request, not_before).unwrap()
 }
 
-fn request(name: &str, organization: &str, usage: Usage) -> LeafRequest {
-    LeafRequest {
+fn request(name: &str, organization: &str, usage: TlsUsage) -> LeafCertificateSpec {
+    LeafCertificateSpec {
         common_name: name.to_owned(),
         organizations: vec![organization.to_owned()],
         usage,
@@ -133,7 +140,7 @@ pub fn configured(directory: &Path) -> Arc<Ledger> {
 pub fn enrolled(directory: &Path, text: &str) -> Arc<Ledger> {
     let (ledger, text) = (ledger(directory), text.to_owned());
     let bundle = machine_config::read(text.as_bytes()).unwrap();
-    let accepted = Acceptance::new(text, bundle, "test".to_owned());
+    let accepted = ConfigSubmission::new(text, bundle, "test".to_owned());
     ledger.accept(accepted).unwrap();
     ledger
 }

@@ -10,34 +10,34 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 use std::time::{Duration, Instant, SystemTime};
 
-use machine_config::Bundle;
+use machine_config::ConfigBundle;
 use machine_pki::Secret;
-use machine_plan::desired::Desired;
+use machine_plan::desired::DesiredState;
 use machine_plan::facts::HostFacts;
 use machine_plan::files::RenderedFile;
 use machine_plan::observed::Probe;
-use machine_plan::render::{Place, TOKEN_LIFETIME, cluster_admin_kubeconfig};
+use machine_plan::render::{LeafLocation, TOKEN_LIFETIME, cluster_admin_kubeconfig};
 use serde_json::Value;
 
 use super::external_etcd::ExternalEtcd;
 use super::{Process, Scratch, free_port};
 use crate::files;
-use crate::kube::{ClusterAccess, Kube};
+use crate::kube::{ClusterAccess, KubeApi};
 use crate::pki::certs;
 use crate::testing::cluster;
 
 /// Long enough for startup on a heavily loaded machine.
-const START: Duration = Duration::from_secs(180);
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(180);
 
 /// A running etcd and API server.
 pub(crate) struct ControlPlane {
-    pub(crate) kube: Kube,
+    pub(crate) kube: KubeApi,
     pub(crate) access: ClusterAccess,
-    pub(crate) desired: Desired,
+    pub(crate) desired: DesiredState,
     /// The config that the control plane was rendered from.
-    pub(crate) bundle: Bundle,
+    pub(crate) bundle: ConfigBundle,
     /// The desired state of a worker in the same cluster.
-    pub(crate) worker: Desired,
+    pub(crate) worker: DesiredState,
     pub(crate) address: IpAddr,
     pub(crate) api_server: Process,
     _etcd: Process,
@@ -57,11 +57,11 @@ impl ControlPlane {
     }
 
     /// Like [`Self::start`], but with extra YAML `settings` in the config's `cluster` section.
-    pub(crate) async fn start_saying(settings: &str) -> Self {
+    pub(crate) async fn start_with_settings(settings: &str) -> Self {
         let (_, nodes) =
             cluster::documents_on(&format!("{}:6443", address()), None, SystemTime::now());
         let read = nodes.map(|node| {
-            let text = node.stream().expose().replacen(
+            let text = node.to_yaml_stream().expose().replacen(
                 "\ncluster:\n",
                 &format!("\ncluster:\n{settings}"),
                 1,
@@ -75,34 +75,34 @@ impl ControlPlane {
     /// contain etcd data.
     pub(crate) async fn start_in(
         scratch: Scratch,
-        [control_plane, worker]: [Bundle; 2],
+        [control_plane, worker]: [ConfigBundle; 2],
         external: Option<ExternalEtcd>,
     ) -> Self {
         let root = scratch.path();
         let address = address();
         let desired = desired(&control_plane, address);
         let worker = self::desired(&worker, address);
-        let kube = Kube::default();
+        let kube = KubeApi::default();
         let access = ClusterAccess::at(
-            below(
+            reroot(
                 root,
                 &cluster_admin_kubeconfig(*control_plane.config.kubernetes_version()),
             ),
-            Some((address, machine_plan::render::API_PORT).into()),
+            Some((address, machine_plan::render::API_SERVER_PORT).into()),
         );
-        let unreadable = kube.ready(&access).await;
+        let unreadable = kube.probe_readiness(&access).await;
         assert!(matches!(&unreadable, Probe::Unreadable(why) if why.contains("admin.conf")));
 
-        place(root, &desired, &control_plane);
+        write_pki(root, &desired, &control_plane);
         assert_eq!(
-            kube.ready(&access).await,
+            kube.probe_readiness(&access).await,
             Probe::Absent,
             "the API server must not be listening yet"
         );
 
         let ports = Ports::free();
-        let begun = Path::new(&below(root, "/var/lib/etcd/member")).exists();
-        let etcd = if begun {
+        let has_etcd_data = Path::new(&reroot(root, "/var/lib/etcd/member")).exists();
+        let etcd = if has_etcd_data {
             desired.etcd.begun.last()
         } else {
             desired.etcd.start.as_ref()
@@ -113,7 +113,7 @@ impl ControlPlane {
             let manifest = manifests.find(|file| file.path == path).unwrap();
             arguments(manifest)
                 .into_iter()
-                .map(|argument| ports.moved(&below(root, &argument)))
+                .map(|argument| ports.substitute(&reroot(root, &argument)))
                 .collect::<Vec<_>>()
         };
         let etcd = match external {
@@ -153,13 +153,13 @@ impl ControlPlane {
     pub(crate) fn documents() -> [Secret; 2] {
         let endpoint = format!("{}:6443", address());
         let (_, nodes) = cluster::documents_on(&endpoint, None, SystemTime::now());
-        nodes.map(|node| node.stream())
+        nodes.map(|node| node.to_yaml_stream())
     }
 
     /// Stops etcd and the API server. As after a reboot, only the etcd data remains.
     pub(crate) fn stop(self) -> Scratch {
         let scratch = self.scratch;
-        std::fs::remove_dir_all(below(scratch.path(), "/etc/kubernetes/")).unwrap();
+        std::fs::remove_dir_all(reroot(scratch.path(), "/etc/kubernetes/")).unwrap();
         scratch
     }
 
@@ -191,17 +191,17 @@ impl ControlPlane {
     }
 
     async fn until_ready(&mut self) {
-        let begun = Instant::now();
+        let started = Instant::now();
         loop {
-            let seen = self.kube.ready(&self.access).await;
-            if seen == Probe::Seen(()) {
+            let readiness = self.kube.probe_readiness(&self.access).await;
+            if readiness == Probe::Seen(()) {
                 return;
             }
-            self._etcd.must_run();
-            self.api_server.must_run();
+            self._etcd.assert_running();
+            self.api_server.assert_running();
             assert!(
-                begun.elapsed() < START,
-                "the API server is not ready: {seen:?}"
+                started.elapsed() < STARTUP_TIMEOUT,
+                "the API server is not ready: {readiness:?}"
             );
             tokio::time::sleep(Duration::from_millis(200)).await;
         }
@@ -209,7 +209,7 @@ impl ControlPlane {
 
     /// Maps a node path to its location in the temporary directory.
     pub(crate) fn path(&self, path: &str) -> String {
-        below(self.scratch.path(), path)
+        reroot(self.scratch.path(), path)
     }
 
     /// Writes a node file to its location in the temporary directory.
@@ -249,7 +249,7 @@ impl ControlPlane {
     }
 
     /// Runs the real kubectl without a kubeconfig. Any credentials must be in `arguments`.
-    pub(crate) fn stranger(&self, arguments: &[&str], input: &str) -> Output {
+    pub(crate) fn kubectl_without_kubeconfig(&self, arguments: &[&str], input: &str) -> Output {
         let server = format!("--server=https://{}:6443", self.address);
         let authority = format!(
             "--certificate-authority={}",
@@ -281,7 +281,7 @@ fn kubectl(arguments: &[&str], input: &str) -> Output {
 }
 
 /// Returns the stdout of a command, and panics if the command failed.
-pub(crate) fn printed(output: Output) -> String {
+pub(crate) fn stdout_of(output: Output) -> String {
     let error = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success(), "{}: {error}", output.status);
     String::from_utf8(output.stdout).unwrap()
@@ -293,48 +293,48 @@ fn address() -> IpAddr {
     Ipv4Addr::new(127, 77, high, low).into()
 }
 
-fn documents(address: IpAddr, external: Option<&ExternalEtcd>) -> [Bundle; 2] {
+fn documents(address: IpAddr, external: Option<&ExternalEtcd>) -> [ConfigBundle; 2] {
     let external = external.map(|etcd| (etcd.url(), etcd.client.clone()));
     let (_, nodes) = cluster::documents_on(&format!("{address}:6443"), external, SystemTime::now());
-    nodes.map(|node| machine_config::read(node.stream().expose().as_bytes()).unwrap())
+    nodes.map(|node| machine_config::read(node.to_yaml_stream().expose().as_bytes()).unwrap())
 }
 
-fn desired(bundle: &Bundle, address: IpAddr) -> Desired {
+fn desired(bundle: &ConfigBundle, address: IpAddr) -> DesiredState {
     let facts = HostFacts {
         resolv_conf_stub: false,
-        ..HostFacts::at(address)
+        ..HostFacts::with_node_ip(address)
     };
     let secrets = bundle.secrets.as_ref().unwrap();
     let expires = SystemTime::now() + TOKEN_LIFETIME;
-    Desired::new(&bundle.config, secrets, &facts, Some(expires), None)
+    DesiredState::new(&bundle.config, secrets, &facts, Some(expires), None)
 }
 
 /// Writes a node's CA files and issues its leaf certificates under `root`.
-pub(crate) fn place(root: &Path, desired: &Desired, bundle: &Bundle) {
+pub(crate) fn write_pki(root: &Path, desired: &DesiredState, bundle: &ConfigBundle) {
     for file in &desired.authorities {
         write(root, file);
         // Also write the file to the path at which the pod mounts it.
         let own = file.path.strip_prefix("/etc/kubernetes/files/");
         if let Some((_, name)) = own.and_then(|path| path.split_once('/')) {
-            let path = format!("{}/{name}", machine_config::PROGRAM_FILES);
-            let text = below(root, file.content.expose());
+            let path = format!("{}/{name}", machine_config::COMPONENT_FILES_DIR);
+            let text = reroot(root, file.content.expose());
             write(root, &RenderedFile::private(path, text));
         }
     }
     for leaf in &desired.leaves {
         let mut leaf = leaf.clone();
         match &mut leaf.place {
-            Place::Pair { certificate, key } => {
-                (*certificate, *key) = (below(root, certificate), below(root, key));
+            LeafLocation::Pair { certificate, key } => {
+                (*certificate, *key) = (reroot(root, certificate), reroot(root, key));
             }
-            Place::Kubeconfig { path, .. } => *path = below(root, path),
+            LeafLocation::Kubeconfig { path, .. } => *path = reroot(root, path),
         }
         certs::issue(&leaf, bundle, SystemTime::now()).unwrap();
     }
 }
 
 fn write(root: &Path, file: &RenderedFile) {
-    let path = below(root, &file.path);
+    let path = reroot(root, &file.path);
     files::write(&RenderedFile {
         path,
         ..file.clone()
@@ -343,7 +343,7 @@ fn write(root: &Path, file: &RenderedFile) {
 }
 
 /// Rewrites the node paths in `text` to be under `root`.
-pub(crate) fn below(root: &Path, text: &str) -> String {
+pub(crate) fn reroot(root: &Path, text: &str) -> String {
     let root = root.display();
     text.replace("/etc/kubernetes/", &format!("{root}/etc/kubernetes/"))
         .replace("/var/log/kubernetes", &format!("{root}/var/log/kubernetes"))
@@ -355,10 +355,8 @@ pub(crate) fn below(root: &Path, text: &str) -> String {
 pub(crate) fn arguments(manifest: &RenderedFile) -> Vec<String> {
     let pod: Value = serde_saphyr::from_str(manifest.content.expose()).unwrap();
     let command = pod.pointer("/spec/containers/0/command").unwrap();
-    let words = command.as_array().unwrap().iter().skip(1);
-    words
-        .map(|word| word.as_str().unwrap().to_owned())
-        .collect()
+    let args = command.as_array().unwrap().iter().skip(1);
+    args.map(|arg| arg.as_str().unwrap().to_owned()).collect()
 }
 
 /// Free ports on 127.0.0.1 that replace etcd's default ports.
@@ -375,7 +373,7 @@ impl Ports {
         }
     }
 
-    pub(crate) fn moved(&self, argument: &str) -> String {
+    pub(crate) fn substitute(&self, argument: &str) -> String {
         argument
             .replace("127.0.0.1:2379", &format!("127.0.0.1:{}", self.client))
             .replace("127.0.0.1:2381", &format!("127.0.0.1:{}", self.metrics))
@@ -397,7 +395,8 @@ pub(crate) fn kubernetes_program(name: &str) -> PathBuf {
 
 fn program(variable: &str, name: &str) -> PathBuf {
     let folder = std::env::var_os(variable);
-    let folder = folder.unwrap_or_else(|| panic!("{variable} is not set: run these tests with `just adapters`"));
+    let folder = folder
+        .unwrap_or_else(|| panic!("{variable} is not set: run these tests with `just adapters`"));
     let path = PathBuf::from(folder).join(name);
     assert!(path.exists(), "{} is missing", path.display());
     path

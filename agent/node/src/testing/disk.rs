@@ -49,7 +49,7 @@ impl LoopDisk {
 
     /// Registers the partitions with the kernel. A kernel without GPT support cannot read them
     /// itself, and forgets them whenever the table changes.
-    pub(crate) fn know(&self) {
+    pub(crate) fn register_partitions(&self) {
         run("partx", &["--update", &self.device]);
     }
 
@@ -58,7 +58,7 @@ impl LoopDisk {
     }
 
     pub(crate) fn parts(&self) -> Vec<String> {
-        self.know();
+        self.register_partitions();
         (1..=self.count)
             .map(|number| format!("{}p{number}", self.device))
             .collect()

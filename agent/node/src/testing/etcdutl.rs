@@ -13,12 +13,12 @@ pub(crate) async fn restore(variables: &str) {
         line = line.replace(&format!("${{{name}}}"), value);
         line = line.replace(&format!("${name}"), value);
     }
-    let ran = tokio::process::Command::new(etcd_tool("etcdutl"))
+    let output = tokio::process::Command::new(etcd_tool("etcdutl"))
         .args(line.split_whitespace())
         .kill_on_drop(true)
         .output()
         .await
         .unwrap();
-    let said = String::from_utf8_lossy(&ran.stderr);
-    assert!(ran.status.success(), "{said}");
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "{stderr}");
 }

@@ -5,8 +5,8 @@ use std::net::Ipv4Addr;
 use std::process::{Command, Output};
 use std::time::{Duration, SystemTime};
 
-use machine_config::EtcdClient;
-use machine_pki::{Authority, AuthorityKind, Issued, LeafRequest, Usage};
+use machine_config::ExternalEtcdCredentials;
+use machine_pki::{CaKind, CertificateAuthority, IssuedCertificate, LeafCertificateSpec, TlsUsage};
 
 use super::control_plane::{etcd_program, etcd_tool};
 use super::{Process, Scratch, free_port};
@@ -14,7 +14,7 @@ use crate::durable;
 
 /// A running external etcd and the credentials of its client.
 pub(crate) struct ExternalEtcd {
-    pub(crate) client: EtcdClient,
+    pub(crate) client: ExternalEtcdCredentials,
     pub(crate) process: Process,
     port: u16,
 }
@@ -22,9 +22,9 @@ pub(crate) struct ExternalEtcd {
 impl ExternalEtcd {
     /// Starts a single member that requires a client certificate from its CA.
     pub(crate) fn start(scratch: &Scratch) -> Self {
-        let authority = Authority::generate(AuthorityKind::Etcd, SystemTime::now()).unwrap();
-        let server = issued(&authority, "their etcd", Usage::Server);
-        let client = issued(&authority, "their client", Usage::Client);
+        let authority = CertificateAuthority::generate(CaKind::Etcd, SystemTime::now()).unwrap();
+        let server = issue_certificate(&authority, "their etcd", TlsUsage::Server);
+        let client = issue_certificate(&authority, "their client", TlsUsage::Client);
         let root = scratch.path();
         let put = |name: &str, text: &str| {
             let path = root.join(name);
@@ -58,7 +58,7 @@ impl ExternalEtcd {
             root.join("etcd.log"),
         );
         Self {
-            client: EtcdClient {
+            client: ExternalEtcdCredentials {
                 ca: authority.certificate_pem().to_owned(),
                 certificate: client.certificate_pem,
                 key: client.key,
@@ -92,8 +92,12 @@ pub(crate) fn etcdctl(scratch: &Scratch, url: &str, arguments: &[&str]) -> Outpu
         .unwrap()
 }
 
-fn issued(authority: &Authority, name: &str, usage: Usage) -> Issued {
-    let request = LeafRequest {
+fn issue_certificate(
+    authority: &CertificateAuthority,
+    name: &str,
+    usage: TlsUsage,
+) -> IssuedCertificate {
+    let request = LeafCertificateSpec {
         common_name: name.to_owned(),
         organizations: Vec::new(),
         usage,

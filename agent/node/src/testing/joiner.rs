@@ -19,7 +19,7 @@ use super::control_plane::kubernetes_program;
 use super::{Process, Scratch, within};
 
 /// Long enough for a heavily loaded machine. kubeadm itself gives up after five minutes.
-const LIMIT: Duration = Duration::from_secs(300);
+const JOIN_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// The address at which kubeadm checks the kubelet's health.
 const HEALTHZ: &str = "127.0.0.1:10248";
@@ -29,7 +29,7 @@ const RUNTIME: &str = "run/containerd/containerd.sock";
 
 /// Sets up the chroot and runs the command in it. The mounts are in a private namespace, and
 /// disappear when its last process exits.
-const INSIDE: &str = r#"
+const CHROOT_SCRIPT: &str = r#"
 set -e
 mount --bind /usr "$ROOT/usr"
 mount -o remount,bind,ro "$ROOT/usr"
@@ -142,7 +142,7 @@ impl Joiner {
     }
 
     /// Joins with a kubeadm config file, which allows more settings than the command line.
-    pub(crate) async fn join_by(&self, config: &str) -> (ExitStatus, String) {
+    pub(crate) async fn join_with_config(&self, config: &str) -> (ExitStatus, String) {
         put(&self.path("join.yaml"), config);
         self.run("kubeadm join --config /join.yaml --ignore-preflight-errors all -v 1")
             .await
@@ -153,9 +153,9 @@ impl Joiner {
         // runtime responds, which never happens here.
         let healthy = tokio::spawn(async {
             let port = TcpListener::bind(HEALTHZ).await.unwrap();
-            while let Ok((mut asks, _)) = port.accept().await {
-                let _ = asks.read(&mut [0; 1024]).await;
-                let _ = asks.write_all(b"HTTP/1.0 200 OK\r\n\r\nok").await;
+            while let Ok((mut connection, _)) = port.accept().await {
+                let _ = connection.read(&mut [0; 1024]).await;
+                let _ = connection.write_all(b"HTTP/1.0 200 OK\r\n\r\nok").await;
             }
         });
         let binaries = kubernetes_program("kubeadm");
@@ -168,7 +168,7 @@ impl Joiner {
                     "--kill-child",
                     "sh",
                     "-c",
-                    INSIDE,
+                    CHROOT_SCRIPT,
                 ])
                 .env_clear()
                 .env("PATH", "/stand-in:/opt:/usr/sbin:/usr/bin:/sbin:/bin")
@@ -177,7 +177,7 @@ impl Joiner {
                 .env("COMMAND", command),
             self.path("kubeadm.log"),
         );
-        let ended = async {
+        let exited = async {
             loop {
                 match process.result() {
                     Some(status) => break status,
@@ -185,10 +185,10 @@ impl Joiner {
                 }
             }
         };
-        let status = within(LIMIT, "kubeadm", ended).await;
+        let status = within(JOIN_TIMEOUT, "kubeadm", exited).await;
         healthy.abort();
         let _ = healthy.await;
-        (status, process.said())
+        (status, process.log_text())
     }
 }
 

@@ -12,81 +12,93 @@ use crate::testing::Scratch;
 
 /// How long to wait before concluding that a packet was dropped. An accepted packet is answered in
 /// a fraction of this time, even on a busy machine.
-pub(crate) const SILENCE: Duration = Duration::from_millis(1500);
+pub(crate) const DROP_TIMEOUT: Duration = Duration::from_millis(1500);
 
 type Job = Box<dyn FnOnce() + Send>;
 
 /// A network namespace and a thread that runs jobs in it.
-pub(crate) struct Space {
+pub(crate) struct NetNamespace {
     jobs: Sender<Job>,
     id: String,
 }
 
-impl Space {
+impl NetNamespace {
     pub(crate) fn new() -> Self {
-        let (jobs, orders) = channel::<Job>();
-        let (tell, told) = channel();
+        let (jobs, queue) = channel::<Job>();
+        let (sender, receiver) = channel();
         std::thread::spawn(move || {
-            unshare(CloneFlags::CLONE_NEWNET).expect("cannot create a network namespace: run the test as root");
+            unshare(CloneFlags::CLONE_NEWNET)
+                .expect("cannot create a network namespace: run the test as root");
             // The link's target has the form `PID/task/TID`.
-            let itself = std::fs::read_link("/proc/thread-self").unwrap();
-            let id = itself.file_name().unwrap().to_str().unwrap();
-            tell.send(id.to_owned()).unwrap();
-            orders.iter().for_each(|job| job());
+            let thread_path = std::fs::read_link("/proc/thread-self").unwrap();
+            let id = thread_path.file_name().unwrap().to_str().unwrap();
+            sender.send(id.to_owned()).unwrap();
+            queue.iter().for_each(|job| job());
         });
-        let space = Self {
+        let namespace = Self {
             jobs,
-            id: told.recv().unwrap(),
+            id: receiver.recv().unwrap(),
         };
-        space.ip("link set lo up");
-        space
+        namespace.ip("link set lo up");
+        namespace
     }
 
     /// Runs `work` in the namespace. Threads and processes that it starts inherit the namespace.
     pub(crate) fn run<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> T {
-        let (tell, told) = channel();
-        let job = Box::new(move || drop(tell.send(work())));
+        let (sender, receiver) = channel();
+        let job = Box::new(move || drop(sender.send(work())));
         self.jobs.send(job).unwrap();
-        told.recv().expect("the job in the network namespace panicked")
+        receiver
+            .recv()
+            .expect("the job in the network namespace panicked")
     }
 
-    pub(crate) fn ip(&self, words: &str) {
-        let words: Vec<String> = words.split(' ').map(str::to_owned).collect();
-        let ran = self.run(move || Command::new("ip").args(words).output().unwrap());
-        let why = String::from_utf8_lossy(&ran.stderr);
-        assert!(ran.status.success(), "{why}");
+    pub(crate) fn ip(&self, args: &str) {
+        let args: Vec<String> = args.split(' ').map(str::to_owned).collect();
+        let output = self.run(move || Command::new("ip").args(args).output().unwrap());
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        assert!(output.status.success(), "{stderr}");
     }
 
     /// Connects two namespaces with a veth pair, and gives each end an IPv4 and an IPv6 address.
-    pub(crate) fn plug(&self, card: &str, own: [&str; 2], other: &Self, others: [&str; 2]) {
+    pub(crate) fn connect_veth(
+        &self,
+        interface: &str,
+        own: [&str; 2],
+        other: &Self,
+        others: [&str; 2],
+    ) {
         let id = &other.id;
         self.ip(&format!(
-            "link add {card} type veth peer name en0 netns {id}"
+            "link add {interface} type veth peer name en0 netns {id}"
         ));
-        for (space, card, addresses) in [(self, card, own), (other, "en0", others)] {
-            space.ip(&format!("address add {} dev {card}", addresses[0]));
+        for (namespace, interface, addresses) in [(self, interface, own), (other, "en0", others)] {
+            namespace.ip(&format!("address add {} dev {interface}", addresses[0]));
             // Duplicate address detection is skipped, because the link has no other hosts.
-            space.ip(&format!("address add {} dev {card} nodad", addresses[1]));
-            space.ip(&format!("link set {card} up"));
+            namespace.ip(&format!(
+                "address add {} dev {interface} nodad",
+                addresses[1]
+            ));
+            namespace.ip(&format!("link set {interface} up"));
         }
     }
 
     /// Runs `nft`, and returns its stdout on success or its stderr on failure.
-    pub(crate) fn nft(&self, words: &[&str], rules: &str) -> Result<String, String> {
+    pub(crate) fn nft(&self, args: &[&str], rules: &str) -> Result<String, String> {
         let scratch = Scratch::new();
         let file = scratch.path().join("rules.nft");
         crate::durable::replace(&file, rules.as_bytes(), 0o600).unwrap();
         let mut command = Command::new("nft");
-        command.args(words).stdin(Stdio::null());
-        if words.last() == Some(&"-f") {
+        command.args(args).stdin(Stdio::null());
+        if args.last() == Some(&"-f") {
             command.arg(&file);
         }
-        let ran = self.run(move || command.output().expect("cannot run nft"));
+        let output = self.run(move || command.output().expect("cannot run nft"));
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-        if ran.status.success() {
-            Ok(text(&ran.stdout))
+        if output.status.success() {
+            Ok(text(&output.stdout))
         } else {
-            Err(text(&ran.stderr))
+            Err(text(&output.stderr))
         }
     }
 
@@ -120,18 +132,18 @@ impl Space {
     /// source address that the server saw.
     pub(crate) fn reaches(&self, ip: IpAddr, ports: &[u16]) -> Vec<(u16, String)> {
         let ports = ports.to_vec();
-        let ask = move |port: u16| {
-            let connected = TcpStream::connect_timeout(&SocketAddr::new(ip, port), SILENCE);
-            let mut seen = String::new();
-            connected.ok()?.read_to_string(&mut seen).ok()?;
-            Some((port, seen))
+        let probe = move |port: u16| {
+            let connected = TcpStream::connect_timeout(&SocketAddr::new(ip, port), DROP_TIMEOUT);
+            let mut source_address = String::new();
+            connected.ok()?.read_to_string(&mut source_address).ok()?;
+            Some((port, source_address))
         };
         self.run(move || {
-            let asked = ports
+            let probes = ports
                 .into_iter()
-                .map(|p| std::thread::spawn(move || ask(p)));
-            let asked: Vec<_> = asked.collect();
-            asked
+                .map(|p| std::thread::spawn(move || probe(p)));
+            let probes: Vec<_> = probes.collect();
+            probes
                 .into_iter()
                 .filter_map(|a| a.join().unwrap())
                 .collect()

@@ -5,16 +5,21 @@ mod real;
 use machine_plan::facts::HostFacts;
 use machine_plan::render;
 
-use crate::testing::space::Space;
+use crate::testing::space::NetNamespace;
 
 /// Renders the firewall rules of a machine with this role, whose node subnet is the subnet of its
 /// own link.
 fn rules(role: &str, machine: &str, cluster: &str) -> String {
-    rules_beside(&[], role, machine, cluster)
+    rules_with_control_planes(&[], role, machine, cluster)
 }
 
 /// Like `rules`, but with the addresses of other control planes.
-fn rules_beside(control_planes: &[&str], role: &str, machine: &str, cluster: &str) -> String {
+fn rules_with_control_planes(
+    control_planes: &[&str],
+    role: &str,
+    machine: &str,
+    cluster: &str,
+) -> String {
     let text = format!(
         "apiVersion: machined/v1\nkind: MachineConfig\nmachine:\n  role: {role}\n  hostname: n1\n{machine}\
          cluster:\n  name: demo\n  id: 0123456789abcdef\n  controlPlaneEndpoint: api.demo.example\n  \
@@ -31,16 +36,16 @@ fn rules_beside(control_planes: &[&str], role: &str, machine: &str, cluster: &st
             .iter()
             .map(|ip| ip.parse().unwrap())
             .collect(),
-        ..HostFacts::at("10.9.0.1".parse().unwrap())
+        ..HostFacts::with_node_ip("10.9.0.1".parse().unwrap())
     };
-    render::firewall(&config, &facts)
+    render::firewall_rules(&config, &facts)
         .content
         .expose()
         .to_owned()
 }
 
 #[test]
-fn the_threat_model_has_the_ports_that_are_open() {
+fn threat_model_doc_lists_the_open_ports_of_each_role() {
     let mut table = "| role | to everybody | to nodes |\n|---|---|---|\n".to_owned();
     let members = "  etcd:\n    members: [10.9.0.1]\n";
     for (role, cluster) in [("controlplane", ""), ("worker", ""), ("etcd", members)] {
@@ -67,5 +72,5 @@ fn the_threat_model_has_the_ports_that_are_open() {
         let (everybody, nodes) = (everybody.join("; "), nodes.join("; "));
         table.push_str(&format!("| `{role}` | {everybody} | {nodes} |\n"));
     }
-    crate::testing::stands_in_the_manual("threat-model.md", "ports", &table);
+    crate::testing::assert_docs_section("threat-model.md", "ports", &table);
 }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use machine_plan::membership::MemberId;
 
-use crate::ledger::{Ledger, OrderState};
+use crate::ledger::{BootstrapState, Ledger};
 use crate::testing::{Scratch, kubernetes_version};
 
 const STORED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/stored/10840ad");
@@ -24,7 +24,7 @@ fn ledger(folder: &Path) -> Arc<Ledger> {
     // Open the ledger as a machine does when it boots this release with its old state.
     let ledger = Ledger::open(&copy, crate::boot::clock()).unwrap();
     Arc::new(
-        ledger.on_image(
+        ledger.with_image(
             kubernetes_version()
                 .parse::<machine_config::KubernetesVersion>()
                 .ok()
@@ -34,13 +34,13 @@ fn ledger(folder: &Path) -> Arc<Ledger> {
 }
 
 #[test]
-fn a_ledger_of_version_1_opens_with_its_generations_and_what_it_remembers() {
+fn version_1_ledger_keeps_generations_bootstrap_state_and_etcd_membership() {
     let scratch = Scratch::new();
     let ledger = ledger(scratch.path());
-    assert_eq!(ledger.unreadable(), Vec::<String>::new());
+    assert_eq!(ledger.unreadable_files(), Vec::<String>::new());
     let generations = ledger.list().into_iter();
-    let seen: Vec<_> = generations.map(|(g, s)| (g.number, s.word())).collect();
-    assert_eq!(seen, [(1, "confirmed"), (2, "confirmed")]);
+    let states: Vec<_> = generations.map(|(g, s)| (g.number, s.as_str())).collect();
+    assert_eq!(states, [(1, "confirmed"), (2, "confirmed")]);
     let current = ledger.current().unwrap();
     assert_eq!(current.generation.number, 2);
     assert_eq!(current.bundle.config.hostname().as_str(), "cp1");
@@ -52,8 +52,12 @@ fn a_ledger_of_version_1_opens_with_its_generations_and_what_it_remembers() {
         kubernetes_version()
     );
 
-    let order = ledger.bootstrap_order().unwrap().unwrap();
-    assert_eq!(order.state, OrderState::Done, "the machine must not bootstrap a second cluster");
+    let bootstrap = ledger.bootstrap_operation().unwrap().unwrap();
+    assert_eq!(
+        bootstrap.state,
+        BootstrapState::Done,
+        "the machine must not bootstrap a second cluster"
+    );
     let membership = ledger.membership().unwrap().unwrap();
     assert_eq!(membership.id, MemberId(0x4af4_8dd2_cb96_a4fd));
     assert!(membership.voter);

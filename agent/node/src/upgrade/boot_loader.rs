@@ -10,121 +10,137 @@ pub mod signers;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
-use machine_plan::starts::{self, Proof, Start};
+use machine_plan::boot_entries::{self, BootEntry, BootEntryStatus};
 
 use crate::durable;
 
 /// The directory of the boot entries, relative to the partition's root.
-const ENTRIES: &str = "loader/entries";
+const ENTRIES_DIR: &str = "loader/entries";
 
 /// The file name prefix of the entries that earlier releases wrote. The current boot loader ignores
 /// them.
-const EARLIER: &str = "machined-arguments";
+const LEGACY_ENTRY_PREFIX: &str = "machined-arguments";
 
 /// Lists machined's boot entries. An entry that exists under two names is first replaced by a new
 /// entry.
-pub fn all(root: &Path) -> anyhow::Result<Vec<Start>> {
-    let mut there = list(root)?;
-    while let Some(twice) = there.iter().find(|one| {
-        there
+pub fn list_and_repair_entries(root: &Path) -> anyhow::Result<Vec<BootEntry>> {
+    let mut entries = read_entries(root)?;
+    while let Some(duplicate) = entries.iter().find(|one| {
+        entries
             .iter()
             .filter(|other| other.number == one.number)
             .count()
             > 1
     }) {
         // The replacement has to pass a trial boot again.
-        let mut anew = Start::next(&there, twice.what.clone(), twice.heard);
-        if there
+        let mut replacement = BootEntry::new_trial(
+            &entries,
+            duplicate.target.clone(),
+            duplicate.reachable_peers,
+        );
+        if entries
             .iter()
-            .all(|one| one.number != twice.number || one.is_refused())
+            .all(|one| one.number != duplicate.number || one.has_failed())
         {
-            anew = anew.refused();
+            replacement = replacement.marked_failed();
         }
         // Add the replacement before removing the duplicates. Removing one frees their shared
         // clusters, which the replacement could then be given.
-        let both: Vec<_> = there
+        let both: Vec<_> = entries
             .iter()
-            .filter(|one| one.number == twice.number)
+            .filter(|one| one.number == duplicate.number)
             .cloned()
             .collect();
-        add(root, &anew)?;
+        add_entry(root, &replacement)?;
         for one in both {
-            remove(root, &one)?;
+            remove_entry(root, &one)?;
         }
-        there = list(root)?;
+        entries = read_entries(root)?;
     }
-    Ok(there)
+    Ok(entries)
 }
 
-fn list(root: &Path) -> anyhow::Result<Vec<Start>> {
-    let folder = root.join(ENTRIES);
-    let listed = match std::fs::read_dir(&folder) {
+fn read_entries(root: &Path) -> anyhow::Result<Vec<BootEntry>> {
+    let dir = root.join(ENTRIES_DIR);
+    let listed = match std::fs::read_dir(&dir) {
         Err(e) if e.kind() == std::io::ErrorKind::NotFound => return Ok(Vec::new()),
-        listed => listed.with_context(|| format!("cannot read directory {}", folder.display()))?,
+        listed => listed.with_context(|| format!("cannot read directory {}", dir.display()))?,
     };
     let mut found = Vec::new();
     for file in listed.flatten() {
         let name = file.file_name().to_string_lossy().into_owned();
-        let text = std::fs::read(file.path()).with_context(|| format!("cannot read boot entry {name}"))?;
-        found.extend(Start::read(&name, &String::from_utf8_lossy(&text)));
+        let text =
+            std::fs::read(file.path()).with_context(|| format!("cannot read boot entry {name}"))?;
+        found.extend(BootEntry::parse(&name, &String::from_utf8_lossy(&text)));
     }
-    found.sort_by_key(|start| start.number);
+    found.sort_by_key(|entry| entry.number);
     Ok(found)
 }
 
-fn path(root: &Path, start: &Start) -> PathBuf {
-    root.join(ENTRIES).join(start.name())
+fn path(root: &Path, entry: &BootEntry) -> PathBuf {
+    root.join(ENTRIES_DIR).join(entry.file_name())
 }
 
 /// Writes a new boot entry, which becomes the default for the next boot.
-pub fn add(root: &Path, start: &Start) -> anyhow::Result<()> {
-    let path = path(root, start);
-    durable::make_directories(&root.join(ENTRIES))
-        .and_then(|()| durable::replace(&path, start.text().as_bytes(), 0o600))
-        .with_context(|| format!("cannot write boot entry {}", start.name()))
+pub fn add_entry(root: &Path, entry: &BootEntry) -> anyhow::Result<()> {
+    let path = path(root, entry);
+    durable::make_directories(&root.join(ENTRIES_DIR))
+        .and_then(|()| durable::replace(&path, entry.file_contents().as_bytes(), 0o600))
+        .with_context(|| format!("cannot write boot entry {}", entry.file_name()))
 }
 
 /// Renames a boot entry. The boot loader reads the entry's state from its file name.
-pub fn rename(root: &Path, from: &Start, to: &Start) -> anyhow::Result<()> {
-    if from.name() == to.name() {
+pub fn rename_entry(root: &Path, from: &BootEntry, to: &BootEntry) -> anyhow::Result<()> {
+    if from.file_name() == to.file_name() {
         return Ok(());
     }
     durable::rename(&path(root, from), &path(root, to))
-        .and_then(|()| durable::sync(&root.join(ENTRIES)))
-        .with_context(|| format!("cannot rename boot entry {} to {}", from.name(), to.name()))
+        .and_then(|()| durable::sync(&root.join(ENTRIES_DIR)))
+        .with_context(|| {
+            format!(
+                "cannot rename boot entry {} to {}",
+                from.file_name(),
+                to.file_name()
+            )
+        })
 }
 
 /// Deletes a boot entry and syncs its directory.
-pub fn remove(root: &Path, start: &Start) -> anyhow::Result<()> {
-    durable::remove(&path(root, start))
-        .and_then(|()| durable::sync(&root.join(ENTRIES)))
-        .with_context(|| format!("cannot remove boot entry {}", start.name()))
+pub fn remove_entry(root: &Path, entry: &BootEntry) -> anyhow::Result<()> {
+    durable::remove(&path(root, entry))
+        .and_then(|()| durable::sync(&root.join(ENTRIES_DIR)))
+        .with_context(|| format!("cannot remove boot entry {}", entry.file_name()))
 }
 
 /// Marks a boot entry as good after its trial boot, and removes the entries that it supersedes.
-pub fn keep(root: &Path, start: &Start) -> anyhow::Result<()> {
-    let kept = start.kept();
-    rename(root, start, &kept)?;
-    let there = all(root)?;
-    let proven = |one: &&Start| one.number == start.number && one.proof == Proof::Kept;
+pub fn confirm_entry(root: &Path, entry: &BootEntry) -> anyhow::Result<()> {
+    let confirmed = entry.marked_good();
+    rename_entry(root, entry, &confirmed)?;
+    let entries = list_and_repair_entries(root)?;
+    let is_confirmed =
+        |one: &&BootEntry| one.number == entry.number && one.status == BootEntryStatus::Good;
     ensure!(
-        there.iter().any(|one| proven(&one)),
+        entries.iter().any(|one| is_confirmed(&one)),
         "boot entry {} is missing from the boot partition after it was renamed",
-        kept.name()
+        confirmed.file_name()
     );
-    for old in starts::outdated(&there, &kept) {
-        remove(root, old)?;
+    for old in boot_entries::superseded_entries(&entries, &confirmed) {
+        remove_entry(root, old)?;
     }
     Ok(())
 }
 
 /// Removes the boot entries that earlier releases wrote in their old format.
-pub fn forget_earlier(root: &Path) -> anyhow::Result<()> {
-    let folder = root.join(ENTRIES);
-    for file in std::fs::read_dir(&folder).into_iter().flatten().flatten() {
-        if file.file_name().to_string_lossy().starts_with(EARLIER) {
+pub fn remove_legacy_entries(root: &Path) -> anyhow::Result<()> {
+    let dir = root.join(ENTRIES_DIR);
+    for file in std::fs::read_dir(&dir).into_iter().flatten().flatten() {
+        if file
+            .file_name()
+            .to_string_lossy()
+            .starts_with(LEGACY_ENTRY_PREFIX)
+        {
             durable::remove(&file.path())
-                .and_then(|()| durable::sync(&folder))
+                .and_then(|()| durable::sync(&dir))
                 .with_context(|| format!("cannot remove {}", file.path().display()))?;
         }
     }
@@ -133,12 +149,12 @@ pub fn forget_earlier(root: &Path) -> anyhow::Result<()> {
 
 #[cfg(test)]
 mod tests {
-    use machine_plan::starts::{Heard, What};
+    use machine_plan::boot_entries::{BootTarget, ReachablePeers};
 
     use super::*;
 
-    fn what(image: &str) -> What {
-        What {
+    fn boot_target(image: &str) -> BootTarget {
+        BootTarget {
             image: image.to_owned(),
             version: None,
             arguments: None,
@@ -146,46 +162,53 @@ mod tests {
     }
 
     /// Returns the image that the boot loader would boot now.
-    fn starts(root: &Path) -> String {
-        starts::first(&list(root).unwrap()).map_or_else(
+    fn next_boot_image(root: &Path) -> String {
+        boot_entries::next_entry_to_boot(&read_entries(root).unwrap()).map_or_else(
             || "an image without a boot entry".to_owned(),
-            |start| start.what.image.clone(),
+            |entry| entry.target.image.clone(),
         )
     }
 
     #[test]
-    fn whenever_the_power_goes_one_whole_system_starts() {
+    fn power_loss_while_changing_boot_entries_leaves_a_bootable_system() {
         use crate::durable::steps;
         // Add a trial entry for a new version, then mark it as good or as failed.
         for good in [true, false] {
             for count in 0.. {
                 let root = tempfile::tempdir().unwrap();
                 let root = root.path();
-                let old = Start::next(&[], what("old"), Heard::default()).kept();
-                add(root, &old).unwrap();
+                let old = BootEntry::new_trial(&[], boot_target("old"), ReachablePeers::default())
+                    .marked_good();
+                add_entry(root, &old).unwrap();
                 steps::record(count);
-                let ended = (|| {
-                    let new = Start::next(&all(root)?, what("new"), Heard::default());
-                    add(root, &new)?;
+                let result = (|| {
+                    let new = BootEntry::new_trial(
+                        &list_and_repair_entries(root)?,
+                        boot_target("new"),
+                        ReachablePeers::default(),
+                    );
+                    add_entry(root, &new)?;
                     if good {
-                        keep(root, &new)
+                        confirm_entry(root, &new)
                     } else {
-                        rename(root, &new, &new.refused())
+                        rename_entry(root, &new, &new.marked_failed())
                     }
                 })();
                 steps::recorded();
-                let now = starts(root);
+                let now = next_boot_image(root);
                 assert!(
                     ["old", "new"].contains(&now.as_str()),
                     "after step {count}: {now}"
                 );
                 // An entry that is marked as good must remain after every step.
-                let there = all(root).unwrap();
+                let entries = list_and_repair_entries(root).unwrap();
                 assert!(
-                    there.iter().any(|start| start.proof == Proof::Kept),
-                    "after step {count}: {there:?}"
+                    entries
+                        .iter()
+                        .any(|entry| entry.status == BootEntryStatus::Good),
+                    "after step {count}: {entries:?}"
                 );
-                if ended.is_ok() {
+                if result.is_ok() {
                     assert!(count > 5, "the change must take more than five disk steps");
                     assert_eq!(now, if good { "new" } else { "old" });
                     break;
@@ -195,28 +218,38 @@ mod tests {
     }
 
     #[test]
-    fn one_that_is_there_by_two_names_is_written_anew() {
+    fn boot_entry_stored_under_two_names_is_recreated_as_a_trial_entry() {
         let root = tempfile::tempdir().unwrap();
         let root = root.path();
-        add(
+        add_entry(
             root,
-            &Start::next(&[], what("old"), Heard::default()).kept(),
+            &BootEntry::new_trial(&[], boot_target("old"), ReachablePeers::default()).marked_good(),
         )
         .unwrap();
-        let new = Start::next(&all(root).unwrap(), what("new"), Heard::default());
-        add(root, &new).unwrap();
-        add(root, &new.refused()).unwrap();
-        let there = all(root).unwrap();
-        let numbers: Vec<_> = there.iter().map(|start| start.number).collect();
+        let new = BootEntry::new_trial(
+            &list_and_repair_entries(root).unwrap(),
+            boot_target("new"),
+            ReachablePeers::default(),
+        );
+        add_entry(root, &new).unwrap();
+        add_entry(root, &new.marked_failed()).unwrap();
+        let entries = list_and_repair_entries(root).unwrap();
+        let numbers: Vec<_> = entries.iter().map(|entry| entry.number).collect();
         assert_eq!(numbers, [1, 3]);
-        assert!(there[1].is_try(), "the entry must be on trial again, because it is unknown whether it failed");
+        assert!(
+            entries[1].is_on_trial(),
+            "the entry must be on trial again, because it is unknown whether it failed"
+        );
         durable::replace(
-            &root.join(ENTRIES).join("machined-arguments+2.conf"),
+            &root.join(ENTRIES_DIR).join("machined-arguments+2.conf"),
             b"efi /x",
             0o600,
         )
         .unwrap();
-        forget_earlier(root).unwrap();
-        assert_eq!(std::fs::read_dir(root.join(ENTRIES)).unwrap().count(), 2);
+        remove_legacy_entries(root).unwrap();
+        assert_eq!(
+            std::fs::read_dir(root.join(ENTRIES_DIR)).unwrap().count(),
+            2
+        );
     }
 }

@@ -6,26 +6,26 @@
 use std::path::Path;
 
 use anyhow::{bail, ensure};
-use machine_plan::render::KERNEL_ARGUMENTS;
-use machine_plan::starts::{self, Heard, MARK, Start, What};
+use machine_plan::boot_entries::{self, BootEntry, BootTarget, CONFIG_ARGS_MARKER, ReachablePeers};
+use machine_plan::render::KERNEL_CMDLINE_FILE;
 
 use crate::host::cmdline;
 use crate::host::firmware;
 use crate::network::reachability;
 use crate::upgrade::boot_loader;
-use crate::upgrade::boot_loader::esp::{self, Esp, KernelImage};
+use crate::upgrade::boot_loader::esp::{self, KernelImage, MountedEsp};
 
 /// Returns the config's kernel arguments as one line.
-fn wanted() -> String {
-    let wanted = std::fs::read_to_string(KERNEL_ARGUMENTS).unwrap_or_default();
+fn configured_arguments() -> String {
+    let wanted = std::fs::read_to_string(KERNEL_CMDLINE_FILE).unwrap_or_default();
     wanted.trim().to_owned()
 }
 
 /// Creates a boot entry for the running system with the config's kernel arguments. Runs once per
 /// boot and whenever the arguments change.
-pub async fn run() -> anyhow::Result<()> {
-    let wanted = wanted();
-    let Some(esp) = Esp::booted().await? else {
+pub async fn apply_kernel_arguments() -> anyhow::Result<()> {
+    let wanted = configured_arguments();
+    let Some(esp) = MountedEsp::mount_booted().await? else {
         ensure!(
             wanted.is_empty(),
             "cannot set kernel arguments because this machine does not boot from its own disk: set them where the kernel is loaded"
@@ -33,81 +33,93 @@ pub async fn run() -> anyhow::Result<()> {
         return Ok(());
     };
     ensure!(
-        wanted.is_empty() || !esp::secure_boot(),
+        wanted.is_empty() || !esp::is_secure_boot_enabled(),
         "cannot add kernel arguments: Secure Boot allows only the arguments that were signed with the kernel image"
     );
-    firmware::forget_choices();
+    firmware::clear_boot_overrides();
     let running = cmdline::read();
     let usr = esp::usr_hash(&running).unwrap_or_default();
-    let image = esp::kernel_image(esp.path(), usr)?;
-    put(esp.path(), &image, &wanted, reachability::gateways().await)
+    let image = esp::find_kernel_image(esp.path(), usr)?;
+    ensure_boot_entry(
+        esp.path(),
+        &image,
+        &wanted,
+        reachability::probe_gateways().await,
+    )
 }
 
 /// Creates a boot entry with the kernel arguments on the ESP of a newly installed disk.
-pub async fn install(partition: &Path, wanted: &[String]) -> anyhow::Result<()> {
-    if wanted.is_empty() || esp::secure_boot() {
+pub async fn install_kernel_arguments(partition: &Path, wanted: &[String]) -> anyhow::Result<()> {
+    if wanted.is_empty() || esp::is_secure_boot_enabled() {
         return Ok(());
     }
-    let esp = Esp::mount(partition).await?;
-    let Some(image) = esp::kernel_images(esp.path()).pop() else {
+    let esp = MountedEsp::mount(partition).await?;
+    let Some(image) = esp::list_kernel_images(esp.path()).pop() else {
         bail!("the boot partition has no kernel image");
     };
-    let heard = reachability::gateways().await;
-    put(esp.path(), &image, &wanted.join(" "), heard)
+    let gateways = reachability::probe_gateways().await;
+    ensure_boot_entry(esp.path(), &image, &wanted.join(" "), gateways)
 }
 
 /// Returns the image's own command line, followed by a marker and the config's arguments. Returns
 /// `None` if the config adds no arguments.
-pub fn with(own: &str, wanted: &str) -> Option<String> {
-    (!wanted.is_empty()).then(|| format!("{own} {MARK} {wanted}"))
+pub fn extend_cmdline(embedded: &str, extra: &str) -> Option<String> {
+    (!extra.is_empty()).then(|| format!("{embedded} {CONFIG_ARGS_MARKER} {extra}"))
 }
 
 /// Adds a boot entry with the arguments unless it is already the default. `root` is the mount point
 /// of the ESP.
-fn put(root: &Path, image: &KernelImage, wanted: &str, heard: Heard) -> anyhow::Result<()> {
-    boot_loader::forget_earlier(root)?;
-    let what = What {
+fn ensure_boot_entry(
+    root: &Path,
+    image: &KernelImage,
+    wanted: &str,
+    gateways: ReachablePeers,
+) -> anyhow::Result<()> {
+    boot_loader::remove_legacy_entries(root)?;
+    let target = BootTarget {
         image: image.path.clone(),
         version: None,
-        arguments: with(&image.arguments, wanted),
+        arguments: extend_cmdline(&image.arguments, wanted),
     };
-    let same = |start: &Start| {
-        (&start.what.image, &start.what.arguments) == (&what.image, &what.arguments)
+    let is_same = |entry: &BootEntry| {
+        (&entry.target.image, &entry.target.arguments) == (&target.image, &target.arguments)
     };
-    let there = boot_loader::all(root)?;
+    let entries = boot_loader::list_and_repair_entries(root)?;
     // Remove rejected entries with other arguments, so that those arguments get a new trial if they
     // are configured again.
-    for old in there
+    for old in entries
         .iter()
-        .filter(|start| start.is_refused() && start.what.image == what.image && !same(start))
+        .filter(|entry| entry.has_failed() && entry.target.image == target.image && !is_same(entry))
     {
-        boot_loader::remove(root, old)?;
+        boot_loader::remove_entry(root, old)?;
     }
-    match starts::first(&there) {
-        Some(first) if same(first) => return Ok(()),
+    match boot_entries::next_entry_to_boot(&entries) {
+        Some(first) if is_same(first) => return Ok(()),
         // Leave a version on trial alone, or its trial would test two changes at once.
-        Some(first) if first.what.version.is_some() && first.is_try() => {
+        Some(first) if first.target.version.is_some() && first.is_on_trial() => {
             bail!(
                 "cannot change kernel arguments until version {} has passed its post-upgrade health checks",
-                first.what.version.unwrap_or_default()
+                first.target.version.unwrap_or_default()
             )
         }
         // The boot loader boots the unmodified image without an entry.
-        None if what.arguments.is_none() => return Ok(()),
+        None if target.arguments.is_none() => return Ok(()),
         _ => {}
     }
     ensure!(
-        !there.iter().any(|start| start.is_refused() && same(start)),
+        !entries
+            .iter()
+            .any(|entry| entry.has_failed() && is_same(entry)),
         "the machine failed to boot with the configured kernel arguments and is running without them: change machine.kernelArguments"
     );
-    boot_loader::add(root, &Start::next(&there, what, heard))
+    boot_loader::add_entry(root, &BootEntry::new_trial(&entries, target, gateways))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    const HEARD: Heard = Heard {
+    const REACHABLE: ReachablePeers = ReachablePeers {
         ipv4: true,
         ipv6: false,
         control_plane: false,
@@ -120,19 +132,19 @@ mod tests {
         }
     }
 
-    fn starts(root: &Path) -> Vec<String> {
-        boot_loader::all(root)
+    fn entry_names(root: &Path) -> Vec<String> {
+        boot_loader::list_and_repair_entries(root)
             .unwrap()
             .iter()
-            .map(Start::name)
+            .map(BootEntry::file_name)
             .collect()
     }
 
     #[test]
-    fn a_start_is_written_once_and_follows_the_config() {
+    fn boot_entry_is_written_once_per_change_of_kernel_arguments() {
         let root = tempfile::tempdir().unwrap();
         let root = root.path();
-        let put = |wanted: &str| put(root, &image(), wanted, HEARD);
+        let put = |wanted: &str| ensure_boot_entry(root, &image(), wanted, REACHABLE);
         put("").unwrap();
         assert!(
             !root.join("loader").exists(),
@@ -140,68 +152,88 @@ mod tests {
         );
         put("a=1 b").unwrap();
         put("a=1 b").unwrap();
-        assert_eq!(starts(root), ["machined-000001+3-0.conf"]);
-        let first = boot_loader::all(root).unwrap().remove(0);
+        assert_eq!(entry_names(root), ["machined-000001+3-0.conf"]);
+        let first = boot_loader::list_and_repair_entries(root)
+            .unwrap()
+            .remove(0);
         assert_eq!(
-            first.what.arguments.as_deref(),
+            first.target.arguments.as_deref(),
             Some("usrhash=00 quiet machined.arguments a=1 b")
         );
 
-        boot_loader::rename(root, &first, &first.refused()).unwrap();
+        boot_loader::rename_entry(root, &first, &first.marked_failed()).unwrap();
         let why = put("a=1 b").unwrap_err().to_string();
-        assert!(why.contains("failed to boot with the configured kernel arguments"), "{why}");
+        assert!(
+            why.contains("failed to boot with the configured kernel arguments"),
+            "{why}"
+        );
         put("a=1").unwrap();
         assert_eq!(
-            starts(root),
+            entry_names(root),
             ["machined-000002+3-0.conf"],
             "different arguments get a new trial entry"
         );
-        let second = boot_loader::all(root).unwrap().remove(0);
-        boot_loader::keep(root, &second).unwrap();
+        let second = boot_loader::list_and_repair_entries(root)
+            .unwrap()
+            .remove(0);
+        boot_loader::confirm_entry(root, &second).unwrap();
         put("").unwrap();
-        let last = boot_loader::all(root).unwrap().pop().unwrap();
-        assert!(last.is_try() && last.what.arguments.is_none(), "{last:?}");
+        let last = boot_loader::list_and_repair_entries(root)
+            .unwrap()
+            .pop()
+            .unwrap();
+        assert!(
+            last.is_on_trial() && last.target.arguments.is_none(),
+            "{last:?}"
+        );
         assert_eq!(
-            starts(root),
+            entry_names(root),
             ["machined-000002.conf", "machined-000003+3-0.conf"]
         );
     }
 
     #[test]
-    fn another_version_proves_itself_before_its_arguments_change() {
+    fn kernel_arguments_cannot_change_while_an_upgrade_is_on_trial() {
         let root = tempfile::tempdir().unwrap();
         let root = root.path();
         let version = Some("1.2.0".parse().unwrap());
-        let what = What {
+        let target = BootTarget {
             image: "EFI/machined/1.2.0.efi".into(),
             version,
             arguments: None,
         };
-        boot_loader::add(root, &Start::next(&[], what, HEARD)).unwrap();
-        let why = put(root, &image(), "a=1", HEARD).unwrap_err().to_string();
-        assert!(why.contains("until version 1.2.0 has passed its post-upgrade health checks"), "{why}");
+        boot_loader::add_entry(root, &BootEntry::new_trial(&[], target, REACHABLE)).unwrap();
+        let why = ensure_boot_entry(root, &image(), "a=1", REACHABLE)
+            .unwrap_err()
+            .to_string();
+        assert!(
+            why.contains("until version 1.2.0 has passed its post-upgrade health checks"),
+            "{why}"
+        );
     }
 
     #[test]
-    fn whoever_is_ended_in_the_middle_is_completed_by_the_next_run() {
+    fn interrupted_kernel_argument_change_is_completed_by_the_next_run() {
         use crate::durable::steps;
         for count in 0.. {
             let root = tempfile::tempdir().unwrap();
             let root = root.path();
-            put(root, &image(), "old", HEARD).unwrap();
-            let old = boot_loader::all(root).unwrap().remove(0);
-            boot_loader::keep(root, &old).unwrap();
+            ensure_boot_entry(root, &image(), "old", REACHABLE).unwrap();
+            let old = boot_loader::list_and_repair_entries(root)
+                .unwrap()
+                .remove(0);
+            boot_loader::confirm_entry(root, &old).unwrap();
             steps::record(count);
-            let ended = put(root, &image(), "new", HEARD).is_err();
+            let interrupted = ensure_boot_entry(root, &image(), "new", REACHABLE).is_err();
             steps::recorded();
-            put(root, &image(), "new", HEARD).unwrap();
-            let there = boot_loader::all(root).unwrap();
-            let first = starts::first(&there).unwrap();
+            ensure_boot_entry(root, &image(), "new", REACHABLE).unwrap();
+            let entries = boot_loader::list_and_repair_entries(root).unwrap();
+            let first = boot_entries::next_entry_to_boot(&entries).unwrap();
             assert!(
-                first.what.arguments.as_deref().unwrap().ends_with(" new"),
+                first.target.arguments.as_deref().unwrap().ends_with(" new"),
                 "after step {count}"
             );
-            if !ended {
+            if !interrupted {
                 assert!(count > 2, "the change must take more than two disk steps");
                 break;
             }

@@ -2,13 +2,13 @@
 //! cluster and its machines, and the cached release.
 
 pub mod cluster;
-mod kept;
 pub mod record;
+mod release_cache;
 mod remote;
 mod seal;
 
-pub use kept::{Changing, Kept, Release};
-pub use remote::Machines;
+pub use release_cache::{CachedRelease, ReleaseCache, ReleaseCacheWriter};
+pub use remote::RolloutClient;
 
 #[cfg(test)]
 mod tests {

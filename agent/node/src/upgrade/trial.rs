@@ -9,38 +9,38 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
-use machine_plan::judge::{Terms, Verdict};
-use machine_plan::release::Version;
-use machine_plan::starts::{self, Proof, Start};
-use machine_plan::trial::{HealthCheck, TrialStep, Works};
+use machine_plan::boot_entries::{self, BootEntry, BootEntryStatus};
+use machine_plan::release::OsVersion;
+use machine_plan::trial::{HealthSnapshot, TrialHealthCheck, TrialProgress};
+use machine_plan::trial_rules::{TrialResult, TrialTimeouts};
 use serde::{Deserialize, Serialize};
 
-pub use self::health::sample;
-use crate::conditions::{Condition, Kind};
+pub use self::health::sample_health;
+use crate::conditions::{Condition, ConditionKind};
 use crate::files;
-use crate::host::firmware::variable;
+use crate::host::firmware::read_variable;
 use crate::host::hardware_watchdog;
 use crate::host::image;
 use crate::host::systemd::Systemd;
 use crate::ledger::Ledger;
 use crate::paths;
-use crate::paths::note;
+use crate::paths::note_path;
 use crate::time::now_ms;
 use crate::upgrade::boot_loader;
-use crate::upgrade::boot_loader::esp::Esp;
+use crate::upgrade::boot_loader::esp::MountedEsp;
 use crate::{boot, durable};
 
 /// The EFI variable with the path of the boot entry that the boot loader counted,
 /// `\loader\entries\NAME`, as defined by systemd's boot loader interface.
-const COUNTED: &str = "LoaderBootCountPath-4a67b082-0a4c-41cf-b6c7-440b29bb8c4f";
+const BOOT_COUNT_PATH_VARIABLE: &str = "LoaderBootCountPath-4a67b082-0a4c-41cf-b6c7-440b29bb8c4f";
 
 /// How often the health checks run.
-const LOOK: Duration = Duration::from_secs(10);
+const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The result of a finished trial boot.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Outcome {
+pub struct TrialOutcome {
     /// Whether the trial passed, so that the machine keeps the new version.
     pub kept: bool,
     /// The reason why the trial failed. Empty if it passed.
@@ -54,22 +54,22 @@ pub struct Outcome {
 /// ignore.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Record {
+pub struct TrialRecord {
     /// The format version of this record, currently 1.
     pub version: u32,
     /// The number of the boot entry on trial.
     pub number: u32,
     /// The OS version that ran before the trial.
-    pub from: Version,
+    pub from: OsVersion,
     /// The OS version on trial, or `None` if the version does not change.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub to: Option<Version>,
+    pub to: Option<OsVersion>,
     /// The minimum OS version that the machine may roll back to.
     #[serde(default)]
-    pub floor: Version,
+    pub floor: OsVersion,
     /// The minimum OS version that applies once this trial has passed.
     #[serde(default)]
-    pub raises_floor: Version,
+    pub raises_floor: OsVersion,
     /// Whether this is a manual rollback to the version that ran before.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub rollback: bool,
@@ -81,7 +81,7 @@ pub struct Record {
     pub boot: String,
     /// The machine's health when the upgrade was requested.
     #[serde(default)]
-    pub before: Works,
+    pub before: HealthSnapshot,
     /// The number of times that the machine has booted the entry on trial.
     #[serde(default)]
     pub starts: u32,
@@ -90,31 +90,31 @@ pub struct Record {
     pub waits: String,
     /// The result of the trial, or `None` while it is in progress.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub outcome: Option<Outcome>,
+    pub outcome: Option<TrialOutcome>,
     /// The ID of the boot in which the rollback was first reported.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub told: String,
 }
 
-impl Record {
+impl TrialRecord {
     const VERSION: u32 = 1;
 
     /// Creates the trial record for an upgrade that is being requested now.
-    pub fn of(
-        start: &Start,
-        from: Version,
-        floor: Version,
-        raises_floor: Version,
+    pub fn new(
+        entry: &BootEntry,
+        from: OsVersion,
+        min_version: OsVersion,
+        next_min_version: OsVersion,
         by: &str,
-        before: Works,
+        before: HealthSnapshot,
     ) -> Self {
         Self {
             version: Self::VERSION,
-            number: start.number,
+            number: entry.number,
             from,
-            to: start.what.version,
-            floor,
-            raises_floor,
+            to: entry.target.version,
+            floor: min_version,
+            raises_floor: next_min_version,
             by: by.to_owned(),
             boot: boot::boot_id(),
             before,
@@ -124,46 +124,46 @@ impl Record {
 
     /// Returns the trial record for this boot entry. If the stored record is for another entry,
     /// creates a new record that keeps the minimum allowed version.
-    fn of_start(last: Option<Self>, start: &Start) -> Self {
+    fn for_boot_entry(last: Option<Self>, entry: &BootEntry) -> Self {
         let last = last.unwrap_or_default();
-        let mut record = if last.number == start.number {
+        let mut record = if last.number == entry.number {
             last
         } else {
             Self {
                 version: Self::VERSION,
-                number: start.number,
-                to: start.what.version,
-                floor: last.floor(),
+                number: entry.number,
+                to: entry.target.version,
+                floor: last.min_version(),
                 ..Self::default()
             }
         };
-        (record.starts, record.outcome) = (start.begun(), None);
+        (record.starts, record.outcome) = (entry.boot_attempts(), None);
         record
     }
 
     /// Returns the record to store when an upgrade is canceled before the reboot. It keeps only the
     /// minimum allowed version.
     #[must_use]
-    pub fn called_off(&self) -> Self {
+    pub fn canceled(&self) -> Self {
         Self {
             version: Self::VERSION,
-            floor: self.floor(),
+            floor: self.min_version(),
             ..Self::default()
         }
     }
 
     /// Saves the record if the trial is for an OS version; kernel argument trials have no record.
     /// Errors are only logged, because a full disk must not decide the outcome.
-    fn told_of(&self, start: &Start) {
-        if start.what.version.is_some()
-            && let Err(error) = self.keep()
+    fn save_progress(&self, entry: &BootEntry) {
+        if entry.target.version.is_some()
+            && let Err(error) = self.save()
         {
             tracing::warn!("{error:#}");
         }
     }
 
     /// Loads the record of the last trial boot. Returns `None` if it is missing or unreadable.
-    pub fn last() -> Option<Self> {
+    pub fn load() -> Option<Self> {
         Self::read(Path::new(paths::TRIAL_RECORD))
     }
 
@@ -173,13 +173,14 @@ impl Record {
     }
 
     /// Writes the trial record to disk. The record is durable when this returns.
-    pub fn keep(&self) -> anyhow::Result<()> {
+    pub fn save(&self) -> anyhow::Result<()> {
         self.write(Path::new(paths::TRIAL_RECORD))
     }
 
     fn write(&self, path: &Path) -> anyhow::Result<()> {
         let bytes = serde_json::to_vec(self)?;
-        durable::replace(path, &bytes, 0o600).with_context(|| format!("cannot write {}", path.display()))
+        durable::replace(path, &bytes, 0o600)
+            .with_context(|| format!("cannot write {}", path.display()))
     }
 
     /// Whether an agent from before health windows, sealed rollout records and a persistent `/opt`
@@ -194,9 +195,9 @@ impl Record {
     }
 
     /// Returns the minimum OS version that the machine may roll back to.
-    pub fn floor(&self) -> Version {
+    pub fn min_version(&self) -> OsVersion {
         match &self.outcome {
-            Some(Outcome { kept: true, .. }) => self.floor.max(self.raises_floor),
+            Some(TrialOutcome { kept: true, .. }) => self.floor.max(self.raises_floor),
             _ => self.floor,
         }
     }
@@ -205,21 +206,22 @@ impl Record {
     /// before its agent started has recorded no outcome. `on_trial` is whether this boot is a trial
     /// boot.
     #[must_use]
-    pub fn seen_by(mut self, running: Version, tried: bool) -> Self {
+    pub fn with_inferred_outcome(mut self, running: OsVersion, on_trial: bool) -> Self {
         let other = self
             .to
             .filter(|_| self.outcome.is_none() && self.boot != boot::boot_id());
         let Some(to) = other else { return self };
-        let kept = to == running;
-        if !kept || !tried {
+        let passed = to == running;
+        if !passed || !on_trial {
             let why = match self.starts {
-                _ if kept => String::new(),
-                0 => "the new version failed to boot (its agent never started)"
-                    .to_owned(),
-                starts => format!("the new version booted {starts} times but never finished its health checks"),
+                _ if passed => String::new(),
+                0 => "the new version failed to boot (its agent never started)".to_owned(),
+                starts => format!(
+                    "the new version booted {starts} times but never finished its health checks"
+                ),
             };
-            self.outcome = Some(Outcome {
-                kept,
+            self.outcome = Some(TrialOutcome {
+                kept: passed,
                 why,
                 at_ms: now_ms(),
             });
@@ -230,13 +232,14 @@ impl Record {
 
 /// Returns the `UpgradeFailed` condition if the last upgrade was rolled back. It is reported for
 /// one boot only: an operator who reboots again has seen it or does not mind.
-pub fn failed() -> Option<Condition> {
-    let mut record = Record::last()?.seen_by(image::os_version(), is_one());
+pub fn upgrade_failed_condition() -> Option<Condition> {
+    let mut record =
+        TrialRecord::load()?.with_inferred_outcome(image::os_version(), is_trial_boot());
     let to = record.to?;
     let outcome = record.outcome.clone().filter(|outcome| !outcome.kept)?;
     if record.told.is_empty() {
         record.told = boot::boot_id();
-        if let Err(error) = record.keep() {
+        if let Err(error) = record.save() {
             tracing::warn!("{error:#}");
         }
     }
@@ -245,42 +248,45 @@ pub fn failed() -> Option<Condition> {
     }
     let object = format!("version {to}");
     Some(Condition::new(
-        Kind::UpgradeFailed,
+        ConditionKind::UpgradeFailed,
         object,
-        format!("this machine rolled back to {}: {}", record.from, outcome.why),
+        format!(
+            "this machine rolled back to {}: {}",
+            record.from, outcome.why
+        ),
     ))
 }
 
 /// Returns the running version if it was kept without health checks. This happens if the firmware
 /// cannot rename the boot entry, because the boot loader then does not count the boot.
-pub fn kept_unchecked() -> Option<Version> {
-    let record = Record::last().filter(|record| record.never_ran(&boot::boot_id()))?;
+pub fn version_kept_unchecked() -> Option<OsVersion> {
+    let record = TrialRecord::load().filter(|record| record.never_ran(&boot::boot_id()))?;
     record
         .to
-        .filter(|to| *to == image::os_version() && !is_one())
+        .filter(|to| *to == image::os_version() && !is_trial_boot())
 }
 
 /// Returns the running version if [an older agent](TrialRecord::started_by_older_agent) started the
 /// upgrade to it.
-pub fn upgraded_by_older_agent() -> Option<Version> {
-    let record = Record::last().filter(Record::started_by_older_agent)?;
+pub fn upgraded_by_older_agent() -> Option<OsVersion> {
+    let record = TrialRecord::load().filter(TrialRecord::started_by_older_agent)?;
     record.to.filter(|to| *to == image::os_version())
 }
 
 /// Whether this boot started as a trial boot, even if the trial has ended since.
-pub fn is_one() -> bool {
-    counted().is_some()
+pub fn is_trial_boot() -> bool {
+    counted_entry_name().is_some()
 }
 
 /// Whether this boot still has to pass its health checks. The initrd creates the marker file.
-pub fn goes_on() -> bool {
-    Path::new(hardware_watchdog::TRIAL).exists()
+pub fn trial_in_progress() -> bool {
+    Path::new(hardware_watchdog::TRIAL_DROP_IN).exists()
 }
 
 /// Returns the file name of the boot entry on trial, or `None` if this is not a trial boot.
-fn counted() -> Option<String> {
+fn counted_entry_name() -> Option<String> {
     // The value is in UTF-16.
-    let path: Vec<u8> = variable(COUNTED)?
+    let path: Vec<u8> = read_variable(BOOT_COUNT_PATH_VARIABLE)?
         .into_iter()
         .filter(|byte| *byte != 0)
         .collect();
@@ -290,79 +296,90 @@ fn counted() -> Option<String> {
 
 /// Runs the health checks of a trial boot. Keeps the boot entry if everything that worked before
 /// works again, and otherwise reboots into the previous entry.
-pub async fn run() -> anyhow::Result<()> {
-    let Some(name) = counted() else { return Ok(()) };
-    let Some(mut start) = given_back(&name).await? else {
-        // An earlier run confirmed the entry and exited before it could finish.
-        return over().await;
+pub async fn run_trial() -> anyhow::Result<()> {
+    let Some(name) = counted_entry_name() else {
+        return Ok(());
     };
-    hardware_watchdog::during_trial().await;
-    let mut record = Record::of_start(Record::last(), &start);
-    record.told_of(&start);
-    let mut before = Works {
-        heard: start.heard,
+    let Some(mut entry) = restore_boot_attempts(&name).await? else {
+        // An earlier run confirmed the entry and exited before it could finish.
+        return finish_trial().await;
+    };
+    hardware_watchdog::enable_for_trial_boot().await;
+    let mut record = TrialRecord::for_boot_entry(TrialRecord::load(), &entry);
+    record.save_progress(&entry);
+    let mut before = HealthSnapshot {
+        heard: entry.reachable_peers,
         ..record.before.clone()
     };
     // Always require the agent, because the machine cannot be managed without it.
-    before.units.insert(health::AGENT.to_owned());
-    let ledger = Ledger::open(Path::new(paths::LEDGER), boot::clock()).ok();
-    let terms = match start.what.version {
-        Some(_) => Terms::SYSTEM,
-        None => Terms::KERNEL_ARGUMENTS,
+    before.units.insert(health::AGENT_UNIT.to_owned());
+    let ledger = Ledger::open(Path::new(paths::LEDGER_DIR), boot::clock()).ok();
+    let terms = match entry.target.version {
+        Some(_) => TrialTimeouts::OS_VERSION,
+        None => TrialTimeouts::KERNEL_ARGUMENTS,
     };
-    let (began, mut check) = (Instant::now(), HealthCheck::new(terms, before));
-    let (kept, why) = loop {
-        tokio::time::sleep(LOOK).await;
-        let sample = sample(ledger.as_ref()).await;
-        match check.observe(&sample, began.elapsed()) {
-            TrialStep::Waiting(reason) if reason == record.waits => {}
-            TrialStep::Waiting(reason) => {
-                tracing::info!("checking the health of {}: {reason}", described(&start));
+    let (started, mut check) = (Instant::now(), TrialHealthCheck::new(terms, before));
+    let (passed, why) = loop {
+        tokio::time::sleep(CHECK_INTERVAL).await;
+        let sample = sample_health(ledger.as_ref()).await;
+        match check.observe(&sample, started.elapsed()) {
+            TrialProgress::Waiting(reason) if reason == record.waits => {}
+            TrialProgress::Waiting(reason) => {
+                tracing::info!(
+                    "checking the health of {}: {reason}",
+                    describe_entry(&entry)
+                );
                 record.waits = reason;
-                record.told_of(&start);
+                record.save_progress(&entry);
             }
-            TrialStep::Done(Verdict::Well) => break (true, String::new()),
-            TrialStep::Done(Verdict::Sick(why)) => break (false, why),
-            TrialStep::Done(Verdict::CannotTell(why)) => {
-                break (false, format!("{why}, although the cause may be unrelated to this upgrade"));
+            TrialProgress::Done(TrialResult::Healthy) => break (true, String::new()),
+            TrialProgress::Done(TrialResult::Unhealthy(why)) => break (false, why),
+            TrialProgress::Done(TrialResult::Inconclusive(why)) => {
+                break (
+                    false,
+                    format!("{why}, although the cause may be unrelated to this upgrade"),
+                );
             }
         }
     };
-    record.outcome = Some(Outcome {
-        kept,
+    record.outcome = Some(TrialOutcome {
+        kept: passed,
         why: why.clone(),
         at_ms: now_ms(),
     });
-    if !kept {
+    if !passed {
         // Save the reason first, so that it is on record by the time the entry is rejected.
-        record.told_of(&start);
+        record.save_progress(&entry);
     }
-    start = end(&start, kept).await?;
-    if kept {
-        record.told_of(&start);
-        let told = format!("{} passed its health checks and is kept", described(&start));
-        tracing::info!("{told}");
-        boot::console(&format!("machined: {told}"));
-        return over().await;
+    entry = conclude_entry(&entry, passed).await?;
+    if passed {
+        record.save_progress(&entry);
+        let message = format!(
+            "{} passed its health checks and is kept",
+            describe_entry(&entry)
+        );
+        tracing::info!("{message}");
+        boot::write_to_consoles(&format!("machined: {message}"));
+        return finish_trial().await;
     }
-    let told = format!(
+    let message = format!(
         "rolling back because {} failed its health checks: {why}",
-        described(&start)
+        describe_entry(&entry)
     );
-    tracing::error!("{told}");
-    boot::console(&format!("machined: {told}"));
+    tracing::error!("{message}");
+    boot::write_to_consoles(&format!("machined: {message}"));
     Systemd::default().reboot().await.context("restart")
 }
 
 /// Ends a successful trial: restores the normal watchdog, and has the agent apply this version's
 /// cluster objects.
-async fn over() -> anyhow::Result<()> {
-    hardware_watchdog::after_trial().await;
-    Ok(files::forget_note(&note("applied"))?)
+async fn finish_trial() -> anyhow::Result<()> {
+    hardware_watchdog::restore_after_trial_boot().await;
+    Ok(files::remove_note(&note_path("applied"))?)
 }
 
-fn described(start: &Start) -> String {
-    match start.what.version {
+fn describe_entry(entry: &BootEntry) -> String {
+    match entry.target.version {
         Some(version) => format!("version {version}"),
         None => "the kernel with the new arguments".to_owned(),
     }
@@ -370,34 +387,34 @@ fn described(start: &Start) -> String {
 
 /// Returns the boot entry on trial, after restoring all its boot attempts. This boot got as far as
 /// the trial, which does its own counting.
-async fn given_back(name: &str) -> anyhow::Result<Option<Start>> {
-    let Some(esp) = Esp::booted().await? else {
+async fn restore_boot_attempts(name: &str) -> anyhow::Result<Option<BootEntry>> {
+    let Some(esp) = MountedEsp::mount_booted().await? else {
         return Ok(None);
     };
     // Match by number, because the counter in the file name changes with each boot and in this
     // function.
-    let number = starts::number(name);
-    let there = boot_loader::all(esp.path())?.into_iter();
-    let mut tried =
-        there.filter(|start| Some(start.number) == number && start.proof != Proof::Kept);
-    let Some(start) = tried.next() else {
+    let number = boot_entries::parse_entry_number(name);
+    let entries = boot_loader::list_and_repair_entries(esp.path())?.into_iter();
+    let mut on_trial = entries
+        .filter(|entry| Some(entry.number) == number && entry.status != BootEntryStatus::Good);
+    let Some(entry) = on_trial.next() else {
         return Ok(None);
     };
-    let back = start.given_back();
-    boot_loader::rename(esp.path(), &start, &back)?;
-    Ok(Some(back))
+    let restored = entry.with_tries_restored();
+    boot_loader::rename_entry(esp.path(), &entry, &restored)?;
+    Ok(Some(restored))
 }
 
-async fn end(start: &Start, kept: bool) -> anyhow::Result<Start> {
-    let esp = Esp::booted()
+async fn conclude_entry(entry: &BootEntry, passed: bool) -> anyhow::Result<BootEntry> {
+    let esp = MountedEsp::mount_booted()
         .await?
         .context("cannot find the boot partition")?;
-    if kept {
-        boot_loader::keep(esp.path(), start)?;
-        Ok(start.kept())
+    if passed {
+        boot_loader::confirm_entry(esp.path(), entry)?;
+        Ok(entry.marked_good())
     } else {
-        boot_loader::rename(esp.path(), start, &start.refused())?;
-        Ok(start.refused())
+        boot_loader::rename_entry(esp.path(), entry, &entry.marked_failed())?;
+        Ok(entry.marked_failed())
     }
 }
 
@@ -406,17 +423,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_system_that_comes_back_says_what_became_of_the_other() {
+    fn trial_outcome_is_derived_from_the_version_that_booted() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("trial");
-        let version = |text: &str| text.parse::<Version>().unwrap();
-        let record = Record {
+        let version = |text: &str| text.parse::<OsVersion>().unwrap();
+        let record = TrialRecord {
             version: 1,
             number: 2,
             from: version("1.1.0"),
             to: Some(version("1.2.0")),
             boot: "one".to_owned(),
-            ..Record::default()
+            ..TrialRecord::default()
         };
         record.write(&path).unwrap();
         // Unknown fields, as written by a newer agent, are ignored.
@@ -425,44 +442,60 @@ mod tests {
                 .unwrap()
                 .replacen('{', "{\"colour\":\"green\",", 1);
         durable::replace(&path, text.as_bytes(), 0o600).unwrap();
-        let read = Record::read(&path).unwrap();
+        let read = TrialRecord::read(&path).unwrap();
         assert_eq!(read, record);
         assert!(record.never_ran("two") && !record.never_ran("one"));
 
-        let outcome =
-            |running: &str, tried| record.clone().seen_by(version(running), tried).outcome;
-        assert_eq!(outcome("1.2.0", true), None, "the new version is still on trial");
+        let outcome = |running: &str, tried| {
+            record
+                .clone()
+                .with_inferred_outcome(version(running), tried)
+                .outcome
+        };
+        assert_eq!(
+            outcome("1.2.0", true),
+            None,
+            "the new version is still on trial"
+        );
         assert!(
             outcome("1.2.0", false).unwrap().kept,
             "power failed before the outcome was recorded"
         );
-        let back = outcome("1.1.0", false).unwrap();
-        assert!(!back.kept && back.why.contains("failed to boot"), "{back:?}");
-        let waits = Record {
+        let rolled_back = outcome("1.1.0", false).unwrap();
+        assert!(
+            !rolled_back.kept && rolled_back.why.contains("failed to boot"),
+            "{rolled_back:?}"
+        );
+        let before_reboot = TrialRecord {
             boot: boot::boot_id(),
             ..record.clone()
         };
         assert_eq!(
-            waits.seen_by(version("1.1.0"), false).outcome,
+            before_reboot
+                .with_inferred_outcome(version("1.1.0"), false)
+                .outcome,
             None,
             "the machine has not rebooted yet"
         );
-        let kept = Record {
+        let kept = TrialRecord {
             outcome: outcome("1.2.0", false),
             raises_floor: version("1.0.0"),
             ..record
         };
-        assert_eq!(kept.floor(), version("1.0.0"));
-        let what = starts::What {
+        assert_eq!(kept.min_version(), version("1.0.0"));
+        let target = boot_entries::BootTarget {
             image: "EFI/machined/1.3.0.efi".to_owned(),
             version: Some(version("1.3.0")),
             arguments: None,
         };
-        let next = Start::next(&[], what, starts::Heard::default());
-        let lost = Record::of_start(Some(kept.clone()), &next);
-        assert_eq!((lost.to, lost.floor), (next.what.version, version("1.0.0")));
-        let known = Record::of_start(
-            Some(Record {
+        let next = BootEntry::new_trial(&[], target, boot_entries::ReachablePeers::default());
+        let lost = TrialRecord::for_boot_entry(Some(kept.clone()), &next);
+        assert_eq!(
+            (lost.to, lost.floor),
+            (next.target.version, version("1.0.0"))
+        );
+        let known = TrialRecord::for_boot_entry(
+            Some(TrialRecord {
                 number: next.number,
                 ..kept.clone()
             }),
@@ -470,6 +503,6 @@ mod tests {
         );
         assert_eq!(known.raises_floor, kept.raises_floor);
         durable::replace(&path, b"{\"version\":2}", 0o600).unwrap();
-        assert_eq!(Record::read(&path), None);
+        assert_eq!(TrialRecord::read(&path), None);
     }
 }

@@ -10,23 +10,23 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
-use machine_plan::backup::name;
+use machine_plan::backup::backup_name;
 use serde_json::{Value, json};
 use server::{Bucket, Server};
 
-const FOLDER: &str = "demo-0123abcd/";
+const PREFIX: &str = "demo-0123abcd/";
 const DAY: i64 = 86_400;
 
 /// The timeout for waits. No test should take half as long.
-const LONG: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 
-fn sending(server: &Server, name: &str, file: &Path) -> Value {
+fn upload_job(server: &Server, name: &str, file: &Path) -> Value {
     json!({
         "store": {
             "endpoint": format!("http://127.0.0.1:{}", server.port),
             "region": "us-east-1",
             "bucket": "backups",
-            "prefix": FOLDER,
+            "prefix": PREFIX,
             "path_style": true,
             "keep": 7,
             "recipients": [],
@@ -42,167 +42,181 @@ fn sending(server: &Server, name: &str, file: &Path) -> Value {
 }
 
 /// Returns the path of the uploader binary, which is in the parent of this test binary's directory.
-fn program() -> PathBuf {
+fn uploader_path() -> PathBuf {
     let own = std::env::current_exe().unwrap();
     own.ancestors().nth(2).unwrap().join("machined-offsite")
 }
 
-fn begin(sending: &Value) -> Child {
-    let mut child = Command::new(program())
+fn spawn_uploader(job: &Value) -> Child {
+    let mut child = Command::new(uploader_path())
         .env_clear()
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
         .spawn()
         .unwrap();
-    let told = sending.to_string();
+    let input = job.to_string();
     child
         .stdin
         .take()
         .unwrap()
-        .write_all(told.as_bytes())
+        .write_all(input.as_bytes())
         .unwrap();
     child
 }
 
-fn send(sending: &Value) -> Output {
-    begin(sending).wait_with_output().unwrap()
+fn run_uploader(job: &Value) -> Output {
+    spawn_uploader(job).wait_with_output().unwrap()
 }
 
 /// Runs an upload that must succeed, and returns the uploader's standard output.
-fn sent(sending: &Value) -> String {
-    let output = send(sending);
-    let said = String::from_utf8(output.stderr).unwrap();
-    assert!(output.status.success(), "{said}");
+fn upload_ok(job: &Value) -> String {
+    let output = run_uploader(job);
+    let printed = String::from_utf8(output.stderr).unwrap();
+    assert!(output.status.success(), "{printed}");
     String::from_utf8(output.stdout).unwrap()
 }
 
-fn copy(bytes: usize) -> tempfile::NamedTempFile {
+fn backup_file(bytes: usize) -> tempfile::NamedTempFile {
     let mut file = tempfile::NamedTempFile::new().unwrap();
     file.write_all(&vec![7; bytes]).unwrap();
     file
 }
 
 /// A size that requires a multipart upload.
-const LARGE: usize = (16 << 20) + 5;
+const MULTIPART_SIZE: usize = (16 << 20) + 5;
 
 fn now() -> i64 {
     let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
     i64::try_from(now.unwrap().as_secs()).unwrap()
 }
 
-fn at(name: &str) -> String {
-    format!("{FOLDER}{name}.db")
+fn object_key(name: &str) -> String {
+    format!("{PREFIX}{name}.db")
 }
 
 #[test]
-fn the_newest_copies_stay_whatever_is_sent_last() {
+fn pruning_keeps_the_newest_backups_regardless_of_upload_order() {
     let days: Vec<_> = (0..10)
-        .map(|day| name(now() - (10 - day) * DAY, "cp1"))
+        .map(|day| backup_name(now() - (10 - day) * DAY, "cp1"))
         .collect();
-    let old = days[..7].iter().map(|name| (at(name), vec![7]));
+    let old = days[..7].iter().map(|name| (object_key(name), vec![7]));
     let wrong = [
-        at(&name(now() + 30 * DAY, "cp1")),
-        format!("{FOLDER}notes.db"),
+        object_key(&backup_name(now() + 30 * DAY, "cp1")),
+        format!("{PREFIX}notes.db"),
     ];
     let server = Server::start(Bucket {
         objects: old.chain(wrong.clone().map(|key| (key, vec![7]))).collect(),
         ..Bucket::default()
     });
-    let file = copy(3);
+    let file = backup_file(3);
     // The storage was unavailable for three days, and the backups arrive out of order.
     for name in [&days[9], &days[7], &days[8]] {
-        sent(&sending(&server, name, file.path()));
+        upload_ok(&upload_job(&server, name, file.path()));
     }
     let left: Vec<_> = server.bucket().objects.keys().cloned().collect();
-    let mut expected: Vec<_> = days[3..].iter().map(|name| at(name)).collect();
+    let mut expected: Vec<_> = days[3..].iter().map(|name| object_key(name)).collect();
     // The unrelated file is kept. The backup with a future date, from a wrong clock, is deleted.
     expected.push(wrong[1].clone());
     assert_eq!(left, expected);
 }
 
 #[test]
-fn a_bucket_with_object_lock_takes_copies_of_any_size() {
+fn uploads_small_and_multipart_backups_to_a_bucket_with_object_lock() {
     let server = Server::start(Bucket {
-        locked: true,
+        object_lock: true,
         ..Bucket::default()
     });
-    for (day, bytes) in [(2, 3), (1, LARGE)] {
-        let name = name(now() - day * DAY, "cp1");
-        sent(&sending(&server, &name, copy(bytes).path()));
-        assert_eq!(server.bucket().objects[&at(&name)].len(), bytes);
+    for (day, bytes) in [(2, 3), (1, MULTIPART_SIZE)] {
+        let name = backup_name(now() - day * DAY, "cp1");
+        upload_ok(&upload_job(&server, &name, backup_file(bytes).path()));
+        assert_eq!(server.bucket().objects[&object_key(&name)].len(), bytes);
     }
 }
 
 #[test]
-fn a_port_that_goes_without_saying_may_be_said() {
+fn upload_succeeds_if_the_endpoint_has_an_explicit_default_port() {
     let server = Server::start(Bucket::default());
-    let (name, file) = (name(now(), "cp1"), copy(3));
-    let mut sending = sending(&server, &name, file.path());
+    let (name, file) = (backup_name(now(), "cp1"), backup_file(3));
+    let mut job = upload_job(&server, &name, file.path());
     // Use the test server as the proxy, so that it receives the requests for any host.
-    sending["store"]["proxy"] = json!(format!("http://127.0.0.1:{}", server.port));
-    sending["store"]["endpoint"] = json!("http://S3.example:80");
-    sent(&sending);
-    assert!(server.bucket().objects.contains_key(&at(&name)));
+    job["store"]["proxy"] = json!(format!("http://127.0.0.1:{}", server.port));
+    job["store"]["endpoint"] = json!("http://S3.example:80");
+    upload_ok(&job);
+    assert!(server.bucket().objects.contains_key(&object_key(&name)));
 }
 
 #[test]
-fn what_is_there_is_sent_whatever_else_the_key_may_not_do() {
+fn upload_succeeds_without_s3_delete_and_head_permissions() {
     let days: Vec<_> = (0..8)
-        .map(|day| name(now() - (8 - day) * DAY, "cp1"))
+        .map(|day| backup_name(now() - (8 - day) * DAY, "cp1"))
         .collect();
-    let old = days[..7].iter().map(|name| (at(name), vec![7]));
+    let old = days[..7].iter().map(|name| (object_key(name), vec![7]));
     let server = Server::start(Bucket {
         objects: old.collect(),
-        forbidden: vec!["DELETE", "HEAD"],
+        forbidden_methods: vec!["DELETE", "HEAD"],
         ..Bucket::default()
     });
-    let said = sent(&sending(&server, &days[7], copy(3).path()));
-    assert!(said.contains("AccessDenied"), "{said}");
+    let printed = upload_ok(&upload_job(&server, &days[7], backup_file(3).path()));
+    assert!(printed.contains("AccessDenied"), "{printed}");
     assert_eq!(server.bucket().objects.len(), 8);
 }
 
 #[test]
-fn a_line_that_is_away_for_a_moment_costs_no_copy() {
+fn upload_retries_after_s3_slow_down_responses() {
     let server = Server::start(Bucket {
-        busy: 6,
+        slow_down_responses: 6,
         ..Bucket::default()
     });
-    let name = name(now(), "cp1");
-    sent(&sending(&server, &name, copy(LARGE).path()));
-    assert_eq!(server.bucket().begun, 1);
+    let name = backup_name(now(), "cp1");
+    upload_ok(&upload_job(
+        &server,
+        &name,
+        backup_file(MULTIPART_SIZE).path(),
+    ));
+    assert_eq!(server.bucket().uploads_started, 1);
 }
 
 #[test]
-fn a_lost_answer_costs_no_second_upload() {
+fn lost_completion_response_does_not_cause_a_second_upload() {
     let server = Server::start(Bucket {
-        loses_answers: true,
+        drops_completion_response: true,
         ..Bucket::default()
     });
-    let name = name(now(), "cp1");
-    sent(&sending(&server, &name, copy(LARGE).path()));
-    assert_eq!(server.bucket().objects[&at(&name)].len(), LARGE);
-    assert_eq!(server.bucket().begun, 1);
+    let name = backup_name(now(), "cp1");
+    upload_ok(&upload_job(
+        &server,
+        &name,
+        backup_file(MULTIPART_SIZE).path(),
+    ));
+    assert_eq!(
+        server.bucket().objects[&object_key(&name)].len(),
+        MULTIPART_SIZE
+    );
+    assert_eq!(server.bucket().uploads_started, 1);
 }
 
 /// Starts an upload that makes no progress, and waits until the server has registered it.
-fn stuck(server: &Server, sending: &Value) -> Child {
-    server.bucket().mute = true;
-    let child = begin(sending);
-    let begun = Instant::now();
+fn start_stalled_upload(server: &Server, job: &Value) -> Child {
+    server.bucket().drops_parts = true;
+    let child = spawn_uploader(job);
+    let started = Instant::now();
     while server.bucket().uploads.is_empty() {
-        assert!(begun.elapsed() < LONG, "timed out waiting for the upload to start");
+        assert!(
+            started.elapsed() < TIMEOUT,
+            "timed out waiting for the upload to start"
+        );
         std::thread::sleep(Duration::from_millis(10));
     }
     child
 }
 
 #[test]
-fn nothing_is_left_of_an_upload_that_was_ended() {
+fn interrupted_multipart_uploads_are_cleaned_up() {
     let server = Server::start(Bucket::default());
-    let (name, file) = (name(now(), "cp1"), copy(LARGE));
-    let sending = sending(&server, &name, file.path());
-    let child = stuck(&server, &sending);
+    let (name, file) = (backup_name(now(), "cp1"), backup_file(MULTIPART_SIZE));
+    let job = upload_job(&server, &name, file.path());
+    let child = start_stalled_upload(&server, &job);
     let ended = Command::new("kill").arg(child.id().to_string()).status();
     assert!(ended.unwrap().success());
     let output = child.wait_with_output().unwrap();
@@ -210,42 +224,46 @@ fn nothing_is_left_of_an_upload_that_was_ended() {
 
     // Simulate a power failure. The next attempt aborts this machine's incomplete upload, but not
     // another machine's.
-    let mut child = stuck(&server, &sending);
+    let mut child = start_stalled_upload(&server, &job);
     child.kill().unwrap();
     child.wait().unwrap();
-    let other = (at("etcd-20270105T080000Z-cp2"), Default::default());
+    let other = (object_key("etcd-20270105T080000Z-cp2"), Default::default());
     server.bucket().uploads.insert("other".to_owned(), other);
     assert_eq!(server.bucket().uploads.len(), 2);
-    server.bucket().mute = false;
-    sent(&sending);
+    server.bucket().drops_parts = false;
+    upload_ok(&job);
     let left: Vec<_> = server.bucket().uploads.keys().cloned().collect();
     assert_eq!(left, ["other"]);
 }
 
 #[test]
-fn an_upload_has_an_end() {
+fn stalled_upload_times_out_and_is_aborted() {
     let server = Server::start(Bucket {
-        mute: true,
+        drops_parts: true,
         ..Bucket::default()
     });
-    let file = copy(LARGE);
-    let mut sending = sending(&server, &name(now(), "cp1"), file.path());
-    sending["seconds"] = json!(2);
-    let output = send(&sending);
-    let said = String::from_utf8(output.stderr).unwrap();
+    let file = backup_file(MULTIPART_SIZE);
+    let mut job = upload_job(&server, &backup_name(now(), "cp1"), file.path());
+    job["seconds"] = json!(2);
+    let output = run_uploader(&job);
+    let printed = String::from_utf8(output.stderr).unwrap();
     assert!(
-        !output.status.success() && said.contains("within 2 s"),
-        "{said}"
+        !output.status.success() && printed.contains("within 2 s"),
+        "{printed}"
     );
     assert!(server.bucket().uploads.is_empty());
 }
 
 #[test]
-fn a_bucket_that_keeps_versions_is_known() {
+fn upload_reports_that_the_bucket_has_versioning_enabled() {
     let server = Server::start(Bucket {
-        versions: true,
+        versioning: true,
         ..Bucket::default()
     });
-    let said = sent(&sending(&server, &name(now(), "cp1"), copy(3).path()));
-    assert!(said.contains("versions"), "{said}");
+    let printed = upload_ok(&upload_job(
+        &server,
+        &backup_name(now(), "cp1"),
+        backup_file(3).path(),
+    ));
+    assert!(printed.contains("versions"), "{printed}");
 }

@@ -17,19 +17,19 @@ pub struct Bucket {
     /// and the parts.
     pub uploads: BTreeMap<String, (String, BTreeMap<u32, Vec<u8>>)>,
     /// The number of multipart uploads that were started.
-    pub begun: usize,
+    pub uploads_started: usize,
     /// Whether the bucket has Object Lock with a default retention period.
-    pub locked: bool,
+    pub object_lock: bool,
     /// The HTTP methods that the access key is not allowed to use.
-    pub forbidden: Vec<&'static str>,
+    pub forbidden_methods: Vec<&'static str>,
     /// Whether versioning is enabled.
-    pub versions: bool,
+    pub versioning: bool,
     /// The number of PUT requests that still get a "503 Slow Down" response.
-    pub busy: usize,
+    pub slow_down_responses: usize,
     /// Whether the server closes the connection without a response when it receives a part.
-    pub mute: bool,
+    pub drops_parts: bool,
     /// Whether the server completes multipart uploads without sending the response.
-    pub loses_answers: bool,
+    pub drops_completion_response: bool,
 }
 
 /// A running mock server with one bucket.
@@ -70,12 +70,12 @@ impl Server {
 // Errors are ignored, because a client may disconnect at any time.
 fn serve(stream: TcpStream, bucket: &Mutex<Bucket>) -> Option<()> {
     let mut reader = BufReader::new(stream.try_clone().ok()?);
-    let mut request = read(&mut reader)?;
+    let mut request = read_request(&mut reader)?;
     if request.method == "CONNECT" {
         (&stream).write_all(b"HTTP/1.1 200 OK\r\n\r\n").ok()?;
-        request = read(&mut reader)?;
+        request = read_request(&mut reader)?;
     }
-    let (status, headers, body) = answer(&request, &mut bucket.lock().unwrap())?;
+    let (status, headers, body) = handle_request(&request, &mut bucket.lock().unwrap())?;
     let length = match request.method.as_str() {
         "HEAD" => String::new(),
         _ => format!("Content-Length: {}\r\n", body.len()),
@@ -84,7 +84,7 @@ fn serve(stream: TcpStream, bucket: &Mutex<Bucket>) -> Option<()> {
     (&stream).write_all(head.as_bytes()).ok()
 }
 
-fn read(reader: &mut impl BufRead) -> Option<Request> {
+fn read_request(reader: &mut impl BufRead) -> Option<Request> {
     let mut line = String::new();
     reader.read_line(&mut line).ok()?;
     let mut words = line.split(' ');
@@ -118,15 +118,15 @@ fn read(reader: &mut impl BufRead) -> Option<Request> {
     })
 }
 
-type Answer = (&'static str, String, String);
+type Response = (&'static str, String, String);
 
-fn refusal(status: &'static str, code: &str, why: &str) -> Option<Answer> {
-    let body = format!("<Error><Code>{code}</Code><Message>{why}</Message></Error>");
+fn error_response(status: &'static str, code: &str, message: &str) -> Option<Response> {
+    let body = format!("<Error><Code>{code}</Code><Message>{message}</Message></Error>");
     Some((status, String::new(), body))
 }
 
 /// Handles a request. Returns `None` to close the connection without a response.
-fn answer(request: &Request, bucket: &mut Bucket) -> Option<Answer> {
+fn handle_request(request: &Request, bucket: &mut Bucket) -> Option<Response> {
     let Request {
         method,
         key,
@@ -135,83 +135,95 @@ fn answer(request: &Request, bucket: &mut Bucket) -> Option<Answer> {
         body,
     } = request;
     let header = |name: &str| headers.get(name).map_or("", String::as_str);
-    let fine = |headers: &str, body: String| Some(("200 OK", headers.to_owned(), body));
+    let ok = |headers: &str, body: String| Some(("200 OK", headers.to_owned(), body));
     // S3 verifies the signature against the host name without the default port.
     if [":80", ":443"]
         .iter()
         .any(|port| header("host").ends_with(port))
     {
-        return refusal("403 Forbidden", "SignatureDoesNotMatch", "the signature is for another host");
+        return error_response(
+            "403 Forbidden",
+            "SignatureDoesNotMatch",
+            "the signature is for another host",
+        );
     }
-    if bucket.forbidden.contains(&method.as_str()) {
-        return refusal("403 Forbidden", "AccessDenied", "Access Denied");
+    if bucket.forbidden_methods.contains(&method.as_str()) {
+        return error_response("403 Forbidden", "AccessDenied", "Access Denied");
     }
     if method == "PUT" {
-        if bucket.busy > 0 {
-            bucket.busy -= 1;
-            return refusal(
+        if bucket.slow_down_responses > 0 {
+            bucket.slow_down_responses -= 1;
+            return error_response(
                 "503 Slow Down",
                 "SlowDown",
                 "Please reduce your request rate.",
             );
         }
-        let told = header("content-md5");
-        if bucket.locked && told.is_empty() {
-            let why = "Content-MD5 OR x-amz-checksum- HTTP header is required with Object Lock parameters";
-            return refusal("400 Bad Request", "InvalidRequest", why);
+        let content_md5 = header("content-md5");
+        if bucket.object_lock && content_md5.is_empty() {
+            let message = "Content-MD5 OR x-amz-checksum- HTTP header is required with Object Lock parameters";
+            return error_response("400 Bad Request", "InvalidRequest", message);
         }
-        if !told.is_empty() {
-            if BASE64.encode(&Md5::digest(body)) != told {
-                return refusal("400 Bad Request", "BadDigest", "the digest does not match the body");
+        if !content_md5.is_empty() {
+            if BASE64.encode(&Md5::digest(body)) != content_md5 {
+                return error_response(
+                    "400 Bad Request",
+                    "BadDigest",
+                    "the digest does not match the body",
+                );
             }
             if !header("authorization").contains("SignedHeaders=content-md5;") {
-                return refusal("403 Forbidden", "AccessDenied", "a header is not signed");
+                return error_response("403 Forbidden", "AccessDenied", "a header is not signed");
             }
         }
     }
     let upload = query.get("uploadId");
     match (method.as_str(), upload) {
         ("PUT", Some(upload)) => {
-            if bucket.mute {
+            if bucket.drops_parts {
                 return None;
             }
             let part = query.get("partNumber")?.parse().ok()?;
             let (_, parts) = bucket.uploads.get_mut(upload)?;
             parts.insert(part, body.clone());
-            fine("ETag: \"part\"\r\n", String::new())
+            ok("ETag: \"part\"\r\n", String::new())
         }
         ("PUT", None) => {
             bucket.objects.insert(key.clone(), body.clone());
-            let version = if bucket.versions {
+            let version = if bucket.versioning {
                 "x-amz-version-id: 7\r\n"
             } else {
                 ""
             };
-            fine(&format!("ETag: \"whole\"\r\n{version}"), String::new())
+            ok(&format!("ETag: \"whole\"\r\n{version}"), String::new())
         }
         ("POST", None) => {
-            bucket.begun += 1;
-            let id = format!("upload-{}", bucket.begun);
+            bucket.uploads_started += 1;
+            let id = format!("upload-{}", bucket.uploads_started);
             bucket
                 .uploads
                 .insert(id.clone(), (key.clone(), BTreeMap::new()));
             let body = format!(
                 "<InitiateMultipartUploadResult><UploadId>{id}</UploadId></InitiateMultipartUploadResult>"
             );
-            fine("", body)
+            ok("", body)
         }
         ("POST", Some(upload)) => {
             let Some((key, parts)) = bucket.uploads.remove(upload) else {
-                return refusal("404 Not Found", "NoSuchUpload", "the upload does not exist");
+                return error_response(
+                    "404 Not Found",
+                    "NoSuchUpload",
+                    "the upload does not exist",
+                );
             };
             let whole = parts.into_values().flatten().collect();
             bucket.objects.insert(key, whole);
-            if bucket.loses_answers {
+            if bucket.drops_completion_response {
                 return None;
             }
             let body =
                 "<CompleteMultipartUploadResult><ETag>whole</ETag></CompleteMultipartUploadResult>";
-            fine("", body.to_owned())
+            ok("", body.to_owned())
         }
         ("DELETE", Some(upload)) => {
             bucket.uploads.remove(upload);
@@ -227,7 +239,7 @@ fn answer(request: &Request, bucket: &mut Bucket) -> Option<Answer> {
                     "Content-Length: {}\r\nETag: \"whole\"\r\nLast-Modified: Tue, 05 Jan 2027 08:00:00 GMT\r\n",
                     object.len()
                 );
-                fine(&facts, String::new())
+                ok(&facts, String::new())
             }
             None => Some(("404 Not Found", String::new(), String::new())),
         },
@@ -249,8 +261,8 @@ fn answer(request: &Request, bucket: &mut Bucket) -> Option<Answer> {
                     .filter(|(key, _)| key.starts_with(prefix));
                 all.map(|(key, object)| format!("<Contents><Key>{key}</Key><Size>{}</Size><LastModified>2027-01-05T08:00:00Z</LastModified><ETag>whole</ETag></Contents>", object.len())).collect()
             };
-            fine("", format!("<Result>{body}</Result>"))
+            ok("", format!("<Result>{body}</Result>"))
         }
-        _ => refusal("405 Method Not Allowed", "MethodNotAllowed", method),
+        _ => error_response("405 Method Not Allowed", "MethodNotAllowed", method),
     }
 }

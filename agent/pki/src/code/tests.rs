@@ -5,7 +5,7 @@ use proptest::prelude::*;
 use super::*;
 
 #[test]
-fn display_parses_back() {
+fn enrolment_code_round_trips_through_text_and_is_redacted_in_debug() {
     let code = EnrolmentCode::generate().unwrap();
     let text = code.to_string();
     assert_eq!(text.len(), 23);
@@ -15,8 +15,8 @@ fn display_parses_back() {
 }
 
 #[test]
-fn people_type_it_as_they_like() {
-    let code = EnrolmentCode::parse(&fixed("1000000000ABCDEFGH")).unwrap();
+fn enrolment_code_parser_tolerates_case_spaces_and_lookalike_letters() {
+    let code = EnrolmentCode::parse(&with_checksum("1000000000ABCDEFGH")).unwrap();
     let text = code.to_string();
     let tolerated = [
         text.to_lowercase(),
@@ -32,24 +32,24 @@ fn people_type_it_as_they_like() {
 }
 
 #[test]
-fn each_fault_is_told_apart() {
+fn enrolment_code_errors_distinguish_wrong_length_and_invalid_character() {
     let text = EnrolmentCode::generate().unwrap().to_string();
     assert_eq!(
         EnrolmentCode::parse(""),
-        Err(CodeError::Length { given: 0 })
+        Err(EnrolmentCodeError::Length { given: 0 })
     );
     assert_eq!(
         EnrolmentCode::parse(&text[..22]),
-        Err(CodeError::Length { given: 19 })
+        Err(EnrolmentCodeError::Length { given: 19 })
     );
     assert_eq!(
         EnrolmentCode::parse(&format!("{text}0")),
-        Err(CodeError::Length { given: 21 })
+        Err(EnrolmentCodeError::Length { given: 21 })
     );
     let with_u = format!("U{}", &text[1..]);
     assert_eq!(
         EnrolmentCode::parse(&with_u),
-        Err(CodeError::Character {
+        Err(EnrolmentCodeError::Character {
             character: 'U',
             position: 1
         })
@@ -59,57 +59,57 @@ fn each_fault_is_told_apart() {
 /// This test is exhaustive: it tries all 31 other characters in each of the 20 positions, and every
 /// swap of two characters in the random part.
 #[test]
-fn the_checksum_sees_every_single_slip() {
-    let text: Vec<char> = fixed("7Q2MK4F0ZTXW9B3RC6").chars().collect();
+fn enrolment_code_checksum_detects_every_single_typo_and_swap() {
+    let text: Vec<char> = with_checksum("7Q2MK4F0ZTXW9B3RC6").chars().collect();
     let parse = |text: &[char]| EnrolmentCode::parse(&text.iter().collect::<String>());
     assert!(parse(&text).is_ok());
-    for place in 0..LENGTH {
+    for position in 0..CODE_LENGTH {
         for &letter in ALPHABET {
-            let mut slipped = text.clone();
-            slipped[place] = char::from(letter);
-            if slipped != text {
-                assert_eq!(parse(&slipped), Err(CodeError::Checksum));
+            let mut mistyped = text.clone();
+            mistyped[position] = char::from(letter);
+            if mistyped != text {
+                assert_eq!(parse(&mistyped), Err(EnrolmentCodeError::Checksum));
             }
         }
     }
-    for (a, b) in (0..DATA).flat_map(|a| (0..a).map(move |b| (a, b))) {
+    for (a, b) in (0..RANDOM_CHARS).flat_map(|a| (0..a).map(move |b| (a, b))) {
         let mut swapped = text.clone();
         swapped.swap(a, b);
         if swapped != text {
-            assert_eq!(parse(&swapped), Err(CodeError::Checksum));
+            assert_eq!(parse(&swapped), Err(EnrolmentCodeError::Checksum));
         }
     }
 }
 
 #[test]
-fn a_proof_holds_for_its_side_channel_and_code_only() {
+fn enrolment_proof_verifies_only_with_the_same_sender_channel_and_code() {
     let code = EnrolmentCode::generate().unwrap();
-    let proof = code.proof(Side::Client, b"channel");
-    assert!(code.verify(Side::Client, b"channel", &proof));
-    assert!(!code.verify(Side::Machine, b"channel", &proof));
-    assert!(!code.verify(Side::Client, b"another", &proof));
+    let proof = code.proof(ProofSender::Client, b"channel");
+    assert!(code.verify(ProofSender::Client, b"channel", &proof));
+    assert!(!code.verify(ProofSender::Machine, b"channel", &proof));
+    assert!(!code.verify(ProofSender::Client, b"another", &proof));
     assert!(
         !EnrolmentCode::generate()
             .unwrap()
-            .verify(Side::Client, b"channel", &proof)
+            .verify(ProofSender::Client, b"channel", &proof)
     );
-    assert!(!code.verify(Side::Client, b"channel", &proof[..31]));
-    assert!(!code.verify(Side::Client, b"channel", b""));
+    assert!(!code.verify(ProofSender::Client, b"channel", &proof[..31]));
+    assert!(!code.verify(ProofSender::Client, b"channel", b""));
 }
 
 /// The client and the machine may be different builds, so the proof format must not change. The
 /// expected values come from an independent tool: `printf 'machined enrolment client\0channel' |
 /// openssl dgst -sha256 -hmac <the 20 characters>`.
 #[test]
-fn the_proof_is_plain_hmac() {
-    let code = EnrolmentCode::parse(&fixed("000000000000000000")).unwrap();
+fn enrolment_proof_matches_hmac_sha256_test_vectors() {
+    let code = EnrolmentCode::parse(&with_checksum("000000000000000000")).unwrap();
     let hex = |side| data_encoding::HEXLOWER.encode(&code.proof(side, b"channel"));
     assert_eq!(
-        hex(Side::Client),
+        hex(ProofSender::Client),
         "3521e7869f145abaaa041458bec033c3ad83628ff7e84dd4f143c1006c4de46a"
     );
     assert_eq!(
-        hex(Side::Machine),
+        hex(ProofSender::Machine),
         "3f1b5dd4d17a7399cc26dc831f6d0711e9f1ee33f036be086634b890a3ccdfc7"
     );
 }
@@ -127,8 +127,8 @@ proptest! {
 }
 
 /// Returns the code that has `data` as its random part, followed by the checksum.
-fn fixed(data: &str) -> String {
-    let values: Vec<u8> = data.chars().map(|c| value(c).unwrap()).collect();
+fn with_checksum(data: &str) -> String {
+    let values: Vec<u8> = data.chars().map(|c| decode_char(c).unwrap()).collect();
     let check = checksum(&values).map(|v| char::from(ALPHABET[usize::from(v)]));
     format!("{data}{}{}", check[0], check[1])
 }

@@ -8,11 +8,11 @@ use serde::Serialize;
 
 use crate::facts::HostFacts;
 use crate::files::RenderedFile;
-use crate::render::{self, EtcdWish};
+use crate::render::{self, EtcdStartMode};
 
 /// The desired state of this machine's etcd member, or the location of a remote etcd.
 #[derive(Debug, Clone, PartialEq, Serialize)]
-pub struct EtcdDesired {
+pub struct DesiredEtcd {
     /// Whether this control plane uses etcd on other machines: either machines with the `etcd` role
     /// or an external etcd.
     #[serde(rename = "etcd_elsewhere")]
@@ -44,35 +44,35 @@ pub struct EtcdDesired {
     pub peer_url: String,
 }
 
-impl EtcdDesired {
+impl DesiredEtcd {
     /// Computes the desired etcd state. `manifest` returns etcd's static pod manifest, if the
     /// machine has one.
     pub(super) fn new(
         config: &MachineConfig,
         facts: &HostFacts,
-        wish: &EtcdWish,
+        start_mode: &EtcdStartMode,
         manifest: impl FnOnce() -> Option<RenderedFile>,
     ) -> Self {
-        let member = config.has_etcd_member();
-        let is_unit = member && config.etcd_run_as() == EtcdRunAs::Unit;
+        let has_member = config.has_etcd_member();
+        let is_unit = has_member && config.etcd_run_as() == EtcdRunAs::Unit;
         Self {
             start: if is_unit {
-                Some(render::etcd_file(config, facts, wish))
+                Some(render::etcd_start_file(config, facts, start_mode))
             } else {
                 manifest()
             },
-            elsewhere: config.etcd_is_elsewhere(),
+            elsewhere: config.uses_remote_etcd(),
             machines: match config.etcd_members() {
                 Some(members) if config.role().is_control_plane() => members.to_vec(),
                 _ => Vec::new(),
             },
-            begun: if member {
-                let first = EtcdWish::New {
+            begun: if has_member {
+                let first = EtcdStartMode::New {
                     name: config.hostname().to_string(),
                 };
-                [first, EtcdWish::Begun]
+                [first, EtcdStartMode::Begun]
                     .iter()
-                    .map(|wish| render::etcd_file(config, facts, wish))
+                    .map(|start_mode| render::etcd_start_file(config, facts, start_mode))
                     .collect()
             } else {
                 Vec::new()
@@ -80,7 +80,7 @@ impl EtcdDesired {
             is_unit,
             backup_interval: config
                 .etcd_backup()
-                .filter(|_| member)
+                .filter(|_| has_member)
                 .map(|backup| backup.interval),
             backup_sends: config
                 .etcd_backup()

@@ -2,14 +2,14 @@
 
 use machine_config::MachineConfig;
 
-use super::Unit;
+use super::DesiredUnit;
 use crate::facts::HostFacts;
 use crate::files::RenderedFile;
 use crate::render;
 
 // Each systemd unit with the path prefix of the files that it reads. The network comes first, so
 // that the machine stays reachable for a corrected config even if a later unit fails.
-const READERS: [(&str, &str); 13] = [
+const UNIT_CONFIG_PATHS: [(&str, &str); 13] = [
     ("systemd-networkd.service", "/etc/systemd/network/"),
     ("systemd-modules-load.service", "/etc/modules-load.d/"),
     ("systemd-sysctl.service", "/etc/sysctl.d/"),
@@ -31,15 +31,15 @@ const READERS: [(&str, &str); 13] = [
 pub(super) fn host_units(
     config: &MachineConfig,
     facts: &HostFacts,
-) -> (Vec<Unit>, Vec<RenderedFile>) {
-    let network = config.network().or_seed(&facts.seed_network);
-    let mut files = render::host_with_network(config, &network, facts.memory);
-    files.extend(render::kernel_arguments(config, facts.kernel_arguments));
-    let mut unit = |(name, place): (&'static str, &'static str)| {
-        let (of_it, others) = files.drain(..).partition(|f| f.path.starts_with(place));
+) -> (Vec<DesiredUnit>, Vec<RenderedFile>) {
+    let network = config.network().with_seed_fallback(&facts.seed_network);
+    let mut files = render::host_files_with_network(config, &network, facts.memory);
+    files.extend(render::kernel_cmdline_file(config, facts.kernel_arguments));
+    let mut unit = |(name, prefix): (&'static str, &'static str)| {
+        let (unit_files, others) = files.drain(..).partition(|f| f.path.starts_with(prefix));
         files = others;
-        Unit::new(name, place, of_it)
+        DesiredUnit::new(name, prefix, unit_files)
     };
-    let units = READERS.into_iter().map(&mut unit).collect();
+    let units = UNIT_CONFIG_PATHS.into_iter().map(&mut unit).collect();
     (units, files)
 }

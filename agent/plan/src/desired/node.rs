@@ -7,7 +7,7 @@ use crate::render;
 
 /// The labels, annotations and taints that this machine's Node object should have.
 #[derive(Debug, Clone, PartialEq, Serialize)]
-pub struct NodeDesired {
+pub struct DesiredNode {
     /// The node's labels, as key and value.
     #[serde(rename = "node_labels")]
     pub labels: Vec<(String, String)>,
@@ -22,16 +22,16 @@ pub struct NodeDesired {
     pub untainted: Vec<&'static str>,
 }
 
-impl NodeDesired {
+impl DesiredNode {
     pub(super) fn new(config: &MachineConfig) -> Self {
-        let marks = render::node_marks(config);
+        let metadata = render::node_metadata(config);
         let taint =
             |t: &machine_config::Taint| (t.key.clone(), t.value.clone(), t.effect.to_string());
         Self {
-            labels: marks.labels.into_iter().collect(),
-            annotations: marks.annotations.into_iter().collect(),
-            untainted: marks.untainted,
-            taints: marks.taints.iter().map(taint).collect(),
+            labels: metadata.labels.into_iter().collect(),
+            annotations: metadata.annotations.into_iter().collect(),
+            untainted: metadata.untainted,
+            taints: metadata.taints.iter().map(taint).collect(),
         }
     }
 }

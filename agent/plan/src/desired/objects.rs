@@ -7,35 +7,35 @@ use machine_config::{ClusterSecrets, MachineConfig};
 use serde_json::Value;
 
 use crate::digest::digest;
-use crate::render::{self, Kept, LeftOut, object_key};
+use crate::render::{self, ClusterOwnedObject, DroppedObject, object_key};
 
 /// The Kubernetes objects that a control plane applies to the cluster or deletes from it.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub struct Objects {
+pub struct DesiredObjects {
     /// The objects to apply, in order.
     pub wanted: Vec<Value>,
     /// The objects in `wanted` that belong to the cluster after their first apply, by object key.
-    pub kept: BTreeMap<String, Kept>,
+    pub cluster_owned: BTreeMap<String, ClusterOwnedObject>,
     /// The objects that other configs would create but this config does not, identified by kind and
     /// name. They are derived from `wanted`.
     pub unwanted: Vec<Value>,
     /// The objects that only an earlier config of this machine contained. See
     /// [`super::DesiredState::with_earlier_configs`].
-    pub left_out: Vec<LeftOut>,
+    pub dropped: Vec<DroppedObject>,
 }
 
-impl Objects {
+impl DesiredObjects {
     pub(super) fn new(
         config: &MachineConfig,
         secrets: &ClusterSecrets,
         token_expires: Option<SystemTime>,
     ) -> Self {
-        let (wanted, kept) = objects(config, secrets, token_expires);
+        let (wanted, cluster_owned) = collect_objects(config, secrets, token_expires);
         Self {
             unwanted: render::unwanted_objects(config, &wanted),
             wanted,
-            kept,
-            left_out: Vec::new(),
+            cluster_owned,
+            dropped: Vec::new(),
         }
     }
 }
@@ -45,20 +45,20 @@ impl Objects {
 /// their first apply.
 // The manifests were already parsed during config validation. If they cannot be parsed now, they
 // are skipped so that they do not block the other objects.
-fn objects(
+fn collect_objects(
     config: &MachineConfig,
     secrets: &ClusterSecrets,
     token_expires: Option<SystemTime>,
-) -> (Vec<Value>, BTreeMap<String, Kept>) {
+) -> (Vec<Value>, BTreeMap<String, ClusterOwnedObject>) {
     let mut objects = render::cluster_objects(config, secrets, token_expires);
-    let users = render::user_objects(config).unwrap_or_default();
-    let kept = render::kept(config, &users);
-    objects.extend(users);
-    let mut later = BTreeSet::new();
+    let from_user = render::user_objects(config).unwrap_or_default();
+    let cluster_owned = render::cluster_owned_objects(config, &from_user);
+    objects.extend(from_user);
+    let mut seen_keys = BTreeSet::new();
     objects.reverse();
-    objects.retain(|object| later.insert(object_key(object)));
+    objects.retain(|object| seen_keys.insert(object_key(object)));
     objects.reverse();
-    (objects, kept)
+    (objects, cluster_owned)
 }
 
 /// Returns a digest that identifies a list of objects.

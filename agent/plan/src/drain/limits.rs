@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::machine_order::MachineOrder;
+use crate::machine_operation::MachineOperation;
 
 /// The longest grace period that a drain honours by default. It is CloudNativePG's default grace period.
 pub const DEFAULT_MAX_GRACE: Duration = Duration::from_secs(1800);
@@ -11,7 +11,7 @@ pub const DEFAULT_MAX_GRACE: Duration = Duration::from_secs(1800);
 pub const DETACH_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// After a pod's grace period, kubelet needs this long to kill the containers and delete the pod.
-const CLEANUP: Duration = Duration::from_secs(30);
+const POD_CLEANUP_TIME: Duration = Duration::from_secs(30);
 
 /// The timeouts of a node drain.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -58,17 +58,17 @@ impl DrainLimits {
 
     /// Returns the drain limits of a machine operation. If kubelet has not been started, API errors
     /// are ignored, because the machine cannot be running any pods.
-    pub fn of(order: &MachineOrder, kubelet_started: bool) -> Self {
+    pub fn for_operation(operation: &MachineOperation, kubelet_started: bool) -> Self {
         Self {
-            on_api_error: match (order.strict_drain, kubelet_started) {
+            on_api_error: match (operation.strict_drain, kubelet_started) {
                 (true, _) => OnApiError::Hold,
                 (false, true) => OnApiError::Retry,
                 (false, false) => OnApiError::Skip,
             },
             ..Self::from_seconds(
-                order.drain_seconds,
-                order.budget_seconds,
-                order.max_grace_seconds,
+                operation.drain_seconds,
+                operation.budget_seconds,
+                operation.max_grace_seconds,
             )
         }
     }
@@ -89,11 +89,11 @@ impl DrainLimits {
 
     /// How long the drain waits for a pod with this grace period, counted from the pod's eviction.
     pub fn stop_timeout(&self, grace: Duration) -> Duration {
-        self.drain.max(grace.min(self.max_grace) + CLEANUP)
+        self.drain.max(grace.min(self.max_grace) + POD_CLEANUP_TIME)
     }
 
     /// Returns the maximum duration of a drain, provided that the API server responds.
-    pub fn longest(&self) -> Duration {
+    pub fn max_duration(&self) -> Duration {
         self.hard_limit().unwrap_or_else(|| {
             self.drain + self.budget + self.stop_timeout(self.max_grace) + DETACH_TIMEOUT
         })

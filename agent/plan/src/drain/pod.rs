@@ -40,7 +40,7 @@ pub struct NodePod {
 
 impl NodePod {
     /// Whether a drain evicts this pod. Static pods and DaemonSet pods belong to the node.
-    pub fn is_evicted(&self) -> bool {
+    pub fn should_evict(&self) -> bool {
         !self.mirror && !self.finished && self.controller.as_deref() != Some("DaemonSet")
     }
 }
@@ -48,10 +48,10 @@ impl NodePod {
 /// Returns warnings that list the pods that a drain harms: pods without a controller, pods with
 /// `emptyDir` data, and pods whose grace period is shortened. `kubectl drain` refuses the first two
 /// kinds without a flag.
-pub fn warnings(pods: &[NodePod], max_grace: Duration) -> Vec<String> {
+pub fn drain_warnings(pods: &[NodePod], max_grace: Duration) -> Vec<String> {
     const PODS_PER_LINE: usize = 10;
     let lines = |problem: &str, applies: &dyn Fn(&NodePod) -> bool| {
-        let affected = pods.iter().filter(|pod| pod.is_evicted() && applies(pod));
+        let affected = pods.iter().filter(|pod| pod.should_evict() && applies(pod));
         let names: Vec<_> = affected.map(|pod| pod.id.to_string()).collect();
         let line = |names: &[String]| format!("{problem}: {}", names.join(", "));
         names.chunks(PODS_PER_LINE).map(line).collect::<Vec<_>>()

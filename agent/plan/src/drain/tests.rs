@@ -1,7 +1,7 @@
 use std::ops::Range;
 
 use super::*;
-use crate::machine_order::MachineOrder;
+use crate::machine_operation::MachineOperation;
 
 const NEVER: u64 = u64::MAX / 4;
 
@@ -9,14 +9,14 @@ fn seconds(seconds: u64) -> Duration {
     Duration::from_secs(seconds)
 }
 
-fn limits(change: impl FnOnce(&mut MachineOrder)) -> DrainLimits {
-    let mut order = MachineOrder {
+fn limits(change: impl FnOnce(&mut MachineOperation)) -> DrainLimits {
+    let mut operation = MachineOperation {
         drain_seconds: 60,
         budget_seconds: 600,
-        ..MachineOrder::default()
+        ..MachineOperation::default()
     };
-    change(&mut order);
-    DrainLimits::of(&order, true)
+    change(&mut operation);
+    DrainLimits::for_operation(&operation, true)
 }
 
 fn pod(name: &str) -> NodePod {
@@ -90,10 +90,10 @@ impl Scenario {
             ..pod("pg-1")
         };
         let on_node = Vec::from_iter((second < gone_at).then_some(pod));
-        for id in drainer.listed(&on_node, now) {
+        for id in drainer.record_pods(&on_node, now) {
             let allowed = second >= self.allowed_at;
             *evicted_at = allowed.then_some(second);
-            drainer.evicted(
+            drainer.record_eviction(
                 &id,
                 allowed.then_some(()).ok_or_else(|| "budget".to_owned()),
                 now,
@@ -101,7 +101,8 @@ impl Scenario {
         }
         if drainer.pods_are_done(now) {
             let attached = (gone_at..gone_at + self.detaches_in).contains(&second);
-            drainer.volumes_left(Vec::from_iter(attached.then(|| "vol".to_owned())), now);
+            drainer
+                .record_attached_volumes(Vec::from_iter(attached.then(|| "vol".to_owned())), now);
         }
         Ok(())
     }
@@ -141,9 +142,9 @@ fn each_pod_gets_its_grace_period_from_its_own_eviction() {
 }
 
 #[test]
-fn the_grace_limit_is_configurable_and_reported() {
+fn maximum_grace_period_is_configurable_and_reported() {
     let (end, events) =
-        scenario(7200, 0, NEVER).run(limits(|order| order.max_grace_seconds = 3600));
+        scenario(7200, 0, NEVER).run(limits(|operation| operation.max_grace_seconds = 3600));
     assert_eq!(end, End::GoesDown(3630));
     assert_eq!(
         events,
@@ -170,7 +171,7 @@ fn a_drain_timeout_without_a_budget_timeout_is_a_hard_limit() {
         ..scenario(30, 0, 5)
     };
     for scenario in [scenario(30, NEVER, 0), scenario(600, 0, 500), volume] {
-        let (end, _) = scenario.run(limits(|order| order.budget_seconds = 0));
+        let (end, _) = scenario.run(limits(|operation| operation.budget_seconds = 0));
         assert_eq!(end, End::GoesDown(60), "{scenario:?}");
     }
 }
@@ -198,7 +199,7 @@ fn volumes_get_two_minutes_to_detach() {
 }
 
 #[test]
-fn api_errors_are_retried_and_do_not_shorten_a_pods_time() {
+fn api_errors_are_retried_and_do_not_shorten_a_pods_grace_period() {
     use End::{Cancelled, GoesDown};
     for (allowed_at, api_down, lenient, strict) in [
         (0, 0..1, GoesDown(901), GoesDown(901)),
@@ -216,7 +217,9 @@ fn api_errors_are_retried_and_do_not_shorten_a_pods_time() {
         };
         assert_eq!(scenario.run(limits(|_| {})).0, lenient, "{scenario:?}");
         assert_eq!(
-            scenario.run(limits(|order| order.strict_drain = true)).0,
+            scenario
+                .run(limits(|operation| operation.strict_drain = true))
+                .0,
             strict,
             "{scenario:?}"
         );
@@ -229,18 +232,20 @@ fn a_machine_that_never_started_kubelet_does_not_wait_for_the_api() {
         api_down: 0..NEVER,
         ..Scenario::default()
     };
-    let order = MachineOrder {
+    let operation = MachineOperation {
         drain_seconds: 60,
-        ..MachineOrder::default()
+        ..MachineOperation::default()
     };
     assert_eq!(
-        scenario.run(DrainLimits::of(&order, false)).0,
+        scenario
+            .run(DrainLimits::for_operation(&operation, false))
+            .0,
         End::GoesDown(0)
     );
 }
 
 #[test]
-fn the_worst_case_takes_as_long_as_stated() {
+fn worst_case_drain_takes_exactly_the_computed_maximum_duration() {
     let worst = Scenario {
         detaches_in: NEVER,
         ..scenario(NEVER, 660, 1830)
@@ -248,16 +253,16 @@ fn the_worst_case_takes_as_long_as_stated() {
     let limits = limits(|_| {});
     assert_eq!(
         worst.run(limits).0,
-        End::GoesDown(limits.longest().as_secs())
+        End::GoesDown(limits.max_duration().as_secs())
     );
 }
 
 #[test]
-fn a_pod_that_was_never_asked_holds_the_machine() {
+fn pod_without_an_eviction_attempt_blocks_the_drain_and_is_tried_first() {
     let mut drainer = Drainer::new(limits(|_| {}));
     let pods = [pod("refused"), pod("not-tried")];
-    drainer.listed(&pods, seconds(0));
-    drainer.evicted(
+    drainer.record_pods(&pods, seconds(0));
+    drainer.record_eviction(
         &pods[0].id,
         Err("webhook timed out".to_owned()),
         seconds(59),
@@ -265,7 +270,7 @@ fn a_pod_that_was_never_asked_holds_the_machine() {
     let drain = drainer.finish_pass(Err("timed out".to_owned()), seconds(0), seconds(60));
     assert_eq!((drain.held.len(), drain.deadline), (2, seconds(660)));
     assert_eq!(
-        drainer.listed(&pods, seconds(61)),
+        drainer.record_pods(&pods, seconds(61)),
         [pods[1].id.clone(), pods[0].id.clone()]
     );
 }
@@ -279,15 +284,18 @@ fn pods_that_come_back_to_the_cordoned_node_are_not_evicted_again() {
     let mut drainer = Drainer::new(limits(|_| {}));
     assert_eq!(
         drainer
-            .listed(&[tolerating("operator-1")], seconds(0))
+            .record_pods(&[tolerating("operator-1")], seconds(0))
             .len(),
         1
     );
-    assert_eq!(drainer.listed(&[tolerating("operator-2")], seconds(1)), []);
+    assert_eq!(
+        drainer.record_pods(&[tolerating("operator-2")], seconds(1)),
+        []
+    );
     // The scheduler had not seen the cordon yet.
-    assert_eq!(drainer.listed(&[pod("raced")], seconds(2)).len(), 1);
+    assert_eq!(drainer.record_pods(&[pod("raced")], seconds(2)).len(), 1);
     // Its controller sets nodeName.
-    assert_eq!(drainer.listed(&[pod("pinned")], seconds(11)), []);
+    assert_eq!(drainer.record_pods(&[pod("pinned")], seconds(11)), []);
     assert!(
         drainer
             .finish_pass(Ok(()), seconds(11), seconds(11))
@@ -296,7 +304,7 @@ fn pods_that_come_back_to_the_cordoned_node_are_not_evicted_again() {
 }
 
 #[test]
-fn pods_that_belong_to_the_node_stay() {
+fn static_finished_and_daemonset_pods_are_not_evicted() {
     let changes: [fn(&mut NodePod); 3] = [
         |pod| pod.mirror = true,
         |pod| pod.finished = true,
@@ -305,20 +313,20 @@ fn pods_that_belong_to_the_node_stay() {
     for change in changes {
         let mut pod = pod("p");
         pod.empty_dir = true;
-        assert!(pod.is_evicted());
+        assert!(pod.should_evict());
         change(&mut pod);
-        assert!(!pod.is_evicted() && warnings(&[pod], DEFAULT_MAX_GRACE).is_empty());
+        assert!(!pod.should_evict() && drain_warnings(&[pod], DEFAULT_MAX_GRACE).is_empty());
     }
 }
 
 #[test]
-fn warnings_name_every_affected_pod() {
+fn drain_warnings_list_every_pod_without_a_controller_or_with_emptydir() {
     let bare = |number| NodePod {
         controller: None,
         empty_dir: number == 0,
         ..pod(&format!("p{number}"))
     };
-    let lines = warnings(&(0..11).map(bare).collect::<Vec<_>>(), DEFAULT_MAX_GRACE);
+    let lines = drain_warnings(&(0..11).map(bare).collect::<Vec<_>>(), DEFAULT_MAX_GRACE);
     assert_eq!(
         lines[1..],
         [

@@ -4,25 +4,25 @@ const MIB: u64 = 1 << 20;
 
 /// Builds an observed etcd cluster from rows of the form "name state alarms". The state is `leads`,
 /// `follows`, `learns`, or `-` for an unreachable member.
-fn seen(rows: &[&str], read: bool) -> EtcdSeen {
+fn observed_cluster(rows: &[&str], read_succeeds: bool) -> ObservedEtcdCluster {
     let member = |(index, row): (usize, &&str)| {
         let words: Vec<_> = row.split(' ').collect();
-        let answers = words[1] != "-";
+        let responds = words[1] != "-";
         let why = || "no response within 5 s".to_owned();
-        MemberSeen {
-            member: Member {
+        ObservedMember {
+            member: EtcdMember {
                 id: MemberId(index as u64 + 10),
                 name: words[0].to_owned(),
                 peer_urls: vec![format!("https://{}:2380", words[0])],
                 learner: words[1] == "learns",
                 leader: words[1] == "leads",
-                applied: if answers {
+                applied: if responds {
                     Probe::Seen(7)
                 } else {
                     Probe::Unreadable(why())
                 },
             },
-            told: if answers {
+            told: if responds {
                 Probe::Seen(MemberStatus {
                     db_bytes: 100 * MIB,
                     db_bytes_in_use: 30 * MIB,
@@ -34,11 +34,11 @@ fn seen(rows: &[&str], read: bool) -> EtcdSeen {
             alarms: words[2..].iter().map(|&alarm| alarm.to_owned()).collect(),
         }
     };
-    EtcdSeen {
+    ObservedEtcdCluster {
         maintenance_lock: Probe::Absent,
         alarms_left: Vec::new(),
         members: rows.iter().enumerate().map(member).collect(),
-        read: if read {
+        read: if read_succeeds {
             Probe::Seen(())
         } else {
             Probe::Unreadable("no response".to_owned())
@@ -47,8 +47,8 @@ fn seen(rows: &[&str], read: bool) -> EtcdSeen {
 }
 
 #[test]
-fn all_causes_are_told_each_with_the_next_step() {
-    for (rows, read, expected) in [
+fn reports_every_etcd_health_problem_with_its_next_step() {
+    for (rows, read_succeeds, expected) in [
         (
             &["cp1 leads", "cp2 follows", "cp3 follows"][..],
             true,
@@ -84,47 +84,50 @@ fn all_causes_are_told_each_with_the_next_step() {
             ],
         ),
     ] {
-        let findings = seen(rows, read).findings();
-        let said: Vec<_> = findings
+        let findings = observed_cluster(rows, read_succeeds).findings();
+        let messages: Vec<_> = findings
             .iter()
             .map(|f| format!("{} / {}", f.cause, f.next))
             .collect();
-        assert_eq!(said.len(), expected.len(), "{rows:?}: {said:?}");
-        for (said, expected) in said.iter().zip(expected) {
-            assert!(said.starts_with(expected), "{said}");
+        assert_eq!(messages.len(), expected.len(), "{rows:?}: {messages:?}");
+        for (messages, expected) in messages.iter().zip(expected) {
+            assert!(messages.starts_with(expected), "{messages}");
         }
     }
 }
 
 #[test]
-fn sizes_that_are_not_worth_their_members_are_told() {
-    for (count, words) in [
+fn advises_against_one_an_even_number_or_more_than_seven_etcd_voters() {
+    for (count, expected) in [
         (1, Some("a single etcd voter tolerates no failure")),
         (2, Some("two etcd voters tolerate no failure")),
         (3, None),
-        (4, Some("4 etcd voters have a failure tolerance of 1, the same as 3 voters")),
+        (
+            4,
+            Some("4 etcd voters have a failure tolerance of 1, the same as 3 voters"),
+        ),
         (5, None),
         (9, Some("seven are enough")),
     ] {
-        let advice = seen(&vec!["cp follows"; count], true).advice();
-        assert_eq!(advice.len(), usize::from(words.is_some()), "{advice:?}");
+        let advice = observed_cluster(&vec!["cp follows"; count], true).advice();
+        assert_eq!(advice.len(), usize::from(expected.is_some()), "{advice:?}");
         assert!(
-            advice.iter().zip(words).all(|(a, w)| a.contains(w)),
+            advice.iter().zip(expected).all(|(a, w)| a.contains(w)),
             "{advice:?}"
         );
     }
 }
 
 #[test]
-fn an_alarm_stays_while_its_cause_does() {
-    let mut etcd = seen(&["cp1 leads NOSPACE", "cp2 follows", "cp3 -"], true);
-    let refused = |etcd: &EtcdSeen, id, alarm| etcd.disarm_refused(MemberId(id), alarm);
+fn etcd_alarm_cannot_be_disarmed_until_its_cause_is_resolved() {
+    let mut etcd = observed_cluster(&["cp1 leads NOSPACE", "cp2 follows", "cp3 -"], true);
+    let refused = |etcd: &ObservedEtcdCluster, id, alarm| etcd.disarm_refusal(MemberId(id), alarm);
     assert_eq!(refused(&etcd, 10, "NOSPACE"), None);
     assert!(refused(&etcd, 12, "NOSPACE").is_some());
     assert!(refused(&etcd, 10, "CORRUPT").is_some());
-    if let Probe::Seen(told) = &mut etcd.members[0].told {
-        assert_eq!(told.fragmentation(), 70);
-        told.quota_bytes = 100 * MIB;
+    if let Probe::Seen(status) = &mut etcd.members[0].told {
+        assert_eq!(status.fragmentation_percent(), 70);
+        status.quota_bytes = 100 * MIB;
     }
     let why = refused(&etcd, 10, "NOSPACE").unwrap();
     assert!(why.contains("machinectl etcd defrag first"), "{why}");

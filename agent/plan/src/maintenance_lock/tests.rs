@@ -5,7 +5,7 @@ fn maintenance_lock(member: u64) -> MaintenanceLock {
         version: MaintenanceLock::VERSION,
         holder: format!("cp{member}"),
         member: MemberId(member),
-        purpose: Purpose::RestartEtcd,
+        purpose: LockPurpose::RestartEtcd,
         boot: "b".to_owned(),
         since: 1_795_219_200,
         order: None,
@@ -13,24 +13,24 @@ fn maintenance_lock(member: u64) -> MaintenanceLock {
 }
 
 #[test]
-fn what_another_release_wrote_is_understood() {
+fn lock_record_format_is_compatible_with_other_releases() {
     let frozen = r#"{"version":1,"holder":"cp2","member":"2","purpose":"reboot","boot":"b","since":1795219200,"order":"reboot-7"}"#;
     let expected = MaintenanceLock {
-        purpose: Purpose::Reboot,
+        purpose: LockPurpose::Reboot,
         order: Some("reboot-7".to_owned()),
         ..maintenance_lock(2)
     };
     assert_eq!(
-        MaintenanceLock::read(frozen.as_bytes()).as_ref(),
+        MaintenanceLock::from_bytes(frozen.as_bytes()).as_ref(),
         Ok(&expected)
     );
-    assert_eq!(expected.written().unwrap(), frozen.as_bytes());
+    assert_eq!(expected.to_bytes().unwrap(), frozen.as_bytes());
     let words = [
-        (Purpose::Reboot, "reboot"),
-        (Purpose::Shutdown, "shutdown"),
-        (Purpose::Leave, "leave"),
-        (Purpose::RestartEtcd, "restart-etcd"),
-        (Purpose::RestartApiServer, "restart-api-server"),
+        (LockPurpose::Reboot, "reboot"),
+        (LockPurpose::Shutdown, "shutdown"),
+        (LockPurpose::Leave, "leave"),
+        (LockPurpose::RestartEtcd, "restart-etcd"),
+        (LockPurpose::RestartApiServer, "restart-api-server"),
     ];
     for (purpose, word) in words {
         assert_eq!(
@@ -40,15 +40,15 @@ fn what_another_release_wrote_is_understood() {
     }
     // A newer release may add fields, or use a new format version.
     let more = frozen.replace("\"boot\"", "\"more\":1,\"boot\"");
-    assert_eq!(MaintenanceLock::read(more.as_bytes()), Ok(expected));
-    let why = MaintenanceLock::read(br#"{"version":2,"who":"cp2"}"#).unwrap_err();
+    assert_eq!(MaintenanceLock::from_bytes(more.as_bytes()), Ok(expected));
+    let why = MaintenanceLock::from_bytes(br#"{"version":2,"who":"cp2"}"#).unwrap_err();
     assert!(why.contains("has format version 2"), "{why}");
-    assert!(MaintenanceLock::read(b"junk").is_err());
+    assert!(MaintenanceLock::from_bytes(b"junk").is_err());
 }
 
 #[test]
-fn one_at_a_time_and_only_members_count() {
-    let member = |id, learner| Member {
+fn lock_is_exclusive_and_becomes_free_if_its_holder_left_etcd() {
+    let member = |id, learner| EtcdMember {
         id: MemberId(id),
         name: format!("cp{id}"),
         peer_urls: Vec::new(),
@@ -56,8 +56,8 @@ fn one_at_a_time_and_only_members_count() {
         leader: false,
         applied: Probe::Absent,
     };
-    let seen = |id| {
-        Probe::Seen(LockSeen {
+    let observed = |id| {
+        Probe::Seen(ObservedLock {
             maintenance_lock: maintenance_lock(id),
             revision: 7,
         })
@@ -65,33 +65,36 @@ fn one_at_a_time_and_only_members_count() {
     let three = [member(1, false), member(2, false), member(3, true)];
     let unknown = Probe::Unreadable("junk".to_owned());
     for (maintenance_lock, expected) in [
-        (&Probe::Absent, Stand::Free(None)),
-        (&seen(1), Stand::Ours(seen(1).seen().unwrap())),
-        (&seen(2), Stand::Held(&maintenance_lock(2))),
+        (&Probe::Absent, LockStatus::Free(None)),
+        (&observed(1), LockStatus::Ours(observed(1).seen().unwrap())),
+        (&observed(2), LockStatus::Held(&maintenance_lock(2))),
         // A learner counts as an etcd member, so its lock is not considered abandoned.
-        (&seen(3), Stand::Held(&maintenance_lock(3))),
-        (&seen(9), Stand::Free(seen(9).seen())),
-        (&unknown, Stand::Unknown("junk")),
+        (&observed(3), LockStatus::Held(&maintenance_lock(3))),
+        (&observed(9), LockStatus::Free(observed(9).seen())),
+        (&unknown, LockStatus::Unknown("junk")),
     ] {
-        assert_eq!(stand(&three, MemberId(1), maintenance_lock), expected);
+        assert_eq!(lock_status(&three, MemberId(1), maintenance_lock), expected);
     }
     // A learner, a machine that is not an etcd member, and a sole voter do not need the lock.
     for (members, own) in [(&three[..], 3), (&three[..], 9), (&three[1..], 2)] {
         assert_eq!(
-            stand(members, MemberId(own), &seen(1)),
-            Stand::NotNeeded,
+            lock_status(members, MemberId(own), &observed(1)),
+            LockStatus::NotNeeded,
             "{own}"
         );
     }
-    assert!(renews(&maintenance_lock(1), seen(1).seen()));
-    assert!(!renews(&maintenance_lock(1), seen(2).seen()) && !renews(&maintenance_lock(1), None));
+    assert!(is_lock_renewal(&maintenance_lock(1), observed(1).seen()));
+    assert!(
+        !is_lock_renewal(&maintenance_lock(1), observed(2).seen())
+            && !is_lock_renewal(&maintenance_lock(1), None)
+    );
 }
 
 #[test]
-fn who_waits_is_told_for_whom_and_what_helps() {
+fn lock_message_names_the_holder_its_purpose_and_the_next_step() {
     let maintenance_lock = maintenance_lock(2);
     assert_eq!(
-        maintenance_lock.held(),
+        maintenance_lock.describe_holder(),
         "cp2 holds the maintenance lock, to restart etcd, since 2026-11-21T00:00:00Z: only one control plane may be down at a time"
     );
     assert!(
@@ -102,14 +105,14 @@ fn who_waits_is_told_for_whom_and_what_helps() {
 }
 
 #[test]
-fn beside_one_that_leaves_nobody_is_removed_whom_the_rest_needs() {
-    let member = |id: u64, answers| Member {
+fn etcd_member_removal_needs_a_quorum_without_the_leaving_lock_holder() {
+    let member = |id: u64, responds| EtcdMember {
         id: MemberId(id),
         name: format!("cp{id}"),
         peer_urls: Vec::new(),
         learner: false,
         leader: false,
-        applied: if answers {
+        applied: if responds {
             Probe::Seen(9)
         } else {
             Probe::Absent
@@ -119,11 +122,11 @@ fn beside_one_that_leaves_nobody_is_removed_whom_the_rest_needs() {
     let three = [member(1, true), member(2, true), member(3, false)];
     let five = [&three[..], &[member(4, true), member(5, true)]].concat();
     let leaves = |id| MaintenanceLock {
-        purpose: Purpose::Leave,
+        purpose: LockPurpose::Leave,
         ..maintenance_lock(id)
     };
-    let refused = |members: &[Member], maintenance_lock: &MaintenanceLock| {
-        removal_refused(members, MemberId(3), Some(maintenance_lock))
+    let refused = |members: &[EtcdMember], maintenance_lock: &MaintenanceLock| {
+        removal_refusal_during_leave(members, MemberId(3), Some(maintenance_lock))
     };
     let why = refused(&three, &leaves(1)).unwrap();
     assert!(
@@ -136,24 +139,35 @@ fn beside_one_that_leaves_nobody_is_removed_whom_the_rest_needs() {
     // restarts, or if the lock is free.
     assert_eq!(refused(&three, &leaves(3)), None);
     assert_eq!(refused(&three, &maintenance_lock(1)), None);
-    assert_eq!(removal_refused(&three, MemberId(3), None), None);
+    assert_eq!(
+        removal_refusal_during_leave(&three, MemberId(3), None),
+        None
+    );
 }
 
 #[test]
-fn who_is_about_to_leave_still_is_when_it_is_told_to_reboot() {
-    let over = |member, purpose| LockSeen {
+fn lock_held_for_leaving_etcd_keeps_that_purpose_on_reboot() {
+    let existing = |member, purpose| ObservedLock {
         maintenance_lock: MaintenanceLock {
             purpose,
             ..maintenance_lock(member)
         },
         revision: 7,
     };
-    let wanted = |over: Option<&LockSeen>| purpose(Purpose::Reboot, MemberId(1), over);
-    assert_eq!(wanted(Some(&over(1, Purpose::Leave))), Purpose::Leave);
+    let wanted = |existing: Option<&ObservedLock>| {
+        effective_purpose(LockPurpose::Reboot, MemberId(1), existing)
+    };
     assert_eq!(
-        wanted(Some(&over(1, Purpose::RestartEtcd))),
-        Purpose::Reboot
+        wanted(Some(&existing(1, LockPurpose::Leave))),
+        LockPurpose::Leave
     );
-    assert_eq!(wanted(Some(&over(2, Purpose::Leave))), Purpose::Reboot);
-    assert_eq!(wanted(None), Purpose::Reboot);
+    assert_eq!(
+        wanted(Some(&existing(1, LockPurpose::RestartEtcd))),
+        LockPurpose::Reboot
+    );
+    assert_eq!(
+        wanted(Some(&existing(2, LockPurpose::Leave))),
+        LockPurpose::Reboot
+    );
+    assert_eq!(wanted(None), LockPurpose::Reboot);
 }

@@ -5,14 +5,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::Serialize;
 
 use super::Probe;
-use crate::backup::BackupsSeen;
+use crate::backup::ObservedBackups;
 use crate::etcd_health::MemberStatus;
-use crate::maintenance_lock::LockSeen;
-use crate::membership::{Member, MemberId, Membership};
+use crate::maintenance_lock::ObservedLock;
+use crate::membership::{EtcdMember, MemberId, Membership};
 
 /// The observed state of this machine's etcd member and of the etcd cluster.
 #[derive(Debug, Clone, Default, PartialEq, Serialize)]
-pub struct EtcdSeen {
+pub struct ObservedEtcd {
     /// Whether etcd's data directory contains a member's data.
     #[serde(rename = "etcd_data")]
     pub data: Probe<()>,
@@ -27,7 +27,7 @@ pub struct EtcdSeen {
     /// appears in the member list.
     pub membership: Probe<Membership>,
     /// etcd's member list, as reported by a voter. `Absent` means that no member is known.
-    pub members: Probe<Vec<Member>>,
+    pub members: Probe<Vec<EtcdMember>>,
     /// Whether the members responded earlier in this run of the agent, and stopped responding less
     /// than a minute ago.
     #[serde(rename = "members_falter")]
@@ -58,9 +58,9 @@ pub struct EtcdSeen {
     /// The maintenance lock, as read from the voter that reported the member list. `Absent` means
     /// that the lock is free.
     #[serde(rename = "turn")]
-    pub maintenance_lock: Probe<LockSeen>,
+    pub maintenance_lock: Probe<ObservedLock>,
     /// The state of etcd backups.
-    pub backups: BackupsSeen,
+    pub backups: ObservedBackups,
 }
 
 /// Statistics on slow write-ahead log syncs of an etcd member. Every etcd write waits for such a
@@ -75,10 +75,14 @@ pub struct SlowWrites {
     pub seconds: u64,
 }
 
-impl EtcdSeen {
+impl ObservedEtcd {
     /// Finds this machine's member in `members`: by ID if a membership is stored, otherwise by peer
     /// URL.
-    pub fn own<'a>(&self, peer_url: &str, members: &'a [Member]) -> Option<&'a Member> {
+    pub fn own_member<'a>(
+        &self,
+        peer_url: &str,
+        members: &'a [EtcdMember],
+    ) -> Option<&'a EtcdMember> {
         members.iter().find(|member| match self.membership.seen() {
             Some(joined) => member.id == joined.id,
             None => member.peer_urls.iter().any(|url| url == peer_url),
@@ -87,9 +91,9 @@ impl EtcdSeen {
 
     /// Returns this machine's etcd member ID. The stored membership is tried first, because this
     /// pass may have no member list and a settled machine's next pass is minutes away.
-    pub fn own_id(&self, peer_url: &str) -> Option<MemberId> {
-        let remembered = self.membership.seen().map(|joined| joined.id);
-        remembered.or_else(|| Some(self.own(peer_url, self.members.seen()?)?.id))
+    pub fn own_member_id(&self, peer_url: &str) -> Option<MemberId> {
+        let stored = self.membership.seen().map(|joined| joined.id);
+        stored.or_else(|| Some(self.own_member(peer_url, self.members.seen()?)?.id))
     }
 }
 
@@ -98,13 +102,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_machine_knows_its_member_without_a_list() {
-        let mut seen = EtcdSeen {
+    fn own_id_falls_back_to_stored_membership_without_a_member_list() {
+        let mut observed = ObservedEtcd {
             members: Probe::Unreadable("no answer".to_owned()),
-            ..EtcdSeen::default()
+            ..ObservedEtcd::default()
         };
-        assert_eq!(seen.own_id("https://192.0.2.9:2380"), None);
-        seen.membership = Probe::Seen(Membership::of(&[], MemberId(7), "cp1", true));
-        assert_eq!(seen.own_id("https://192.0.2.9:2380"), Some(MemberId(7)));
+        assert_eq!(observed.own_member_id("https://192.0.2.9:2380"), None);
+        observed.membership =
+            Probe::Seen(Membership::from_member_list(&[], MemberId(7), "cp1", true));
+        assert_eq!(
+            observed.own_member_id("https://192.0.2.9:2380"),
+            Some(MemberId(7))
+        );
     }
 }

@@ -12,7 +12,7 @@ use super::Probe;
 
 /// The observed state of the host, including its addresses, files and systemd units.
 #[derive(Debug, Clone, Default, PartialEq, Serialize)]
-pub struct HostSeen {
+pub struct ObservedHost {
     /// The kernel's hostname.
     pub hostname: String,
     /// The kernel's ID of the current boot.
@@ -27,19 +27,19 @@ pub struct HostSeen {
     /// Whether the machine currently holds the virtual IP.
     pub holds_virtual_ip: bool,
     /// The observed files, by path.
-    pub files: BTreeMap<String, Probe<FileSeen>>,
+    pub files: BTreeMap<String, Probe<ObservedFile>>,
     /// The content of the built-in pod network's CNI config, to which add-ons may have appended
     /// plugins.
     #[serde(skip)]
     pub pod_network: Option<Secret>,
     /// The observed leaf certificates, by name.
-    pub leaves: BTreeMap<String, Probe<LeafSeen>>,
+    pub leaves: BTreeMap<String, Probe<ObservedLeaf>>,
     /// The observed systemd units, by full unit name.
-    pub units: BTreeMap<String, Probe<UnitSeen>>,
+    pub units: BTreeMap<String, Probe<ObservedUnit>>,
     /// The kernel routes that the agent has created.
-    pub routes: Probe<Vec<Route>>,
+    pub routes: Probe<Vec<PodRoute>>,
     /// The size and free space of file systems, by mount point.
-    pub file_systems: BTreeMap<String, Probe<Room>>,
+    pub file_systems: BTreeMap<String, Probe<FileSystemSpace>>,
     /// Whether this is a trial boot that has not passed its health checks yet. If so, the machine
     /// may reboot automatically.
     pub on_trial: bool,
@@ -47,7 +47,7 @@ pub struct HostSeen {
 
 /// The digest and mode of a file on disk.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub struct FileSeen {
+pub struct ObservedFile {
     /// The SHA-256 digest of the file's content, as hex.
     pub digest: String,
     /// The Unix permission bits.
@@ -56,7 +56,7 @@ pub struct FileSeen {
 
 /// The state of a unit as reported by systemd.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
-pub struct UnitSeen {
+pub struct ObservedUnit {
     /// systemd's `ActiveState`, such as "active", "activating" or "failed".
     pub active_state: String,
     /// systemd's `SubState`, such as "running" or "auto-restart".
@@ -74,7 +74,7 @@ pub struct UnitSeen {
 
 /// The observed state of a leaf certificate and its private key.
 #[derive(Debug, Clone, PartialEq, Serialize)]
-pub struct LeafSeen {
+pub struct ObservedLeaf {
     /// The fields parsed from the certificate.
     pub facts: CertificateFacts,
     /// Whether the private key on disk belongs to the certificate.
@@ -89,7 +89,7 @@ pub struct LeafSeen {
 
 /// A kernel route to the pods of another node.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize)]
-pub struct Route {
+pub struct PodRoute {
     /// The destination: the other node's pod CIDR.
     pub to: IpNet,
     /// The gateway: the other node's address.
@@ -98,7 +98,7 @@ pub struct Route {
 
 /// The size and free space of a file system.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize)]
-pub struct Room {
+pub struct FileSystemSpace {
     /// The total size in bytes.
     pub bytes: u64,
     /// The free space in bytes.

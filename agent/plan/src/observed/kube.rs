@@ -8,12 +8,12 @@ use ipnet::IpNet;
 use serde::Serialize;
 
 use super::Probe;
-use crate::serving::ServingRequest;
+use crate::serving::KubeletServingCsr;
 
 /// The observed state of the Kubernetes components on this machine, and of the objects read from
 /// the API server.
 #[derive(Debug, Clone, Default, PartialEq, Serialize)]
-pub struct KubeSeen {
+pub struct ObservedKubernetes {
     /// The result of the local API server's `/readyz` check. `Absent` means that nothing is
     /// listening.
     pub api_server: Probe<()>,
@@ -25,7 +25,7 @@ pub struct KubeSeen {
     pub endpoint: Probe<()>,
     /// Set if this machine has joined the cluster, but the endpoint that other machines use to find
     /// the cluster is not responding.
-    pub endpoint_silence: Option<EndpointSilence>,
+    pub endpoint_silence: Option<EndpointOutage>,
     /// The minor version of the API server at the cluster endpoint. Read on a worker that has not
     /// started its kubelet yet, and on a joining control plane.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -44,17 +44,17 @@ pub struct KubeSeen {
     /// assignments of pods.
     pub kubelet_gives_anew: bool,
     /// This machine's Node object.
-    pub node: Probe<NodeSeen>,
+    pub node: Probe<ObservedNode>,
     /// The Node objects of all other machines in the cluster.
-    pub peers: Probe<Arc<[PeerSeen]>>,
+    pub peers: Probe<Arc<[ObservedPeerNode]>>,
     /// The pending kubelet serving CSRs. Read only on control planes.
-    pub serving: Probe<Arc<[ServingRequest]>>,
+    pub serving: Probe<Arc<[KubeletServingCsr]>>,
     /// The reasons for not approving CSRs that this run of the agent has already reported, by
     /// requester.
     #[serde(rename = "serving_told")]
     pub serving_reported: BTreeMap<String, BTreeSet<String>>,
     /// What remains of kube-proxy on this machine if the config disables it.
-    pub proxy_left: ProxyLeft,
+    pub proxy_left: KubeProxyRemnants,
     /// The digest of the objects that were last applied in this boot.
     pub applied: Option<String>,
     /// When this run of the agent last updated a running kubelet or control plane component, in
@@ -66,7 +66,7 @@ pub struct KubeSeen {
 
 /// The host names and IP addresses that a node reports in its status.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
-pub struct KnownBy {
+pub struct NodeAddresses {
     /// The node's host names, in lowercase.
     pub names: BTreeSet<String>,
     /// The node's IP addresses. IPv4 addresses are never in IPv4-mapped IPv6 form.
@@ -75,7 +75,7 @@ pub struct KnownBy {
 
 /// The observed state of this machine's Kubernetes Node object.
 #[derive(Debug, Clone, Default, PartialEq, Serialize)]
-pub struct NodeSeen {
+pub struct ObservedNode {
     /// Whether the node's Ready condition is true.
     pub ready: bool,
     /// The message of the node's Ready condition.
@@ -99,19 +99,19 @@ pub struct NodeSeen {
     /// The pod CIDRs that the controller manager assigned to the node.
     pub pod_cidrs: Vec<IpNet>,
     /// All host names and IP addresses that the node reports.
-    pub known_by: KnownBy,
+    pub known_by: NodeAddresses,
 }
 
-impl NodeSeen {
+impl ObservedNode {
     /// Whether kubelet reports that the container runtime's pod network (CNI) is not ready.
-    pub fn lacks_network(&self) -> bool {
+    pub fn lacks_pod_network(&self) -> bool {
         self.ready_message.contains("NetworkPluginNotReady")
     }
 }
 
 /// The observed state of another machine's Kubernetes Node object.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
-pub struct PeerSeen {
+pub struct ObservedPeerNode {
     /// The name of the Kubernetes node.
     pub name: String,
     /// Whether the node has the control plane role label, which a kubelet cannot set itself.
@@ -124,13 +124,13 @@ pub struct PeerSeen {
     /// The pod CIDRs that the controller manager assigned to the node.
     pub pod_cidrs: Vec<IpNet>,
     /// All host names and IP addresses that the node reports.
-    pub known_by: KnownBy,
+    pub known_by: NodeAddresses,
 }
 
 /// What remains of kube-proxy on a machine whose config disables it.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum ProxyLeft {
+pub enum KubeProxyRemnants {
     /// Nothing remains, or the state is unknown.
     #[default]
     Nothing,
@@ -142,7 +142,7 @@ pub enum ProxyLeft {
 
 /// An ongoing outage of the cluster endpoint: no API server of the cluster responds there.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub struct EndpointSilence {
+pub struct EndpointOutage {
     /// How long the outage has lasted, in seconds.
     pub seconds: u64,
     /// The error or unexpected response from the endpoint.

@@ -1,14 +1,14 @@
 //! Tests the preflight checks for etcd disaster recovery and their messages.
 
 use super::*;
-use crate::etcd_health::{MemberSeen, MemberStatus};
-use crate::membership::Member;
+use crate::etcd_health::{MemberStatus, ObservedMember};
+use crate::membership::EtcdMember;
 
 /// Builds the preflight state of `cp1`. Each row is an etcd member's name and whether the member
 /// responds; `readable` is whether etcd serves reads.
-fn survey(rows: &[(&str, bool)], read: bool) -> Survey {
-    let member = |(index, (name, answers)): (usize, &(&str, bool))| MemberSeen {
-        member: Member {
+fn preflight(rows: &[(&str, bool)], readable: bool) -> RecoveryPreflight {
+    let member = |(index, (name, responds)): (usize, &(&str, bool))| ObservedMember {
+        member: EtcdMember {
             id: MemberId(index as u64),
             name: (*name).to_owned(),
             peer_urls: vec![format!("https://{name}:2380")],
@@ -16,7 +16,7 @@ fn survey(rows: &[(&str, bool)], read: bool) -> Survey {
             leader: false,
             applied: Probe::Absent,
         },
-        told: if *answers {
+        told: if *responds {
             Probe::Seen(MemberStatus {
                 raft_index: index as u64,
                 ..MemberStatus::default()
@@ -27,38 +27,38 @@ fn survey(rows: &[(&str, bool)], read: bool) -> Survey {
         alarms: Vec::new(),
     };
     let mut members: Vec<_> = rows.iter().enumerate().map(member).collect();
-    for seen in &mut members {
-        if let Probe::Seen(told) = &seen.told {
-            seen.member.applied = Probe::Seen(told.raft_index);
+    for observed in &mut members {
+        if let Probe::Seen(status) = &observed.told {
+            observed.member.applied = Probe::Seen(status.raft_index);
         }
     }
-    Survey {
+    RecoveryPreflight {
         name: "cp1".to_owned(),
         peer_url: "https://cp1:2380".to_owned(),
-        own: None,
-        etcd: EtcdSeen {
+        own_id: None,
+        etcd: ObservedEtcdCluster {
             maintenance_lock: Probe::Absent,
             members,
             alarms_left: Vec::new(),
-            read: if read {
+            read: if readable {
                 Probe::Seen(())
             } else {
                 Probe::Unreadable("silent".to_owned())
             },
         },
         data: Probe::Seen(()),
-        aside: Vec::new(),
-        endpoint_answers: false,
-        api_elsewhere: false,
+        set_aside: Vec::new(),
+        endpoint_responds: false,
+        has_remote_api_servers: false,
         bootstrapping: false,
-        authority: Some("ours".to_owned()),
+        ca_key_digest: Some("ours".to_owned()),
     }
 }
 
 #[test]
-fn nothing_is_recovered_beside_what_lives() {
+fn recovery_is_refused_while_other_members_or_the_cluster_respond() {
     let lost = [("cp1", true), ("cp2", false), ("cp3", false)];
-    for (rows, read, words) in [
+    for (rows, readable, expected) in [
         (&lost[..], false, None),
         (
             &[("cp1", false), ("cp2", false), ("cp3", false)],
@@ -71,108 +71,121 @@ fn nothing_is_recovered_beside_what_lives() {
             true,
             Some("2 of 3 voters respond, and a quorum needs 2"),
         ),
-        (&[("cp1", true)], true, Some("etcd has a quorum and needs no recovery: 1 of 1")),
+        (
+            &[("cp1", true)],
+            true,
+            Some("etcd has a quorum and needs no recovery: 1 of 1"),
+        ),
         (
             &[("cp1", false), ("cp2", true), ("cp3", false)],
             false,
-            Some("still respond (cp2): 1 of 3 voters respond, and etcd recovers automatically once 2"),
+            Some(
+                "still respond (cp2): 1 of 3 voters respond, and etcd recovers automatically once 2",
+            ),
         ),
     ] {
-        let refused = survey(rows, read).refused(&RecoverySource::Data);
-        assert_eq!(refused.is_some(), words.is_some(), "{rows:?}: {refused:?}");
+        let refused = preflight(rows, readable).safety_refusal(&RecoverySource::Data);
+        assert_eq!(
+            refused.is_some(),
+            expected.is_some(),
+            "{rows:?}: {refused:?}"
+        );
         assert!(
-            refused.iter().zip(words).all(|(r, w)| r.contains(w)),
+            refused.iter().zip(expected).all(|(r, w)| r.contains(w)),
             "{refused:?}"
         );
     }
     // The refusal explains how to undo a mistake by restoring an older snapshot.
-    let copy = RecoverySource::Snapshot {
+    let snapshot = RecoverySource::Snapshot {
         sha256: "aa".to_owned(),
     };
-    let refused = |rows| survey(rows, true).refused(&copy).unwrap();
+    let refused = |rows| preflight(rows, true).safety_refusal(&snapshot).unwrap();
     assert!(refused(&[("cp1", true)]).contains("repeat the command with --force"));
     let three = refused(&[("cp1", true), ("cp2", true), ("cp3", true)]);
-    assert!(three.contains("shut down every other etcd member first") && !three.contains("--force"));
-    let alone = Survey {
-        endpoint_answers: true,
-        ..survey(&[], false)
+    assert!(
+        three.contains("shut down every other etcd member first") && !three.contains("--force")
+    );
+    let alone = RecoveryPreflight {
+        endpoint_responds: true,
+        ..preflight(&[], false)
     };
     assert!(
         alone
-            .refused(&RecoverySource::Data)
+            .safety_refusal(&RecoverySource::Data)
             .unwrap()
             .contains("second cluster")
     );
 }
 
 #[test]
-fn what_cannot_be_is_forbidden_and_what_can_be_is_explained() {
-    let lost = survey(&[("cp1", true), ("cp2", false), ("cp3", false)], false);
-    assert_eq!(lost.forbidden(&RecoverySource::Data), None);
-    let wiped = Survey {
+fn impossible_recovery_is_rejected_and_possible_recovery_is_explained() {
+    let lost = preflight(&[("cp1", true), ("cp2", false), ("cp3", false)], false);
+    assert_eq!(lost.hard_refusal(&RecoverySource::Data), None);
+    let wiped = RecoveryPreflight {
         data: Probe::Absent,
         ..lost.clone()
     };
     assert!(
         wiped
-            .forbidden(&RecoverySource::Data)
+            .hard_refusal(&RecoverySource::Data)
             .unwrap()
             .contains("no data on this machine")
     );
-    let of = |order: &str| RecoverySource::Aside {
-        order: order.to_owned(),
+    let of = |operation: &str| RecoverySource::Aside {
+        order: operation.to_owned(),
     };
-    let twice = Survey {
-        aside: vec!["leave-7".to_owned(), "recover-8".to_owned()],
+    let twice = RecoveryPreflight {
+        set_aside: vec!["leave-7".to_owned(), "recover-8".to_owned()],
         ..wiped.clone()
     };
-    assert_eq!(twice.forbidden(&of("leave-7")), None);
-    let unknown = twice.forbidden(&of("../leave-7")).unwrap();
+    assert_eq!(twice.hard_refusal(&of("leave-7")), None);
+    let unknown = twice.hard_refusal(&of("../leave-7")).unwrap();
     assert!(
         unknown.contains("available: leave-7, recover-8"),
         "{unknown}"
     );
     assert!(
         twice
-            .explained(&of("leave-7"))
+            .explain(&of("leave-7"))
             .join("\n")
             .contains("--from-backup")
     );
-    let serves = survey(&[("cp1", true)], true);
+    let serves = preflight(&[("cp1", true)], true);
     assert!(
-        serves.refused(&of("leave-7")).is_none() && serves.refused(&RecoverySource::Data).is_some()
+        serves.safety_refusal(&of("leave-7")).is_none()
+            && serves.safety_refusal(&RecoverySource::Data).is_some()
     );
-    let joined = survey(&[("cp1", true), ("cp2", true)], true);
-    assert!(joined.refused(&of("leave-7")).is_some());
-    let bootstrapping = Survey {
+    let joined = preflight(&[("cp1", true), ("cp2", true)], true);
+    assert!(joined.safety_refusal(&of("leave-7")).is_some());
+    let bootstrapping = RecoveryPreflight {
         bootstrapping: true,
         ..lost.clone()
     };
-    assert!(bootstrapping.forbidden(&RecoverySource::Data).is_some());
-    let text = lost.explained(&RecoverySource::Data).join("\n");
-    for words in [
+    assert!(bootstrapping.hard_refusal(&RecoverySource::Data).is_some());
+    let text = lost.explain(&RecoverySource::Data).join("\n");
+    for expected in [
         "member cp1 (this machine) responds",
         "member cp2 is not responding: silent",
         "cp1 has the most recent data of the etcd members that respond",
         "cp2, cp3 must not restart with the old etcd data",
         "member.before-recover-",
     ] {
-        assert!(text.contains(words), "{words}: {text}");
+        assert!(text.contains(expected), "{expected}: {text}");
     }
 }
 
 #[test]
-fn secrets_that_nobody_could_read_are_named_with_the_way_out() {
-    assert_eq!(unreadable(&[], true), None);
-    let told = unreadable(&["a/1", "a/2", "b/1", "b/2"], true).unwrap();
-    for words in [
+fn error_lists_undecryptable_secrets_and_how_to_fix_them() {
+    assert_eq!(undecryptable_refusal(&[], true), None);
+    let status = undecryptable_refusal(&["a/1", "a/2", "b/1", "b/2"], true).unwrap();
+    for expected in [
         "a/1, a/2, b/1 and 1 more",
         "previousEncryptionKey",
         "secrets.yaml.oldN",
     ] {
-        assert!(told.contains(words), "{told}");
+        assert!(status.contains(expected), "{status}");
     }
-    let foreign = unreadable(&["a/1"], false).unwrap();
+    let foreign = undecryptable_refusal(&["a/1"], false).unwrap();
     assert!(
         foreign.contains("does not have: a/1. ") && foreign.contains("unencrypted"),
         "{foreign}"

@@ -1,16 +1,16 @@
 //! Preflight checks for booting the version in the inactive slot, in an upgrade or a rollback.
 
-use super::Version;
+use super::OsVersion;
 
 /// The machine state that determines whether the version in the inactive slot can be booted.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct BootPreflight {
     /// The version in the active slot.
-    pub running: Version,
+    pub running: OsVersion,
     /// The version in the inactive slot.
-    pub inactive: Option<Version>,
+    pub inactive: Option<OsVersion>,
     /// The minimum allowed version.
-    pub floor: Version,
+    pub min_version: OsVersion,
     /// Whether a hypervisor, PXE or an installer image provides the kernel.
     pub external_kernel: bool,
     /// Whether this boot has yet to pass its health checks.
@@ -23,7 +23,9 @@ pub struct BootPreflight {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[allow(missing_docs, reason = "the messages describe the variants")]
 pub enum BootRefusal {
-    #[error("this machine boots its kernel from a hypervisor, PXE or an installer image, so the agent cannot choose the version to boot")]
+    #[error(
+        "this machine boots its kernel from a hypervisor, PXE or an installer image, so the agent cannot choose the version to boot"
+    )]
     ExternalKernel,
     #[error(
         "this machine's current boot has not passed its health checks yet: retry in a few minutes"
@@ -32,24 +34,29 @@ pub enum BootRefusal {
     #[error("a release is being staged on this machine: retry when staging is done")]
     Staging,
     #[error("cannot boot version {version}: the minimum allowed version is {floor}")]
-    BelowFloor { version: Version, floor: Version },
-    #[error("version {version} is not installed: the machine runs {running}, and its inactive slot holds {inactive}")]
+    BelowFloor {
+        version: OsVersion,
+        floor: OsVersion,
+    },
+    #[error(
+        "version {version} is not installed: the machine runs {running}, and its inactive slot holds {inactive}"
+    )]
     OtherVersion {
-        version: Version,
-        inactive: Version,
-        running: Version,
+        version: OsVersion,
+        inactive: OsVersion,
+        running: OsVersion,
     },
     #[error("the inactive slot is empty: only version {running} is installed")]
-    EmptySlot { running: Version },
+    EmptySlot { running: OsVersion },
 }
 
 impl BootPreflight {
     /// Returns the first check that fails for `version`.
-    pub fn check(self, version: Version) -> Result<(), BootRefusal> {
+    pub fn check(self, version: OsVersion) -> Result<(), BootRefusal> {
         let Self {
             running,
             inactive,
-            floor,
+            min_version: floor,
             external_kernel,
             on_trial,
             staging,
@@ -75,12 +82,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_inactive_version_of_an_idle_machine_may_boot() {
+    fn boot_requires_allowed_version_in_slot_and_no_upgrade_in_progress() {
         let [version, running] = ["1.1.0", "1.2.0"].map(|text| text.parse().unwrap());
         let idle = BootPreflight {
             running,
             inactive: Some(version),
-            floor: version,
+            min_version: version,
             ..BootPreflight::default()
         };
         assert_eq!(idle.check(version), Ok(()));
@@ -103,7 +110,7 @@ mod tests {
             BootRefusal::EmptySlot { running }
         );
         assert!(matches!(
-            refusal(&|state| state.floor = running),
+            refusal(&|state| state.min_version = running),
             BootRefusal::BelowFloor { .. }
         ));
         assert!(matches!(

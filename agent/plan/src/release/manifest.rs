@@ -4,27 +4,27 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::Version;
-use crate::minors::{Has, minor_of};
+use super::OsVersion;
+use crate::minor_versions::{BundledMinorVersions, parse_minor_version};
 
 /// The manifest format version that this agent reads. The number increases only if an older agent
 /// would misinterpret a release; unknown optional fields are ignored.
-pub const FORMAT: u32 = 1;
+pub const MANIFEST_FORMAT: u32 = 1;
 
 const PRODUCT: &str = "machined";
 const ARCHITECTURE: &str = "x86-64";
 
 /// The maximum length of a GPT partition name.
-const NAME: usize = 36;
+const MAX_PARTITION_NAME_LEN: usize = 36;
 
 /// The directory of the EFI system partition to which a release may write files.
-const IMAGES: &str = "EFI/";
+const EFI_DIR: &str = "EFI/";
 
 /// Describes an OS release: its version, the Kubernetes and etcd versions that it bundles, and the
 /// files to install.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Manifest {
+pub struct ReleaseManifest {
     /// The manifest's format version. See [`MANIFEST_FORMAT`].
     pub format: u32,
     /// The product name, which must be `machined`.
@@ -32,14 +32,14 @@ pub struct Manifest {
     /// The CPU architecture, such as `x86-64`.
     pub architecture: String,
     /// The OS version of this release.
-    pub version: Version,
+    pub version: OsVersion,
     /// The minimum allowed version: once this release has passed its health checks, the machine
     /// refuses anything older.
     #[serde(default)]
-    pub floor: Version,
+    pub floor: OsVersion,
     /// The oldest OS version that can upgrade directly to this release.
     #[serde(default)]
-    pub from: Version,
+    pub from: OsVersion,
     /// The newest bundled Kubernetes version, such as `v1.37.3`.
     pub kubernetes: String,
     /// The newest bundled etcd version, such as `v3.7.4`.
@@ -51,15 +51,15 @@ pub struct Manifest {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub older_etcd: Vec<String>,
     /// The files to install, in the order in which they appear in the release file.
-    pub parts: Vec<Part>,
+    pub parts: Vec<ReleasePart>,
     /// The kernel image and arguments with which the boot loader boots this release.
-    pub start: Start,
+    pub start: BootSpec,
 }
 
 /// One file in a release, with its digest and its destination.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Part {
+pub struct ReleasePart {
     /// The part's name within the release file.
     pub name: String,
     /// The part's size in bytes.
@@ -67,22 +67,22 @@ pub struct Part {
     /// The SHA-256 digest of the part, as lowercase hex.
     pub sha256: String,
     /// Where the part is written on the machine's disk.
-    pub to: Place,
+    pub to: PartDestination,
 }
 
 /// Where a part of a release is written on the machine's disk.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub enum Place {
+pub enum PartDestination {
     /// The inactive slot's partition of the given type.
-    Partition(Partition),
+    Partition(TargetPartition),
     /// A file on the EFI system partition, at this relative path.
     File(String),
 }
 
 /// The partition that a release part is written to, and the name and UUID that it gets afterwards.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Partition {
+pub struct TargetPartition {
     /// The GPT type UUID by which the partition is found.
     #[serde(rename = "type")]
     pub kind: String,
@@ -94,7 +94,7 @@ pub struct Partition {
 
 /// The kernel image and arguments with which the boot loader boots a release.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Start {
+pub struct BootSpec {
     /// The path of the kernel image on the EFI system partition. It must match the destination of a
     /// part.
     pub image: String,
@@ -103,58 +103,58 @@ pub struct Start {
     pub arguments: String,
 }
 
-impl Manifest {
+impl ReleaseManifest {
     /// Parses and validates a manifest. Fails if it is invalid, or describes a release that this
     /// agent cannot install.
-    pub fn read(bytes: &[u8]) -> Result<Self, String> {
+    pub fn parse(bytes: &[u8]) -> Result<Self, String> {
         #[derive(Deserialize)]
-        struct Head {
+        struct ManifestHeader {
             format: u32,
             product: String,
-            version: Version,
+            version: OsVersion,
         }
-        let head: Head = serde_json::from_slice(bytes)
+        let header: ManifestHeader = serde_json::from_slice(bytes)
             .map_err(|e| format!("cannot parse the release manifest: {e}"))?;
-        if head.product != PRODUCT {
+        if header.product != PRODUCT {
             return Err(format!(
                 "the file is a release of {}, not of {PRODUCT}",
-                head.product
+                header.product
             ));
         }
-        if head.format != FORMAT {
+        if header.format != MANIFEST_FORMAT {
             return Err(format!(
-                "release {} has manifest format {}, but this machine's agent supports only format {FORMAT}: upgrade to an intermediate release first",
-                head.version, head.format
+                "release {} has manifest format {}, but this machine's agent supports only format {MANIFEST_FORMAT}: upgrade to an intermediate release first",
+                header.version, header.format
             ));
         }
         let manifest: Self = serde_json::from_slice(bytes).map_err(|e| {
             format!(
                 "cannot parse the manifest of release {}: {e}",
-                head.version
+                header.version
             )
         })?;
         manifest
-            .check()
-            .map_err(|why| format!("release {} has an invalid manifest: {why}", head.version))?;
+            .validate()
+            .map_err(|why| format!("release {} has an invalid manifest: {why}", header.version))?;
         Ok(manifest)
     }
 
     /// Returns the Kubernetes and etcd minor versions that the release bundles.
-    pub fn has(&self) -> Has {
+    pub fn bundled_minors(&self) -> BundledMinorVersions {
         let minors = |older: &[String], newest| {
             older
                 .iter()
                 .chain([newest])
-                .filter_map(|one| minor_of(one))
+                .filter_map(|version| parse_minor_version(version))
                 .collect()
         };
-        Has {
+        BundledMinorVersions {
             kubernetes: minors(&self.older_kubernetes, &self.kubernetes),
             etcd: minors(&self.older_etcd, &self.etcd),
         }
     }
 
-    fn check(&self) -> Result<(), String> {
+    fn validate(&self) -> Result<(), String> {
         if self.architecture != ARCHITECTURE {
             return Err(format!(
                 "the release is built for {}, not for {ARCHITECTURE}",
@@ -175,30 +175,44 @@ impl Manifest {
                     .all(|b| b.is_ascii_digit() || (b'a'..=b'f').contains(&b))
             };
             if part.sha256.len() != 64 || !hexadecimal(&part.sha256) || part.bytes == 0 {
-                return Err(format!("part {} has an invalid SHA-256 digest or a size of zero", part.name));
+                return Err(format!(
+                    "part {} has an invalid SHA-256 digest or a size of zero",
+                    part.name
+                ));
             }
-            let plain = |c: char| c.is_ascii_alphanumeric() || "._-".contains(c);
-            if part.name.is_empty() || part.name.starts_with('.') || !part.name.chars().all(plain) {
-                return Err(format!("{:?} is not a valid name for a release part", part.name));
+            let is_safe_char = |c: char| c.is_ascii_alphanumeric() || "._-".contains(c);
+            if part.name.is_empty()
+                || part.name.starts_with('.')
+                || !part.name.chars().all(is_safe_char)
+            {
+                return Err(format!(
+                    "{:?} is not a valid name for a release part",
+                    part.name
+                ));
             }
             match &part.to {
-                Place::Partition(to) => {
+                PartDestination::Partition(to) => {
                     let id = |text: &str| {
                         text.len() == 36 && hexadecimal(&text.to_ascii_lowercase().replace('-', ""))
                     };
                     if !id(&to.id)
                         || !id(&to.kind)
-                        || to.name.len() > NAME
-                        || !to.name.chars().all(plain)
+                        || to.name.len() > MAX_PARTITION_NAME_LEN
+                        || !to.name.chars().all(is_safe_char)
                     {
-                        return Err(format!("part {} has an invalid partition type, ID or name", part.name));
+                        return Err(format!(
+                            "part {} has an invalid partition type, ID or name",
+                            part.name
+                        ));
                     }
                 }
-                Place::File(path) => {
-                    let steps = path.split('/').all(|step| {
-                        !step.is_empty() && !step.starts_with('.') && step.chars().all(plain)
+                PartDestination::File(path) => {
+                    let is_safe_path = path.split('/').all(|segment| {
+                        !segment.is_empty()
+                            && !segment.starts_with('.')
+                            && segment.chars().all(is_safe_char)
                     });
-                    if !path.starts_with(IMAGES) || !steps {
+                    if !path.starts_with(EFI_DIR) || !is_safe_path {
                         return Err(format!(
                             "part {} has an invalid path on the EFI system partition",
                             part.name
@@ -211,12 +225,13 @@ impl Manifest {
         names.sort();
         names.dedup();
         if names.len() != self.parts.len() || self.partitions().count() == 0 {
-            return Err("the manifest has duplicate part names, or no part for a partition".to_owned());
+            return Err(
+                "the manifest has duplicate part names, or no part for a partition".to_owned(),
+            );
         }
-        let starts =
-            |part: &Part| matches!(&part.to, Place::File(path) if *path == self.start.image);
+        let is_kernel_image = |part: &ReleasePart| matches!(&part.to, PartDestination::File(path) if *path == self.start.image);
         let one_line = !self.start.arguments.contains(|c: char| c.is_control());
-        if self.parts.iter().any(starts) && one_line {
+        if self.parts.iter().any(is_kernel_image) && one_line {
             Ok(())
         } else {
             Err("the kernel image is not among the parts, or the kernel arguments contain control characters".to_owned())
@@ -224,23 +239,23 @@ impl Manifest {
     }
 
     /// Returns the parts that are written to partitions, each with its target partition.
-    pub fn partitions(&self) -> impl Iterator<Item = (&Part, &Partition)> {
+    pub fn partitions(&self) -> impl Iterator<Item = (&ReleasePart, &TargetPartition)> {
         self.parts.iter().filter_map(|part| match &part.to {
-            Place::Partition(to) => Some((part, to)),
-            Place::File(_) => None,
+            PartDestination::Partition(to) => Some((part, to)),
+            PartDestination::File(_) => None,
         })
     }
 
     /// Returns the parts that are written to the EFI system partition, each with its path.
-    pub fn files(&self) -> impl Iterator<Item = (&Part, &str)> {
+    pub fn files(&self) -> impl Iterator<Item = (&ReleasePart, &str)> {
         self.parts.iter().filter_map(|part| match &part.to {
-            Place::File(path) => Some((part, path.as_str())),
-            Place::Partition(_) => None,
+            PartDestination::File(path) => Some((part, path.as_str())),
+            PartDestination::Partition(_) => None,
         })
     }
 
     /// Returns the total size of all parts in bytes.
-    pub fn bytes(&self) -> u64 {
+    pub fn total_bytes(&self) -> u64 {
         self.parts
             .iter()
             .map(|part| part.bytes)
@@ -282,12 +297,12 @@ pub(super) mod tests {
         })
     }
 
-    pub fn read(value: &Value) -> Result<Manifest, String> {
-        Manifest::read(value.to_string().as_bytes())
+    pub fn read(value: &Value) -> Result<ReleaseManifest, String> {
+        ReleaseManifest::parse(value.to_string().as_bytes())
     }
 
     #[test]
-    fn a_later_release_may_say_more_and_one_of_another_format_is_refused_by_its_number() {
+    fn ignores_unknown_fields_but_rejects_unknown_format_number() {
         let mut value = sample();
         value["colour"] = json!("green");
         value["parts"][0]["colour"] = json!(["red"]);
@@ -297,31 +312,35 @@ pub(super) mod tests {
             (manifest.partitions().count(), manifest.files().count()),
             (2, 1)
         );
-        assert_eq!(manifest.bytes(), 3 * 4096);
+        assert_eq!(manifest.total_bytes(), 3 * 4096);
         let again = serde_json::to_value(&manifest).unwrap();
         assert_eq!(again, sample(), "the manifest must survive a round trip");
 
         value["format"] = json!(2);
         value["parts"] = json!({ "of": "another kind" });
-        let why = read(&value).unwrap_err();
+        let error = read(&value).unwrap_err();
         assert!(
-            why.contains("format 2") && why.contains("intermediate release"),
-            "{why}"
+            error.contains("format 2") && error.contains("intermediate release"),
+            "{error}"
         );
     }
 
     #[test]
-    fn what_would_write_elsewhere_is_refused() {
+    fn rejects_invalid_fields_and_unsafe_destinations() {
         let refused = |path: &str, wrong: Value| {
             let mut value = sample();
             *value.pointer_mut(path).unwrap() = wrong;
             read(&value).unwrap_err()
         };
-        for (path, wrong, told) in [
+        for (path, wrong, expected) in [
             ("/product", json!("other"), "release of other"),
             ("/architecture", json!("arm64"), "for arm64"),
             ("/version", json!("d025f1"), "three numbers"),
-            ("/floor", json!("12.0.0"), "higher than the release's own version"),
+            (
+                "/floor",
+                json!("12.0.0"),
+                "higher than the release's own version",
+            ),
             ("/parts/0/sha256", json!("0a"), "invalid SHA-256 digest"),
             ("/parts/0/bytes", json!(0), "size of zero"),
             ("/parts/0/name", json!("../usr"), "not a valid name"),
@@ -331,9 +350,21 @@ pub(super) mod tests {
                 json!("x".repeat(37)),
                 "invalid partition type, ID or name",
             ),
-            ("/parts/0/to/partition/id", json!("x"), "invalid partition type, ID or name"),
-            ("/parts/2/to/file", json!("EFI/../../etc"), "invalid path on the EFI system partition"),
-            ("/parts/2/to/file", json!("loader/loader.conf"), "invalid path on the EFI system partition"),
+            (
+                "/parts/0/to/partition/id",
+                json!("x"),
+                "invalid partition type, ID or name",
+            ),
+            (
+                "/parts/2/to/file",
+                json!("EFI/../../etc"),
+                "invalid path on the EFI system partition",
+            ),
+            (
+                "/parts/2/to/file",
+                json!("loader/loader.conf"),
+                "invalid path on the EFI system partition",
+            ),
             (
                 "/start/image",
                 json!("EFI/BOOT/BOOTX64.EFI"),
@@ -345,9 +376,9 @@ pub(super) mod tests {
                 "the kernel arguments contain control characters",
             ),
         ] {
-            let why = refused(path, wrong);
-            assert!(why.contains(told), "{path}: {why}");
+            let error = refused(path, wrong);
+            assert!(error.contains(expected), "{path}: {error}");
         }
-        assert!(Manifest::read(b"not json").is_err());
+        assert!(ReleaseManifest::parse(b"not json").is_err());
     }
 }

@@ -1,17 +1,17 @@
 //! Decides whether the inactive slot holds the version that ran before the current one.
 
-use super::Version;
+use super::OsVersion;
 
 /// The versions in a machine's two A/B slots, and the history that decides whether a rollback is
 /// possible.
 #[derive(Debug, Clone, Default)]
-pub struct Slots {
+pub struct OsSlots {
     /// The version in the active slot.
-    pub running: Version,
+    pub running: OsVersion,
     /// The version in the inactive slot.
-    pub inactive: Option<Version>,
+    pub inactive: Option<OsVersion>,
     /// The version that was last staged from a release file, if its manifest still exists.
-    pub last_staged: Option<Version>,
+    pub last_staged: Option<OsVersion>,
     /// The latest attempt to boot another version.
     pub last_trial: Option<LastTrial>,
 }
@@ -20,22 +20,22 @@ pub struct Slots {
 #[derive(Debug, Clone, Default)]
 pub struct LastTrial {
     /// The version that ran before the trial.
-    pub from: Version,
+    pub from: OsVersion,
     /// The version that was tried.
-    pub to: Version,
+    pub to: OsVersion,
     /// Whether the trial was a manual rollback. Older agents do not record this.
     pub rollback: bool,
     /// Why the trial failed, if it did.
     pub failure: Option<String>,
 }
 
-impl Slots {
+impl OsSlots {
     /// Returns the version that a rollback boots, or the reason why there is none.
-    pub fn previous_version(&self) -> Result<Version, String> {
+    pub fn previous_version(&self) -> Result<OsVersion, String> {
         let running = self.running;
-        let inactive = self
-            .inactive
-            .ok_or_else(|| format!("the inactive slot is empty: only version {running} is installed"))?;
+        let inactive = self.inactive.ok_or_else(|| {
+            format!("the inactive slot is empty: only version {running} is installed")
+        })?;
         let trial = self.last_trial.as_ref();
         let failed = trial.filter(|trial| trial.to == inactive);
         if let Some(reason) = failed.and_then(|trial| trial.failure.as_ref()) {
@@ -66,7 +66,7 @@ impl Slots {
 mod tests {
     use super::*;
 
-    fn version(minor: u32) -> Version {
+    fn version(minor: u32) -> OsVersion {
         format!("1.{minor}.0").parse().unwrap()
     }
 
@@ -104,7 +104,7 @@ mod tests {
             ("a rollback by an older agent", 1, 2, Some(2), Some(trial(2, 1)), "already rolled back"),
         ];
         for (history, running, inactive, staged, last_trial, expected) in rows {
-            let slots = Slots {
+            let slots = OsSlots {
                 running: version(running),
                 inactive: Some(version(inactive)),
                 last_staged: staged.map(version),
@@ -118,6 +118,6 @@ mod tests {
                 ),
             }
         }
-        assert!(Slots::default().previous_version().is_err());
+        assert!(OsSlots::default().previous_version().is_err());
     }
 }

@@ -14,36 +14,37 @@ use serde::{Deserialize, Serialize};
     Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize,
 )]
 #[serde(try_from = "String", into = "String")]
-pub struct Version([u32; 3]);
+pub struct OsVersion([u32; 3]);
 
 /// The largest value of one version component. Three seven-digit numbers and two dots still fit in
 /// a partition name.
-const GREATEST: u32 = 9_999_999;
+const MAX_COMPONENT: u32 = 9_999_999;
 
-impl FromStr for Version {
+impl FromStr for OsVersion {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let wrong = || format!("{text:?} is not a valid version: expected three numbers, such as 1.2.0");
+        let invalid =
+            || format!("{text:?} is not a valid version: expected three numbers, such as 1.2.0");
         let mut numbers = [0; 3];
         let mut parts = text.strip_prefix('v').unwrap_or(text).split('.');
         for number in &mut numbers {
-            let part = parts.next().ok_or_else(wrong)?;
-            let plain = part.bytes().all(|byte| byte.is_ascii_digit());
-            if !plain || (part.len() > 1 && part.starts_with('0')) {
-                return Err(wrong());
+            let part = parts.next().ok_or_else(invalid)?;
+            let is_numeric = part.bytes().all(|byte| byte.is_ascii_digit());
+            if !is_numeric || (part.len() > 1 && part.starts_with('0')) {
+                return Err(invalid());
             }
-            *number = part.parse().map_err(|_| wrong())?;
+            *number = part.parse().map_err(|_| invalid())?;
         }
-        let fits = numbers.iter().all(|number| *number <= GREATEST);
+        let fits = numbers.iter().all(|number| *number <= MAX_COMPONENT);
         match parts.next() {
             None if fits => Ok(Self(numbers)),
-            _ => Err(wrong()),
+            _ => Err(invalid()),
         }
     }
 }
 
-impl TryFrom<String> for Version {
+impl TryFrom<String> for OsVersion {
     type Error = String;
 
     fn try_from(text: String) -> Result<Self, String> {
@@ -51,13 +52,13 @@ impl TryFrom<String> for Version {
     }
 }
 
-impl From<Version> for String {
-    fn from(version: Version) -> Self {
+impl From<OsVersion> for String {
+    fn from(version: OsVersion) -> Self {
         version.to_string()
     }
 }
 
-impl fmt::Display for Version {
+impl fmt::Display for OsVersion {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self([major, minor, patch]) = self;
         write!(f, "{major}.{minor}.{patch}")
@@ -69,11 +70,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn versions_are_ordered_by_their_numbers() {
-        let version = |text: &str| text.parse::<Version>().unwrap();
+    fn versions_compare_numerically_and_malformed_versions_are_rejected() {
+        let version = |text: &str| text.parse::<OsVersion>().unwrap();
         assert!(version("0.10.0") > version("0.9.9"));
         assert!(version("v1.0.0") > version("0.99.99"));
-        assert_eq!(Version::default(), version("0.0.0"));
+        assert_eq!(OsVersion::default(), version("0.0.0"));
         let longest = version("9999999.9999999.9999999").to_string();
         assert!("usr-verity-".len() + longest.len() <= 36, "{longest}");
         for text in [
@@ -89,8 +90,8 @@ mod tests {
             "1.2.3-rc1",
             "d025f1",
         ] {
-            let why = text.parse::<Version>().unwrap_err();
-            assert!(why.contains("1.2.0"), "{why}");
+            let error = text.parse::<OsVersion>().unwrap_err();
+            assert!(error.contains("1.2.0"), "{error}");
         }
     }
 }

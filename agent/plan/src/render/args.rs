@@ -6,9 +6,9 @@ use super::gates;
 
 /// A builder for the command-line arguments of one component.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(super) struct Args(Vec<(String, String)>);
+pub(super) struct ArgsBuilder(Vec<(String, String)>);
 
-impl Args {
+impl ArgsBuilder {
     /// Creates an empty argument list.
     #[must_use]
     pub(super) fn new() -> Self {
@@ -35,17 +35,17 @@ impl Args {
     pub(super) fn finish(mut self, extra: &[Arg], version: KubernetesVersion) -> Vec<String> {
         self.0
             .retain(|(name, _)| !extra.iter().any(|arg| arg.name == *name));
-        let users = extra
+        let user_args = extra
             .iter()
             .map(|arg| (arg.name.clone(), arg.value.clone()));
-        if gates::ALL_ARGUMENTS_SORTED.holds(version) {
-            self.0.extend(users);
+        if gates::ALL_ARGUMENTS_SORTED.applies_to(version) {
+            self.0.extend(user_args);
             // Sort by name only, because the order of a repeated argument matters: the first
             // service-account-issuer signs tokens.
             self.0.sort_by(|(a, _), (b, _)| a.cmp(b));
         } else {
             self.0.sort();
-            self.0.extend(users);
+            self.0.extend(user_args);
         }
         self.0
             .into_iter()
@@ -57,7 +57,7 @@ impl Args {
 /// Returns the user's last value for an argument. Most programs use the last value of a repeated
 /// argument.
 #[must_use]
-pub(super) fn last<'a>(extra: &'a [Arg], name: &str) -> Option<&'a str> {
+pub(super) fn last_value<'a>(extra: &'a [Arg], name: &str) -> Option<&'a str> {
     extra
         .iter()
         .rev()
@@ -77,7 +77,7 @@ mod tests {
     }
 
     fn finish(version: &str) -> String {
-        let mut args = Args::new();
+        let mut args = ArgsBuilder::new();
         args.set("v", "1");
         args.set("issuer", "default");
         args.set("bind", "127.0.0.1");
@@ -90,7 +90,7 @@ mod tests {
     }
 
     #[test]
-    fn the_users_arguments_replace_every_default_of_the_name() {
+    fn extra_args_replace_defaults_with_the_same_name() {
         assert_eq!(
             finish("v1.35.0"),
             "--audit=yes --bind=127.0.0.1 --issuer=second --issuer=first --v=1"
@@ -98,7 +98,7 @@ mod tests {
     }
 
     #[test]
-    fn from_1_36_the_users_order_is_kept() {
+    fn extra_args_keep_their_order_from_kubernetes_1_36() {
         assert_eq!(
             finish("v1.36.0"),
             "--bind=127.0.0.1 --v=1 --issuer=second --issuer=first --audit=yes"

@@ -8,14 +8,14 @@ use serde_json::{Value, json};
 use crate::files::RenderedFile;
 
 /// The directory of the CNI plugins in the OS image.
-pub(super) const CNI_BINARIES: &str = "/usr/lib/cni";
+pub(super) const CNI_BIN_DIR: &str = "/usr/lib/cni";
 /// Where add-ons install their CNI plugins. The image's plugins are here too.
-pub(super) const CNI_BINARIES_OF_OTHERS: &str = "/opt/cni/bin";
+pub(super) const ADDON_CNI_BIN_DIR: &str = "/opt/cni/bin";
 /// The directory in which containerd looks for CNI network configs.
-pub(super) const CNI_CONFIG: &str = "/etc/cni/net.d";
+pub(super) const CNI_CONFIG_DIR: &str = "/etc/cni/net.d";
 
 /// The MTU that pods get if the CNI config sets none.
-const USUAL_MTU: u32 = 1500;
+const DEFAULT_MTU: u32 = 1500;
 
 /// Renders the CNI config for this node's pod CIDRs, one per IP family. Pods get the MTU of the
 /// node's link, because larger packets would be dropped on a tunnel or VLAN with a smaller MTU.
@@ -23,7 +23,7 @@ const USUAL_MTU: u32 = 1500;
 /// Address allocations are stored in `/run`. No pod survives a power cut, so a list on disk would
 /// leak one address for each pod that was running.
 #[must_use]
-pub fn cni(config: &MachineConfig, pod_cidrs: &[IpNet], mtu: Option<u32>) -> RenderedFile {
+pub fn cni_config(config: &MachineConfig, pod_cidrs: &[IpNet], mtu: Option<u32>) -> RenderedFile {
     let ranges: Vec<Value> = pod_cidrs
         .iter()
         .map(|net| json!([{ "subnet": net.trunc().to_string() }]))
@@ -37,7 +37,7 @@ pub fn cni(config: &MachineConfig, pod_cidrs: &[IpNet], mtu: Option<u32>) -> Ren
                 "::/0"
             }
         })
-        .map(|everywhere| json!({ "dst": everywhere }))
+        .map(|default_route| json!({ "dst": default_route }))
         .collect();
     let mut network = json!({
         "cniVersion": "1.0.0",
@@ -61,10 +61,13 @@ pub fn cni(config: &MachineConfig, pod_cidrs: &[IpNet], mtu: Option<u32>) -> Ren
             { "type": "portmap", "capabilities": { "portMappings": true } },
         ],
     });
-    if let Some(mtu) = mtu.filter(|mtu| *mtu != USUAL_MTU) {
+    if let Some(mtu) = mtu.filter(|mtu| *mtu != DEFAULT_MTU) {
         network["plugins"][0]["mtu"] = mtu.into();
     }
-    RenderedFile::private(format!("{CNI_CONFIG}/10-bridge.conflist"), pretty(&network))
+    RenderedFile::private(
+        format!("{CNI_CONFIG_DIR}/10-bridge.conflist"),
+        pretty_json(&network),
+    )
 }
 
 /// The built-in network's CNI config, including the plugins that add-ons such as Istio have
@@ -91,31 +94,31 @@ pub(crate) fn with_chained_plugins(own: &RenderedFile, current: &Secret) -> Opti
     plugins.extend(chained);
     Some(ChainedNetwork {
         // A plugin's settings may contain a token.
-        file: RenderedFile::secret(&own.path, Secret::new(pretty(&network))),
+        file: RenderedFile::secret(&own.path, Secret::new(pretty_json(&network))),
         up_to_date: network == current,
     })
 }
 
 /// Formats a value as indented JSON, which is the only format that CNI accepts.
-fn pretty(value: &Value) -> String {
+fn pretty_json(value: &Value) -> String {
     format!("{value:#}\n")
 }
 
 #[cfg(test)]
 mod tests {
-    use super::cni;
+    use super::cni_config;
 
     #[test]
-    fn pods_packets_fit_the_link_below() {
+    fn pod_mtu_is_lowered_to_match_the_host_interface() {
         let text = "apiVersion: machined/v1\nkind: MachineConfig\nmachine: {role: worker, hostname: w1}\n\
             cluster: {name: demo, id: 0123456789abcdef, controlPlaneEndpoint: 192.0.2.10, kubernetesVersion: v1.37.0}\n";
         let config = machine_config::read(text.as_bytes()).unwrap().config;
-        let said = |mtu| {
-            cni(&config, config.pod_subnets(), mtu)
+        let sets_mtu_1400 = |mtu| {
+            cni_config(&config, config.pod_subnets(), mtu)
                 .content
                 .expose()
                 .contains("\"mtu\": 1400")
         };
-        assert!(said(Some(1400)) && !said(Some(1500)) && !said(None));
+        assert!(sets_mtu_1400(Some(1400)) && !sets_mtu_1400(Some(1500)) && !sets_mtu_1400(None));
     }
 }

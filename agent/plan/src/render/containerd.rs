@@ -2,18 +2,18 @@
 
 use std::collections::BTreeSet;
 
-use machine_config::{ClusterSecrets, Containerd, MachineConfig, Mirror};
+use machine_config::{ClusterSecrets, ContainerdSettings, MachineConfig, RegistryMirror};
 use serde_json::{Map, Value};
 use toml::Table;
 
-use super::cni::{CNI_BINARIES, CNI_BINARIES_OF_OTHERS, CNI_CONFIG};
+use super::cni::{ADDON_CNI_BIN_DIR, CNI_BIN_DIR, CNI_CONFIG_DIR};
 use super::egress;
 use crate::facts::HostFacts;
 use crate::files::RenderedFile;
 
-const CONFIG: &str = "/etc/containerd/config.toml";
+const CONFIG_PATH: &str = "/etc/containerd/config.toml";
 /// The folder of the `hosts.toml` files. containerd reads them at each pull, so a change needs no restart.
-pub(crate) const REGISTRIES: &str = "/etc/containerd/certs.d";
+pub(crate) const REGISTRY_HOSTS_DIR: &str = "/etc/containerd/certs.d";
 
 /// The first line of each `hosts.toml` that the agent writes. Add-ons such as Spegel write such files too, and those are never removed.
 pub const HOSTS_MARKER: &str = "# Written by machined. Changes are overwritten.\n";
@@ -21,30 +21,33 @@ pub const HOSTS_MARKER: &str = "# Written by machined. Changes are overwritten.\
 /// Renders the config for containerd 2.4, the environment file of its unit, and one `hosts.toml`
 /// for each registry that has settings.
 #[must_use]
-pub fn containerd(
+pub fn containerd_files(
     config: &MachineConfig,
     facts: &HostFacts,
     secrets: Option<&ClusterSecrets>,
 ) -> Vec<RenderedFile> {
-    let wish = config.containerd();
+    let settings = config.containerd();
     let mut files = vec![RenderedFile::public(
-        CONFIG,
-        with(&wish.extra_config, main_config(wish, binaries(config))),
+        CONFIG_PATH,
+        with_extra_config(
+            &settings.extra_config,
+            main_config(settings, cni_bin_dirs(config)),
+        ),
     )];
-    files.extend(egress::environment(config, facts, secrets));
+    files.extend(egress::containerd_env_file(config, facts, secrets));
     let known = secrets.map(|secrets| &secrets.registries);
     let clients = known.into_iter().flatten();
     let clients = clients.filter(|(_, client)| client.certificate.is_some());
     let clients = clients.map(|(host, _)| host);
-    let registries: BTreeSet<_> = wish
+    let registries: BTreeSet<_> = settings
         .registry_mirrors
         .keys()
-        .chain(wish.registries.keys())
+        .chain(settings.registries.keys())
         .chain(clients)
         .collect();
     for registry in registries {
-        let of = |host: &str| egress::registry(host, config, secrets);
-        let (mut text, own) = of(registry);
+        let tls_settings = |host: &str| egress::registry_tls(host, config, secrets);
+        let (mut text, own) = tls_settings(registry);
         files.extend(own);
         // containerd uses `_default` for every registry that has no directory of its own.
         let folder = if registry.as_str() == "*" {
@@ -52,9 +55,9 @@ pub fn containerd(
         } else {
             registry
         };
-        let path = format!("{REGISTRIES}/{folder}/hosts.toml");
-        if let Some(mirror) = wish.registry_mirrors.get(registry) {
-            text.push_str(&hosts(mirror, |host| of(host).0));
+        let path = format!("{REGISTRY_HOSTS_DIR}/{folder}/hosts.toml");
+        if let Some(mirror) = settings.registry_mirrors.get(registry) {
+            text.push_str(&mirror_sections(mirror, |host| tls_settings(host).0));
         }
         files.push(RenderedFile::public(path, format!("{HOSTS_MARKER}{text}")));
     }
@@ -62,11 +65,11 @@ pub fn containerd(
 }
 
 /// The folders that containerd searches for CNI plugins, in order. An add-on cannot replace a plugin of the built-in network.
-fn binaries(config: &MachineConfig) -> [&'static str; 2] {
+fn cni_bin_dirs(config: &MachineConfig) -> [&'static str; 2] {
     if config.network_addon().is_built_in() {
-        [CNI_BINARIES, CNI_BINARIES_OF_OTHERS]
+        [CNI_BIN_DIR, ADDON_CNI_BIN_DIR]
     } else {
-        [CNI_BINARIES_OF_OTHERS, CNI_BINARIES]
+        [ADDON_CNI_BIN_DIR, CNI_BIN_DIR]
     }
 }
 
@@ -75,9 +78,9 @@ fn binaries(config: &MachineConfig) -> [&'static str; 2] {
 /// The `opt` plugin is disabled because it creates a directory in the read-only root file system.
 /// The OOM score makes containerd one of the last processes to be killed, because every container's
 /// shim depends on it.
-fn main_config(settings: &Containerd, binaries: [&str; 2]) -> String {
+fn main_config(settings: &ContainerdSettings, bin_dirs: [&str; 2]) -> String {
     let sandbox_image = quote(&settings.sandbox_image);
-    let binaries = binaries.map(quote).join(", ");
+    let bin_dirs = bin_dirs.map(quote).join(", ");
     let disable_apparmor = !settings.app_armor;
     format!(
         r#"version = 4
@@ -93,14 +96,14 @@ snapshotter = "overlayfs"
 sandbox = {sandbox_image}
 
 [plugins."io.containerd.cri.v1.images".registry]
-config_path = "{REGISTRIES}"
+config_path = "{REGISTRY_HOSTS_DIR}"
 
 [plugins."io.containerd.cri.v1.runtime"]
 disable_apparmor = {disable_apparmor}
 
 [plugins."io.containerd.cri.v1.runtime".cni]
-bin_dirs = [{binaries}]
-conf_dir = "{CNI_CONFIG}"
+bin_dirs = [{bin_dirs}]
+conf_dir = "{CNI_CONFIG_DIR}"
 
 [plugins."io.containerd.cri.v1.runtime".containerd]
 default_runtime_name = "runc"
@@ -117,7 +120,7 @@ SystemdCgroup = true
 /// Merges the user's extra settings into the config. Also sets `required_plugins`: otherwise
 /// containerd would keep running without the CRI plugin if that rejects its settings, and kubelet
 /// would fail instead.
-fn with(extra: &Map<String, Value>, text: String) -> String {
+fn with_extra_config(extra: &Map<String, Value>, text: String) -> String {
     let (false, Ok(mut config)) = (extra.is_empty(), text.parse::<Table>()) else {
         return text;
     };
@@ -132,23 +135,23 @@ fn merge(table: &mut Table, fields: &Map<String, Value>) {
         match (table.get_mut(name), value) {
             (Some(toml::Value::Table(own)), Value::Object(fields)) => merge(own, fields),
             _ => {
-                table.extend(toml(value).map(|value| (name.clone(), value)));
+                table.extend(json_to_toml(value).map(|value| (name.clone(), value)));
             }
         }
     }
 }
 
 /// Converts a JSON value to TOML. Returns `None` for null, which TOML cannot represent.
-fn toml(value: &Value) -> Option<toml::Value> {
+fn json_to_toml(value: &Value) -> Option<toml::Value> {
     Some(match value {
         Value::Null => return None,
-        Value::Bool(is) => (*is).into(),
+        Value::Bool(flag) => (*flag).into(),
         Value::Number(number) => match number.as_i64() {
-            Some(whole) => whole.into(),
+            Some(integer) => integer.into(),
             None => number.as_f64()?.into(),
         },
         Value::String(text) => text.as_str().into(),
-        Value::Array(all) => toml::Value::Array(all.iter().filter_map(toml).collect()),
+        Value::Array(all) => toml::Value::Array(all.iter().filter_map(json_to_toml).collect()),
         Value::Object(fields) => {
             let mut table = Table::new();
             merge(&mut table, fields);
@@ -161,7 +164,7 @@ fn toml(value: &Value) -> Option<toml::Value> {
 /// so the registry itself is tried last.
 ///
 /// `host_settings` returns the additional lines for a mirror's host.
-fn hosts(mirror: &Mirror, known: impl Fn(&str) -> String) -> String {
+fn mirror_sections(mirror: &RegistryMirror, host_settings: impl Fn(&str) -> String) -> String {
     let endpoints = &mirror.endpoints;
     let mut text = String::new();
     for (index, endpoint) in endpoints.iter().enumerate() {
@@ -182,7 +185,7 @@ fn hosts(mirror: &Mirror, known: impl Fn(&str) -> String) -> String {
             text.push_str("override_path = true\n");
         }
         let host = endpoint.split("://").nth(1).unwrap_or_default();
-        text.push_str(&known(host.split('/').next().unwrap_or_default()));
+        text.push_str(&host_settings(host.split('/').next().unwrap_or_default()));
     }
     text
 }
@@ -197,7 +200,7 @@ fn quote(text: &str) -> String {
 mod tests {
     use super::*;
 
-    const FOLDERS: [&str; 2] = [CNI_BINARIES, CNI_BINARIES_OF_OTHERS];
+    const CNI_DIRS: [&str; 2] = [CNI_BIN_DIR, ADDON_CNI_BIN_DIR];
 
     #[test]
     fn apparmor_is_off_unless_the_config_turns_it_on() {
@@ -207,19 +210,19 @@ mod tests {
                  cluster: {{name: demo, id: 0123456789abcdef, controlPlaneEndpoint: 192.0.2.10, kubernetesVersion: v1.37.0}}\n"
             );
             let config = machine_config::read(text.as_bytes()).unwrap().config;
-            let parsed: Table = main_config(config.containerd(), FOLDERS).parse().unwrap();
+            let parsed: Table = main_config(config.containerd(), CNI_DIRS).parse().unwrap();
             let runtime = &parsed["plugins"]["io.containerd.cri.v1.runtime"];
             assert_eq!(runtime["disable_apparmor"].as_bool(), Some(disabled));
         }
     }
 
     #[test]
-    fn is_toml_with_the_sandbox_image_in_it() {
-        let settings = Containerd {
+    fn config_is_valid_toml_with_escaped_sandbox_image() {
+        let settings = ContainerdSettings {
             sandbox_image: "odd\"name\\:1".to_owned(),
-            ..Containerd::default()
+            ..ContainerdSettings::default()
         };
-        let parsed: toml::Table = main_config(&settings, FOLDERS).parse().unwrap();
+        let parsed: toml::Table = main_config(&settings, CNI_DIRS).parse().unwrap();
         let images = &parsed["plugins"]["io.containerd.cri.v1.images"];
         let sandbox = &images["pinned_images"]["sandbox"];
         assert_eq!(sandbox.as_str(), Some("odd\"name\\:1"));
@@ -229,9 +232,9 @@ mod tests {
     }
 
     #[test]
-    fn a_documents_fields_are_merged_and_what_is_ours_stays() {
-        let text = main_config(&Containerd::default(), FOLDERS);
-        assert_eq!(with(&Map::new(), text.clone()), text);
+    fn extra_config_is_merged_without_losing_defaults() {
+        let text = main_config(&ContainerdSettings::default(), CNI_DIRS);
+        assert_eq!(with_extra_config(&Map::new(), text.clone()), text);
         let runtime = "io.containerd.cri.v1.runtime";
         let extra = serde_json::json!({
             "oom_score": -500,
@@ -242,14 +245,16 @@ mod tests {
                 },
             },
         });
-        let merged: Table = with(extra.as_object().unwrap(), text).parse().unwrap();
+        let merged: Table = with_extra_config(extra.as_object().unwrap(), text)
+            .parse()
+            .unwrap();
         assert_eq!(merged["oom_score"].as_integer(), Some(-500));
         let runtime = &merged["plugins"][runtime];
         assert_eq!(
             runtime["device_ownership_from_security_context"].as_bool(),
             Some(true)
         );
-        assert_eq!(runtime["cni"]["bin_dirs"][0].as_str(), Some(CNI_BINARIES));
+        assert_eq!(runtime["cni"]["bin_dirs"][0].as_str(), Some(CNI_BIN_DIR));
         let runtimes = &runtime["containerd"]["runtimes"];
         assert_eq!(
             runtimes["runc"]["options"]["SystemdCgroup"].as_bool(),
@@ -265,8 +270,8 @@ mod tests {
     fn override_path_is_passed_to_containerd() {
         for override_path in [false, true] {
             let endpoints = vec!["https://cache.example/dockerhub".to_owned()];
-            let text = hosts(
-                &Mirror {
+            let text = mirror_sections(
+                &RegistryMirror {
                     endpoints,
                     override_path,
                 },
@@ -279,20 +284,23 @@ mod tests {
     #[test]
     fn mirrors_keep_their_order() {
         let hosts = |endpoints: &[&str]| {
-            let endpoints: Vec<_> = endpoints.iter().map(|one| (*one).to_owned()).collect();
-            let mirror = Mirror {
+            let endpoints: Vec<_> = endpoints
+                .iter()
+                .map(|endpoint| (*endpoint).to_owned())
+                .collect();
+            let mirror = RegistryMirror {
                 endpoints,
-                ..Mirror::default()
+                ..RegistryMirror::default()
             };
-            hosts(&mirror, |_| String::new())
+            mirror_sections(&mirror, |_| String::new())
         };
         let text = hosts(&[
             "https://b.example",
             "http://a.example:5000",
             "https://b.example",
         ]);
-        let below = hosts(&["https://harbor.example/v2/proxy"]);
-        assert!(below.contains("override_path = true") && !text.contains("override_path"));
+        let with_path = hosts(&["https://harbor.example/v2/proxy"]);
+        assert!(with_path.contains("override_path = true") && !text.contains("override_path"));
         let parsed: toml::Table = text.parse().unwrap();
         let hosts = parsed["host"].as_table().unwrap();
         assert_eq!(hosts.len(), 2);

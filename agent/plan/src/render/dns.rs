@@ -10,11 +10,11 @@ use crate::facts::HostFacts;
 use crate::files::RenderedFile;
 
 /// The directory of the per-machine Corefile fragment that CoreDNS imports.
-pub(crate) const FORWARD_FOLDER: &str = "/etc/kubernetes/dns";
+pub(crate) const DNS_FORWARD_DIR: &str = "/etc/kubernetes/dns";
 
 /// The maximum number of upstream servers. The C library's resolver and kubelet have the same
 /// limit.
-const MOST: usize = 3;
+const MAX_NAMESERVERS: usize = 3;
 
 /// Renders this machine's Corefile fragment with its upstream DNS servers. Returns `None` if
 /// CoreDNS does not run from the OS image.
@@ -23,27 +23,27 @@ const MOST: usize = 3;
 /// server, which would break cluster DNS on a machine without upstream servers. CoreDNS also reads
 /// that file only once, whereas it reloads an imported file when it changes.
 #[must_use]
-pub fn dns_forward(config: &MachineConfig, facts: &HostFacts) -> Option<RenderedFile> {
+pub fn dns_forward_file(config: &MachineConfig, facts: &HostFacts) -> Option<RenderedFile> {
     let embedded = *config.component_source() == ComponentSource::Embedded;
-    if !(embedded && config.has_dns() && config.role().has_node()) {
+    if !(embedded && config.has_dns() && config.role().is_kubernetes_node()) {
         return None;
     }
     let servers = match config.network().nameservers.as_slice() {
         [] => &facts.nameservers,
-        named => named,
+        configured => configured,
     };
     let mut text = "# This machine's DNS servers: the agent keeps them as they are.\n".to_owned();
     // Inside a pod, a loopback address refers to the pod and not to the host.
     let servers: Vec<&IpAddr> = servers.iter().filter(|ip| !ip.is_loopback()).collect();
     if !servers.is_empty() {
         text.push_str("forward .");
-        for ip in servers.into_iter().take(MOST) {
+        for ip in servers.into_iter().take(MAX_NAMESERVERS) {
             let _infallible = write!(text, " {ip}");
         }
         text.push_str(" {\n   max_concurrent 1000\n}\n");
     }
     Some(RenderedFile::public(
-        format!("{FORWARD_FOLDER}/forward.conf"),
+        format!("{DNS_FORWARD_DIR}/forward.conf"),
         text,
     ))
 }

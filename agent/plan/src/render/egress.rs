@@ -4,42 +4,42 @@
 use std::net::IpAddr;
 
 use data_encoding::BASE64;
-use machine_config::{ClusterSecrets, IpNet, MachineConfig, Registry};
+use machine_config::{ClusterSecrets, IpNet, MachineConfig, RegistryTlsSettings};
 use machine_pki::Secret;
 use serde_json::{Map, Value, json};
 
 use super::firewall::node_subnets;
 use crate::digest::digest;
 use crate::facts::HostFacts;
-use crate::files::{Content, RenderedFile};
+use crate::files::{FileContent, RenderedFile};
 
 /// The environment file of containerd's systemd unit.
-const ENVIRONMENT: &str = "/etc/containerd/proxy.env";
+const CONTAINERD_ENV_FILE: &str = "/etc/containerd/proxy.env";
 /// The directory for registry certificates and keys. It is inside containerd's directory so that
 /// the files are handled together with containerd's config.
-const REGISTRIES: &str = "/etc/containerd/registries";
+const REGISTRY_TLS_DIR: &str = "/etc/containerd/registries";
 /// The file with the config's additional trusted CAs. Go programs read every file in this system
 /// certificate directory.
-pub(crate) const TRUSTED: &str = "/etc/ssl/certs/machined-trusted.pem";
+pub(crate) const TRUSTED_CAS_FILE: &str = "/etc/ssl/certs/machined-trusted.pem";
 /// The file with kubelet's registry credentials. kubelet looks for it in its working directory,
 /// which its unit sets to this directory.
-const CREDENTIALS: &str = "/var/lib/kubelet/machined/config.json";
+const REGISTRY_AUTH_FILE: &str = "/var/lib/kubelet/machined/config.json";
 
 /// Renders the CA certificates that the whole machine trusts, or returns `None` if the config has
 /// none.
-pub(crate) fn trusted(config: &MachineConfig) -> Option<RenderedFile> {
+pub(crate) fn trusted_cas_file(config: &MachineConfig) -> Option<RenderedFile> {
     let texts: Vec<_> = config
         .trusted_cas()
         .iter()
         .map(|text| text.trim())
         .collect();
-    (!texts.is_empty()).then(|| RenderedFile::public(TRUSTED, texts.join("\n") + "\n"))
+    (!texts.is_empty()).then(|| RenderedFile::public(TRUSTED_CAS_FILE, texts.join("\n") + "\n"))
 }
 
 /// Returns a pod annotation with a digest of the trusted CAs. Pods read the CAs only at startup, so
 /// the annotation restarts them when the CAs change.
-pub(super) fn trusts(config: &MachineConfig) -> Option<(&'static str, String)> {
-    let digest = trusted(config)?.digest();
+pub(super) fn trusted_cas_annotation(config: &MachineConfig) -> Option<(&'static str, String)> {
+    let digest = trusted_cas_file(config)?.digest();
     Some(("machined/trusts", digest[..16].to_owned()))
 }
 
@@ -56,7 +56,7 @@ pub(super) fn proxy_variables(
     let user = secrets.and_then(|secrets| secrets.proxy.as_ref());
     let url = |url: &str| match (user, url.split_once("://")) {
         (Some(user), Some((scheme, host))) => {
-            let [name, password] = [&user.username, user.password.expose()].map(escaped);
+            let [name, password] = [&user.username, user.password.expose()].map(percent_encode);
             format!("{scheme}://{name}:{password}@{host}")
         }
         _ => url.to_owned(),
@@ -95,38 +95,42 @@ pub fn proxy_for(
     url: &str,
 ) -> Option<Secret> {
     let variables = proxy_variables(config, facts, secrets);
-    let named = |wanted: &str| variables.iter().find(|(name, _)| *name == wanted);
+    let variable = |wanted: &str| variables.iter().find(|(name, _)| *name == wanted);
     let (scheme, host) = url.split_once("://")?;
     let host = host.split('/').next().unwrap_or_default();
     let host = match host.strip_prefix('[') {
         Some(address) => address.split(']').next().unwrap_or_default(),
         None => host.split(':').next().unwrap_or_default(),
     };
-    let (_, direct) = named("NO_PROXY")?;
-    if direct.expose().split(',').any(|one| covers(one, host)) {
+    let (_, direct) = variable("NO_PROXY")?;
+    if direct
+        .expose()
+        .split(',')
+        .any(|entry| no_proxy_matches(entry, host))
+    {
         return None;
     }
-    let by = match scheme {
-        "https" => named("HTTPS_PROXY"),
-        _ => named("HTTP_PROXY"),
+    let chosen = match scheme {
+        "https" => variable("HTTPS_PROXY"),
+        _ => variable("HTTP_PROXY"),
     };
-    by.map(|(_, proxy)| proxy.clone())
+    chosen.map(|(_, proxy)| proxy.clone())
 }
 
 /// Whether a `NO_PROXY` entry matches a host, following the rules of Go programs.
-fn covers(exception: &str, host: &str) -> bool {
+fn no_proxy_matches(exception: &str, host: &str) -> bool {
     if let (Ok(subnet), Ok(address)) = (exception.parse::<IpNet>(), host.parse::<IpAddr>()) {
         return subnet.contains(&address);
     }
     let domain = exception.trim_start_matches("*.").trim_start_matches('.');
-    let below = host
+    let is_subdomain = host
         .strip_suffix(domain)
         .is_some_and(|rest| rest.ends_with('.'));
-    exception == "*" || (!domain.is_empty() && below) || exception == host
+    exception == "*" || (!domain.is_empty() && is_subdomain) || exception == host
 }
 
 /// Percent-encodes a user name or password for use in a URL.
-fn escaped(text: &str) -> String {
+fn percent_encode(text: &str) -> String {
     let mut out = String::new();
     for byte in text.bytes() {
         match byte {
@@ -141,15 +145,15 @@ fn escaped(text: &str) -> String {
 
 /// Renders containerd's environment file with the proxy variables. The file also contains a digest
 /// of the trusted CAs, because containerd needs a restart to pick up new CAs.
-pub(super) fn environment(
+pub(super) fn containerd_env_file(
     config: &MachineConfig,
     facts: &HostFacts,
     secrets: Option<&ClusterSecrets>,
 ) -> Option<RenderedFile> {
     let mut text = String::new();
-    if let Some(file) = trusted(config) {
+    if let Some(file) = trusted_cas_file(config) {
         text.push_str(&format!(
-            "# {TRUSTED}: {}\n",
+            "# {TRUSTED_CAS_FILE}: {}\n",
             digest(file.content.expose().as_bytes())
         ));
     }
@@ -158,12 +162,12 @@ pub(super) fn environment(
     }
     let secret = secrets.is_some_and(|secrets| secrets.proxy.is_some());
     let content = if secret {
-        Content::Secret(Secret::new(text.clone()))
+        FileContent::Secret(Secret::new(text.clone()))
     } else {
-        Content::Plain(text.clone().into())
+        FileContent::Plain(text.clone().into())
     };
     (!text.is_empty()).then(|| RenderedFile {
-        path: ENVIRONMENT.to_owned(),
+        path: CONTAINERD_ENV_FILE.to_owned(),
         mode: 0o600,
         content,
     })
@@ -171,7 +175,7 @@ pub(super) fn environment(
 
 /// Returns the TLS settings for a registry host as `hosts.toml` lines, and the certificate and key
 /// files that those lines refer to.
-pub(super) fn registry(
+pub(super) fn registry_tls(
     host: &str,
     config: &MachineConfig,
     secrets: Option<&ClusterSecrets>,
@@ -179,9 +183,9 @@ pub(super) fn registry(
     let (mut lines, mut files) = (String::new(), Vec::new());
     // Replace colons and brackets, which not every tool handles the same way in a file name.
     let name = host.replace([':', '[', ']'], "_");
-    let path = |end: &str| format!("{REGISTRIES}/{name}.{end}");
+    let path = |extension: &str| format!("{REGISTRY_TLS_DIR}/{name}.{extension}");
     let known = config.containerd().registries.get(host);
-    if let Some(Registry { ca: Some(ca), .. }) = known {
+    if let Some(RegistryTlsSettings { ca: Some(ca), .. }) = known {
         lines.push_str(&format!("ca = {}\n", Value::from(path("ca.crt"))));
         files.push(RenderedFile::public(path("ca.crt"), ca.as_str()));
     }
@@ -202,7 +206,7 @@ pub(super) fn registry(
 }
 
 /// Renders kubelet's registry credentials in the format of Docker's `config.json`.
-pub(super) fn credentials(secrets: Option<&ClusterSecrets>) -> Option<RenderedFile> {
+pub(super) fn registry_auth_file(secrets: Option<&ClusterSecrets>) -> Option<RenderedFile> {
     let mut auths = Map::new();
     for (host, client) in secrets.into_iter().flat_map(|secrets| &secrets.registries) {
         let Some(user) = &client.user else { continue };
@@ -219,7 +223,7 @@ pub(super) fn credentials(secrets: Option<&ClusterSecrets>) -> Option<RenderedFi
     }
     (!auths.is_empty()).then(|| {
         let text = json!({ "auths": auths }).to_string() + "\n";
-        RenderedFile::secret(CREDENTIALS, Secret::new(text))
+        RenderedFile::secret(REGISTRY_AUTH_FILE, Secret::new(text))
     })
 }
 
@@ -228,7 +232,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_clusters_own_is_asked_directly() {
+    fn cluster_internal_addresses_bypass_the_proxy() {
         let text = "apiVersion: machined/v1\nkind: MachineConfig\n\
             machine: {role: controlplane, hostname: cp1, proxy: {https: 'http://proxy.example:3128', exceptions: [.lan]}}\n\
             cluster: {name: demo, id: 0123456789abcdef, controlPlaneEndpoint: api.example, kubernetesVersion: v1.37.0,\n  \
@@ -236,14 +240,14 @@ mod tests {
         let config = machine_config::read(text.as_bytes()).unwrap().config;
         let facts = HostFacts {
             subnets: vec!["10.0.0.11/24".parse().unwrap()],
-            ..HostFacts::at("10.0.0.11".parse().unwrap())
+            ..HostFacts::with_node_ip("10.0.0.11".parse().unwrap())
         };
         let variables = proxy_variables(&config, &facts, None);
         assert_eq!(variables[0].1.expose(), "http://proxy.example:3128");
         let (name, direct) = &variables[2];
         let direct: Vec<_> = direct.expose().split(',').collect();
         assert_eq!(*name, "NO_PROXY");
-        for own in [
+        for internal in [
             "10.244.0.0/16",
             "10.96.0.0/12",
             "10.0.0.0/24",
@@ -252,28 +256,28 @@ mod tests {
             ".svc",
             ".lan",
         ] {
-            assert!(direct.contains(&own), "{own}: {direct:?}");
+            assert!(direct.contains(&internal), "{internal}: {direct:?}");
         }
-        let by = |url: &str| proxy_for(&config, &facts, None, url).is_some();
-        for outside in [
+        let uses_proxy = |url: &str| proxy_for(&config, &facts, None, url).is_some();
+        for external in [
             "https://s3.example:9000/x",
             "http://203.0.113.9",
             "https://[2001:db8::1]",
         ] {
-            assert!(by(outside), "{outside}");
+            assert!(uses_proxy(external), "{external}");
         }
-        for own in [
+        for internal in [
             "https://s3.lan",
             "http://10.0.0.77:9000",
             "https://10.9.0.22",
             "https://api.example",
         ] {
-            assert!(!by(own), "{own}");
+            assert!(!uses_proxy(internal), "{internal}");
         }
     }
 
     #[test]
-    fn a_password_stays_one_part_of_a_url() {
-        assert_eq!(escaped("a@b:c/ü%"), "a%40b%3Ac%2F%C3%BC%25");
+    fn proxy_password_is_percent_encoded() {
+        assert_eq!(percent_encode("a@b:c/ü%"), "a%40b%3Ac%2F%C3%BC%25");
     }
 }

@@ -6,22 +6,22 @@ use machine_config::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::args::Args;
-use super::etcd_flags::{METRICS, metrics_urls, without_experimental};
-use super::pod::{Component, Mounts, Probes};
-use super::static_pods::{loopback_ip, pki, url};
+use super::args::ArgsBuilder;
+use super::etcd_flags::{METRICS_URLS_FLAG, metrics_urls, migrate_experimental_flags};
+use super::pod::{HostMounts, Probes, StaticPodSpec};
+use super::static_pods::{loopback_ip, pki_path, url};
 use super::{gates, images, join};
 use crate::facts::HostFacts;
 use crate::files::RenderedFile;
 
 /// The path of etcd's data directory.
-pub const ETCD_DATA: &str = "/var/lib/etcd";
+pub const ETCD_DATA_DIR: &str = "/var/lib/etcd";
 
 /// The environment file of `etcd.service`, in which one variable holds all of etcd's arguments.
-pub const ETCD_ARGUMENTS: &str = "/etc/etcd/etcd.env";
+pub const ETCD_ENV_FILE: &str = "/etc/etcd/etcd.env";
 
 /// The port on which etcd serves clients.
-pub const CLIENT_PORT: u16 = 2379;
+pub const ETCD_CLIENT_PORT: u16 = 2379;
 const PEER_PORT: u16 = 2380;
 const METRICS_PORT: u16 = 2381;
 
@@ -29,7 +29,7 @@ const METRICS_PORT: u16 = 2381;
 /// on an empty data directory. They are part of the manifest, so changing them later restarts etcd
 /// needlessly.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum EtcdWish {
+pub enum EtcdStartMode {
     /// The member is the first of a new cluster.
     New {
         /// The name of the etcd member.
@@ -54,36 +54,48 @@ pub fn etcd_peer_url(node_ip: std::net::IpAddr) -> String {
 /// Returns the client URLs of an etcd that runs on other machines, or `None` if the control plane
 /// uses its own member.
 #[must_use]
-pub fn etcd_endpoints(config: &MachineConfig) -> Option<Vec<String>> {
+pub fn remote_etcd_endpoints(config: &MachineConfig) -> Option<Vec<String>> {
     let external = config.external_etcd();
     let external = external.map(|all| all.iter().map(Endpoint::url).collect());
     external.or_else(|| {
         let members = config.etcd_members()?.iter();
-        Some(members.map(|ip| url("https", *ip, CLIENT_PORT)).collect())
+        Some(
+            members
+                .map(|ip| url("https", *ip, ETCD_CLIENT_PORT))
+                .collect(),
+        )
     })
 }
 
 /// Renders the file that starts etcd: its static pod manifest, or its unit's environment file. Both
 /// contain the same arguments.
 #[must_use]
-pub fn etcd_file(config: &MachineConfig, facts: &HostFacts, wish: &EtcdWish) -> RenderedFile {
-    let member = member(config, facts, wish);
+pub fn etcd_start_file(
+    config: &MachineConfig,
+    facts: &HostFacts,
+    start_mode: &EtcdStartMode,
+) -> RenderedFile {
+    let member = etcd_component(config, facts, start_mode);
     match config.etcd_run_as() {
-        EtcdRunAs::Pod => member.file(config),
+        EtcdRunAs::Pod => member.into_manifest(config),
         // No escaping is needed: config validation rejects arguments with characters that are
         // special to systemd.
         EtcdRunAs::Unit => {
             let text = format!(
                 "ARGUMENTS=\"{}\"\n{}",
                 member.args.join(" "),
-                images::etcd_path(config)
+                images::etcd_path_env_line(config)
             );
-            RenderedFile::private(ETCD_ARGUMENTS, text)
+            RenderedFile::private(ETCD_ENV_FILE, text)
         }
     }
 }
 
-fn member(config: &MachineConfig, facts: &HostFacts, wish: &EtcdWish) -> Component {
+fn etcd_component(
+    config: &MachineConfig,
+    facts: &HostFacts,
+    start_mode: &EtcdStartMode,
+) -> StaticPodSpec {
     let source = match config.etcd_run_as() {
         EtcdRunAs::Pod => config.component_source(),
         // A unit always runs the etcd from the OS image, even if other components come from a
@@ -96,48 +108,51 @@ fn member(config: &MachineConfig, facts: &HostFacts, wish: &EtcdWish) -> Compone
     let version = match source {
         ComponentSource::Embedded => config
             .image_versions()
-            .map_or(*config.kubernetes_version(), |runs| runs.kubelet),
+            .map_or(*config.kubernetes_version(), |versions| versions.kubelet),
         ComponentSource::Registry(_) => config.configured_version(),
     };
-    let traits = images::etcd_traits(source, version);
+    let traits = images::etcd_features(source, version);
     let ip = facts.node_ip;
     let peer = etcd_peer_url(ip);
-    let client = url("https", ip, CLIENT_PORT);
+    let client = url("https", ip, ETCD_CLIENT_PORT);
     let local = loopback_ip(facts);
 
-    let mut args = Args::new();
+    let mut args = ArgsBuilder::new();
     args.set("advertise-client-urls", &client);
-    args.set("cert-file", pki("etcd/server.crt"));
+    args.set("cert-file", pki_path("etcd/server.crt"));
     args.set("client-cert-auth", "true");
-    args.set("data-dir", ETCD_DATA);
+    args.set("data-dir", ETCD_DATA_DIR);
     args.set("initial-advertise-peer-urls", &peer);
     // The token keeps two clusters apart that were accidentally bootstrapped with the same names
     // and addresses, provided that their configs have different cluster IDs.
     args.set("initial-cluster-token", config.cluster_id());
-    args.set("key-file", pki("etcd/server.key"));
-    let local_client = url("https", local, CLIENT_PORT);
+    args.set("key-file", pki_path("etcd/server.key"));
+    let local_client = url("https", local, ETCD_CLIENT_PORT);
     args.set("listen-client-urls", format!("{local_client},{client}"));
-    let own = url("http", local, METRICS_PORT);
-    args.set(METRICS, metrics_urls(&config.etcd().extra_args, &own));
+    let local_metrics = url("http", local, METRICS_PORT);
+    args.set(
+        METRICS_URLS_FLAG,
+        metrics_urls(&config.etcd().extra_args, &local_metrics),
+    );
     args.set("listen-peer-urls", &peer);
-    args.set("peer-cert-file", pki("etcd/peer.crt"));
+    args.set("peer-cert-file", pki_path("etcd/peer.crt"));
     args.set("peer-client-cert-auth", "true");
-    args.set("peer-key-file", pki("etcd/peer.key"));
-    args.set("peer-trusted-ca-file", pki("etcd/ca.crt"));
+    args.set("peer-key-file", pki_path("etcd/peer.key"));
+    args.set("peer-trusted-ca-file", pki_path("etcd/ca.crt"));
     args.set("snapshot-count", "10000");
-    args.set("trusted-ca-file", pki("etcd/ca.crt"));
-    match wish {
-        EtcdWish::New { name } => {
+    args.set("trusted-ca-file", pki_path("etcd/ca.crt"));
+    match start_mode {
+        EtcdStartMode::New { name } => {
             args.set("name", name);
             args.set("initial-cluster", format!("{name}={peer}"));
         }
-        EtcdWish::Begun => {
+        EtcdStartMode::Begun => {
             let name = config.hostname().as_str();
             args.set("name", name);
             args.set("initial-cluster", format!("{name}={peer}"));
             args.set("initial-cluster-state", "existing");
         }
-        EtcdWish::Join { initial_cluster } => {
+        EtcdStartMode::Join { initial_cluster } => {
             let members = initial_cluster
                 .iter()
                 .map(|(name, url)| format!("{name}={url}"));
@@ -159,26 +174,34 @@ fn member(config: &MachineConfig, facts: &HostFacts, wish: &EtcdWish) -> Compone
     args.set_if(traits.corrupt_check, check, check_value);
     args.set_if(traits.watch_progress, progress, "5s");
     let extra = config.etcd().extra_args.iter();
-    let extra: Vec<_> = extra.filter(|arg| arg.name != METRICS).cloned().collect();
+    let extra: Vec<_> = extra
+        .filter(|arg| arg.name != METRICS_URLS_FLAG)
+        .cloned()
+        .collect();
     let extra = if traits.feature_gates {
-        without_experimental(&extra, check_value)
+        migrate_experimental_flags(&extra, check_value)
     } else {
         extra
     };
 
-    let mut mounts = Mounts::default();
+    let mut mounts = HostMounts::default();
     mounts.add(
         "etcd-certs",
-        &pki("etcd"),
+        &pki_path("etcd"),
         false,
         PathType::DirectoryOrCreate,
     );
-    mounts.add("etcd-data", ETCD_DATA, false, PathType::DirectoryOrCreate);
+    mounts.add(
+        "etcd-data",
+        ETCD_DATA_DIR,
+        false,
+        PathType::DirectoryOrCreate,
+    );
     mounts.extend(&config.etcd().extra_volumes);
 
-    Component {
+    StaticPodSpec {
         name: "etcd",
-        program: images::etcd(config, source, version),
+        program: images::etcd_binary(config, source, version),
         args: args.finish(&extra, version),
         mounts,
         probes: probes(facts, traits.livez, version),
@@ -197,7 +220,7 @@ fn probes(facts: &HostFacts, livez: bool, version: KubernetesVersion) -> Probes 
         // kubeadm's startup probe is `/readyz`, which fails while the member is a learner. kubelet
         // would then repeatedly kill a learner that is waiting for promotion.
         ("/livez", Some("/readyz"), "/livez")
-    } else if gates::ETCD_HEALTH_QUERIES.holds(version) {
+    } else if gates::ETCD_HEALTH_QUERIES.applies_to(version) {
         (
             "/health?exclude=NOSPACE&serializable=true",
             None,

@@ -4,20 +4,22 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
-use machine_config::{Arg, ETCD_GATES};
+use machine_config::{Arg, ETCD_FEATURE_GATES};
 
-const EXPERIMENTAL: &str = "experimental-";
-const GATES: &str = "feature-gates";
+const EXPERIMENTAL_PREFIX: &str = "experimental-";
+const FEATURE_GATES_FLAG: &str = "feature-gates";
 
 /// Replaces the user's `experimental-` flags, which make etcd 3.7 exit, with the equivalent flags
 /// or feature gates. `default_gates` apply unless the user overrides them.
-pub(super) fn without_experimental(extra: &[Arg], gates: &str) -> Vec<Arg> {
-    let (mut kept, mut moved) = (Vec::new(), Vec::new());
+pub(super) fn migrate_experimental_flags(extra: &[Arg], default_gates: &str) -> Vec<Arg> {
+    let (mut kept, mut migrated_gates) = (Vec::new(), Vec::new());
     for arg in extra {
-        let name = arg.name.strip_prefix(EXPERIMENTAL);
-        let gate = ETCD_GATES.iter().find(|(flag, _)| Some(*flag) == name);
+        let name = arg.name.strip_prefix(EXPERIMENTAL_PREFIX);
+        let gate = ETCD_FEATURE_GATES
+            .iter()
+            .find(|(flag, _)| Some(*flag) == name);
         match (name, gate) {
-            (_, Some((_, gate))) => moved.push(format!("{gate}={}", arg.value)),
+            (_, Some((_, gate))) => migrated_gates.push(format!("{gate}={}", arg.value)),
             (Some(name), None) => kept.push(Arg {
                 name: name.to_owned(),
                 value: arg.value.clone(),
@@ -25,16 +27,18 @@ pub(super) fn without_experimental(extra: &[Arg], gates: &str) -> Vec<Arg> {
             (None, None) => kept.push(arg.clone()),
         }
     }
-    if moved.is_empty() {
+    if migrated_gates.is_empty() {
         return kept;
     }
-    let (said, mut kept): (Vec<_>, Vec<_>) = kept.into_iter().partition(|arg| arg.name == GATES);
-    let said = said.iter().map(|arg| arg.value.as_str());
-    let all = [gates].into_iter().chain(said);
-    let all = all.chain(moved.iter().map(String::as_str));
+    let (configured, mut kept): (Vec<_>, Vec<_>) = kept
+        .into_iter()
+        .partition(|arg| arg.name == FEATURE_GATES_FLAG);
+    let configured = configured.iter().map(|arg| arg.value.as_str());
+    let all = [default_gates].into_iter().chain(configured);
+    let all = all.chain(migrated_gates.iter().map(String::as_str));
     // If a gate is set more than once, the last value wins.
     let all: BTreeMap<&str, &str> = all
-        .flat_map(|some| some.split(','))
+        .flat_map(|gate_list| gate_list.split(','))
         .filter_map(|gate| gate.trim().split_once('='))
         .collect();
     let all: Vec<_> = all
@@ -42,14 +46,14 @@ pub(super) fn without_experimental(extra: &[Arg], gates: &str) -> Vec<Arg> {
         .map(|(gate, on)| format!("{gate}={on}"))
         .collect();
     kept.push(Arg {
-        name: GATES.to_owned(),
+        name: FEATURE_GATES_FLAG.to_owned(),
         value: all.join(","),
     });
     kept
 }
 
 /// The flag that sets where etcd serves metrics without requiring a client certificate.
-pub(super) const METRICS: &str = "listen-metrics-urls";
+pub(super) const METRICS_URLS_FLAG: &str = "listen-metrics-urls";
 
 /// Returns the value of `listen-metrics-urls`: the user's URLs, plus the loopback URL on which
 /// kubelet and the agent check etcd's health. The loopback URL is omitted if the user listens on
@@ -62,14 +66,18 @@ pub(super) fn metrics_urls(extra: &[Arg], own: &str) -> String {
             .ok()
     };
     let port = at(own).map(|own: SocketAddr| own.port());
-    let covers = |url: &&str| {
+    let includes_loopback = |url: &&str| {
         let at = at(url);
         at.is_some_and(|at| at.ip().is_unspecified() && Some(at.port()) == port)
     };
-    let said = extra.iter().filter(|arg| arg.name == METRICS);
-    let said = said.flat_map(|arg| arg.value.split(',')).map(str::trim);
-    let mut urls: Vec<_> = said.filter(|url| !url.is_empty() && *url != own).collect();
-    if !urls.iter().any(covers) {
+    let configured = extra.iter().filter(|arg| arg.name == METRICS_URLS_FLAG);
+    let configured = configured
+        .flat_map(|arg| arg.value.split(','))
+        .map(str::trim);
+    let mut urls: Vec<_> = configured
+        .filter(|url| !url.is_empty() && *url != own)
+        .collect();
+    if !urls.iter().any(includes_loopback) {
         urls.insert(0, own);
     }
     urls.join(",")
@@ -79,24 +87,26 @@ pub(super) fn metrics_urls(extra: &[Arg], own: &str) -> String {
 mod tests {
     use super::*;
 
-    fn now(extra: &[(&str, &str)]) -> String {
+    fn migrated_flags(extra: &[(&str, &str)]) -> String {
         let extra = extra.iter().map(|(name, value)| Arg {
             name: (*name).to_owned(),
             value: (*value).to_owned(),
         });
         let extra: Vec<_> = extra.collect();
-        let now = without_experimental(&extra, "InitialCorruptCheck=true");
-        let words = now.iter().map(|arg| format!("{}={}", arg.name, arg.value));
-        words.collect::<Vec<_>>().join(" ")
+        let migrated = migrate_experimental_flags(&extra, "InitialCorruptCheck=true");
+        let flags = migrated
+            .iter()
+            .map(|arg| format!("{}={}", arg.name, arg.value));
+        flags.collect::<Vec<_>>().join(" ")
     }
 
     #[test]
-    fn an_experimental_flag_is_a_plain_one_or_a_gate_by_now() {
+    fn experimental_flags_become_stable_flags_or_feature_gates() {
         let plain = [("experimental-corrupt-check-time", "4h"), ("v", "1")];
-        assert_eq!(now(&plain), "corrupt-check-time=4h v=1");
+        assert_eq!(migrated_flags(&plain), "corrupt-check-time=4h v=1");
         let gate = [("experimental-compact-hash-check-enabled", "true")];
         assert_eq!(
-            now(&gate),
+            migrated_flags(&gate),
             "feature-gates=CompactHashCheck=true,InitialCorruptCheck=true"
         );
         let both = [
@@ -104,17 +114,17 @@ mod tests {
             ("experimental-initial-corrupt-check", "false"),
         ];
         assert_eq!(
-            now(&both),
+            migrated_flags(&both),
             "feature-gates=InitialCorruptCheck=false,LeaseCheckpoint=true"
         );
     }
 
     #[test]
-    fn metrics_are_on_loopback_once_wherever_else_they_are() {
-        let own = "http://127.0.0.1:2381";
-        for (said, expected) in [
-            ("", own),
-            (own, own),
+    fn metrics_urls_cover_loopback_exactly_once() {
+        let loopback = "http://127.0.0.1:2381";
+        for (configured, expected) in [
+            ("", loopback),
+            (loopback, loopback),
             ("http://0.0.0.0:2381", "http://0.0.0.0:2381"),
             ("http://[::]:2381/", "http://[::]:2381/"),
             (
@@ -123,10 +133,10 @@ mod tests {
             ),
         ] {
             let arg = Arg {
-                name: METRICS.to_owned(),
-                value: said.to_owned(),
+                name: METRICS_URLS_FLAG.to_owned(),
+                value: configured.to_owned(),
             };
-            assert_eq!(metrics_urls(&[arg], own), expected);
+            assert_eq!(metrics_urls(&[arg], loopback), expected);
         }
     }
 }

@@ -7,28 +7,28 @@ use std::net::IpAddr;
 use std::ops::RangeInclusive;
 
 use ipnet::IpNet;
-use machine_config::{Ingress, MachineConfig, ProxyMode};
+use machine_config::{IngressRule, MachineConfig, ProxyMode};
 
-use super::args::last;
-use super::keepalived::{NOT_FORWARDED, peers};
-use super::{API_PORT, join};
+use super::args::last_value;
+use super::keepalived::{UNFORWARDED_TTL, vrrp_peers};
+use super::{API_SERVER_PORT, join};
 use crate::facts::HostFacts;
 use crate::files::RenderedFile;
 
-const RULES: &str = "/etc/nftables.d/machined.nft";
+const RULES_FILE: &str = "/etc/nftables.d/machined.nft";
 
 /// The TCP port of the machine API.
 pub const MACHINE_API_PORT: u16 = 50_000;
 
 /// The default value of the API server's `--service-node-port-range`.
-const NODE_PORTS: RangeInclusive<u16> = 30_000..=32_767;
+const DEFAULT_NODE_PORTS: RangeInclusive<u16> = 30_000..=32_767;
 
 /// The node-to-node traffic of common CNI plugins:
 /// - TCP: BGP, Cilium health checks, Hubble and Typha.
 /// - UDP: VXLAN (including the port that Flannel and Cilium use), Geneve, and WireGuard for
 ///   Flannel, Calico and Cilium.
 /// - The IP-in-IP and ESP protocols.
-const OVERLAYS: [&str; 3] = [
+const CNI_TRAFFIC_MATCHES: [&str; 3] = [
     "tcp dport { 179, 4240, 4244, 5473 }",
     "udp dport { 4789, 6081, 8472, 51820-51821, 51871 }",
     "meta l4proto { 4, 50 }",
@@ -37,56 +37,56 @@ const OVERLAYS: [&str; 3] = [
 /// Renders the firewall rules as a single `nft -f` transaction, so the table is either replaced
 /// completely or left unchanged.
 #[must_use]
-pub fn firewall(config: &MachineConfig, facts: &HostFacts) -> RenderedFile {
+pub fn firewall_rules(config: &MachineConfig, facts: &HostFacts) -> RenderedFile {
     // Deleting a missing table would fail, so the script declares the table first.
     let mut text = String::from(
         "# machined's own table, whole: no other table of this host is touched.\n\
          table inet machined\ndelete table inet machined\n",
     );
-    let admits = config.network().firewall.enabled;
-    let node = config.role().has_node();
-    let hides_pods = node && config.network_addon().masquerades();
-    if admits || hides_pods {
+    let filters_input = config.network().firewall.enabled;
+    let node = config.role().is_kubernetes_node();
+    let masquerades_pods = node && config.network_addon().masquerades();
+    if filters_input || masquerades_pods {
         text.push_str("\ntable inet machined {\n");
         let nodes = node_subnets(config, facts);
-        if admits {
-            set(&mut text, Peers::Nodes, &nodes);
+        if filters_input {
+            write_subnet_set(&mut text, TrafficSource::Nodes, &nodes);
         }
         if node {
-            set(&mut text, Peers::Pods, config.pod_subnets());
+            write_subnet_set(&mut text, TrafficSource::Pods, config.pod_subnets());
         }
-        for v4 in shares(config).filter(|_| admits) {
-            leaving(&mut text, v4);
+        for v4 in virtual_ip_families(config).filter(|_| filters_input) {
+            write_releasing_vip_set(&mut text, v4);
         }
-        if admits {
-            let chain = Chain {
+        if filters_input {
+            let chain = InputChainWriter {
                 text,
                 nodes: &nodes,
                 pods: config.pod_subnets(),
             };
-            text = chain.input(config, facts.node_ip, &peers(config, facts));
+            text = chain.write_input_chain(config, facts.node_ip, &vrrp_peers(config, facts));
         }
-        if hides_pods {
-            masquerade(&mut text, config.pod_subnets());
+        if masquerades_pods {
+            write_masquerade_chain(&mut text, config.pod_subnets());
         }
         text.push_str("}\n");
     }
-    RenderedFile::public(RULES, text)
+    RenderedFile::public(RULES_FILE, text)
 }
 
 /// Returns the subnets in which the cluster's other machines are: this machine's own subnets, the
 /// configured node subnets, and the addresses of the control planes.
 pub(super) fn node_subnets(config: &MachineConfig, facts: &HostFacts) -> Vec<IpNet> {
     // Ignore a /0 subnet: it allows any node address, so it does not identify nodes.
-    let told = config.node_ip_subnets().iter().copied();
-    let told = told.filter(|net| net.prefix_len() > 0);
+    let configured = config.node_ip_subnets().iter().copied();
+    let configured = configured.filter(|net| net.prefix_len() > 0);
     let control_planes = facts.control_planes.iter().chain(config.control_planes());
     // If this machine runs an etcd member, also include the other members, in whichever subnet they
     // are.
     let members = config.etcd_members().filter(|_| config.has_etcd_member());
     let machines = control_planes.chain(members.into_iter().flatten());
     let machines = machines.map(|ip| IpNet::from(*ip));
-    let all = facts.subnets.iter().copied().chain(told);
+    let all = facts.subnets.iter().copied().chain(configured);
     let all: BTreeSet<IpNet> = all.chain(machines).map(|net| net.trunc()).collect();
     IpNet::aggregate(&all.into_iter().collect())
 }
@@ -98,11 +98,13 @@ const KUBELET_PORTS: [u16; 2] = [10250, 10256];
 /// Returns the NodePort range from the API server's arguments, or the default. Accepts every format
 /// that the API server does.
 fn node_ports(config: &MachineConfig) -> RangeInclusive<u16> {
-    let told = last(&config.api_server().extra_args, "service-node-port-range");
-    told.and_then(port_range).unwrap_or(NODE_PORTS)
+    let configured = last_value(&config.api_server().extra_args, "service-node-port-range");
+    configured
+        .and_then(parse_port_range)
+        .unwrap_or(DEFAULT_NODE_PORTS)
 }
 
-fn port_range(text: &str) -> Option<RangeInclusive<u16>> {
+fn parse_port_range(text: &str) -> Option<RangeInclusive<u16>> {
     let port = |text: &str| text.trim().parse::<u16>().ok();
     let range = if let Some((first, more)) = text.split_once('+') {
         let first = port(first)?;
@@ -117,37 +119,40 @@ fn port_range(text: &str) -> Option<RangeInclusive<u16>> {
 
 /// The traffic source that a rule matches.
 #[derive(Clone, Copy)]
-enum Peers {
+enum TrafficSource {
     Nodes,
     Pods,
 }
 
-impl Peers {
+impl TrafficSource {
     /// Returns the name of this source's nftables set for one IP family.
-    fn set(self, v4: bool) -> String {
-        let who = match self {
+    fn set_name(self, v4: bool) -> String {
+        let prefix = match self {
             Self::Nodes => "nodes",
             Self::Pods => "pods",
         };
-        format!("{who}{}", if v4 { 4 } else { 6 })
+        format!("{prefix}{}", if v4 { 4 } else { 6 })
     }
 }
 
 /// Returns the subnets of one IP family as a comma-separated list, or `None` if there are none.
-fn family(subnets: &[IpNet], v4: bool) -> Option<String> {
-    let of_it = subnets.iter().filter(|net| net.addr().is_ipv4() == v4);
-    let words = join(of_it).replace(',', ", ");
-    (!words.is_empty()).then_some(words)
+fn subnets_of_family(subnets: &[IpNet], v4: bool) -> Option<String> {
+    let in_family = subnets.iter().filter(|net| net.addr().is_ipv4() == v4);
+    let list = join(in_family).replace(',', ", ");
+    (!list.is_empty()).then_some(list)
 }
 
-const fn header(v4: bool) -> &'static str {
+const fn family_keyword(v4: bool) -> &'static str {
     if v4 { "ip" } else { "ip6" }
 }
 
-fn set(text: &mut String, source: Peers, subnets: &[IpNet]) {
+fn write_subnet_set(text: &mut String, source: TrafficSource, subnets: &[IpNet]) {
     for v4 in [true, false] {
-        if let Some(elements) = family(subnets, v4) {
-            let (name, kind) = (source.set(v4), if v4 { "ipv4_addr" } else { "ipv6_addr" });
+        if let Some(elements) = subnets_of_family(subnets, v4) {
+            let (name, kind) = (
+                source.set_name(v4),
+                if v4 { "ipv4_addr" } else { "ipv6_addr" },
+            );
             let _infallible = write!(
                 text,
                 "    set {name} {{\n        type {kind}\n        flags interval\n        \
@@ -158,9 +163,9 @@ fn set(text: &mut String, source: Peers, subnets: &[IpNet]) {
 }
 
 /// Returns the IP family of each virtual IP that this machine may hold: `true` for IPv4.
-fn shares(config: &MachineConfig) -> impl Iterator<Item = bool> {
-    let holds = config.role().is_control_plane();
-    let shared = config.virtual_ips().filter(move |_| holds);
+fn virtual_ip_families(config: &MachineConfig) -> impl Iterator<Item = bool> {
+    let is_control_plane = config.role().is_control_plane();
+    let shared = config.virtual_ips().filter(move |_| is_control_plane);
     shared.map(|ip| ip.is_ipv4())
 }
 
@@ -168,27 +173,27 @@ fn shares(config: &MachineConfig) -> impl Iterator<Item = bool> {
 /// code that releases an address adds it to the set. Existing connections then continue, while new
 /// connections are dropped and retry until the next holder has the address.
 #[must_use]
-pub const fn leaving_set(v4: bool) -> &'static str {
+pub const fn releasing_vip_set_name(v4: bool) -> &'static str {
     if v4 { "leaving" } else { "leaving6" }
 }
 
-fn leaving(text: &mut String, v4: bool) {
+fn write_releasing_vip_set(text: &mut String, v4: bool) {
     let kind = if v4 { "ipv4_addr" } else { "ipv6_addr" };
     let _infallible = write!(
         text,
         "    set {} {{\n        type {kind}\n        flags timeout\n    }}\n",
-        leaving_set(v4)
+        releasing_vip_set_name(v4)
     );
 }
 
 /// Writes the rules that masquerade traffic from pods to non-pod addresses, because outside hosts
 /// have no route back to pods. Pod-to-pod traffic keeps its source address, and traffic that stays
 /// on the bridge is not routed at all.
-fn masquerade(text: &mut String, pods: &[IpNet]) {
+fn write_masquerade_chain(text: &mut String, pods: &[IpNet]) {
     text.push_str("    chain postrouting {\n        type nat hook postrouting priority srcnat; policy accept;\n");
     for v4 in [true, false] {
-        if family(pods, v4).is_some() {
-            let (ip, set) = (header(v4), Peers::Pods.set(v4));
+        if subnets_of_family(pods, v4).is_some() {
+            let (ip, set) = (family_keyword(v4), TrafficSource::Pods.set_name(v4));
             let _infallible = writeln!(
                 text,
                 "        {ip} saddr @{set} {ip} daddr != @{set} oifname != \"cni0\" masquerade"
@@ -200,22 +205,24 @@ fn masquerade(text: &mut String, pods: &[IpNet]) {
 
 /// IPVS takes a service's packets from the input hook at priority 99. A later chain never sees the packets that IPVS forwards, and
 /// still filters all other ports of the addresses on `kube-ipvs0`.
-const AFTER_IPVS: &str = "110";
+const PRIORITY_AFTER_IPVS: &str = "110";
 
 fn uses_ipvs(config: &MachineConfig) -> bool {
-    config.role().has_node() && config.proxy().enabled && config.proxy().mode == ProxyMode::Ipvs
+    config.role().is_kubernetes_node()
+        && config.proxy().enabled
+        && config.proxy().mode == ProxyMode::Ipvs
 }
 
-struct Chain<'a> {
+struct InputChainWriter<'a> {
     text: String,
     nodes: &'a [IpNet],
     pods: &'a [IpNet],
 }
 
-impl Chain<'_> {
+impl InputChainWriter<'_> {
     /// Writes the input chain, which filters traffic addressed to this machine. Forwarded pod and
     /// Service traffic is not filtered.
-    fn input(
+    fn write_input_chain(
         mut self,
         config: &MachineConfig,
         node_ip: IpAddr,
@@ -223,97 +230,97 @@ impl Chain<'_> {
     ) -> String {
         self.text.push_str("    chain input {\n");
         let priority = if uses_ipvs(config) {
-            AFTER_IPVS
+            PRIORITY_AFTER_IPVS
         } else {
             "filter"
         };
         self.rule(format!(
             "type filter hook input priority {priority}; policy drop;"
         ));
-        self.note("Whatever else is wrong here: who may change it gets in.");
+        self.comment("Whatever else is wrong here: who may change it gets in.");
         self.rule(format!("tcp dport {MACHINE_API_PORT} accept"));
         if config.role().is_control_plane() && config.virtual_ip().is_some() {
-            self.note("VRRP, of who may hold the virtual IP. What a pod sends was forwarded, and may have its node's address.");
+            self.comment("VRRP, of who may hold the virtual IP. What a pod sends was forwarded, and may have its node's address.");
             for peer in peers {
-                let (ip, distance) = if peer.is_ipv4() {
+                let (ip, hop_limit) = if peer.is_ipv4() {
                     ("ip", "ip ttl")
                 } else {
                     ("ip6", "ip6 hoplimit")
                 };
                 self.rule(format!(
-                    "meta l4proto 112 {ip} saddr {peer} {distance} {NOT_FORWARDED} accept"
+                    "meta l4proto 112 {ip} saddr {peer} {hop_limit} {UNFORWARDED_TTL} accept"
                 ));
             }
             self.rule("meta l4proto 112 drop");
         }
         self.rule("ct state established,related accept");
-        for v4 in shares(config) {
-            self.note(
+        for v4 in virtual_ip_families(config) {
+            self.comment(
                 "An address that is about to be another machine's: who comes now finds it there.",
             );
-            let ip = header(v4);
+            let ip = family_keyword(v4);
             self.rule(format!(
-                "{ip} daddr @{} tcp dport {API_PORT} drop",
-                leaving_set(v4)
+                "{ip} daddr @{} tcp dport {API_SERVER_PORT} drop",
+                releasing_vip_set_name(v4)
             ));
         }
         self.rule("iifname \"lo\" accept");
-        self.note("What listens on loopback, where kube-proxy lets the kernel route to it.");
+        self.comment("What listens on loopback, where kube-proxy lets the kernel route to it.");
         self.rule("ip daddr 127.0.0.0/8 drop");
-        self.note("ICMP of both families: errors, echo, neighbours and routers.");
+        self.comment("ICMP of both families: errors, echo, neighbours and routers.");
         self.rule("meta l4proto { 1, 58 } accept");
-        self.note("What DHCP servers answer.");
+        self.comment("What DHCP servers answer.");
         self.rule("udp sport 67 udp dport 68 accept");
         self.rule("ip6 saddr fe80::/10 udp sport 547 udp dport 546 accept");
-        self.entries(&config.network().firewall.ingress);
-        if !config.role().has_node() {
-            self.note("etcd for the cluster's machines alone.");
-            self.from(Peers::Nodes, "tcp dport 2379-2380");
+        self.accept_ingress(&config.network().firewall.ingress);
+        if !config.role().is_kubernetes_node() {
+            self.comment("etcd for the cluster's machines alone.");
+            self.accept_from(TrafficSource::Nodes, "tcp dport 2379-2380");
             self.text.push_str("    }\n");
             return self.text;
         }
         if config.role().is_control_plane() {
-            self.note("The API server; etcd for nodes alone, not for their pods.");
-            self.rule(format!("tcp dport {API_PORT} accept"));
-            self.from(Peers::Nodes, "tcp dport 2379-2380");
+            self.comment("The API server; etcd for nodes alone, not for their pods.");
+            self.rule(format!("tcp dport {API_SERVER_PORT} accept"));
+            self.accept_from(TrafficSource::Nodes, "tcp dport 2379-2380");
             self.rule("tcp dport 2379-2380 drop");
         }
-        self.note("kubelet, and what says that kube-proxy is well.");
+        self.comment("kubelet, and what says that kube-proxy is well.");
         let [kubelet, kube_proxy] = KUBELET_PORTS;
-        self.from(
-            Peers::Nodes,
+        self.accept_from(
+            TrafficSource::Nodes,
             &format!("tcp dport {{ {kubelet}, {kube_proxy} }}"),
         );
-        if config.network_addon().has_ports_between_nodes() {
-            self.note("The pod network between nodes, which is not ours.");
-            for what in OVERLAYS {
-                self.from(Peers::Nodes, what);
+        if config.network_addon().needs_ports_between_nodes() {
+            self.comment("The pod network between nodes, which is not ours.");
+            for matcher in CNI_TRAFFIC_MATCHES {
+                self.accept_from(TrafficSource::Nodes, matcher);
             }
         }
-        self.note(
+        self.comment(
             "Who announces addresses of services (MetalLB) speaks to the others of its kind.",
         );
-        self.from(Peers::Nodes, "meta l4proto { 6, 17 } th dport 7946");
-        self.services(config, node_ip);
-        self.note("Pods reach the machine that they run on.");
-        self.from(Peers::Pods, "");
+        self.accept_from(TrafficSource::Nodes, "meta l4proto { 6, 17 } th dport 7946");
+        self.accept_services(config, node_ip);
+        self.comment("Pods reach the machine that they run on.");
+        self.accept_from(TrafficSource::Pods, "");
         self.text.push_str("    }\n");
         self.text
     }
 
     /// Accepts service traffic that ends on this machine.
-    fn services(&mut self, config: &MachineConfig, node_ip: IpAddr) {
-        self.note("Services, also those that lead to this machine itself.");
+    fn accept_services(&mut self, config: &MachineConfig, node_ip: IpAddr) {
+        self.comment("Services, also those that lead to this machine itself.");
         self.rule("ct status dnat accept");
-        let ports = without(node_ports(config), &KUBELET_PORTS);
+        let ports = format_range_excluding(node_ports(config), &KUBELET_PORTS);
         if !ports.is_empty() {
             self.rule(format!("meta l4proto {{ 6, 17 }} th dport {ports} accept"));
         }
         if uses_ipvs(config) {
-            self.note(
+            self.comment(
                 "IPVS has sent these to a pod on the host network, and does not mark them as DNAT.",
             );
-            let ip = header(node_ip.is_ipv4());
+            let ip = family_keyword(node_ip.is_ipv4());
             self.rule(format!(
                 "{ip} daddr {node_ip} ct original {ip} daddr != {node_ip} accept"
             ));
@@ -323,47 +330,47 @@ impl Chain<'_> {
                 ));
             }
         }
-        self.note("Cilium marks the Ingress and Gateway API traffic that it hands to Envoy.");
+        self.comment("Cilium marks the Ingress and Gateway API traffic that it hands to Envoy.");
         self.rule("meta mark & 0xf00 == 0x200 accept");
     }
 
     /// Writes the ingress rules from the config.
-    fn entries(&mut self, entries: &[Ingress]) {
+    fn accept_ingress(&mut self, entries: &[IngressRule]) {
         for entry in entries {
-            self.note(&entry.name);
-            let ports: Vec<String> = entry.ports.iter().map(shown).collect();
-            let what = format!("{} dport {{ {} }} accept", entry.protocol, ports.join(", "));
+            self.comment(&entry.name);
+            let ports: Vec<String> = entry.ports.iter().map(format_range).collect();
+            let matcher = format!("{} dport {{ {} }} accept", entry.protocol, ports.join(", "));
             if entry.subnets.is_empty() {
-                self.rule(&what);
+                self.rule(&matcher);
             }
             for v4 in [true, false] {
-                if let Some(subnets) = family(&entry.subnets, v4) {
-                    let ip = header(v4);
-                    self.rule(format!("{ip} saddr {{ {subnets} }} {what}"));
+                if let Some(subnets) = subnets_of_family(&entry.subnets, v4) {
+                    let ip = family_keyword(v4);
+                    self.rule(format!("{ip} saddr {{ {subnets} }} {matcher}"));
                 }
             }
         }
     }
 
-    fn from(&mut self, source: Peers, what: &str) {
+    fn accept_from(&mut self, source: TrafficSource, matcher: &str) {
         let subnets = match source {
-            Peers::Nodes => self.nodes,
-            Peers::Pods => self.pods,
+            TrafficSource::Nodes => self.nodes,
+            TrafficSource::Pods => self.pods,
         };
         for v4 in [true, false] {
-            if family(subnets, v4).is_some() {
-                let (ip, set) = (header(v4), source.set(v4));
-                let what = if what.is_empty() {
+            if subnets_of_family(subnets, v4).is_some() {
+                let (ip, set) = (family_keyword(v4), source.set_name(v4));
+                let matcher = if matcher.is_empty() {
                     ""
                 } else {
-                    &format!("{what} ")
+                    &format!("{matcher} ")
                 };
-                self.rule(format!("{ip} saddr @{set} {what}accept"));
+                self.rule(format!("{ip} saddr @{set} {matcher}accept"));
             }
         }
     }
 
-    fn note(&mut self, text: &str) {
+    fn comment(&mut self, text: &str) {
         self.rule(format!("# {text}"));
     }
 
@@ -374,7 +381,7 @@ impl Chain<'_> {
 
 /// Formats `range` without the sorted `ports` in nftables syntax. Returns an empty string if no
 /// port remains.
-fn without(range: RangeInclusive<u16>, ports: &[u16]) -> String {
+fn format_range_excluding(range: RangeInclusive<u16>, ports: &[u16]) -> String {
     let (mut first, last) = range.into_inner();
     let mut ranges = Vec::new();
     for &port in ports {
@@ -382,21 +389,21 @@ fn without(range: RangeInclusive<u16>, ports: &[u16]) -> String {
             continue;
         }
         if first < port {
-            ranges.push(shown(&(first..=port - 1)));
+            ranges.push(format_range(&(first..=port - 1)));
         }
         first = port + 1;
     }
     if first <= last {
-        ranges.push(shown(&(first..=last)));
+        ranges.push(format_range(&(first..=last)));
     }
     match ranges.as_slice() {
         [] => String::new(),
-        [one] => one.clone(),
+        [only] => only.clone(),
         _ => format!("{{ {} }}", ranges.join(", ")),
     }
 }
 
-fn shown(range: &RangeInclusive<u16>) -> String {
+fn format_range(range: &RangeInclusive<u16>) -> String {
     if range.start() == range.end() {
         range.start().to_string()
     } else {

@@ -5,11 +5,11 @@ use std::net::{IpAddr, SocketAddr};
 
 use machine_config::MachineConfig;
 
-use super::{API_PORT, PKI};
+use super::{API_SERVER_PORT, PKI_DIR};
 use crate::facts::HostFacts;
 use crate::files::RenderedFile;
 
-const CONFIG: &str = "/etc/haproxy/haproxy.cfg";
+const CONFIG_PATH: &str = "/etc/haproxy/haproxy.cfg";
 
 /// The loopback port on which the node-local load balancer listens.
 pub const LOAD_BALANCER_PORT: u16 = 7445;
@@ -20,13 +20,18 @@ pub const LOAD_BALANCER_PORT: u16 = 7445;
 /// `is_joining` means that this machine's etcd member is not a voter yet, so there is no local API
 /// server.
 #[must_use]
-pub fn haproxy(
+pub fn haproxy_files(
     config: &MachineConfig,
     facts: &HostFacts,
-    joins: bool,
+    is_joining: bool,
 ) -> Option<Vec<RenderedFile>> {
-    let file = || RenderedFile::public(CONFIG, text(&servers(config, facts, joins)));
-    let wanted = config.node_load_balancer() && config.role().has_node();
+    let file = || {
+        RenderedFile::public(
+            CONFIG_PATH,
+            config_text(&backend_servers(config, facts, is_joining)),
+        )
+    };
+    let wanted = config.has_node_load_balancer() && config.role().is_kubernetes_node();
     wanted.then(|| vec![file()])
 }
 
@@ -34,7 +39,7 @@ pub fn haproxy(
 /// it is enabled, otherwise the cluster endpoint.
 #[must_use]
 pub fn api_url(config: &MachineConfig) -> String {
-    if config.node_load_balancer() {
+    if config.has_node_load_balancer() {
         format!("https://127.0.0.1:{LOAD_BALANCER_PORT}")
     } else {
         config.control_plane_endpoint().url()
@@ -50,29 +55,29 @@ pub fn api_url(config: &MachineConfig) -> String {
 ///
 /// The final entry has no health check and is the last resort: a server that is too slow to pass
 /// its check may still respond.
-fn servers(config: &MachineConfig, facts: &HostFacts, joins: bool) -> Vec<String> {
+fn backend_servers(config: &MachineConfig, facts: &HostFacts, is_joining: bool) -> Vec<String> {
     let control_planes = &facts.control_planes;
     let own = config.role().is_control_plane().then_some(facts.node_ip);
-    let others_first = joins && control_planes.iter().any(|ip| Some(*ip) != own);
-    let (own_last, other_last) = match (own, others_first) {
+    let others_first = is_joining && control_planes.iter().any(|ip| Some(*ip) != own);
+    let (own_backup, other_backup) = match (own, others_first) {
         (Some(_), false) => ("", " backup"),
         (Some(_), true) => (" backup", ""),
         (None, _) => ("", ""),
     };
     let mut servers: Vec<String> = own
         .iter()
-        .map(|ip| format!("self {}{own_last}", SocketAddr::new(*ip, API_PORT)))
+        .map(|ip| format!("self {}{own_backup}", SocketAddr::new(*ip, API_SERVER_PORT)))
         .collect();
     for ip in control_planes.iter().filter(|ip| Some(**ip) != own) {
         let name = ip.to_string().replace([':', '.'], "-");
-        let at = SocketAddr::new(*ip, API_PORT);
-        servers.push(format!("cp-{name} {at}{other_last}"));
+        let address = SocketAddr::new(*ip, API_SERVER_PORT);
+        servers.push(format!("cp-{name} {address}{other_backup}"));
     }
     let endpoint = config.control_plane_endpoint();
     // A name may resolve to both IP families, so prefer the family of the node IP.
     let family = if facts.node_ip.is_ipv4() { 4 } else { 6 };
     let lookup = format!(" init-addr none resolvers system resolve-prefer ipv{family}");
-    let known = |ip: IpAddr| endpoint.port() == API_PORT && control_planes.contains(&ip);
+    let known = |ip: IpAddr| endpoint.port() == API_SERVER_PORT && control_planes.contains(&ip);
     if own.is_none() && !endpoint.ip().is_some_and(known) {
         let backup = if servers.is_empty() { "" } else { " backup" };
         // HAProxy re-resolves a host name periodically, and does not wait for DNS at startup.
@@ -84,17 +89,17 @@ fn servers(config: &MachineConfig, facts: &HostFacts, joins: bool) -> Vec<String
     }
     // A newly bootstrapped API server serves requests for some time before it reports ready.
     let other = control_planes.iter().find(|ip| Some(**ip) != own);
-    let last = match own {
+    let last_resort = match own {
         Some(ip) => {
             let ip = other.filter(|_| others_first).unwrap_or(&ip);
-            SocketAddr::new(*ip, API_PORT).to_string()
+            SocketAddr::new(*ip, API_SERVER_PORT).to_string()
         }
         None => match endpoint.ip() {
             Some(_) => endpoint.to_string(),
             None => format!("{endpoint}{lookup}"),
         },
     };
-    servers.push(format!("last {last} no-check backup"));
+    servers.push(format!("last {last_resort} no-check backup"));
     servers
 }
 
@@ -110,7 +115,7 @@ fn servers(config: &MachineConfig, facts: &HostFacts, joins: bool) -> Vec<String
 /// However, every API server returns 403 for a few seconds after it starts, even to authorized
 /// clients, because it loads the RBAC rules last. Servers that return 403 are therefore used only
 /// if no server reports ready.
-fn text(servers: &[String]) -> String {
+fn config_text(servers: &[String]) -> String {
     let mut text = format!(
         "global
     log stdout format raw daemon notice
@@ -153,7 +158,7 @@ backend {name}
     http-check send meth GET uri /readyz ver HTTP/1.1 hdr host kubernetes
     http-check expect rstatus ^({expected})$
     default-server check check-ssl check-sni kubernetes check-alpn http/1.1 verify required \
-verifyhost kubernetes ca-file {PKI}/ca.crt inter {interval} fastinter 1s downinter 1s fall 2 rise 1 tcp-ut 10s \
+verifyhost kubernetes ca-file {PKI_DIR}/ca.crt inter {interval} fastinter 1s downinter 1s fall 2 rise 1 tcp-ut 10s \
 observe layer4 error-limit 1 on-error mark-down
 "
         ));

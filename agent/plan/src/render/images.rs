@@ -12,7 +12,7 @@ pub const EMBEDDED_BINARIES: &str = "/usr/lib/kubernetes/bin";
 /// The image tags that kubeadm pins for each Kubernetes minor version, as `(minor, etcd, coredns)`.
 /// A minor version without a row uses the previous row. etcd 3.5.0 to 3.5.2, which shipped with
 /// 1.22 and 1.23, are avoided because they can lose data if they are killed under load.
-const PINNED: [(u16, &str, &str); 17] = [
+const KUBEADM_IMAGE_TAGS: [(u16, &str, &str); 17] = [
     (20, "3.4.13-0", "1.7.0"),
     (21, "3.4.13-0", "v1.8.0"),
     (22, "3.5.3-0", "v1.8.4"),
@@ -34,39 +34,40 @@ const PINNED: [(u16, &str, &str); 17] = [
 
 /// The etcd 3 minor version that an OS image is assumed to bundle if it specifies none, regardless
 /// of its Kubernetes version.
-pub const EMBEDDED_ETCD: u16 = 7;
+pub const EMBEDDED_ETCD_MINOR: u16 = 7;
 
 /// Returns the directory of this Kubernetes version's binaries, or `None` if it is the image's
 /// newest version.
 #[must_use]
-pub(super) fn older_kubernetes(
+pub(super) fn older_kubernetes_dir(
     config: &MachineConfig,
     version: KubernetesVersion,
 ) -> Option<String> {
-    let runs = config.image_versions()?;
-    (version != runs.newest).then(|| format!("/usr/lib/kubernetes/{}", version.minor_alone()))
+    let versions = config.image_versions()?;
+    (version != versions.newest)
+        .then(|| format!("/usr/lib/kubernetes/{}", version.to_minor_string()))
 }
 
 /// Returns the directory of the `etcd` and `etcdutl` binaries that this machine uses, or `None` if
 /// it uses the image's newest version.
 #[must_use]
-pub fn older_etcd(config: &MachineConfig) -> Option<String> {
-    let runs = config.image_versions()?;
-    (runs.etcd != runs.newest_etcd).then(|| format!("/usr/lib/etcd/v3.{}", runs.etcd))
+pub fn older_etcd_dir(config: &MachineConfig) -> Option<String> {
+    let versions = config.image_versions()?;
+    (versions.etcd != versions.newest_etcd).then(|| format!("/usr/lib/etcd/v3.{}", versions.etcd))
 }
 
 /// Returns a `PATH=` line for a unit's environment file that selects an older bundled etcd. The
 /// result is empty if the machine uses the newest etcd.
 #[must_use]
-pub fn etcd_path(config: &MachineConfig) -> String {
-    older_etcd(config)
+pub fn etcd_path_env_line(config: &MachineConfig) -> String {
+    older_etcd_dir(config)
         .map(|folder| format!("PATH={folder}\n"))
         .unwrap_or_default()
 }
 
 /// The container image and the binary that a component runs.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Program {
+pub(super) struct ContainerBinary {
     /// The container image reference.
     pub(super) image: String,
     /// The binary's name or path, which is the first word of the container's command.
@@ -80,16 +81,20 @@ pub(super) struct Program {
 
 /// Returns the image and binary of a Kubernetes component, such as `kube-apiserver`.
 #[must_use]
-pub(super) fn component(config: &MachineConfig, name: &str, version: KubernetesVersion) -> Program {
+pub(super) fn component_binary(
+    config: &MachineConfig,
+    name: &str,
+    version: KubernetesVersion,
+) -> ContainerBinary {
     match config.component_source() {
         ComponentSource::Embedded => {
-            let older = older_kubernetes(config, version);
-            embedded(format!(
+            let older = older_kubernetes_dir(config, version);
+            embedded_binary(format!(
                 "{}/{name}",
                 older.as_deref().unwrap_or(EMBEDDED_BINARIES)
             ))
         }
-        ComponentSource::Registry(prefix) => registry(
+        ComponentSource::Registry(prefix) => registry_binary(
             format!("{}/{name}:{version}", prefix.trim_end_matches('/')),
             name,
         ),
@@ -99,34 +104,34 @@ pub(super) fn component(config: &MachineConfig, name: &str, version: KubernetesV
 /// Like [`component_binary`], for a pod that may run on any node. It uses the path that exists in
 /// every OS image, where kube-proxy has the same minor version as that node's kubelet.
 #[must_use]
-pub(super) fn on_any_node(
+pub(super) fn binary_for_any_node(
     config: &MachineConfig,
     name: &str,
     version: KubernetesVersion,
-) -> Program {
+) -> ContainerBinary {
     match config.component_source() {
-        ComponentSource::Embedded => embedded(format!("{EMBEDDED_BINARIES}/{name}")),
-        ComponentSource::Registry(_) => component(config, name, version),
+        ComponentSource::Embedded => embedded_binary(format!("{EMBEDDED_BINARIES}/{name}")),
+        ComponentSource::Registry(_) => component_binary(config, name, version),
     }
 }
 
 /// Returns the image and binary of etcd.
 #[must_use]
-pub(super) fn etcd(
+pub(super) fn etcd_binary(
     config: &MachineConfig,
     source: &ComponentSource,
     version: KubernetesVersion,
-) -> Program {
+) -> ContainerBinary {
     match source {
-        ComponentSource::Embedded => embedded(format!(
+        ComponentSource::Embedded => embedded_binary(format!(
             "{}/etcd",
-            older_etcd(config).as_deref().unwrap_or("/usr/bin")
+            older_etcd_dir(config).as_deref().unwrap_or("/usr/bin")
         )),
-        ComponentSource::Registry(prefix) => registry(
+        ComponentSource::Registry(prefix) => registry_binary(
             format!(
                 "{}/etcd:{}",
                 prefix.trim_end_matches('/'),
-                pinned(version).1
+                kubeadm_tags(version).1
             ),
             "etcd",
         ),
@@ -135,8 +140,8 @@ pub(super) fn etcd(
 
 /// Returns the reference of the CoreDNS image in the registry at `prefix`.
 #[must_use]
-pub(super) fn coredns(prefix: &str, version: KubernetesVersion) -> String {
-    let folder = if gates::COREDNS_FOLDER.holds(version) {
+pub(super) fn coredns_image(prefix: &str, version: KubernetesVersion) -> String {
+    let folder = if gates::COREDNS_NESTED_IMAGE_PATH.applies_to(version) {
         "coredns/"
     } else {
         ""
@@ -144,7 +149,7 @@ pub(super) fn coredns(prefix: &str, version: KubernetesVersion) -> String {
     format!(
         "{}/{folder}coredns:{}",
         prefix.trim_end_matches('/'),
-        pinned(version).2
+        kubeadm_tags(version).2
     )
 }
 
@@ -153,20 +158,20 @@ pub(super) fn coredns(prefix: &str, version: KubernetesVersion) -> String {
 pub fn etcd_version(config: &MachineConfig) -> (u16, u16) {
     match (config.component_source(), config.etcd_run_as()) {
         (ComponentSource::Registry(_), EtcdRunAs::Pod) => {
-            tagged(pinned(config.configured_version()).1)
+            parse_tag_version(kubeadm_tags(config.configured_version()).1)
         }
         _ => (
             3,
             config
                 .image_versions()
-                .map_or(EMBEDDED_ETCD, |runs| runs.etcd),
+                .map_or(EMBEDDED_ETCD_MINOR, |versions| versions.etcd),
         ),
     }
 }
 
 /// The features that the selected etcd version supports or should enable.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct EtcdTraits {
+pub(super) struct EtcdFeatures {
     /// Whether to use feature gates and plain flags instead of `experimental-*` flags. etcd 3.6
     /// supports them, and 3.7 requires them.
     pub(super) feature_gates: bool,
@@ -181,36 +186,39 @@ pub(super) struct EtcdTraits {
 /// Returns the features of the etcd that will run. They depend on that etcd and not on the
 /// Kubernetes version: the OS image's etcd supports more than kubeadm 1.20 would use.
 #[must_use]
-pub(super) fn etcd_traits(source: &ComponentSource, version: KubernetesVersion) -> EtcdTraits {
+pub(super) fn etcd_features(source: &ComponentSource, version: KubernetesVersion) -> EtcdFeatures {
     match source {
-        ComponentSource::Embedded => EtcdTraits {
+        ComponentSource::Embedded => EtcdFeatures {
             feature_gates: true,
             livez: true,
             corrupt_check: true,
             watch_progress: true,
         },
-        ComponentSource::Registry(_) => EtcdTraits {
-            feature_gates: tagged(pinned(version).1) >= (3, 6),
-            livez: gates::ETCD_LIVEZ.holds(version),
-            corrupt_check: gates::ETCD_CORRUPT_CHECK.holds(version),
-            watch_progress: gates::ETCD_WATCH_PROGRESS.holds(version),
+        ComponentSource::Registry(_) => EtcdFeatures {
+            feature_gates: parse_tag_version(kubeadm_tags(version).1) >= (3, 6),
+            livez: gates::ETCD_LIVEZ.applies_to(version),
+            corrupt_check: gates::ETCD_CORRUPT_CHECK.applies_to(version),
+            watch_progress: gates::ETCD_WATCH_PROGRESS.applies_to(version),
         },
     }
 }
 
-fn tagged(tag: &str) -> (u16, u16) {
+fn parse_tag_version(tag: &str) -> (u16, u16) {
     let mut numbers = tag.split('.').map(str::parse);
     let mut number = || numbers.next().and_then(Result::ok).unwrap_or_default();
     (number(), number())
 }
 
-fn pinned(version: KubernetesVersion) -> (u16, &'static str, &'static str) {
-    let row = PINNED.iter().rev().find(|row| row.0 <= version.minor());
-    *row.unwrap_or(&PINNED[0])
+fn kubeadm_tags(version: KubernetesVersion) -> (u16, &'static str, &'static str) {
+    let row = KUBEADM_IMAGE_TAGS
+        .iter()
+        .rev()
+        .find(|row| row.0 <= version.minor());
+    *row.unwrap_or(&KUBEADM_IMAGE_TAGS[0])
 }
 
-fn embedded(path: String) -> Program {
-    Program {
+fn embedded_binary(path: String) -> ContainerBinary {
+    ContainerBinary {
         image: EMBEDDED_IMAGE.to_owned(),
         path,
         pull_policy: "Never",
@@ -218,8 +226,8 @@ fn embedded(path: String) -> Program {
     }
 }
 
-fn registry(image: String, name: &str) -> Program {
-    Program {
+fn registry_binary(image: String, name: &str) -> ContainerBinary {
+    ContainerBinary {
         image,
         path: name.to_owned(),
         pull_policy: "IfNotPresent",

@@ -6,13 +6,13 @@ use std::net::IpAddr;
 
 use machine_config::{MachineConfig, VirtualIp};
 
-use super::API_PORT;
+use super::API_SERVER_PORT;
 use crate::facts::HostFacts;
 use crate::files::RenderedFile;
 
-const CONFIG: &str = "/etc/keepalived/keepalived.conf";
+const CONFIG_PATH: &str = "/etc/keepalived/keepalived.conf";
 /// The environment file of the unit that watches the API server's readiness. See `machined readyz`.
-pub const READYZ: &str = "/etc/keepalived/readyz.env";
+pub const READYZ_ENV_FILE: &str = "/etc/keepalived/readyz.env";
 /// The file to which the readiness watcher writes its result, where 0 means ready. The watcher's
 /// unit creates the directory.
 pub const UNREADY_FILE: &str = "/run/machined-readyz/unready";
@@ -22,33 +22,33 @@ pub const UNREADY_FILE: &str = "/run/machined-readyz/unready";
 const MISSED_ADVERTISEMENTS: u32 = 10;
 
 /// The maximum TTL. Every router decrements the TTL, so a packet with this value was not forwarded.
-pub(super) const NOT_FORWARDED: u8 = 255;
+pub(super) const UNFORWARDED_TTL: u8 = 255;
 
 /// Renders keepalived's config and the readiness watcher's environment file. Returns `None` if this
 /// machine has no virtual IP to hold, or no interface with an address of the same IP family.
 #[must_use]
-pub fn keepalived(config: &MachineConfig, facts: &HostFacts) -> Option<Vec<RenderedFile>> {
-    let wish = config.virtual_ip()?;
+pub fn keepalived_files(config: &MachineConfig, facts: &HostFacts) -> Option<Vec<RenderedFile>> {
+    let virtual_ip = config.virtual_ip()?;
     let interface = facts.interface.as_deref()?;
-    let fits = wish.address.is_ipv4() == facts.node_ip.is_ipv4();
-    (config.role().is_control_plane() && fits).then(|| {
-        let text = text(wish, config, facts, interface);
-        let interval = wish.advert_interval_milliseconds;
+    let same_family = virtual_ip.address.is_ipv4() == facts.node_ip.is_ipv4();
+    (config.role().is_control_plane() && same_family).then(|| {
+        let text = config_text(virtual_ip, config, facts, interface);
+        let interval = virtual_ip.advert_interval_milliseconds;
         let readyz = format!(
             "READYZ_SERVER={}\nREADYZ_INTERVAL_MILLISECONDS={interval}\n\
              READYZ_PATIENCE_MILLISECONDS={}\n",
-            std::net::SocketAddr::new(facts.node_ip, API_PORT),
+            std::net::SocketAddr::new(facts.node_ip, API_SERVER_PORT),
             interval * MISSED_ADVERTISEMENTS,
         );
         vec![
-            RenderedFile::public(CONFIG, text),
-            RenderedFile::public(READYZ, readyz),
+            RenderedFile::public(CONFIG_PATH, text),
+            RenderedFile::public(READYZ_ENV_FILE, readyz),
         ]
     })
 }
 
 /// Returns the addresses from which the other control planes send VRRP advertisements.
-pub(super) fn peers(config: &MachineConfig, facts: &HostFacts) -> BTreeSet<IpAddr> {
+pub(super) fn vrrp_peers(config: &MachineConfig, facts: &HostFacts) -> BTreeSet<IpAddr> {
     let own = facts.node_ip;
     // Include the control planes that only the config lists: a machine whose Node was deleted may
     // still hold the virtual IP.
@@ -69,22 +69,27 @@ pub(super) fn peers(config: &MachineConfig, facts: &HostFacts) -> BTreeSet<IpAdd
 ///   keep using the old holder until the default repeat after 5 s.
 /// - Only unforwarded packets from the listed peers are accepted, because a pod's traffic is
 ///   masqueraded with its node's address, which may be a control plane's.
-fn text(wish: &VirtualIp, config: &MachineConfig, facts: &HostFacts, interface: &str) -> String {
+fn config_text(
+    virtual_ip: &VirtualIp,
+    config: &MachineConfig,
+    facts: &HostFacts,
+    interface: &str,
+) -> String {
     let own = facts.node_ip;
-    let mut peers = peers(config, facts);
+    let mut peers = vrrp_peers(config, facts);
     if peers.is_empty() {
         peers.insert(own);
     }
     let peers = peers
         .iter()
-        .map(|ip| format!("        {ip} min_ttl {NOT_FORWARDED}\n"));
+        .map(|ip| format!("        {ip} min_ttl {UNFORWARDED_TTL}\n"));
     let peers: String = peers.collect();
-    let shared = facts.shared_interface.as_deref().unwrap_or(interface);
-    let whole = if own.is_ipv4() { 32 } else { 128 };
-    let seconds = f64::from(wish.advert_interval_milliseconds) / 1000.0;
-    let second = wish.second.map(|ip| {
-        let whole = if ip.is_ipv4() { 32 } else { 128 };
-        format!("    virtual_ipaddress_excluded {{\n        {ip}/{whole} dev {shared}\n    }}\n")
+    let vip_interface = facts.shared_interface.as_deref().unwrap_or(interface);
+    let prefix_len = if own.is_ipv4() { 32 } else { 128 };
+    let seconds = f64::from(virtual_ip.advert_interval_milliseconds) / 1000.0;
+    let second = virtual_ip.second.map(|ip| {
+        let prefix_len = if ip.is_ipv4() { 32 } else { 128 };
+        format!("    virtual_ipaddress_excluded {{\n        {ip}/{prefix_len} dev {vip_interface}\n    }}\n")
     });
     format!(
         "global_defs {{
@@ -109,20 +114,20 @@ vrrp_instance kube-apiserver {{
     priority 100
     advert_int {seconds}
     unicast_src_ip {own}
-    unicast_ttl {NOT_FORWARDED}
+    unicast_ttl {UNFORWARDED_TTL}
     unicast_peer {{
 {peers}    }}
     track_file {{
         unready
     }}
     virtual_ipaddress {{
-        {address}/{whole} dev {shared}
+        {address}/{prefix_len} dev {vip_interface}
     }}
 {second}}}
 ",
         hostname = config.hostname(),
-        id = wish.router_id,
-        address = wish.address,
+        id = virtual_ip.router_id,
+        address = virtual_ip.address,
         second = second.unwrap_or_default(),
     )
 }

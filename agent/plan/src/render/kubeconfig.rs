@@ -25,15 +25,15 @@ pub fn kubeconfig(
         ("client-certificate-data", certificate.as_str()),
         ("client-key-data", key.expose()),
     ];
-    text(cluster, server, ca_pem, user, &fields)
+    kubeconfig_text(cluster, server, ca_pem, user, &fields)
 }
 
 /// Renders the kubeconfig with which a worker's kubelet requests its first certificate, using a
 /// bootstrap token.
 #[must_use]
 pub fn bootstrap_kubeconfig(cluster: &str, server: &str, ca_pem: &str, token: &Secret) -> Secret {
-    let token = Secret::new(scalar(token.expose()));
-    text(
+    let token = Secret::new(yaml_scalar(token.expose()));
+    kubeconfig_text(
         cluster,
         server,
         ca_pem,
@@ -44,17 +44,23 @@ pub fn bootstrap_kubeconfig(cluster: &str, server: &str, ca_pem: &str, token: &S
 
 /// Builds the kubeconfig in one preallocated buffer, so that no reallocation leaves a copy of a key
 /// in freed memory. The values in `fields` are written without quoting.
-fn text(cluster: &str, server: &str, ca_pem: &str, user: &str, fields: &[(&str, &str)]) -> Secret {
+fn kubeconfig_text(
+    cluster: &str,
+    server: &str,
+    ca_pem: &str,
+    user: &str,
+    fields: &[(&str, &str)],
+) -> Secret {
     let ca = BASE64.encode(ca_pem.as_bytes());
-    let context = scalar(&format!("{user}@{cluster}"));
-    let [cluster, server, user] = [cluster, server, user].map(scalar);
-    let long: usize = fields
+    let context = yaml_scalar(&format!("{user}@{cluster}"));
+    let [cluster, server, user] = [cluster, server, user].map(yaml_scalar);
+    let fields_len: usize = fields
         .iter()
         .map(|(name, value)| name.len() + value.len())
         .sum();
-    let short = 4 * (cluster.len() + server.len() + user.len() + context.len());
-    let mut out = String::with_capacity(1024 + ca.len() + long + short);
-    let room = out.capacity();
+    let names_len = 4 * (cluster.len() + server.len() + user.len() + context.len());
+    let mut out = String::with_capacity(1024 + ca.len() + fields_len + names_len);
+    let capacity = out.capacity();
     for part in [
         "apiVersion: v1\nclusters:\n- cluster:\n    certificate-authority-data: ",
         &ca,
@@ -81,12 +87,12 @@ fn text(cluster: &str, server: &str, ca_pem: &str, user: &str, fields: &[(&str, 
             out.push_str(part);
         }
     }
-    debug_assert_eq!(out.capacity(), room);
+    debug_assert_eq!(out.capacity(), capacity);
     Secret::new(out)
 }
 
 /// Formats text as one YAML scalar, quoted if necessary.
-fn scalar(text: &str) -> String {
+fn yaml_scalar(text: &str) -> String {
     to_yaml(&Value::from(text)).trim_end().to_owned()
 }
 
@@ -99,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn reads_back_as_what_was_put_in() {
+    fn kubeconfig_fields_survive_a_yaml_round_trip() {
         let key = Secret::new("key".to_owned());
         let config = parsed(&kubeconfig(
             "yes",

@@ -7,40 +7,40 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-use machine_config::{KubernetesVersion, MACHINE_GROUP, MachineConfig, Role, San};
-use machine_pki::leaf::Lifetime;
-use machine_pki::{AuthorityKind, LeafRequest, Usage};
+use machine_config::{KubernetesVersion, MACHINE_GROUP, MachineConfig, Role, SubjectAltName};
+use machine_pki::leaf::CertificateLifetime;
+use machine_pki::{CaKind, LeafCertificateSpec, TlsUsage};
 use serde::Serialize;
 
 use super::organizations as groups;
-use super::{API_PORT, KUBERNETES, PKI, api_url, gates};
+use super::{API_SERVER_PORT, KUBERNETES_DIR, PKI_DIR, api_url, gates};
 use crate::facts::HostFacts;
 
 /// The name of the API server's serving certificate.
-pub const API_SERVER: &str = "apiserver";
+pub const API_SERVER_LEAF: &str = "apiserver";
 /// The name of the serving certificate of a control plane's kubelet.
-pub const KUBELET_SERVER: &str = "kubelet-server";
+pub const KUBELET_SERVING_LEAF: &str = "kubelet-server";
 /// The name of the API server's client certificate for etcd.
-const API_SERVERS_CLIENT: &str = "apiserver-etcd-client";
+const API_SERVER_ETCD_LEAF: &str = "apiserver-etcd-client";
 
 /// The specification of a leaf certificate that this machine issues and stores.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub struct Leaf {
+pub struct LeafSpec {
     /// The certificate's name: its file path relative to the PKI directory without the extension,
     /// or its kubeconfig's file name.
     pub name: &'static str,
     /// The CA that signs the certificate.
-    pub authority: AuthorityKind,
+    pub authority: CaKind,
     /// The certificate's subject, usage, alternative names and lifetime.
-    pub request: LeafRequest,
+    pub request: LeafCertificateSpec,
     /// Where the certificate and its key are stored.
-    pub place: Place,
+    pub place: LeafLocation,
 }
 
 /// Where a leaf certificate and its key are stored.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Place {
+pub enum LeafLocation {
     /// The certificate and the key are separate PEM files.
     Pair {
         /// The path of the certificate file.
@@ -61,13 +61,13 @@ pub enum Place {
     },
 }
 
-impl Leaf {
+impl LeafSpec {
     /// Returns the API server URL if the certificate is stored in a kubeconfig.
     #[must_use]
-    pub fn server(&self) -> Option<&str> {
+    pub fn kubeconfig_server(&self) -> Option<&str> {
         match &self.place {
-            Place::Pair { .. } => None,
-            Place::Kubeconfig { server, .. } => Some(server),
+            LeafLocation::Pair { .. } => None,
+            LeafLocation::Kubeconfig { server, .. } => Some(server),
         }
     }
 }
@@ -77,14 +77,14 @@ impl Leaf {
 ///
 /// The machine API's certificate is not included: see [`machine_api_leaf`].
 #[must_use]
-pub fn leaves(config: &MachineConfig, facts: &HostFacts) -> Vec<Leaf> {
+pub fn leaf_specs(config: &MachineConfig, facts: &HostFacts) -> Vec<LeafSpec> {
     let mut leaves = match config.role() {
         Role::Worker => Vec::new(),
-        Role::ControlPlane | Role::Etcd => pairs(config, facts),
+        Role::ControlPlane | Role::Etcd => pem_pair_leaves(config, facts),
     };
     if config.role().is_control_plane() {
-        leaves.extend(kubeconfigs(config, facts));
-        leaves.extend(kubelet_server(config, facts));
+        leaves.extend(kubeconfig_leaves(config, facts));
+        leaves.extend(kubelet_serving_leaf(config, facts));
     }
     leaves
 }
@@ -93,19 +93,19 @@ pub fn leaves(config: &MachineConfig, facts: &HostFacts) -> Vec<Leaf> {
 /// Otherwise kubelet would create a self-signed certificate, spending a second of CPU time on the
 /// key, and would keep it after it expires. Returns `None` if kubelet requests its serving
 /// certificate from the cluster.
-fn kubelet_server(config: &MachineConfig, facts: &HostFacts) -> Option<Leaf> {
-    let asks = config.kubelet().extra_config.get("serverTLSBootstrap");
-    if asks.is_some_and(|asks| asks == true) {
+fn kubelet_serving_leaf(config: &MachineConfig, facts: &HostFacts) -> Option<LeafSpec> {
+    let tls_bootstrap = config.kubelet().extra_config.get("serverTLSBootstrap");
+    if tls_bootstrap.is_some_and(|tls_bootstrap| tls_bootstrap == true) {
         return None;
     }
     let node = config.hostname().as_str();
-    let mut names = Names::new([node], &facts.addresses);
+    let mut names = SanBuilder::new([node], &facts.addresses);
     names.ips.insert(facts.node_ip);
-    Some(Leaf {
-        name: KUBELET_SERVER,
-        authority: AuthorityKind::Kubernetes,
-        request: names.into_request(node, Vec::new(), Usage::Server),
-        place: Place::Pair {
+    Some(LeafSpec {
+        name: KUBELET_SERVING_LEAF,
+        authority: CaKind::Kubernetes,
+        request: names.into_request(node, Vec::new(), TlsUsage::Server),
+        place: LeafLocation::Pair {
             certificate: "/var/lib/kubelet/pki/kubelet.crt".to_owned(),
             key: "/var/lib/kubelet/pki/kubelet.key".to_owned(),
         },
@@ -117,20 +117,20 @@ fn kubelet_server(config: &MachineConfig, facts: &HostFacts) -> Option<Leaf> {
 /// from an authorized user.
 #[must_use]
 pub fn cluster_admin_kubeconfig(version: KubernetesVersion) -> String {
-    let name = if gates::CLUSTER_ADMINS_GROUP.holds(version) {
+    let name = if gates::CLUSTER_ADMINS_GROUP.applies_to(version) {
         "super-admin"
     } else {
         "admin"
     };
-    format!("{KUBERNETES}/{name}.conf")
+    format!("{KUBERNETES_DIR}/{name}.conf")
 }
 
 /// Returns the request for the machine API's certificate, which every role has and the agent keeps
 /// in memory. On a control plane it also covers the cluster endpoint, where workers request
 /// certificates.
 #[must_use]
-pub fn machine_api_leaf(config: &MachineConfig, addresses: &[IpAddr]) -> LeafRequest {
-    let mut names = Names::new([config.hostname().as_str()], addresses);
+pub fn machine_api_leaf(config: &MachineConfig, addresses: &[IpAddr]) -> LeafCertificateSpec {
+    let mut names = SanBuilder::new([config.hostname().as_str()], addresses);
     names.add_loopback();
     names.add(config.cert_sans());
     if config.role().is_control_plane() {
@@ -138,9 +138,9 @@ pub fn machine_api_leaf(config: &MachineConfig, addresses: &[IpAddr]) -> LeafReq
         names.ips.extend(config.virtual_ips());
     }
     let groups = vec![MACHINE_GROUP.to_owned()];
-    let request = names.into_request(config.hostname().as_str(), groups, Usage::Both);
-    LeafRequest {
-        lifetime: Lifetime::MACHINE_API,
+    let request = names.into_request(config.hostname().as_str(), groups, TlsUsage::Both);
+    LeafCertificateSpec {
+        lifetime: CertificateLifetime::MACHINE_API,
         ..request
     }
 }
@@ -148,8 +148,8 @@ pub fn machine_api_leaf(config: &MachineConfig, addresses: &[IpAddr]) -> LeafReq
 /// Returns the request for a kubelet's client certificate. The node authorizer identifies the
 /// kubelet by the user name and group in it.
 #[must_use]
-pub fn kubelet_leaf(node: &str, version: KubernetesVersion) -> LeafRequest {
-    client(&node_user(node), groups::NODES, version)
+pub fn kubelet_leaf(node: &str, version: KubernetesVersion) -> LeafCertificateSpec {
+    client_request(&node_user(node), groups::NODES, version)
 }
 
 /// Returns the Kubernetes user name of a node's kubelet, as it appears in the client certificate.
@@ -158,22 +158,26 @@ pub fn node_user(node: &str) -> String {
     format!("system:node:{node}")
 }
 
-fn pairs(config: &MachineConfig, facts: &HostFacts) -> Vec<Leaf> {
-    use AuthorityKind::{Etcd, FrontProxy, Kubernetes};
+fn pem_pair_leaves(config: &MachineConfig, facts: &HostFacts) -> Vec<LeafSpec> {
+    use CaKind::{Etcd, FrontProxy, Kubernetes};
     let version = *config.kubernetes_version();
     let node = config.hostname().as_str();
-    let client = |common_name: &str, groups| client(common_name, groups, version);
-    let etcd = |extra: &[San]| {
-        let mut names = Names::new([node, "localhost"], &facts.addresses);
+    let client = |common_name: &str, groups| client_request(common_name, groups, version);
+    let etcd = |extra: &[SubjectAltName]| {
+        let mut names = SanBuilder::new([node, "localhost"], &facts.addresses);
         names.ips.insert(facts.node_ip);
         names.add_loopback();
         names.add(extra);
         // An etcd member also uses its serving certificate to connect to its peers, so both
         // certificates need both usages.
-        names.into_request(node, Vec::new(), Usage::Both)
+        names.into_request(node, Vec::new(), TlsUsage::Both)
     };
     [
-        (API_SERVER, Kubernetes, api_server(config, facts)),
+        (
+            API_SERVER_LEAF,
+            Kubernetes,
+            api_server_request(config, facts),
+        ),
         (
             "apiserver-kubelet-client",
             Kubernetes,
@@ -182,7 +186,7 @@ fn pairs(config: &MachineConfig, facts: &HostFacts) -> Vec<Leaf> {
         (
             "front-proxy-client",
             FrontProxy,
-            client("front-proxy-client", groups::NOBODY),
+            client("front-proxy-client", groups::NO_GROUP),
         ),
         ("etcd/server", Etcd, etcd(&config.etcd().server_cert_sans)),
         ("etcd/peer", Etcd, etcd(&config.etcd().peer_cert_sans)),
@@ -192,7 +196,7 @@ fn pairs(config: &MachineConfig, facts: &HostFacts) -> Vec<Leaf> {
             client("kube-etcd-healthcheck-client", groups::ETCD_CLIENT),
         ),
         (
-            API_SERVERS_CLIENT,
+            API_SERVER_ETCD_LEAF,
             Etcd,
             client("kube-apiserver-etcd-client", groups::ETCD_CLIENT),
         ),
@@ -202,25 +206,25 @@ fn pairs(config: &MachineConfig, facts: &HostFacts) -> Vec<Leaf> {
         (Role::Etcd, _) => name.starts_with("etcd/"),
         // The operator of an external etcd supplies the client certificate.
         (_, Etcd) if config.external_etcd().is_some() => false,
-        (_, Etcd) => config.has_etcd_member() || *name == API_SERVERS_CLIENT,
+        (_, Etcd) => config.has_etcd_member() || *name == API_SERVER_ETCD_LEAF,
         _ => true,
     })
     .map(|(name, authority, request)| {
-        let place = Place::Pair {
-            certificate: format!("{PKI}/{name}.crt"),
-            key: format!("{PKI}/{name}.key"),
+        let location = LeafLocation::Pair {
+            certificate: format!("{PKI_DIR}/{name}.crt"),
+            key: format!("{PKI_DIR}/{name}.key"),
         };
-        Leaf {
+        LeafSpec {
             name,
             authority,
             request,
-            place,
+            place: location,
         }
     })
     .collect()
 }
 
-fn api_server(config: &MachineConfig, facts: &HostFacts) -> LeafRequest {
+fn api_server_request(config: &MachineConfig, facts: &HostFacts) -> LeafCertificateSpec {
     let domain = format!("kubernetes.default.svc.{}", config.dns_domain());
     let service = [
         "kubernetes",
@@ -228,45 +232,50 @@ fn api_server(config: &MachineConfig, facts: &HostFacts) -> LeafRequest {
         "kubernetes.default.svc",
         domain.as_str(),
     ];
-    let mut names = Names::new(service, &facts.addresses);
+    let mut names = SanBuilder::new(service, &facts.addresses);
     names.dns.insert(config.hostname().to_string());
     names.ips.insert(facts.node_ip);
     names
         .ips
         .extend(config.service_subnets().first().and_then(first_address));
     names.add_endpoint(config);
-    if config.node_load_balancer() {
+    if config.has_node_load_balancer() {
         names.add_loopback();
     }
     names.ips.extend(config.virtual_ips());
     names.add(&config.api_server().cert_sans);
-    names.into_request("kube-apiserver", Vec::new(), Usage::Server)
+    names.into_request("kube-apiserver", Vec::new(), TlsUsage::Server)
 }
 
 /// Whether a control plane's kubelet connects only to the API server on the same machine. With a
 /// node-local load balancer it uses that instead, and keeps working while the local API server is
 /// not ready.
 #[must_use]
-pub fn kubelet_keeps_to_its_own(config: &MachineConfig) -> bool {
-    gates::KUBELET_LOCAL_API_SERVER.holds(*config.kubernetes_version())
-        && !config.node_load_balancer()
+pub fn kubelet_uses_local_api(config: &MachineConfig) -> bool {
+    gates::KUBELET_LOCAL_API_SERVER.applies_to(*config.kubernetes_version())
+        && !config.has_node_load_balancer()
 }
 
-fn kubeconfigs(config: &MachineConfig, facts: &HostFacts) -> Vec<Leaf> {
+fn kubeconfig_leaves(config: &MachineConfig, facts: &HostFacts) -> Vec<LeafSpec> {
     let version = *config.kubernetes_version();
-    let everyone = config.control_plane_endpoint().url();
+    let endpoint_url = config.control_plane_endpoint().url();
     // The controller manager and the scheduler use the local API server, which has their own
     // version.
-    let port = API_PORT;
+    let port = API_SERVER_PORT;
     let local = format!("https://{}", std::net::SocketAddr::new(facts.node_ip, port));
-    let kubelet_server = if kubelet_keeps_to_its_own(config) {
+    let kubelet_server = if kubelet_uses_local_api(config) {
         local.clone()
     } else {
         api_url(config)
     };
     let node = node_user(config.hostname().as_str());
     let mut table = vec![
-        ("admin.conf", "kubernetes-admin", groups::ADMIN, &everyone),
+        (
+            "admin.conf",
+            "kubernetes-admin",
+            groups::ADMIN,
+            &endpoint_url,
+        ),
         (
             "kubelet.conf",
             node.as_str(),
@@ -276,33 +285,33 @@ fn kubeconfigs(config: &MachineConfig, facts: &HostFacts) -> Vec<Leaf> {
         (
             "controller-manager.conf",
             "system:kube-controller-manager",
-            groups::NOBODY,
+            groups::NO_GROUP,
             &local,
         ),
         (
             "scheduler.conf",
             "system:kube-scheduler",
-            groups::NOBODY,
+            groups::NO_GROUP,
             &local,
         ),
     ];
     // kubeadm writes this file on the first node only. Here all control planes are equal, and each
     // already holds the CA key, which grants more.
-    if gates::CLUSTER_ADMINS_GROUP.holds(version) {
+    if gates::CLUSTER_ADMINS_GROUP.applies_to(version) {
         let user = "kubernetes-super-admin";
         table.insert(
             1,
-            ("super-admin.conf", user, groups::SUPER_ADMIN, &everyone),
+            ("super-admin.conf", user, groups::SUPER_ADMIN, &endpoint_url),
         );
     }
     table
         .into_iter()
-        .map(|(name, user, groups, server)| Leaf {
+        .map(|(name, user, groups, server)| LeafSpec {
             name,
-            authority: AuthorityKind::Kubernetes,
-            request: client(user, groups, version),
-            place: Place::Kubeconfig {
-                path: format!("{KUBERNETES}/{name}"),
+            authority: CaKind::Kubernetes,
+            request: client_request(user, groups, version),
+            place: LeafLocation::Kubeconfig {
+                path: format!("{KUBERNETES_DIR}/{name}"),
                 server: server.clone(),
                 user: user.to_owned(),
                 cluster: config.cluster_name().to_owned(),
@@ -311,12 +320,16 @@ fn kubeconfigs(config: &MachineConfig, facts: &HostFacts) -> Vec<Leaf> {
         .collect()
 }
 
-fn client(
+fn client_request(
     common_name: &str,
     table: &[(u16, u16, Option<&'static str>)],
     version: KubernetesVersion,
-) -> LeafRequest {
-    Names::default().into_request(common_name, groups::of(table, version), Usage::Client)
+) -> LeafCertificateSpec {
+    SanBuilder::default().into_request(
+        common_name,
+        groups::for_version(table, version),
+        TlsUsage::Client,
+    )
 }
 
 /// Returns the first address of the Service range, which belongs to the `kubernetes` Service.
@@ -330,12 +343,12 @@ fn first_address(range: &machine_config::IpNet) -> Option<IpAddr> {
 
 /// A builder for a certificate's subject alternative names.
 #[derive(Default)]
-struct Names {
+struct SanBuilder {
     dns: BTreeSet<String>,
     ips: BTreeSet<IpAddr>,
 }
 
-impl Names {
+impl SanBuilder {
     fn new<'a>(dns: impl IntoIterator<Item = &'a str>, ips: &[IpAddr]) -> Self {
         let dns = dns.into_iter().map(str::to_owned).collect();
         Self {
@@ -344,11 +357,11 @@ impl Names {
         }
     }
 
-    fn add(&mut self, sans: &[San]) {
+    fn add(&mut self, sans: &[SubjectAltName]) {
         for san in sans {
             match san {
-                San::Dns(name) => drop(self.dns.insert(name.clone())),
-                San::Ip(ip) => drop(self.ips.insert(*ip)),
+                SubjectAltName::Dns(name) => drop(self.dns.insert(name.clone())),
+                SubjectAltName::Ip(ip) => drop(self.ips.insert(*ip)),
             }
         }
     }
@@ -370,15 +383,15 @@ impl Names {
         self,
         common_name: &str,
         organizations: Vec<String>,
-        usage: Usage,
-    ) -> LeafRequest {
-        LeafRequest {
+        usage: TlsUsage,
+    ) -> LeafCertificateSpec {
+        LeafCertificateSpec {
             common_name: common_name.to_owned(),
             organizations,
             usage,
             dns: self.dns,
             ips: self.ips,
-            lifetime: Lifetime::LEAF,
+            lifetime: CertificateLifetime::LEAF,
         }
     }
 }

@@ -1,22 +1,23 @@
 //! Renders the systemd-networkd files for virtual interfaces: bonds, VLANs, bridges and VRFs.
 
-use machine_config::{Interface, InterfaceSelector, Made, Network};
+use machine_config::{Interface, InterfaceSelector, NetworkSettings, VirtualLink};
 
 use super::network::{line, section};
 use crate::files::RenderedFile;
 
 /// The parts of a `.netdev` file's path before and after the interface name.
-const MAKES: [&str; 2] = ["/etc/systemd/network/10-machined-", ".netdev"];
+const NETDEV_PATH_PARTS: [&str; 2] = ["/etc/systemd/network/10-machined-", ".netdev"];
 
 /// Returns the interface that the `.netdev` file at `path` creates, or `None` for other files. The
 /// agent must delete the interface together with the file, because networkd does not.
-pub(crate) fn made_by(path: &str) -> Option<&str> {
-    path.strip_prefix(MAKES[0])?.strip_suffix(MAKES[1])
+pub(crate) fn netdev_interface_name(path: &str) -> Option<&str> {
+    path.strip_prefix(NETDEV_PATH_PARTS[0])?
+        .strip_suffix(NETDEV_PATH_PARTS[1])
 }
 
 /// Returns the name of a virtual interface, or `None` for a physical interface.
-pub(super) fn name(interface: &Interface) -> Option<&str> {
-    match (&interface.made, &interface.selector) {
+pub(super) fn virtual_interface_name(interface: &Interface) -> Option<&str> {
+    match (&interface.virtual_link, &interface.selector) {
         (Some(_), InterfaceSelector::Name(name)) => Some(name),
         _ => None,
     }
@@ -24,22 +25,30 @@ pub(super) fn name(interface: &Interface) -> Option<&str> {
 
 /// Renders the `.netdev` file of each virtual interface, and a `.network` file for each member NIC
 /// that has no entry of its own.
-pub(super) fn files(network: &Network) -> Vec<RenderedFile> {
+pub(super) fn virtual_interface_files(network: &NetworkSettings) -> Vec<RenderedFile> {
     let mut files = Vec::new();
     for interface in &network.interfaces {
-        let (Some(made), Some(name)) = (&interface.made, name(interface)) else {
+        let (Some(kind), Some(name)) = (&interface.virtual_link, virtual_interface_name(interface))
+        else {
             continue;
         };
-        let path = MAKES.join(name);
-        files.push(RenderedFile::public(path, device(name, made)));
-        let entry =
-            |which: &InterfaceSelector| network.interfaces.iter().any(|one| one.selector == *which);
-        let cards = made.members().iter().filter(|member| !entry(member));
-        for (place, card) in cards.enumerate() {
-            let path = format!("/etc/systemd/network/09-machined-{name}@{place}.network");
+        let path = NETDEV_PATH_PARTS.join(name);
+        files.push(RenderedFile::public(path, netdev_text(name, kind)));
+        let has_own_entry = |selector: &InterfaceSelector| {
+            network
+                .interfaces
+                .iter()
+                .any(|other| other.selector == *selector)
+        };
+        let nics = kind
+            .members()
+            .iter()
+            .filter(|member| !has_own_entry(member));
+        for (index, nic) in nics.enumerate() {
+            let path = format!("/etc/systemd/network/09-machined-{name}@{index}.network");
             files.push(RenderedFile::public(
                 path,
-                member(card, made, name, interface.mtu),
+                member_network_text(nic, kind, name, interface.mtu),
             ));
         }
     }
@@ -48,44 +57,45 @@ pub(super) fn files(network: &Network) -> Vec<RenderedFile> {
 
 /// Returns the `[Network]` settings that attach `interface` to the VLANs, bond, bridge or VRF on
 /// top of it.
-pub(super) fn above<'a>(
+pub(super) fn upper_device_settings<'a>(
     interface: &Interface,
-    network: &'a Network,
+    network: &'a NetworkSettings,
 ) -> Vec<(&'static str, &'a str)> {
     let others = network.interfaces.iter();
-    let all = others.filter_map(|other| Some((other.made.as_ref()?, name(other)?)));
-    all.filter_map(|(made, name)| match made {
-        Made::Vlan { link, .. } => (*link == interface.selector).then_some(("VLAN", name)),
-        made => {
-            let has = made.members().contains(&interface.selector);
-            has.then_some((master(made), name))
+    let all = others
+        .filter_map(|other| Some((other.virtual_link.as_ref()?, virtual_interface_name(other)?)));
+    all.filter_map(|(kind, name)| match kind {
+        VirtualLink::Vlan { link, .. } => (*link == interface.selector).then_some(("VLAN", name)),
+        kind => {
+            let is_member = kind.members().contains(&interface.selector);
+            is_member.then_some((networkd_kind(kind), name))
         }
     })
     .collect()
 }
 
-const fn master(made: &Made) -> &'static str {
-    match made {
-        Made::Bond(_) => "Bond",
-        Made::Bridge(_) => "Bridge",
-        Made::Vlan { .. } => "VLAN",
-        Made::Vrf { .. } => "VRF",
+const fn networkd_kind(kind: &VirtualLink) -> &'static str {
+    match kind {
+        VirtualLink::Bond(_) => "Bond",
+        VirtualLink::Bridge(_) => "Bridge",
+        VirtualLink::Vlan { .. } => "VLAN",
+        VirtualLink::Vrf { .. } => "VRF",
     }
 }
 
-fn device(name: &str, made: &Made) -> String {
+fn netdev_text(name: &str, kind: &VirtualLink) -> String {
     let mut text = String::from("[NetDev]\n");
     line(&mut text, "Name", name);
-    line(&mut text, "Kind", master(made).to_ascii_lowercase());
+    line(&mut text, "Kind", networkd_kind(kind).to_ascii_lowercase());
     // Otherwise networkd derives a MAC address from the interface name and the machine ID, and DHCP
     // assigns a different IP address than it gives to the NIC.
-    if let Some(InterfaceSelector::HardwareAddress(address)) = made.members().first()
-        && !matches!(made, Made::Vrf { .. })
+    if let Some(InterfaceSelector::HardwareAddress(address)) = kind.members().first()
+        && !matches!(kind, VirtualLink::Vrf { .. })
     {
         line(&mut text, "MACAddress", address);
     }
-    match made {
-        Made::Bond(bond) => {
+    match kind {
+        VirtualLink::Bond(bond) => {
             section(&mut text, "Bond");
             line(&mut text, "Mode", bond.mode);
             // Without link monitoring, a NIC that has lost its link stays in use.
@@ -97,24 +107,29 @@ fn device(name: &str, made: &Made) -> String {
                 line(&mut text, "LACPTransmitRate", rate);
             }
         }
-        Made::Vlan { id, .. } => {
+        VirtualLink::Vlan { id, .. } => {
             section(&mut text, "VLAN");
             line(&mut text, "Id", id);
         }
-        Made::Vrf { table, .. } => {
+        VirtualLink::Vrf { table, .. } => {
             section(&mut text, "VRF");
             line(&mut text, "Table", table);
         }
-        Made::Bridge(_) => {}
+        VirtualLink::Bridge(_) => {}
     }
     text
 }
 
 /// Renders the `.network` file for a member NIC of a bond or bridge. It matches on the permanent
 /// MAC address, because the NIC's current address may be that of the bond or bridge.
-fn member(card: &InterfaceSelector, made: &Made, name: &str, mtu: Option<u32>) -> String {
+fn member_network_text(
+    nic: &InterfaceSelector,
+    kind: &VirtualLink,
+    name: &str,
+    mtu: Option<u32>,
+) -> String {
     let mut text = String::from("[Match]\n");
-    match card {
+    match nic {
         InterfaceSelector::Name(name) => line(&mut text, "Name", name),
         InterfaceSelector::HardwareAddress(address) => {
             line(&mut text, "PermanentMACAddress", address);
@@ -127,7 +142,7 @@ fn member(card: &InterfaceSelector, made: &Made, name: &str, mtu: Option<u32>) -
         line(&mut text, "MTUBytes", mtu);
     }
     section(&mut text, "Network");
-    line(&mut text, master(made), name);
+    line(&mut text, networkd_kind(kind), name);
     line(&mut text, "LinkLocalAddressing", "no");
     text
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use machine_config::{
-    ComponentSource, KubernetesVersion, MachineConfig, Taint, TaintEffect, WORKER_ROLE,
+    ComponentSource, KubernetesVersion, MachineConfig, Taint, TaintEffect, WORKER_ROLE_LABEL,
 };
 
 use super::gates;
@@ -14,7 +14,7 @@ use super::gates;
 /// them, because kubelet sets its share only at first registration and may not set role labels at
 /// all.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct NodeMarks {
+pub struct NodeMetadata {
     pub labels: BTreeMap<String, String>,
     pub annotations: BTreeMap<String, String>,
     pub taints: Vec<Taint>,
@@ -27,7 +27,7 @@ pub struct NodeMarks {
 /// unchanged.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
 #[serde(into = "Shown")]
-pub struct NodeChange {
+pub struct NodePatch {
     /// The labels to set, or to remove if the value is `None`.
     pub labels: BTreeMap<String, Option<String>>,
     /// The annotations to set, or to remove if the value is `None`.
@@ -50,21 +50,21 @@ struct Shown {
     untaint: Vec<(String, String)>,
 }
 
-impl From<NodeChange> for Shown {
-    fn from(change: NodeChange) -> Self {
-        let apart = |all: BTreeMap<String, Option<String>>| {
-            let (set, gone): (Vec<_>, Vec<_>) =
+impl From<NodePatch> for Shown {
+    fn from(change: NodePatch) -> Self {
+        let split = |all: BTreeMap<String, Option<String>>| {
+            let (set, removed): (Vec<_>, Vec<_>) =
                 all.into_iter().partition(|(_, value)| value.is_some());
             let set = set
                 .into_iter()
                 .filter_map(|(key, value)| Some((key, value?)));
             (
                 set.collect(),
-                gone.into_iter().map(|(key, _)| key).collect(),
+                removed.into_iter().map(|(key, _)| key).collect(),
             )
         };
-        let (labels, unlabel) = apart(change.labels);
-        let (annotations, unannotate) = apart(change.annotations);
+        let (labels, unlabel) = split(change.labels);
+        let (annotations, unannotate) = split(change.annotations);
         Self {
             labels,
             annotations,
@@ -78,13 +78,13 @@ impl From<NodeChange> for Shown {
 
 /// The annotation that lists the labels, annotations and taints that came from the machine config.
 /// Only these are removed when the config no longer has them.
-pub const FROM_CONFIG: &str = "machined/from-config";
+pub const FROM_CONFIG_ANNOTATION: &str = "machined/from-config";
 
 /// The value of [`FROM_CONFIG_ANNOTATION`]: the keys of the node metadata that came from the
 /// machine config.
 #[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct FromConfig {
+pub struct ConfigManagedKeys {
     /// The keys of the labels that the config set.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub labels: Vec<String>,
@@ -96,50 +96,51 @@ pub struct FromConfig {
     pub taints: Vec<(String, String)>,
 }
 
-impl FromConfig {
+impl ConfigManagedKeys {
     /// Parses the keys from a node's annotations. A missing or invalid annotation gives empty
     /// lists.
     #[must_use]
-    pub fn read(annotations: &BTreeMap<String, String>) -> Self {
-        let said = annotations.get(FROM_CONFIG);
-        said.and_then(|text| serde_json::from_str(text).ok())
+    pub fn from_annotations(annotations: &BTreeMap<String, String>) -> Self {
+        let annotation = annotations.get(FROM_CONFIG_ANNOTATION);
+        annotation
+            .and_then(|text| serde_json::from_str(text).ok())
             .unwrap_or_default()
     }
 }
 
-const ROLE: &str = "node-role.kubernetes.io/control-plane";
-const OLD_ROLE: &str = "node-role.kubernetes.io/master";
+const CONTROL_PLANE_ROLE: &str = "node-role.kubernetes.io/control-plane";
+const LEGACY_MASTER_ROLE: &str = "node-role.kubernetes.io/master";
 /// The annotation with which a worker asks the control planes to set its role label. Its value is
 /// the requested label value.
-pub const ASKS_ROLE: &str = "machined/worker-role";
+pub const WORKER_ROLE_ANNOTATION: &str = "machined/worker-role";
 /// The value of [`WORKER_ROLE_ANNOTATION`] that requests removal of the role label. It is not a
 /// valid label value, so it cannot be mistaken for one.
-pub const NO_ROLE: &str = "-";
-const NO_LOAD_BALANCER: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
+pub const REMOVE_WORKER_ROLE: &str = "-";
+const EXCLUDE_FROM_LB_LABEL: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
 
 /// Returns the node's labels, annotations and taints: those that kubeadm sets for this role and
 /// Kubernetes version, plus the user's.
 #[must_use]
-pub fn node_marks(config: &MachineConfig) -> NodeMarks {
+pub fn node_metadata(config: &MachineConfig) -> NodeMetadata {
     let version = *config.kubernetes_version();
     let mut labels = BTreeMap::new();
     if config.role().is_control_plane() {
-        labels.insert(ROLE.to_owned(), String::new());
-        if gates::MASTER_LABEL.holds(version) {
-            labels.insert(OLD_ROLE.to_owned(), String::new());
+        labels.insert(CONTROL_PLANE_ROLE.to_owned(), String::new());
+        if gates::MASTER_LABEL.applies_to(version) {
+            labels.insert(LEGACY_MASTER_ROLE.to_owned(), String::new());
         }
-        if gates::EXCLUDE_FROM_LOAD_BALANCERS.holds(version) {
-            labels.insert(NO_LOAD_BALANCER.to_owned(), String::new());
+        if gates::EXCLUDE_FROM_LOAD_BALANCERS.applies_to(version) {
+            labels.insert(EXCLUDE_FROM_LB_LABEL.to_owned(), String::new());
         }
     }
     labels.extend(config.kubelet().labels.clone());
     let mut annotations = config.kubelet().annotations.clone();
     if !config.role().is_control_plane()
-        && let Some(value) = labels.remove(WORKER_ROLE)
+        && let Some(value) = labels.remove(WORKER_ROLE_LABEL)
     {
-        annotations.insert(ASKS_ROLE.to_owned(), value);
+        annotations.insert(WORKER_ROLE_ANNOTATION.to_owned(), value);
     }
-    let own = FromConfig {
+    let managed = ConfigManagedKeys {
         labels: config
             .kubelet()
             .labels
@@ -161,22 +162,22 @@ pub fn node_marks(config: &MachineConfig) -> NodeMarks {
             Vec::new()
         },
     };
-    if own != FromConfig::default()
-        && let Ok(text) = serde_json::to_string(&own)
+    if managed != ConfigManagedKeys::default()
+        && let Ok(text) = serde_json::to_string(&managed)
     {
-        annotations.insert(FROM_CONFIG.to_owned(), text);
+        annotations.insert(FROM_CONFIG_ANNOTATION.to_owned(), text);
     }
-    let taints = taints(config);
-    let named = |key: &&str| taints.iter().any(|taint| taint.key == *key);
+    let taints = permanent_taints(config);
+    let has_taint = |key: &&str| taints.iter().any(|taint| taint.key == *key);
     let untainted = if config.role().is_control_plane() {
-        [OLD_ROLE, ROLE]
+        [LEGACY_MASTER_ROLE, CONTROL_PLANE_ROLE]
             .into_iter()
-            .filter(|key| !named(key))
+            .filter(|key| !has_taint(key))
             .collect()
     } else {
         Vec::new()
     };
-    NodeMarks {
+    NodeMetadata {
         labels,
         annotations,
         taints,
@@ -186,7 +187,7 @@ pub fn node_marks(config: &MachineConfig) -> NodeMarks {
 
 /// Returns the node's permanent taints. The node registers with them, so that no pod is scheduled
 /// on a control plane before it is tainted.
-pub(super) fn taints(config: &MachineConfig) -> Vec<Taint> {
+pub(super) fn permanent_taints(config: &MachineConfig) -> Vec<Taint> {
     let version = *config.kubernetes_version();
     let mut taints = config.kubelet().taints.clone();
     if !config.role().is_control_plane() || config.allow_scheduling_on_control_planes() {
@@ -211,8 +212,8 @@ pub const DNS_NOT_READY: &str = "machined/dns-not-ready";
 /// Returns the taints with which a node registers. A schedulable control plane also gets
 /// [`DNS_NOT_READY`]: a cluster's first node receives pods as soon as it is Ready, before DNS
 /// works. Workers do not need it, because their pods use the control planes' CoreDNS meanwhile.
-pub(super) fn first_taints(config: &MachineConfig) -> Vec<Taint> {
-    let mut taints = taints(config);
+pub(super) fn registration_taints(config: &MachineConfig) -> Vec<Taint> {
+    let mut taints = permanent_taints(config);
     // The taint is safe only if everything that DNS needs tolerates all taints. This holds for the
     // bundled CoreDNS with the built-in network.
     if config.role().is_control_plane()
@@ -233,25 +234,29 @@ pub(super) fn first_taints(config: &MachineConfig) -> Vec<Taint> {
 /// Returns the keys of the taints that a control plane node has in this Kubernetes version.
 pub(super) fn role_taint_keys(version: KubernetesVersion) -> impl Iterator<Item = &'static str> {
     [
-        (gates::MASTER_TAINT, OLD_ROLE),
-        (gates::CONTROL_PLANE_TAINT, ROLE),
+        (gates::MASTER_TAINT, LEGACY_MASTER_ROLE),
+        (gates::CONTROL_PLANE_TAINT, CONTROL_PLANE_ROLE),
     ]
     .into_iter()
-    .filter(move |(gate, _)| gate.holds(version))
+    .filter(move |(gate, _)| gate.applies_to(version))
     .map(|(_, key)| key)
 }
 
 /// Returns the keys of the taints that pods on control planes must tolerate. The new key is
 /// tolerated before nodes have it, and the old key for one version longer, because nodes are
 /// upgraded one at a time.
-pub(super) fn role_keys(version: KubernetesVersion) -> impl Iterator<Item = &'static str> {
-    let old = gates::MASTER_TOLERATION.holds(version).then_some(OLD_ROLE);
-    old.into_iter().chain([ROLE])
+pub(super) fn role_toleration_keys(
+    version: KubernetesVersion,
+) -> impl Iterator<Item = &'static str> {
+    let old = gates::MASTER_TOLERATION
+        .applies_to(version)
+        .then_some(LEGACY_MASTER_ROLE);
+    old.into_iter().chain([CONTROL_PLANE_ROLE])
 }
 
 /// The labels in Kubernetes' own domains that a kubelet may set on its node. kubelet refuses to
 /// start with any other label in those domains.
-const ALLOWED: [&str; 10] = [
+const KUBELET_ALLOWED_LABELS: [&str; 10] = [
     "kubernetes.io/hostname",
     "kubernetes.io/arch",
     "kubernetes.io/os",
@@ -269,16 +274,18 @@ pub(super) fn kubelet_may_set(label: &str) -> bool {
     let Some((domain, _)) = label.split_once('/') else {
         return true;
     };
-    let below = |parent: &str| {
+    let is_in_domain = |parent: &str| {
         domain == parent
             || domain
                 .strip_suffix(parent)
                 .is_some_and(|rest| rest.ends_with('.'))
     };
-    if !below("kubernetes.io") && !below("k8s.io") {
+    if !is_in_domain("kubernetes.io") && !is_in_domain("k8s.io") {
         return true;
     }
-    below("kubelet.kubernetes.io") || below("node.kubernetes.io") || ALLOWED.contains(&label)
+    is_in_domain("kubelet.kubernetes.io")
+        || is_in_domain("node.kubernetes.io")
+        || KUBELET_ALLOWED_LABELS.contains(&label)
 }
 
 #[cfg(test)]
@@ -297,8 +304,8 @@ mod tests {
         }
         assert!(kubelet_may_set("topology.kubernetes.io/zone"));
         for refused in [
-            ROLE,
-            OLD_ROLE,
+            CONTROL_PLANE_ROLE,
+            LEGACY_MASTER_ROLE,
             "node-restriction.kubernetes.io/x",
             "x.k8s.io/y",
         ] {

@@ -5,7 +5,7 @@
 //! their reasons in `tests/conformance/differences/`.
 
 mod args;
-mod authorities;
+mod ca;
 mod cni;
 mod containerd;
 mod dns;
@@ -22,7 +22,7 @@ mod images;
 mod keepalived;
 mod kubeconfig;
 mod kubelet;
-mod leaf_fitness;
+mod leaf_check;
 mod leaves;
 pub(crate) mod links;
 mod marks;
@@ -39,62 +39,66 @@ mod yaml;
 
 use std::fmt::Display;
 
-pub use authorities::{BOOTSTRAP_KUBECONFIG, authorities};
-pub use cni::cni;
+pub use ca::{BOOTSTRAP_KUBECONFIG, ca_files};
+pub use cni::cni_config;
 pub(crate) use cni::with_chained_plugins;
 pub use containerd::HOSTS_MARKER;
-pub(crate) use containerd::REGISTRIES;
-pub use containerd::containerd;
-pub use dns::dns_forward;
+pub(crate) use containerd::REGISTRY_HOSTS_DIR;
+pub use containerd::containerd_files;
+pub use dns::dns_forward_file;
 pub use egress::proxy_for;
-pub(crate) use egress::{TRUSTED, trusted};
-pub use encryption::{ENCRYPTED, encryption};
+pub(crate) use egress::{TRUSTED_CAS_FILE, trusted_cas_file};
+pub use encryption::{ENCRYPTED_SECRET_PREFIX, encryption_config};
 pub use etcd::{
-    CLIENT_PORT as ETCD_CLIENT_PORT, ETCD_ARGUMENTS, ETCD_DATA, EtcdWish, etcd_endpoints,
-    etcd_file, etcd_peer_url,
+    ETCD_CLIENT_PORT, ETCD_DATA_DIR, ETCD_ENV_FILE, EtcdStartMode, etcd_peer_url, etcd_start_file,
+    remote_etcd_endpoints,
 };
-pub use firewall::{MACHINE_API_PORT, firewall, leaving_set};
-pub use haproxy::{LOAD_BALANCER_PORT, api_url, haproxy};
-pub(crate) use hardware::{ISCSI, UDEV_RULES};
-pub use hardware::{KERNEL_ARGUMENTS, SWAP, WATCHDOG, kernel_arguments};
-pub use host::host;
-pub(crate) use host::host_with_network;
-pub(crate) use host::{MODULE_PARAMETERS, module_names, sysctl_names};
-pub use images::{EMBEDDED_BINARIES, EMBEDDED_ETCD, etcd_path, etcd_version, older_etcd};
-pub use keepalived::{READYZ, UNREADY_FILE, keepalived};
+pub use firewall::{MACHINE_API_PORT, firewall_rules, releasing_vip_set_name};
+pub use haproxy::{LOAD_BALANCER_PORT, api_url, haproxy_files};
+pub(crate) use hardware::{ISCSI_INITIATOR_FILE, UDEV_RULES_FILE};
+pub use hardware::{KERNEL_CMDLINE_FILE, SWAP_SIZE_FILE, WATCHDOG_FILE, kernel_cmdline_file};
+pub use host::host_files;
+pub(crate) use host::host_files_with_network;
+pub(crate) use host::{MODULE_PARAMETERS_FILE, module_names, sysctl_names};
+pub use images::{
+    EMBEDDED_BINARIES, EMBEDDED_ETCD_MINOR, etcd_path_env_line, etcd_version, older_etcd_dir,
+};
+pub use keepalived::{READYZ_ENV_FILE, UNREADY_FILE, keepalived_files};
 pub use kubeconfig::{bootstrap_kubeconfig, kubeconfig};
-pub use kubelet::kubelet;
-pub use leaf_fitness::Why;
+pub use kubelet::kubelet_files;
+pub use leaf_check::ReissueReason;
 pub use leaves::{
-    API_SERVER, KUBELET_SERVER, Leaf, Place, cluster_admin_kubeconfig, kubelet_keeps_to_its_own,
-    kubelet_leaf, leaves, machine_api_leaf, node_user,
+    API_SERVER_LEAF, KUBELET_SERVING_LEAF, LeafLocation, LeafSpec, cluster_admin_kubeconfig,
+    kubelet_leaf, kubelet_uses_local_api, leaf_specs, machine_api_leaf, node_user,
 };
 pub use marks::{
-    ASKS_ROLE, DNS_NOT_READY, FROM_CONFIG, FromConfig, NO_ROLE, NodeChange, NodeMarks, node_marks,
+    ConfigManagedKeys, DNS_NOT_READY, FROM_CONFIG_ANNOTATION, NodeMetadata, NodePatch,
+    REMOVE_WORKER_ROLE, WORKER_ROLE_ANNOTATION, node_metadata,
 };
-pub use network::network;
+pub use network::network_files;
 pub(crate) use objects::rfc3339;
 pub use objects::{
-    Applied, BootstrapToken, Earlier, Fate, IF_CHANGED, KEEP, Kept, LeftOut, ManifestError,
-    TOKEN_LIFETIME, TOKEN_TYPE, TOKEN_USAGES, TokenFault, cluster_objects, fate, is_token_id,
-    join_command, kept, left_out, object_key, place_of, token_object, unwanted_objects,
-    user_objects,
+    AppliedDigests, ApplyDecision, BootstrapToken, ClusterOwnedObject, DroppedObject,
+    EarlierConfig, IF_CHANGED_ANNOTATION, IF_CHANGED_KEEP, InvalidTokenError, ManifestError,
+    TOKEN_LIFETIME, TOKEN_SECRET_TYPE, TOKEN_USAGES, cluster_objects, cluster_owned_objects,
+    decide_apply, dropped_objects, find_manifest_path, is_token_id, join_command, object_key,
+    token_secret_name, unwanted_objects, user_objects,
 };
-pub use pod::{MANIFESTS, anew};
-pub use pod_cidrs::{leads_by_lease, next_pod_cidrs};
-pub use program_files::program_files;
-pub use static_pods::{CONTROLLERS, static_pods};
-pub(crate) use syslog::SYSLOG;
-pub use volumes::VOLUMES;
+pub use pod::{STATIC_POD_DIR, with_salted_uid};
+pub use pod_cidrs::{next_pod_cidrs, uses_default_leader_lease};
+pub use program_files::render_component_files;
+pub use static_pods::{LEADER_ELECTED_COMPONENTS, render_static_pods};
+pub(crate) use syslog::SYSLOG_FILES;
+pub use volumes::VOLUMES_FILE;
 pub use yaml::to_yaml;
 
 /// The directory of Kubernetes' config files and kubeconfigs.
-pub const KUBERNETES: &str = "/etc/kubernetes";
+pub const KUBERNETES_DIR: &str = "/etc/kubernetes";
 /// The directory of Kubernetes' certificates and keys.
-pub const PKI: &str = "/etc/kubernetes/pki";
+pub const PKI_DIR: &str = "/etc/kubernetes/pki";
 /// The port on which every API server listens. A load balancer in front of the API servers may use
 /// another port.
-pub const API_PORT: u16 = 6443;
+pub const API_SERVER_PORT: u16 = 6443;
 
 /// Joins values with commas, for use in a single command-line argument.
 fn join(values: impl IntoIterator<Item = impl Display>) -> String {

@@ -2,21 +2,21 @@
 
 use std::fmt::Write;
 
-use machine_config::{Interface, InterfaceSelector, Network};
+use machine_config::{Interface, InterfaceSelector, NetworkSettings};
 
 use super::{join, links};
 use crate::files::RenderedFile;
 
 /// Renders one `.network` file per interface, plus the DNS and NTP settings if the config has any.
 #[must_use]
-pub fn network(network: &Network) -> Vec<RenderedFile> {
-    let mut files = links::files(network);
-    for (place, interface) in network.interfaces.iter().enumerate() {
+pub fn network_files(network: &NetworkSettings) -> Vec<RenderedFile> {
+    let mut files = links::virtual_interface_files(network);
+    for (index, interface) in network.interfaces.iter().enumerate() {
         // networkd uses the first matching file in name order, so the index is zero-padded. Virtual
         // interfaces sort first, because a pattern such as `en*` could match them too.
-        let path = match links::name(interface) {
+        let path = match links::virtual_interface_name(interface) {
             Some(name) => format!("/etc/systemd/network/09-machined-{name}.network"),
-            None => format!("/etc/systemd/network/10-machined-{place:02}.network"),
+            None => format!("/etc/systemd/network/10-machined-{index:02}.network"),
         };
         files.push(RenderedFile::public(
             path,
@@ -25,17 +25,21 @@ pub fn network(network: &Network) -> Vec<RenderedFile> {
     }
     let mut resolve = String::new();
     if !network.nameservers.is_empty() {
-        line(&mut resolve, "DNS", words(&network.nameservers));
+        line(&mut resolve, "DNS", join_with_spaces(&network.nameservers));
     }
     if !network.search_domains.is_empty() {
-        line(&mut resolve, "Domains", words(&network.search_domains));
+        line(
+            &mut resolve,
+            "Domains",
+            join_with_spaces(&network.search_domains),
+        );
     }
     if !resolve.is_empty() {
         let path = "/etc/systemd/resolved.conf.d/90-machined.conf";
         files.push(RenderedFile::public(path, format!("[Resolve]\n{resolve}")));
     }
     if !network.time_servers.is_empty() {
-        let servers = words(&network.time_servers);
+        let servers = join_with_spaces(&network.time_servers);
         let path = "/etc/systemd/timesyncd.conf.d/90-machined.conf";
         files.push(RenderedFile::public(
             path,
@@ -45,11 +49,11 @@ pub fn network(network: &Network) -> Vec<RenderedFile> {
     files
 }
 
-fn words<T: std::fmt::Display>(values: &[T]) -> String {
+fn join_with_spaces<T: std::fmt::Display>(values: &[T]) -> String {
     join(values).replace(',', " ")
 }
 
-fn interface_file(interface: &Interface, network: &Network) -> String {
+fn interface_file(interface: &Interface, network: &NetworkSettings) -> String {
     let mut text = String::from("[Match]\n");
     // Bridges and VLANs on top of a NIC may share its MAC address, so match only the physical NIC.
     match &interface.selector {
@@ -61,35 +65,38 @@ fn interface_file(interface: &Interface, network: &Network) -> String {
         }
         InterfaceSelector::Driver(driver) => line(&mut text, "Driver", driver),
     }
-    let asks_ipv6 = interface.dhcp && interface.dhcp_ipv6;
+    let uses_dhcpv6 = interface.dhcp && interface.dhcp_ipv6;
     if let Some(mtu) = interface.mtu {
         section(&mut text, "Link");
         line(&mut text, "MTUBytes", mtu);
     }
     section(&mut text, "Network");
-    let asks = if interface.dhcp && !asks_ipv6 {
+    let dhcp_mode = if interface.dhcp && !uses_dhcpv6 {
         "ipv4"
-    } else if asks_ipv6 && !interface.dhcp_ipv4 {
+    } else if uses_dhcpv6 && !interface.dhcp_ipv4 {
         "ipv6"
     } else {
         yes_no(interface.dhcp)
     };
-    line(&mut text, "DHCP", asks);
+    line(&mut text, "DHCP", dhcp_mode);
     // When the file changes, keep what other programs added to the interface, such as the virtual
     // IP and the next hops of routing daemons.
     line(&mut text, "KeepConfiguration", "static");
-    let (above, addresses) = (links::above(interface, network), &interface.addresses);
+    let (upper_devices, addresses) = (
+        links::upper_device_settings(interface, network),
+        &interface.addresses,
+    );
     if !interface.dhcp && addresses.is_empty() {
         // The interface only carries other interfaces, so it needs no address.
         line(&mut text, "LinkLocalAddressing", "no");
     }
-    for (key, name) in above {
+    for (key, name) in upper_devices {
         line(&mut text, key, name);
     }
-    if interface.dhcp && !asks_ipv6 {
+    if interface.dhcp && !uses_dhcpv6 {
         line(&mut text, "IPv6AcceptRA", "no");
     }
-    if asks_ipv6 {
+    if uses_dhcpv6 {
         // With forwarding enabled, networkd acts as a router and would ignore router
         // advertisements.
         line(&mut text, "IPv6AcceptRA", "yes");
@@ -118,7 +125,7 @@ fn interface_file(interface: &Interface, network: &Network) -> String {
             line(&mut text, "RouteMetric", metric);
         }
     }
-    if asks_ipv6 {
+    if uses_dhcpv6 {
         let dns = yes_no(network.nameservers.is_empty());
         section(&mut text, "DHCPv6");
         line(&mut text, "DUIDType", "link-layer");
@@ -179,13 +186,14 @@ pub(super) fn line(text: &mut String, key: &str, value: impl std::fmt::Display) 
 #[cfg(test)]
 mod tests {
     /// The image's default network file, which applies to machines without a config.
-    const WITHOUT: &str =
+    const IMAGE_DEFAULT: &str =
         include_str!("../../../../image/tree/usr/lib/systemd/network/89-default.network");
 
     #[test]
-    fn a_seed_with_static_ipv4_and_automatic_ipv6_asks_for_no_ipv4_lease() {
+    fn cloud_init_seed_with_static_ipv4_and_slaac_disables_dhcpv4() {
         let seed = "version: 1\nconfig: [{type: physical, name: eth0, subnets: [{type: static, address: 192.0.2.11/24}, {type: ipv6_slaac}]}]";
-        let files = super::network(&machine_config::read_seed_network(seed.as_bytes()).unwrap());
+        let files =
+            super::network_files(&machine_config::read_seed_network(seed.as_bytes()).unwrap());
         let lines: Vec<_> = files[0].content.expose().lines().collect();
         for line in ["DHCP=ipv6", "IPv6AcceptRA=yes", "Address=192.0.2.11/24"] {
             assert!(lines.contains(&line), "{line} is not in {lines:?}");
@@ -193,19 +201,19 @@ mod tests {
     }
 
     #[test]
-    fn a_machine_asks_dhcp_with_a_config_as_it_does_without() {
+    fn configured_dhcp_settings_match_the_image_default() {
         let text = "apiVersion: machined/v1\nkind: MachineConfig\n\
             machine: {role: worker, hostname: w1, network: {interfaces: [{name: eth0, dhcp: true}]}}\n\
             cluster: {name: demo, id: 0123456789abcdef, controlPlaneEndpoint: 192.0.2.10, kubernetesVersion: v1.37.0}\n";
         let config = machine_config::read(text.as_bytes()).unwrap().config;
-        let files = super::network(config.network());
+        let files = super::network_files(config.network());
         let below_match = |text: &str| {
             let lines = text.lines().skip_while(|line| *line != "[Network]");
             let lines = lines.filter(|line| !line.starts_with('#'));
             lines.map(str::to_owned).collect::<Vec<_>>()
         };
-        let with = below_match(files[0].content.expose());
-        assert!(with.contains(&"DHCP=yes".to_owned()), "{with:?}");
-        assert_eq!(below_match(WITHOUT), with);
+        let rendered = below_match(files[0].content.expose());
+        assert!(rendered.contains(&"DHCP=yes".to_owned()), "{rendered:?}");
+        assert_eq!(below_match(IMAGE_DEFAULT), rendered);
     }
 }

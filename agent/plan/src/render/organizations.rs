@@ -12,13 +12,13 @@ const CLUSTER_ADMINS: Option<&str> = Some("kubeadm:cluster-admins");
 
 /// Rows of `(minor, patch, group)`, sorted by version. The last row that is not newer than the
 /// Kubernetes version applies.
-type Table = [(u16, u16, Option<&'static str>)];
+type GroupsByVersion = [(u16, u16, Option<&'static str>)];
 
 /// The group of the certificate in `admin.conf`.
-pub(super) const ADMIN: &Table = &[(0, 0, MASTERS), (29, 0, CLUSTER_ADMINS)];
+pub(super) const ADMIN: &GroupsByVersion = &[(0, 0, MASTERS), (29, 0, CLUSTER_ADMINS)];
 /// The group of the API server's client certificate for kubelets. Without a group, its permissions
 /// come from a binding to its user name, which `cluster_objects` creates for every version.
-pub(super) const KUBELET_CLIENT: &Table = &[
+pub(super) const KUBELET_CLIENT: &GroupsByVersion = &[
     (0, 0, MASTERS),
     (29, 0, CLUSTER_ADMINS),
     (33, 12, None),
@@ -30,16 +30,16 @@ pub(super) const KUBELET_CLIENT: &Table = &[
     (36, 1, None),
 ];
 /// The group of etcd client certificates. etcd itself ignores groups.
-pub(super) const ETCD_CLIENT: &Table = &[(0, 0, MASTERS), (29, 0, None)];
+pub(super) const ETCD_CLIENT: &GroupsByVersion = &[(0, 0, MASTERS), (29, 0, None)];
 /// The group of the certificate in `super-admin.conf`.
-pub(super) const SUPER_ADMIN: &Table = &[(0, 0, MASTERS)];
+pub(super) const SUPER_ADMIN: &GroupsByVersion = &[(0, 0, MASTERS)];
 /// The group of a kubelet's client certificate.
-pub(super) const NODES: &Table = &[(0, 0, Some("system:nodes"))];
+pub(super) const NODES: &GroupsByVersion = &[(0, 0, Some("system:nodes"))];
 /// For clients that are identified by user name only and have no group.
-pub(super) const NOBODY: &Table = &[];
+pub(super) const NO_GROUP: &GroupsByVersion = &[];
 
 /// Returns the organization (O) values for a certificate's subject in this Kubernetes version.
-pub(super) fn of(table: &Table, version: KubernetesVersion) -> Vec<String> {
+pub(super) fn for_version(table: &GroupsByVersion, version: KubernetesVersion) -> Vec<String> {
     let release = (version.minor(), version.patch());
     let row = table
         .iter()
@@ -56,7 +56,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn patch_releases_decide() {
+    fn certificate_groups_depend_on_the_kubernetes_patch_version() {
         let cases = [
             ("v1.20.2", "system:masters"),
             ("v1.28.15", "system:masters"),
@@ -73,32 +73,32 @@ mod tests {
         ];
         for (version, group) in cases {
             assert_eq!(
-                of(KUBELET_CLIENT, version.parse().unwrap()).join(","),
+                for_version(KUBELET_CLIENT, version.parse().unwrap()).join(","),
                 group,
                 "{version}"
             );
         }
         assert_eq!(
-            of(ETCD_CLIENT, "v1.28.0".parse().unwrap()),
+            for_version(ETCD_CLIENT, "v1.28.0".parse().unwrap()),
             ["system:masters"]
         );
-        assert!(of(ETCD_CLIENT, "v1.29.0".parse().unwrap()).is_empty());
+        assert!(for_version(ETCD_CLIENT, "v1.29.0".parse().unwrap()).is_empty());
         assert_eq!(
-            of(ADMIN, "v1.37.0".parse().unwrap()),
+            for_version(ADMIN, "v1.37.0".parse().unwrap()),
             ["kubeadm:cluster-admins"]
         );
-        assert!(of(NOBODY, "v1.20.0".parse().unwrap()).is_empty());
+        assert!(for_version(NO_GROUP, "v1.20.0".parse().unwrap()).is_empty());
     }
 
     #[test]
-    fn tables_are_sorted() {
+    fn certificate_group_tables_are_sorted_by_version() {
         for table in [
             ADMIN,
             KUBELET_CLIENT,
             ETCD_CLIENT,
             SUPER_ADMIN,
             NODES,
-            NOBODY,
+            NO_GROUP,
         ] {
             assert!(table.is_sorted_by_key(|(minor, patch, _)| (*minor, *patch)));
         }

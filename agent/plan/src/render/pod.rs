@@ -9,12 +9,12 @@ use serde_json::{Map, Value, json};
 use sha2::{Digest, Sha256};
 
 use super::gates;
-use super::images::Program;
+use super::images::ContainerBinary;
 use super::yaml::to_yaml;
-use crate::files::{Content, RenderedFile};
+use crate::files::{FileContent, RenderedFile};
 
 /// The directory from which kubelet reads static pod manifests.
-pub const MANIFESTS: &str = "/etc/kubernetes/manifests";
+pub const STATIC_POD_DIR: &str = "/etc/kubernetes/manifests";
 /// The name of the container port that probes refer to from Kubernetes 1.34.
 const PROBE_PORT: &str = "probe-port";
 /// The numeric value of the `system-node-critical` priority class.
@@ -22,9 +22,9 @@ const SYSTEM_NODE_CRITICAL: u32 = 2_000_001_000;
 
 /// The host paths of a pod. Each becomes one volume and one mount, sorted by name as in kubeadm.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Mounts(BTreeMap<String, HostVolume>);
+pub(super) struct HostMounts(BTreeMap<String, HostVolume>);
 
-impl Mounts {
+impl HostMounts {
     /// Mounts a host path at the same path inside the container.
     pub(super) fn add(
         &mut self,
@@ -94,15 +94,15 @@ pub(super) struct Probes {
 
 /// The specification of one control plane component's static pod.
 #[derive(Debug, Clone)]
-pub(super) struct Component {
+pub(super) struct StaticPodSpec {
     /// The name of the pod, its container and its manifest file.
     pub(super) name: &'static str,
     /// The image and the binary that the container runs.
-    pub(super) program: Program,
+    pub(super) program: ContainerBinary,
     /// The binary's command-line arguments.
     pub(super) args: Vec<String>,
     /// The host paths to mount into the container.
-    pub(super) mounts: Mounts,
+    pub(super) mounts: HostMounts,
     pub(super) probes: Probes,
     /// The container's environment variables.
     pub(super) environment: Vec<(&'static str, Secret)>,
@@ -112,19 +112,19 @@ pub(super) struct Component {
     pub(super) annotations: Vec<(&'static str, String)>,
 }
 
-impl Component {
+impl StaticPodSpec {
     /// Renders the static pod manifest. The cluster ID and the hostname go into the pod's UID,
     /// which makes it unique to this node.
     #[must_use]
-    pub(super) fn file(mut self, config: &MachineConfig) -> RenderedFile {
+    pub(super) fn into_manifest(mut self, config: &MachineConfig) -> RenderedFile {
         let owner = (config.cluster_id(), config.hostname().as_str());
         if self.program.from_host {
             let kind = machine_config::PathType::Directory;
             self.mounts.add("usr", "/usr", true, kind);
         }
-        let path = format!("{MANIFESTS}/{}.yaml", self.name);
+        let path = format!("{STATIC_POD_DIR}/{}.yaml", self.name);
         let mut pod = self.pod(config);
-        let uid = uid(&pod, owner, self.name);
+        let uid = pod_uid(&pod, owner, self.name);
         pod["metadata"]["uid"] = uid.into();
         RenderedFile::private(path, to_yaml(&pod))
     }
@@ -145,11 +145,11 @@ impl Component {
                 .into();
         }
         let mut spec = json!({ "containers": [self.container(config)], "hostNetwork": true });
-        if gates::POD_PRIORITY.holds(version) {
+        if gates::POD_PRIORITY.applies_to(version) {
             spec["priority"] = SYSTEM_NODE_CRITICAL.into();
         }
         spec["priorityClassName"] = "system-node-critical".into();
-        if gates::SECCOMP_DEFAULT.holds(version) {
+        if gates::SECCOMP_DEFAULT.applies_to(version) {
             spec["securityContext"] = json!({ "seccompProfile": { "type": "RuntimeDefault" } });
         }
         spec["volumes"] = self.mounts.volumes().into();
@@ -171,19 +171,23 @@ impl Component {
             "imagePullPolicy": self.program.pull_policy,
             "command": command,
         });
-        let named = gates::NAMED_PROBE_PORT.holds(*config.kubernetes_version());
-        if named {
+        let named_port = gates::NAMED_PROBE_PORT.applies_to(*config.kubernetes_version());
+        if named_port {
             let port = self.probes.port;
             container["ports"] =
                 json!([{ "name": PROBE_PORT, "containerPort": port, "protocol": "TCP" }]);
         }
         if !self.environment.is_empty() {
-            let each = self.environment.iter();
-            let each = each.map(|(name, value)| json!({ "name": name, "value": value.expose() }));
-            container["env"] = each.collect::<Vec<_>>().into();
+            let variables = self.environment.iter();
+            let variables =
+                variables.map(|(name, value)| json!({ "name": name, "value": value.expose() }));
+            container["env"] = variables.collect::<Vec<_>>().into();
         }
         container["resources"] = json!({ "requests": requests });
-        for (name, probe) in self.probes.all(named, config.start_timeout()) {
+        for (name, probe) in self
+            .probes
+            .to_probe_specs(named_port, config.control_plane_start_timeout())
+        {
             container[name] = probe;
         }
         container["volumeMounts"] = self.mounts.mounts().into();
@@ -194,26 +198,33 @@ impl Component {
 impl Probes {
     /// Returns the probes with kubeadm's timings. As in kubeadm, the startup probe's failure
     /// threshold is derived from the control plane's start timeout.
-    fn all(&self, named: bool, patience: Duration) -> Vec<(&'static str, Value)> {
-        let mut probes = vec![("livenessProbe", self.probe(self.live, named, 10, 8, 10))];
+    fn to_probe_specs(
+        &self,
+        named_port: bool,
+        start_timeout: Duration,
+    ) -> Vec<(&'static str, Value)> {
+        let mut probes = vec![(
+            "livenessProbe",
+            self.probe(self.live, named_port, 10, 8, 10),
+        )];
         if let Some(ready) = self.ready {
-            probes.push(("readinessProbe", self.probe(ready, named, 0, 3, 1)));
+            probes.push(("readinessProbe", self.probe(ready, named_port, 0, 3, 1)));
         }
-        let failures = u32::try_from(patience.as_secs().div_ceil(10)).unwrap_or(u32::MAX);
+        let failures = u32::try_from(start_timeout.as_secs().div_ceil(10)).unwrap_or(u32::MAX);
         probes.push((
             "startupProbe",
-            self.probe(self.startup, named, 10, failures, 10),
+            self.probe(self.startup, named_port, 10, failures, 10),
         ));
         probes
     }
 
-    fn probe(&self, path: &str, named: bool, delay: u32, failures: u32, period: u32) -> Value {
+    fn probe(&self, path: &str, named_port: bool, delay: u32, failures: u32, period: u32) -> Value {
         let mut get = Map::new();
         if let Some(host) = &self.host {
             get.insert("host".to_owned(), host.as_str().into());
         }
         get.insert("path".to_owned(), path.into());
-        let port = if named {
+        let port = if named_port {
             PROBE_PORT.into()
         } else {
             self.port.into()
@@ -234,26 +245,26 @@ impl Probes {
 /// Returns the host to probe for a bind address. Returns `None` for a wildcard address, which
 /// cannot be connected to, so that kubelet uses the pod's IP.
 #[must_use]
-pub(super) fn dialable(bind: &str) -> Option<String> {
+pub(super) fn probe_host(bind: &str) -> Option<String> {
     (!matches!(bind, "0.0.0.0" | "::")).then(|| bind.to_owned())
 }
 
 /// Returns a copy of a static pod manifest whose UID also depends on `salt`, so that kubelet
 /// restarts the pod.
 #[must_use]
-pub fn anew(manifest: &RenderedFile, word: &str) -> RenderedFile {
+pub fn with_salted_uid(manifest: &RenderedFile, salt: &str) -> RenderedFile {
     let uid = |line: &str| line.trim_start().starts_with("uid: ");
     let lines = manifest.content.expose().lines().map(|line| {
         if !uid(line) {
             return format!("{line}\n");
         }
-        let own = Sha256::digest(format!("{line}\0{word}"));
-        let own = data_encoding::HEXLOWER.encode(&own[..16]);
+        let salted = Sha256::digest(format!("{line}\0{salt}"));
+        let salted = data_encoding::HEXLOWER.encode(&salted[..16]);
         let indent = line.len() - line.trim_start().len();
-        format!("{:indent$}uid: \"{own}\"\n", "")
+        format!("{:indent$}uid: \"{salted}\"\n", "")
     });
     RenderedFile {
-        content: Content::Plain(lines.collect::<String>().into()),
+        content: FileContent::Plain(lines.collect::<String>().into()),
         ..manifest.clone()
     }
 }
@@ -265,7 +276,7 @@ pub fn anew(manifest: &RenderedFile, word: &str) -> RenderedFile {
 /// kubelet then never refreshes the mirror pod, and from 1.31 does not restart the container if
 /// only its arguments changed. Therefore the same content always gets the same UID, and different
 /// content gets a different UID.
-fn uid(pod: &Value, owner: (&str, &str), component: &str) -> String {
+fn pod_uid(pod: &Value, owner: (&str, &str), component: &str) -> String {
     let mut hash = Sha256::new();
     for part in [owner.0, owner.1, component, &to_yaml(pod)] {
         hash.update(part.as_bytes());

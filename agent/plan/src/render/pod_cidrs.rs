@@ -5,11 +5,11 @@ use machine_config::MachineConfig;
 
 /// The controller manager's default prefix length for a node's pod subnet
 /// (`--node-cidr-mask-size-ipv4` and `-ipv6`). Since dual stack, the defaults are 24 and 64.
-const IPV4_LENGTH: u8 = 24;
-const IPV6_LENGTH: u8 = 64;
+const IPV4_NODE_PREFIX_LEN: u8 = 24;
+const IPV6_NODE_PREFIX_LEN: u8 = 64;
 
 /// Prefixes of the controller manager flags that change or disable its subnet allocation.
-const OVERRIDES: [&str; 7] = [
+const ALLOCATION_FLAGS: [&str; 7] = [
     "allocate-node-cidrs",
     "cidr-allocator-type",
     "cloud-provider",
@@ -26,16 +26,22 @@ const OVERRIDES: [&str; 7] = [
 /// Returns `None` if extra arguments change the allocation or no subnet is free.
 #[must_use]
 pub fn next_pod_cidrs(config: &MachineConfig, taken: &[IpNet]) -> Option<Vec<IpNet>> {
-    let told = |name: &str| OVERRIDES.iter().any(|word| name.starts_with(word));
-    let wish = config.controller_manager();
-    if config.pod_subnets().is_empty() || wish.extra_args.iter().any(|arg| told(&arg.name)) {
+    let affects_allocation =
+        |name: &str| ALLOCATION_FLAGS.iter().any(|word| name.starts_with(word));
+    let settings = config.controller_manager();
+    if config.pod_subnets().is_empty()
+        || settings
+            .extra_args
+            .iter()
+            .any(|arg| affects_allocation(&arg.name))
+    {
         return None;
     }
     let next = |range: &IpNet| {
         let length = if range.addr().is_ipv4() {
-            IPV4_LENGTH
+            IPV4_NODE_PREFIX_LEN
         } else {
-            IPV6_LENGTH
+            IPV6_NODE_PREFIX_LEN
         };
         // The allocator skips subnets that overlap the service range.
         let overlaps = |a: &IpNet, b: &IpNet| a.contains(b) || b.contains(a);
@@ -48,21 +54,21 @@ pub fn next_pod_cidrs(config: &MachineConfig, taken: &[IpNet]) -> Option<Vec<IpN
 
 /// The shortest leader lease, in seconds, under which the agent assigns pod subnets. This is the
 /// controller manager's default.
-const LASTS: u32 = 15;
+const MIN_LEASE_SECONDS: u32 = 15;
 
 /// Whether the controller manager elects its leader with the default Lease object and a lease
 /// duration of at least 15 seconds. If so, the agent can keep the controller manager from leading
 /// by holding that Lease.
 #[must_use]
-pub fn leads_by_lease(config: &MachineConfig) -> bool {
+pub fn uses_default_leader_lease(config: &MachineConfig) -> bool {
     config.controller_manager().extra_args.iter().all(|arg| {
-        let long = |value: &str| {
+        let is_long_enough = |value: &str| {
             let seconds = value.strip_suffix('s').and_then(|n| n.parse().ok());
-            seconds.is_some_and(|seconds: u32| seconds >= LASTS)
+            seconds.is_some_and(|seconds: u32| seconds >= MIN_LEASE_SECONDS)
         };
         match arg.name.as_str() {
             "leader-elect" => arg.value == "true",
-            "leader-elect-lease-duration" => long(&arg.value),
+            "leader-elect-lease-duration" => is_long_enough(&arg.value),
             name => !name.starts_with("leader-elect-resource-"),
         }
     })
@@ -77,7 +83,7 @@ mod tests {
         cluster:\n  name: demo\n  id: 0123456789abcdef\n  controlPlaneEndpoint: api.demo.example\n  \
         kubernetesVersion: v1.30.0\n";
 
-    fn first(cluster: &str) -> Option<Vec<String>> {
+    fn first_pod_cidrs(cluster: &str) -> Option<Vec<String>> {
         let text = format!("{DOCUMENT}  {cluster}\n");
         let config = machine_config::read(text.as_bytes()).unwrap().config;
         let cidrs = next_pod_cidrs(&config, &[])?;
@@ -85,8 +91,8 @@ mod tests {
     }
 
     #[test]
-    fn a_lease_counts_where_it_is_the_one_that_is_taken() {
-        for (name, value, counts) in [
+    fn controller_manager_lease_is_used_only_with_compatible_election_flags() {
+        for (name, value, expected) in [
             ("v", "2", true),
             ("leader-elect", "false", false),
             ("leader-elect-lease-duration", "120s", true),
@@ -98,20 +104,24 @@ mod tests {
             let args = format!("[{{name: {name}, value: \"{value}\"}}]");
             let text = format!("{DOCUMENT}  controllerManager: {{extraArgs: {args}}}\n");
             let config = machine_config::read(text.as_bytes()).unwrap().config;
-            assert_eq!(leads_by_lease(&config), counts, "{name} {value}");
+            assert_eq!(
+                uses_default_leader_lease(&config),
+                expected,
+                "{name} {value}"
+            );
         }
     }
 
     #[test]
-    fn nobody_is_given_what_another_has() {
+    fn allocated_pod_cidrs_never_overlap() {
         let networking = "networking: {podSubnet: \"10.1.0.0/22,fd00:1::/62\", serviceSubnet: \"10.96.0.0/16,fd00:2::/112\"}";
         let config = machine_config::read(format!("{DOCUMENT}  {networking}\n").as_bytes());
         let config = config.unwrap().config;
         // One node already has a subnet with a different prefix length.
         let mut taken = vec!["10.1.1.128/25".parse().unwrap()];
-        let mut given = Vec::new();
+        let mut allocated = Vec::new();
         while let Some(next) = next_pod_cidrs(&config, &taken) {
-            given.push(next.iter().map(ToString::to_string).collect::<Vec<_>>());
+            allocated.push(next.iter().map(ToString::to_string).collect::<Vec<_>>());
             taken.extend(next);
         }
         let expected = [
@@ -119,11 +129,11 @@ mod tests {
             ["10.1.2.0/24", "fd00:1:0:1::/64"],
             ["10.1.3.0/24", "fd00:1:0:2::/64"],
         ];
-        assert_eq!(given, expected);
+        assert_eq!(allocated, expected);
     }
 
     #[test]
-    fn the_lowest_subnet_of_each_family_is_the_first() {
+    fn first_node_gets_the_lowest_subnet_of_each_ip_family() {
         for (cluster, expected) in [
             // A service subnet inside the pod subnet is skipped.
             (
@@ -145,7 +155,7 @@ mod tests {
             ),
         ] {
             let expected = expected.map(|e| e.into_iter().map(str::to_owned).collect());
-            assert_eq!(first(cluster), expected, "{cluster}");
+            assert_eq!(first_pod_cidrs(cluster), expected, "{cluster}");
         }
     }
 }

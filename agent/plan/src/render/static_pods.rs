@@ -4,16 +4,16 @@ use std::net::{IpAddr, SocketAddr};
 
 use machine_config::{EtcdRunAs, MachineConfig, PathType};
 
-use super::args::{Args, last};
-use super::etcd::{CLIENT_PORT, EtcdWish, etcd_endpoints, etcd_file};
-use super::pod::{Component, Mounts, Probes, dialable};
-use super::{API_PORT, KUBERNETES, PKI, egress, gates, images, join, program_files};
+use super::args::{ArgsBuilder, last_value};
+use super::etcd::{ETCD_CLIENT_PORT, EtcdStartMode, etcd_start_file, remote_etcd_endpoints};
+use super::pod::{HostMounts, Probes, StaticPodSpec, probe_host};
+use super::{API_SERVER_PORT, KUBERNETES_DIR, PKI_DIR, egress, gates, images, join, program_files};
 use crate::facts::HostFacts;
 use crate::files::RenderedFile;
 
 /// The directory in which the controller manager and the kubelet look for FlexVolume drivers.
 /// kubeadm's default is under `/usr`, which is read-only on this OS.
-pub(super) const FLEXVOLUMES: &str = "/var/lib/kubelet/volumeplugins";
+pub(super) const FLEXVOLUME_DIR: &str = "/var/lib/kubelet/volumeplugins";
 
 /// The TLS 1.2 cipher suites that API servers and kubelets accept. All have forward secrecy and
 /// none uses CBC. Every supported Kubernetes version recognizes these names.
@@ -29,13 +29,13 @@ pub(super) const CIPHER_SUITES: [&str; 6] = [
 const CA_CERTIFICATES: &str = "/etc/ssl/certs";
 /// The address that the controller manager and scheduler listen on. It is the IPv4 loopback address
 /// even on IPv6 nodes.
-const BIND: &str = "127.0.0.1";
+const BIND_ADDRESS: &str = "127.0.0.1";
 const CONTROLLER_MANAGER_PORT: u16 = 10257;
 const SCHEDULER_PORT: u16 = 10259;
 
 /// The name and loopback port of each component that uses leader election. Each holds a Lease of
 /// the same name in `kube-system`.
-pub const CONTROLLERS: [(&str, u16); 2] = [
+pub const LEADER_ELECTED_COMPONENTS: [(&str, u16); 2] = [
     ("kube-controller-manager", CONTROLLER_MANAGER_PORT),
     ("kube-scheduler", SCHEDULER_PORT),
 ];
@@ -44,25 +44,25 @@ pub const CONTROLLERS: [(&str, u16); 2] = [
 /// startup order. etcd is omitted if it runs on other machines or as a systemd unit. `encryption`
 /// is the path of the API server's encryption configuration, if any.
 #[must_use]
-pub fn static_pods(
+pub fn render_static_pods(
     config: &MachineConfig,
     facts: &HostFacts,
-    etcd: &EtcdWish,
+    etcd: &EtcdStartMode,
     encryption: Option<&str>,
 ) -> Vec<RenderedFile> {
     let member = config.has_etcd_member() && config.etcd_run_as() == EtcdRunAs::Pod;
-    let member = member.then(|| etcd_file(config, facts, etcd));
+    let member = member.then(|| etcd_start_file(config, facts, etcd));
     let others = [
         api_server(config, facts, encryption),
         controller_manager(config, facts),
         scheduler(config),
     ];
-    let others = others.map(|component| component.file(config));
+    let others = others.map(|component| component.into_manifest(config));
     member.into_iter().chain(others).collect()
 }
 
-pub(super) fn pki(name: &str) -> String {
-    format!("{PKI}/{name}")
+pub(super) fn pki_path(name: &str) -> String {
+    format!("{PKI_DIR}/{name}")
 }
 
 pub(super) fn url(scheme: &str, address: IpAddr, port: u16) -> String {
@@ -76,7 +76,7 @@ pub(super) fn loopback_ip(facts: &HostFacts) -> IpAddr {
     }
 }
 
-pub(super) fn is_dual(config: &MachineConfig) -> bool {
+pub(super) fn is_dual_stack(config: &MachineConfig) -> bool {
     let subnets = || config.pod_subnets().iter().chain(config.service_subnets());
     subnets().any(|net| net.addr().is_ipv4()) && subnets().any(|net| net.addr().is_ipv6())
 }
@@ -84,31 +84,35 @@ pub(super) fn is_dual(config: &MachineConfig) -> bool {
 /// Whether the `IPv6DualStack` feature gate must be set, which dual-stack clusters need before
 /// Kubernetes 1.21.
 pub(super) fn needs_dual_stack_gate(config: &MachineConfig) -> bool {
-    is_dual(config) && gates::DUAL_STACK_IS_ALPHA.holds(*config.kubernetes_version())
+    is_dual_stack(config) && gates::DUAL_STACK_IS_ALPHA.applies_to(*config.kubernetes_version())
 }
 
-fn api_server(config: &MachineConfig, facts: &HostFacts, encryption: Option<&str>) -> Component {
+fn api_server(
+    config: &MachineConfig,
+    facts: &HostFacts,
+    encryption: Option<&str>,
+) -> StaticPodSpec {
     let version = config.api_server_version();
-    let wish = config.api_server();
+    let settings = config.api_server();
 
-    let mut args = Args::new();
+    let mut args = ArgsBuilder::new();
     args.set("advertise-address", facts.node_ip.to_string());
     args.set("allow-privileged", "true");
-    let structured = gates::AUTHORIZATION_CONFIG.holds(version)
-        && last(&wish.extra_args, "authorization-config").is_some();
+    let structured = gates::AUTHORIZATION_CONFIG.applies_to(version)
+        && last_value(&settings.extra_args, "authorization-config").is_some();
     args.set_if(!structured, "authorization-mode", "Node,RBAC");
-    args.set("client-ca-file", pki("ca.crt"));
+    args.set("client-ca-file", pki_path("ca.crt"));
     args.set("enable-admission-plugins", "NodeRestriction");
     args.set("enable-bootstrap-token-auth", "true");
     if let Some(path) = encryption {
         args.set("encryption-provider-config", path);
     }
-    args.set("etcd-cafile", pki("etcd/ca.crt"));
-    args.set("etcd-certfile", pki("apiserver-etcd-client.crt"));
-    args.set("etcd-keyfile", pki("apiserver-etcd-client.key"));
-    let members = match etcd_endpoints(config) {
+    args.set("etcd-cafile", pki_path("etcd/ca.crt"));
+    args.set("etcd-certfile", pki_path("apiserver-etcd-client.crt"));
+    args.set("etcd-keyfile", pki_path("apiserver-etcd-client.key"));
+    let members = match remote_etcd_endpoints(config) {
         Some(endpoints) => join(endpoints),
-        None => url("https", loopback_ip(facts), CLIENT_PORT),
+        None => url("https", loopback_ip(facts), ETCD_CLIENT_PORT),
     };
     args.set("etcd-servers", members);
     args.set_if(
@@ -117,59 +121,65 @@ fn api_server(config: &MachineConfig, facts: &HostFacts, encryption: Option<&str
         "IPv6DualStack=true",
     );
     args.set_if(
-        gates::APISERVER_INSECURE_PORT.holds(version),
+        gates::APISERVER_INSECURE_PORT.applies_to(version),
         "insecure-port",
         "0",
     );
     args.set(
         "kubelet-client-certificate",
-        pki("apiserver-kubelet-client.crt"),
+        pki_path("apiserver-kubelet-client.crt"),
     );
-    args.set("kubelet-client-key", pki("apiserver-kubelet-client.key"));
+    args.set(
+        "kubelet-client-key",
+        pki_path("apiserver-kubelet-client.key"),
+    );
     args.set(
         "kubelet-preferred-address-types",
         "InternalIP,ExternalIP,Hostname",
     );
     args.set("profiling", "false");
-    args.set("proxy-client-cert-file", pki("front-proxy-client.crt"));
-    args.set("proxy-client-key-file", pki("front-proxy-client.key"));
+    args.set("proxy-client-cert-file", pki_path("front-proxy-client.crt"));
+    args.set("proxy-client-key-file", pki_path("front-proxy-client.key"));
     args.set("requestheader-allowed-names", "front-proxy-client");
-    args.set("requestheader-client-ca-file", pki("front-proxy-ca.crt"));
+    args.set(
+        "requestheader-client-ca-file",
+        pki_path("front-proxy-ca.crt"),
+    );
     args.set("requestheader-extra-headers-prefix", "X-Remote-Extra-");
     args.set("requestheader-group-headers", "X-Remote-Group");
     args.set("requestheader-username-headers", "X-Remote-User");
-    args.set("secure-port", API_PORT.to_string());
+    args.set("secure-port", API_SERVER_PORT.to_string());
     let issuer = format!("https://kubernetes.default.svc.{}", config.dns_domain());
     args.set("service-account-issuer", issuer);
-    args.set("service-account-key-file", pki("sa.pub"));
-    args.set("service-account-signing-key-file", pki("sa.key"));
+    args.set("service-account-key-file", pki_path("sa.pub"));
+    args.set("service-account-signing-key-file", pki_path("sa.key"));
     args.set("service-cluster-ip-range", join(config.service_subnets()));
-    if let Some(delay) = serves_on(config, facts) {
+    if let Some(delay) = shutdown_delay(config, facts) {
         args.set("shutdown-delay-duration", delay);
     }
-    args.set("tls-cert-file", pki("apiserver.crt"));
+    args.set("tls-cert-file", pki_path("apiserver.crt"));
     args.set("tls-cipher-suites", join(CIPHER_SUITES));
-    args.set("tls-private-key-file", pki("apiserver.key"));
+    args.set("tls-private-key-file", pki_path("apiserver.key"));
 
-    let mut mounts = Mounts::default();
+    let mut mounts = HostMounts::default();
     mounts.add(
         "ca-certs",
         CA_CERTIFICATES,
         true,
         PathType::DirectoryOrCreate,
     );
-    mounts.add("k8s-certs", PKI, true, PathType::DirectoryOrCreate);
-    mounts.extend(&wish.extra_volumes);
-    mounts.extend(program_files::mounted("kube-apiserver", wish).as_slice());
-    let endpoint = SocketAddr::new(facts.node_ip, API_PORT).to_string();
-    Component {
+    mounts.add("k8s-certs", PKI_DIR, true, PathType::DirectoryOrCreate);
+    mounts.extend(&settings.extra_volumes);
+    mounts.extend(program_files::files_volume("kube-apiserver", settings).as_slice());
+    let endpoint = SocketAddr::new(facts.node_ip, API_SERVER_PORT).to_string();
+    StaticPodSpec {
         name: "kube-apiserver",
-        program: images::component(config, "kube-apiserver", version),
-        args: args.finish(&wish.extra_args, version),
+        program: images::component_binary(config, "kube-apiserver", version),
+        args: args.finish(&settings.extra_args, version),
         mounts,
         probes: Probes {
             host: Some(facts.node_ip.to_string()),
-            port: API_PORT,
+            port: API_SERVER_PORT,
             scheme: "HTTPS",
             live: "/livez",
             ready: Some("/readyz"),
@@ -182,17 +192,17 @@ fn api_server(config: &MachineConfig, facts: &HostFacts, encryption: Option<&str
             endpoint,
         )]
         .into_iter()
-        .chain(egress::trusts(config))
+        .chain(egress::trusted_cas_annotation(config))
         .collect(),
     }
 }
 
-fn controller_manager(config: &MachineConfig, facts: &HostFacts) -> Component {
+fn controller_manager(config: &MachineConfig, facts: &HostFacts) -> StaticPodSpec {
     let version = *config.kubernetes_version();
-    let wish = config.controller_manager();
-    let kubeconfig = format!("{KUBERNETES}/controller-manager.conf");
+    let settings = config.controller_manager();
+    let kubeconfig = format!("{KUBERNETES_DIR}/controller-manager.conf");
 
-    let mut args = Args::new();
+    let mut args = ArgsBuilder::new();
     if !config.pod_subnets().is_empty() {
         args.set("allocate-node-cidrs", "true");
         args.set("cluster-cidr", join(config.pod_subnets()));
@@ -200,43 +210,47 @@ fn controller_manager(config: &MachineConfig, facts: &HostFacts) -> Component {
     }
     args.set("authentication-kubeconfig", &kubeconfig);
     args.set("authorization-kubeconfig", &kubeconfig);
-    args.set("bind-address", BIND);
-    args.set("client-ca-file", pki("ca.crt"));
+    args.set("bind-address", BIND_ADDRESS);
+    args.set("client-ca-file", pki_path("ca.crt"));
     args.set("cluster-name", config.cluster_name());
-    args.set("cluster-signing-cert-file", pki("ca.crt"));
-    args.set("cluster-signing-key-file", pki("ca.key"));
+    args.set("cluster-signing-cert-file", pki_path("ca.crt"));
+    args.set("cluster-signing-key-file", pki_path("ca.key"));
     args.set("controllers", "*,bootstrapsigner,tokencleaner");
     args.set_if(
         needs_dual_stack_gate(config),
         "feature-gates",
         "IPv6DualStack=true",
     );
-    let flexvolume = gates::FLEXVOLUME.holds(version);
-    args.set_if(flexvolume, "flex-volume-plugin-dir", FLEXVOLUMES);
+    let flexvolume = gates::FLEXVOLUME_MOUNT.applies_to(version);
+    args.set_if(flexvolume, "flex-volume-plugin-dir", FLEXVOLUME_DIR);
     args.set("kubeconfig", &kubeconfig);
     args.set("leader-elect", "true");
     args.set("profiling", "false");
     args.set_if(
-        gates::CONTROLLER_MANAGER_INSECURE_PORT.holds(version),
+        gates::CONTROLLER_MANAGER_INSECURE_PORT.applies_to(version),
         "port",
         "0",
     );
-    args.set("requestheader-client-ca-file", pki("front-proxy-ca.crt"));
-    args.set("root-ca-file", pki("ca.crt"));
-    args.set("service-account-private-key-file", pki("sa.key"));
+    args.set(
+        "requestheader-client-ca-file",
+        pki_path("front-proxy-ca.crt"),
+    );
+    args.set("root-ca-file", pki_path("ca.crt"));
+    args.set("service-account-private-key-file", pki_path("sa.key"));
     args.set("use-service-account-credentials", "true");
 
-    let mut mounts = Mounts::default();
+    let mut mounts = HostMounts::default();
     mounts.add(
         "ca-certs",
         CA_CERTIFICATES,
         true,
         PathType::DirectoryOrCreate,
     );
-    mounts.add("k8s-certs", PKI, true, PathType::DirectoryOrCreate);
+    mounts.add("k8s-certs", PKI_DIR, true, PathType::DirectoryOrCreate);
     mounts.add("kubeconfig", &kubeconfig, true, PathType::FileOrCreate);
     if flexvolume {
-        let drivers = last(&wish.extra_args, "flex-volume-plugin-dir").unwrap_or(FLEXVOLUMES);
+        let drivers =
+            last_value(&settings.extra_args, "flex-volume-plugin-dir").unwrap_or(FLEXVOLUME_DIR);
         mounts.add(
             "flexvolume-dir",
             drivers,
@@ -244,16 +258,16 @@ fn controller_manager(config: &MachineConfig, facts: &HostFacts) -> Component {
             PathType::DirectoryOrCreate,
         );
     }
-    mounts.extend(&wish.extra_volumes);
-    mounts.extend(program_files::mounted("kube-controller-manager", wish).as_slice());
-    let bind = last(&wish.extra_args, "bind-address").unwrap_or(BIND);
-    Component {
+    mounts.extend(&settings.extra_volumes);
+    mounts.extend(program_files::files_volume("kube-controller-manager", settings).as_slice());
+    let bind = last_value(&settings.extra_args, "bind-address").unwrap_or(BIND_ADDRESS);
+    StaticPodSpec {
         name: "kube-controller-manager",
-        program: images::component(config, "kube-controller-manager", version),
-        args: args.finish(&wish.extra_args, version),
+        program: images::component_binary(config, "kube-controller-manager", version),
+        args: args.finish(&settings.extra_args, version),
         mounts,
         probes: Probes {
-            host: dialable(bind),
+            host: probe_host(bind),
             port: CONTROLLER_MANAGER_PORT,
             scheme: "HTTPS",
             live: "/healthz",
@@ -262,19 +276,19 @@ fn controller_manager(config: &MachineConfig, facts: &HostFacts) -> Component {
         },
         environment: egress::proxy_variables(config, facts, None),
         requests: vec![("cpu", "200m")],
-        annotations: egress::trusts(config).into_iter().collect(),
+        annotations: egress::trusted_cas_annotation(config).into_iter().collect(),
     }
 }
 
-fn scheduler(config: &MachineConfig) -> Component {
+fn scheduler(config: &MachineConfig) -> StaticPodSpec {
     let version = *config.kubernetes_version();
-    let wish = config.scheduler();
-    let kubeconfig = format!("{KUBERNETES}/scheduler.conf");
+    let settings = config.scheduler();
+    let kubeconfig = format!("{KUBERNETES_DIR}/scheduler.conf");
 
-    let mut args = Args::new();
+    let mut args = ArgsBuilder::new();
     args.set("authentication-kubeconfig", &kubeconfig);
     args.set("authorization-kubeconfig", &kubeconfig);
-    args.set("bind-address", BIND);
+    args.set("bind-address", BIND_ADDRESS);
     args.set_if(
         needs_dual_stack_gate(config),
         "feature-gates",
@@ -283,25 +297,29 @@ fn scheduler(config: &MachineConfig) -> Component {
     args.set("kubeconfig", &kubeconfig);
     args.set("leader-elect", "true");
     args.set("profiling", "false");
-    args.set_if(gates::SCHEDULER_INSECURE_PORT.holds(version), "port", "0");
+    args.set_if(
+        gates::SCHEDULER_INSECURE_PORT.applies_to(version),
+        "port",
+        "0",
+    );
 
-    let mut mounts = Mounts::default();
+    let mut mounts = HostMounts::default();
     mounts.add("kubeconfig", &kubeconfig, true, PathType::FileOrCreate);
-    mounts.extend(&wish.extra_volumes);
-    mounts.extend(program_files::mounted("kube-scheduler", wish).as_slice());
-    let bind = last(&wish.extra_args, "bind-address").unwrap_or(BIND);
-    let (live, ready) = if gates::SCHEDULER_LIVEZ.holds(version) {
+    mounts.extend(&settings.extra_volumes);
+    mounts.extend(program_files::files_volume("kube-scheduler", settings).as_slice());
+    let bind = last_value(&settings.extra_args, "bind-address").unwrap_or(BIND_ADDRESS);
+    let (live, ready) = if gates::SCHEDULER_LIVEZ.applies_to(version) {
         ("/livez", Some("/readyz"))
     } else {
         ("/healthz", None)
     };
-    Component {
+    StaticPodSpec {
         name: "kube-scheduler",
-        program: images::component(config, "kube-scheduler", version),
-        args: args.finish(&wish.extra_args, version),
+        program: images::component_binary(config, "kube-scheduler", version),
+        args: args.finish(&settings.extra_args, version),
         mounts,
         probes: Probes {
-            host: dialable(bind),
+            host: probe_host(bind),
             port: SCHEDULER_PORT,
             scheme: "HTTPS",
             live,
@@ -320,12 +338,12 @@ fn scheduler(config: &MachineConfig) -> Component {
 /// The built-in load balancer needs up to 4 s (`inter`, `fastinter`) plus two checks. An external
 /// load balancer's timing is unknown: 15 s allows three checks of 5 s, and is half of the kubelet's
 /// grace period for a static pod.
-fn serves_on(config: &MachineConfig, facts: &HostFacts) -> Option<&'static str> {
+fn shutdown_delay(config: &MachineConfig, facts: &HostFacts) -> Option<&'static str> {
     let alone = config.control_planes() == [facts.node_ip];
-    let outside = config.virtual_ip().is_none()
+    let external_balancer = config.virtual_ip().is_none()
         && config.control_plane_endpoint().ip() != Some(facts.node_ip)
         && !alone;
-    match (outside, config.node_load_balancer()) {
+    match (external_balancer, config.has_node_load_balancer()) {
         (true, _) => Some("15s"),
         (false, true) => Some("8s"),
         (false, false) => None,

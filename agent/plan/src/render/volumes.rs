@@ -5,12 +5,12 @@ use machine_config::MachineConfig;
 use crate::files::RenderedFile;
 
 /// The file from which the mount unit reads the list of data volumes.
-pub const VOLUMES: &str = "/etc/machined/volumes.json";
+pub const VOLUMES_FILE: &str = "/etc/machined/volumes.json";
 
 /// Renders the list of data volumes, or returns `None` if the config has no volumes.
-pub(super) fn volumes(config: &MachineConfig) -> Option<RenderedFile> {
+pub(super) fn render_volumes_file(config: &MachineConfig) -> Option<RenderedFile> {
     let volumes = config.volumes();
     let text = serde_json::to_string_pretty(volumes).ok();
     let text = text.filter(|_| !volumes.is_empty())?;
-    Some(RenderedFile::public(VOLUMES, format!("{text}\n")))
+    Some(RenderedFile::public(VOLUMES_FILE, format!("{text}\n")))
 }

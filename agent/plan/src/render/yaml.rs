@@ -35,8 +35,8 @@ fn write_map(
     depth: usize,
     inline_first: bool,
 ) {
-    for (place, (key, value)) in map.iter().enumerate() {
-        if place > 0 || !inline_first {
+    for (index, (key, value)) in map.iter().enumerate() {
+        if index > 0 || !inline_first {
             indent(out, depth);
         }
         write_scalar(out, key);
@@ -86,7 +86,7 @@ fn write_inline(out: &mut String, value: &Value, depth: usize) {
         Value::Null => out.push_str("null"),
         Value::Bool(yes) => out.push_str(if *yes { "true" } else { "false" }),
         Value::Number(number) => out.push_str(&number.to_string()),
-        Value::String(text) if is_block(text) => write_block(out, text, depth),
+        Value::String(text) if fits_literal_block(text) => write_block(out, text, depth),
         Value::String(text) => write_scalar(out, text),
         Value::Array(_) => out.push_str("[]"),
         Value::Object(_) => out.push_str("{}"),
@@ -95,19 +95,17 @@ fn write_inline(out: &mut String, value: &Value, depth: usize) {
 
 /// Whether the text is multi-line and survives a YAML literal block unchanged. Blocks have no
 /// escapes, take their indentation from the first line, and end in at most one newline.
-fn is_block(text: &str) -> bool {
+fn fits_literal_block(text: &str) -> bool {
     let body = text.strip_suffix('\n').unwrap_or(text);
     body.contains('\n')
         && !body.ends_with('\n')
         && !body.starts_with([' ', '\n'])
-        && body
-            .chars()
-            .all(|letter| letter == '\n' || is_printable(letter))
+        && body.chars().all(|ch| ch == '\n' || is_printable(ch))
         && !body.lines().any(|line| line.ends_with(' '))
 }
 
-fn is_printable(letter: char) -> bool {
-    !letter.is_control() && !matches!(letter, '\u{feff}' | '\u{2028}' | '\u{2029}')
+fn is_printable(ch: char) -> bool {
+    !ch.is_control() && !matches!(ch, '\u{feff}' | '\u{2028}' | '\u{2029}')
 }
 
 fn write_block(out: &mut String, text: &str, depth: usize) {
@@ -134,14 +132,14 @@ fn write_scalar(out: &mut String, text: &str) {
 
 fn write_quoted(out: &mut String, text: &str) {
     out.push('"');
-    for letter in text.chars() {
-        match letter {
+    for ch in text.chars() {
+        match ch {
             '"' => out.push_str("\\\""),
             '\\' => out.push_str("\\\\"),
             '\n' => out.push_str("\\n"),
             '\t' => out.push_str("\\t"),
-            letter if is_printable(letter) => out.push(letter),
-            letter => out.push_str(&format!("\\U{:08x}", u32::from(letter))),
+            ch if is_printable(ch) => out.push(ch),
+            ch => out.push_str(&format!("\\U{:08x}", u32::from(ch))),
         }
     }
     out.push('"');
@@ -151,21 +149,21 @@ fn write_quoted(out: &mut String, text: &str) {
 /// requires, so that YAML 1.1 parsers (`no`, `012`, `1_000`, `12:30:45`) agree with YAML 1.2
 /// parsers.
 fn is_plain(text: &str) -> bool {
-    const WORDS: [&str; 12] = [
+    const RESERVED_WORDS: [&str; 12] = [
         "true", "false", "yes", "no", "on", "off", "null", "y", "n", "~", "inf", "nan",
     ];
-    let starts_well = text
+    let starts_safely = text
         .starts_with(|first: char| first.is_ascii_alphabetic() || first == '/' || first == '_')
         || (text.starts_with("--") && text.len() > 3);
     let all_safe = text
         .chars()
-        .all(|letter| letter.is_ascii_alphanumeric() || "-_./:=,+@$()* ?&%".contains(letter));
-    starts_well
+        .all(|ch| ch.is_ascii_alphanumeric() || "-_./:=,+@$()* ?&%".contains(ch));
+    starts_safely
         && all_safe
         && !text.ends_with([' ', ':'])
         && !text.contains(": ")
         && !text.starts_with("---")
-        && !WORDS.contains(&text.to_ascii_lowercase().as_str())
+        && !RESERVED_WORDS.contains(&text.to_ascii_lowercase().as_str())
 }
 
 #[cfg(test)]
@@ -176,7 +174,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn is_what_a_person_would_write() {
+    fn renders_block_style_yaml_with_minimal_quoting() {
         let pod = json!({
             "kind": "Pod",
             "metadata": { "name": "etcd", "labels": { "tier": "control-plane" }, "empty": {} },
@@ -228,7 +226,7 @@ truth: \"no\"
 
     proptest! {
         #[test]
-        fn a_yaml_reader_gives_the_same_value_back(value in any_json()) {
+        fn rendered_yaml_parses_back_to_the_same_value(value in any_json()) {
             let text = to_yaml(&value);
             let read: Value = serde_saphyr::from_str(&text)
                 .map_err(|error| TestCaseError::fail(format!("{error}\n{text}")))?;

@@ -14,10 +14,10 @@ use serde_json::Value;
 use self::predicate::Predicate;
 
 /// The feature name that an agent reports if it can parse [extended](Gate::is_extended) gates.
-pub const EXTENDED_GATES: &str = "extended-gates";
+pub const EXTENDED_GATES_FEATURE: &str = "extended-gates";
 
 /// The maximum number of distinct values listed in the description of an open gate.
-const VALUES_SHOWN: usize = 5;
+const MAX_VALUES_SHOWN: usize = 5;
 
 /// A condition on Kubernetes objects that must hold before a rollout upgrades the next machine. The
 /// syntax resembles `kubectl wait`: `RESOURCE[.GROUP][/NAME] [-n NAMESPACE] [-l SELECTOR] [--where
@@ -74,7 +74,7 @@ impl Gate {
     ///
     /// An object that lacks a tested field closes the gate, even in a filter or with `--none`.
     /// Otherwise a typo in the field name would open the gate.
-    pub fn count(&self, object: &Value, tally: &mut GateTally) {
+    pub fn tally_object(&self, object: &Value, tally: &mut GateTally) {
         let test = |predicate: &Option<Predicate>| {
             predicate.as_ref().map(|one| one.test(object)).transpose()
         };
@@ -84,7 +84,7 @@ impl Gate {
             (_, Ok(None)) => self.none.then(|| " exists".to_owned()),
             (_, Ok(Some(found))) if found.passes == self.none => Some(format!(": {}", found.text)),
             (_, Ok(Some(found))) => {
-                if tally.values.len() < VALUES_SHOWN {
+                if tally.values.len() < MAX_VALUES_SHOWN {
                     tally.values.insert(found.text);
                 }
                 None
@@ -133,11 +133,11 @@ impl Gate {
     /// Returns an error message if the gate's test is a likely mistake that would leave the gate
     /// always open. New rollouts must reject such a gate. Parsing accepts it, because a stored
     /// rollout may contain it.
-    pub fn mistake(&self) -> Option<String> {
+    pub fn likely_mistake(&self) -> Option<String> {
         self.test
             .iter()
             .chain(&self.filter)
-            .find_map(Predicate::mistake)
+            .find_map(Predicate::likely_mistake)
     }
 }
 
@@ -145,7 +145,7 @@ impl FromStr for Gate {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        parse::gate(text).map_err(|why| {
+        parse::parse_gate(text).map_err(|why| {
             format!("{why}: a gate looks like 'cephclusters -n rook-ceph .status.ceph.health=HEALTH_OK' or 'deployment/web -n shop condition=Available'")
         })
     }

@@ -6,7 +6,7 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-const DAYS: [&str; 7] = [
+const WEEKDAY_NAMES: [&str; 7] = [
     "monday",
     "tuesday",
     "wednesday",
@@ -16,18 +16,18 @@ const DAYS: [&str; 7] = [
     "sunday",
 ];
 
-const DAY: i64 = 24 * 60;
+const MINUTES_PER_DAY: i64 = 24 * 60;
 
 /// The weekday of 1970-01-01, a Thursday, with Monday as 0.
-const THURSDAY: i64 = 3;
+const EPOCH_WEEKDAY: i64 = 3;
 
-const LONGEST: usize = 100;
+const MAX_WINDOW_BYTES: usize = 100;
 
 /// A weekly maintenance window, written as `[DAYS] [HH:MM-HH:MM] [UTC|+HH:MM]`. A window that
 /// crosses midnight belongs to the day on which it starts.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
-pub struct Hours {
+pub struct MaintenanceWindow {
     text: String,
     days: [bool; 7],
     /// The start of the window, in minutes after midnight.
@@ -38,34 +38,38 @@ pub struct Hours {
     offset: i64,
 }
 
-impl Hours {
+impl MaintenanceWindow {
     /// Whether the window is open at `now`, in Unix seconds.
-    pub fn has(&self, now: i64) -> bool {
+    pub fn is_open_at(&self, now: i64) -> bool {
         let since = now.div_euclid(60) + self.offset - self.begins;
-        let day = (since.div_euclid(DAY) + THURSDAY).rem_euclid(7);
-        usize::try_from(day).is_ok_and(|day| self.days[day]) && since.rem_euclid(DAY) < self.lasts
+        let day = (since.div_euclid(MINUTES_PER_DAY) + EPOCH_WEEKDAY).rem_euclid(7);
+        usize::try_from(day).is_ok_and(|day| self.days[day])
+            && since.rem_euclid(MINUTES_PER_DAY) < self.lasts
     }
 
     /// Returns the next time after `now` at which the window opens. Both are Unix seconds.
     pub fn next_opening(&self, now: i64) -> i64 {
-        let today = (now.div_euclid(60) + self.offset - self.begins).div_euclid(DAY);
-        let opening = |day: i64| (day * DAY + self.begins - self.offset) * 60;
+        let today = (now.div_euclid(60) + self.offset - self.begins).div_euclid(MINUTES_PER_DAY);
+        let opening = |day: i64| (day * MINUTES_PER_DAY + self.begins - self.offset) * 60;
         let mut openings = (today + 1..=today + 7).map(opening);
-        openings.find(|time| self.has(*time)).unwrap_or(now)
+        openings.find(|time| self.is_open_at(*time)).unwrap_or(now)
     }
 
     /// Returns a warning if the time range could have been meant as cron weekdays, such as `1-5`.
-    pub fn ambiguity(&self) -> Option<String> {
+    pub fn ambiguity_warning(&self) -> Option<String> {
         let (from, to) = self.text.split(' ').next()?.split_once('-')?;
         let (from, to) = (cron_day(from)?, cron_day(to)?);
-        let (begins, ends) = (clock(self.begins), clock((self.begins + self.lasts) % DAY));
+        let (start, ends) = (
+            format_time(self.begins),
+            format_time((self.begins + self.lasts) % MINUTES_PER_DAY),
+        );
         Some(format!(
-            "--hours '{self}' means {begins} to {ends} every day. For days of the week, write '{from}-{to}'"
+            "--hours '{self}' means {start} to {ends} every day. For days of the week, write '{from}-{to}'"
         ))
     }
 }
 
-fn clock(minutes: i64) -> String {
+fn format_time(minutes: i64) -> String {
     format!("{:02}:{:02}", minutes / 60, minutes % 60)
 }
 
@@ -79,31 +83,34 @@ fn from_cron(fields: &[&str]) -> Option<String> {
     let [minute, hour, "*", "*", weekdays] = fields else {
         return None;
     };
-    let begins = minutes(&format!("{hour}:{minute:0>2}")).filter(|begins| *begins < DAY)?;
+    let start =
+        parse_minutes(&format!("{hour}:{minute:0>2}")).filter(|start| *start < MINUTES_PER_DAY)?;
     let mut days = String::new();
     for c in weekdays.chars().filter(|c| *c != '*') {
         days.push_str(cron_day(&c.to_string()).unwrap_or(&c.to_string()));
     }
     let window = format!(
         "{days} {}-{}",
-        clock(begins),
-        clock((begins + 4 * 60) % DAY)
+        format_time(start),
+        format_time((start + 4 * 60) % MINUTES_PER_DAY)
     );
     window
-        .parse::<Hours>()
+        .parse::<MaintenanceWindow>()
         .ok()
         .map(|_| window.trim().to_owned())
 }
 
 /// Converts other tools' notations, such as `2am-5:30pm` and `+0100`, to the syntax that every
 /// agent version can parse.
-fn normalised(word: &str) -> String {
+fn normalize_word(word: &str) -> String {
     let twelve_hour = |time: &str| {
         let time = time.to_ascii_lowercase();
         let morning = time.strip_suffix("am").map(|time| (time, 0));
-        let (time, noon) = morning.or(time.strip_suffix("pm").map(|time| (time, DAY / 2)))?;
-        let time = minutes(time).filter(|time| (60..13 * 60).contains(time))?;
-        Some(clock(time % (DAY / 2) + noon))
+        let (time, noon) = morning.or(time
+            .strip_suffix("pm")
+            .map(|time| (time, MINUTES_PER_DAY / 2)))?;
+        let time = parse_minutes(time).filter(|time| (60..13 * 60).contains(time))?;
+        Some(format_time(time % (MINUTES_PER_DAY / 2) + noon))
     };
     let span = word
         .split_once('-')
@@ -117,17 +124,19 @@ fn normalised(word: &str) -> String {
     }
 }
 
-impl FromStr for Hours {
+impl FromStr for MaintenanceWindow {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let wrong = |why: &str| {
+        let with_examples = |why: &str| {
             format!(
                 "{why}: a maintenance window looks like 'Mon-Fri 22:00-06:00 +01:00', 'Sat,Sun' or '01:00-05:00'"
             )
         };
-        if text.len() > LONGEST {
-            return Err(wrong("the text of the maintenance window is too long"));
+        if text.len() > MAX_WINDOW_BYTES {
+            return Err(with_examples(
+                "the text of the maintenance window is too long",
+            ));
         }
         let plain = text
             .replace("..", "-")
@@ -136,65 +145,78 @@ impl FromStr for Hours {
             .replace(", ", ",");
         let fields: Vec<_> = plain.split_whitespace().collect();
         if fields.len() == 5 && fields.contains(&"*") {
-            let why = "a cron schedule cannot be used as a maintenance window because it has no end time";
+            let why =
+                "a cron schedule cannot be used as a maintenance window because it has no end time";
             return Err(from_cron(&fields).map_or_else(
-                || wrong(why),
+                || with_examples(why),
                 |window| format!("{why}: for a four-hour window, write '{window}'"),
             ));
         }
-        let fields: Vec<_> = fields.into_iter().map(normalised).collect();
+        let fields: Vec<_> = fields.into_iter().map(normalize_word).collect();
         let mut words = fields.iter().map(String::as_str).peekable();
-        let named = words.next_if(|word| word.starts_with(char::is_alphabetic));
-        let days = named.map_or(Ok([true; 7]), |word| {
-            days(word).ok_or_else(|| wrong(&format!("{word:?} is not a valid list or range of weekdays")))
-        })?;
-        let timed = words.next_if(|word| word.starts_with(|c: char| c.is_ascii_digit()));
-        let (begins, lasts) = timed.map_or(Ok((0, DAY)), |word| {
-            span(word).ok_or_else(|| {
-                wrong(&format!(
-                    "{word:?} is not a valid time range (HH:MM-HH:MM)"
+        let days_word = words.next_if(|word| word.starts_with(char::is_alphabetic));
+        let days = days_word.map_or(Ok([true; 7]), |word| {
+            parse_days(word).ok_or_else(|| {
+                with_examples(&format!(
+                    "{word:?} is not a valid list or range of weekdays"
                 ))
             })
         })?;
-        if named.or(timed).is_none() {
-            return Err(wrong("the maintenance window has neither days nor times"));
+        let times_word = words.next_if(|word| word.starts_with(|c: char| c.is_ascii_digit()));
+        let (start, length) = times_word.map_or(Ok((0, MINUTES_PER_DAY)), |word| {
+            parse_time_range(word).ok_or_else(|| {
+                with_examples(&format!("{word:?} is not a valid time range (HH:MM-HH:MM)"))
+            })
+        })?;
+        if days_word.or(times_word).is_none() {
+            return Err(with_examples(
+                "the maintenance window has neither days nor times",
+            ));
         }
         let zone = words.next().unwrap_or("UTC");
-        let offset = offset(zone).ok_or_else(|| {
-            let why = format!("{zone:?} is not a UTC offset, and time zone names are not supported");
+        let offset = parse_utc_offset(zone).ok_or_else(|| {
+            let why =
+                format!("{zone:?} is not a UTC offset, and time zone names are not supported");
             if !zone
                 .chars()
                 .all(|c| c.is_ascii_alphabetic() || "/_-".contains(c))
             {
-                return wrong(&why);
+                return with_examples(&why);
             }
-            let window = named.into_iter().chain(timed).collect::<Vec<_>>().join(" ");
+            let window = days_word
+                .into_iter()
+                .chain(times_word)
+                .collect::<Vec<_>>()
+                .join(" ");
             format!(
                 "{why}: for that zone's current offset, write \"{window} $(TZ={zone} date +%z)\""
             )
         })?;
         if let Some(word) = words.next() {
-            return Err(wrong(&format!("unexpected {word:?} at the end of the maintenance window")));
+            return Err(with_examples(&format!(
+                "unexpected {word:?} at the end of the maintenance window"
+            )));
         }
-        let text = named
+        let text = days_word
             .into_iter()
-            .chain(timed)
+            .chain(times_word)
             .chain([zone])
             .collect::<Vec<_>>()
             .join(" ");
         Ok(Self {
             text,
             days,
-            begins,
-            lasts,
+            begins: start,
+            lasts: length,
             offset,
         })
     }
 }
 
-fn days(text: &str) -> Option<[bool; 7]> {
+fn parse_days(text: &str) -> Option<[bool; 7]> {
     let day = |name: &str| {
-        DAYS.iter()
+        WEEKDAY_NAMES
+            .iter()
             .position(|day| name.len() >= 2 && day.starts_with(&name.to_ascii_lowercase()))
     };
     let mut days = [false; 7];
@@ -208,7 +230,7 @@ fn days(text: &str) -> Option<[bool; 7]> {
     Some(days)
 }
 
-fn minutes(text: &str) -> Option<i64> {
+fn parse_minutes(text: &str) -> Option<i64> {
     let (hour, minute) = text.split_once(':').unwrap_or((text, "00"));
     let number = |text: &str| {
         text.parse::<u8>()
@@ -217,38 +239,41 @@ fn minutes(text: &str) -> Option<i64> {
             .map(i64::from)
     };
     let minute = number(minute).filter(|number| *number < 60 && minute.len() == 2)?;
-    Some(number(hour)? * 60 + minute).filter(|all| *all <= DAY)
+    Some(number(hour)? * 60 + minute).filter(|all| *all <= MINUTES_PER_DAY)
 }
 
 /// Parses a time range into its start and its length, both in minutes.
-fn span(text: &str) -> Option<(i64, i64)> {
+fn parse_time_range(text: &str) -> Option<(i64, i64)> {
     let (from, to) = text.split_once('-')?;
-    let (from, to) = (minutes(from).filter(|from| *from < DAY)?, minutes(to)?);
+    let (from, to) = (
+        parse_minutes(from).filter(|from| *from < MINUTES_PER_DAY)?,
+        parse_minutes(to)?,
+    );
     (from != to).then_some((
         from,
         if to > from {
             to - from
         } else {
-            to + DAY - from
+            to + MINUTES_PER_DAY - from
         },
     ))
 }
 
-fn offset(text: &str) -> Option<i64> {
+fn parse_utc_offset(text: &str) -> Option<i64> {
     let text = text
         .strip_prefix("UTC")
         .or_else(|| text.strip_prefix("utc"))
         .unwrap_or(text);
     let offset = match text.split_at_checked(1) {
         None if text.is_empty() => 0,
-        Some(("+", time)) => minutes(time)?,
-        Some(("-", time)) => -minutes(time)?,
+        Some(("+", time)) => parse_minutes(time)?,
+        Some(("-", time)) => -parse_minutes(time)?,
         _ => return None,
     };
     (offset.abs() <= 14 * 60).then_some(offset)
 }
 
-impl fmt::Display for Hours {
+impl fmt::Display for MaintenanceWindow {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.text)
     }
@@ -262,7 +287,7 @@ mod tests {
     const MONDAY: i64 = 1_797_811_200;
 
     #[test]
-    fn a_night_belongs_to_the_day_on_which_it_begins() {
+    fn overnight_maintenance_window_belongs_to_its_start_day() {
         for (text, day, hour, minute, inside) in [
             ("Mon-Fri 22:00-06:00", 0, 21, 59, false),
             ("Mon-Fri 22:00-06:00", 0, 22, 0, true),
@@ -278,33 +303,43 @@ mod tests {
             ("Tue 1-2 UTC+2", 1, 1, 30, false),
             ("20:00-21:00 -05:30", 3, 1, 30, true),
         ] {
-            let hours: Hours = text.parse().unwrap();
+            let hours: MaintenanceWindow = text.parse().unwrap();
             let now = MONDAY + ((day * 24 + hour) * 60 + minute) * 60;
             assert_eq!(
-                hours.has(now),
+                hours.is_open_at(now),
                 inside,
                 "{text} on day {day} at {hour}:{minute}"
             );
             assert_eq!(hours.to_string().parse(), Ok(hours));
         }
-        assert_eq!("Sat".parse::<Hours>().unwrap().to_string(), "Sat UTC");
+        assert_eq!(
+            "Sat".parse::<MaintenanceWindow>().unwrap().to_string(),
+            "Sat UTC"
+        );
     }
 
     #[test]
-    fn other_tools_spellings_are_stored_in_the_syntax_of_older_agents() {
+    fn alternative_time_formats_are_stored_in_syntax_older_agents_read() {
         for (text, stored) in [
             ("sun,sat 2am-5am", "sun,sat 02:00-05:00 UTC"),
             ("10:30PM-12am", "22:30-00:00 UTC"),
             ("12pm-1pm -0530", "12:00-13:00 -05:30"),
             ("02:00-05:00 +0100", "02:00-05:00 +01:00"),
         ] {
-            assert_eq!(text.parse::<Hours>().unwrap().to_string(), stored);
+            assert_eq!(
+                text.parse::<MaintenanceWindow>().unwrap().to_string(),
+                stored
+            );
         }
     }
 
     #[test]
     fn bare_numbers_that_could_be_cron_days_get_a_warning() {
-        let warning = |text: &str| text.parse::<Hours>().unwrap().ambiguity();
+        let warning = |text: &str| {
+            text.parse::<MaintenanceWindow>()
+                .unwrap()
+                .ambiguity_warning()
+        };
         let cron = warning("1-5").unwrap();
         assert!(
             cron.contains("01:00 to 05:00") && cron.contains("'Mon-Fri'"),
@@ -317,7 +352,7 @@ mod tests {
     }
 
     #[test]
-    fn the_next_opening_is_on_the_next_listed_day() {
+    fn maintenance_window_next_opens_on_the_next_listed_day() {
         for (text, now, hours_after_monday) in [
             ("Sun 02:00-04:00 +01:00", 0, 6 * 24 + 1),
             ("Mon 02:00-04:00", 1, 2),
@@ -325,7 +360,7 @@ mod tests {
             ("22:00-06:00 -05:00", 12, 27),
         ] {
             let opens = text
-                .parse::<Hours>()
+                .parse::<MaintenanceWindow>()
                 .unwrap()
                 .next_opening(MONDAY + now * 3600);
             assert_eq!(opens, MONDAY + hours_after_monday * 3600, "{text}");
@@ -333,8 +368,8 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_with_hours_is_named() {
-        for (text, why) in [
+    fn maintenance_window_parse_errors_name_the_problem() {
+        for (text, expected) in [
             ("", "neither"),
             ("+01:00", "neither"),
             ("Mon-Fry", "not a valid list or range of weekdays"),
@@ -352,12 +387,15 @@ mod tests {
                 "sun,sat 02:00-05:00 Europe/Berlin",
                 "\"sun,sat 02:00-05:00 $(TZ=Europe/Berlin date +%z)\"",
             ),
-            ("22:00-06:00 Europe/Berlin", "time zone names are not supported"),
+            (
+                "22:00-06:00 Europe/Berlin",
+                "time zone names are not supported",
+            ),
             ("22:00-06:00 ä", "time zone names are not supported"),
             ("Sat 1-2 UTC Sun", "at the end of the maintenance window"),
         ] {
-            let told = text.parse::<Hours>().unwrap_err();
-            assert!(told.contains(why), "{text}: {told}");
+            let error = text.parse::<MaintenanceWindow>().unwrap_err();
+            assert!(error.contains(expected), "{text}: {error}");
         }
     }
 }

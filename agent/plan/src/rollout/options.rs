@@ -5,23 +5,23 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Gate, Hours};
+use super::{Gate, MaintenanceWindow};
 
 use crate::drain::DrainLimits;
-use crate::machine_order::is_zero;
+use crate::machine_operation::is_zero;
 use std::time::Duration;
 
-const DAY: u32 = 86_400;
+const SECONDS_PER_DAY: u32 = 86_400;
 
 /// The maximum number of gates, and of maintenance windows, in one rollout.
-const MOST: usize = 16;
+const MAX_LIST_LEN: usize = 16;
 
 /// The settings that the operator chose for a rollout.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-pub struct Options {
+pub struct RolloutSettings {
     /// How many workers may upgrade at once. Machines with other roles upgrade one at a time.
-    pub max_unavailable: Bound,
+    pub max_unavailable: MaxUnavailable,
     /// How long the canary must stay healthy. The canary is the first machine of each role, and
     /// upgrades alone. Zero disables the canary.
     pub canary_seconds: u32,
@@ -37,17 +37,17 @@ pub struct Options {
     /// How long an upgrading machine may be unreachable or unhealthy before it counts as failed.
     pub timeout_seconds: u32,
     /// The maintenance windows in which a machine may start upgrading. Empty means at any time.
-    pub hours: Vec<Hours>,
+    pub hours: Vec<MaintenanceWindow>,
     /// The conditions on Kubernetes objects that must hold before each machine starts upgrading.
     pub gates: Vec<Gate>,
     /// Whether to downgrade machines that run a newer version, instead of skipping them.
     pub downgrade: bool,
 }
 
-impl Default for Options {
+impl Default for RolloutSettings {
     fn default() -> Self {
         Self {
-            max_unavailable: Bound::Count(1),
+            max_unavailable: MaxUnavailable::Count(1),
             canary_seconds: 0,
             pause_seconds: 0,
             drain_seconds: 60,
@@ -61,7 +61,7 @@ impl Default for Options {
     }
 }
 
-impl Options {
+impl RolloutSettings {
     /// Returns the longest time that one machine's drain can take with these settings.
     pub fn longest_drain(&self) -> Duration {
         DrainLimits::from_seconds(
@@ -69,40 +69,62 @@ impl Options {
             self.budget_seconds,
             self.max_grace_seconds,
         )
-        .longest()
+        .max_duration()
     }
 
     /// Returns an error message for each setting that is out of range.
     pub fn problems(&self) -> Vec<String> {
         let times = [
-            ("--canary", self.canary_seconds, 0..=7 * DAY, "at most 7d"),
-            ("--pause", self.pause_seconds, 0..=DAY, "at most 1d"),
-            ("--drain-timeout", self.drain_seconds, 1..=3600, "between 1s and 1h"),
-            ("--budget-timeout", self.budget_seconds, 1..=DAY, "between 1s and 1d"),
+            (
+                "--canary",
+                self.canary_seconds,
+                0..=7 * SECONDS_PER_DAY,
+                "at most 7d",
+            ),
+            (
+                "--pause",
+                self.pause_seconds,
+                0..=SECONDS_PER_DAY,
+                "at most 1d",
+            ),
+            (
+                "--drain-timeout",
+                self.drain_seconds,
+                1..=3600,
+                "between 1s and 1h",
+            ),
+            (
+                "--budget-timeout",
+                self.budget_seconds,
+                1..=SECONDS_PER_DAY,
+                "between 1s and 1d",
+            ),
             (
                 "--max-grace-period",
                 self.max_grace_seconds,
-                0..=DAY,
+                0..=SECONDS_PER_DAY,
                 "between 1s and 1d",
             ),
             (
                 "--machine-timeout",
                 self.timeout_seconds,
-                60..=DAY,
+                60..=SECONDS_PER_DAY,
                 "between 1m and 1d",
             ),
         ];
         let times = times
             .into_iter()
-            .filter(|(_, is, may, _)| !may.contains(is));
-        let times = times.map(|(name, is, _, may)| format!("{name} is {is}s, but must be {may}"));
+            .filter(|(_, seconds, allowed, _)| !allowed.contains(seconds));
+        let times = times.map(|(name, seconds, _, allowed)| {
+            format!("{name} is {seconds}s, but must be {allowed}")
+        });
         let lists = [
             ("--hours", self.hours.len()),
             ("--wait-for", self.gates.len()),
         ];
-        let lists = lists.into_iter().filter(|(_, count)| *count > MOST);
+        let lists = lists.into_iter().filter(|(_, count)| *count > MAX_LIST_LEN);
         let lists = lists.map(|(name, count)| {
-            format!("{name} is given {count} times, but the limit is {MOST}")
+            format!("{name} is given {count} times, but the limit is {MAX_LIST_LEN}")
         });
         times.chain(lists).collect()
     }
@@ -111,17 +133,17 @@ impl Options {
 /// How many workers a rollout may upgrade at the same time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
-pub enum Bound {
+pub enum MaxUnavailable {
     /// A fixed number of workers.
     Count(u8),
     /// A percentage of all workers, rounded down as in Kubernetes.
     Percent(u8),
 }
 
-impl Bound {
+impl MaxUnavailable {
     /// Returns the limit as a number for a cluster with `workers` workers. The result is between 1
     /// and 100.
-    pub fn of(self, workers: usize) -> usize {
+    pub fn for_worker_count(self, workers: usize) -> usize {
         match self {
             Self::Count(count) => count.into(),
             Self::Percent(percent) => (workers * usize::from(percent) / 100).clamp(1, 100),
@@ -129,7 +151,7 @@ impl Bound {
     }
 }
 
-impl FromStr for Bound {
+impl FromStr for MaxUnavailable {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
@@ -137,12 +159,15 @@ impl FromStr for Bound {
         match percent.unwrap_or(text).parse() {
             Ok(number @ 1..=100) if percent.is_some() => Ok(Self::Percent(number)),
             Ok(number @ 1..=100) => Ok(Self::Count(number)),
-            _ => Err("expected a number of workers from 1 to 100, or a percentage such as 10%".to_owned()),
+            _ => Err(
+                "expected a number of workers from 1 to 100, or a percentage such as 10%"
+                    .to_owned(),
+            ),
         }
     }
 }
 
-impl fmt::Display for Bound {
+impl fmt::Display for MaxUnavailable {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Count(count) => write!(f, "{count}"),
@@ -171,33 +196,42 @@ macro_rules! as_text {
     )+};
 }
 
-as_text!(Bound, Gate, Hours);
+as_text!(MaxUnavailable, Gate, MaintenanceWindow);
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn a_share_of_the_workers_is_one_at_least() {
-        let of = |text: &str, workers| text.parse::<Bound>().unwrap().of(workers);
+    fn max_unavailable_resolves_to_between_1_and_100_workers() {
+        let resolve = |text: &str, workers| {
+            text.parse::<MaxUnavailable>()
+                .unwrap()
+                .for_worker_count(workers)
+        };
         assert_eq!(
-            [of("3", 200), of("10%", 199), of("10%", 3), of("100%", 900)],
+            [
+                resolve("3", 200),
+                resolve("10%", 199),
+                resolve("10%", 3),
+                resolve("100%", 900)
+            ],
             [3, 19, 1, 100]
         );
-        for wrong in ["", "0", "0%", "101", "-1", "1.5", "%", "all"] {
-            assert!(wrong.parse::<Bound>().is_err(), "{wrong}");
+        for invalid in ["", "0", "0%", "101", "-1", "1.5", "%", "all"] {
+            assert!(invalid.parse::<MaxUnavailable>().is_err(), "{invalid}");
         }
     }
 
     #[test]
-    fn budgets_cannot_be_turned_off() {
-        assert_eq!(Options::default().problems(), Vec::<String>::new());
-        let none = Options {
+    fn pod_disruption_budget_timeout_cannot_be_zero() {
+        assert_eq!(RolloutSettings::default().problems(), Vec::<String>::new());
+        let zero_timeout = RolloutSettings {
             budget_seconds: 0,
-            ..Options::default()
+            ..RolloutSettings::default()
         };
         assert_eq!(
-            none.problems(),
+            zero_timeout.problems(),
             ["--budget-timeout is 0s, but must be between 1s and 1d"]
         );
     }

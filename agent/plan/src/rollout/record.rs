@@ -6,22 +6,22 @@ use std::net::IpAddr;
 use machine_config::Role;
 use serde::{Deserialize, Serialize};
 
-use super::Options;
-use super::seen::{Listed, Listing};
-use crate::minors::Raise;
-use crate::release::Version;
+use super::RolloutSettings;
+use super::observation::{ClusterListing, ListedMachine};
+use crate::minor_versions::MinorUpgrade;
+use crate::release::OsVersion;
 
 /// The newest record format that this agent reads. A record gets a higher format if an older agent
 /// would misinterpret it. Format 1 has only an OS release; format 2 adds minor version upgrades.
-const FORMAT: u32 = 2;
+const LATEST_FORMAT: u32 = 2;
 
 /// The maximum number of machines in a rollout. With [`MAX_NOTE_BYTES`] of text for each machine,
 /// the record still fits into a ConfigMap.
-pub(super) const MACHINES: usize = 1000;
-const NOTE: usize = 400;
+pub(super) const MAX_MACHINES: usize = 1000;
+const MAX_NOTE_BYTES: usize = 400;
 
 /// The maximum number of nodes without an agent that the record lists.
-const OTHERS: usize = 100;
+const MAX_UNMANAGED_NODES: usize = 100;
 
 /// The stored record of the cluster's current or most recent rollout.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -29,7 +29,7 @@ const OTHERS: usize = 100;
 pub struct Rollout {
     pub(super) format: u32,
     /// The OS version that the rollout upgrades to.
-    pub version: Version,
+    pub version: OsVersion,
     /// The digest of the release manifest, which in turn has the digests of the release's files.
     /// Empty if the rollout has no release.
     pub digest: String,
@@ -38,9 +38,9 @@ pub struct Rollout {
     /// The time at which the rollout was requested, in Unix milliseconds.
     pub ordered_ms: i64,
     /// The settings that the operator chose for this rollout.
-    pub options: Options,
+    pub options: RolloutSettings,
     /// The overall state of the rollout.
-    pub phase: Phase,
+    pub phase: RolloutPhase,
     /// A human-readable explanation of the current phase.
     pub message: String,
     /// The name of the control plane that drives the rollout.
@@ -49,16 +49,16 @@ pub struct Rollout {
     /// Used only for display.
     pub looked_ms: i64,
     /// The machines of the cluster, in the order in which they upgrade.
-    pub machines: Vec<Machine>,
+    pub machines: Vec<MachineProgress>,
     /// The nodes that have no agent and are not upgraded, each with its kubelet version.
     pub others: Vec<String>,
     /// The roles in which at least one machine has completed the current step.
     pub(super) proved: Vec<Role>,
     /// The versions from which a machine rolled back, in this rollout or an earlier one.
-    pub fell_back: Vec<FellBack>,
+    pub fell_back: Vec<RollbackRecord>,
     /// The etcd and Kubernetes minor version upgrades to perform, in order, after the OS upgrade.
     #[serde(default)]
-    pub steps: Vec<Raise>,
+    pub steps: Vec<MinorUpgrade>,
     /// The number of entries in `steps` that have started.
     #[serde(default)]
     pub(super) opened: usize,
@@ -71,7 +71,7 @@ pub struct Rollout {
 /// The overall state of a rollout.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Phase {
+pub enum RolloutPhase {
     /// Machines are being prepared or upgraded.
     Running,
     /// The next machine cannot start, because a gate is closed or a control plane or etcd machine
@@ -93,9 +93,9 @@ pub enum Phase {
 
 /// A record that a machine rolled back from an OS version.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct FellBack {
+pub struct RollbackRecord {
     /// The OS version that failed.
-    pub version: Version,
+    pub version: OsVersion,
     /// The name of the machine that rolled back.
     pub machine: String,
     /// The reason for the rollback.
@@ -105,7 +105,7 @@ pub struct FellBack {
 /// One machine's entry in the rollout record.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Machine {
+pub struct MachineProgress {
     /// The machine's host name.
     pub name: String,
     /// The machine's role in the cluster, which determines when it is upgraded.
@@ -113,9 +113,9 @@ pub struct Machine {
     /// The IP address of the machine's machine API, if known.
     pub address: Option<IpAddr>,
     /// The machine's progress in its current step of the rollout.
-    pub state: State,
+    pub state: MachineUpgradeState,
     /// The OS version that the machine last reported.
-    pub running: Option<Version>,
+    pub running: Option<OsVersion>,
     /// A message that explains what the machine is waiting for or why it failed.
     pub note: String,
     /// Whether the machine was unreachable at the last query or, if it is already prepared,
@@ -125,7 +125,7 @@ pub struct Machine {
     /// version is ignored.
     pub(super) retried: bool,
     /// The time and attempts used so far in the current state.
-    pub(super) spent: Spent,
+    pub(super) spent: UsedBudget,
     /// The step that `state` refers to. 0 is the OS release; 1 is the first minor version upgrade.
     #[serde(default)]
     pub(super) step: usize,
@@ -134,7 +134,7 @@ pub struct Machine {
 /// One machine's progress in the current step of a rollout.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum State {
+pub enum MachineUpgradeState {
     /// The machine has not been prepared for this step yet.
     Pending,
     /// The release is staged in the machine's inactive slot.
@@ -169,7 +169,7 @@ pub enum State {
 /// leaders observed, so neither a power outage nor a wrong clock uses them up.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-pub(super) struct Spent {
+pub(super) struct UsedBudget {
     /// How long the machine has been draining.
     pub draining_ms: u64,
     /// How long the machine has been unhealthy or unreachable.
@@ -180,9 +180,9 @@ pub(super) struct Spent {
     pub tries: u8,
 }
 
-impl Phase {
+impl RolloutPhase {
     /// Whether the rollout makes progress in this phase without an operator's action.
-    pub const fn goes_on(self) -> bool {
+    pub const fn continues_automatically(self) -> bool {
         matches!(
             self,
             Self::Running | Self::Held | Self::OutsideHours | Self::Waiting
@@ -190,14 +190,14 @@ impl Phase {
     }
 
     /// Whether the rollout has ended, so that no more machines will start upgrading.
-    pub const fn is_over(self) -> bool {
+    pub const fn has_ended(self) -> bool {
         matches!(self, Self::Aborted | Self::Done)
     }
 }
 
-impl State {
+impl MachineUpgradeState {
     /// The names of all machine states, as they appear in status output and metrics.
-    pub const WORDS: [&str; 7] = [
+    pub const NAMES: [&str; 7] = [
         "pending",
         "prepared",
         "upgrading",
@@ -208,8 +208,8 @@ impl State {
     ];
 
     /// Returns the state's name in status output and metrics.
-    pub const fn word(&self) -> &'static str {
-        Self::WORDS[match self {
+    pub const fn as_str(&self) -> &'static str {
+        Self::NAMES[match self {
             Self::Pending => 0,
             Self::Prepared { .. } => 1,
             Self::Upgrading { .. } => 2,
@@ -221,28 +221,28 @@ impl State {
     }
 
     /// Whether a machine in this state counts against the max unavailable limit.
-    pub const fn is_away(&self) -> bool {
+    pub const fn is_unavailable(&self) -> bool {
         matches!(self, Self::Upgrading { .. } | Self::Proving { .. })
     }
 
     /// Whether a machine in this state has yet to start its upgrade.
-    pub const fn is_ahead(&self) -> bool {
+    pub const fn is_queued(&self) -> bool {
         matches!(self, Self::Pending | Self::Prepared { .. })
     }
 }
 
-impl Machine {
-    fn new(listed: &Listed) -> Self {
+impl MachineProgress {
+    fn new(listed: &ListedMachine) -> Self {
         Self {
             name: listed.name.clone(),
             role: listed.role,
             address: listed.address,
-            state: State::Pending,
+            state: MachineUpgradeState::Pending,
             running: None,
             note: String::new(),
             absent: false,
             retried: false,
-            spent: Spent::default(),
+            spent: UsedBudget::default(),
             step: 0,
         }
     }
@@ -252,31 +252,34 @@ impl Machine {
     }
 
     /// Whether the machine has yet to start its upgrade and is available to do so.
-    pub(super) const fn is_next(&self) -> bool {
-        self.state.is_ahead() && !self.absent
+    pub(super) const fn can_start(&self) -> bool {
+        self.state.is_queued() && !self.absent
     }
 
-    pub(super) fn say(&mut self, note: &str) {
-        self.note = clipped(note);
+    pub(super) fn set_note(&mut self, note: &str) {
+        self.note = truncate_note(note);
     }
 
-    pub(super) fn enter(&mut self, state: State, note: &str) {
-        (self.state, self.spent) = (state, Spent::default());
-        self.say(note);
+    pub(super) fn enter_state(&mut self, state: MachineUpgradeState, note: &str) {
+        (self.state, self.spent) = (state, UsedBudget::default());
+        self.set_note(note);
     }
 }
 
 impl Rollout {
     /// Parses a rollout record from JSON. Fails if the record is corrupt or its format is newer
     /// than this agent supports.
-    pub fn read(text: &str) -> Result<Self, String> {
+    pub fn from_json(text: &str) -> Result<Self, String> {
         #[derive(Deserialize)]
-        struct Head {
+        struct FormatHeader {
             format: u32,
         }
         let damaged = |e: serde_json::Error| format!("the rollout record is corrupt: {e}");
-        match serde_json::from_str::<Head>(text).map_err(damaged)?.format {
-            1..=FORMAT => serde_json::from_str(text).map_err(damaged),
+        match serde_json::from_str::<FormatHeader>(text)
+            .map_err(damaged)?
+            .format
+        {
+            1..=LATEST_FORMAT => serde_json::from_str(text).map_err(damaged),
             other => Err(format!(
                 "the rollout record has format {other}, which only a newer release than this machine's can read"
             )),
@@ -285,86 +288,102 @@ impl Rollout {
 
     /// Whether the rollout still needs a leader, because it has not ended or a machine is still
     /// upgrading.
-    pub fn is_open(&self) -> bool {
-        !self.phase.is_over() || self.away().next().is_some()
+    pub fn needs_leader(&self) -> bool {
+        !self.phase.has_ended() || self.unavailable_machines().next().is_some()
     }
 
     /// Returns the machines that are upgrading and so count against the max unavailable limit.
-    pub fn away(&self) -> impl Iterator<Item = &Machine> {
-        self.machines.iter().filter(|one| one.state.is_away())
+    pub fn unavailable_machines(&self) -> impl Iterator<Item = &MachineProgress> {
+        self.machines
+            .iter()
+            .filter(|entry| entry.state.is_unavailable())
     }
 
     /// Returns the machine that upgrades next. Returns `None` if no machine is left or the rollout
     /// has stopped or ended.
-    pub fn next(&self) -> Option<&Machine> {
-        let next = |one: &&Machine| one.is_next() || (one.state.is_ahead() && !one.is_worker());
+    pub fn next_machine(&self) -> Option<&MachineProgress> {
+        let next = |entry: &&MachineProgress| {
+            entry.can_start() || (entry.state.is_queued() && !entry.is_worker())
+        };
         self.machines
             .iter()
             .find(next)
-            .filter(|_| self.phase.goes_on() || self.phase == Phase::Paused)
+            .filter(|_| self.phase.continues_automatically() || self.phase == RolloutPhase::Paused)
     }
 
     /// Returns how many workers may be upgrading at the same time. The limit is 1 until the canary
     /// worker has passed.
-    pub(super) fn bound(&self) -> usize {
+    pub(super) fn worker_limit(&self) -> usize {
         if self.options.canary_seconds > 0 && !self.proved.contains(&Role::Worker) {
             return 1;
         }
-        self.options
-            .max_unavailable
-            .of(self.machines.iter().filter(|one| one.is_worker()).count())
+        self.options.max_unavailable.for_worker_count(
+            self.machines
+                .iter()
+                .filter(|entry| entry.is_worker())
+                .count(),
+        )
     }
 
     /// Adds machines that have joined the cluster and removes those that have left. A machine that
     /// is rebooting for this rollout is kept.
-    pub(super) fn list(&mut self, listing: &Listing) {
-        let same =
-            |one: &Machine, listed: &Listed| one.name == listed.name && one.role == listed.role;
-        self.machines.retain(|one| {
-            matches!(one.state, State::Upgrading { .. })
-                || listing.machines.iter().any(|listed| same(one, listed))
+    pub(super) fn sync_machines(&mut self, listing: &ClusterListing) {
+        let same = |entry: &MachineProgress, listed: &ListedMachine| {
+            entry.name == listed.name && entry.role == listed.role
+        };
+        self.machines.retain(|entry| {
+            matches!(entry.state, MachineUpgradeState::Upgrading { .. })
+                || listing.machines.iter().any(|listed| same(entry, listed))
         });
         for listed in &listing.machines {
-            let room = self.machines.len() < MACHINES;
-            match self.machines.iter_mut().find(|one| one.name == listed.name) {
-                Some(one) => one.address = listed.address,
-                None if room => self.machines.push(Machine::new(listed)),
+            let has_room = self.machines.len() < MAX_MACHINES;
+            match self
+                .machines
+                .iter_mut()
+                .find(|entry| entry.name == listed.name)
+            {
+                Some(entry) => entry.address = listed.address,
+                None if has_room => self.machines.push(MachineProgress::new(listed)),
                 None => {}
             }
         }
         // Upgrade the most critical roles first, while all other machines are still available.
-        let turn = |role| match role {
+        let role_rank = |role| match role {
             Role::Etcd => 0,
             Role::ControlPlane => 1,
             Role::Worker => 2,
         };
         self.machines.sort_by(|a, b| {
-            (turn(a.role), a.name.len(), &a.name).cmp(&(turn(b.role), b.name.len(), &b.name))
+            (role_rank(a.role), a.name.len(), &a.name).cmp(&(
+                role_rank(b.role),
+                b.name.len(),
+                &b.name,
+            ))
         });
         self.others = listing
-            .others
+            .unmanaged_nodes
             .iter()
-            .take(OTHERS)
-            .map(|other| clipped(other))
+            .take(MAX_UNMANAGED_NODES)
+            .map(|other| truncate_note(other))
             .collect();
     }
 }
 
 /// Collapses text from a machine into one line and truncates it to `MAX_NOTE_BYTES`.
-pub(super) fn clipped(text: &str) -> String {
+pub(super) fn truncate_note(text: &str) -> String {
     let line = text
         .split(|c: char| c.is_whitespace() || c.is_control())
         .filter(|word| !word.is_empty());
     let line = line.collect::<Vec<_>>().join(" ");
-    if line.len() > NOTE {
-        format!("{}…", &line[..line.floor_char_boundary(NOTE)])
+    if line.len() > MAX_NOTE_BYTES {
+        format!("{}…", &line[..line.floor_char_boundary(MAX_NOTE_BYTES)])
     } else {
         line
     }
 }
 
 /// Joins names for a message. More than five names are shortened to the first four and a count.
-pub(super) fn some<'a>(names: impl IntoIterator<Item = &'a str>) -> String {
+pub(super) fn summarize_names<'a>(names: impl IntoIterator<Item = &'a str>) -> String {
     let names: Vec<_> = names.into_iter().collect();
     match names.split_at_checked(4) {
         Some((first, rest)) if rest.len() > 1 => {

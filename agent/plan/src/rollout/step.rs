@@ -3,24 +3,27 @@
 
 use std::time::Duration;
 
-use super::follow::{self, News, Terms};
-use super::record::{FellBack, Machine, Phase, Rollout, State, clipped, some};
-use super::seen::Seen;
+use super::observation::RolloutObservation;
+use super::progress::{self, ProgressContext, ProgressEvent};
+use super::record::{
+    MachineProgress, MachineUpgradeState, RollbackRecord, Rollout, RolloutPhase, summarize_names,
+    truncate_note,
+};
 
 /// The maximum number of machines on which the release is staged at the same time.
-const PREPARING: usize = 4;
+const MAX_CONCURRENT_PREPARES: usize = 4;
 
 /// The most time that one pass counts against timeouts. A longer gap means that the cluster was
 /// down and no leader could observe it.
-const COUNTED: Duration = Duration::from_secs(30);
+const MAX_ELAPSED_PER_PASS: Duration = Duration::from_secs(30);
 
 /// The maximum number of rolled-back versions that the rollout record keeps.
-const REMEMBERED: usize = 16;
+const MAX_ROLLBACK_RECORDS: usize = 16;
 
 /// A request that the rollout's leader sends to a machine. Any request may be lost or delivered
 /// twice.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Effect {
+pub enum RolloutEffect {
     /// Stages the release in the machine's inactive slot. For a minor version upgrade, runs the
     /// preflight checks and backs up etcd instead.
     Prepare {
@@ -35,199 +38,213 @@ pub enum Effect {
         machine: String,
     },
     /// Cancels an upgrade operation that the machine has not completed.
-    CallOff {
+    Cancel {
         /// The name of the machine that runs the operation.
         machine: String,
         /// The ID of the operation to cancel.
-        order: String,
+        operation_id: String,
     },
 }
 
-impl Effect {
+impl RolloutEffect {
     /// Returns the name of the machine that the request is sent to.
     pub fn machine(&self) -> &str {
         let (Self::Prepare { machine, .. }
         | Self::Upgrade { machine }
-        | Self::CallOff { machine, .. }) = self;
+        | Self::Cancel { machine, .. }) = self;
         machine
     }
 }
 
 /// The result of planning one reconcile pass of a rollout.
 #[derive(Debug, Clone)]
-pub struct Step {
+pub struct RolloutPlan {
     /// The updated rollout record, which must be stored before any effect is carried out.
     pub rollout: Rollout,
     /// The requests to send to machines after the record has been stored.
-    pub effects: Vec<Effect>,
+    pub effects: Vec<RolloutEffect>,
     /// Whether a machine is ready to start, so the caller must check the gates and plan again.
-    pub asks_gates: bool,
+    pub needs_gate_check: bool,
 }
 
 /// Plans one reconcile pass of a rollout. The function is pure and total: the same record and
 /// observation always give the same plan.
-pub fn step(before: &Rollout, seen: &Seen) -> Step {
-    let mut step = Step {
-        rollout: before.clone(),
+pub fn plan_rollout(previous: &Rollout, observed: &RolloutObservation) -> RolloutPlan {
+    let mut step = RolloutPlan {
+        rollout: previous.clone(),
         effects: Vec::new(),
-        asks_gates: false,
+        needs_gate_check: false,
     };
-    if let Some(listing) = &seen.listing {
-        step.rollout.list(listing);
+    if let Some(listing) = &observed.listing {
+        step.rollout.sync_machines(listing);
     }
-    step.follow(seen);
-    if step.rollout.phase.goes_on() {
-        step.rollout.go_on_to_next_step();
-        step.prepare(seen);
-        let (phase, mut message) = step.begin(seen);
-        if seen.clock_unconfirmed && !before.options.hours.is_empty() {
-            let leader = &before.leader;
+    step.track_machines(observed);
+    if step.rollout.phase.continues_automatically() {
+        step.rollout.advance_steps();
+        step.prepare_machines(observed);
+        let (phase, mut message) = step.start_upgrades(observed);
+        if observed.clock_unconfirmed && !previous.options.hours.is_empty() {
+            let leader = &previous.leader;
             message += &format!(
                 " (warning: --hours uses the clock of {leader}, which no time server has confirmed)"
             );
         }
-        (step.rollout.phase, step.rollout.message) = (phase, clipped(&message));
+        (step.rollout.phase, step.rollout.message) = (phase, truncate_note(&message));
     }
     step
 }
 
-impl Step {
-    fn follow(&mut self, seen: &Seen) {
+impl RolloutPlan {
+    fn track_machines(&mut self, observed: &RolloutObservation) {
         let rollout = &mut self.rollout;
         // Include a machine that has just become reachable again, because it may start in this same
         // pass.
-        let could = |one: &Machine| {
-            one.is_next()
-                || (one.state.is_ahead()
-                    && matches!(seen.reports.get(&one.name), Some(Ok(report)) if report.unwell().is_none()))
+        let can_start = |entry: &MachineProgress| {
+            entry.can_start()
+                || (entry.state.is_queued()
+                    && matches!(observed.reports.get(&entry.name), Some(Ok(report)) if report.unhealthy_reason().is_none()))
         };
-        let more_to_come = rollout.phase.goes_on() && rollout.machines.iter().any(could);
+        let more_to_come =
+            rollout.phase.continues_automatically() && rollout.machines.iter().any(can_start);
         for index in 0..rollout.machines.len() {
             let (has_release, raise) = (
                 rollout.has_release(),
-                rollout.raise_of(&rollout.machines[index]),
+                rollout.current_minor_upgrade(&rollout.machines[index]),
             );
             let machine = &mut rollout.machines[index];
-            let terms = Terms {
+            let context = ProgressContext {
                 version: rollout.version,
                 has_release,
-                raise,
+                minor_upgrade: raise,
                 options: &rollout.options,
-                passed_ms: u64::try_from(seen.passed.min(COUNTED).as_millis()).unwrap_or(0),
-                aborted: rollout.phase == Phase::Aborted,
-                withdrawn: rollout.phase == Phase::Aborted
-                    || (rollout.phase == Phase::Stopped
+                elapsed_ms: u64::try_from(observed.elapsed.min(MAX_ELAPSED_PER_PASS).as_millis())
+                    .unwrap_or(0),
+                aborted: rollout.phase == RolloutPhase::Aborted,
+                cancel_pending: rollout.phase == RolloutPhase::Aborted
+                    || (rollout.phase == RolloutPhase::Stopped
                         && rollout
                             .fell_back
                             .iter()
-                            .any(|one| one.version == rollout.version)),
+                            .any(|entry| entry.version == rollout.version)),
                 more_to_come,
-                first: !rollout.proved.contains(&machine.role),
+                first_of_role: !rollout.proved.contains(&machine.role),
             };
-            let answered = seen
-                .answers
+            let outcome_event = observed
+                .outcomes
                 .get(&machine.name)
-                .and_then(|answer| follow::answered(machine, answer));
-            let news = answered.or_else(|| match seen.reports.get(&machine.name)? {
-                Ok(report) => follow::heard(machine, report, &terms),
-                Err(why) => follow::silent(machine, why, &terms),
+                .and_then(|outcome| progress::on_outcome(machine, outcome));
+            let event = outcome_event.or_else(|| match observed.reports.get(&machine.name)? {
+                Ok(report) => progress::on_report(machine, report, &context),
+                Err(why) => progress::on_unreachable(machine, why, &context),
             });
-            let why = match news {
+            let why = match event {
                 None => continue,
-                Some(News::Do(effect)) => {
+                Some(ProgressEvent::SendRequest(effect)) => {
                     self.effects.push(effect);
                     continue;
                 }
-                Some(News::Proved) => {
-                    rollout.proved.extend(terms.first.then_some(machine.role));
+                Some(ProgressEvent::Upgraded) => {
+                    rollout
+                        .proved
+                        .extend(context.first_of_role.then_some(machine.role));
                     continue;
                 }
-                Some(News::Failed(why)) => why,
-                Some(News::FellBack(why)) => {
+                Some(ProgressEvent::Failed(why)) => why,
+                Some(ProgressEvent::RolledBack(why)) => {
                     let all = &mut rollout.fell_back;
-                    all.retain(|one| one.version != rollout.version);
+                    all.retain(|entry| entry.version != rollout.version);
                     all.insert(
                         0,
-                        FellBack {
+                        RollbackRecord {
                             version: rollout.version,
                             machine: machine.name.clone(),
-                            why: clipped(&why),
+                            why: truncate_note(&why),
                         },
                     );
-                    all.truncate(REMEMBERED);
+                    all.truncate(MAX_ROLLBACK_RECORDS);
                     format!(
                         "the machine rolled back to version {}: {why}",
                         machine.running.unwrap_or_default()
                     )
                 }
             };
-            machine.enter(State::Failed, &why);
-            if !matches!(rollout.phase, Phase::Stopped | Phase::Aborted) {
+            machine.enter_state(MachineUpgradeState::Failed, &why);
+            if !matches!(rollout.phase, RolloutPhase::Stopped | RolloutPhase::Aborted) {
                 (rollout.phase, rollout.message) = (
-                    Phase::Stopped,
+                    RolloutPhase::Stopped,
                     format!("{}: {}", machine.name, machine.note),
                 );
             }
         }
     }
 
-    fn prepare(&mut self, seen: &Seen) {
-        let pending = self.rollout.machines.iter().filter(|one| {
-            one.is_next() && one.state == State::Pending && !seen.preparing.contains(&one.name)
+    fn prepare_machines(&mut self, observed: &RolloutObservation) {
+        let pending = self.rollout.machines.iter().filter(|entry| {
+            entry.can_start()
+                && entry.state == MachineUpgradeState::Pending
+                && !observed.preparing.contains(&entry.name)
         });
-        let pending = pending.filter(|one| one.step > 0 || seen.lacks_release.is_none());
-        let effects = pending.filter_map(|one| {
-            let generation = seen.reports.get(&one.name)?.as_ref().ok()?.generation;
-            Some(Effect::Prepare {
-                machine: one.name.clone(),
+        let pending = pending.filter(|entry| entry.step > 0 || observed.release_error.is_none());
+        let effects = pending.filter_map(|entry| {
+            let generation = observed.reports.get(&entry.name)?.as_ref().ok()?.generation;
+            Some(RolloutEffect::Prepare {
+                machine: entry.name.clone(),
                 generation,
             })
         });
         self.effects
-            .extend(effects.take(PREPARING.saturating_sub(seen.preparing.len())));
+            .extend(effects.take(MAX_CONCURRENT_PREPARES.saturating_sub(observed.preparing.len())));
     }
 
     /// Starts the upgrade of every machine that may start, and returns the rollout's new phase and
     /// message.
-    fn begin(&mut self, seen: &Seen) -> (Phase, String) {
-        let held = match may_begin(&self.rollout, seen) {
-            Err(held) => held,
-            Ok(next) => match &seen.gates {
+    fn start_upgrades(&mut self, observed: &RolloutObservation) -> (RolloutPhase, String) {
+        let status = match machines_ready_to_start(&self.rollout, observed) {
+            Err(status) => status,
+            Ok(next) => match &observed.gates {
                 None if !self.rollout.options.gates.is_empty() => {
-                    self.asks_gates = true;
-                    (Phase::Held, "the rollout's gates have not been checked yet".to_owned())
+                    self.needs_gate_check = true;
+                    (
+                        RolloutPhase::Held,
+                        "the rollout's gates have not been checked yet".to_owned(),
+                    )
                 }
-                Some(Err(why)) => (Phase::Held, why.clone()),
+                Some(Err(why)) => (RolloutPhase::Held, why.clone()),
                 _ => {
-                    next.into_iter().for_each(|index| self.order(index, seen));
-                    (Phase::Running, String::new())
+                    next.into_iter()
+                        .for_each(|index| self.request_upgrade(index, observed));
+                    (RolloutPhase::Running, String::new())
                 }
             },
         };
-        let away: Vec<_> = self.rollout.away().collect();
-        match away[..] {
-            [] => held,
-            [one] if !one.note.is_empty() => {
-                (Phase::Running, format!("{}: {}", one.name, one.note))
-            }
+        let unavailable: Vec<_> = self.rollout.unavailable_machines().collect();
+        match unavailable[..] {
+            [] => status,
+            [entry] if !entry.note.is_empty() => (
+                RolloutPhase::Running,
+                format!("{}: {}", entry.name, entry.note),
+            ),
             _ => (
-                Phase::Running,
-                format!("upgrading machines: {}", some(away.iter().map(|one| one.name.as_str()))),
+                RolloutPhase::Running,
+                format!(
+                    "upgrading machines: {}",
+                    summarize_names(unavailable.iter().map(|entry| entry.name.as_str()))
+                ),
             ),
         }
     }
 
-    fn order(&mut self, index: usize, seen: &Seen) {
+    fn request_upgrade(&mut self, index: usize, observed: &RolloutObservation) {
         let machine = &mut self.rollout.machines[index];
-        if let (State::Prepared { generation }, Some(Ok(report))) =
-            (&machine.state, seen.reports.get(&machine.name))
+        if let (MachineUpgradeState::Prepared { generation }, Some(Ok(report))) =
+            (&machine.state, observed.reports.get(&machine.name))
         {
-            machine.state = State::Upgrading {
+            machine.state = MachineUpgradeState::Upgrading {
                 generation: *generation,
-                boot: report.boot.clone(),
+                boot: report.boot_id.clone(),
                 accepted: false,
             };
-            self.effects.push(Effect::Upgrade {
+            self.effects.push(RolloutEffect::Upgrade {
                 machine: machine.name.clone(),
             });
         }
@@ -236,78 +253,100 @@ impl Step {
 
 /// Returns the indexes of the machines that may start if the gates are open. If none may start, the
 /// error is the rollout's phase and message.
-fn may_begin(rollout: &Rollout, seen: &Seen) -> Result<Vec<usize>, (Phase, String)> {
+fn machines_ready_to_start(
+    rollout: &Rollout,
+    observed: &RolloutObservation,
+) -> Result<Vec<usize>, (RolloutPhase, String)> {
     let machines = &rollout.machines;
-    let named = |which: fn(&Machine) -> bool| {
-        some(
+    let names_where = |which: fn(&MachineProgress) -> bool| {
+        summarize_names(
             machines
                 .iter()
-                .filter(|one| which(one))
-                .map(|one| one.name.as_str()),
+                .filter(|entry| which(entry))
+                .map(|entry| entry.name.as_str()),
         )
     };
-    let Some(next) = rollout.next() else {
+    let Some(next) = rollout.next_machine() else {
         return Err(
             match (
-                named(|one| one.state.is_ahead()),
-                named(|one| one.state == State::Skipped),
+                names_where(|entry| entry.state.is_queued()),
+                names_where(|entry| entry.state == MachineUpgradeState::Skipped),
             ) {
-                (absent, _) if !absent.is_empty() => {
-                    (Phase::Waiting, format!("waiting for these workers to be reachable and healthy before upgrading them: {absent}"))
+                (absent, _) if !absent.is_empty() => (
+                    RolloutPhase::Waiting,
+                    format!(
+                        "waiting for these workers to be reachable and healthy before upgrading them: {absent}"
+                    ),
+                ),
+                (_, skipped) if !skipped.is_empty() => {
+                    (RolloutPhase::Done, format!("skipped machines: {skipped}"))
                 }
-                (_, skipped) if !skipped.is_empty() => (Phase::Done, format!("skipped machines: {skipped}")),
-                _ => (Phase::Done, String::new()),
+                _ => (RolloutPhase::Done, String::new()),
             },
         );
     };
-    let unwell = |one: &Machine| match seen.reports.get(&one.name) {
-        Some(Ok(report)) => report.unwell(),
+    let unhealthy_reason = |entry: &MachineProgress| match observed.reports.get(&entry.name) {
+        Some(Ok(report)) => report.unhealthy_reason(),
         Some(Err(why)) => Some(format!("the machine is not responding: {why}")),
         None => Some("the machine's status has not been queried yet".to_owned()),
     };
-    let needed = machines.iter().filter(|one| !one.is_worker());
-    if let Some((one, why)) = needed.clone().find_map(|one| Some((one, unwell(one)?))) {
-        return Err((Phase::Held, format!("{}: {why}", one.name)));
+    let critical = machines.iter().filter(|entry| !entry.is_worker());
+    if let Some((entry, why)) = critical
+        .clone()
+        .find_map(|entry| Some((entry, unhealthy_reason(entry)?)))
+    {
+        return Err((RolloutPhase::Held, format!("{}: {why}", entry.name)));
     }
 
     // Control plane and etcd machines upgrade one at a time, and before any worker.
-    let alone = !next.is_worker() || needed.clone().any(|one| one.state.is_away());
-    let places = if alone { 1 } else { rollout.bound() }.saturating_sub(rollout.away().count());
-    let ready = |(_, one): &(usize, &Machine)| {
-        matches!(one.state, State::Prepared { .. })
-            && unwell(one).is_none()
-            && (next.is_worker() || one.name == next.name)
+    let alone = !next.is_worker() || critical.clone().any(|entry| entry.state.is_unavailable());
+    let free_slots = if alone { 1 } else { rollout.worker_limit() }
+        .saturating_sub(rollout.unavailable_machines().count());
+    let ready = |(_, entry): &(usize, &MachineProgress)| {
+        matches!(entry.state, MachineUpgradeState::Prepared { .. })
+            && unhealthy_reason(entry).is_none()
+            && (next.is_worker() || entry.name == next.name)
     };
     let ready: Vec<_> = machines
         .iter()
         .enumerate()
         .filter(ready)
         .map(|(index, _)| index)
-        .take(places)
+        .take(free_slots)
         .collect();
     // Prepare all available machines before the first reboot, so that a machine that rejects the
     // release is found early.
-    let begun = !rollout.proved.is_empty() || rollout.away().next().is_some();
-    let pending = named(|one| one.is_next() && one.state == State::Pending);
-    if ready.is_empty() || !(begun || pending.is_empty()) {
-        return Err(match &seen.lacks_release {
-            _ if pending.is_empty() => (Phase::Running, format!("machine {} will be upgraded next", next.name)),
-            _ if next.step > 0 => (Phase::Running, format!("preparing {pending} for the minor version upgrade")),
+    let started = !rollout.proved.is_empty() || rollout.unavailable_machines().next().is_some();
+    let pending =
+        names_where(|entry| entry.can_start() && entry.state == MachineUpgradeState::Pending);
+    if ready.is_empty() || !(started || pending.is_empty()) {
+        return Err(match &observed.release_error {
+            _ if pending.is_empty() => (
+                RolloutPhase::Running,
+                format!("machine {} will be upgraded next", next.name),
+            ),
+            _ if next.step > 0 => (
+                RolloutPhase::Running,
+                format!("preparing {pending} for the minor version upgrade"),
+            ),
             Some(why) => (
-                Phase::Held,
-                format!("the rollout leader {} does not have the release: {why}", rollout.leader),
+                RolloutPhase::Held,
+                format!(
+                    "the rollout leader {} does not have the release: {why}",
+                    rollout.leader
+                ),
             ),
             None => (
-                Phase::Running,
+                RolloutPhase::Running,
                 format!("staging the release on {pending}"),
             ),
         });
     }
     let hours = &rollout.options.hours;
-    if !hours.is_empty() && !hours.iter().any(|hours| hours.has(seen.now)) {
+    if !hours.is_empty() && !hours.iter().any(|hours| hours.is_open_at(observed.now)) {
         let hours: Vec<_> = hours.iter().map(ToString::to_string).collect();
         return Err((
-            Phase::OutsideHours,
+            RolloutPhase::OutsideHours,
             format!("waiting for a maintenance window: {}", hours.join(", or ")),
         ));
     }

@@ -5,25 +5,25 @@ mod minors;
 mod world;
 
 use super::*;
-use machine::{Life, Sickness, new, old};
-use world::{World, begin, cluster, order};
+use machine::{InjectedFailure, SimulatedState, new_version, old_version};
+use world::{World, cluster, rollout_request, start_rollout};
 
-const GO_ON: Steer = Steer::Resume { retry: false };
-const RETRY: Steer = Steer::Resume { retry: true };
+const RESUME: RolloutControlCommand = RolloutControlCommand::Resume { retry: false };
+const RETRY: RolloutControlCommand = RolloutControlCommand::Resume { retry: true };
 
-fn at_most(count: u8) -> Options {
-    Options {
-        max_unavailable: Bound::Count(count),
-        ..Options::default()
+fn max_unavailable_options(count: u8) -> RolloutSettings {
+    RolloutSettings {
+        max_unavailable: MaxUnavailable::Count(count),
+        ..RolloutSettings::default()
     }
 }
 
-fn small(options: Options) -> World {
+fn small_cluster(options: RolloutSettings) -> World {
     World::new(cluster(0, 3, 4), options, 0)
 }
 
 #[test]
-fn two_hundred_machines_go_by_one_order_and_never_more_than_the_bound_are_away() {
+fn rollout_of_200_machines_never_exceeds_max_unavailable() {
     for seed in 0..4 {
         let mut machines = if seed % 2 == 0 {
             cluster(0, 3, 197)
@@ -31,68 +31,81 @@ fn two_hundred_machines_go_by_one_order_and_never_more_than_the_bound_are_away()
             cluster(3, 2, 195)
         };
         let kinds = [
-            Sickness::FallsBack,
-            Sickness::StaysDark,
-            Sickness::NeverReady,
-            Sickness::Budget,
-            Sickness::Config,
+            InjectedFailure::RollsBack,
+            InjectedFailure::NeverBoots,
+            InjectedFailure::NeverReady,
+            InjectedFailure::DrainBlocked,
+            InjectedFailure::ConfigRejected,
         ];
-        let sick: Vec<_> = (0..10).map(|n| seed * 3 + n * 18).collect();
-        for (index, kind) in sick.iter().zip(kinds.iter().cycle()) {
-            machines[*index].sick = Some(*kind);
+        let faulty: Vec<_> = (0..10).map(|n| seed * 3 + n * 18).collect();
+        for (index, kind) in faulty.iter().zip(kinds.iter().cycle()) {
+            machines[*index].failure = Some(*kind);
         }
         let off = [1, 100, 194];
         off.iter()
             .for_each(|index| machines[*index].cut_power(u64::MAX));
-        let mut world = World::new(machines, at_most(8), seed as u64);
-        world.kills = 50;
+        let mut world = World::new(machines, max_unavailable_options(8), seed as u64);
+        world.crash_one_in = 50;
         let mut stops = 0;
-        while world.record.phase != Phase::Waiting {
-            world.until(|world| !matches!(world.record.phase, Phase::Running | Phase::Held));
-            if world.record.phase == Phase::Stopped {
-                let ordered = world.ordered.len();
-                world.pass(600);
-                assert_eq!(world.ordered.len(), ordered, "a stopped rollout must not start upgrades");
-                world.steer(GO_ON).unwrap();
+        while world.record.phase != RolloutPhase::Waiting {
+            world.run_until(|world| {
+                !matches!(
+                    world.record.phase,
+                    RolloutPhase::Running | RolloutPhase::Held
+                )
+            });
+            if world.record.phase == RolloutPhase::Stopped {
+                let request_count = world.upgrade_requests.len();
+                world.run_for(600);
+                assert_eq!(
+                    world.upgrade_requests.len(),
+                    request_count,
+                    "a stopped rollout must not start upgrades"
+                );
+                world.control(RESUME).unwrap();
                 stops += 1;
             }
         }
         assert!((1..=10).contains(&stops), "{stops}");
-        assert_eq!(world.most_away, 8, "the rollout must reach max unavailable");
+        assert_eq!(
+            world.peak_unavailable, 8,
+            "the rollout must reach max unavailable"
+        );
         assert!(
             world.record.message.starts_with("waiting for these workers to be reachable and healthy before upgrading them: w2, w101, w195"),
             "{}",
             world.record.message
         );
 
-        world.pass(3600);
+        world.run_for(3600);
         off.iter()
-            .for_each(|index| world.machines[*index].life = Life::Off { until: 0 });
-        world.until_it_is(Phase::Done);
-        for (index, one) in world.machines.iter().enumerate() {
-            let expected = if sick.contains(&index) {
+            .for_each(|index| world.machines[*index].state = SimulatedState::Off { until: 0 });
+        world.run_until_phase(RolloutPhase::Done);
+        for (index, machine) in world.machines.iter().enumerate() {
+            let expected = if faulty.contains(&index) {
                 "skipped"
             } else {
                 "done"
             };
             assert_eq!(
-                world.state(&one.name),
+                world.state(&machine.name),
                 expected,
                 "{} with seed {seed}",
-                one.name
+                machine.name
             );
             assert!(
-                sick.contains(&index) || (one.report.running == new() && one.restarts == 1),
-                "{one:?}"
+                faulty.contains(&index)
+                    || (machine.report.running == new_version() && machine.restarts == 1),
+                "{machine:?}"
             );
         }
         let text = serde_json::to_string(&world.record).unwrap();
-        assert_eq!(Rollout::read(&text).as_ref(), Ok(&world.record));
+        assert_eq!(Rollout::from_json(&text).as_ref(), Ok(&world.record));
     }
 }
 
 #[test]
-fn whatever_happens_to_leaders_and_machines_it_ends_with_each_restarted_once() {
+fn rollout_reboots_each_machine_once_despite_random_failures() {
     for seed in 0..200 {
         let shape = [
             (0, 1, 0),
@@ -103,84 +116,88 @@ fn whatever_happens_to_leaders_and_machines_it_ends_with_each_restarted_once() {
             (0, 5, 3),
         ][seed % 6];
         let gates = vec!["volumes .status.robustness=healthy".parse().unwrap()];
-        let options = Options {
+        let options = RolloutSettings {
             gates,
             pause_seconds: [0, 30][seed / 6 % 2],
-            ..at_most(3)
+            ..max_unavailable_options(3)
         };
         let mut world = World::new(cluster(shape.0, shape.1, shape.2), options, seed as u64);
-        world.kills = 10;
-        while world.record.phase != Phase::Done {
+        world.crash_one_in = 10;
+        while world.record.phase != RolloutPhase::Done {
             let now = world.now;
             assert!(now < 10 * 86_400, "seed {seed} hangs: {:#?}", world.record);
-            match world.draw(600) {
+            match world.random_below(600) {
                 0 | 1 => {
-                    let until = now + world.draw(900);
-                    world.any().cut_power(until);
+                    let until = now + world.random_below(900);
+                    world.random_machine().cut_power(until);
                 }
-                2 => world.steer(Steer::Pause).unwrap(),
+                2 => world.control(RolloutControlCommand::Pause).unwrap(),
                 3 => world.gates = Err("volumes/a: .status.robustness is \"degraded\"".to_owned()),
-                4 => world.any().report.generation += 1,
-                5 => world.any().call_off(now, "ann requested the cancellation"),
+                4 => world.random_machine().report.generation += 1,
+                5 => world
+                    .random_machine()
+                    .cancel_drain(now, "ann requested the cancellation"),
                 6..20 => world.gates = Ok(()),
-                20..30 => world.steer(RETRY).unwrap(),
+                20..30 => world.control(RETRY).unwrap(),
                 _ => {}
             }
             world.tick();
         }
-        for one in &world.machines {
+        for machine in &world.machines {
             assert_eq!(
-                (one.report.running, one.restarts),
-                (new(), 1),
-                "seed {seed}: {one:?}"
+                (machine.report.running, machine.restarts),
+                (new_version(), 1),
+                "seed {seed}: {machine:?}"
             );
         }
     }
 }
 
 #[test]
-fn a_site_loses_its_power_at_any_moment_and_nobody_falls_back() {
-    let mut whole = small(at_most(2));
-    whole.until_it_is(Phase::Done);
-    for moment in (0..whole.now).step_by(15) {
+fn site_power_loss_at_any_time_causes_no_rollback() {
+    let mut baseline = small_cluster(max_unavailable_options(2));
+    baseline.run_until_phase(RolloutPhase::Done);
+    for moment in (0..baseline.now).step_by(15) {
         for late in ["cp1", "cp3", "w1", "w4"] {
-            let mut world = small(at_most(2));
-            world.pass(moment);
+            let mut world = small_cluster(max_unavailable_options(2));
+            world.run_for(moment);
             let back = world.now + 2 * 3600;
-            for one in &mut world.machines {
-                one.cut_power(if one.name == late {
+            for machine in &mut world.machines {
+                machine.cut_power(if machine.name == late {
                     back + 3600
                 } else {
-                    back + one.pace
+                    back + machine.reboot_seconds
                 });
             }
-            world.until(|world| world.now >= back + 3500);
+            world.run_until(|world| world.now >= back + 3500);
             let failed = world
                 .record
                 .machines
                 .iter()
-                .filter(|one| one.state == State::Failed);
+                .filter(|machine| machine.state == MachineUpgradeState::Failed);
             assert!(
-                failed.clone().all(|one| one.name == late),
+                failed.clone().all(|machine| machine.name == late),
                 "time without a leader must not count toward a machine's timeout: {:#?}",
                 world.record
             );
-            world.pass(600);
-            if world.record.phase == Phase::Stopped {
+            world.run_for(600);
+            if world.record.phase == RolloutPhase::Stopped {
                 assert!(
-                    world
-                        .record
-                        .message
-                        .starts_with(&format!("{late}: timed out after 30m: the machine is not responding")),
+                    world.record.message.starts_with(&format!(
+                        "{late}: timed out after 30m: the machine is not responding"
+                    )),
                     "{}",
                     world.record.message
                 );
-                world.steer(RETRY).unwrap();
+                world.control(RETRY).unwrap();
             }
-            world.until_it_is(Phase::Done);
+            world.run_until_phase(RolloutPhase::Done);
             assert_eq!(world.record.fell_back, []);
             assert!(
-                world.machines.iter().all(|one| one.report.running == new()),
+                world
+                    .machines
+                    .iter()
+                    .all(|machine| machine.report.running == new_version()),
                 "at {moment} with {late}"
             );
         }
@@ -188,77 +205,86 @@ fn a_site_loses_its_power_at_any_moment_and_nobody_falls_back() {
 }
 
 #[test]
-fn machines_of_role_etcd_go_first_and_workers_last() {
-    let mut world = World::new(cluster(3, 2, 10), Options::default(), 0);
-    assert_eq!(world.record.next().unwrap().name, "e1");
-    world.until_it_is(Phase::Done);
+fn etcd_machines_are_upgraded_first_and_workers_last() {
+    let mut world = World::new(cluster(3, 2, 10), RolloutSettings::default(), 0);
+    assert_eq!(world.record.next_machine().unwrap().name, "e1");
+    world.run_until_phase(RolloutPhase::Done);
     assert_eq!(
-        world.names().join(" "),
+        world.requested_machines().join(" "),
         "e1 e2 e3 cp1 cp2 w1 w2 w3 w4 w5 w6 w7 w8 w9 w10"
     );
-    assert!(!world.record.is_open());
+    assert!(!world.record.needs_leader());
 }
 
 #[test]
-fn a_version_that_falls_back_is_begun_nowhere_else_until_a_person_says_so() {
-    let mut world = small(Options::default());
-    world.machine("cp1").sick = Some(Sickness::FallsBack);
-    world.until_it_is(Phase::Stopped);
+fn rollback_stops_the_rollout_until_the_operator_retries() {
+    let mut world = small_cluster(RolloutSettings::default());
+    world.machine("cp1").failure = Some(InjectedFailure::RollsBack);
+    world.run_until_phase(RolloutPhase::Stopped);
     assert_eq!(
         world.record.message,
         "cp1: the machine rolled back to version 1.1.0: kubelet.service is not running"
     );
-    world.pass(86_400);
-    assert_eq!(world.names(), ["cp1"]);
+    world.run_for(86_400);
+    assert_eq!(world.requested_machines(), ["cp1"]);
     assert!(
         world
-            .steer(GO_ON)
+            .control(RESUME)
             .unwrap_err()
             .contains("cannot skip a failed control plane or etcd machine (cp1)")
     );
 
     // The rollback is detected from the rollout record alone, from the machine's report alone, and
     // from both.
-    let aborted = world.record.clone().steered(Steer::Abort, "ann").unwrap();
+    let aborted = world
+        .record
+        .clone()
+        .apply_command(RolloutControlCommand::Abort, "ann")
+        .unwrap();
     for (machines, before) in [
         (&cluster(0, 3, 4), Some(&aborted)),
         (&world.machines, None),
         (&world.machines, Some(&aborted)),
     ] {
-        let refused = begin(machines, order(Options::default()), before).unwrap_err();
+        let refused = start_rollout(
+            machines,
+            rollout_request(RolloutSettings::default()),
+            before,
+        )
+        .unwrap_err();
         assert_eq!(
             refused,
             [
                 "cp1: an earlier upgrade to version 1.2.0 was rolled back: kubelet.service is not running; pass --retry to try it again"
             ]
         );
-        begin(
+        start_rollout(
             machines,
-            Order {
+            RolloutRequest {
                 retry: true,
-                ..order(Options::default())
+                ..rollout_request(RolloutSettings::default())
             },
             before,
         )
         .unwrap();
     }
 
-    world.steer(RETRY).unwrap();
-    world.until_it_is(Phase::Stopped);
-    assert_eq!(world.names(), ["cp1", "cp1"]);
-    world.machine("cp1").sick = None;
-    world.steer(RETRY).unwrap();
-    world.until_it_is(Phase::Done);
+    world.control(RETRY).unwrap();
+    world.run_until_phase(RolloutPhase::Stopped);
+    assert_eq!(world.requested_machines(), ["cp1", "cp1"]);
+    world.machine("cp1").failure = None;
+    world.control(RETRY).unwrap();
+    world.run_until_phase(RolloutPhase::Done);
 }
 
 #[test]
-fn machines_that_are_being_drained_stay_up_when_another_falls_back() {
-    let mut world = small(at_most(2));
-    world.machine("w1").sick = Some(Sickness::FallsBack);
-    world.machine("w2").pace = 2700;
-    world.until_it_is(Phase::Stopped);
+fn draining_machines_do_not_reboot_after_another_machine_rolls_back() {
+    let mut world = small_cluster(max_unavailable_options(2));
+    world.machine("w1").failure = Some(InjectedFailure::RollsBack);
+    world.machine("w2").reboot_seconds = 2700;
+    world.run_until_phase(RolloutPhase::Stopped);
     assert_eq!(world.state("w2"), "upgrading");
-    world.pass(3600);
+    world.run_for(3600);
     assert_eq!(
         (world.machine("w2").restarts, world.state("w2")),
         (0, "prepared")
@@ -266,54 +292,58 @@ fn machines_that_are_being_drained_stay_up_when_another_falls_back() {
 }
 
 #[test]
-fn what_stops_it_is_named() {
-    for (sick, told, restarted) in [
+fn stopped_rollout_reports_the_failed_machine_and_the_cause() {
+    for (faulty, expected, restarted) in [
         (
-            Sickness::Config,
+            InjectedFailure::ConfigRejected,
             "w2: version 1.2.0 does not accept this machine's config",
             0,
         ),
         (
-            Sickness::Budget,
+            InjectedFailure::DrainBlocked,
             "w2: the machine's upgrade was cancelled: the disruption budget web needs 2 healthy pods",
             4,
         ),
         (
-            Sickness::StaysDark,
+            InjectedFailure::NeverBoots,
             "w2: timed out after 30m: the machine is not responding: no route to host",
             5,
         ),
         (
-            Sickness::NeverReady,
+            InjectedFailure::NeverReady,
             "w2: timed out after 30m: the node is not Ready",
             5,
         ),
     ] {
-        let mut world = small(Options::default());
-        world.machine("w2").sick = Some(sick);
-        world.until_it_is(Phase::Stopped);
-        assert_eq!(world.record.message, told);
+        let mut world = small_cluster(RolloutSettings::default());
+        world.machine("w2").failure = Some(faulty);
+        world.run_until_phase(RolloutPhase::Stopped);
+        assert_eq!(world.record.message, expected);
         assert_eq!(
-            world.machines.iter().map(|one| one.restarts).sum::<u32>(),
+            world
+                .machines
+                .iter()
+                .map(|machine| machine.restarts)
+                .sum::<u32>(),
             restarted,
-            "{told}"
+            "{expected}"
         );
-        world.steer(GO_ON).unwrap();
-        world.until_it_is(Phase::Done);
+        world.control(RESUME).unwrap();
+        world.run_until_phase(RolloutPhase::Done);
         assert_eq!(world.record.message, "skipped machines: w2");
     }
 }
 
 #[test]
-fn a_canary_goes_alone_and_is_watched() {
-    let mut world = small(Options {
+fn canary_upgrades_alone_and_is_monitored_before_others_start() {
+    let mut world = small_cluster(RolloutSettings {
         canary_seconds: 3600,
         pause_seconds: 600,
-        ..at_most(3)
+        ..max_unavailable_options(3)
     });
-    world.until_it_is(Phase::Done);
+    world.run_until_phase(RolloutPhase::Done);
     let gaps: Vec<_> = world
-        .ordered
+        .upgrade_requests
         .windows(2)
         .map(|pair| (pair[1].1 - pair[0].1) / 600)
         .collect();
@@ -321,41 +351,44 @@ fn a_canary_goes_alone_and_is_watched() {
 }
 
 #[test]
-fn a_machine_that_gets_sick_later_keeps_its_place() {
-    let mut world = small(Options {
+fn upgraded_machine_that_turns_unhealthy_counts_as_unavailable() {
+    let mut world = small_cluster(RolloutSettings {
         pause_seconds: 600,
-        ..Options::default()
+        ..RolloutSettings::default()
     });
-    world.until(|world| world.state("w2") == "proving");
-    world.machine("w1").life = Life::Up { from: u64::MAX };
-    world.until_it_is(Phase::Stopped);
-    assert_eq!(world.record.message, "w1: timed out after 30m: the node is not Ready");
-    assert_eq!(world.names().last(), Some(&"w2"));
-    world.machine("w1").life = Life::Up { from: 0 };
-    world.pass(600);
+    world.run_until(|world| world.state("w2") == "proving");
+    world.machine("w1").state = SimulatedState::Up { from: u64::MAX };
+    world.run_until_phase(RolloutPhase::Stopped);
+    assert_eq!(
+        world.record.message,
+        "w1: timed out after 30m: the node is not Ready"
+    );
+    assert_eq!(world.requested_machines().last(), Some(&"w2"));
+    world.machine("w1").state = SimulatedState::Up { from: 0 };
+    world.run_for(600);
     assert_eq!(
         (world.state("w1"), world.record.phase),
-        ("done", Phase::Stopped)
+        ("done", RolloutPhase::Stopped)
     );
 }
 
 #[test]
-fn gates_hours_and_a_missing_control_plane_hold_it_for_as_long_as_they_last() {
+fn rollout_waits_for_gates_maintenance_window_and_down_control_plane() {
     let (gates, hours) = (
         vec!["volumes .a=b".parse().unwrap()],
         vec!["Wed 22:00-06:00".parse().unwrap()],
     );
-    let mut world = small(Options {
+    let mut world = small_cluster(RolloutSettings {
         gates,
         hours,
-        ..Options::default()
+        ..RolloutSettings::default()
     });
-    let stands =
+    let status =
         |world: &World| format!("{}: {}", world.record.phase.as_str(), world.record.message);
     world.gates = Err("volumes/a: .a is \"c\"".to_owned());
-    world.pass(86_400);
+    world.run_for(86_400);
     assert_eq!(
-        stands(&world),
+        status(&world),
         "outside-hours: waiting for a maintenance window: Wed 22:00-06:00 UTC"
     );
     assert!(
@@ -363,83 +396,100 @@ fn gates_hours_and_a_missing_control_plane_hold_it_for_as_long_as_they_last() {
             .record
             .machines
             .iter()
-            .all(|one| one.state.word() == "prepared")
+            .all(|machine| machine.state.as_str() == "prepared")
     );
-    world.pass(2 * 86_400);
-    assert_eq!(stands(&world), "held: volumes/a: .a is \"c\"");
+    world.run_for(2 * 86_400);
+    assert_eq!(status(&world), "held: volumes/a: .a is \"c\"");
     world.machine("cp3").cut_power(3 * 86_400 + 3600);
     world.gates = Ok(());
-    world.pass(3000);
+    world.run_for(3000);
     assert_eq!(
-        stands(&world),
+        status(&world),
         "held: cp3: the machine is not responding: no route to host"
     );
-    assert_eq!(world.names(), [""; 0]);
-    world.until_it_is(Phase::Done);
+    assert_eq!(world.requested_machines(), [""; 0]);
+    world.run_until_phase(RolloutPhase::Done);
 }
 
 #[test]
 fn maintenance_window_warns_about_an_unconfirmed_clock() {
-    let seen = Seen {
+    let observation = RolloutObservation {
         clock_unconfirmed: true,
-        ..Seen::default()
+        ..RolloutObservation::default()
     };
     for (hours, warns) in [(vec!["Wed".parse().unwrap()], true), (vec![], false)] {
-        let world = small(Options {
+        let world = small_cluster(RolloutSettings {
             hours,
-            ..Options::default()
+            ..RolloutSettings::default()
         });
-        let message = step(&world.record, &seen).rollout.message;
+        let message = plan_rollout(&world.record, &observation).rollout.message;
         assert_eq!(message.contains("no time server"), warns, "{message}");
     }
 }
 
 #[test]
-fn a_pause_lets_machines_finish_and_an_abort_calls_their_drains_off() {
-    let mut world = small(Options::default());
-    world.until(|world| world.ordered.len() == 2);
-    world.steer(Steer::Pause).unwrap();
-    world.pass(3 * 86_400);
-    assert_eq!((world.state("cp2"), world.ordered.len()), ("done", 2));
-    assert!(world.record.stands().unwrap().contains("is paused"));
-    world.machine("w1").sick = Some(Sickness::Budget);
-    world.steer(GO_ON).unwrap();
-    world.until(|world| {
+fn pause_lets_upgrades_finish_and_abort_cancels_drains() {
+    let mut world = small_cluster(RolloutSettings::default());
+    world.run_until(|world| world.upgrade_requests.len() == 2);
+    world.control(RolloutControlCommand::Pause).unwrap();
+    world.run_for(3 * 86_400);
+    assert_eq!(
+        (world.state("cp2"), world.upgrade_requests.len()),
+        ("done", 2)
+    );
+    assert!(
+        world
+            .record
+            .replacement_blocker()
+            .unwrap()
+            .contains("is paused")
+    );
+    world.machine("w1").failure = Some(InjectedFailure::DrainBlocked);
+    world.control(RESUME).unwrap();
+    world.run_until(|world| {
         world
             .record
             .message
             .starts_with("w1: drain, 1 pod left; the disruption budget web")
     });
-    world.steer(Steer::Abort).unwrap();
+    world.control(RolloutControlCommand::Abort).unwrap();
     assert!(
         world
             .record
-            .stands()
+            .replacement_blocker()
             .unwrap()
             .contains("still waiting for these machines to finish upgrading: w1")
     );
-    world.pass(20);
+    world.run_for(20);
     assert_eq!(
-        (world.record.stands(), world.record.is_open()),
+        (
+            world.record.replacement_blocker(),
+            world.record.needs_leader()
+        ),
         (None, false)
     );
     assert_eq!(
         (world.machine("w1").report.running, world.state("w1")),
-        (old(), "prepared")
+        (old_version(), "prepared")
     );
-    assert!(world.steer(GO_ON).unwrap_err().contains("is already aborted"));
+    assert!(
+        world
+            .control(RESUME)
+            .unwrap_err()
+            .contains("is already aborted")
+    );
 }
 
 #[test]
-fn machines_that_join_go_too_unless_they_are_newer_and_those_that_leave_are_not_waited_for() {
-    let mut world = small(Options::default());
+fn rollout_includes_new_machines_and_skips_newer_or_removed_ones() {
+    let mut world = small_cluster(RolloutSettings::default());
     world.machine("w4").cut_power(u64::MAX);
-    world.until_it_is(Phase::Waiting);
+    world.run_until_phase(RolloutPhase::Waiting);
     world.machines.extend(cluster(0, 0, 6).split_off(4));
     world.machine("w6").report.running = "1.3.0".parse().unwrap();
     world.machine("cp2").report.running = "1.3.0".parse().unwrap();
-    world.machines.retain(|one| one.name != "w4");
-    world.until_it_is(Phase::Done);
+    world.machines.retain(|machine| machine.name != "w4");
+    world.run_until_phase(RolloutPhase::Done);
     assert_eq!(
         (world.state("w5"), world.record.message.as_str()),
         ("done", "skipped machines: cp2, w6")
@@ -447,39 +497,39 @@ fn machines_that_join_go_too_unless_they_are_newer_and_those_that_leave_are_not_
 }
 
 #[test]
-fn a_downgrade_takes_machines_with_a_later_version() {
+fn downgrade_option_includes_machines_with_a_newer_version() {
     let mut machines = cluster(0, 3, 2);
     machines[0].report.running = "1.3.0".parse().unwrap();
     let mut world = World::new(
         machines,
-        Options {
+        RolloutSettings {
             downgrade: true,
-            ..Options::default()
+            ..RolloutSettings::default()
         },
         0,
     );
-    world.until_it_is(Phase::Done);
+    world.run_until_phase(RolloutPhase::Done);
     assert_eq!(
         (world.machine("w1").report.running, world.state("w1")),
-        (new(), "done")
+        (new_version(), "done")
     );
 }
 
 #[test]
-fn all_that_speaks_against_an_order_is_said_at_once() {
+fn rollout_start_reports_all_failed_preflight_checks_at_once() {
     let mut machines = cluster(0, 3, 200);
-    for one in &mut machines[..200] {
-        one.report.running = "1.3.0".parse().unwrap();
+    for machine in &mut machines[..200] {
+        machine.report.running = "1.3.0".parse().unwrap();
     }
     machines[202].cut_power(1);
     let except = vec!["w1".to_owned(), "cp2".to_owned()];
-    let refused = begin(
+    let refused = start_rollout(
         &machines,
-        Order {
+        RolloutRequest {
             except,
-            ..order(Options::default())
+            ..rollout_request(RolloutSettings::default())
         },
-        Some(&small(Options::default()).record),
+        Some(&small_cluster(RolloutSettings::default()).record),
     );
     assert_eq!(
         refused.unwrap_err(),
@@ -493,41 +543,59 @@ fn all_that_speaks_against_an_order_is_said_at_once() {
 }
 
 #[test]
-fn the_largest_record_fits_into_a_config_map_and_one_look_asks_few() {
-    let mut record = begin(&cluster(0, 3, 997), order(Options::default()), None).unwrap();
-    assert!(record.to_ask(0).len() <= 64);
-    let asked: std::collections::BTreeSet<_> = (0..64)
-        .flat_map(|look| record.to_ask(look))
-        .map(|one| &one.name)
+fn record_of_1000_machines_fits_a_config_map_and_queries_are_batched() {
+    let mut record = start_rollout(
+        &cluster(0, 3, 997),
+        rollout_request(RolloutSettings::default()),
+        None,
+    )
+    .unwrap();
+    assert!(record.machines_to_query(0).len() <= 64);
+    let queried: std::collections::BTreeSet<_> = (0..64)
+        .flat_map(|pass_number| record.machines_to_query(pass_number))
+        .map(|machine| &machine.name)
         .collect();
-    assert_eq!(asked.len(), 1000, "every machine must be queried in some pass");
-    for one in &mut record.machines {
-        one.name = "n".repeat(253);
-        one.say(&"ä\n".repeat(5000));
+    assert_eq!(
+        queried.len(),
+        1000,
+        "every machine must be queried in some pass"
+    );
+    for machine in &mut record.machines {
+        machine.name = "n".repeat(253);
+        machine.set_note(&"ä\n".repeat(5000));
     }
     assert!(serde_json::to_string(&record).unwrap().len() < 1 << 20);
     assert!(
-        begin(&cluster(0, 3, 998), order(Options::default()), None).unwrap_err()[0]
+        start_rollout(
+            &cluster(0, 3, 998),
+            rollout_request(RolloutSettings::default()),
+            None
+        )
+        .unwrap_err()[0]
             .contains("supports at most 1000")
     );
 }
 
 #[test]
-fn a_record_of_format_1_is_read_for_ever() {
-    let read = Rollout::read(include_str!("tests/format-1.json")).unwrap();
-    let words: Vec<_> = read.machines.iter().map(|one| one.state.word()).collect();
-    assert_eq!(words, State::WORDS);
+fn rollout_record_format_1_stays_readable() {
+    let read = Rollout::from_json(include_str!("tests/format-1.json")).unwrap();
+    let states: Vec<_> = read
+        .machines
+        .iter()
+        .map(|machine| machine.state.as_str())
+        .collect();
+    assert_eq!(states, MachineUpgradeState::NAMES);
     assert_eq!(
         (read.options.max_unavailable, read.fell_back.len()),
-        (Bound::Percent(10), 1)
+        (MaxUnavailable::Percent(10), 1)
     );
     assert!(
-        Rollout::read(r#"{"format":3}"#)
+        Rollout::from_json(r#"{"format":3}"#)
             .unwrap_err()
             .contains("newer release")
     );
     assert!(
-        Rollout::read(r#"{"format":1}"#)
+        Rollout::from_json(r#"{"format":1}"#)
             .unwrap_err()
             .contains("corrupt")
     );

@@ -5,15 +5,15 @@
 //! finish while old and new agents take turns as its leader.
 
 use super::Rollout;
-use crate::release::Version;
+use crate::release::OsVersion;
 
 /// The feature name that an agent reports if it seals (authenticates) the rollout records that it
 /// writes.
-pub const SEALED_ROLLOUTS: &str = "sealed-rollouts";
+pub const SEALED_ROLLOUTS_FEATURE: &str = "sealed-rollouts";
 
 /// Whether a control plane may act on the record of a rollout in progress.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Trust {
+pub enum RecordTrust {
     /// The control plane may act on the record.
     Trusted,
     /// The record is not sealed. The control plane may act on it only if some control plane runs an
@@ -24,27 +24,29 @@ pub enum Trust {
 /// Decides whether to trust rollout records. It makes an exception for the unsealed record of the
 /// rollout that replaced this machine's older agent.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct TrustCheck {
-    upgraded_to: Option<Version>,
+pub struct RecordTrustCheck {
+    upgraded_to: Option<OsVersion>,
 }
 
-impl TrustCheck {
+impl RecordTrustCheck {
     /// Creates the check. `upgraded_to` is the running OS version if an agent that does not seal
     /// records started the upgrade to it.
-    pub const fn new(upgraded_to: Option<Version>) -> Self {
+    pub const fn new(upgraded_to: Option<OsVersion>) -> Self {
         Self { upgraded_to }
     }
 
     /// Returns whether to trust the rollout record. `open` is the rollout in progress, if any,
     /// together with whether its record has a valid seal.
-    pub fn check(&mut self, open: Option<(&Rollout, bool)>) -> Trust {
+    pub fn check(&mut self, open: Option<(&Rollout, bool)>) -> RecordTrust {
         match open {
-            Some((rollout, false)) if self.upgraded_to == Some(rollout.version) => Trust::Trusted,
-            Some((_, false)) => Trust::OnlyWithOlderAgent,
+            Some((rollout, false)) if self.upgraded_to == Some(rollout.version) => {
+                RecordTrust::Trusted
+            }
+            Some((_, false)) => RecordTrust::OnlyWithOlderAgent,
             // The older agent's record has been sealed or has ended, so the exception ends too.
             Some((_, true)) | None => {
                 self.upgraded_to = None;
-                Trust::Trusted
+                RecordTrust::Trusted
             }
         }
     }
@@ -56,19 +58,19 @@ mod tests {
 
     #[test]
     fn unsealed_record_is_trusted_only_right_after_the_upgrade_from_an_older_agent() {
-        let rollout = Rollout::read(include_str!("tests/format-1.json")).unwrap();
+        let rollout = Rollout::from_json(include_str!("tests/format-1.json")).unwrap();
         let (sealed, unsealed) = (Some((&rollout, true)), Some((&rollout, false)));
         for upgraded_to in [None, Some("99.0.0".parse().unwrap())] {
-            let mut check = TrustCheck::new(upgraded_to);
-            assert_eq!(check.check(unsealed), Trust::OnlyWithOlderAgent);
-            assert_eq!(check.check(sealed), Trust::Trusted);
+            let mut check = RecordTrustCheck::new(upgraded_to);
+            assert_eq!(check.check(unsealed), RecordTrust::OnlyWithOlderAgent);
+            assert_eq!(check.check(sealed), RecordTrust::Trusted);
         }
         for ends_the_exception in [sealed, None] {
-            let mut check = TrustCheck::new(Some(rollout.version));
-            assert_eq!(check.check(unsealed), Trust::Trusted);
-            assert_eq!(check.check(unsealed), Trust::Trusted);
+            let mut check = RecordTrustCheck::new(Some(rollout.version));
+            assert_eq!(check.check(unsealed), RecordTrust::Trusted);
+            assert_eq!(check.check(unsealed), RecordTrust::Trusted);
             check.check(ends_the_exception);
-            assert_eq!(check.check(unsealed), Trust::OnlyWithOlderAgent);
+            assert_eq!(check.check(unsealed), RecordTrust::OnlyWithOlderAgent);
         }
     }
 }

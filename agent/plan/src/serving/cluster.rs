@@ -5,10 +5,10 @@ use std::net::{IpAddr, Ipv4Addr};
 
 use ipnet::IpNet;
 
-use super::shown;
-use crate::desired::Desired;
-use crate::observed::{KnownBy, NodeSeen, PeerSeen};
-use crate::render::API_SERVER;
+use super::sanitize_for_display;
+use crate::desired::DesiredState;
+use crate::observed::{NodeAddresses, ObservedNode, ObservedPeerNode};
+use crate::render::API_SERVER_LEAF;
 
 /// A cluster node, with the facts needed to validate kubelet serving CSRs.
 #[derive(Debug, Clone, Copy)]
@@ -18,19 +18,23 @@ pub struct KnownNode<'a> {
     /// set.
     pub control_plane: bool,
     /// The host names and addresses that the node reports for itself.
-    pub known_by: &'a KnownBy,
+    pub known_by: &'a NodeAddresses,
 }
 
 /// The cluster's nodes, and the names and addresses reserved for the cluster itself.
 #[derive(Debug)]
 pub struct KnownCluster<'a> {
     nodes: Vec<KnownNode<'a>>,
-    desired: &'a Desired,
+    desired: &'a DesiredState,
 }
 
 impl<'a> KnownCluster<'a> {
     /// Builds a control plane's view of the cluster from its own node and all other nodes.
-    pub fn new(desired: &'a Desired, own: Option<&'a NodeSeen>, peers: &'a [PeerSeen]) -> Self {
+    pub fn new(
+        desired: &'a DesiredState,
+        own: Option<&'a ObservedNode>,
+        peers: &'a [ObservedPeerNode],
+    ) -> Self {
         let own = own.map(|own| KnownNode {
             name: &desired.hostname,
             control_plane: true,
@@ -53,22 +57,22 @@ impl<'a> KnownCluster<'a> {
 
     /// Returns the name of another node that claims the same name or address. A worker's claim does
     /// not count against a control plane, or against a node's own name.
-    pub(super) fn rival(
+    pub(super) fn conflicting_node(
         &self,
         node: &KnownNode<'_>,
         own: bool,
-        by: impl Fn(&KnownNode<'_>) -> bool,
+        claims: impl Fn(&KnownNode<'_>) -> bool,
     ) -> Option<String> {
         let counts = |other: &&KnownNode<'_>| other.control_plane || !(node.control_plane || own);
         let mut others = self.nodes.iter().filter(|other| other.name != node.name);
-        let other = others.find(|other| counts(other) && by(other))?;
-        Some(shown(other.name))
+        let other = others.find(|other| counts(other) && claims(other))?;
+        Some(sanitize_for_display(other.name))
     }
 
     /// Whether the DNS name is reserved, because clients of the API server or of a Service would
     /// trust a certificate for it.
-    pub(super) fn keeps_name(&self, node: &KnownNode<'_>, name: &str) -> bool {
-        let below = |domain: &str| {
+    pub(super) fn is_reserved_name(&self, node: &KnownNode<'_>, name: &str) -> bool {
+        let is_in_domain = |domain: &str| {
             let rest = name.strip_suffix(domain);
             rest.is_some_and(|rest| rest.is_empty() || rest.ends_with('.'))
         };
@@ -76,10 +80,10 @@ impl<'a> KnownCluster<'a> {
         // too. It may use no other reserved name: a bootstrap token is enough to obtain its
         // kubelet's identity, so the requester may not hold the CA key.
         let own = node.control_plane && name.eq_ignore_ascii_case(node.name);
-        !own && (below("localhost")
-            || below("svc")
-            || below(&format!("svc.{}", self.desired.dns_domain()).to_ascii_lowercase())
-            || self.served().any(|leaf| {
+        !own && (is_in_domain("localhost")
+            || is_in_domain("svc")
+            || is_in_domain(&format!("svc.{}", self.desired.dns_domain()).to_ascii_lowercase())
+            || self.api_server_identities().any(|leaf| {
                 let mut names = leaf.dns.iter();
                 names.any(|dns| dns.eq_ignore_ascii_case(name))
             }))
@@ -87,35 +91,36 @@ impl<'a> KnownCluster<'a> {
 
     /// Whether the IP address is reserved: a special-purpose address, one in the pod or service
     /// subnets, or one of the API server's.
-    pub(super) fn keeps_address(&self, node: &KnownNode<'_>, ip: IpAddr) -> bool {
+    pub(super) fn is_reserved_address(&self, node: &KnownNode<'_>, ip: IpAddr) -> bool {
         let nets = self.desired.service_subnets().iter();
         let mut nets = nets.chain(self.desired.pod_subnets());
-        let nobodys = ip.is_loopback()
+        let is_special = ip.is_loopback()
             || ip.is_unspecified()
             || ip.is_multicast()
             || ip == IpAddr::V4(Ipv4Addr::BROADCAST);
-        nobodys
+        is_special
             || nets.any(|net: &IpNet| net.contains(&ip))
             || if node.control_plane {
                 // The cluster endpoint may be this control plane's own address, but the node's own
                 // claim is not proof of that.
-                self.desired.shares(ip) && !self.is_at(node, ip)
+                self.desired.is_shared_ip(ip) && !self.is_verified_address(node, ip)
             } else {
-                self.served().any(|leaf| leaf.ips.contains(&ip))
+                self.api_server_identities()
+                    .any(|leaf| leaf.ips.contains(&ip))
             }
     }
 
-    fn is_at(&self, node: &KnownNode<'_>, ip: IpAddr) -> bool {
-        let here = node.name == self.desired.hostname && self.desired.is_at(ip);
-        here || self.desired.named_control_planes().contains(&ip)
+    fn is_verified_address(&self, node: &KnownNode<'_>, ip: IpAddr) -> bool {
+        let here = node.name == self.desired.hostname && self.desired.is_own_ip(ip);
+        here || self.desired.configured_control_planes().contains(&ip)
     }
 
     // Returns the request for this machine's API server certificate, which lists the endpoint, the
     // virtual IP and the first service address.
-    fn served(&self) -> impl Iterator<Item = &machine_pki::LeafRequest> {
+    fn api_server_identities(&self) -> impl Iterator<Item = &machine_pki::LeafCertificateSpec> {
         let leaves = self.desired.leaves.iter();
         leaves
-            .filter(|leaf| leaf.name == API_SERVER)
+            .filter(|leaf| leaf.name == API_SERVER_LEAF)
             .map(|leaf| &leaf.request)
     }
 }

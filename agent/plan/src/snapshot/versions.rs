@@ -2,8 +2,8 @@
 
 use std::io;
 
-use super::database::{changes, cluster_version};
-use crate::minors::minor_of;
+use super::database::{cluster_version, for_each_change};
+use crate::minor_versions::parse_minor_version;
 
 /// The suffix of the etcd key of the `kubeadm-config` ConfigMap. The key's prefix is configurable,
 /// and is usually `/registry`.
@@ -21,22 +21,22 @@ pub struct DataVersions {
 
 /// Scans an etcd database for the etcd and Kubernetes versions that wrote it. `read` returns the
 /// given number of bytes at an offset of the file.
-pub fn data_versions(
+pub fn read_data_versions(
     mut read: impl FnMut(u64, usize) -> io::Result<Vec<u8>>,
 ) -> Result<DataVersions, String> {
     let etcd = cluster_version(&mut read)?;
     let mut location = None;
-    changes(&mut read, |change| {
+    for_each_change(&mut read, |change| {
         if change.key.ends_with(KUBEADM_CONFIG) {
-            location = change.value;
+            location = change.value_location;
         }
     })?;
     let config_map = location.map(|(offset, length)| read(offset, length));
-    let config_map = config_map
-        .transpose()
-        .map_err(|error| format!("cannot read the kubeadm-config ConfigMap from the etcd database: {error}"))?;
+    let config_map = config_map.transpose().map_err(|error| {
+        format!("cannot read the kubeadm-config ConfigMap from the etcd database: {error}")
+    })?;
     Ok(DataVersions {
-        etcd: etcd.as_deref().and_then(minor_of),
+        etcd: etcd.as_deref().and_then(parse_minor_version),
         kubernetes: config_map.as_deref().and_then(kubernetes_minor),
     })
 }
@@ -46,5 +46,5 @@ pub fn data_versions(
 fn kubernetes_minor(config_map: &[u8]) -> Option<u16> {
     let text = String::from_utf8_lossy(config_map);
     let mut lines = text.lines();
-    minor_of(lines.find_map(|line| line.strip_prefix("kubernetesVersion: "))?)
+    parse_minor_version(lines.find_map(|line| line.strip_prefix("kubernetesVersion: "))?)
 }

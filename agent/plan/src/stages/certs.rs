@@ -1,52 +1,54 @@
 //! The `certs` stage, which writes the CA files and then issues the leaf certificates that are
 //! missing or outdated.
 
-use super::look::{Look, writes};
+use super::context::{StageContext, write_changed_files};
 use crate::action::Action;
 use crate::observed::Probe;
-use crate::render::{API_SERVER, Leaf};
+use crate::render::{API_SERVER_LEAF, LeafSpec};
 use crate::verdict::Verdict;
 
-pub(super) fn plan(look: &Look<'_>) -> Verdict {
-    let mut actions = writes(look.observed, &look.desired.authorities);
-    for leaf in &look.desired.leaves {
-        if let Some(why) = unfit(look, leaf) {
-            let leaf = Box::new(with_former_names(look, leaf));
+pub(super) fn plan(ctx: &StageContext<'_>) -> Verdict {
+    let mut actions = write_changed_files(ctx.observed, &ctx.desired.authorities);
+    for leaf in &ctx.desired.leaves {
+        if let Some(why) = reissue_reason(ctx, leaf) {
+            let leaf = Box::new(with_former_names(ctx, leaf));
             actions.push(Action::IssueLeaf { leaf, why });
         }
     }
-    Verdict::act(actions)
+    Verdict::from_actions(actions)
 }
 
 /// Adds the names and addresses of the current API server certificate to its replacement. Nodes
 /// keep using the endpoint that they know until they reboot, so the API server keeps its former
 /// names until its own next boot.
-fn with_former_names(look: &Look<'_>, leaf: &Leaf) -> Leaf {
+fn with_former_names(ctx: &StageContext<'_>, leaf: &LeafSpec) -> LeafSpec {
     let mut leaf = leaf.clone();
-    let seen = look
+    let seen = ctx
         .observed
         .host
         .leaves
         .get(leaf.name)
         .and_then(Probe::seen);
-    if let Some(seen) = seen.filter(|seen| leaf.name == API_SERVER && seen.authority_matches) {
+    if let Some(seen) = seen.filter(|seen| leaf.name == API_SERVER_LEAF && seen.authority_matches) {
         leaf.request.dns.extend(seen.facts.dns.iter().cloned());
         leaf.request.ips.extend(&seen.facts.ips);
     }
     leaf
 }
 
-fn unfit(look: &Look<'_>, leaf: &Leaf) -> Option<String> {
-    match look.observed.host.leaves.get(leaf.name) {
-        Some(Probe::Seen(seen)) if !seen.key_matches => Some("the private key does not match the certificate".to_owned()),
+fn reissue_reason(ctx: &StageContext<'_>, leaf: &LeafSpec) -> Option<String> {
+    match ctx.observed.host.leaves.get(leaf.name) {
+        Some(Probe::Seen(seen)) if !seen.key_matches => {
+            Some("the private key does not match the certificate".to_owned())
+        }
         Some(Probe::Seen(seen)) if !seen.authority_matches => {
             Some("the certificate was signed by a different CA".to_owned())
         }
-        Some(Probe::Seen(seen)) if seen.server.as_deref() != leaf.server() => {
+        Some(Probe::Seen(seen)) if seen.server.as_deref() != leaf.kubeconfig_server() => {
             Some("the kubeconfig points to a different API server".to_owned())
         }
         Some(Probe::Seen(seen)) => leaf
-            .wanted(&seen.facts, seen.authority_ends, look.now)
+            .check_certificate(&seen.facts, seen.authority_ends, ctx.now)
             .err()
             .map(|w| w.to_string()),
         Some(Probe::Unreadable(why)) => Some(format!("cannot read the certificate: {why}")),
@@ -56,44 +58,51 @@ fn unfit(look: &Look<'_>, leaf: &Leaf) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
-    use machine_pki::{Authority, inspect};
+    use machine_pki::{CertificateAuthority, inspect_certificate};
 
     use super::*;
-    use crate::desired::Desired;
+    use crate::desired::DesiredState;
     use crate::facts::HostFacts;
-    use crate::observed::{LeafSeen, Observed};
+    use crate::observed::{ObservedLeaf, ObservedState};
 
     #[test]
-    fn an_api_server_keeps_to_its_former_names() {
+    fn reissued_api_server_certificate_keeps_its_previous_sans() {
         const DOCUMENT: &str =
             include_str!("../../../config/tests/documents/accepted/controlplane-with-secrets.yaml");
         let bundle = machine_config::read(DOCUMENT.as_bytes()).unwrap();
-        let facts = HostFacts::at("192.0.2.9".parse().unwrap());
+        let facts = HostFacts::with_node_ip("192.0.2.9".parse().unwrap());
         let secrets = bundle.secrets.unwrap();
-        let desired = Desired::new(&bundle.config, &secrets, &facts, None, None);
-        let leaf = desired.leaves.iter().find(|leaf| leaf.name == API_SERVER);
+        let desired = DesiredState::new(&bundle.config, &secrets, &facts, None, None);
+        let leaf = desired
+            .leaves
+            .iter()
+            .find(|leaf| leaf.name == API_SERVER_LEAF);
         let leaf = leaf.unwrap();
         let mut before = leaf.request.clone();
         before.dns = ["old.example".to_owned()].into();
         let now = std::time::UNIX_EPOCH + std::time::Duration::from_secs(1_893_456_000);
-        let issued = Authority::generate(leaf.authority, now).and_then(|a| a.issue(&before, now));
-        let seen = LeafSeen {
-            facts: inspect(&issued.unwrap().certificate_pem).unwrap(),
+        let issued =
+            CertificateAuthority::generate(leaf.authority, now).and_then(|a| a.issue(&before, now));
+        let observed_leaf = ObservedLeaf {
+            facts: inspect_certificate(&issued.unwrap().certificate_pem).unwrap(),
             key_matches: true,
             authority_matches: true,
             authority_ends: i64::MAX,
             server: None,
         };
-        let mut observed = Observed::default();
+        let mut observed = ObservedState::default();
         let name = leaf.name.into();
-        observed.host.leaves.insert(name, Probe::Seen(seen));
-        let look = Look {
+        observed
+            .host
+            .leaves
+            .insert(name, Probe::Seen(observed_leaf));
+        let context = StageContext {
             desired: &desired,
             observed: &observed,
             now: 0,
         };
-        let anew = with_former_names(&look, leaf);
-        assert!(anew.request.dns.contains("old.example"));
-        assert!(anew.request.dns.is_superset(&leaf.request.dns));
+        let reissued = with_former_names(&context, leaf);
+        assert!(reissued.request.dns.contains("old.example"));
+        assert!(reissued.request.dns.is_superset(&leaf.request.dns));
     }
 }

@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use machine_config::Role;
 
+use super::context::StageContext;
 use super::etcd_address;
-use super::look::Look;
 use crate::action::Action;
 use crate::desired::objects_digest;
-use crate::membership::Member;
+use crate::membership::EtcdMember;
 use crate::observed::Probe;
 use crate::render::DNS_NOT_READY;
 use crate::verdict::Verdict;
@@ -18,67 +18,72 @@ use crate::verdict::Verdict;
 /// Workloads without DNS are better than no workloads.
 const DNS_WAIT: Duration = Duration::from_secs(600);
 
-pub(super) fn api(look: &Look<'_>) -> Verdict {
-    if look.desired.role != Role::ControlPlane {
+pub(super) fn plan_api(ctx: &StageContext<'_>) -> Verdict {
+    if ctx.desired.role != Role::ControlPlane {
         return Verdict::Settled;
     }
-    match &look.observed.kube.api_server {
+    match &ctx.observed.kube.api_server {
         Probe::Seen(()) => Verdict::Settled,
-        Probe::Absent => Verdict::wait("the local API server is not listening yet"),
+        Probe::Absent => Verdict::waiting("the local API server is not listening yet"),
         Probe::Unreadable(why) => {
-            Verdict::wait(format!("the local API server is not ready: {why}"))
+            Verdict::waiting(format!("the local API server is not ready: {why}"))
         }
     }
 }
 
-pub(super) fn objects(look: &Look<'_>) -> Verdict {
-    match look.desired.role {
+pub(super) fn plan_objects(ctx: &StageContext<'_>) -> Verdict {
+    match ctx.desired.role {
         Role::ControlPlane => {}
         Role::Worker => return Verdict::Settled,
-        Role::Etcd => return begun(look),
+        Role::Etcd => return finish_etcd_bootstrap(ctx),
     }
     let mut actions = Vec::new();
     // The API server responds, so the bootstrap has succeeded.
-    if look.observed.orders.bootstrap_ordered {
+    if ctx.observed.orders.bootstrap_ordered {
         actions.push(Action::FinishBootstrap);
     }
     // Remove the taint first, so that a rejected object does not keep workloads off the node.
-    let waits = admission(look, &mut actions);
-    let digest = objects_digest(&look.desired.objects.wanted);
-    if look.observed.kube.applied.as_ref() != Some(&digest) {
+    let wait_reason = remove_dns_taint(ctx, &mut actions);
+    let digest = objects_digest(&ctx.desired.objects.wanted);
+    if ctx.observed.kube.applied.as_ref() != Some(&digest) {
         actions.push(Action::ApplyObjects {
-            objects: look.desired.objects.wanted.clone(),
-            kept: look.desired.objects.kept.clone(),
-            unwanted: look.desired.objects.unwanted.clone(),
-            left_out: look.desired.objects.left_out.clone(),
+            objects: ctx.desired.objects.wanted.clone(),
+            kept: ctx.desired.objects.cluster_owned.clone(),
+            unwanted: ctx.desired.objects.unwanted.clone(),
+            left_out: ctx.desired.objects.dropped.clone(),
             digest,
         });
     }
-    match waits {
-        Some(reason) if actions.is_empty() => Verdict::wait(reason),
-        _ => Verdict::act(actions),
+    match wait_reason {
+        Some(reason) if actions.is_empty() => Verdict::waiting(reason),
+        _ => Verdict::from_actions(actions),
     }
 }
 
 /// Removes a new node's DNS taint once its pods can resolve names. Returns the reason if the taint
 /// must stay.
-fn admission(look: &Look<'_>, actions: &mut Vec<Action>) -> Option<String> {
-    let node = look.observed.kube.node.seen()?;
+fn remove_dns_taint(ctx: &StageContext<'_>, actions: &mut Vec<Action>) -> Option<String> {
+    let node = ctx.observed.kube.node.seen()?;
     let mut taints = node.taints.iter();
     taints.find(|(key, ..)| key == DNS_NOT_READY)?;
-    if look.within(DNS_WAIT, node.registered) {
+    if ctx.is_within(DNS_WAIT, node.registered) {
         match &node.dns {
             Probe::Absent => {
-                return Some("waiting for CoreDNS to respond on this node before workloads are scheduled".into());
+                return Some(
+                    "waiting for CoreDNS to respond on this node before workloads are scheduled"
+                        .into(),
+                );
             }
             Probe::Unreadable(why) => {
-                return Some(format!("waiting for CoreDNS on this node before workloads are scheduled: {why}"));
+                return Some(format!(
+                    "waiting for CoreDNS on this node before workloads are scheduled: {why}"
+                ));
             }
             Probe::Seen(()) => {}
         }
     }
     actions.push(Action::UntaintNode {
-        name: look.desired.hostname.clone(),
+        name: ctx.desired.hostname.clone(),
         key: DNS_NOT_READY.to_owned(),
     });
     None
@@ -86,16 +91,16 @@ fn admission(look: &Look<'_>, actions: &mut Vec<Action>) -> Option<String> {
 
 /// Completes the bootstrap on a machine of role `etcd`. It has no API server, so the bootstrap is
 /// done once the first etcd member serves requests.
-fn begun(look: &Look<'_>) -> Verdict {
-    if !look.observed.orders.bootstrap_ordered {
+fn finish_etcd_bootstrap(ctx: &StageContext<'_>) -> Verdict {
+    if !ctx.observed.orders.bootstrap_ordered {
         return Verdict::Settled;
     }
-    let members = look.observed.etcd.members.seen();
-    let own = members.and_then(|members| etcd_address::own(look, members));
-    if own.is_some_and(Member::answers) {
-        Verdict::act(vec![Action::FinishBootstrap])
+    let members = ctx.observed.etcd.members.seen();
+    let own = members.and_then(|members| etcd_address::find_local_member(ctx, members));
+    if own.is_some_and(EtcdMember::is_responding) {
+        Verdict::from_actions(vec![Action::FinishBootstrap])
     } else {
-        Verdict::wait("etcd is not serving requests yet")
+        Verdict::waiting("etcd is not serving requests yet")
     }
 }
 

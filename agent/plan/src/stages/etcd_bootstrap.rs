@@ -3,29 +3,29 @@
 
 use std::time::Duration;
 
-use super::etcd_order::LISTENS;
-use super::etcd_start::{start, stop};
-use super::look::Look;
+use super::context::StageContext;
+use super::etcd_operation::PEER_STARTUP_WAIT;
+use super::etcd_start::{start_etcd, stop_etcd};
 use crate::files::RenderedFile;
 use crate::verdict::Verdict;
 
 /// The age after which a bootstrap request counts as stale, because the operator may have
 /// bootstrapped another machine instead.
-pub(super) const OLD: Duration = Duration::from_secs(600);
+pub(super) const STALE_BOOTSTRAP_AGE: Duration = Duration::from_secs(600);
 
 /// Starts the first etcd member of a new cluster. A power failure may delay this by days after the
 /// request, and another machine may have been bootstrapped by then.
-pub(super) fn bootstrap(look: &Look<'_>, manifest: &RenderedFile) -> Verdict {
-    let (observed, name) = (look.observed, &look.desired.hostname);
+pub(super) fn plan_bootstrap(ctx: &StageContext<'_>, manifest: &RenderedFile) -> Verdict {
+    let (observed, name) = (ctx.observed, &ctx.desired.hostname);
     let Some(other) = &observed.etcd.begun_elsewhere else {
-        let old =
-            observed.orders.bootstrap_earlier && look.since(observed.orders.bootstrap_since) >= OLD;
+        let is_stale = observed.orders.bootstrap_earlier
+            && ctx.elapsed_since(observed.orders.bootstrap_since) >= STALE_BOOTSTRAP_AGE;
         // All machines may have just regained power, and their etcd members need time to start.
-        if old && observed.host.up < LISTENS {
-            return Verdict::blocked(
+        if is_stale && observed.host.up < PEER_STARTUP_WAIT {
+            return Verdict::needs_operator(
                 format!(
                     "this machine has just booted with an old bootstrap request: waiting {} s in case another machine has bootstrapped the cluster since",
-                    LISTENS.as_secs()
+                    PEER_STARTUP_WAIT.as_secs()
                 ),
                 format!(
                     "to skip the wait if no other machine was bootstrapped: cancel the request \
@@ -34,13 +34,13 @@ pub(super) fn bootstrap(look: &Look<'_>, manifest: &RenderedFile) -> Verdict {
                 ),
             );
         }
-        return start(look, manifest);
+        return start_etcd(ctx, manifest);
     };
-    let stops = stop(look);
+    let stops = stop_etcd(ctx);
     if !stops.is_empty() {
-        return Verdict::act(stops);
+        return Verdict::from_actions(stops);
     }
-    Verdict::blocked(
+    Verdict::needs_operator(
         format!(
             "this machine has a pending bootstrap request, but {other} has already bootstrapped the cluster"
         ),

@@ -7,8 +7,8 @@
 
 use std::time::Duration;
 
-use super::etcd_start::{NOT_RESTARTED, right, runs};
-use super::look::Look;
+use super::context::StageContext;
+use super::etcd_start::{RESTART_DELAYED, is_etcd_started, up_to_date_file};
 use super::{maintenance_lock, pods};
 use crate::action::Action;
 use crate::files::RenderedFile;
@@ -17,127 +17,151 @@ use crate::verdict::Verdict;
 
 /// How long to wait for the API server to stop before etcd restarts anyway. This is twice the time
 /// that the kubelet may need to notice the change and stop the pod.
-const ENDS: Duration = Duration::from_secs(120);
+const API_SERVER_STOP_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Adjusts the verdict for a running etcd member so that the API server stops before etcd restarts.
 /// The `control-plane` stage starts the API server again.
-pub(super) fn after_api_server(look: &Look<'_>, etcd: &RenderedFile, verdict: Verdict) -> Verdict {
-    let restarts = !look.desired.etcd.is_unit && runs(look, etcd) && right(look, etcd).is_none();
-    if !restarts || look.desired.api_server.is_none() || !serves_beside_others(look) {
+pub(super) fn stop_api_server_first(
+    ctx: &StageContext<'_>,
+    etcd: &RenderedFile,
+    verdict: Verdict,
+) -> Verdict {
+    let restarts = !ctx.desired.etcd.is_unit
+        && is_etcd_started(ctx, etcd)
+        && up_to_date_file(ctx, etcd).is_none();
+    if !restarts || ctx.desired.api_server.is_none() || !is_redundant_voter(ctx) {
         return verdict;
     }
-    let removals = pods::removals(look, &look.desired.api_server);
-    let listens = look.observed.kube.api_server != Probe::Absent;
+    let removals = pods::remove_manifests(ctx, &ctx.desired.api_server);
+    let listens = ctx.observed.kube.api_server != Probe::Absent;
     let restart = |action: &Action| matches!(action, Action::WriteFile { file, .. } if file.path == etcd.path);
     match verdict {
         Verdict::Act { mut actions } if listens && actions.iter().any(restart) => {
             if !removals.is_empty() {
                 actions.retain(|action| !restart(action));
-                return Verdict::act([actions, removals].concat());
+                return Verdict::from_actions([actions, removals].concat());
             }
-            let lock = look.observed.etcd.maintenance_lock.seen();
-            if lock.is_some_and(|seen| look.within(ENDS, seen.maintenance_lock.since)) {
-                Verdict::wait(format!("{NOT_RESTARTED}: waiting for the local API server to stop"))
+            let lock = ctx.observed.etcd.maintenance_lock.seen();
+            if lock.is_some_and(|seen| {
+                ctx.is_within(API_SERVER_STOP_TIMEOUT, seen.maintenance_lock.since)
+            }) {
+                Verdict::waiting(format!(
+                    "{RESTART_DELAYED}: waiting for the local API server to stop"
+                ))
             } else {
-                Verdict::act(actions)
+                Verdict::from_actions(actions)
             }
         }
         // The etcd restart is blocked after all, so restart the API server: the cluster may need it
         // in the meantime.
-        Verdict::Blocked { .. } if was_ended(look) => match pods::control_plane(look) {
-            starts @ Verdict::Act { .. } => starts,
-            _ => verdict,
-        },
+        Verdict::Blocked { .. } if api_server_stopped_under_lock(ctx) => {
+            match pods::plan_control_plane(ctx) {
+                starts @ Verdict::Act { .. } => starts,
+                _ => verdict,
+            }
+        }
         other => other,
     }
 }
 
 /// Whether the API server's manifest was removed while this machine holds the maintenance lock.
-fn was_ended(look: &Look<'_>) -> bool {
-    let (observed, api_server) = (look.observed, look.desired.api_server.as_ref());
+fn api_server_stopped_under_lock(ctx: &StageContext<'_>) -> bool {
+    let (observed, api_server) = (ctx.observed, ctx.desired.api_server.as_ref());
     let manifest = api_server.and_then(|file| observed.host.files.get(&file.path));
     let holder = observed.etcd.maintenance_lock.seen();
-    let ours = holder.zip(maintenance_lock::own(look));
+    let ours = holder.zip(maintenance_lock::members_and_local(ctx));
     manifest == Some(&Probe::Absent)
-        && ours.is_some_and(|(seen, (_, own))| seen.maintenance_lock.member == own.id)
+        && ours.is_some_and(|(seen, (_, local))| seen.maintenance_lock.member == local.id)
 }
 
 /// Whether the local member is a healthy voter and the other voters form a quorum without it.
-fn serves_beside_others(look: &Look<'_>) -> bool {
-    maintenance_lock::own(look).is_some_and(|(members, own)| {
+fn is_redundant_voter(ctx: &StageContext<'_>) -> bool {
+    maintenance_lock::members_and_local(ctx).is_some_and(|(members, local)| {
         let voters = members.iter().filter(|member| !member.learner);
-        own.answers() && !own.learner && voters.count() > 2
+        local.is_responding() && !local.learner && voters.count() > 2
     })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::desired::Desired;
-    use crate::maintenance_lock::Purpose;
-    use crate::observed::Observed;
+    use crate::desired::DesiredState;
+    use crate::maintenance_lock::LockPurpose;
+    use crate::observed::ObservedState;
     use crate::stages::Stage;
-    use crate::stages::maintenance_lock::tests::{changed, desired, maintenance_lock, said, well};
+    use crate::stages::maintenance_lock::tests::{
+        describe_stage, desired, healthy_state, maintenance_lock, mark_outdated,
+    };
 
-    const KEEP: &str = "renew the maintenance lock, to restart etcd";
+    const RENEW_LOCK: &str = "renew the maintenance lock, to restart etcd";
     const API_SERVER: &str = "/etc/kubernetes/manifests/kube-apiserver.yaml";
     const ETCD: &str = "/etc/kubernetes/manifests/etcd.yaml";
 
     /// Returns the state of one of three control planes that must restart etcd and has held the
     /// maintenance lock for `since` seconds.
-    fn restarting(desired: &Desired, since: i64) -> Observed {
-        let mut observed = well(desired, 3);
-        changed(&mut observed, desired.etcd.start.as_ref());
-        observed.etcd.maintenance_lock = maintenance_lock(1, Purpose::RestartEtcd, since);
+    fn restarting(desired: &DesiredState, since: i64) -> ObservedState {
+        let mut observed = healthy_state(desired, 3);
+        mark_outdated(&mut observed, desired.etcd.start.as_ref());
+        observed.etcd.maintenance_lock = maintenance_lock(1, LockPurpose::RestartEtcd, since);
         observed
     }
 
-    fn without_api_manifest(mut observed: Observed) -> Observed {
+    fn without_api_manifest(mut observed: ObservedState) -> ObservedState {
         let files = &mut observed.host.files;
         files.insert(API_SERVER.to_owned(), Probe::Absent);
         observed
     }
 
     #[test]
-    fn etcd_restarts_once_its_api_server_has_ended() {
+    fn etcd_restarts_after_the_local_api_server_has_stopped() {
         let desired = desired();
-        let says = |observed: &Observed| said(Stage::Etcd, &desired, observed);
+        let planned = |observed: &ObservedState| describe_stage(Stage::Etcd, &desired, observed);
         let observed = restarting(&desired, 0);
-        assert_eq!(says(&observed), format!("{KEEP}, remove {API_SERVER}"));
+        assert_eq!(
+            planned(&observed),
+            format!("{RENEW_LOCK}, remove {API_SERVER}")
+        );
 
         let mut observed = without_api_manifest(observed);
-        for serves in [Probe::Seen(()), Probe::Unreadable("shutdown".to_owned())] {
-            observed.kube.api_server = serves;
+        for api_state in [Probe::Seen(()), Probe::Unreadable("shutdown".to_owned())] {
+            observed.kube.api_server = api_state;
             assert_eq!(
-                says(&observed),
-                format!("{NOT_RESTARTED}: waiting for the local API server to stop / ")
+                planned(&observed),
+                format!("{RESTART_DELAYED}: waiting for the local API server to stop / ")
             );
         }
         observed.kube.api_server = Probe::Absent;
-        assert_eq!(says(&observed), format!("{KEEP}, write {ETCD}"));
+        assert_eq!(planned(&observed), format!("{RENEW_LOCK}, write {ETCD}"));
 
-        observed.host.files.extend(well(&desired, 3).host.files);
+        observed
+            .host
+            .files
+            .extend(healthy_state(&desired, 3).host.files);
         let observed = without_api_manifest(observed);
-        assert_eq!(says(&observed), "Settled");
+        assert_eq!(planned(&observed), "Settled");
         assert_eq!(
-            said(Stage::ControlPlane, &desired, &observed),
+            describe_stage(Stage::ControlPlane, &desired, &observed),
             format!("write {API_SERVER}")
         );
     }
 
     #[test]
-    fn one_that_does_not_end_is_waited_for_two_minutes() {
+    fn etcd_restart_waits_at_most_two_minutes_for_the_api_server() {
         let desired = desired();
         let after = |since| {
             let observed = without_api_manifest(restarting(&desired, since));
-            said(Stage::Etcd, &desired, &observed)
+            describe_stage(Stage::Etcd, &desired, &observed)
         };
-        assert!(after(119).contains("waiting for the local API server to stop"), "{}", after(119));
-        assert_eq!(after(120), format!("{KEEP}, write {ETCD}"));
+        assert!(
+            after(119).contains("waiting for the local API server to stop"),
+            "{}",
+            after(119)
+        );
+        assert_eq!(after(120), format!("{RENEW_LOCK}, write {ETCD}"));
     }
 
     #[test]
-    fn it_comes_back_where_the_others_cannot_spare_the_member_after_all() {
+    fn api_server_is_restored_if_restarting_etcd_would_now_break_quorum() {
         let desired = desired();
         let mut observed = without_api_manifest(restarting(&desired, 10));
         let Probe::Seen(members) = &mut observed.etcd.members else {
@@ -145,19 +169,19 @@ mod tests {
         };
         members[2].applied = Probe::Absent;
         assert_eq!(
-            said(Stage::Etcd, &desired, &observed),
+            describe_stage(Stage::Etcd, &desired, &observed),
             format!("write {API_SERVER}")
         );
     }
 
     #[test]
-    fn it_stays_where_its_clients_have_no_other() {
+    fn api_server_is_not_stopped_for_etcd_restart_with_under_three_members() {
         let desired = desired();
         for count in [1, 2] {
             let mut observed = restarting(&desired, 0);
-            observed.etcd.members = well(&desired, count).etcd.members;
-            let said = said(Stage::Etcd, &desired, &observed);
-            assert!(said.ends_with(&format!("write {ETCD}")), "{said}");
+            observed.etcd.members = healthy_state(&desired, count).etcd.members;
+            let summary = describe_stage(Stage::Etcd, &desired, &observed);
+            assert!(summary.ends_with(&format!("write {ETCD}")), "{summary}");
         }
     }
 }

@@ -1,67 +1,72 @@
 //! The `space` stage, which defragments etcd's database to reclaim unused space. If the database is
 //! full, its history is compacted too.
 
-use super::etcd_address::begun;
-use super::look::Look;
-use super::maintenance_lock::before;
+use super::context::StageContext;
+use super::etcd_address::find_started_member;
+use super::maintenance_lock::require_lock;
 use crate::action::Action;
-use crate::etcd_health::{FRAGMENTED, MemberStatus, NOSPACE};
-use crate::maintenance_lock::{DEFRAGMENT, Purpose};
-use crate::membership::{Member, absence_refused};
+use crate::etcd_health::{DEFRAG_THRESHOLD_PERCENT, MemberStatus, NOSPACE_ALARM};
+use crate::maintenance_lock::{DEFRAGMENT_OPERATION, LockPurpose};
+use crate::membership::{EtcdMember, downtime_refusal};
 use crate::observed::Probe;
 use crate::verdict::Verdict;
 
 /// The smallest database file that is worth defragmenting. A smaller file would not free enough
 /// space to justify pausing the member.
-const WORTH: u64 = 100 << 20;
+const MIN_DEFRAGMENT_BYTES: u64 = 100 << 20;
 
-const DATA: &str = "/var/lib/etcd";
+const ETCD_DATA_DIR: &str = "/var/lib/etcd";
 
 /// Defragments etcd if needed. This stage never blocks, because nothing on the machine depends on
 /// it; a failure is reported as a condition.
-pub(super) fn plan(look: &Look<'_>) -> Verdict {
-    let observed = look.observed;
-    let open = observed.orders.etcd.seen().is_some_and(|order| !order.done);
-    let Some(members) = observed.etcd.members.seen().filter(|_| !open) else {
+pub(super) fn plan(ctx: &StageContext<'_>) -> Verdict {
+    let observed = ctx.observed;
+    let operation_open = observed.orders.etcd.seen().is_some_and(|order| !order.done);
+    let Some(members) = observed.etcd.members.seen().filter(|_| !operation_open) else {
         return Verdict::Settled;
     };
-    let Some(own) = begun(look, members).filter(|_| !observed.orders.going_down) else {
+    let Some(local) = find_started_member(ctx, members).filter(|_| !observed.orders.going_down)
+    else {
         return Verdict::Settled;
     };
     match observed
         .etcd
         .alarms
         .iter()
-        .any(|(_, alarm)| alarm == NOSPACE)
+        .any(|(_, alarm)| alarm == NOSPACE_ALARM)
     {
-        true if own.leader => make_room(look, members),
+        true if local.leader => recover_from_nospace(ctx, members),
         true => Verdict::Settled,
-        false => give_back(look, members, own),
+        false => defragment_local_member(ctx, members, local),
     }
 }
 
-fn told<'a>(look: &Look<'a>, member: &Member) -> Option<&'a MemberStatus> {
-    look.observed.etcd.told.get(&member.id)
+fn member_status<'a>(ctx: &StageContext<'a>, member: &EtcdMember) -> Option<&'a MemberStatus> {
+    ctx.observed.etcd.told.get(&member.id)
 }
 
 // Recovers from a NOSPACE alarm. Nobody can acquire the maintenance lock while etcd rejects writes,
 // so the leader's machine defragments all members, one at a time.
-fn make_room(look: &Look<'_>, members: &[Member]) -> Verdict {
-    let tight = |member: &&Member| told(look, member).is_some_and(MemberStatus::has_hardly_room);
-    let mut next: Vec<_> = members.iter().filter(tight).collect();
+fn recover_from_nospace(ctx: &StageContext<'_>, members: &[EtcdMember]) -> Verdict {
+    let nearly_full =
+        |member: &&EtcdMember| member_status(ctx, member).is_some_and(MemberStatus::is_nearly_full);
+    let mut next: Vec<_> = members.iter().filter(nearly_full).collect();
     next.sort_by_key(|member| member.leader);
-    let lately = |member: &&&Member| look.observed.etcd.defragmented.contains(&member.id);
-    if let Some(member) = next.iter().find(|member| !lately(member)) {
-        return defragment(member, true).map_or(Verdict::Settled, |act| Verdict::act(vec![act]));
+    let recently_defragmented =
+        |member: &&&EtcdMember| ctx.observed.etcd.defragmented.contains(&member.id);
+    if let Some(member) = next.iter().find(|member| !recently_defragmented(member)) {
+        return defragment_action(member, true).map_or(Verdict::Settled, |action| {
+            Verdict::from_actions(vec![action])
+        });
     }
     let answers = |id| {
         members
             .iter()
-            .any(|m| m.id == id && told(look, m).is_some())
+            .any(|m| m.id == id && member_status(ctx, m).is_some())
     };
-    let mut raised = look.observed.etcd.alarms.iter();
-    let room = next.is_empty() && raised.all(|(id, alarm)| alarm != NOSPACE || answers(*id));
-    if !room {
+    let mut raised = ctx.observed.etcd.alarms.iter();
+    let space = next.is_empty() && raised.all(|(id, alarm)| alarm != NOSPACE_ALARM || answers(*id));
+    if !space {
         return Verdict::Settled;
     }
     let disarm = |(id, alarm): &(_, String)| Action::DisarmAlarm {
@@ -69,57 +74,74 @@ fn make_room(look: &Look<'_>, members: &[Member]) -> Verdict {
         alarm: alarm.clone(),
         why: "the etcd database has free space again",
     };
-    let full = look.observed.etcd.alarms.iter();
-    let full = full.filter(|(_, alarm)| alarm == NOSPACE);
-    Verdict::act(full.map(disarm).collect())
+    let full = ctx.observed.etcd.alarms.iter();
+    let full = full.filter(|(_, alarm)| alarm == NOSPACE_ALARM);
+    Verdict::from_actions(full.map(disarm).collect())
 }
 
 // Each machine defragments its own member under the maintenance lock. The etcd leader goes last.
-fn give_back(look: &Look<'_>, members: &[Member], own: &Member) -> Verdict {
-    let worth = |member: &Member| {
-        let told = told(look, member);
-        told.is_some_and(|told| told.db_bytes >= WORTH && told.fragmentation() >= FRAGMENTED)
+fn defragment_local_member(
+    ctx: &StageContext<'_>,
+    members: &[EtcdMember],
+    local: &EtcdMember,
+) -> Verdict {
+    let worth_defragmenting = |member: &EtcdMember| {
+        let status = member_status(ctx, member);
+        status.is_some_and(|status| {
+            status.db_bytes >= MIN_DEFRAGMENT_BYTES
+                && status.fragmentation_percent() >= DEFRAG_THRESHOLD_PERCENT
+        })
     };
-    let lately = look.observed.etcd.defragmented.contains(&own.id);
-    let well = members.iter().all(|m| m.answers() && !m.learner);
-    let others = || members.iter().filter(|m| m.id != own.id);
-    if !worth(own) || lately || !well || (own.leader && others().any(worth)) {
+    let recently_defragmented = ctx.observed.etcd.defragmented.contains(&local.id);
+    let all_healthy = members.iter().all(|m| m.is_responding() && !m.learner);
+    let others = || members.iter().filter(|m| m.id != local.id);
+    if !worth_defragmenting(local)
+        || recently_defragmented
+        || !all_healthy
+        || (local.leader && others().any(worth_defragmenting))
+    {
         return Verdict::Settled;
     }
     // If the cluster cannot serve without this member, pause it only once the database is half
     // full, because a full database is worse.
-    let alone = members.len() == 1 || absence_refused(members, own.id).is_some();
-    if alone && !told(look, own).is_some_and(MemberStatus::is_half_full) {
+    let no_redundancy = members.len() == 1 || downtime_refusal(members, local.id).is_some();
+    if no_redundancy && !member_status(ctx, local).is_some_and(MemberStatus::is_half_full) {
         return Verdict::Settled;
     }
     // Defragmenting writes a second copy of the live data while the log keeps growing, and etcd
     // exits if its disk fills up.
-    let free = look
+    let free = ctx
         .observed
         .host
         .file_systems
-        .get(DATA)
+        .get(ETCD_DATA_DIR)
         .and_then(Probe::seen);
-    let fits =
-        |told: &MemberStatus| free.is_some_and(|room| room.free_bytes / 2 >= told.db_bytes_in_use);
-    if !told(look, own).is_some_and(fits) {
+    let fits = |status: &MemberStatus| {
+        free.is_some_and(|space| space.free_bytes / 2 >= status.db_bytes_in_use)
+    };
+    if !member_status(ctx, local).is_some_and(fits) {
         return Verdict::Settled;
     }
-    let Some(act) = defragment(own, false) else {
+    let Some(action) = defragment_action(local, false) else {
         return Verdict::Settled;
     };
-    let waits = "cannot defragment etcd yet";
-    match before(look, Purpose::RestartEtcd, Some(DEFRAGMENT), waits) {
-        Ok(first) => Verdict::act([first, vec![act]].concat()),
-        Err(Verdict::Act { actions }) => Verdict::act(actions),
+    let blocked_message = "cannot defragment etcd yet";
+    match require_lock(
+        ctx,
+        LockPurpose::RestartEtcd,
+        Some(DEFRAGMENT_OPERATION),
+        blocked_message,
+    ) {
+        Ok(lock_actions) => Verdict::from_actions([lock_actions, vec![action]].concat()),
+        Err(Verdict::Act { actions }) => Verdict::from_actions(actions),
         Err(_) => Verdict::Settled,
     }
 }
 
-fn defragment(member: &Member, full: bool) -> Option<Action> {
+fn defragment_action(member: &EtcdMember, full: bool) -> Option<Action> {
     Some(Action::DefragmentEtcd {
         id: member.id,
-        name: member.shown().to_owned(),
+        name: member.display_name().to_owned(),
         ip: member.address()?,
         full,
     })

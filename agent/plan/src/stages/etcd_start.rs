@@ -1,121 +1,123 @@
 //! Starts and stops this machine's etcd member, which runs as a static pod or as a systemd unit.
 //! The `etcd` stage decides when to do so.
 
-use super::etcd_address::{begun, listed_elsewhere};
-use super::look::{Look, writes};
+use super::context::{StageContext, write_changed_files};
+use super::etcd_address::{find_started_member, is_listed_at_wrong_address};
 use super::{pods, units};
 use crate::action::Action;
-use crate::desired::ETCD;
+use crate::desired::ETCD_UNIT;
 use crate::files::RenderedFile;
-use crate::membership::{Member, restart_refused};
+use crate::membership::{EtcdMember, restart_refusal};
 use crate::observed::Probe;
 use crate::verdict::Verdict;
 
 /// The start of the status message for an etcd member whose restart with new settings is delayed.
-pub(super) const NOT_RESTARTED: &str = "cannot restart etcd with its new settings yet";
+pub(super) const RESTART_DELAYED: &str = "cannot restart etcd with its new settings yet";
 
 /// Starts etcd with this file. For a static pod, it writes the manifest and leaves the rest to the
 /// kubelet. For a systemd unit, it also starts the unit.
-pub(super) fn start(look: &Look<'_>, file: &RenderedFile) -> Verdict {
-    match look.desired.etcd_unit_of(file) {
-        Some(unit) => units::restarted(look, &unit),
-        None => Verdict::act(writes(look.observed, [file])),
+pub(super) fn start_etcd(ctx: &StageContext<'_>, file: &RenderedFile) -> Verdict {
+    match ctx.desired.etcd_unit_with_args(file) {
+        Some(unit) => units::restart_on_change(ctx, &unit),
+        None => Verdict::from_actions(write_changed_files(ctx.observed, [file])),
     }
 }
 
 /// Starts an etcd member that already has data.
-pub(super) fn go_on(look: &Look<'_>) -> Verdict {
-    let told = look.desired.etcd.begun.last();
-    told.map_or(Verdict::Settled, |file| start(look, file))
+pub(super) fn start_existing_member(ctx: &StageContext<'_>) -> Verdict {
+    let latest = ctx.desired.etcd.begun.last();
+    latest.map_or(Verdict::Settled, |file| start_etcd(ctx, file))
 }
 
 /// Whether etcd has been started on this machine: its unit is running or its static pod manifest
 /// exists.
-pub(super) fn runs(look: &Look<'_>, manifest: &RenderedFile) -> bool {
-    if look.desired.etcd.is_unit {
-        units::runs(look, ETCD)
+pub(super) fn is_etcd_started(ctx: &StageContext<'_>, manifest: &RenderedFile) -> bool {
+    if ctx.desired.etcd.is_unit {
+        units::may_be_running(ctx, ETCD_UNIT)
     } else {
-        let seen = look.observed.host.files.get(&manifest.path);
+        let seen = ctx.observed.host.files.get(&manifest.path);
         matches!(seen, Some(Probe::Seen(_)))
     }
 }
 
 /// Whether etcd was started with exactly this manifest or argument file.
-pub(super) fn applied(look: &Look<'_>, file: &RenderedFile) -> bool {
-    let unit = look.desired.etcd_unit_of(file);
-    look.observed
-        .has_file(&file.path, &file.digest(), file.mode)
-        && unit.is_none_or(|unit| units::started_with(look, unit.name, &unit.inputs))
+pub(super) fn is_started_with_file(ctx: &StageContext<'_>, file: &RenderedFile) -> bool {
+    let unit = ctx.desired.etcd_unit_with_args(file);
+    ctx.observed.has_file(&file.path, &file.digest(), file.mode)
+        && unit.is_none_or(|unit| units::was_started_with(ctx, unit.name, &unit.inputs))
 }
 
 /// Returns the file that etcd was started with, if that file is still acceptable and so no restart
 /// is needed.
-pub(super) fn right<'a>(
-    look: &'a Look<'_>,
+pub(super) fn up_to_date_file<'a>(
+    ctx: &'a StageContext<'_>,
     manifest: &'a RenderedFile,
 ) -> Option<&'a RenderedFile> {
-    let mut right = look.desired.etcd.begun.iter().chain([manifest]);
-    right.find(|file| applied(look, file))
+    let mut candidates = ctx.desired.etcd.begun.iter().chain([manifest]);
+    candidates.find(|file| is_started_with_file(ctx, file))
 }
 
 /// Whether etcd runs with outdated settings and cannot restart yet, because the other members need
 /// it for quorum.
-pub(super) fn waits_to_restart(look: &Look<'_>) -> bool {
-    let Some(manifest) = &look.desired.etcd.start else {
+pub(super) fn is_restart_blocked(ctx: &StageContext<'_>) -> bool {
+    let Some(manifest) = &ctx.desired.etcd.start else {
         return false;
     };
-    let restarts = runs(look, manifest) && right(look, manifest).is_none();
-    let members = look.observed.etcd.members.seen();
-    let own = members.and_then(|all| Some((all, begun(look, all)?)));
+    let restarts = is_etcd_started(ctx, manifest) && up_to_date_file(ctx, manifest).is_none();
+    let members = ctx.observed.etcd.members.seen();
+    let local = members.and_then(|all| Some((all, find_started_member(ctx, all)?)));
     restarts
-        && own.is_some_and(|(all, own)| {
-            restart_refused(all, own.id).is_some() && !listed_elsewhere(look, own)
+        && local.is_some_and(|(all, local)| {
+            restart_refusal(all, local.id).is_some() && !is_listed_at_wrong_address(ctx, local)
         })
 }
 
 /// Returns the verdict for a restart that would cost etcd its quorum. The hint names an unreachable
 /// member and how to remove it if it is permanently gone.
-pub(super) fn not_restarted<'a>(
-    mut members: impl Iterator<Item = &'a Member>,
-    own: Option<&Member>,
+pub(super) fn restart_blocked_verdict<'a>(
+    mut members: impl Iterator<Item = &'a EtcdMember>,
+    local: Option<&EtcdMember>,
     why: &str,
 ) -> Verdict {
-    let reason = format!("{NOT_RESTARTED}: {why}");
-    let silent =
-        members.find(|m| !m.learner && !m.answers() && Some(m.id) != own.map(|own| own.id));
-    match silent.map(Member::shown) {
-        Some(name) => Verdict::blocked(
+    let reason = format!("{RESTART_DELAYED}: {why}");
+    let unreachable = members
+        .find(|m| !m.learner && !m.is_responding() && Some(m.id) != local.map(|local| local.id));
+    match unreachable.map(EtcdMember::display_name) {
+        Some(name) => Verdict::needs_operator(
             reason,
-            format!("start etcd member {name} or, if it is permanently gone: machinectl etcd remove {name}"),
+            format!(
+                "start etcd member {name} or, if it is permanently gone: machinectl etcd remove {name}"
+            ),
         ),
-        None => Verdict::wait(reason),
+        None => Verdict::waiting(reason),
     }
 }
 
 /// Whether etcd has data on this machine but is not started with the machine's current settings.
-pub(super) fn is_down(look: &Look<'_>) -> bool {
-    let (observed, desired) = (look.observed, look.desired);
+pub(super) fn needs_start_or_restart(ctx: &StageContext<'_>) -> bool {
+    let (observed, desired) = (ctx.observed, ctx.desired);
     let mut files = desired.etcd.begun.iter().chain(&desired.etcd.start);
-    let serves = files.any(|file| runs(look, file) && applied(look, file));
-    observed.etcd.data == Probe::Seen(()) && desired.etcd.start.is_some() && !serves
+    let is_current =
+        files.any(|file| is_etcd_started(ctx, file) && is_started_with_file(ctx, file));
+    observed.etcd.data == Probe::Seen(()) && desired.etcd.start.is_some() && !is_current
 }
 
 /// Whether etcd has data on this machine but has not been started since the machine booted.
-pub(super) fn is_off(look: &Look<'_>) -> bool {
-    let file = look.desired.etcd.start.as_ref();
-    let off = file.is_some_and(|file| !runs(look, file));
-    off && look.observed.etcd.data == Probe::Seen(())
+pub(super) fn is_stopped_with_data(ctx: &StageContext<'_>) -> bool {
+    let file = ctx.desired.etcd.start.as_ref();
+    let off = file.is_some_and(|file| !is_etcd_started(ctx, file));
+    off && ctx.observed.etcd.data == Probe::Seen(())
 }
 
 /// Returns the actions that stop etcd and keep it from starting again. The list is empty if etcd is
 /// already stopped.
-pub(super) fn stop(look: &Look<'_>) -> Vec<Action> {
-    let mut actions = pods::removals(look, &look.desired.etcd.start);
+pub(super) fn stop_etcd(ctx: &StageContext<'_>) -> Vec<Action> {
+    let mut actions = pods::remove_manifests(ctx, &ctx.desired.etcd.start);
     // A unit that is waiting for an automatic restart holds no file lock, so always stop it
     // explicitly. Its argument file is removed afterwards, and the unit cannot start without that
     // file.
-    if look.desired.etcd.is_unit && (units::runs(look, ETCD) || !actions.is_empty()) {
-        let unit = ETCD.to_owned();
+    if ctx.desired.etcd.is_unit && (units::may_be_running(ctx, ETCD_UNIT) || !actions.is_empty()) {
+        let unit = ETCD_UNIT.to_owned();
         actions.insert(0, Action::StopUnit { unit });
     }
     actions

@@ -1,58 +1,60 @@
 //! The `host` stage, which applies the host name, sysctls, kernel modules, network links and time
 //! servers.
 
-use super::look::{Look, removals, writes};
+use super::context::{StageContext, remove_stale_files, write_changed_files};
 use crate::action::Action;
 use crate::observed::Probe;
 use crate::render::{self, links};
 use crate::verdict::Verdict;
 
-pub(super) fn plan(look: &Look<'_>) -> Verdict {
+pub(super) fn plan(ctx: &StageContext<'_>) -> Verdict {
     let mut actions = Vec::new();
-    if look.observed.host.hostname != look.desired.hostname {
+    if ctx.observed.host.hostname != ctx.desired.hostname {
         actions.push(Action::SetHostname {
-            name: look.desired.hostname.clone(),
+            name: ctx.desired.hostname.clone(),
         });
     }
     // Remove files from earlier configs. Otherwise a CA that was removed from the config would stay
     // trusted until the next boot.
     for path in [
-        render::TRUSTED,
-        render::MODULE_PARAMETERS,
-        render::REGISTRIES,
+        render::TRUSTED_CAS_FILE,
+        render::MODULE_PARAMETERS_FILE,
+        render::REGISTRY_HOSTS_DIR,
     ] {
-        actions.extend(removals(look, path));
+        actions.extend(remove_stale_files(ctx, path));
     }
-    actions.extend(writes(look.observed, &look.desired.names));
-    let mut silent = None;
-    for unit in &look.desired.host {
-        let mut files = removals(look, unit.place);
-        files.extend(writes(look.observed, &unit.files));
-        let told = super::units::applied(look, unit);
-        if files.is_empty() && told {
+    actions.extend(write_changed_files(ctx.observed, &ctx.desired.names));
+    let mut query_error = None;
+    for unit in &ctx.desired.host {
+        let mut files = remove_stale_files(ctx, unit.place);
+        files.extend(write_changed_files(ctx.observed, &unit.files));
+        let up_to_date = super::units::is_unit_up_to_date(ctx, unit);
+        if files.is_empty() && up_to_date {
             continue;
         }
         // The unit's state is unknown. Restarting it in every reconcile pass would be a busy loop.
-        if let Some(Probe::Unreadable(why)) = look.observed.host.units.get(unit.name) {
-            silent = Some(super::units::silent(unit, why));
+        if let Some(Probe::Unreadable(why)) = ctx.observed.host.units.get(unit.name) {
+            query_error = Some(super::units::query_error_message(unit, why));
             continue;
         }
         // systemd-networkd creates the links in new files, but does not delete the links that old
         // files created.
-        let gone = files.iter().filter_map(|action| match action {
+        let stale = files.iter().filter_map(|action| match action {
             Action::RemoveFile { path } => Some(path),
             Action::WriteFile { file } => Some(&file.path),
             _ => None,
         });
-        let there = |path: &&String| {
-            let seen = look.observed.host.files.get(*path);
+        let exists = |path: &&String| {
+            let seen = ctx.observed.host.files.get(*path);
             seen.is_some_and(|seen| seen.seen().is_some())
         };
-        let gone = gone.filter(there).filter_map(|path| links::made_by(path));
-        let gone = gone.map(|name| Action::RemoveLink {
+        let stale = stale
+            .filter(exists)
+            .filter_map(|path| links::netdev_interface_name(path));
+        let stale = stale.map(|name| Action::RemoveLink {
             name: name.to_owned(),
         });
-        actions.extend(gone.collect::<Vec<_>>());
+        actions.extend(stale.collect::<Vec<_>>());
         actions.extend(files);
         let (unit, inputs) = (unit.name.to_owned(), unit.inputs.clone());
         // systemd-networkd keeps its links during a reload. The other units are one-shot or hold no
@@ -63,16 +65,16 @@ pub(super) fn plan(look: &Look<'_>) -> Verdict {
             Action::RestartUnit { unit, inputs }
         });
     }
-    if let Some(why) = silent
+    if let Some(why) = query_error
         && actions.is_empty()
     {
-        return Verdict::wait(why);
+        return Verdict::waiting(why);
     }
     // All later stages need the node's IP address.
-    match look.observed.host.node_ip {
-        Probe::Seen(_) => Verdict::act(actions),
-        _ if !actions.is_empty() => Verdict::act(actions),
-        _ => Verdict::blocked(
+    match ctx.observed.host.node_ip {
+        Probe::Seen(_) => Verdict::from_actions(actions),
+        _ if !actions.is_empty() => Verdict::from_actions(actions),
+        _ => Verdict::needs_operator(
             "none of this machine's IP addresses can be used as the node address",
             "check the network link and machine.nodeAddress.subnets in the config",
         ),

@@ -3,82 +3,82 @@
 
 use machine_config::Role;
 
+use super::context::StageContext;
 use super::etcd;
-use super::look::Look;
-use super::units::{applied, started_with, supervise};
+use super::units::{is_unit_up_to_date, supervise, was_started_with};
 use crate::action::Action;
-use crate::minors::{Part, skew};
+use crate::minor_versions::{VersionedComponent, skew};
 use crate::observed::Probe;
 use crate::verdict::Verdict;
 
 /// Plans the `kubelet` stage. If a restart resets the kubelet's exclusive CPU or memory
 /// assignments, the node is drained first, because pods would otherwise share those resources. The
 /// drain is skipped if the kubelet is not running, since nothing could stop the pods.
-pub(super) fn plan(look: &Look<'_>) -> Verdict {
+pub(super) fn plan(ctx: &StageContext<'_>) -> Verdict {
     let restarts = |action: &Action| matches!(action, Action::RestartUnit { .. });
-    match started(look) {
+    match plan_kubelet_unit(ctx) {
         Verdict::Act { mut actions }
-            if look.observed.kube.kubelet_gives_anew && actions.iter().any(restarts) =>
+            if ctx.observed.kube.kubelet_gives_anew && actions.iter().any(restarts) =>
         {
-            let unit = look.desired.kubelet.as_ref();
-            let seen = unit.and_then(|unit| look.observed.host.units.get(unit.name)?.seen());
+            let unit = ctx.desired.kubelet.as_ref();
+            let seen = unit.and_then(|unit| ctx.observed.host.units.get(unit.name)?.seen());
             if seen.is_some_and(|seen| seen.active_state == "active") {
-                let name = look.desired.hostname.clone();
+                let name = ctx.desired.hostname.clone();
                 actions.insert(0, Action::DrainNode { name });
             }
-            Verdict::act(actions)
+            Verdict::from_actions(actions)
         }
         other => other,
     }
 }
 
-fn started(look: &Look<'_>) -> Verdict {
-    let Some(unit) = &look.desired.kubelet else {
+fn plan_kubelet_unit(ctx: &StageContext<'_>) -> Verdict {
+    let Some(unit) = &ctx.desired.kubelet else {
         return Verdict::Settled;
     };
-    if look.desired.role != Role::Worker {
+    if ctx.desired.role != Role::Worker {
         // Without a cluster, the kubelet would only send failing requests several times a second.
-        let told = started_with(look, unit.name, &unit.inputs);
-        return if told || has_pods(look) || joins(look) {
-            supervise(look, unit, &unit.inputs)
+        let already_started = was_started_with(ctx, unit.name, &unit.inputs);
+        return if already_started || has_control_plane_files(ctx) || is_about_to_join(ctx) {
+            supervise(ctx, unit, &unit.inputs)
         } else {
-            Verdict::wait("the kubelet has no control plane pod to run yet")
+            Verdict::waiting("the kubelet has no control plane pod to run yet")
         };
     }
     if let (Some(cluster), Some(own)) = (
-        look.observed.kube.cluster_minor,
-        look.desired.minor(Part::Kubelet),
-    ) && skew::leaves_behind(cluster, own)
+        ctx.observed.kube.cluster_minor,
+        ctx.desired.minor_version(VersionedComponent::Kubelet),
+    ) && skew::is_kubelet_too_old(cluster, own)
     {
-        return Verdict::blocked(
+        return Verdict::needs_operator(
             format!(
                 "refusing to start kubelet v1.{own}: it is too old for the cluster's Kubernetes v1.{cluster}"
             ),
             format!(
                 "upgrade to a release that includes the cluster's Kubernetes version: machinectl upgrade -n {}",
-                look.desired.hostname
+                ctx.desired.hostname
             ),
         );
     }
-    if let Some(refusal) = newer_than_cluster(look) {
+    if let Some(refusal) = refuse_newer_kubelet(ctx) {
         return refusal;
     }
-    let certificate = &look.observed.kube.kubelet_certificate;
+    let certificate = &ctx.observed.kube.kubelet_certificate;
     let by_token = format!("{} by token", unit.inputs);
     let inputs = match certificate {
         Probe::Seen(()) => &unit.inputs,
         _ => &by_token,
     };
-    if !started_with(look, unit.name, inputs) {
+    if !was_started_with(ctx, unit.name, inputs) {
         match certificate {
             Probe::Seen(()) => {}
             // Without a certificate or an API server to request one from, the kubelet would only
             // crash and restart.
-            _ if look.observed.kube.endpoint.seen().is_none() => {
-                return Verdict::wait("no API server is responding at the cluster endpoint yet");
+            _ if ctx.observed.kube.endpoint.seen().is_none() => {
+                return Verdict::waiting("no API server is responding at the cluster endpoint yet");
             }
             Probe::Absent => {
-                return Verdict::wait(
+                return Verdict::waiting(
                     "waiting for a control plane to sign the kubelet's client certificate",
                 );
             }
@@ -87,20 +87,20 @@ fn started(look: &Look<'_>) -> Verdict {
             Probe::Unreadable(_) => {}
         }
     }
-    supervise(look, unit, inputs)
+    supervise(ctx, unit, inputs)
 }
 
 /// Keeps a new worker from joining with a kubelet that is newer than the API server. The worker would
 /// store that version, and could not return to the cluster's. Workers that have joined keep running.
-fn newer_than_cluster(look: &Look<'_>) -> Option<Verdict> {
-    let observed = look.observed;
+fn refuse_newer_kubelet(ctx: &StageContext<'_>) -> Option<Verdict> {
+    let observed = ctx.observed;
     let (cluster, own) = (
         observed.kube.cluster_minor?,
-        look.desired.minor(Part::Kubelet)?,
+        ctx.desired.minor_version(VersionedComponent::Kubelet)?,
     );
     let has_joined = observed.kube.has_stored_minors || observed.kube.node.seen().is_some();
     (own > cluster && !has_joined && !observed.host.on_trial).then(|| {
-        Verdict::blocked(
+        Verdict::needs_operator(
             format!("refusing to start kubelet v1.{own}: it is newer than the cluster's Kubernetes v1.{cluster}"),
             format!("set cluster.kubernetesVersion to v1.{cluster} and apply the config; the machine's image must contain that version"),
         )
@@ -109,15 +109,10 @@ fn newer_than_cluster(look: &Look<'_>) -> Option<Verdict> {
 
 /// Whether any control plane component has been set up on this machine, which means that a manifest
 /// or etcd's argument file exists. etcd is always first.
-fn has_pods(look: &Look<'_>) -> bool {
-    let begun = look
-        .desired
-        .etcd
-        .start
-        .iter()
-        .chain(&look.desired.api_server);
-    begun.into_iter().any(|file| {
-        let seen = look.observed.host.files.get(&file.path);
+fn has_control_plane_files(ctx: &StageContext<'_>) -> bool {
+    let files = ctx.desired.etcd.start.iter().chain(&ctx.desired.api_server);
+    files.into_iter().any(|file| {
+        let seen = ctx.observed.host.files.get(&file.path);
         seen.is_some_and(|seen| *seen != Probe::Absent)
     })
 }
@@ -128,8 +123,8 @@ fn has_pods(look: &Look<'_>) -> bool {
 /// Returns `false` until the load balancer leads to a responding API server, because a kubelet that
 /// connects too early backs off for seconds. Also returns `false` if the join needs an operator's
 /// decision, or if another machine has a Node of this name, which this kubelet would overwrite.
-fn joins(look: &Look<'_>) -> bool {
-    let person = |verdict| {
+fn is_about_to_join(ctx: &StageContext<'_>) -> bool {
+    let needs_operator = |verdict| {
         matches!(
             verdict,
             Verdict::Blocked {
@@ -138,12 +133,12 @@ fn joins(look: &Look<'_>) -> bool {
             }
         )
     };
-    let free = match &look.observed.kube.node {
+    let node_name_is_free = match &ctx.observed.kube.node {
         Probe::Absent => true,
         Probe::Seen(node) => {
             let known = &node.known_by.addresses;
             known.is_empty()
-                || look
+                || ctx
                     .observed
                     .host
                     .addresses
@@ -152,13 +147,13 @@ fn joins(look: &Look<'_>) -> bool {
         }
         Probe::Unreadable(_) => false,
     };
-    let own = look.observed.host.node_ip.seen();
-    let known = look.desired.control_planes.iter().any(|ip| Some(ip) != own);
-    let leads = look.desired.load_balancer.as_ref();
-    let leads = match leads {
-        Some(unit) => known && applied(look, unit),
-        None => !look.desired.kubelet_keeps_to_its_own(),
+    let own = ctx.observed.host.node_ip.seen();
+    let known = ctx.desired.control_planes.iter().any(|ip| Some(ip) != own);
+    let can_reach_api = ctx.desired.load_balancer.as_ref();
+    let can_reach_api = match can_reach_api {
+        Some(unit) => known && is_unit_up_to_date(ctx, unit),
+        None => !ctx.desired.kubelet_uses_local_api(),
     };
-    let stacked = look.desired.etcd.start.is_some() && look.observed.etcd.members.seen().is_some();
-    stacked && leads && free && !person(etcd::plan(look))
+    let stacked = ctx.desired.etcd.start.is_some() && ctx.observed.etcd.members.seen().is_some();
+    stacked && can_reach_api && node_name_is_free && !needs_operator(etcd::plan(ctx))
 }

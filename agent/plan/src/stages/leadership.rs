@@ -6,43 +6,44 @@
 //!
 //! Leadership also moves away from a slow disk, because every write waits for the leader's disk.
 
-use super::look::Look;
+use super::context::StageContext;
 use crate::action::Action;
-use crate::maintenance_lock::{Stand, stand};
-use crate::membership::Member;
+use crate::maintenance_lock::{LockStatus, lock_status};
+use crate::membership::EtcdMember;
 use crate::verdict::Verdict;
 
 /// Transfers leadership only while every member responds and nobody holds the maintenance lock.
 /// During the milliseconds of a transfer, etcd rejects some writes, and writes that a follower
 /// forwarded time out after 7 s.
-pub(super) fn plan(look: &Look<'_>, members: &[Member]) -> Verdict {
-    let (desired, observed) = (look.desired, look.observed);
-    let own = members
+pub(super) fn plan(ctx: &StageContext<'_>, members: &[EtcdMember]) -> Verdict {
+    let (desired, observed) = (ctx.desired, ctx.observed);
+    let local = members
         .iter()
         .find(|m| m.leader && m.peer_urls.contains(&desired.etcd.peer_url));
-    let address = observed.may_lead_where_the_virtual_ip_is() && !observed.etcd.keeps_leadership;
+    let holds_virtual_ip =
+        observed.should_avoid_etcd_leadership() && !observed.etcd.keeps_leadership;
     // A cluster with fewer than three members tolerates no failure, and needs every member's disk
     // for each write.
     let slow = members.len() >= 3
         && observed.etcd.slow_writes.is_some()
         && !observed.etcd.leads_though_slow;
-    let why = match (address, slow) {
+    let why = match (holds_virtual_ip, slow) {
         (true, _) => "the etcd leader is on the machine that holds the virtual IP",
         (_, true) => "the etcd leader's disk is too slow",
         _ => return Verdict::Settled,
     };
-    let Some(own) = own else {
+    let Some(local) = local else {
         return Verdict::Settled;
     };
-    let nobody_is_away = matches!(
-        stand(members, own.id, &observed.etcd.maintenance_lock),
-        Stand::Free(_)
+    let lock_is_free = matches!(
+        lock_status(members, local.id, &observed.etcd.maintenance_lock),
+        LockStatus::Free(_)
     );
-    let whole = members.iter().all(Member::answers);
-    if whole && nobody_is_away && !observed.orders.going_down {
-        Verdict::act(vec![Action::ForfeitLeadership {
-            id: own.id,
-            name: own.name.clone(),
+    let all_respond = members.iter().all(EtcdMember::is_responding);
+    if all_respond && lock_is_free && !observed.orders.going_down {
+        Verdict::from_actions(vec![Action::ForfeitLeadership {
+            id: local.id,
+            name: local.name.clone(),
             why,
         }])
     } else {

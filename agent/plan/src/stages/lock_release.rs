@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use super::look::Look;
-use super::maintenance_lock::own;
+use super::context::StageContext;
+use super::maintenance_lock::members_and_local;
 use super::{cluster, etcd, etcd_start, pods};
 use crate::action::Action;
 use crate::observed::Probe;
@@ -15,53 +15,60 @@ const MANIFEST_PICKUP: Duration = Duration::from_secs(60);
 
 /// Releases the maintenance lock once nothing on this machine needs it and the machine's etcd
 /// member and API server are healthy again.
-pub(super) fn plan(look: &Look<'_>) -> Verdict {
-    let observed = look.observed;
-    let (Some((_, own)), Probe::Seen(seen)) = (own(look), &observed.etcd.maintenance_lock) else {
+pub(super) fn plan(ctx: &StageContext<'_>) -> Verdict {
+    let observed = ctx.observed;
+    let (Some((_, own)), Probe::Seen(seen)) =
+        (members_and_local(ctx), &observed.etcd.maintenance_lock)
+    else {
         return Verdict::Settled;
     };
     if seen.maintenance_lock.member != own.id {
         return Verdict::Settled;
     }
-    let keeps =
-        |why: &str| Verdict::wait(format!("this machine is still holding the maintenance lock: {why}"));
+    let keep_lock = |why: &str| {
+        Verdict::waiting(format!(
+            "this machine is still holding the maintenance lock: {why}"
+        ))
+    };
     if observed.orders.going_down {
-        return keeps("the machine is about to reboot or shut down");
+        return keep_lock("the machine is about to reboot or shut down");
     }
     if observed.host.on_trial {
-        return keeps("the machine's trial boot has not passed its health checks yet");
+        return keep_lock("the machine's trial boot has not passed its health checks yet");
     }
     // The etcd restart is blocked by an unavailable member, and that member may need the lock to
     // come back or to leave.
-    let heard = !seen.maintenance_lock.purpose.restarts()
-        || !look.within(MANIFEST_PICKUP, seen.maintenance_lock.since);
-    let acts = matches!(etcd::plan(look), Verdict::Act { .. });
-    if heard && !acts && etcd_start::waits_to_restart(look) {
-        return Verdict::act(vec![Action::ReleaseLock { seen: seen.clone() }]);
+    let change_picked_up = !seen.maintenance_lock.purpose.is_pod_restart()
+        || !ctx.is_within(MANIFEST_PICKUP, seen.maintenance_lock.since);
+    let etcd_has_actions = matches!(etcd::plan(ctx), Verdict::Act { .. });
+    if change_picked_up && !etcd_has_actions && etcd_start::is_restart_blocked(ctx) {
+        return Verdict::from_actions(vec![Action::ReleaseLock { seen: seen.clone() }]);
     }
-    let rules = [etcd::plan, pods::control_plane, cluster::api];
-    if !own.answers() || rules.iter().any(|rule| rule(look) != Verdict::Settled) {
-        return keeps("the local etcd member or API server is not yet healthy and up to date");
+    let rules = [etcd::plan, pods::plan_control_plane, cluster::plan_api];
+    if !own.is_responding() || rules.iter().any(|rule| rule(ctx) != Verdict::Settled) {
+        return keep_lock("the local etcd member or API server is not yet healthy and up to date");
     }
-    if seen.maintenance_lock.purpose.restarts()
-        && look.within(MANIFEST_PICKUP, seen.maintenance_lock.since)
+    if seen.maintenance_lock.purpose.is_pod_restart()
+        && ctx.is_within(MANIFEST_PICKUP, seen.maintenance_lock.since)
     {
-        return keeps("the kubelet may not have picked up the changed manifest yet");
+        return keep_lock("the kubelet may not have picked up the changed manifest yet");
     }
     // If the new config crashes the kubelet, the responding pods are the old ones and the new
     // manifests are untested. Releasing the lock would let the other machines write the same
     // manifests, and all would start them together when their kubelets recover.
-    if seen.maintenance_lock.purpose.restarts() && kubelet_is_away(look) {
-        return keeps("the kubelet is not running, so it has not picked up the changed manifest");
+    if seen.maintenance_lock.purpose.is_pod_restart() && is_kubelet_down(ctx) {
+        return keep_lock(
+            "the kubelet is not running, so it has not picked up the changed manifest",
+        );
     }
-    Verdict::act(vec![Action::ReleaseLock { seen: seen.clone() }])
+    Verdict::from_actions(vec![Action::ReleaseLock { seen: seen.clone() }])
 }
 
 /// Whether the kubelet is down. A kubelet in a crash loop is briefly active, so this also checks
 /// the node's heartbeat, which is missed after 40 s.
-fn kubelet_is_away(look: &Look<'_>) -> bool {
-    let unit = look.desired.kubelet.as_ref();
-    let seen = unit.and_then(|unit| look.observed.host.units.get(unit.name)?.seen());
-    let node = look.observed.kube.node.seen();
+fn is_kubelet_down(ctx: &StageContext<'_>) -> bool {
+    let unit = ctx.desired.kubelet.as_ref();
+    let seen = unit.and_then(|unit| ctx.observed.host.units.get(unit.name)?.seen());
+    let node = ctx.observed.kube.node.seen();
     seen.is_some_and(|seen| seen.active_state != "active") || node.is_some_and(|node| node.silent)
 }

@@ -1,17 +1,19 @@
 //! Acquires the maintenance lock, which lets only one control plane at a time take its etcd member
 //! or API server out of service. `lock_release` releases the lock.
 
-use super::etcd_address::begun;
-use super::look::Look;
+use super::context::StageContext;
+use super::etcd_address::find_started_member;
 use crate::action::Action;
-use crate::maintenance_lock::{FALTER, MaintenanceLock, Purpose, Stand, stand};
-use crate::membership::Member;
+use crate::maintenance_lock::{
+    ETCD_BRIEFLY_UNREACHABLE, LockPurpose, LockStatus, MaintenanceLock, lock_status,
+};
+use crate::membership::EtcdMember;
 use crate::verdict::Verdict;
 
 /// Whether etcd is shared with other machines and stopped responding only moments ago. It may soon
 /// respond again and report who holds the lock.
-pub(super) fn quorum_just_lost(look: &Look<'_>) -> bool {
-    look.observed.etcd.quorum_recently_lost && look.desired.has_company()
+pub(super) fn quorum_just_lost(ctx: &StageContext<'_>) -> bool {
+    ctx.observed.etcd.quorum_recently_lost && ctx.desired.has_etcd_peers()
 }
 
 /// Returns the actions to run just before a step that needs the maintenance lock. If this machine
@@ -22,64 +24,71 @@ pub(super) fn quorum_just_lost(look: &Look<'_>) -> bool {
 /// too, so the step disrupts nothing. One failed observation does not prove that etcd is down,
 /// though. The members may be electing a leader, and the pending change may be the one that broke
 /// another machine.
-pub(super) fn before(
-    look: &Look<'_>,
-    purpose: Purpose,
-    order: Option<&str>,
-    waits: &str,
+pub(super) fn require_lock(
+    ctx: &StageContext<'_>,
+    purpose: LockPurpose,
+    operation_id: Option<&str>,
+    blocked_message: &str,
 ) -> Result<Vec<Action>, Verdict> {
-    let (desired, observed) = (look.desired, look.observed);
-    let Some((members, own)) = own(look) else {
-        return if quorum_just_lost(look) {
-            Err(Verdict::wait(format!("{waits}: {FALTER}")))
+    let (desired, observed) = (ctx.desired, ctx.observed);
+    let Some((members, own)) = members_and_local(ctx) else {
+        return if quorum_just_lost(ctx) {
+            Err(Verdict::waiting(format!(
+                "{blocked_message}: {ETCD_BRIEFLY_UNREACHABLE}"
+            )))
         } else {
             Ok(Vec::new())
         };
     };
-    let open = observed.orders.machine.as_ref();
-    let for_that = open.is_some_and(|open| Some(open.order.id.as_str()) == order);
-    let over = match stand(members, own.id, &observed.etcd.maintenance_lock) {
-        Stand::NotNeeded => return Ok(Vec::new()),
-        _ if observed.orders.going_down && !for_that => {
-            return Err(Verdict::wait(format!("{waits}: this machine is about to reboot or shut down")));
-        }
-        Stand::Held(maintenance_lock) => {
-            let why = format!("{waits}: {}", maintenance_lock.held());
-            return Err(Verdict::blocked(why, maintenance_lock.next_step()));
-        }
-        Stand::Unknown(why) => {
-            return Err(Verdict::wait(format!(
-                "{waits}: cannot read the maintenance lock: {why}"
+    let operation = observed.orders.machine.as_ref();
+    let is_for_operation =
+        operation.is_some_and(|operation| Some(operation.order.id.as_str()) == operation_id);
+    let current_lock = match lock_status(members, own.id, &observed.etcd.maintenance_lock) {
+        LockStatus::NotNeeded => return Ok(Vec::new()),
+        _ if observed.orders.going_down && !is_for_operation => {
+            return Err(Verdict::waiting(format!(
+                "{blocked_message}: this machine is about to reboot or shut down"
             )));
         }
-        Stand::Ours(seen) => Some(seen),
-        Stand::Free(left) => left,
+        LockStatus::Held(maintenance_lock) => {
+            let why = format!("{blocked_message}: {}", maintenance_lock.describe_holder());
+            return Err(Verdict::needs_operator(why, maintenance_lock.next_step()));
+        }
+        LockStatus::Unknown(why) => {
+            return Err(Verdict::waiting(format!(
+                "{blocked_message}: cannot read the maintenance lock: {why}"
+            )));
+        }
+        LockStatus::Ours(seen) => Some(seen),
+        LockStatus::Free(left) => left,
     };
-    let ours = over.is_some_and(|seen| seen.maintenance_lock.member == own.id);
-    let take = Action::AcquireLock {
+    let ours = current_lock.is_some_and(|seen| seen.maintenance_lock.member == own.id);
+    let acquire = Action::AcquireLock {
         maintenance_lock: MaintenanceLock {
             version: MaintenanceLock::VERSION,
             holder: desired.hostname.clone(),
             member: own.id,
             purpose,
             boot: observed.host.boot.clone(),
-            since: look.now,
-            order: order.map(str::to_owned),
+            since: ctx.now,
+            order: operation_id.map(str::to_owned),
         },
-        over: over.cloned(),
+        over: current_lock.cloned(),
     };
     if ours {
-        Ok(vec![take])
+        Ok(vec![acquire])
     } else {
         // Another machine may acquire the lock first. The next reconcile pass sees the result.
-        Err(Verdict::act(vec![take]))
+        Err(Verdict::from_actions(vec![acquire]))
     }
 }
 
 /// Returns etcd's member list and this machine's member in it.
-pub(super) fn own<'a>(look: &Look<'a>) -> Option<(&'a [Member], &'a Member)> {
-    let members = look.observed.etcd.members.seen()?;
-    Some((members, begun(look, members)?))
+pub(super) fn members_and_local<'a>(
+    ctx: &StageContext<'a>,
+) -> Option<(&'a [EtcdMember], &'a EtcdMember)> {
+    let members = ctx.observed.etcd.members.seen()?;
+    Some((members, find_started_member(ctx, members)?))
 }
 
 #[cfg(test)]

@@ -5,13 +5,14 @@ mod backup;
 mod bootstrap_subnets;
 mod certs;
 mod cluster;
+mod context;
 mod endpoint;
 mod etcd;
 mod etcd_address;
-mod etcd_apart;
 mod etcd_bootstrap;
+mod etcd_dedicated;
 mod etcd_members;
-mod etcd_order;
+mod etcd_operation;
 mod etcd_restart;
 mod etcd_size;
 mod etcd_start;
@@ -20,10 +21,9 @@ mod host;
 mod kubelet;
 mod leadership;
 mod lock_release;
-mod look;
 mod maintenance_lock;
 mod node;
-mod order;
+mod operation;
 mod pods;
 mod routes;
 mod serving;
@@ -32,13 +32,13 @@ mod stage;
 mod tests;
 mod units;
 
-use crate::desired::Desired;
-use crate::observed::Observed;
-use crate::verdict::{Plan, Verdict};
-use look::Look;
+use crate::desired::DesiredState;
+use crate::observed::ObservedState;
+use crate::verdict::{ReconcilePlan, Verdict};
+use context::StageContext;
 pub use stage::Stage;
 
-type Rule = fn(&Look<'_>) -> Verdict;
+type StagePlanner = fn(&StageContext<'_>) -> Verdict;
 
 // Two planners call other planners directly instead of depending on their stages. The kubelet's
 // planner checks whether etcd needs an operator's decision, and the lock's planner checks whether
@@ -48,15 +48,19 @@ type Rule = fn(&Look<'_>) -> Verdict;
 // Manifests are written before the kubelet starts, so that it finds them at once; the `api` stage
 // checks that the pods run. A stage depends on another only if acting without it would be wrong or
 // useless.
-const TABLE: [(Stage, &[Stage], Rule); 21] = [
+const STAGE_TABLE: [(Stage, &[Stage], StagePlanner); 21] = [
     (Stage::Host, &[], host::plan),
     // Depends on `host`, because the firewall rules contain the subnets of the node's address.
     (Stage::Firewall, &[Stage::Host], firewall::plan),
     (Stage::Certs, &[Stage::Host], certs::plan),
-    (Stage::Runtime, &[Stage::Host], units::runtime),
+    (Stage::Runtime, &[Stage::Host], units::plan_runtime),
     (Stage::Endpoint, &[Stage::Certs], endpoint::plan),
     (Stage::Etcd, &[Stage::Certs], etcd::plan),
-    (Stage::ControlPlane, &[Stage::Etcd], pods::control_plane),
+    (
+        Stage::ControlPlane,
+        &[Stage::Etcd],
+        pods::plan_control_plane,
+    ),
     (
         Stage::Kubelet,
         &[Stage::Certs, Stage::Runtime],
@@ -65,26 +69,30 @@ const TABLE: [(Stage, &[Stage], Rule); 21] = [
     (
         Stage::Api,
         &[Stage::ControlPlane, Stage::Kubelet],
-        cluster::api,
+        cluster::plan_api,
     ),
     // The controllers exit if no API server responds. Started together with it, they would compete
     // for CPU, exit, and then wait for the kubelet's restart backoff.
-    (Stage::Controllers, &[Stage::Api], pods::controllers),
+    (Stage::Controllers, &[Stage::Api], pods::plan_controllers),
     // The Node object can be read and written some time before the API server reports ready.
-    (Stage::Node, &[Stage::Kubelet], node::mark),
-    (Stage::Network, &[Stage::Kubelet], node::network),
+    (Stage::Node, &[Stage::Kubelet], node::plan_node_metadata),
+    (Stage::Network, &[Stage::Kubelet], node::plan_network),
     // Depends on `network`, because these objects let other nodes join, and this node's network
     // must be set up while it is still alone.
     (
         Stage::Cluster,
         &[Stage::Api, Stage::Network],
-        cluster::objects,
+        cluster::plan_objects,
     ),
-    (Stage::Ready, &[Stage::Node, Stage::Network], node::ready),
+    (
+        Stage::Ready,
+        &[Stage::Node, Stage::Network],
+        node::plan_ready,
+    ),
     // `ready` does not depend on routes, because an unreachable peer is not this node's failure.
     (Stage::Routes, &[Stage::Network], routes::plan),
     // Maintains other machines' etcd members, in case their agents are down.
-    (Stage::Members, &[Stage::Etcd], etcd::others),
+    (Stage::Members, &[Stage::Etcd], etcd::plan_members),
     // Also acts on behalf of other machines.
     (Stage::Serving, &[Stage::Api], serving::plan),
     // Has no dependencies: the planner runs its own checks when there is a lock to release.
@@ -93,19 +101,19 @@ const TABLE: [(Stage, &[Stage], Rule); 21] = [
     (Stage::Backup, &[], backup::plan),
     (Stage::Space, &[], etcd_size::plan),
     // Has no dependencies, because a machine must be able to reboot even if nothing else works.
-    (Stage::Order, &[], order::plan),
+    (Stage::Order, &[], operation::plan),
 ];
 
 /// Plans one reconcile pass and returns a verdict for each stage. The function is pure and total:
 /// the same inputs always give the same plan.
-pub fn plan(desired: &Desired, observed: &Observed, now: i64) -> Plan {
-    let look = Look {
+pub fn plan(desired: &DesiredState, observed: &ObservedState, now: i64) -> ReconcilePlan {
+    let ctx = StageContext {
         desired,
         observed,
         now,
     };
-    let mut stages: Vec<(Stage, Verdict)> = Vec::with_capacity(TABLE.len());
-    for (stage, needs, rule) in TABLE {
+    let mut stages: Vec<(Stage, Verdict)> = Vec::with_capacity(STAGE_TABLE.len());
+    for (stage, needs, planner) in STAGE_TABLE {
         let unsettled = |need: &&Stage| {
             stages
                 .iter()
@@ -113,28 +121,33 @@ pub fn plan(desired: &Desired, observed: &Observed, now: i64) -> Plan {
         };
         let verdict = match needs.iter().find(unsettled) {
             Some(by) => Verdict::Held { by: *by },
-            None => rule(&look),
+            None => planner(&ctx),
         };
         stages.push((stage, verdict));
     }
-    Plan { stages }
+    ReconcilePlan { stages }
 }
 
 /// Returns the verdict of a single stage, ignoring the stage's dependencies.
-pub fn verdict(stage: Stage, desired: &Desired, observed: &Observed, now: i64) -> Option<Verdict> {
-    let look = Look {
+pub fn plan_single_stage(
+    stage: Stage,
+    desired: &DesiredState,
+    observed: &ObservedState,
+    now: i64,
+) -> Option<Verdict> {
+    let ctx = StageContext {
         desired,
         observed,
         now,
     };
-    let row = TABLE.iter().find(|(s, _, _)| *s == stage);
-    row.map(|(_, _, rule)| rule(&look))
+    let row = STAGE_TABLE.iter().find(|(s, _, _)| *s == stage);
+    row.map(|(_, _, planner)| planner(&ctx))
 }
 
 /// Returns the stages that must be settled before `stage` runs. `status` and the plan checker use
 /// this.
-pub fn needs(stage: Stage) -> &'static [Stage] {
-    TABLE
+pub fn dependencies_of(stage: Stage) -> &'static [Stage] {
+    STAGE_TABLE
         .iter()
         .find(|(s, _, _)| *s == stage)
         .map_or(&[], |(_, needs, _)| needs)

@@ -2,94 +2,97 @@
 //! is never removed because a component does not respond. The `order` stage removes the manifests
 //! before a reboot or shutdown.
 
-use super::look::{Look, writes};
+use super::context::{StageContext, write_changed_files};
 use super::{bootstrap_subnets, maintenance_lock};
 use crate::action::Action;
 use crate::files::RenderedFile;
-use crate::maintenance_lock::Purpose;
-use crate::minors::Part;
-use crate::observed::{OpenOrder, Probe};
-use crate::render::{MANIFESTS, anew};
+use crate::maintenance_lock::LockPurpose;
+use crate::minor_versions::VersionedComponent;
+use crate::observed::{PendingOperation, Probe};
+use crate::render::{STATIC_POD_DIR, with_salted_uid};
 use crate::verdict::Verdict;
 
-pub(super) const GOES_DOWN: &str = "this machine is about to reboot or shut down";
+pub(super) const GOING_DOWN_MESSAGE: &str = "this machine is about to reboot or shut down";
 
 /// Writes the API server's manifest. A changed manifest restarts the API server, which requires the
 /// maintenance lock. No lock is needed if the API server is certainly not running.
-pub(super) fn control_plane(look: &Look<'_>) -> Verdict {
-    let observed = look.observed;
-    if ends(look) {
-        return Verdict::wait(GOES_DOWN);
+pub(super) fn plan_control_plane(ctx: &StageContext<'_>) -> Verdict {
+    let observed = ctx.observed;
+    if is_stopping_for_operation(ctx) {
+        return Verdict::waiting(GOING_DOWN_MESSAGE);
     }
-    let writes = writes(observed, &look.desired.api_server);
-    let there = look.desired.api_server.iter().any(|file| {
+    let writes = write_changed_files(observed, &ctx.desired.api_server);
+    let exists = ctx.desired.api_server.iter().any(|file| {
         let seen = observed.host.files.get(&file.path);
         matches!(seen, Some(Probe::Seen(_)))
     });
     if let (Some(cluster), Some(own), false) = (
         observed.kube.cluster_minor,
-        look.desired.minor(Part::ApiServer),
-        there,
+        ctx.desired.minor_version(VersionedComponent::ApiServer),
+        exists,
     ) && !(cluster..=cluster + 1).contains(&own)
     {
-        return Verdict::blocked(
+        return Verdict::needs_operator(
             format!(
                 "refusing to start kube-apiserver v1.{own}: the cluster runs Kubernetes v1.{cluster}"
             ),
             format!("set cluster.kubernetesVersion to v1.{cluster} and apply the config"),
         );
     }
-    if writes.is_empty() || !there || observed.kube.api_server == Probe::Absent {
-        return Verdict::act(writes);
+    if writes.is_empty() || !exists || observed.kube.api_server == Probe::Absent {
+        return Verdict::from_actions(writes);
     }
-    let waits = "cannot restart the API server with its new settings yet";
-    match maintenance_lock::before(look, Purpose::RestartApiServer, None, waits) {
-        Ok(first) => Verdict::act([first, writes].concat()),
+    let wait = "cannot restart the API server with its new settings yet";
+    match maintenance_lock::require_lock(ctx, LockPurpose::RestartApiServer, None, wait) {
+        Ok(lock_actions) => Verdict::from_actions([lock_actions, writes].concat()),
         Err(verdict) => verdict,
     }
 }
 
-pub(super) fn controllers(look: &Look<'_>) -> Verdict {
-    if ends(look) {
-        return Verdict::wait(GOES_DOWN);
+pub(super) fn plan_controllers(ctx: &StageContext<'_>) -> Verdict {
+    if is_stopping_for_operation(ctx) {
+        return Verdict::waiting(GOING_DOWN_MESSAGE);
     }
-    let manifests = look.desired.controllers.iter();
-    let manifests = manifests.filter_map(|manifest| with_its_certificate(look, manifest));
-    let writes = writes(look.observed, &manifests.collect::<Vec<_>>());
-    match bootstrap_subnets::controllers_wait(look) {
-        Some(waits) if !writes.is_empty() => waits,
-        _ => Verdict::act(writes),
+    let manifests = ctx.desired.controllers.iter();
+    let manifests = manifests.filter_map(|manifest| with_certificate_serial(ctx, manifest));
+    let writes = write_changed_files(ctx.observed, &manifests.collect::<Vec<_>>());
+    match bootstrap_subnets::controller_start_delay(ctx) {
+        Some(wait) if !writes.is_empty() => wait,
+        _ => Verdict::from_actions(writes),
     }
 }
 
 /// Adds the serial number of the component's client certificate to its manifest, so that a new
 /// kubeconfig restarts the pod. The controller manager and scheduler read their kubeconfig only at
 /// startup. Returns `None` if the certificate cannot be read, so that nothing restarts.
-fn with_its_certificate(look: &Look<'_>, manifest: &RenderedFile) -> Option<RenderedFile> {
-    let name = manifest.path.strip_prefix(MANIFESTS)?;
+fn with_certificate_serial(
+    ctx: &StageContext<'_>,
+    manifest: &RenderedFile,
+) -> Option<RenderedFile> {
+    let name = manifest.path.strip_prefix(STATIC_POD_DIR)?;
     let name = name.trim_start_matches("/kube-").replace(".yaml", ".conf");
-    let seen = look.observed.host.leaves.get(&name)?.seen()?;
-    Some(anew(manifest, &seen.facts.serial))
+    let seen = ctx.observed.host.leaves.get(&name)?.seen()?;
+    Some(with_salted_uid(manifest, &seen.facts.serial))
 }
 
 /// Whether the `order` stage removes the manifests in this reconcile pass or has already removed
 /// them.
-fn ends(look: &Look<'_>) -> bool {
-    let open = look.observed.orders.machine.as_ref();
-    open.is_some_and(OpenOrder::drained)
+fn is_stopping_for_operation(ctx: &StageContext<'_>) -> bool {
+    let open = ctx.observed.orders.machine.as_ref();
+    open.is_some_and(PendingOperation::is_drained)
 }
 
 /// Returns a remove action for each of these manifests that may exist.
-pub(super) fn removals<'a>(
-    look: &Look<'_>,
+pub(super) fn remove_manifests<'a>(
+    ctx: &StageContext<'_>,
     files: impl IntoIterator<Item = &'a RenderedFile>,
 ) -> Vec<Action> {
-    let there = |file: &&RenderedFile| {
-        let seen = look.observed.host.files.get(&file.path);
+    let exists = |file: &&RenderedFile| {
+        let seen = ctx.observed.host.files.get(&file.path);
         !matches!(seen, None | Some(Probe::Absent))
     };
     let remove = |file: &RenderedFile| Action::RemoveFile {
         path: file.path.clone(),
     };
-    files.into_iter().filter(there).map(remove).collect()
+    files.into_iter().filter(exists).map(remove).collect()
 }

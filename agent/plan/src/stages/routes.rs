@@ -3,19 +3,19 @@
 
 use std::collections::BTreeSet;
 
-use super::look::Look;
+use super::context::StageContext;
 use crate::action::Action;
-use crate::desired::PROXY_CLEANUP;
-use crate::observed::{Probe, ProxyLeft, Route};
+use crate::desired::PROXY_CLEANUP_UNIT;
+use crate::observed::{KubeProxyRemnants, PodRoute, Probe};
 use crate::verdict::Verdict;
 
-pub(super) fn plan(look: &Look<'_>) -> Verdict {
-    match (to_pods(look), cleanup(look)) {
+pub(super) fn plan(ctx: &StageContext<'_>) -> Verdict {
+    match (plan_pod_routes(ctx), clean_up_proxy_rules(ctx)) {
         (Verdict::Act { mut actions }, cleanup) => {
             actions.extend(cleanup);
-            Verdict::act(actions)
+            Verdict::from_actions(actions)
         }
-        (_, Some(cleanup)) => Verdict::act(vec![cleanup]),
+        (_, Some(cleanup)) => Verdict::from_actions(vec![cleanup]),
         (verdict, None) => verdict,
     }
 }
@@ -23,26 +23,32 @@ pub(super) fn plan(look: &Look<'_>) -> Verdict {
 /// Removes the rules of a kube-proxy that was disabled, which deleting its pod does not do. The
 /// decision is based on observed rules rather than a stored flag, so it also covers a kube-proxy
 /// that came back for a while.
-fn cleanup(look: &Look<'_>) -> Option<Action> {
-    let left = !look.desired.has_proxy() && look.observed.kube.proxy_left == ProxyLeft::Rules;
-    left.then(|| Action::RestartUnit {
-        unit: PROXY_CLEANUP.to_owned(),
+fn clean_up_proxy_rules(ctx: &StageContext<'_>) -> Option<Action> {
+    let has_leftovers =
+        !ctx.desired.has_kube_proxy() && ctx.observed.kube.proxy_left == KubeProxyRemnants::Rules;
+    has_leftovers.then(|| Action::RestartUnit {
+        unit: PROXY_CLEANUP_UNIT.to_owned(),
         inputs: String::new(),
     })
 }
 
-fn to_pods(look: &Look<'_>) -> Verdict {
-    let observed = look.observed;
-    let (Probe::Seen(have), Probe::Seen(wanted)) = (&observed.host.routes, wanted(look)) else {
+fn plan_pod_routes(ctx: &StageContext<'_>) -> Verdict {
+    let observed = ctx.observed;
+    let (Probe::Seen(current), Probe::Seen(wanted)) = (&observed.host.routes, desired_routes(ctx))
+    else {
         return match (&observed.host.routes, &observed.kube.peers) {
-            (Probe::Unreadable(why), _) => Verdict::wait(format!("cannot read the kernel's routing table: {why}")),
-            (_, Probe::Unreadable(why)) => Verdict::wait(format!("cannot list the cluster's nodes: {why}")),
+            (Probe::Unreadable(why), _) => {
+                Verdict::waiting(format!("cannot read the kernel's routing table: {why}"))
+            }
+            (_, Probe::Unreadable(why)) => {
+                Verdict::waiting(format!("cannot list the cluster's nodes: {why}"))
+            }
             _ => Verdict::Settled,
         };
     };
-    let have: BTreeSet<Route> = have.iter().cloned().collect();
-    let add: Vec<_> = wanted.difference(&have).cloned().collect();
-    let remove: Vec<_> = have
+    let current: BTreeSet<PodRoute> = current.iter().cloned().collect();
+    let add: Vec<_> = wanted.difference(&current).cloned().collect();
+    let remove: Vec<_> = current
         .difference(&wanted)
         // A route with a new next hop is replaced rather than removed, so the destination is always
         // reachable.
@@ -52,33 +58,29 @@ fn to_pods(look: &Look<'_>) -> Verdict {
     if add.is_empty() && remove.is_empty() {
         return Verdict::Settled;
     }
-    Verdict::act(vec![Action::SetRoutes { add, remove }])
+    Verdict::from_actions(vec![Action::SetRoutes { add, remove }])
 }
 
 // Returns the desired routes to other nodes' pod subnets. If the node list cannot be read, the
 // result is unreadable too, so that no route is removed.
-fn wanted(look: &Look<'_>) -> Probe<BTreeSet<Route>> {
-    if look.desired.cni(&[]).is_none() {
+fn desired_routes(ctx: &StageContext<'_>) -> Probe<BTreeSet<PodRoute>> {
+    if ctx.desired.cni_config(&[]).is_none() {
         return Probe::Seen(BTreeSet::new());
     }
-    let peers = match &look.observed.kube.peers {
+    let peers = match &ctx.observed.kube.peers {
         Probe::Seen(peers) => peers,
         Probe::Absent => return Probe::Absent,
         Probe::Unreadable(why) => return Probe::Unreadable(why.clone()),
     };
     let mut routes = BTreeSet::new();
-    for peer in peers.iter().filter(|p| p.name != look.desired.hostname) {
+    for peer in peers.iter().filter(|p| p.name != ctx.desired.hostname) {
         for to in &peer.pod_cidrs {
             // A node can register with any subnet. Accept only subnets in the pod range, so that it
             // cannot attract other traffic.
-            let ours = look
-                .desired
-                .pod_subnets()
-                .iter()
-                .any(|all| all.contains(to));
+            let in_pod_range = ctx.desired.pod_subnets().iter().any(|all| all.contains(to));
             let same = |ip: &&std::net::IpAddr| ip.is_ipv4() == to.addr().is_ipv4();
-            if let Some(via) = peer.addresses.iter().find(same).filter(|_| ours) {
-                routes.insert(Route {
+            if let Some(via) = peer.addresses.iter().find(same).filter(|_| in_pod_range) {
+                routes.insert(PodRoute {
                     to: to.trunc(),
                     via: *via,
                 });

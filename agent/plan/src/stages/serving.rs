@@ -3,22 +3,22 @@
 
 use std::time::Duration;
 
-use machine_config::WORKER_ROLE;
+use machine_config::WORKER_ROLE_LABEL;
 
-use super::look::Look;
+use super::context::StageContext;
 use crate::action::Action;
-use crate::observed::{PeerSeen, Probe};
-use crate::render::{NO_ROLE, NodeChange};
+use crate::observed::{ObservedPeerNode, Probe};
+use crate::render::{NodePatch, REMOVE_WORKER_ROLE};
 use crate::serving::KnownCluster;
 use crate::verdict::Verdict;
 
 /// The maximum number of approvals, and of role labels, in one reconcile pass. The next pass
 /// follows immediately.
-const AT_ONCE: usize = 16;
+const MAX_ACTIONS_PER_PASS: usize = 16;
 
 /// The maximum number of distinct rejection reasons reported for one requester, until it has no
 /// pending requests left.
-const MOST_TOLD: usize = 8;
+const MAX_REPORTS_PER_REQUESTER: usize = 8;
 
 /// How long a rejection that may be temporary goes unreported. A kubelet can send its request
 /// before its Node, or the Node's new address, is visible.
@@ -26,38 +26,41 @@ const UNKNOWN_NODE_GRACE: Duration = Duration::from_secs(60);
 
 /// Approves valid kubelet serving CSRs; any control plane may do so. Invalid CSRs stay pending for
 /// an operator to decide, and never block this stage.
-pub(super) fn plan(look: &Look<'_>) -> Verdict {
-    let observed = look.observed;
+pub(super) fn plan(ctx: &StageContext<'_>) -> Verdict {
+    let observed = ctx.observed;
     let Probe::Seen(peers) = &observed.kube.peers else {
         return Verdict::Settled;
     };
-    if !look.desired.role.is_control_plane() {
+    if !ctx.desired.role.is_control_plane() {
         return Verdict::Settled;
     }
-    let mut actions = certificates(look, peers);
-    actions.extend(roles(peers));
-    Verdict::act(actions)
+    let mut actions = csr_actions(ctx, peers);
+    actions.extend(role_label_actions(peers));
+    Verdict::from_actions(actions)
 }
 
 /// Sets or removes the worker role label that each worker requests. Only this label is granted,
 /// because other labels could attract pods to the machine.
-fn roles(peers: &[PeerSeen]) -> impl Iterator<Item = Action> {
-    let asked = |peer: &PeerSeen| {
-        let asked = peer.asks_role.clone().filter(|_| !peer.control_plane)?;
-        let value = Some(asked).filter(|value| value != NO_ROLE);
+fn role_label_actions(peers: &[ObservedPeerNode]) -> impl Iterator<Item = Action> {
+    let requested = |peer: &ObservedPeerNode| {
+        let requested = peer.asks_role.clone().filter(|_| !peer.control_plane)?;
+        let value = Some(requested).filter(|value| value != REMOVE_WORKER_ROLE);
         Some(Action::MarkNode {
             name: peer.name.clone(),
-            change: NodeChange {
-                labels: [(WORKER_ROLE.to_owned(), value)].into(),
-                ..NodeChange::default()
+            change: NodePatch {
+                labels: [(WORKER_ROLE_LABEL.to_owned(), value)].into(),
+                ..NodePatch::default()
             },
         })
     };
-    peers.iter().filter_map(asked).take(AT_ONCE)
+    peers
+        .iter()
+        .filter_map(requested)
+        .take(MAX_ACTIONS_PER_PASS)
 }
 
-fn certificates(look: &Look<'_>, peers: &[PeerSeen]) -> Vec<Action> {
-    let observed = look.observed;
+fn csr_actions(ctx: &StageContext<'_>, peers: &[ObservedPeerNode]) -> Vec<Action> {
+    let observed = ctx.observed;
     let Probe::Seen(requests) = &observed.kube.serving else {
         return Vec::new();
     };
@@ -65,28 +68,34 @@ fn certificates(look: &Look<'_>, peers: &[PeerSeen]) -> Vec<Action> {
     if matches!(observed.kube.node, Probe::Unreadable(_)) {
         return Vec::new();
     }
-    let cluster = KnownCluster::new(look.desired, observed.kube.node.seen(), peers);
-    let mut told = observed.kube.serving_reported.clone();
-    let (mut right, mut others) = (Vec::new(), Vec::new());
+    let cluster = KnownCluster::new(ctx.desired, observed.kube.node.seen(), peers);
+    let mut reported = observed.kube.serving_reported.clone();
+    let (mut approvals, mut reports) = (Vec::new(), Vec::new());
     for request in requests.iter() {
         let name = request.name.clone();
-        match request.judged(&cluster) {
-            Ok(node) => right.push(Action::ApproveServing {
+        match request.validate(&cluster) {
+            Ok(node) => approvals.push(Action::ApproveServing {
                 name,
                 uid: request.uid.clone(),
                 node: node.to_owned(),
             }),
-            Err(left) if left.for_good || look.since(request.made) >= UNKNOWN_NODE_GRACE => {
-                let (whom, why) = (request.whom(), left.why);
-                let told = told.entry(whom.clone()).or_default();
-                if told.len() < MOST_TOLD && told.insert(why.clone()) {
-                    others.push(Action::TellServing { name, whom, why });
+            Err(rejection)
+                if rejection.permanent || ctx.elapsed_since(request.made) >= UNKNOWN_NODE_GRACE =>
+            {
+                let (requester, why) = (request.display_requester(), rejection.why);
+                let reported = reported.entry(requester.clone()).or_default();
+                if reported.len() < MAX_REPORTS_PER_REQUESTER && reported.insert(why.clone()) {
+                    reports.push(Action::TellServing {
+                        name,
+                        whom: requester,
+                        why,
+                    });
                 }
             }
             Err(_) => {}
         }
     }
-    right.truncate(AT_ONCE);
-    right.extend(others);
-    right
+    approvals.truncate(MAX_ACTIONS_PER_PASS);
+    approvals.extend(reports);
+    approvals
 }

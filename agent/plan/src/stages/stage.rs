@@ -54,7 +54,7 @@ pub enum Stage {
 
 impl Stage {
     /// Returns the stage's name in status output and events.
-    pub const fn word(self) -> &'static str {
+    pub const fn as_str(self) -> &'static str {
         match self {
             Self::Host => "host",
             Self::Firewall => "firewall",

@@ -2,48 +2,51 @@
 //! tests of individual stages.
 
 mod minors;
+mod removed_settings;
 mod role;
-mod taken_back;
 
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::UNIX_EPOCH;
 
-use machine_pki::{Authority, AuthorityKind, inspect};
+use machine_pki::{CaKind, CertificateAuthority, inspect_certificate};
 
 use super::*;
 use crate::action::Action;
 use crate::facts::HostFacts;
 use crate::files::RenderedFile;
-use crate::observed::{Drain, FileSeen, LeafSeen, NodeSeen, OpenOrder, PeerSeen, Probe, UnitSeen};
+use crate::observed::{
+    Drain, ObservedFile, ObservedLeaf, ObservedNode, ObservedPeerNode, ObservedUnit,
+    PendingOperation, Probe,
+};
 
 pub(super) const DOCUMENT: &str =
     include_str!("../../../config/tests/documents/accepted/controlplane-with-secrets.yaml");
 pub(super) const NOW: i64 = 1_800_000_000;
 
-pub(super) fn desired() -> Desired {
+pub(super) fn desired() -> DesiredState {
     desired_with("")
 }
 
 /// Returns the desired state with `text` added to the config's `machine` section.
-pub(super) fn desired_with(words: &str) -> Desired {
-    desired_of(&DOCUMENT.replacen("machine:\n", &format!("machine:\n{words}"), 1))
+pub(super) fn desired_with(text: &str) -> DesiredState {
+    desired_of(&DOCUMENT.replacen("machine:\n", &format!("machine:\n{text}"), 1))
 }
 
-fn with_etcd_as_a_unit() -> Desired {
-    let words = "cluster:\n  etcd: { runAs: unit }\n";
-    desired_of(&DOCUMENT.replacen("cluster:\n", words, 1))
+fn with_etcd_as_a_unit() -> DesiredState {
+    let text = "cluster:\n  etcd: { runAs: unit }\n";
+    desired_of(&DOCUMENT.replacen("cluster:\n", text, 1))
 }
 
-pub(super) fn desired_of(document: &str) -> Desired {
+pub(super) fn desired_of(document: &str) -> DesiredState {
     let bundle = machine_config::read(document.as_bytes()).unwrap();
     let node_ip: IpAddr = "10.0.2.15".parse().unwrap();
-    let facts = HostFacts::at(node_ip);
+    let facts = HostFacts::with_node_ip(node_ip);
     let facts = HostFacts {
         control_planes: vec![node_ip],
         ..facts
     };
-    Desired::new(
+    DesiredState::new(
         &bundle.config,
         &bundle.secrets.unwrap(),
         &facts,
@@ -53,9 +56,9 @@ pub(super) fn desired_of(document: &str) -> Desired {
 }
 
 /// Returns the state of a new machine: no unit has run, and there are no files and no cluster.
-pub(super) fn fresh(desired: &Desired) -> Observed {
-    let unit = |name: &str| (name.to_owned(), Probe::Seen(UnitSeen::default()));
-    let mut observed = Observed::default();
+pub(super) fn fresh(desired: &DesiredState) -> ObservedState {
+    let unit = |name: &str| (name.to_owned(), Probe::Seen(ObservedUnit::default()));
+    let mut observed = ObservedState::default();
     observed.host.hostname = "machined".to_owned();
     observed.host.node_ip = Probe::Seen("10.0.2.15".parse().unwrap());
     observed.host.units = desired.unit_names().map(unit).collect();
@@ -64,21 +67,21 @@ pub(super) fn fresh(desired: &Desired) -> Observed {
 }
 
 /// Applies the effect of an action to the observed state, as the real agent would.
-pub(super) fn execute(desired: &Desired, observed: &mut Observed, action: &Action) {
+pub(super) fn execute(desired: &DesiredState, observed: &mut ObservedState, action: &Action) {
     match action {
         Action::WriteFile { file } => {
             if file.path == crate::desired::CNI_FILE {
                 let text = file.content.expose().to_owned();
                 observed.host.pod_network = Some(machine_pki::Secret::new(text));
             }
-            let seen = FileSeen {
+            let current = ObservedFile {
                 digest: file.digest(),
                 mode: file.mode,
             };
             observed
                 .host
                 .files
-                .insert(file.path.clone(), Probe::Seen(seen));
+                .insert(file.path.clone(), Probe::Seen(current));
         }
         Action::RemoveFile { path } => {
             if path == crate::desired::CNI_FILE {
@@ -89,19 +92,19 @@ pub(super) fn execute(desired: &Desired, observed: &mut Observed, action: &Actio
         Action::SetHostname { name } => observed.host.hostname.clone_from(name),
         Action::RemoveLink { .. } => {}
         Action::IssueLeaf { leaf, .. } => {
-            let authority = machine_pki::Authority::generate(leaf.authority, at(NOW)).unwrap();
-            let issued = authority.issue(&leaf.request, at(NOW)).unwrap();
-            let seen = LeafSeen {
-                facts: inspect(&issued.certificate_pem).unwrap(),
+            let ca = machine_pki::CertificateAuthority::generate(leaf.authority, at(NOW)).unwrap();
+            let issued = ca.issue(&leaf.request, at(NOW)).unwrap();
+            let current = ObservedLeaf {
+                facts: inspect_certificate(&issued.certificate_pem).unwrap(),
                 key_matches: true,
                 authority_matches: true,
                 authority_ends: i64::MAX,
-                server: leaf.server().map(str::to_owned),
+                server: leaf.kubeconfig_server().map(str::to_owned),
             };
             observed
                 .host
                 .leaves
-                .insert(leaf.name.to_owned(), Probe::Seen(seen));
+                .insert(leaf.name.to_owned(), Probe::Seen(current));
         }
         Action::ReloadManager | Action::ReleaseVirtualIp { .. } => {}
         Action::EvictPods { .. } => {
@@ -121,18 +124,21 @@ pub(super) fn execute(desired: &Desired, observed: &mut Observed, action: &Actio
         Action::RestartUnit { unit, inputs }
         | Action::ReloadUnit { unit, inputs }
         | Action::StartUnit { unit, inputs } => {
-            let seen = UnitSeen {
+            let current = ObservedUnit {
                 active_state: "active".to_owned(),
                 inputs: Some(inputs.clone()),
-                ..UnitSeen::default()
+                ..ObservedUnit::default()
             };
-            observed.host.units.insert(unit.clone(), Probe::Seen(seen));
+            observed
+                .host
+                .units
+                .insert(unit.clone(), Probe::Seen(current));
         }
         Action::StopUnit { unit } => {
             observed
                 .host
                 .units
-                .insert(unit.clone(), Probe::Seen(UnitSeen::default()));
+                .insert(unit.clone(), Probe::Seen(ObservedUnit::default()));
         }
         Action::ApplyObjects { digest, .. } => observed.kube.applied = Some(digest.clone()),
         Action::DrainNode { .. } => {
@@ -210,7 +216,9 @@ pub(super) fn execute(desired: &Desired, observed: &mut Observed, action: &Actio
         | Action::RestoreEtcd { .. }
         | Action::PlaceEtcd { .. }
         | Action::SetEtcdAside { .. }
-        | Action::FinishEtcdOrder { .. } => panic!("{action}: not supported by the single-machine model"),
+        | Action::FinishEtcdOrder { .. } => {
+            panic!("{action}: not supported by the single-machine model")
+        }
         Action::KeepMembership { membership } => {
             observed.etcd.membership = Probe::Seen(membership.clone());
         }
@@ -221,11 +229,11 @@ pub(super) fn execute(desired: &Desired, observed: &mut Observed, action: &Actio
             ) = (false, true);
         }
     }
-    cluster(desired, observed);
+    simulate_cluster(desired, observed);
 }
 
 /// Simulates what the kubelet and the control plane do automatically once they can run.
-fn cluster(desired: &Desired, observed: &mut Observed) {
+fn simulate_cluster(desired: &DesiredState, observed: &mut ObservedState) {
     let written = |m: &RenderedFile| observed.has_file(&m.path, &m.digest(), m.mode);
     let active = |name: &str| {
         let unit = observed.host.units.get(name).and_then(Probe::seen);
@@ -238,14 +246,14 @@ fn cluster(desired: &Desired, observed: &mut Observed) {
         .chain(&desired.api_server)
         .all(written);
     // The model ignores which certificate the controllers' manifests refer to.
-    let there = |m: &RenderedFile| observed.host.files.contains_key(&m.path);
-    let controlled = desired.controllers.iter().all(there);
-    let etcd = !desired.etcd.is_unit || active(crate::desired::ETCD);
+    let present = |m: &RenderedFile| observed.host.files.contains_key(&m.path);
+    let controlled = desired.controllers.iter().all(present);
+    let etcd = !desired.etcd.is_unit || active(crate::desired::ETCD_UNIT);
     if serves && etcd && active("kubelet.service") {
         observed.etcd.data = Probe::Seen(());
         observed.kube.api_server = Probe::Seen(());
         if observed.kube.node.seen().is_none() {
-            observed.kube.node = Probe::Seen(NodeSeen::default());
+            observed.kube.node = Probe::Seen(ObservedNode::default());
         }
     }
     if controlled && let Probe::Seen(node) = &mut observed.kube.node {
@@ -263,7 +271,11 @@ fn at(seconds: i64) -> std::time::SystemTime {
 
 /// Plans and executes until no actions remain. Every `drop_every`th action is lost, along with the
 /// rest of its stage's actions; zero loses none.
-pub(super) fn settle(desired: &Desired, observed: &mut Observed, lose: usize) -> Plan {
+pub(super) fn settle(
+    desired: &DesiredState,
+    observed: &mut ObservedState,
+    drop_every: usize,
+) -> ReconcilePlan {
     let mut count = 0;
     for _ in 0..200 {
         let now = plan(desired, observed, NOW);
@@ -275,7 +287,7 @@ pub(super) fn settle(desired: &Desired, observed: &mut Observed, lose: usize) ->
             for action in actions {
                 acted = true;
                 count += 1;
-                if lose > 0 && count % lose == 0 {
+                if drop_every > 0 && count % drop_every == 0 {
                     break;
                 }
                 execute(desired, observed, action);
@@ -285,11 +297,14 @@ pub(super) fn settle(desired: &Desired, observed: &mut Observed, lose: usize) ->
             return now;
         }
     }
-    panic!("the plan never converges: {:?}", plan(desired, observed, NOW));
+    panic!(
+        "the plan never converges: {:?}",
+        plan(desired, observed, NOW)
+    );
 }
 
 #[test]
-fn without_an_order_nothing_makes_a_cluster() {
+fn no_cluster_is_created_without_a_bootstrap_request() {
     let desired = desired();
     let mut observed = fresh(&desired);
     let end = settle(&desired, &mut observed, 0);
@@ -314,28 +329,31 @@ fn without_an_order_nothing_makes_a_cluster() {
 }
 
 #[test]
-fn an_order_leads_to_a_ready_node_also_when_effects_are_lost() {
+fn bootstrap_reaches_a_ready_node_even_if_actions_are_lost() {
     for desired in [desired(), with_etcd_as_a_unit()] {
-        for lose in [0, 2, 3, 5, 7] {
+        for drop_every in [0, 2, 3, 5, 7] {
             let mut observed = fresh(&desired);
             observed.orders.bootstrap_ordered = true;
-            let end = settle(&desired, &mut observed, lose);
-            assert!(end.settled(), "every {lose}th effect lost: {end:?}");
+            let end = settle(&desired, &mut observed, drop_every);
+            assert!(
+                end.is_settled(),
+                "every {drop_every}th effect lost: {end:?}"
+            );
             assert!(observed.orders.bootstrap_done && !observed.orders.bootstrap_ordered);
         }
     }
 }
 
 #[test]
-fn what_is_new_has_to_stay_up_before_a_machine_is_well() {
+fn restarted_components_must_stay_up_before_the_machine_is_ready() {
     let desired = desired();
     let mut observed = fresh(&desired);
     observed.orders.bootstrap_ordered = true;
-    assert!(settle(&desired, &mut observed, 0).settled());
+    assert!(settle(&desired, &mut observed, 0).is_settled());
     let ready = |renewed| {
         let mut observed = observed.clone();
         observed.kube.renewed = renewed;
-        verdict(Stage::Ready, &desired, &observed, NOW).unwrap()
+        plan_single_stage(Stage::Ready, &desired, &observed, NOW).unwrap()
     };
     assert_eq!(ready(0), Verdict::Settled);
     assert_ne!(ready(NOW - 89), Verdict::Settled);
@@ -345,12 +363,12 @@ fn what_is_new_has_to_stay_up_before_a_machine_is_well() {
 }
 
 #[test]
-fn controllers_start_anew_with_a_new_certificate_and_only_then() {
+fn controllers_restart_only_when_their_certificate_is_reissued() {
     let desired = desired();
     let mut observed = fresh(&desired);
     observed.orders.bootstrap_ordered = true;
-    assert!(settle(&desired, &mut observed, 0).settled());
-    let manifests = |observed: &Observed| {
+    assert!(settle(&desired, &mut observed, 0).is_settled());
+    let manifests = |observed: &ObservedState| {
         let names = [
             "etcd",
             "kube-apiserver",
@@ -358,7 +376,7 @@ fn controllers_start_anew_with_a_new_certificate_and_only_then() {
             "kube-scheduler",
         ];
         names.map(|name| {
-            observed.host.files[&format!("{}/{name}.yaml", crate::render::MANIFESTS)].clone()
+            observed.host.files[&format!("{}/{name}.yaml", crate::render::STATIC_POD_DIR)].clone()
         })
     };
     let before = manifests(&observed);
@@ -367,47 +385,47 @@ fn controllers_start_anew_with_a_new_certificate_and_only_then() {
     let unreadable = Probe::Unreadable("busy".to_owned());
     let name = "scheduler.conf".to_owned();
     observed.host.leaves.insert(name.clone(), unreadable);
-    let plan = verdict(Stage::Controllers, &desired, &observed, NOW).unwrap();
+    let plan = plan_single_stage(Stage::Controllers, &desired, &observed, NOW).unwrap();
     assert_eq!(plan, Verdict::Settled);
     observed.host.leaves = kept;
     observed.host.leaves.remove(&name);
-    assert!(settle(&desired, &mut observed, 0).settled());
+    assert!(settle(&desired, &mut observed, 0).is_settled());
     let after = manifests(&observed);
     assert_eq!(before[..3], after[..3]);
     assert_ne!(before[3], after[3]);
 }
 
 #[test]
-fn who_goes_down_ends_its_controllers_and_then_its_api_server_and_never_etcd() {
+fn going_down_stops_controllers_and_api_server_but_not_etcd() {
     let desired = desired();
     let mut observed = fresh(&desired);
     observed.orders.bootstrap_ordered = true;
-    assert!(settle(&desired, &mut observed, 0).settled());
-    let there = |observed: &Observed| -> Vec<String> {
+    assert!(settle(&desired, &mut observed, 0).is_settled());
+    let present = |observed: &ObservedState| -> Vec<String> {
         let manifests = observed.host.files.keys().filter_map(|path| {
             let name = path.strip_prefix("/etc/kubernetes/manifests/")?;
             Some(name.trim_end_matches(".yaml").to_owned())
         });
         manifests.collect()
     };
-    let all = there(&observed);
+    let all = present(&observed);
     assert_eq!(all.len(), 4);
-    observed.orders.machine = Some(OpenOrder::default());
+    observed.orders.machine = Some(PendingOperation::default());
     settle(&desired, &mut observed, 0);
-    assert_eq!(there(&observed), ["etcd"]);
+    assert_eq!(present(&observed), ["etcd"]);
     // Another pass changes nothing.
     settle(&desired, &mut observed, 0);
-    assert_eq!(there(&observed), ["etcd"]);
+    assert_eq!(present(&observed), ["etcd"]);
     observed.kube.api_server = Probe::Absent;
     // When the operation is cancelled, the manifests are restored.
     observed.orders.machine = None;
-    assert!(settle(&desired, &mut observed, 0).settled());
-    assert_eq!(there(&observed), all);
+    assert!(settle(&desired, &mut observed, 0).is_settled());
+    assert_eq!(present(&observed), all);
 }
 
 #[test]
-fn what_an_earlier_document_wanted_goes_and_its_readers_are_told() {
-    let authority = Authority::generate(AuthorityKind::Machine, at(1_750_000_000)).unwrap();
+fn removing_settings_deletes_their_files_and_updates_their_units() {
+    let ca = CertificateAuthority::generate(CaKind::Machine, at(1_750_000_000)).unwrap();
     let more = desired_with(&format!(
         "  network:\n    interfaces: [{{name: eth0, dhcp: true}}, {{name: eth1, dhcp: true}}]\n    \
          nameservers: [192.0.2.1]\n    timeServers: [192.0.2.2]\n  \
@@ -415,13 +433,13 @@ fn what_an_earlier_document_wanted_goes_and_its_readers_are_told() {
          kernelModules: [nf_conntrack hashsize=131072]\n  trustedCAs: [{}]\n  \
          kernelArguments: [a]\n  udevRules: ['A==\"b\"']\n  watchdog: {{}}\n  swap: {{size: 1GiB}}\n  iscsi: {{enabled: true}}\n  \
          syslog: {{server: 'udp://192.0.2.5'}}\n",
-        serde_json::Value::from(authority.certificate_pem())
+        serde_json::Value::from(ca.certificate_pem())
     ));
     let less = desired_with("  network:\n    interfaces: [{name: eth0, dhcp: true}]\n");
-    for lose in [0, 2, 3] {
+    for drop_every in [0, 2, 3] {
         let mut observed = fresh(&more);
         observed.orders.bootstrap_ordered = true;
-        assert!(settle(&more, &mut observed, 0).settled());
+        assert!(settle(&more, &mut observed, 0).is_settled());
         let gone = [
             "/etc/systemd/network/10-machined-01.network",
             "/etc/systemd/resolved.conf.d/90-machined.conf",
@@ -440,36 +458,36 @@ fn what_an_earlier_document_wanted_goes_and_its_readers_are_told() {
             gone.iter()
                 .all(|path| observed.host.files.contains_key(*path))
         );
-        assert!(settle(&less, &mut observed, lose).settled());
+        assert!(settle(&less, &mut observed, drop_every).is_settled());
         assert!(
             !gone
                 .iter()
                 .any(|path| observed.host.files.contains_key(*path))
         );
         for unit in &less.host {
-            let Some(Probe::Seen(seen)) = observed.host.units.get(unit.name) else {
+            let Some(Probe::Seen(current)) = observed.host.units.get(unit.name) else {
                 panic!("unit {} was not observed", unit.name)
             };
-            assert_eq!(seen.inputs.as_ref(), Some(&unit.inputs), "{}", unit.name);
+            assert_eq!(current.inputs.as_ref(), Some(&unit.inputs), "{}", unit.name);
         }
     }
     // A unit that never had a config file is not touched.
     let mut observed = fresh(&less);
     settle(&less, &mut observed, 0);
     let resolved = observed.host.units.get("systemd-resolved.service");
-    assert_eq!(resolved, Some(&Probe::Seen(UnitSeen::default())));
+    assert_eq!(resolved, Some(&Probe::Seen(ObservedUnit::default())));
 }
 
 #[test]
-fn every_need_comes_before_who_needs_it() {
-    for (index, (stage, needs, _)) in TABLE.iter().enumerate() {
-        let earlier = |need| TABLE[..index].iter().any(|(stage, ..)| stage == need);
+fn every_stage_comes_after_its_dependencies() {
+    for (index, (stage, needs, _)) in STAGE_TABLE.iter().enumerate() {
+        let earlier = |need| STAGE_TABLE[..index].iter().any(|(stage, ..)| stage == need);
         assert!(needs.iter().all(earlier), "{stage:?} needs {needs:?}");
     }
 }
 
 #[test]
-fn a_member_that_lost_its_data_never_starts_a_second_cluster() {
+fn etcd_member_that_lost_its_data_never_starts_a_second_cluster() {
     let desired = desired();
     let mut observed = fresh(&desired);
     observed.orders.bootstrap_done = true;
@@ -487,7 +505,7 @@ fn a_member_that_lost_its_data_never_starts_a_second_cluster() {
 }
 
 #[test]
-fn what_does_not_answer_takes_no_manifest_away_and_restarts_nothing() {
+fn failed_probes_remove_no_manifest_and_restart_nothing() {
     let desired = desired();
     let mut observed = fresh(&desired);
     observed.orders.bootstrap_ordered = true;
@@ -505,12 +523,12 @@ fn what_does_not_answer_takes_no_manifest_away_and_restarts_nothing() {
 }
 
 #[test]
-fn a_stopped_unit_is_started_and_a_restarting_one_left_alone() {
+fn failed_unit_is_started_and_activating_unit_is_left_alone() {
     let desired = desired();
     let mut observed = fresh(&desired);
     observed.orders.bootstrap_ordered = true;
     settle(&desired, &mut observed, 0);
-    let set = |observed: &mut Observed, state: &str| {
+    let set = |observed: &mut ObservedState, state: &str| {
         let Some(Probe::Seen(unit)) = observed.host.units.get_mut("kubelet.service") else {
             panic!("the kubelet unit was not observed");
         };
@@ -534,7 +552,7 @@ fn a_stopped_unit_is_started_and_a_restarting_one_left_alone() {
 }
 
 #[test]
-fn without_an_address_only_the_host_is_worked_on() {
+fn host_stage_blocks_certificates_until_the_machine_has_an_address() {
     let desired = desired();
     let mut observed = fresh(&desired);
     observed.host.node_ip = Probe::Absent;
@@ -547,32 +565,35 @@ fn without_an_address_only_the_host_is_worked_on() {
 }
 
 #[test]
-fn a_plan_shows_no_secret() {
+fn plan_debug_and_json_output_contain_no_private_keys() {
     let desired = desired();
     let now = plan(&desired, &fresh(&desired), NOW);
     let shown = format!("{now:?}{}", serde_json::to_string(&now).unwrap());
     assert!(!shown.contains("PRIVATE KEY"));
 }
 
-pub(super) fn peer(name: &str, address: &str, pods: &str) -> PeerSeen {
-    PeerSeen {
+pub(super) fn peer(name: &str, address: &str, pods: &str) -> ObservedPeerNode {
+    ObservedPeerNode {
         name: name.to_owned(),
         control_plane: false,
         addresses: vec![address.parse().unwrap()],
         pod_cidrs: vec![pods.parse().unwrap()],
-        ..PeerSeen::default()
+        ..ObservedPeerNode::default()
     }
 }
 
-fn routes(observed: &Observed) -> Vec<String> {
-    let seen = observed.host.routes.seen().unwrap();
-    let mut words: Vec<_> = seen.iter().map(|r| format!("{} {}", r.to, r.via)).collect();
-    words.sort();
-    words
+fn routes(observed: &ObservedState) -> Vec<String> {
+    let current = observed.host.routes.seen().unwrap();
+    let mut text: Vec<_> = current
+        .iter()
+        .map(|r| format!("{} {}", r.to, r.via))
+        .collect();
+    text.sort();
+    text
 }
 
 #[test]
-fn routes_follow_the_nodes_and_outlive_an_api_that_is_away() {
+fn pod_routes_follow_nodes_and_survive_an_api_server_outage() {
     let desired = desired();
     let mut observed = fresh(&desired);
     observed.orders.bootstrap_ordered = true;
@@ -583,45 +604,45 @@ fn routes_follow_the_nodes_and_outlive_an_api_that_is_away() {
         peer("n2", "10.0.2.17", "10.244.2.0/24"),
     );
     // A node must not attract traffic for addresses outside the pod subnet.
-    let liar = peer("n3", "10.0.2.18", "10.96.0.0/24");
-    observed.kube.peers = Probe::Seen([this, w1.clone(), w2, liar].into());
-    for lose in [0, 2] {
-        assert!(settle(&desired, &mut observed, lose).settled());
+    let rogue = peer("n3", "10.0.2.18", "10.96.0.0/24");
+    observed.kube.peers = Probe::Seen([this, w1.clone(), w2, rogue].into());
+    for drop_every in [0, 2] {
+        assert!(settle(&desired, &mut observed, drop_every).is_settled());
     }
     let both = ["10.244.1.0/24 10.0.2.16", "10.244.2.0/24 10.0.2.17"];
     assert_eq!(routes(&observed), both);
 
     observed.kube.peers = Probe::Unreadable("timeout".to_owned());
     let end = settle(&desired, &mut observed, 0);
-    assert!(!end.settled(), "{end:?}");
+    assert!(!end.is_settled(), "{end:?}");
     assert_eq!(end.verdict(Stage::Ready), Some(&Verdict::Settled));
     assert_eq!(routes(&observed), both);
 
     let moved = peer("n1", "10.0.2.20", "10.244.1.0/24");
     observed.kube.peers = Probe::Seen([moved].into());
-    assert!(settle(&desired, &mut observed, 0).settled());
+    assert!(settle(&desired, &mut observed, 0).is_settled());
     assert_eq!(routes(&observed), ["10.244.1.0/24 10.0.2.20"]);
 }
 
 #[test]
-fn routes_lead_through_a_nodes_address_of_the_same_family() {
-    let words = "  networking: {podSubnet: \"10.244.0.0/16,fd44::/56\", \
+fn pod_routes_use_the_node_address_of_the_same_ip_family() {
+    let text = "  networking: {podSubnet: \"10.244.0.0/16,fd44::/56\", \
         serviceSubnet: \"10.96.0.0/16,fd96::/112\"}\n";
-    let document = DOCUMENT.replacen("cluster:\n", &format!("cluster:\n{words}"), 1);
+    let document = DOCUMENT.replacen("cluster:\n", &format!("cluster:\n{text}"), 1);
     let bundle = machine_config::read(document.as_bytes()).unwrap();
-    let facts = HostFacts::at("10.0.2.15".parse().unwrap());
+    let facts = HostFacts::with_node_ip("10.0.2.15".parse().unwrap());
     let secrets = bundle.secrets.unwrap();
-    let desired = Desired::new(&bundle.config, &secrets, &facts, Some(UNIX_EPOCH), None);
+    let desired = DesiredState::new(&bundle.config, &secrets, &facts, Some(UNIX_EPOCH), None);
     let pods: [_; 2] = ["10.244.1.0/24", "fd44:0:0:1::/64"].map(|net| net.parse().unwrap());
-    let node = |addresses: &[&str]| PeerSeen {
+    let node = |addresses: &[&str]| ObservedPeerNode {
         addresses: addresses.iter().map(|ip| ip.parse().unwrap()).collect(),
         pod_cidrs: pods.into(),
         ..peer("n1", "10.0.2.16", "10.244.1.0/24")
     };
     let mut observed = fresh(&desired);
-    let mut added = |peer: PeerSeen| {
+    let mut added = |peer: ObservedPeerNode| {
         observed.kube.peers = Probe::Seen([peer].into());
-        match verdict(Stage::Routes, &desired, &observed, NOW) {
+        match plan_single_stage(Stage::Routes, &desired, &observed, NOW) {
             Some(Verdict::Act { actions }) => match actions.as_slice() {
                 [Action::SetRoutes { add, .. }] => add
                     .iter()
@@ -640,7 +661,7 @@ fn routes_lead_through_a_nodes_address_of_the_same_family() {
 }
 
 #[test]
-fn a_node_that_went_down_on_purpose_is_uncordoned_and_anothers_cordon_stays() {
+fn node_cordoned_by_the_agent_is_uncordoned_after_reboot() {
     let desired = desired();
     let mut observed = fresh(&desired);
     observed.orders.bootstrap_ordered = true;
@@ -650,7 +671,7 @@ fn a_node_that_went_down_on_purpose_is_uncordoned_and_anothers_cordon_stays() {
     };
     node.cordoned_here = true;
     let name = desired.hostname.clone();
-    let expected = Verdict::act(vec![Action::UncordonNode { name }]);
+    let expected = Verdict::from_actions(vec![Action::UncordonNode { name }]);
     let planned = plan(&desired, &observed, NOW);
     assert_eq!(planned.verdict(Stage::Node), Some(&expected));
     settle(&desired, &mut observed, 0);
@@ -659,17 +680,17 @@ fn a_node_that_went_down_on_purpose_is_uncordoned_and_anothers_cordon_stays() {
 }
 
 #[test]
-fn a_worker_starts_its_kubelet_when_there_is_a_cluster_to_ask() {
+fn worker_starts_its_kubelet_only_after_the_cluster_endpoint_responds() {
     let document = include_str!("../../../config/tests/documents/frozen/v1/worker.yaml");
     let bundle = machine_config::read(document.as_bytes()).unwrap();
     let facts = HostFacts {
         node_ip: "10.0.2.15".parse().unwrap(),
         addresses: Vec::new(),
-        ..HostFacts::at("10.0.2.15".parse().unwrap())
+        ..HostFacts::with_node_ip("10.0.2.15".parse().unwrap())
     };
-    let desired = Desired::new(&bundle.config, &bundle.secrets.unwrap(), &facts, None, None);
+    let desired = DesiredState::new(&bundle.config, &bundle.secrets.unwrap(), &facts, None, None);
     let mut observed = fresh(&desired);
-    let started = |observed: &Observed| {
+    let started = |observed: &ObservedState| {
         let unit = observed
             .host
             .units
@@ -691,7 +712,10 @@ fn a_worker_starts_its_kubelet_when_there_is_a_cluster_to_ask() {
     );
     observed.kube.kubelet_certificate = Probe::Unreadable("port 50000 is closed".to_owned());
     settle(&desired, &mut observed, 0);
-    assert!(started(&observed), "the kubelet must fall back to the bootstrap token");
+    assert!(
+        started(&observed),
+        "the kubelet must fall back to the bootstrap token"
+    );
     // If the certificate arrives later, the kubelet is restarted once.
     observed.kube.kubelet_certificate = Probe::Seen(());
     let now = plan(&desired, &observed, NOW);
@@ -705,12 +729,14 @@ fn a_worker_starts_its_kubelet_when_there_is_a_cluster_to_ask() {
 }
 
 #[test]
-fn a_systemd_that_does_not_answer_is_asked_for_nothing() {
+fn no_unit_actions_are_planned_while_systemd_is_not_responding() {
     let desired = desired();
     let mut observed = fresh(&desired);
     for _ in 0..2 {
         for stage in [Stage::Host, Stage::Firewall] {
-            if let Some(Verdict::Act { actions }) = verdict(stage, &desired, &observed, NOW) {
+            if let Some(Verdict::Act { actions }) =
+                plan_single_stage(stage, &desired, &observed, NOW)
+            {
                 actions
                     .iter()
                     .for_each(|a| execute(&desired, &mut observed, a));
@@ -718,16 +744,16 @@ fn a_systemd_that_does_not_answer_is_asked_for_nothing() {
         }
     }
     assert_eq!(
-        verdict(Stage::Host, &desired, &observed, NOW),
+        plan_single_stage(Stage::Host, &desired, &observed, NOW),
         Some(Verdict::Settled)
     );
-    for seen in observed.host.units.values_mut() {
-        *seen = Probe::Unreadable("D-Bus is unavailable".to_owned());
+    for current in observed.host.units.values_mut() {
+        *current = Probe::Unreadable("D-Bus is unavailable".to_owned());
     }
     for stage in [Stage::Host, Stage::Firewall] {
-        let said = verdict(stage, &desired, &observed, NOW);
-        let Some(Verdict::Blocked { reason, .. }) = said else {
-            panic!("{stage:?}: {said:?}")
+        let result = plan_single_stage(stage, &desired, &observed, NOW);
+        let Some(Verdict::Blocked { reason, .. }) = result else {
+            panic!("{stage:?}: {result:?}")
         };
         assert!(reason.contains("D-Bus is unavailable"), "{reason}");
     }

@@ -3,23 +3,23 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use super::Works;
-use crate::judge::{Evidence, Terms, Verdict};
+use super::HealthSnapshot;
+use crate::trial_rules::{TrialEvidence, TrialResult, TrialTimeouts};
 
 /// The name of the health check for the agent's gRPC port in [`HealthSnapshot::healthy`].
-pub const MACHINE_API: &str = "machine API";
+pub const MACHINE_API_CHECK: &str = "machine API";
 /// The name of the health check for the kubelet's `/healthz` in [`HealthSnapshot::healthy`].
-pub const KUBELET: &str = "kubelet";
+pub const KUBELET_CHECK: &str = "kubelet";
 /// The name of the local etcd member in [`HealthSnapshot::serves`] and [`HealthSnapshot::healthy`].
-pub const ETCD: &str = "etcd";
+pub const ETCD_CHECK: &str = "etcd";
 /// The name of the local API server in [`HealthSnapshot::serves`] and [`HealthSnapshot::healthy`].
-pub const API_SERVER: &str = "kube-apiserver";
+pub const API_SERVER_CHECK: &str = "kube-apiserver";
 
 /// The result of one round of health checks.
 #[derive(Debug, Clone, Default)]
 pub struct HealthSample {
     /// The units, servers and peers that are working in this sample.
-    pub works: Works,
+    pub snapshot: HealthSnapshot,
     /// How often systemd has restarted each unit.
     pub restarts: BTreeMap<String, u32>,
     /// Whether the cluster's etcd lacks a quorum, which other machines can cause.
@@ -28,19 +28,19 @@ pub struct HealthSample {
 
 /// The state of a trial boot after a health sample was evaluated.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum TrialStep {
+pub enum TrialProgress {
     /// The trial boot continues, for this reason.
     Waiting(String),
     /// The trial boot has ended with this result.
-    Done(Verdict),
+    Done(TrialResult),
 }
 
 /// Evaluates the health samples of a trial boot. The boot passes only after an unbroken period of
 /// healthy samples.
 #[derive(Debug)]
-pub struct HealthCheck {
-    terms: Terms,
-    before: Works,
+pub struct TrialHealthCheck {
+    terms: TrialTimeouts,
+    before: HealthSnapshot,
     healthy_since: Option<Duration>,
     /// The last time that a failure could be attributed to other machines. The time limit for
     /// failures restarts from then.
@@ -48,10 +48,10 @@ pub struct HealthCheck {
     restarts: BTreeMap<String, u32>,
 }
 
-impl HealthCheck {
+impl TrialHealthCheck {
     /// Creates the check. `before` is the machine's health before the reboot; only what worked then
     /// is required.
-    pub fn new(terms: Terms, before: Works) -> Self {
+    pub fn new(terms: TrialTimeouts, before: HealthSnapshot) -> Self {
         Self {
             terms,
             before,
@@ -62,57 +62,62 @@ impl HealthCheck {
     }
 
     /// Evaluates a health sample. `now` is the time since the start of the trial boot.
-    pub fn observe(&mut self, sample: &HealthSample, now: Duration) -> TrialStep {
+    pub fn observe(&mut self, sample: &HealthSample, now: Duration) -> TrialProgress {
         let evidence = self.evidence(sample);
         self.restarts.extend(sample.restarts.clone());
         let since = match &evidence {
-            Evidence::Works => *self.healthy_since.get_or_insert(now),
-            Evidence::Fails(_) => {
+            TrialEvidence::Passing => *self.healthy_since.get_or_insert(now),
+            TrialEvidence::Failing(_) => {
                 self.healthy_since = None;
                 self.last_excused
             }
-            Evidence::Silence(_) => {
+            TrialEvidence::NoResponse(_) => {
                 (self.healthy_since, self.last_excused) = (None, now);
                 Duration::ZERO
             }
         };
         match (
-            self.terms.judge(&evidence, now.saturating_sub(since)),
+            self.terms.evaluate(&evidence, now.saturating_sub(since)),
             evidence,
         ) {
-            (Some(verdict), _) => TrialStep::Done(verdict),
-            (None, Evidence::Fails(reason) | Evidence::Silence(reason)) => {
-                TrialStep::Waiting(reason)
+            (Some(verdict), _) => TrialProgress::Done(verdict),
+            (None, TrialEvidence::Failing(reason) | TrialEvidence::NoResponse(reason)) => {
+                TrialProgress::Waiting(reason)
             }
-            (None, Evidence::Works) => {
-                let window = self.terms.left(&Evidence::Works, Duration::ZERO).as_secs();
-                TrialStep::Waiting(format!("the machine is healthy and must stay healthy for {window} s"))
+            (None, TrialEvidence::Passing) => {
+                let window = self
+                    .terms
+                    .time_remaining(&TrialEvidence::Passing, Duration::ZERO)
+                    .as_secs();
+                TrialProgress::Waiting(format!(
+                    "the machine is healthy and must stay healthy for {window} s"
+                ))
             }
         }
     }
 
-    fn evidence(&self, sample: &HealthSample) -> Evidence {
-        let unhealthy = self.unhealthy(&sample.works);
-        let units_run = self.before.units.is_subset(&sample.works.units);
-        let only_needs_etcd = |name: &&str| [ETCD, API_SERVER].contains(name);
-        match sample.works.evidence(&self.before) {
+    fn evidence(&self, sample: &HealthSample) -> TrialEvidence {
+        let unhealthy = self.unhealthy_components(&sample.snapshot);
+        let units_run = self.before.units.is_subset(&sample.snapshot.units);
+        let only_needs_etcd = |name: &&str| [ETCD_CHECK, API_SERVER_CHECK].contains(name);
+        match sample.snapshot.compare_with(&self.before) {
             evidence if !units_run => evidence,
-            _ if unhealthy.contains(MACHINE_API) => {
-                Evidence::Fails("the machine API is not responding".to_owned())
+            _ if unhealthy.contains(MACHINE_API_CHECK) => {
+                TrialEvidence::Failing("the machine API is not responding".to_owned())
             }
-            silence @ Evidence::Silence(_) => silence,
+            silence @ TrialEvidence::NoResponse(_) => silence,
             _ if sample.etcd_lacks_quorum
                 && !unhealthy.is_empty()
                 && unhealthy.iter().all(only_needs_etcd) =>
             {
-                Evidence::Silence("etcd has no quorum".to_owned())
+                TrialEvidence::NoResponse("etcd has no quorum".to_owned())
             }
             servers => self
                 .failure_of_units(sample, &unhealthy)
-                .map(Evidence::Fails)
+                .map(TrialEvidence::Failing)
                 .unwrap_or_else(|| match (servers, unhealthy.first()) {
-                    (Evidence::Works, Some(name)) => {
-                        Evidence::Fails(format!("{name} is failing its health check"))
+                    (TrialEvidence::Passing, Some(name)) => {
+                        TrialEvidence::Failing(format!("{name} is failing its health check"))
                     }
                     (servers, _) => servers,
                 }),
@@ -126,16 +131,16 @@ impl HealthCheck {
         sample: &HealthSample,
         unhealthy: &BTreeSet<&str>,
     ) -> Option<String> {
-        if let Some(unit) = self.restarted(sample) {
+        if let Some(unit) = self.find_restarted_unit(sample) {
             return Some(format!("{unit} keeps restarting"));
         }
         unhealthy
-            .contains(KUBELET)
-            .then(|| format!("{KUBELET} is failing its health check"))
+            .contains(KUBELET_CHECK)
+            .then(|| format!("{KUBELET_CHECK} is failing its health check"))
     }
 
     /// Returns the components that are required to be healthy but are not.
-    fn unhealthy(&self, now: &Works) -> BTreeSet<&str> {
+    fn unhealthy_components(&self, now: &HealthSnapshot) -> BTreeSet<&str> {
         let before = &self.before;
         let mut required: BTreeSet<&str> = match &before.healthy {
             Some(healthy) => healthy.iter().map(String::as_str).collect(),
@@ -151,8 +156,8 @@ impl HealthCheck {
             }
         };
         // A newer agent may have recorded checks that this version cannot run.
-        required.retain(|name| [KUBELET, ETCD, API_SERVER].contains(name));
-        required.insert(MACHINE_API);
+        required.retain(|name| [KUBELET_CHECK, ETCD_CHECK, API_SERVER_CHECK].contains(name));
+        required.insert(MACHINE_API_CHECK);
         required.retain(|name| {
             !now.healthy
                 .as_ref()
@@ -161,7 +166,7 @@ impl HealthCheck {
         required
     }
 
-    fn restarted(&self, sample: &HealthSample) -> Option<&String> {
+    fn find_restarted_unit(&self, sample: &HealthSample) -> Option<&String> {
         self.before.units.iter().find(|unit| {
             let counts = self.restarts.get(*unit).zip(sample.restarts.get(*unit));
             counts.is_some_and(|(earlier, now)| earlier != now)
@@ -177,9 +182,15 @@ mod tests {
     const OLD_RECORD: &str = r#"{"heard":{"ipv4":true,"ipv6":false,"control_plane":false},"units":["kubelet.service","machined.service"],"serves":["etcd","kube-apiserver"]}"#;
 
     fn healthy() -> HealthSample {
-        let names = [MACHINE_API, KUBELET, ETCD, API_SERVER].map(str::to_owned);
+        let names = [
+            MACHINE_API_CHECK,
+            KUBELET_CHECK,
+            ETCD_CHECK,
+            API_SERVER_CHECK,
+        ]
+        .map(str::to_owned);
         HealthSample {
-            works: Works {
+            snapshot: HealthSnapshot {
                 healthy: Some(names.into()),
                 ..serde_json::from_str(OLD_RECORD).unwrap()
             },
@@ -189,16 +200,16 @@ mod tests {
     }
 
     fn fail(sample: &mut HealthSample, name: &str) {
-        sample.works.healthy.as_mut().unwrap().remove(name);
+        sample.snapshot.healthy.as_mut().unwrap().remove(name);
     }
 
     /// Takes a sample every 10 s, and returns the verdict and its time. `change` gets the time in seconds.
-    fn run(before: Works, change: impl Fn(&mut HealthSample, u32)) -> (Verdict, u32) {
-        let mut check = HealthCheck::new(Terms::SYSTEM, before);
+    fn run(before: HealthSnapshot, change: impl Fn(&mut HealthSample, u32)) -> (TrialResult, u32) {
+        let mut check = TrialHealthCheck::new(TrialTimeouts::OS_VERSION, before);
         for second in (10..10_000).step_by(10) {
             let mut sample = healthy();
             change(&mut sample, second);
-            if let TrialStep::Done(verdict) =
+            if let TrialProgress::Done(verdict) =
                 check.observe(&sample, Duration::from_secs(second.into()))
             {
                 return (verdict, second);
@@ -207,19 +218,25 @@ mod tests {
         panic!("the trial does not end");
     }
 
-    fn rolled_back(reason: &str, second: u32) -> (Verdict, u32) {
-        (Verdict::Sick(reason.to_owned()), second)
+    fn rolled_back(reason: &str, second: u32) -> (TrialResult, u32) {
+        (TrialResult::Unhealthy(reason.to_owned()), second)
     }
 
     #[test]
-    fn a_version_is_kept_after_a_minute_of_unbroken_health() {
-        assert_eq!(run(healthy().works, |_, _| {}), (Verdict::Well, 70));
+    fn version_is_kept_after_one_minute_of_continuous_health() {
+        assert_eq!(
+            run(healthy().snapshot, |_, _| {}),
+            (TrialResult::Healthy, 70)
+        );
         let one_failure = |sample: &mut HealthSample, second| {
             if second == 60 {
-                fail(sample, KUBELET);
+                fail(sample, KUBELET_CHECK);
             }
         };
-        assert_eq!(run(healthy().works, one_failure), (Verdict::Well, 130));
+        assert_eq!(
+            run(healthy().snapshot, one_failure),
+            (TrialResult::Healthy, 130)
+        );
     }
 
     #[test]
@@ -230,20 +247,20 @@ mod tests {
                 .insert("kubelet.service".to_owned(), second / 40);
         };
         assert_eq!(
-            run(healthy().works, restarts),
+            run(healthy().snapshot, restarts),
             rolled_back("kubelet.service keeps restarting", 600)
         );
     }
 
     #[test]
-    fn a_failing_kubelet_is_blamed_for_the_static_pods_that_it_does_not_start() {
+    fn rollback_reason_names_failing_kubelet_instead_of_its_static_pods() {
         for (restarts_per_sample, reason) in [
             (1, "kubelet.service keeps restarting"),
             (0, "kubelet is failing its health check"),
         ] {
             let no_pods = |sample: &mut HealthSample, second: u32| {
-                sample.works.serves.clear();
-                for name in [KUBELET, ETCD, API_SERVER] {
+                sample.snapshot.serves.clear();
+                for name in [KUBELET_CHECK, ETCD_CHECK, API_SERVER_CHECK] {
                     fail(sample, name);
                 }
                 let restarts = second / 10 * restarts_per_sample;
@@ -251,17 +268,23 @@ mod tests {
                     .restarts
                     .insert("kubelet.service".to_owned(), restarts);
             };
-            assert_eq!(run(healthy().works, no_pods), rolled_back(reason, 600));
+            assert_eq!(run(healthy().snapshot, no_pods), rolled_back(reason, 600));
         }
     }
 
     #[test]
-    fn a_component_that_listens_but_is_often_unhealthy_is_rolled_back() {
-        for before in [healthy().works, serde_json::from_str(OLD_RECORD).unwrap()] {
+    fn intermittently_unhealthy_component_causes_rollback() {
+        for before in [
+            healthy().snapshot,
+            serde_json::from_str(OLD_RECORD).unwrap(),
+        ] {
             for (name, reason) in [
-                (KUBELET, "kubelet is failing its health check"),
-                (API_SERVER, "kube-apiserver is failing its health check"),
-                (MACHINE_API, "the machine API is not responding"),
+                (KUBELET_CHECK, "kubelet is failing its health check"),
+                (
+                    API_SERVER_CHECK,
+                    "kube-apiserver is failing its health check",
+                ),
+                (MACHINE_API_CHECK, "the machine API is not responding"),
             ] {
                 let alternating = |sample: &mut HealthSample, second: u32| {
                     if second.is_multiple_of(20) {
@@ -276,16 +299,16 @@ mod tests {
     #[test]
     fn a_check_that_failed_before_the_upgrade_or_is_unknown_is_not_required() {
         let mut before = healthy();
-        fail(&mut before, API_SERVER);
+        fail(&mut before, API_SERVER_CHECK);
         before
-            .works
+            .snapshot
             .healthy
             .as_mut()
             .unwrap()
             .insert("of a newer agent".to_owned());
         assert_eq!(
-            run(before.works, |sample, _| fail(sample, API_SERVER)).0,
-            Verdict::Well
+            run(before.snapshot, |sample, _| fail(sample, API_SERVER_CHECK)).0,
+            TrialResult::Healthy
         );
     }
 
@@ -293,33 +316,39 @@ mod tests {
     fn a_site_that_recovers_from_a_power_cut_does_not_roll_back() {
         // The router returns after 20 minutes, etcd's quorum after 40, and the API server 5 minutes later.
         let recovery = |sample: &mut HealthSample, second: u32| {
-            sample.works.heard.ipv4 = second >= 1200;
+            sample.snapshot.heard.ipv4 = second >= 1200;
             sample.etcd_lacks_quorum = second < 2400;
             if second < 2400 {
-                fail(sample, ETCD);
+                fail(sample, ETCD_CHECK);
             }
             if second < 2700 {
-                sample.works.serves.remove(API_SERVER);
-                fail(sample, API_SERVER);
+                sample.snapshot.serves.remove(API_SERVER_CHECK);
+                fail(sample, API_SERVER_CHECK);
             }
         };
-        assert_eq!(run(healthy().works, recovery), (Verdict::Well, 2760));
+        assert_eq!(
+            run(healthy().snapshot, recovery),
+            (TrialResult::Healthy, 2760)
+        );
     }
 
     #[test]
-    fn a_missing_quorum_excuses_the_control_plane_for_an_hour_and_kubelet_not_at_all() {
+    fn lost_quorum_excuses_api_server_failure_for_an_hour_but_not_kubelet_failure() {
         let without_quorum = |name: &'static str| {
-            run(healthy().works, move |sample, _| {
+            run(healthy().snapshot, move |sample, _| {
                 sample.etcd_lacks_quorum = true;
                 fail(sample, name);
             })
         };
         assert_eq!(
-            without_quorum(API_SERVER),
-            (Verdict::CannotTell("etcd has no quorum".to_owned()), 3600)
+            without_quorum(API_SERVER_CHECK),
+            (
+                TrialResult::Inconclusive("etcd has no quorum".to_owned()),
+                3600
+            )
         );
         assert_eq!(
-            without_quorum(KUBELET),
+            without_quorum(KUBELET_CHECK),
             rolled_back("kubelet is failing its health check", 600)
         );
     }

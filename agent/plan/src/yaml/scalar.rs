@@ -3,38 +3,42 @@
 use granit_parser::Tag;
 use serde_json::{Number, Value};
 
-use super::NotYaml;
+use super::InvalidYaml;
 
 /// Converts a YAML scalar to a JSON value. An explicit tag determines the type. Otherwise quoted
 /// text is a string, and the type of plain text is inferred.
-pub(super) fn value(text: &str, plain: bool, tag: Option<&Tag>) -> Result<Value, NotYaml> {
+pub(super) fn parse_scalar(
+    text: &str,
+    plain: bool,
+    tag: Option<&Tag>,
+) -> Result<Value, InvalidYaml> {
     let tag = tag.and_then(|tag| tag.suffix_in_namespace("tag:yaml.org,2002:"));
     match tag.as_deref() {
         Some("str") => Ok(Value::from(text)),
         Some("null") => Ok(Value::Null),
-        Some("bool") => boolean(text).map(Value::from).ok_or(NotYaml),
-        Some("int") => integer(text).map(Value::from).ok_or(NotYaml),
-        Some("float") => float(text)?.map(Value::from).ok_or(NotYaml),
-        Some("binary") => binary(text),
-        _ if plain => guessed(text),
+        Some("bool") => parse_bool(text).map(Value::from).ok_or(InvalidYaml),
+        Some("int") => parse_integer(text).map(Value::from).ok_or(InvalidYaml),
+        Some("float") => parse_float(text)?.map(Value::from).ok_or(InvalidYaml),
+        Some("binary") => parse_binary(text),
+        _ if plain => infer_type(text),
         _ => Ok(Value::from(text)),
     }
 }
 
-fn guessed(text: &str) -> Result<Value, NotYaml> {
+fn infer_type(text: &str) -> Result<Value, InvalidYaml> {
     if matches!(text, "" | "~") || text.eq_ignore_ascii_case("null") {
         return Ok(Value::Null);
     }
-    if let Some(yes) = boolean(text) {
+    if let Some(yes) = parse_bool(text) {
         return Ok(Value::from(yes));
     }
-    if let Some(number) = integer(text) {
+    if let Some(number) = parse_integer(text) {
         return Ok(Value::from(number));
     }
-    Ok(float(text)?.map_or_else(|| Value::from(text), Value::from))
+    Ok(parse_float(text)?.map_or_else(|| Value::from(text), Value::from))
 }
 
-fn boolean(text: &str) -> Option<bool> {
+fn parse_bool(text: &str) -> Option<bool> {
     const YES: [&str; 4] = ["true", "yes", "y", "on"];
     const NO: [&str; 4] = ["false", "no", "n", "off"];
     let one_of = |words: [&str; 4]| words.iter().any(|word| text.eq_ignore_ascii_case(word));
@@ -45,7 +49,7 @@ fn boolean(text: &str) -> Option<bool> {
 }
 
 /// Parses a YAML 1.1 integer. A leading zero means octal, as in file modes.
-fn integer(text: &str) -> Option<Number> {
+fn parse_integer(text: &str) -> Option<Number> {
     let (negative, digits) = match text.as_bytes().first()? {
         b'-' => (true, &text[1..]),
         b'+' => (false, &text[1..]),
@@ -65,8 +69,8 @@ fn integer(text: &str) -> Option<Number> {
         10 => digits,
         _ => digits.strip_prefix('_').unwrap_or(digits),
     };
-    let well = !digits.starts_with(['_', '+', '-']) && !digits.ends_with('_');
-    if !well || digits.contains("__") {
+    let well_formed = !digits.starts_with(['_', '+', '-']) && !digits.ends_with('_');
+    if !well_formed || digits.contains("__") {
         return None;
     }
     let magnitude = u64::from_str_radix(&digits.replace('_', ""), radix).ok()?;
@@ -78,27 +82,27 @@ fn integer(text: &str) -> Option<Number> {
 }
 
 /// Parses a YAML float. Infinity and NaN are errors, because JSON cannot represent them.
-fn float(text: &str) -> Result<Option<Number>, NotYaml> {
+fn parse_float(text: &str) -> Result<Option<Number>, InvalidYaml> {
     let unsigned = text.strip_prefix(['+', '-']).unwrap_or(text);
     if [".inf", ".nan"]
         .iter()
         .any(|word| unsigned.eq_ignore_ascii_case(word))
     {
-        return Err(NotYaml);
+        return Err(InvalidYaml);
     }
     // Rust's parser also accepts `inf` and `nan`, which are strings in YAML.
     if !unsigned.starts_with(|first: char| first.is_ascii_digit() || first == '.') {
         return Ok(None);
     }
     match text.parse::<f64>() {
-        Ok(number) => Number::from_f64(number).map(Some).ok_or(NotYaml),
+        Ok(number) => Number::from_f64(number).map(Some).ok_or(InvalidYaml),
         Err(_) => Ok(None),
     }
 }
 
-fn binary(text: &str) -> Result<Value, NotYaml> {
+fn parse_binary(text: &str) -> Result<Value, InvalidYaml> {
     let text: String = text.split_ascii_whitespace().collect();
     let bytes = data_encoding::BASE64.decode(text.as_bytes());
     let text = bytes.ok().and_then(|bytes| String::from_utf8(bytes).ok());
-    text.map(Value::from).ok_or(NotYaml)
+    text.map(Value::from).ok_or(InvalidYaml)
 }

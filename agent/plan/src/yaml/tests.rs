@@ -5,14 +5,14 @@ use serde_json::{Value, json};
 
 use super::*;
 
-fn one(text: &str) -> Value {
-    let mut all = read(text).unwrap_or_else(|_| panic!("cannot parse: {text}"));
+fn read_single(text: &str) -> Value {
+    let mut all = parse_documents(text).unwrap_or_else(|_| panic!("cannot parse: {text}"));
     assert_eq!(all.len(), 1, "{text}");
     all.remove(0)
 }
 
 #[test]
-fn words_are_what_kubectl_takes_them_for() {
+fn scalars_get_the_same_types_as_in_kubectl() {
     for (text, value) in [
         ("", json!(null)),
         ("~", json!(null)),
@@ -49,7 +49,7 @@ fn words_are_what_kubectl_takes_them_for() {
         (">-\n  a\n  b\n", json!("a b")),
     ] {
         assert_eq!(
-            one(&format!("a: {text}\n")),
+            read_single(&format!("a: {text}\n")),
             json!({ "a": value }),
             "{text}"
         );
@@ -57,7 +57,7 @@ fn words_are_what_kubectl_takes_them_for() {
 }
 
 #[test]
-fn what_json_cannot_say_is_refused() {
+fn rejects_invalid_yaml_and_values_that_json_cannot_represent() {
     for text in [
         "a: 1\na: 2\n",
         "a: .inf\n",
@@ -72,65 +72,65 @@ fn what_json_cannot_say_is_refused() {
         "<<: text\n",
         "!!int a\n",
     ] {
-        assert_eq!(read(text), Err(NotYaml), "{text}");
+        assert_eq!(parse_documents(text), Err(InvalidYaml), "{text}");
     }
 }
 
 #[test]
 fn every_document_of_a_stream_is_read() {
-    assert_eq!(read("").unwrap(), Vec::<Value>::new());
-    let all = read("# nothing\n---\na: 1\n---\n---\n- b\n...\n").unwrap();
+    assert_eq!(parse_documents("").unwrap(), Vec::<Value>::new());
+    let all = parse_documents("# nothing\n---\na: 1\n---\n---\n- b\n...\n").unwrap();
     assert_eq!(all, [json!({ "a": 1 }), json!(null), json!(["b"])]);
 }
 
 #[test]
-fn aliases_repeat_and_merge_keys_fill_in() {
+fn aliases_and_merge_keys_are_expanded() {
     let text = "base: &base {a: 1, b: 1}\nmore: &more {b: 2, c: 2}\n\
         own:\n  <<: [*base, *more]\n  a: 0\nsame: *base\n";
     let expected = json!({ "a": 0, "b": 1, "c": 2 });
-    let read = one(text);
+    let read = read_single(text);
     assert_eq!(read["own"], expected);
     assert_eq!(read["same"], json!({ "a": 1, "b": 1 }));
-    assert_eq!(one("\"<<\": a\n"), json!({ "<<": "a" }));
+    assert_eq!(read_single("\"<<\": a\n"), json!({ "<<": "a" }));
 }
 
 #[test]
-fn no_text_fills_the_memory() {
+fn rejects_alias_bombs_and_excessive_nesting() {
     let mut text = "a0: &a0 [x, x, x, x, x, x, x, x, x]\n".to_owned();
     for level in 1..12 {
         let inner = format!("*a{}, ", level - 1).repeat(9);
         text += &format!("a{level}: &a{level} [{inner}]\n");
     }
-    assert_eq!(read(&text), Err(NotYaml));
-    assert_eq!(read(&"[".repeat(200)), Err(NotYaml));
+    assert_eq!(parse_documents(&text), Err(InvalidYaml));
+    assert_eq!(parse_documents(&"[".repeat(200)), Err(InvalidYaml));
     let deep = "[".repeat(60) + &"]".repeat(60);
-    assert!(read(&deep).is_ok());
+    assert!(parse_documents(&deep).is_ok());
 }
 
 /// Parses the text with an independent parser that also accepts legacy octal numbers.
-fn other(text: &str) -> Option<Vec<Value>> {
+fn read_with_reference_parser(text: &str) -> Option<Vec<Value>> {
     let options = serde_saphyr::options! { legacy_octal_numbers: true };
     let all = serde_saphyr::from_multiple_with_options::<Value>(text, options).ok()?;
     Some(all.into_iter().filter(|value| !value.is_null()).collect())
 }
 
-fn ours(text: &str) -> Option<Vec<Value>> {
-    let all = read(text).ok()?;
+fn read_with_our_parser(text: &str) -> Option<Vec<Value>> {
+    let all = parse_documents(text).ok()?;
     Some(all.into_iter().filter(|value| !value.is_null()).collect())
 }
 
 proptest! {
     #[test]
-    fn another_reader_takes_words_for_the_same(word in "[-+0-9a-fA-Fnoxy._:~]{1,8}|(true|Yes|NO|null|0x|0b)[0-9_]{0,3}") {
+    fn scalars_parse_as_in_reference_parser(word in "[-+0-9a-fA-Fnoxy._:~]{1,8}|(true|Yes|NO|null|0x|0b)[0-9_]{0,3}") {
         let text = format!("a: {word}\n");
-        prop_assert_eq!(ours(&text), other(&text), "{}", text);
+        prop_assert_eq!(read_with_our_parser(&text), read_with_reference_parser(&text), "{}", text);
     }
 
     #[test]
-    fn another_reader_takes_structures_for_the_same(
+    fn structures_parse_as_in_reference_parser(
         lines in prop::collection::vec("( {0,2}|  - |- )[ab](: ?([bc]|[|>]|&a x|\\*a|\\[a, b\\]|\\{a: b\\}|'a'|\"a\")?)?", 1..6)
     ) {
         let text = lines.join("\n") + "\n";
-        prop_assert_eq!(ours(&text), other(&text), "{}", text);
+        prop_assert_eq!(read_with_our_parser(&text), read_with_reference_parser(&text), "{}", text);
     }
 }

@@ -27,7 +27,7 @@ pub(crate) fn flags(text: &str) -> Fields {
 /// Adds the fields of `value` to `fields`. List items are keyed by name and arguments by flag, so
 /// that their order does not matter.
 pub(crate) fn flatten(path: &str, value: &Value, fields: &mut Fields) {
-    if is_nothing(value) {
+    if is_zero_value(value) {
         return;
     }
     match value {
@@ -46,10 +46,10 @@ pub(crate) fn flatten(path: &str, value: &Value, fields: &mut Fields) {
             flatten_command(path, words, fields);
         }
         Value::Array(items) => {
-            for (place, item) in items.iter().enumerate() {
+            for (index, item) in items.iter().enumerate() {
                 let name = item["name"]
                     .as_str()
-                    .map_or_else(|| place.to_string(), str::to_owned);
+                    .map_or_else(|| index.to_string(), str::to_owned);
                 flatten(&format!("{path}[{name}]"), item, fields);
             }
         }
@@ -60,13 +60,13 @@ pub(crate) fn flatten(path: &str, value: &Value, fields: &mut Fields) {
 
 /// Whether this is a zero value. Go serializes unset fields as zero values, which mean the same as
 /// omitted fields.
-fn is_nothing(value: &Value) -> bool {
+fn is_zero_value(value: &Value) -> bool {
     match value {
         Value::Null => true,
         // Durations and quantities are strings.
         Value::String(text) => ["", "0s", "0"].contains(&text.as_str()),
         Value::Number(number) => number.as_i64() == Some(0),
-        Value::Object(map) => map.values().all(is_nothing),
+        Value::Object(map) => map.values().all(is_zero_value),
         Value::Array(items) => items.is_empty(),
         Value::Bool(_) => false,
     }
@@ -83,6 +83,6 @@ fn flatten_command<'a>(path: &str, words: impl Iterator<Item = &'a str>, fields:
 }
 
 fn put(fields: &mut Fields, path: String, value: &str) {
-    let known = fields.insert(path.clone(), value.to_owned());
-    assert_eq!(known, None, "{path} is given twice");
+    let previous = fields.insert(path.clone(), value.to_owned());
+    assert_eq!(previous, None, "{path} is given twice");
 }

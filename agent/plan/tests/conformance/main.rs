@@ -18,7 +18,7 @@ mod support;
 
 use std::path::{Path, PathBuf};
 
-use differences::{Difference, EVERY, SINCE_1_35, UNTIL_1_35, V1_20, addons};
+use differences::{ALL_VERSIONS, Difference, SINCE_1_35, UNTIL_1_35, V1_20, addons};
 use fields::{Fields, fields_of, flags, yaml};
 use machine_config::MachineConfig;
 
@@ -35,10 +35,10 @@ const KUBEADMS: [Kubeadm; 4] = [
         version: "1.20.2",
         registry: "k8s.gcr.io",
         differences: &[
-            EVERY,
+            ALL_VERSIONS,
             V1_20,
             UNTIL_1_35,
-            addons::EVERY,
+            addons::ALL_VERSIONS,
             addons::UNTIL_1_36,
             addons::V1_20,
         ],
@@ -47,10 +47,10 @@ const KUBEADMS: [Kubeadm; 4] = [
         version: "1.35.12",
         registry: "registry.k8s.io",
         differences: &[
-            EVERY,
+            ALL_VERSIONS,
             UNTIL_1_35,
             SINCE_1_35,
-            addons::EVERY,
+            addons::ALL_VERSIONS,
             addons::UNTIL_1_36,
             addons::SINCE_1_35,
         ],
@@ -59,9 +59,9 @@ const KUBEADMS: [Kubeadm; 4] = [
         version: "1.36.8",
         registry: "registry.k8s.io",
         differences: &[
-            EVERY,
+            ALL_VERSIONS,
             SINCE_1_35,
-            addons::EVERY,
+            addons::ALL_VERSIONS,
             addons::UNTIL_1_36,
             addons::SINCE_1_35,
         ],
@@ -69,7 +69,12 @@ const KUBEADMS: [Kubeadm; 4] = [
     Kubeadm {
         version: "1.37.3",
         registry: "registry.k8s.io",
-        differences: &[EVERY, SINCE_1_35, addons::EVERY, addons::SINCE_1_35],
+        differences: &[
+            ALL_VERSIONS,
+            SINCE_1_35,
+            addons::ALL_VERSIONS,
+            addons::SINCE_1_35,
+        ],
     },
 ];
 
@@ -94,9 +99,9 @@ cluster:
 const REGISTRY: &str = "registry.example.org";
 
 /// The fields of one file or object, from kubeadm and from our renderer.
-struct Compared {
+struct Comparison {
     name: String,
-    kubeadms: Fields,
+    kubeadm: Fields,
     ours: Fields,
 }
 
@@ -107,7 +112,7 @@ impl Kubeadm {
     }
 
     /// Reads a file that kubeadm wrote.
-    fn wrote(&self, name: &str) -> String {
+    fn read_file(&self, name: &str) -> String {
         let path = self.folder().join(name);
         let text = std::fs::read_to_string(&path);
         let text = text.unwrap_or_else(|error| panic!("{}: {error}", path.display()));
@@ -115,11 +120,11 @@ impl Kubeadm {
     }
 
     /// Reads all objects that kubeadm created in the cluster.
-    fn made(&self) -> String {
+    fn read_objects(&self) -> String {
         let files = std::fs::read_dir(self.folder().join("objects")).unwrap();
         let names = files.map(|file| file.unwrap().file_name().into_string().unwrap());
         names
-            .map(|name| self.wrote(&format!("objects/{name}")))
+            .map(|name| self.read_file(&format!("objects/{name}")))
             .collect()
     }
 
@@ -129,7 +134,7 @@ impl Kubeadm {
         support::config(&CONFIG.replace("VERSION", &version).replace("IMAGE", image))
     }
 
-    fn compared(&self) -> Vec<Compared> {
+    fn comparisons(&self) -> Vec<Comparison> {
         let config = self.config("embedded");
         let from_registry = self.config(REGISTRY);
         let mut compared = Vec::new();
@@ -141,40 +146,46 @@ impl Kubeadm {
                 "kube-scheduler",
             ] {
                 let file = format!("{name}.yaml");
-                let ours = ours(config, &format!("/etc/kubernetes/manifests/{file}"));
-                compared.push(Compared {
+                let ours = rendered_file(config, &format!("/etc/kubernetes/manifests/{file}"));
+                compared.push(Comparison {
                     name: format!("{name}{suffix}"),
-                    kubeadms: fields_of(&yaml(&self.wrote(&file))),
+                    kubeadm: fields_of(&yaml(&self.read_file(&file))),
                     ours: fields_of(&yaml(&ours)),
                 });
             }
         }
-        compared.push(Compared {
+        compared.push(Comparison {
             name: "kubelet".to_owned(),
-            kubeadms: fields_of(&yaml(&self.wrote("kubelet-config.yaml"))),
-            ours: fields_of(&yaml(&ours(&config, "/var/lib/kubelet/config.yaml"))),
+            kubeadm: fields_of(&yaml(&self.read_file("kubelet-config.yaml"))),
+            ours: fields_of(&yaml(&rendered_file(
+                &config,
+                "/var/lib/kubelet/config.yaml",
+            ))),
         });
-        compared.push(Compared {
+        compared.push(Comparison {
             name: "kubelet flags".to_owned(),
-            kubeadms: flags(&self.wrote("kubeadm-flags.env")),
-            ours: flags(&ours(&config, "/var/lib/kubelet/kubeadm-flags.env")),
+            kubeadm: flags(&self.read_file("kubeadm-flags.env")),
+            ours: flags(&rendered_file(
+                &config,
+                "/var/lib/kubelet/kubeadm-flags.env",
+            )),
         });
-        compared.extend(objects::compared(&self.made(), &from_registry));
+        compared.extend(objects::comparisons(&self.read_objects(), &from_registry));
         compared
     }
 
     /// Returns the errors in the list of differences: unlisted, duplicate and stale entries.
-    fn faults(&self) -> Vec<String> {
+    fn errors(&self) -> Vec<String> {
         let version = self.version;
         let tables = self.differences.iter().copied().flatten();
         let rows: Vec<_> = tables.flat_map(|table| table.rows(version)).collect();
         let mut used = vec![false; rows.len()];
         let mut faults = Vec::new();
-        for Compared {
+        for Comparison {
             name,
-            kubeadms,
+            kubeadm: kubeadms,
             ours,
-        } in self.compared()
+        } in self.comparisons()
         {
             let only_ours = ours.keys().filter(|path| !kubeadms.contains_key(*path));
             for path in kubeadms.keys().chain(only_ours) {
@@ -197,13 +208,15 @@ impl Kubeadm {
             }
         }
         let stale = rows.iter().zip(used).filter(|(_, used)| !used);
-        faults.extend(stale.map(|(row, _)| format!("{version}: listed difference does not occur: {row:?}")));
+        faults.extend(
+            stale.map(|(row, _)| format!("{version}: listed difference does not occur: {row:?}")),
+        );
         faults
     }
 }
 
 /// Returns the content of a file that we render.
-fn ours(config: &MachineConfig, path: &str) -> String {
+fn rendered_file(config: &MachineConfig, path: &str) -> String {
     let files = support::files(config);
     let file = files.iter().find(|file| file.path == path);
     let file = file.unwrap_or_else(|| panic!("{path} is not rendered"));
@@ -211,20 +224,20 @@ fn ours(config: &MachineConfig, path: &str) -> String {
 }
 
 #[test]
-fn every_difference_from_kubeadm_is_listed_with_its_reason_and_none_is_stale() {
-    let faults: Vec<String> = KUBEADMS.iter().flat_map(Kubeadm::faults).collect();
-    assert!(faults.is_empty(), "{}", faults.join("\n"));
+fn listed_differences_from_kubeadm_match_the_actual_differences() {
+    let errors: Vec<String> = KUBEADMS.iter().flat_map(Kubeadm::errors).collect();
+    assert!(errors.is_empty(), "{}", errors.join("\n"));
 }
 
 #[test]
-fn no_default_of_the_api_server_is_stale() {
-    let texts = KUBEADMS.map(|kubeadm| kubeadm.made());
+fn every_listed_api_server_default_occurs_in_kubeadm_objects() {
+    let texts = KUBEADMS.map(|kubeadm| kubeadm.read_objects());
     let unused = objects::unused_defaults(&texts);
     assert!(unused.is_empty(), "{unused:?}");
 }
 
 #[test]
-fn the_comparison_sees_everything() {
+fn comparison_covers_the_expected_number_of_flags_and_objects() {
     // The counts are hard-coded, because a comparison that lost its fields would always pass.
     let counted = [
         ("1.20.2", [28, 17, 6], 27),
@@ -234,15 +247,15 @@ fn the_comparison_sees_everything() {
     ];
     for (kubeadm, (version, flags, objects)) in KUBEADMS.iter().zip(counted) {
         assert_eq!(kubeadm.version, version);
-        let compared = kubeadm.compared();
+        let compared = kubeadm.comparisons();
         let count = |name: &str| {
             let file = compared.iter().find(|file| file.name == name).unwrap();
             let is_flag = |path: &&String| path.contains(".command[") && !path.ends_with("[]");
-            file.kubeadms.keys().filter(is_flag).count()
+            file.kubeadm.keys().filter(is_flag).count()
         };
         let found = ["kube-apiserver", "etcd", "kube-scheduler"].map(count);
         assert_eq!(found, flags, "{version}");
-        let has_kubeadms = |file: &&Compared| file.name.contains('/') && !file.kubeadms.is_empty();
+        let has_kubeadms = |file: &&Comparison| file.name.contains('/') && !file.kubeadm.is_empty();
         assert_eq!(
             compared.iter().filter(has_kubeadms).count(),
             objects,

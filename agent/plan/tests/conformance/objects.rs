@@ -7,7 +7,7 @@ use machine_plan::render;
 use serde_json::{Value, json};
 
 use crate::fields::{Fields, fields_of, flatten, yaml};
-use crate::{Compared, REGISTRY, support};
+use crate::{Comparison, REGISTRY, support};
 
 /// Values that the API server sets by default, each as a field path suffix and a value.
 const DEFAULTS: &[(&str, &str)] = &[
@@ -51,12 +51,12 @@ const EMBEDDED: &[&str] = &[
 fn identity(object: &Value) -> String {
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
     let metadata = &object["metadata"];
-    let place = [
+    let parts = [
         text(&object["kind"]),
         text(&metadata["namespace"]),
         text(&metadata["name"]),
     ];
-    place.join("/")
+    parts.join("/")
 }
 
 fn fields(mut object: Value) -> Fields {
@@ -93,8 +93,8 @@ fn corefile(text: &str) -> Value {
 }
 
 /// Returns every object that we create in a cluster, and the Node with our labels and taints.
-fn ours(config: &MachineConfig) -> BTreeMap<String, Fields> {
-    let marks = render::node_marks(config);
+fn our_objects(config: &MachineConfig) -> BTreeMap<String, Fields> {
+    let marks = render::node_metadata(config);
     let taint = |taint: &machine_config::Taint| json!({ "key": taint.key, "value": taint.value, "effect": taint.effect });
     let node = json!({
         "apiVersion": "v1",
@@ -112,7 +112,7 @@ fn ours(config: &MachineConfig) -> BTreeMap<String, Fields> {
     named.collect()
 }
 
-fn kubeadms(text: &str) -> BTreeMap<String, Fields> {
+fn kubeadm_objects(text: &str) -> BTreeMap<String, Fields> {
     let documents = serde_json::Deserializer::from_str(text).into_iter::<Value>();
     let objects = documents.map(|object| object.unwrap());
     objects
@@ -122,22 +122,22 @@ fn kubeadms(text: &str) -> BTreeMap<String, Fields> {
 
 /// Pairs kubeadm's objects with ours by kind, namespace and name. If only one side has an object,
 /// that side gets the single field `(object)` and the other side gets no fields.
-pub(crate) fn compared(text: &str, config: &MachineConfig) -> Vec<Compared> {
-    let kubeadms = kubeadms(text);
-    let ours = ours(config);
-    let names: BTreeSet<&String> = kubeadms.keys().chain(ours.keys()).collect();
+pub(crate) fn comparisons(text: &str, config: &MachineConfig) -> Vec<Comparison> {
+    let kubeadm = kubeadm_objects(text);
+    let ours = our_objects(config);
+    let names: BTreeSet<&String> = kubeadm.keys().chain(ours.keys()).collect();
     let compare = |name: &String| {
-        let (mut kubeadms, mut ours) = (kubeadms.get(name).cloned(), ours.get(name).cloned());
-        if let (Some(kubeadms), Some(ours)) = (&mut kubeadms, &ours) {
-            kubeadms.retain(|path, value| ours.contains_key(path) || !is_default(path, value));
+        let (mut kubeadm, mut ours) = (kubeadm.get(name).cloned(), ours.get(name).cloned());
+        if let (Some(kubeadm), Some(ours)) = (&mut kubeadm, &ours) {
+            kubeadm.retain(|path, value| ours.contains_key(path) || !is_default(path, value));
         } else {
             let present = || Fields::from([("(object)".to_owned(), "present".to_owned())]);
-            kubeadms = kubeadms.map(|_| present());
+            kubeadm = kubeadm.map(|_| present());
             ours = ours.map(|_| present());
         }
-        Compared {
+        Comparison {
             name: name.clone(),
-            kubeadms: kubeadms.unwrap_or_default(),
+            kubeadm: kubeadm.unwrap_or_default(),
             ours: ours.unwrap_or_default(),
         }
     };
@@ -147,10 +147,13 @@ pub(crate) fn compared(text: &str, config: &MachineConfig) -> Vec<Compared> {
 fn is_default(path: &str, value: &str) -> bool {
     // In kube-proxy's configuration, `false` always means that the field is unset.
     let is_unset = path.starts_with("data.config.conf") && value == "false";
-    is_unset || DEFAULTS.iter().any(|default| is(default, path, value))
+    is_unset
+        || DEFAULTS
+            .iter()
+            .any(|default| matches_default(default, path, value))
 }
 
-fn is((end, default): &(&str, &str), path: &str, value: &str) -> bool {
+fn matches_default((end, default): &(&str, &str), path: &str, value: &str) -> bool {
     path.ends_with(end) && value == *default
 }
 
@@ -158,13 +161,13 @@ fn is((end, default): &(&str, &str), path: &str, value: &str) -> bool {
 pub(crate) fn unused_defaults(texts: &[String]) -> Vec<&'static (&'static str, &'static str)> {
     let objects: Vec<Fields> = texts
         .iter()
-        .flat_map(|text| kubeadms(text).into_values())
+        .flat_map(|text| kubeadm_objects(text).into_values())
         .collect();
     let has = |default| {
         objects
             .iter()
             .flatten()
-            .any(|(path, value)| is(default, path, value))
+            .any(|(path, value)| matches_default(default, path, value))
     };
     DEFAULTS.iter().filter(|default| !has(default)).collect()
 }

@@ -5,10 +5,12 @@ use std::net::IpAddr;
 use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use machine_config::{CaPair, ClusterSecrets, EncryptionKeys, MachineConfig, ServiceAccount};
-use machine_pki::{Authority, AuthorityKind, Secret, ServiceAccountKey};
+use machine_config::{
+    CaPair, ClusterSecrets, EncryptionKeys, MachineConfig, ServiceAccountKeyPair,
+};
+use machine_pki::{CaKind, CertificateAuthority, Secret, ServiceAccountKey};
 use machine_plan::facts::HostFacts;
-use machine_plan::render::{self, Leaf};
+use machine_plan::render::{self, LeafSpec};
 use serde_json::Value;
 
 const NAMED: &str = "\
@@ -59,7 +61,7 @@ pub(crate) fn now() -> SystemTime {
 pub(crate) struct Cluster {
     pub(crate) config: MachineConfig,
     pub(crate) facts: HostFacts,
-    pub(crate) authorities: BTreeMap<AuthorityKind, Authority>,
+    pub(crate) cas: BTreeMap<CaKind, CertificateAuthority>,
     pub(crate) kubeadm: Value,
 }
 
@@ -71,15 +73,15 @@ fn cluster(version: &str, name: &str, config: &str, node_ip: &str) -> Cluster {
     let config = machine_config::read(config.as_bytes())
         .unwrap_or_else(|e| panic!("{e}"))
         .config;
-    let authority = |kind| (kind, Authority::generate(kind, now()).unwrap());
+    let authority = |kind| (kind, CertificateAuthority::generate(kind, now()).unwrap());
     Cluster {
         config,
         // kubeadm was not given the second address.
         facts: HostFacts {
             addresses: vec![node_ip, "203.0.113.5".parse().unwrap()],
-            ..HostFacts::at(node_ip)
+            ..HostFacts::with_node_ip(node_ip)
         },
-        authorities: AuthorityKind::ALL.map(authority).into(),
+        cas: CaKind::ALL.map(authority).into(),
         kubeadm: serde_json::from_str(&std::fs::read_to_string(path).unwrap()).unwrap(),
     }
 }
@@ -94,14 +96,14 @@ pub(crate) fn clusters_in(version: &str) -> [Cluster; 2] {
 impl Cluster {
     /// Returns the leaf certificates that kubeadm also issues. kubeadm leaves the kubelet's serving
     /// certificate to the kubelet.
-    pub(crate) fn leaves(&self) -> Vec<Leaf> {
-        let mut leaves = render::leaves(&self.config, &self.facts);
-        leaves.retain(|leaf| leaf.name != render::KUBELET_SERVER);
+    pub(crate) fn leaves(&self) -> Vec<LeafSpec> {
+        let mut leaves = render::leaf_specs(&self.config, &self.facts);
+        leaves.retain(|leaf| leaf.name != render::KUBELET_SERVING_LEAF);
         leaves
     }
 
-    pub(crate) fn issue(&self, leaf: &Leaf) -> (String, Secret) {
-        let issued = self.authorities[&leaf.authority]
+    pub(crate) fn issue(&self, leaf: &LeafSpec) -> (String, Secret) {
+        let issued = self.cas[&leaf.authority]
             .issue(&leaf.request, now())
             .unwrap();
         (issued.certificate_pem, issued.key)
@@ -109,20 +111,20 @@ impl Cluster {
 
     pub(crate) fn secrets(&self) -> ClusterSecrets {
         let pair = |kind| CaPair {
-            certificate: self.authorities[&kind].certificate_pem().to_owned(),
-            key: Some(self.authorities[&kind].key_pem().clone()),
+            certificate: self.cas[&kind].certificate_pem().to_owned(),
+            key: Some(self.cas[&kind].key_pem().clone()),
         };
         let account = ServiceAccountKey::generate().unwrap();
         ClusterSecrets {
             registries: Default::default(),
             proxy: None,
             backup_store: None,
-            machine_ca: pair(AuthorityKind::Machine),
-            kubernetes_ca: Some(pair(AuthorityKind::Kubernetes)),
-            etcd_ca: Some(pair(AuthorityKind::Etcd)),
+            machine_ca: pair(CaKind::Machine),
+            kubernetes_ca: Some(pair(CaKind::Kubernetes)),
+            etcd_ca: Some(pair(CaKind::Etcd)),
             external_etcd: None,
-            front_proxy_ca: Some(pair(AuthorityKind::FrontProxy)),
-            service_account: Some(ServiceAccount {
+            front_proxy_ca: Some(pair(CaKind::FrontProxy)),
+            service_account: Some(ServiceAccountKeyPair {
                 key: Some(account.key),
                 public: account.public_pem,
             }),
@@ -134,9 +136,9 @@ impl Cluster {
 
     /// Returns every certificate, including those in kubeconfigs, keyed by kubeadm's name for it.
     pub(crate) fn certificates(&self) -> BTreeMap<String, String> {
-        let of_leaf = |leaf: &Leaf| (leaf.name.to_owned(), self.issue(leaf).0);
+        let of_leaf = |leaf: &LeafSpec| (leaf.name.to_owned(), self.issue(leaf).0);
         let mut found: BTreeMap<_, _> = self.leaves().iter().map(of_leaf).collect();
-        for file in render::authorities(&self.config, &self.secrets()) {
+        for file in render::ca_files(&self.config, &self.secrets()) {
             let name = file.path.strip_prefix("/etc/kubernetes/pki/").unwrap();
             if let Some(name) = name.strip_suffix(".crt") {
                 found.insert(name.to_owned(), file.content.expose().to_owned());

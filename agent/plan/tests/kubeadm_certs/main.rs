@@ -13,8 +13,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use clusters::{Cluster, clusters_in};
-use machine_pki::{AuthorityKind, Usage, inspect, inspect_key, issued_by, key_matches};
-use machine_plan::render::{self, Place};
+use machine_pki::{
+    CaKind, TlsUsage, inspect_certificate, inspect_certificate_key, is_issued_by,
+    key_matches_certificate,
+};
+use machine_plan::render::{self, LeafLocation};
 use serde_json::Value;
 
 /// The certificate name (`*` for all), the field and the reason.
@@ -57,11 +60,11 @@ const DIFFERENCES: &[Difference] = &[
     ),
 ];
 
-const NO_SERVER: &str = "a CA is not a server, so it needs a common name but no DNS name";
+const CA_IS_NOT_A_SERVER: &str = "a CA is not a server, so it needs a common name but no DNS name";
 const SINCE_1_35: &[Difference] = &[
-    ("ca", "dns", NO_SERVER),
-    ("etcd/ca", "dns", NO_SERVER),
-    ("front-proxy-ca", "dns", NO_SERVER),
+    ("ca", "dns", CA_IS_NOT_A_SERVER),
+    ("etcd/ca", "dns", CA_IS_NOT_A_SERVER),
+    ("front-proxy-ca", "dns", CA_IS_NOT_A_SERVER),
 ];
 fn clusters() -> impl Iterator<Item = Cluster> {
     VERSIONS
@@ -72,7 +75,7 @@ fn clusters() -> impl Iterator<Item = Cluster> {
 type Fields = BTreeMap<&'static str, BTreeSet<String>>;
 
 /// Returns the fields of a kubeadm certificate, as recorded with openssl.
-fn theirs(facts: &Value) -> Fields {
+fn kubeadm_fields(facts: &Value) -> Fields {
     let list = |field: &str| -> BTreeSet<String> {
         let items = facts[field].as_array().unwrap();
         items
@@ -108,13 +111,13 @@ fn theirs(facts: &Value) -> Fields {
 }
 
 /// Returns the same fields for one of our certificates.
-fn ours(pem: &str) -> Fields {
-    let facts = inspect(pem).unwrap();
-    let key = inspect_key(pem).unwrap();
+fn our_fields(pem: &str) -> Fields {
+    let facts = inspect_certificate(pem).unwrap();
+    let key = inspect_certificate_key(pem).unwrap();
     let usage: &[&str] = match facts.usage {
-        Some(Usage::Server) => &["server"],
-        Some(Usage::Client) => &["client"],
-        Some(Usage::Both) => &["client", "server"],
+        Some(TlsUsage::Server) => &["server"],
+        Some(TlsUsage::Client) => &["client"],
+        Some(TlsUsage::Both) => &["client", "server"],
         None => &[],
     };
     let days = (facts.not_after - facts.not_before) / (24 * 60 * 60);
@@ -136,23 +139,23 @@ fn ours(pem: &str) -> Fields {
 }
 
 #[test]
-fn every_certificate_says_what_kubeadms_says() {
+fn certificates_match_kubeadm_except_for_listed_differences() {
     for (version, own) in VERSIONS {
         let differences = [DIFFERENCES, own].concat();
-        every_certificate_differs_as_listed(version, &differences);
+        assert_only_listed_differences(version, &differences);
     }
 }
 
-fn every_certificate_differs_as_listed(version: &str, differences: &[Difference]) {
+fn assert_only_listed_differences(version: &str, differences: &[Difference]) {
     let mut used = BTreeSet::new();
     let mut wrong = Vec::new();
     for cluster in clusters_in(version) {
         let mut expected: BTreeMap<String, Fields> = BTreeMap::new();
         for (name, facts) in cluster.kubeadm["certificates"].as_object().unwrap() {
-            expected.insert(name.clone(), theirs(facts));
+            expected.insert(name.clone(), kubeadm_fields(facts));
         }
         for (name, facts) in cluster.kubeadm["kubeconfigs"].as_object().unwrap() {
-            expected.insert(name.clone(), theirs(&facts["certificate"]));
+            expected.insert(name.clone(), kubeadm_fields(&facts["certificate"]));
         }
         let found = cluster.certificates();
         assert!(
@@ -162,7 +165,7 @@ fn every_certificate_differs_as_listed(version: &str, differences: &[Difference]
             expected.keys()
         );
         for (name, pem) in &found {
-            for (field, value) in ours(pem) {
+            for (field, value) in our_fields(pem) {
                 if expected[name][field] == value {
                     continue;
                 }
@@ -188,15 +191,15 @@ fn every_certificate_differs_as_listed(version: &str, differences: &[Difference]
 /// `DIFFERENCES` lists the fields that may differ. This test checks that they differ only as
 /// described there.
 #[test]
-fn keys_are_for_what_kubeadms_are_for() {
+fn key_usages_match_kubeadm_except_for_ecdsa_and_crl_signing() {
     for cluster in clusters() {
         for (name, pem) in cluster.certificates() {
             let in_kubeconfig = cluster.kubeadm["kubeconfigs"].get(&name);
             let theirs = match in_kubeconfig {
-                Some(kubeconfig) => theirs(&kubeconfig["certificate"]),
-                None => theirs(&cluster.kubeadm["certificates"][&name]),
+                Some(kubeconfig) => kubeadm_fields(&kubeconfig["certificate"]),
+                None => kubeadm_fields(&cluster.kubeadm["certificates"][&name]),
             };
-            let ours = ours(&pem);
+            let ours = our_fields(&pem);
             assert_eq!(ours["key"], BTreeSet::from(["id-ecPublicKey".to_owned()]));
             let mut usages = theirs["keyUsage"].clone();
             usages.remove("keyEncipherment");
@@ -209,7 +212,7 @@ fn keys_are_for_what_kubeadms_are_for() {
 }
 
 #[test]
-fn addresses_are_kubeadms_and_the_nodes_own() {
+fn ip_sans_are_those_of_kubeadm_plus_all_node_addresses() {
     for cluster in clusters() {
         let own = BTreeSet::from(["203.0.113.5".to_owned()]);
         for name in ["apiserver", "etcd/server", "etcd/peer"] {
@@ -218,7 +221,7 @@ fn addresses_are_kubeadms_and_the_nodes_own() {
                 .into_iter()
                 .find(|leaf| leaf.name == name)
                 .unwrap();
-            let theirs = &theirs(&cluster.kubeadm["certificates"][name])["ips"];
+            let theirs = &kubeadm_fields(&cluster.kubeadm["certificates"][name])["ips"];
             let ours: BTreeSet<_> = leaf.request.ips.iter().map(ToString::to_string).collect();
             assert_eq!(ours, theirs | &own, "{name}");
         }
@@ -226,12 +229,12 @@ fn addresses_are_kubeadms_and_the_nodes_own() {
 }
 
 #[test]
-fn every_kubeconfig_has_kubeadms_fields() {
+fn kubeconfigs_have_the_same_fields_as_kubeadm() {
     for cluster in clusters() {
-        let ca = cluster.authorities[&AuthorityKind::Kubernetes].certificate_pem();
+        let ca = cluster.cas[&CaKind::Kubernetes].certificate_pem();
         let mut expected = cluster.kubeadm["kubeconfigs"].as_object().unwrap().clone();
         for leaf in cluster.leaves() {
-            let Place::Kubeconfig {
+            let LeafLocation::Kubeconfig {
                 path,
                 server,
                 user,
@@ -244,7 +247,7 @@ fn every_kubeconfig_has_kubeadms_fields() {
                 .remove(leaf.name)
                 .unwrap_or_else(|| panic!("kubeadm does not write {path}"));
             assert_eq!(path, &format!("/etc/kubernetes/{}", leaf.name));
-            assert_eq!(leaf.server(), theirs["server"].as_str());
+            assert_eq!(leaf.kubeconfig_server(), theirs["server"].as_str());
             let (certificate, key) = cluster.issue(&leaf);
             let text = render::kubeconfig(name, server, ca, user, &certificate, &key);
             let shape: Vec<String> = text.expose().lines().map(without_data).collect();
@@ -273,14 +276,14 @@ fn without_data(line: &str) -> String {
 }
 
 #[test]
-fn every_file_has_kubeadms_place_and_mode() {
+fn pki_files_have_the_same_paths_and_modes_as_kubeadm() {
     for cluster in clusters() {
         let mut found = BTreeMap::new();
-        for file in render::authorities(&cluster.config, &cluster.secrets()) {
+        for file in render::ca_files(&cluster.config, &cluster.secrets()) {
             found.insert(file.path, format!("{:04o}", file.mode));
         }
         for leaf in cluster.leaves() {
-            if let Place::Pair { certificate, key } = leaf.place {
+            if let LeafLocation::Pair { certificate, key } = leaf.place {
                 found.insert(certificate, "0644".to_owned());
                 found.insert(key, "0600".to_owned());
             }
@@ -301,17 +304,21 @@ fn every_file_has_kubeadms_place_and_mode() {
 }
 
 #[test]
-fn what_is_issued_verifies_and_needs_no_renewal() {
+fn newly_issued_certificates_verify_and_need_no_renewal() {
     let [cluster, _] = clusters_in(VERSIONS[0].0);
     for leaf in cluster.leaves() {
         let (certificate, key) = cluster.issue(&leaf);
-        assert!(issued_by(
+        assert!(is_issued_by(
             &certificate,
-            cluster.authorities[&leaf.authority].certificate_pem()
+            cluster.cas[&leaf.authority].certificate_pem()
         ));
-        assert!(key_matches(&certificate, &key));
+        assert!(key_matches_certificate(&certificate, &key));
         assert_eq!(
-            leaf.wanted(&inspect(&certificate).unwrap(), i64::MAX, 1_893_456_000),
+            leaf.check_certificate(
+                &inspect_certificate(&certificate).unwrap(),
+                i64::MAX,
+                1_893_456_000
+            ),
             Ok(()),
             "{}",
             leaf.name

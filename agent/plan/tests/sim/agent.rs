@@ -5,56 +5,56 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use machine_plan::action::Action;
-use machine_plan::desired::ETCD;
-use machine_plan::maintenance_lock::{LockSeen, renews};
-use machine_plan::membership::{Member, Membership};
-use machine_plan::observed::{Observed, Probe, UnitSeen};
-use machine_plan::order::EtcdVerb;
-use machine_plan::stages::{Stage, verdict};
+use machine_plan::desired::ETCD_UNIT;
+use machine_plan::etcd_operation::EtcdOperationKind;
+use machine_plan::maintenance_lock::{ObservedLock, is_lock_renewal};
+use machine_plan::membership::{EtcdMember, Membership};
+use machine_plan::observed::{ObservedState, ObservedUnit, Probe};
+use machine_plan::stages::{Stage, plan_single_stage};
 use machine_plan::verdict::Verdict;
 
 use crate::etcd::{Entry, LOG};
-use crate::machine::{Machine, Manifest, Order, Process, Seen};
-use crate::schedule::Death;
+use crate::machine::{BootstrapState, Machine, Manifest, PlannedPass, Process};
+use crate::schedule::KillPoint;
 use crate::world::World;
 
 impl World {
     /// Runs the first half of a reconcile pass: queries the member list and stores it for later.
-    pub(crate) fn ask(&mut self, at: usize) {
+    pub(crate) fn query_members(&mut self, at: usize) {
         if self.machines[at].power {
-            self.machines[at].asked = Some(self.asked(at));
+            self.machines[at].queried = Some(self.members_and_lock(at));
         }
     }
 
     /// Observes the machine and plans its actions. Uses the member list from an earlier
     /// `query_members`, if there is one, and reads the disks afterwards. If `blind` is set, the
     /// member query times out.
-    pub(crate) fn look(&mut self, at: usize, blind: bool) {
+    pub(crate) fn observe_and_plan(&mut self, at: usize, blind: bool) {
         if !self.machines[at].power {
             return;
         }
-        let before = self.machines[at].asked.take();
-        let whole = before.is_none() && !blind;
+        let before = self.machines[at].queried.take();
+        let consistent = before.is_none() && !blind;
         let (members, maintenance_lock) = if blind {
             (
                 Probe::Unreadable(String::new()),
                 Probe::Unreadable(String::new()),
             )
         } else {
-            before.unwrap_or_else(|| self.asked(at))
+            before.unwrap_or_else(|| self.members_and_lock(at))
         };
-        let wish = self.machines[at].wish();
+        let target = self.machines[at].target();
         let observed = self.observe(at, members, maintenance_lock);
         let machine = &mut self.machines[at];
-        let judge = |stage| verdict(stage, &wish.desired, &observed, machine.now);
+        let verdict_of = |stage| plan_single_stage(stage, &target.desired, &observed, machine.now);
         let mut actions = Vec::new();
         machine.next_step = None;
-        let order = judge(Stage::Order);
-        let etcd = judge(Stage::Etcd).expect("the etcd stage always has a verdict");
+        let order = verdict_of(Stage::Order);
+        let etcd = verdict_of(Stage::Etcd).expect("the etcd stage always has a verdict");
         // Releasing the maintenance lock does not wait for any other stage.
         let maintenance_lock = match etcd {
             Verdict::Settled => None,
-            _ => judge(Stage::MaintenanceLock),
+            _ => verdict_of(Stage::MaintenanceLock),
         };
         match etcd {
             Verdict::Act { actions: more } => actions = more,
@@ -69,12 +69,12 @@ impl World {
                     Stage::MaintenanceLock,
                 ];
                 let api = observed.kube.api_server == Probe::Seen(());
-                let api = api || machine.identity.apart;
+                let api = api || machine.identity.dedicated_etcd;
                 let may = |stage: &Stage| {
                     *stage != Stage::Cluster || (api && observed.orders.bootstrap_ordered)
                 };
                 for stage in others.into_iter().filter(may) {
-                    match judge(stage) {
+                    match verdict_of(stage) {
                         Some(Verdict::Act { actions: more }) => actions.extend(more),
                         Some(Verdict::Blocked { next_step, .. }) if next_step.is_some() => {
                             machine.next_step = next_step;
@@ -90,55 +90,56 @@ impl World {
         if let Some(Verdict::Act { actions: first }) = order {
             actions.splice(..0, first);
         }
-        machine.seen = Some(Seen {
+        machine.planned = Some(PlannedPass {
             actions,
-            whole,
-            answered: observed.etcd.members.seen().is_some(),
-            listens: observed.kube.api_server != Probe::Absent,
+            consistent,
+            got_members: observed.etcd.members.seen().is_some(),
+            api_listens: observed.kube.api_server != Probe::Absent,
         });
     }
 
     /// Runs a whole reconcile pass. If the agent is killed at an action, the remaining actions are
     /// lost.
-    pub(crate) fn maintenance_lock(&mut self, at: usize, blind: bool, killed: Option<(u8, Death)>) {
-        self.look(at, blind);
-        self.carry_out(at, true, killed);
+    pub(crate) fn reconcile(&mut self, at: usize, blind: bool, killed: Option<(u8, KillPoint)>) {
+        self.observe_and_plan(at, blind);
+        self.execute_plan(at, true, killed);
         if killed.is_some() {
-            self.machines[at].orders.killed();
+            self.machines[at].operations.killed();
         }
     }
 
     /// Executes the planned actions. Unless `now` is set, the observation behind them may be stale.
-    pub(crate) fn carry_out(&mut self, at: usize, now: bool, killed: Option<(u8, Death)>) {
-        let Some(seen) = self.machines[at].seen.take() else {
+    pub(crate) fn execute_plan(&mut self, at: usize, now: bool, killed: Option<(u8, KillPoint)>) {
+        let Some(seen) = self.machines[at].planned.take() else {
             return;
         };
         let (actions, boot) = (&seen.actions, self.machines[at].boot);
         for (index, action) in actions.iter().enumerate() {
-            self.told(|| format!("    m{at}: {action}"));
+            self.log(|| format!("    m{at}: {action}"));
             // The observation is accurate only until the agent's first action, not counting lock
             // acquisition.
             let maintenance_lock = |a: &Action| matches!(a, Action::AcquireLock { .. });
-            let fresh = now && seen.whole && actions[..index].iter().all(maintenance_lock);
+            let fresh = now && seen.consistent && actions[..index].iter().all(maintenance_lock);
             let guarded = actions[..index].iter().any(maintenance_lock);
-            self.judge(at, action, fresh);
-            self.judge_lock(at, action, &seen, fresh || guarded);
+            self.check_action(at, action, fresh);
+            self.check_disruption(at, action, &seen, fresh || guarded);
             if let Action::GoDown { .. } = action {
-                self.judge_going_down(at, &seen, fresh, fresh || guarded);
+                self.check_going_down(at, &seen, fresh, fresh || guarded);
             }
             match killed.filter(|(when, _)| usize::from(*when) == index) {
-                None if self.act(at, action, true) && self.machines[at].boot == boot => {}
-                None | Some((_, Death::Before)) => return,
-                Some((_, Death::After)) => {
-                    self.act(at, action, false);
+                None if self.execute_action(at, action, true) && self.machines[at].boot == boot => {
+                }
+                None | Some((_, KillPoint::Before)) => return,
+                Some((_, KillPoint::After)) => {
+                    self.execute_action(at, action, false);
                     return;
                 }
-                Some((_, Death::Underway)) => {
+                Some((_, KillPoint::InFlight)) => {
                     let machine = &mut self.machines[at];
-                    machine.underway = Some(action.clone());
+                    machine.in_flight = Some(action.clone());
                     // The unit's recorded inputs are marked as unknown before the unit is touched.
                     if let Action::RestartUnit { .. } | Action::StartUnit { .. } = action {
-                        machine.note = Some(String::new());
+                        machine.unit_inputs = Some(String::new());
                     }
                     return;
                 }
@@ -147,9 +148,9 @@ impl World {
     }
 
     /// Delivers the etcd request that was in flight when the agent was killed.
-    pub(crate) fn arrives(&mut self, at: usize) {
-        let asked = self.machines[at].underway.take();
-        let of_cluster = asked.filter(|action| {
+    pub(crate) fn deliver_in_flight_request(&mut self, at: usize) {
+        let asked = self.machines[at].in_flight.take();
+        let etcd_request = asked.filter(|action| {
             matches!(
                 action,
                 Action::JoinEtcd { .. }
@@ -161,14 +162,14 @@ impl World {
                     | Action::ReleaseLock { .. }
             )
         });
-        if let Some(action) = of_cluster {
-            self.told(|| format!("    m{at}: {action} arrives"));
-            self.act(at, &action, false);
+        if let Some(action) = etcd_request {
+            self.log(|| format!("    m{at}: {action} arrives"));
+            self.execute_action(at, &action, false);
         }
     }
 
     /// Returns the members and the maintenance lock, both from the same response.
-    fn asked(&self, at: usize) -> (Probe<Vec<Member>>, Probe<LockSeen>) {
+    fn members_and_lock(&self, at: usize) -> (Probe<Vec<EtcdMember>>, Probe<ObservedLock>) {
         let members = self.members(at);
         let maintenance_lock = match &members {
             Probe::Seen(_) => self.cluster.lock_holder(),
@@ -179,44 +180,46 @@ impl World {
     }
 
     // Mirrors the agent's rule for choosing which members to query.
-    fn members(&self, at: usize) -> Probe<Vec<Member>> {
+    fn members(&self, at: usize) -> Probe<Vec<EtcdMember>> {
         let machine = &self.machines[at];
         let unreadable = Probe::Unreadable(String::new());
         let own = match &machine.membership {
-            None if machine.data.is_none() && machine.order == Order::Ordered => {
+            None if machine.data.is_none() && machine.bootstrap == BootstrapState::Requested => {
                 return Probe::Absent;
             }
             None => machine.data.is_some(),
             Some(joined) => machine.data.is_some() && joined.voter,
         };
-        let leaving = machine.ordered() == Some(&EtcdVerb::Leave) || machine.orders.leaves();
-        if own && self.answers(at) {
-            return Probe::Seen(self.listed(at));
+        let leaving = machine.pending_etcd_operation() == Some(&EtcdOperationKind::Leave)
+            || machine.operations.leaves();
+        if own && self.etcd_responds(at) {
+            return Probe::Seen(self.member_list(at));
         }
-        let told = !self.known(at).is_empty() || self.has_list(at) || leaving;
-        if !own && !told && !self.endpoint(at) {
+        let told =
+            !self.known_peer_urls(at).is_empty() || self.has_configured_members(at) || leaving;
+        if !own && !told && !self.endpoint_responds(at) {
             return Probe::Absent;
         }
-        let listed = self.elsewhere(at);
+        let listed = self.members_from_peers(at);
         // While the local member is not responding, the list from other members is used only if it
         // shows that the member was removed or is listed at another address.
         let url = peer_url(machine);
-        let theirs = |all: &Vec<Member>| {
+        let still_listed = |all: &Vec<EtcdMember>| {
             let joined = machine.membership.as_ref();
-            let here = |m: &Member, id| m.id == id && m.peer_urls[0] == url;
+            let here = |m: &EtcdMember, id| m.id == id && m.peer_urls[0] == url;
             joined.is_none_or(|joined| all.iter().any(|m| here(m, joined.id)))
         };
-        let news = listed.filter(|all| !own || leaving || !theirs(all));
-        news.map_or(unreadable, Probe::Seen)
+        let changed_list = listed.filter(|all| !own || leaving || !still_listed(all));
+        changed_list.map_or(unreadable, Probe::Seen)
     }
 
     /// Whether the machine's config lists the other members.
-    fn has_list(&self, at: usize) -> bool {
-        self.machines[at].identity.apart && self.machines.len() > 1
+    fn has_configured_members(&self, at: usize) -> bool {
+        self.machines[at].identity.dedicated_etcd && self.machines.len() > 1
     }
 
     /// Returns the peer URLs of the other members in the machine's stored membership.
-    fn known(&self, at: usize) -> Vec<&String> {
+    fn known_peer_urls(&self, at: usize) -> Vec<&String> {
         let machine = &self.machines[at];
         let known = machine
             .membership
@@ -231,32 +234,32 @@ impl World {
 
     /// Returns the member list from another member, found through the stored membership, the config
     /// or the API.
-    pub(crate) fn elsewhere(&self, at: usize) -> Option<Vec<Member>> {
-        let (known, endpoint) = (self.known(at), self.endpoint(at));
+    pub(crate) fn members_from_peers(&self, at: usize) -> Option<Vec<EtcdMember>> {
+        let (known, endpoint) = (self.known_peer_urls(at), self.endpoint_responds(at));
         let asked = |(index, other): (usize, &Machine)| {
-            let may = index != at && self.reach(at, index) && self.answers(index);
-            let there = may && other.has(&other.listens);
+            let may = index != at && self.can_reach(at, index) && self.etcd_responds(index);
+            let there = may && other.has_address(&other.listen_url);
             there
                 && (endpoint
-                    || self.has_list(at)
-                    || self.machines[at].orders.leaves()
-                    || known.contains(&&other.listens))
+                    || self.has_configured_members(at)
+                    || self.machines[at].operations.leaves()
+                    || known.contains(&&other.listen_url))
         };
-        let heard = self.machines.iter().enumerate().any(asked);
-        heard.then(|| self.listed(at))
+        let responded = self.machines.iter().enumerate().any(asked);
+        responded.then(|| self.member_list(at))
     }
 
     fn observe(
         &mut self,
         at: usize,
-        members: Probe<Vec<Member>>,
-        maintenance_lock: Probe<LockSeen>,
-    ) -> Observed {
-        let answers = self.answers(at);
+        members: Probe<Vec<EtcdMember>>,
+        maintenance_lock: Probe<ObservedLock>,
+    ) -> ObservedState {
+        let responds = self.etcd_responds(at);
         let machine = &mut self.machines[at];
-        let wish = machine.wish();
+        let target = machine.target();
         let probe = |seen: Option<_>| seen.map_or(Probe::Absent, Probe::Seen);
-        let unit = wish.desired.etcd.is_unit;
+        let unit = target.desired.etcd.is_unit;
         let file = if unit {
             &machine.arguments
         } else {
@@ -268,16 +271,16 @@ impl World {
         } else {
             "inactive"
         };
-        let seen = UnitSeen {
+        let seen = ObservedUnit {
             active_state: state.to_owned(),
-            inputs: machine.note.clone(),
-            ..UnitSeen::default()
+            inputs: machine.unit_inputs.clone(),
+            ..ObservedUnit::default()
         };
-        let seen = (ETCD.to_owned(), Probe::Seen(seen));
-        let own = [Some(machine.identity.address), machine.former];
+        let seen = (ETCD_UNIT.to_owned(), Probe::Seen(seen));
+        let own = [Some(machine.identity.address), machine.former_address];
         let address = |of: u8| IpAddr::from([192, 0, 2, of + 1]);
-        let member_at_old_address = answers && machine.listens != peer_url(machine);
-        let mut observed = Observed::default();
+        let member_at_old_address = responds && machine.listen_url != peer_url(machine);
+        let mut observed = ObservedState::default();
         observed.host.units = unit.then_some(seen).into_iter().collect();
         observed.host.boot = machine.boot.to_string();
         observed.host.addresses = own.into_iter().flatten().map(address).collect();
@@ -289,29 +292,32 @@ impl World {
             .map_or(Probe::Absent, Probe::Seen);
         observed.etcd.members = members;
         observed.etcd.maintenance_lock = maintenance_lock;
-        observed.orders.going_down = machine.orders.open.is_some();
-        observed.orders.machine.clone_from(&machine.orders.open);
-        observed.orders.retire = machine.orders.retire;
-        observed.orders.bootstrap_ordered = machine.order == Order::Ordered;
-        observed.orders.bootstrap_done = machine.order == Order::Done;
+        observed.orders.going_down = machine.operations.pending.is_some();
+        observed
+            .orders
+            .machine
+            .clone_from(&machine.operations.pending);
+        observed.orders.retire = machine.operations.retire;
+        observed.orders.bootstrap_ordered = machine.bootstrap == BootstrapState::Requested;
+        observed.orders.bootstrap_done = machine.bootstrap == BootstrapState::Done;
         observed.kube.api_server = match machine.api {
-            Some(0) if answers => Probe::Seen(()),
+            Some(0) if responds => Probe::Seen(()),
             Some(0) => Probe::Unreadable(String::new()),
             _ => Probe::Absent,
         };
         observed.orders.etcd = machine
-            .etcd_order
+            .etcd_operation
             .clone()
             .map_or(Probe::Absent, Probe::Seen);
         observed.orders.etcd_runs = probe(matches!(machine.etcd, Process::Up(_)).then_some(()));
-        observed.kube.applied = Some(wish.objects.clone());
+        observed.kube.applied = Some(target.objects.clone());
         observed.host.files = BTreeMap::from([
             (
-                wish.path.clone(),
+                target.path.clone(),
                 manifest.map_or(Probe::Absent, Probe::Seen),
             ),
             (
-                wish.api_path.clone(),
+                target.api_path.clone(),
                 machine
                     .api_manifest
                     .clone()
@@ -323,7 +329,7 @@ impl World {
 
     /// Executes an action and returns whether it succeeded. `records_result` is false if the agent
     /// is killed before it can store the result.
-    fn act(&mut self, at: usize, action: &Action, minds: bool) -> bool {
+    fn execute_action(&mut self, at: usize, action: &Action, records_result: bool) -> bool {
         match action {
             Action::WriteFile { file } => self.write(at, file),
             Action::KeepMembership { membership } => {
@@ -331,11 +337,11 @@ impl World {
                 true
             }
             Action::FinishBootstrap => {
-                self.machines[at].order = Order::Done;
+                self.machines[at].bootstrap = BootstrapState::Done;
                 true
             }
             Action::JoinEtcd { name, peer_url } => {
-                if !self.open(at) {
+                if !self.can_write_to_etcd(at) {
                     return false;
                 }
                 if self.cluster.at(peer_url).is_none() {
@@ -345,18 +351,19 @@ impl World {
                     }
                     self.cluster.add(peer_url, true);
                 }
-                if minds {
-                    let members = self.listed(at);
+                if records_result {
+                    let members = self.member_list(at);
                     let own = self.cluster.at(peer_url).expect("just added").member.id;
                     let boot = self.machines[at].boot.to_string();
-                    let joined = Membership::of(&members, own, name, false).added_in(&boot);
+                    let joined = Membership::from_member_list(&members, own, name, false)
+                        .added_in_boot(&boot);
                     self.machines[at].membership = Some(joined);
                 }
                 true
             }
             Action::PromoteMember { id, .. } => {
-                let runs = self.runner(*id).is_some();
-                let ready = self.open(at) && runs;
+                let runs = self.machine_running(*id).is_some();
+                let ready = self.can_write_to_etcd(at) && runs;
                 let mut entries = self.cluster.members.iter_mut();
                 let Some(entry) = entries.find(|e| e.member.id == *id && ready) else {
                     return false;
@@ -367,11 +374,11 @@ impl World {
             }
             Action::UpdateMember { id, peer_url, .. } => {
                 let free = |e: &Entry| e.member.id == *id || e.member.peer_urls[0] != *peer_url;
-                let told = self.open(at) && self.cluster.members.iter().all(free);
-                told && self.cluster.list_at(*id, peer_url)
+                let told = self.can_write_to_etcd(at) && self.cluster.members.iter().all(free);
+                told && self.cluster.set_peer_url(*id, peer_url)
             }
             Action::RemoveMember { id, .. } | Action::LeaveEtcd { id, .. } => {
-                self.take_out(at, *id)
+                self.remove_member(at, *id)
             }
             Action::AcquireLock {
                 maintenance_lock,
@@ -379,15 +386,15 @@ impl World {
             } => {
                 // An agent that fails to renew its lock stops this pass. An agent that fails to
                 // acquire a new lock observes again.
-                self.open(at)
+                self.can_write_to_etcd(at)
                     && (self.cluster.acquire_lock(maintenance_lock, over.as_ref())
-                        || !renews(maintenance_lock, over.as_ref()))
+                        || !is_lock_renewal(maintenance_lock, over.as_ref()))
             }
             Action::ReleaseLock { seen } => {
-                let open = self.open(at);
+                let open = self.can_write_to_etcd(at);
                 if open && self.cluster.maintenance_lock.as_ref() == Some(seen) {
                     self.cluster.maintenance_lock = None;
-                    self.machines[at].away = false;
+                    self.machines[at].disrupted = false;
                 }
                 open
             }
@@ -396,15 +403,19 @@ impl World {
                 let machine = &mut self.machines[at];
                 machine.manifest.clone_from(&machine.arguments);
                 machine.etcd = Process::Down;
-                machine.note = Some(if minds { inputs.clone() } else { String::new() });
+                machine.unit_inputs = Some(if records_result {
+                    inputs.clone()
+                } else {
+                    String::new()
+                });
                 machine.manifest.is_some()
             }
             Action::StopUnit { .. } => {
                 let machine = &mut self.machines[at];
                 machine.manifest = None;
                 machine.etcd = Process::Down;
-                if minds {
-                    machine.note = None;
+                if records_result {
+                    machine.unit_inputs = None;
                 }
                 true
             }
@@ -413,7 +424,7 @@ impl World {
                 true
             }
             Action::FinishEtcdOrder { order } => {
-                let of = self.machines[at].etcd_order.as_mut();
+                let of = self.machines[at].etcd_operation.as_mut();
                 if let Some(of) = of.filter(|of| of.id == *order) {
                     of.done = true;
                 }
@@ -423,20 +434,22 @@ impl World {
             | Action::EvictPods { order, .. }
             | Action::StopPods { order, .. }
             | Action::GoDown { order }
-            | Action::CallOff { order, .. } => self.step_down(at, order, action, minds),
+            | Action::CallOff { order, .. } => {
+                self.execute_operation_step(at, order, action, records_result)
+            }
             other => panic!("unexpected action in the etcd simulation: {other}"),
         }
     }
 
     fn write(&mut self, at: usize, file: &machine_plan::files::RenderedFile) -> bool {
         let machine = &mut self.machines[at];
-        let manifest = Manifest::of(file);
-        if file.path == machine.wish().api_path {
+        let manifest = Manifest::parse(file);
+        if file.path == machine.target().api_path {
             machine.api_manifest = Some(manifest.seen);
             machine.api = None;
             return true;
         }
-        if machine.wish().desired.etcd.is_unit {
+        if machine.target().desired.etcd.is_unit {
             machine.arguments = Some(manifest);
             return true;
         }
@@ -456,12 +469,12 @@ impl World {
     // The kubelet stops the manifest's pod at its next tick.
     fn remove_file(&mut self, at: usize, path: &str) -> bool {
         let machine = &mut self.machines[at];
-        let wish = machine.wish();
-        if path == wish.path && wish.desired.etcd.is_unit {
+        let target = machine.target();
+        if path == target.path && target.desired.etcd.is_unit {
             machine.arguments = None;
-        } else if path == wish.path {
+        } else if path == target.path {
             machine.manifest = None;
-        } else if path == wish.api_path {
+        } else if path == target.api_path {
             machine.api_manifest = None;
         }
         true
@@ -469,11 +482,17 @@ impl World {
 
     /// Removes a member. etcd's own check is the last safeguard: it refuses a removal that would
     /// lose quorum.
-    pub(crate) fn take_out(&mut self, at: usize, id: machine_plan::membership::MemberId) -> bool {
+    pub(crate) fn remove_member(
+        &mut self,
+        at: usize,
+        id: machine_plan::membership::MemberId,
+    ) -> bool {
         if self.cluster.find(id).is_none() {
-            return self.open(at);
+            return self.can_write_to_etcd(at);
         }
-        if !self.open(at) || (self.cluster.votes(id) && !self.outlives(at, id)) {
+        if !self.can_write_to_etcd(at)
+            || (self.cluster.is_voter(id) && !self.has_quorum_without(at, id))
+        {
             return false;
         }
         self.cluster.members.retain(|e: &Entry| e.member.id != id);
@@ -481,12 +500,12 @@ impl World {
     }
 
     // Whether this machine can reach a voter that has quorum.
-    fn open(&self, at: usize) -> bool {
+    fn can_write_to_etcd(&self, at: usize) -> bool {
         let mut others = 0..self.machines.len();
-        let there = |m: &Machine| m.has(&m.listens);
+        let there = |m: &Machine| m.has_address(&m.listen_url);
         others.any(|other| {
             let found = other == at || there(&self.machines[other]);
-            found && self.reach(at, other) && self.answers(other)
+            found && self.can_reach(at, other) && self.etcd_responds(other)
         })
     }
 }

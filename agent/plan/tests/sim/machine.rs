@@ -4,27 +4,28 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use machine_config::Bundle;
+use machine_config::ConfigBundle;
 use machine_plan::action::Action;
-use machine_plan::desired::{Desired, objects_digest};
+use machine_plan::desired::{DesiredState, objects_digest};
+use machine_plan::etcd_operation::{EtcdOperation, EtcdOperationKind};
 use machine_plan::facts::HostFacts;
 use machine_plan::files::RenderedFile;
-use machine_plan::maintenance_lock::LockSeen;
-use machine_plan::membership::{Member, MemberId, Membership};
-use machine_plan::observed::{FileSeen, Probe};
-use machine_plan::order::{EtcdOrder, EtcdVerb};
-use machine_plan::render::{EtcdWish, etcd_file};
+use machine_plan::maintenance_lock::ObservedLock;
+use machine_plan::membership::{EtcdMember, MemberId, Membership};
+use machine_plan::observed::{ObservedFile, Probe};
+use machine_plan::render::{EtcdStartMode, etcd_start_file};
 
-use crate::orders::Orders;
+use crate::orders::Operations;
 
 const DOCUMENT: &str =
     include_str!("../../../config/tests/documents/accepted/controlplane-with-secrets.yaml");
-const OF_ETCD: &str = include_str!("../../../config/tests/documents/accepted/etcd-machine.yaml");
+const ETCD_MACHINE_DOCUMENT: &str =
+    include_str!("../../../config/tests/documents/accepted/etcd-machine.yaml");
 
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub(crate) enum Order {
+pub(crate) enum BootstrapState {
     None,
-    Ordered,
+    Requested,
     Done,
 }
 
@@ -35,7 +36,7 @@ pub(crate) struct Identity {
     pub(crate) address: u8,
     pub(crate) generation: u8,
     /// Whether the machine has role `etcd`.
-    pub(crate) apart: bool,
+    pub(crate) dedicated_etcd: bool,
 }
 
 /// The state of the etcd process.
@@ -59,15 +60,15 @@ pub(crate) enum InitialCluster {
 /// A static pod manifest, or the arguments file of the etcd unit.
 #[derive(Clone)]
 pub(crate) struct Manifest {
-    pub(crate) seen: FileSeen,
-    pub(crate) told: InitialCluster,
+    pub(crate) seen: ObservedFile,
+    pub(crate) initial_cluster: InitialCluster,
     /// The peer URL that etcd listens on. Empty for other manifests.
-    pub(crate) at: String,
+    pub(crate) listen_url: String,
 }
 
 impl Manifest {
-    pub(crate) fn of(file: &RenderedFile) -> Self {
-        let seen = FileSeen {
+    pub(crate) fn parse(file: &RenderedFile) -> Self {
+        let seen = ObservedFile {
             digest: file.digest(),
             mode: file.mode,
         };
@@ -76,39 +77,47 @@ impl Manifest {
         let ends = |c: char| c.is_whitespace() || c == '"';
         let at = at.split(ends).next().unwrap_or_default().to_owned();
         if !text.contains("--initial-cluster-state=existing") {
-            let told = InitialCluster::New;
-            return Self { seen, told, at };
+            let initial_cluster = InitialCluster::New;
+            return Self {
+                seen,
+                initial_cluster,
+                listen_url: at,
+            };
         }
         let word = text.split("--initial-cluster=").nth(1).expect("peers");
         let word = word.split_whitespace().next().unwrap_or_default();
         let urls = word.split(',').filter_map(|pair| pair.split_once('='));
         let mut urls: Vec<_> = urls.map(|(_, url)| url.trim().to_owned()).collect();
         urls.sort();
-        let told = InitialCluster::Existing(urls);
-        Self { seen, told, at }
+        let initial_cluster = InitialCluster::Existing(urls);
+        Self {
+            seen,
+            initial_cluster,
+            listen_url: at,
+        }
     }
 }
 
 /// The actions that an agent has planned, and facts about the observation behind them.
 #[derive(Clone)]
-pub(crate) struct Seen {
+pub(crate) struct PlannedPass {
     pub(crate) actions: Vec<Action>,
     /// Whether everything was observed at the same moment.
-    pub(crate) whole: bool,
+    pub(crate) consistent: bool,
     /// Whether the member list query got a response.
-    pub(crate) answered: bool,
+    pub(crate) got_members: bool,
     /// Whether anything listens on the API server's port.
-    pub(crate) listens: bool,
+    pub(crate) api_listens: bool,
 }
 
 #[derive(Clone)]
 pub(crate) struct Machine {
     pub(crate) identity: Identity,
     // Persistent state.
-    pub(crate) order: Order,
+    pub(crate) bootstrap: BootstrapState,
     pub(crate) membership: Option<Membership>,
     /// The last operation on this machine's etcd member.
-    pub(crate) etcd_order: Option<EtcdOrder>,
+    pub(crate) etcd_operation: Option<EtcdOperation>,
     /// The member whose data is here.
     pub(crate) data: Option<MemberId>,
     // Volatile state, lost in a power cut.
@@ -117,77 +126,77 @@ pub(crate) struct Machine {
     /// The etcd unit's arguments file, which takes effect only when the unit is started.
     /// `unit_inputs` records the inputs of the last start.
     pub(crate) arguments: Option<Manifest>,
-    pub(crate) note: Option<String>,
+    pub(crate) unit_inputs: Option<String>,
     pub(crate) etcd: Process,
     /// The peer URL that the running etcd listens on.
-    pub(crate) listens: String,
+    pub(crate) listen_url: String,
     /// The previous address, as long as the machine still has it.
-    pub(crate) former: Option<u8>,
-    pub(crate) api_manifest: Option<FileSeen>,
+    pub(crate) former_address: Option<u8>,
+    pub(crate) api_manifest: Option<ObservedFile>,
     /// Ticks until the API server listens.
     pub(crate) api: Option<u8>,
     /// A counter that identifies the current boot.
     pub(crate) boot: u8,
     /// The member list and lock that were queried at the start of a reconcile pass.
-    pub(crate) asked: Option<(Probe<Vec<Member>>, Probe<LockSeen>)>,
-    pub(crate) seen: Option<Seen>,
+    pub(crate) queried: Option<(Probe<Vec<EtcdMember>>, Probe<ObservedLock>)>,
+    pub(crate) planned: Option<PlannedPass>,
     /// The request that was in flight when the agent was killed.
-    pub(crate) underway: Option<Action>,
+    pub(crate) in_flight: Option<Action>,
     /// The next step that the machine's status recommends.
     pub(crate) next_step: Option<String>,
-    pub(crate) orders: Orders,
+    pub(crate) operations: Operations,
     // State that belongs to the simulation.
     /// Whether our own action made the machine unavailable and it has not been healthy since.
-    pub(crate) away: bool,
+    pub(crate) disrupted: bool,
     pub(crate) power: bool,
     /// Machines in the same network partition can reach each other.
-    pub(crate) side: u8,
+    pub(crate) partition: u8,
     pub(crate) slow: bool,
     pub(crate) now: i64,
     /// The number of etcd operations requested so far.
-    pub(crate) etcd_orders: u8,
+    pub(crate) etcd_operation_count: u8,
     /// How often the machine has been replaced. `moves` counts its address changes.
     pub(crate) replaced: u8,
     pub(crate) moves: u8,
-    wish: Option<Rc<Wish>>,
+    target: Option<Rc<Target>>,
 }
 
 impl Machine {
-    pub(crate) fn new(index: u8, apart: bool) -> Self {
+    pub(crate) fn new(index: u8, dedicated_etcd: bool) -> Self {
         Self {
             identity: Identity {
                 name: index,
                 address: index,
                 generation: 0,
-                apart,
+                dedicated_etcd,
             },
-            order: Order::None,
+            bootstrap: BootstrapState::None,
             membership: None,
-            etcd_order: None,
+            etcd_operation: None,
             data: None,
             manifest: None,
             arguments: None,
-            note: None,
+            unit_inputs: None,
             etcd: Process::Down,
-            listens: String::new(),
-            former: None,
+            listen_url: String::new(),
+            former_address: None,
             api_manifest: None,
             api: None,
             boot: 0,
-            asked: None,
-            seen: None,
-            underway: None,
+            queried: None,
+            planned: None,
+            in_flight: None,
             next_step: None,
-            orders: Orders::default(),
-            away: false,
+            operations: Operations::default(),
+            disrupted: false,
             power: true,
-            side: 0,
+            partition: 0,
             slow: false,
             now: 1_800_000_000,
-            etcd_orders: 0,
+            etcd_operation_count: 0,
             replaced: 0,
             moves: 0,
-            wish: None,
+            target: None,
         }
     }
 
@@ -196,25 +205,25 @@ impl Machine {
         self.boot = self.boot.wrapping_add(1);
         self.manifest = None;
         self.arguments = None;
-        self.note = None;
+        self.unit_inputs = None;
         self.etcd = Process::Down;
-        self.former = None;
+        self.former_address = None;
         self.api_manifest = None;
         self.api = None;
-        self.asked = None;
-        self.seen = None;
+        self.queried = None;
+        self.planned = None;
         self.next_step = None;
-        self.orders.power_goes();
+        self.operations.power_cut();
     }
 
     /// Returns the machine's current desired state.
-    pub(crate) fn wish(&mut self) -> Rc<Wish> {
+    pub(crate) fn target(&mut self) -> Rc<Target> {
         let (identity, joined) = (self.identity, self.membership.as_ref());
-        let wish = self.wish.take();
+        let wish = self.target.take();
         let wish = wish
             .filter(|w| w.identity == identity && w.peers.as_ref() == peers(joined))
-            .unwrap_or_else(|| Wish::of(identity, joined));
-        self.wish = Some(Rc::clone(&wish));
+            .unwrap_or_else(|| Target::of(identity, joined));
+        self.target = Some(Rc::clone(&wish));
         wish
     }
 
@@ -223,24 +232,26 @@ impl Machine {
     }
 
     /// Whether the machine has the address in this peer URL.
-    pub(crate) fn has(&self, peer_url: &str) -> bool {
-        let own = [Some(self.identity.address), self.former];
+    pub(crate) fn has_address(&self, peer_url: &str) -> bool {
+        let own = [Some(self.identity.address), self.former_address];
         own.into_iter().flatten().any(|a| url(a) == peer_url)
     }
 
     /// Returns the kind of the pending etcd operation, if there is one.
-    pub(crate) fn ordered(&self) -> Option<&EtcdVerb> {
-        let order = self.etcd_order.as_ref()?;
+    pub(crate) fn pending_etcd_operation(&self) -> Option<&EtcdOperationKind> {
+        let order = self.etcd_operation.as_ref()?;
         (!order.done).then_some(&order.verb)
     }
 
     /// Whether the machine has this member's data and no pending operation will discard it.
-    pub(crate) fn holds(&self, id: MemberId) -> bool {
-        self.data == Some(id) && self.ordered().is_none() && !self.orders.leaves()
+    pub(crate) fn keeps_data_of(&self, id: MemberId) -> bool {
+        self.data == Some(id)
+            && self.pending_etcd_operation().is_none()
+            && !self.operations.leaves()
     }
 
     /// Returns the number of ticks that a process needs to start.
-    pub(crate) fn start(&self) -> u8 {
+    pub(crate) fn startup_ticks(&self) -> u8 {
         if self.slow { 4 } else { 0 }
     }
 }
@@ -262,10 +273,10 @@ fn peers(joined: Option<&Membership>) -> Option<&Peers> {
 
 /// A machine's desired state, cached by identity and initial peers. A test below checks that it
 /// depends on nothing else.
-pub(crate) struct Wish {
+pub(crate) struct Target {
     identity: Identity,
     peers: Option<Peers>,
-    pub(crate) desired: Desired,
+    pub(crate) desired: DesiredState,
     /// The path of the etcd manifest.
     pub(crate) path: String,
     /// The path of the API server manifest. Empty if the machine has no API server.
@@ -275,17 +286,17 @@ pub(crate) struct Wish {
     /// Digest of the Kubernetes objects that the machine applies.
     pub(crate) objects: String,
     /// Digests of the manifests that count as up to date once etcd has started.
-    pub(crate) begun: Vec<String>,
+    pub(crate) valid_digests: Vec<String>,
 }
 
-type Wishes = BTreeMap<(Identity, Option<Peers>), Rc<Wish>>;
+type TargetCache = BTreeMap<(Identity, Option<Peers>), Rc<Target>>;
 
 thread_local! {
-    static WISHES: RefCell<Wishes> = const { RefCell::new(BTreeMap::new()) };
+    static WISHES: RefCell<TargetCache> = const { RefCell::new(BTreeMap::new()) };
     static BASES: RefCell<BTreeMap<Identity, Rc<Base>>> = const { RefCell::new(BTreeMap::new()) };
 }
 
-impl Wish {
+impl Target {
     fn of(identity: Identity, joined: Option<&Membership>) -> Rc<Self> {
         let key = (identity, peers(joined).cloned());
         if let Some(known) = WISHES.with_borrow(|all| all.get(&key).cloned()) {
@@ -296,14 +307,14 @@ impl Wish {
             let path = file.as_ref().map(|file| file.path.clone());
             path.unwrap_or_default()
         };
-        let wish = Rc::new(Self {
+        let target = Rc::new(Self {
             identity,
             peers: key.1.clone(),
             path: path(&desired.etcd.start),
             api_path: path(&desired.api_server),
             api: desired.api_server.as_ref().map(RenderedFile::digest),
             objects: objects_digest(&desired.objects.wanted),
-            begun: desired
+            valid_digests: desired
                 .etcd
                 .begun
                 .iter()
@@ -312,16 +323,16 @@ impl Wish {
                 .collect(),
             desired,
         });
-        WISHES.with_borrow_mut(|all| all.insert(key, Rc::clone(&wish)));
-        wish
+        WISHES.with_borrow_mut(|all| all.insert(key, Rc::clone(&target)));
+        target
     }
 }
 
 /// A machine's desired state before it has joined, with the inputs that produced it.
 struct Base {
-    bundle: Bundle,
+    bundle: ConfigBundle,
     facts: HostFacts,
-    desired: Desired,
+    desired: DesiredState,
 }
 
 fn base(identity: Identity) -> Rc<Base> {
@@ -331,24 +342,24 @@ fn base(identity: Identity) -> Rc<Base> {
     let name = hostname(identity.name);
     let text = DOCUMENT.replace("hostname: w1", &format!("hostname: {name}"));
     let version = "  kubernetesVersion: v1.37.0\n";
-    let beat = 100 + u16::from(identity.generation);
-    let argument = format!("{{ name: heartbeat-interval, value: {beat} }}");
+    let heartbeat = 100 + u16::from(identity.generation);
+    let argument = format!("{{ name: heartbeat-interval, value: {heartbeat} }}");
     let run_as = ["pod", "unit"][usize::from(identity.address % 2)];
     let with =
         format!("{version}  etcd:\n    runAs: {run_as}\n    extraArgs:\n      - {argument}\n");
-    let argument = format!("{{ name: max-requests-inflight, value: {beat} }}");
+    let argument = format!("{{ name: max-requests-inflight, value: {heartbeat} }}");
     let with = format!("{with}  apiServer:\n    extraArgs:\n      - {argument}\n");
-    let text = if identity.apart {
-        of_etcd(&name, beat)
+    let text = if identity.dedicated_etcd {
+        etcd_machine_config(&name, heartbeat)
     } else {
         text.replace(version, &with)
     };
     let bundle = machine_config::read(text.as_bytes());
     let bundle = bundle.expect("the config is valid");
     let address = format!("192.0.2.{}", identity.address + 1);
-    let facts = HostFacts::at(address.parse().expect("the address is valid"));
+    let facts = HostFacts::with_node_ip(address.parse().expect("the address is valid"));
     let base = Rc::new(Base {
-        desired: whole(&bundle, &facts, None),
+        desired: render_desired(&bundle, &facts, None),
         bundle,
         facts,
     });
@@ -358,17 +369,21 @@ fn base(identity: Identity) -> Rc<Base> {
 
 // Only the adapter reads the member list in the config, and the operator is assumed to keep it
 // correct.
-fn of_etcd(name: &str, beat: u16) -> String {
-    let text = OF_ETCD.replace("hostname: etcd1", &format!("hostname: {name}"));
+fn etcd_machine_config(name: &str, heartbeat: u16) -> String {
+    let text = ETCD_MACHINE_DOCUMENT.replace("hostname: etcd1", &format!("hostname: {name}"));
     let argument = "{ name: quota-backend-bytes, value: 4294967296 }";
-    let beat = format!("{{ name: heartbeat-interval, value: {beat} }}");
+    let heartbeat = format!("{{ name: heartbeat-interval, value: {heartbeat} }}");
     assert!(text.contains(argument) && text.contains(name));
-    text.replace(argument, &beat)
+    text.replace(argument, &heartbeat)
 }
 
-fn whole(bundle: &Bundle, facts: &HostFacts, joined: Option<&Membership>) -> Desired {
+fn render_desired(
+    bundle: &ConfigBundle,
+    facts: &HostFacts,
+    joined: Option<&Membership>,
+) -> DesiredState {
     let secrets = bundle.secrets.as_ref().expect("secrets");
-    let mut desired = Desired::new(&bundle.config, secrets, facts, None, joined);
+    let mut desired = DesiredState::new(&bundle.config, secrets, facts, None, joined);
     // The simulated stages do not use these, except for the digest of the objects.
     desired.objects.wanted.clear();
     desired.authorities.clear();
@@ -380,22 +395,22 @@ fn whole(bundle: &Bundle, facts: &HostFacts, joined: Option<&Membership>) -> Des
 
 // A faster equivalent of `render_desired`. It relies on the membership affecting only one file,
 // which a test below checks.
-fn desired(identity: Identity, joined: Option<&Membership>) -> Desired {
+fn desired(identity: Identity, joined: Option<&Membership>) -> DesiredState {
     let base = base(identity);
     let mut desired = base.desired.clone();
     if let Some(joined) = joined {
         let initial_cluster = joined.initial_cluster.clone();
-        let wish = EtcdWish::Join { initial_cluster };
-        desired.etcd.start = Some(etcd_file(&base.bundle.config, &base.facts, &wish));
+        let target = EtcdStartMode::Join { initial_cluster };
+        desired.etcd.start = Some(etcd_start_file(&base.bundle.config, &base.facts, &target));
     }
     desired
 }
 
 #[test]
-fn of_a_membership_only_the_peers_decide_and_only_about_one_manifest() {
+fn only_membership_peers_affect_desired_state_and_only_the_etcd_manifest() {
     let kinds = [(1, false, false), (2, true, false), (3, true, true)];
-    for (id, voter, apart) in kinds {
-        let identity = Machine::new(0, apart).identity;
+    for (id, voter, dedicated_etcd) in kinds {
+        let identity = Machine::new(0, dedicated_etcd).identity;
         let base = base(identity);
         let joined = Membership {
             version: Membership::VERSION,
@@ -405,7 +420,10 @@ fn of_a_membership_only_the_peers_decide_and_only_about_one_manifest() {
             boot: None,
         };
         let made = desired(identity, Some(&joined));
-        assert_eq!(made, whole(&base.bundle, &base.facts, Some(&joined)));
+        assert_eq!(
+            made,
+            render_desired(&base.bundle, &base.facts, Some(&joined))
+        );
         assert_ne!(made, base.desired);
     }
 }

@@ -3,74 +3,76 @@
 //! data.
 
 use machine_plan::action::Action;
-use machine_plan::disks::{Disk, Holds, Part};
+use machine_plan::disks::{Disk, DiskContents, DiskPartition};
 use machine_plan::drain::{DrainLimits, Drainer, NodePod};
-use machine_plan::machine_order::{MachineOrder, MachineVerb};
-use machine_plan::membership::{Member, removal_refused};
-use machine_plan::observed::{OpenOrder, Retire};
-use machine_plan::release::Version;
-use machine_plan::renewal::{self, Step};
-use machine_plan::reset::Wipe;
+use machine_plan::machine_operation::{MachineOperation, MachineOperationKind};
+use machine_plan::membership::{EtcdMember, removal_refusal};
+use machine_plan::observed::{PendingOperation, PodStopLevel};
+use machine_plan::reinstall::{self, ReinstallStep};
+use machine_plan::release::OsVersion;
+use machine_plan::reset::WipeTargets;
 
 use crate::faults::Lost;
-use crate::machine::{Machine, Process, Seen};
-use crate::schedule::Verb;
+use crate::machine::{Machine, PlannedPass, Process};
+use crate::schedule::OperationKind;
 use crate::world::World;
 
 /// The major version of the installer image.
-const MEDIUM: u8 = 2;
+const INSTALLER_VERSION: u8 = 2;
 
-fn version(major: u8) -> Version {
-    format!("{major}.0.0").parse().expect("the version is valid")
+fn version(major: u8) -> OsVersion {
+    format!("{major}.0.0")
+        .parse()
+        .expect("the version is valid")
 }
 
 /// A machine's operation state and installed versions.
 #[derive(Clone, Default)]
-pub(crate) struct Orders {
+pub(crate) struct Operations {
     /// The pending operation. Its record survives an agent restart, but its observed progress does
     /// not.
-    pub(crate) open: Option<OpenOrder>,
-    pub(crate) retire: Retire,
+    pub(crate) pending: Option<PendingOperation>,
+    pub(crate) retire: PodStopLevel,
     /// The operation that the boot loader or the state partition's name has prepared for the next
     /// boot.
-    pub(crate) prepared: Option<MachineOrder>,
-    running: Version,
-    other: Option<Version>,
+    pub(crate) prepared: Option<MachineOperation>,
+    running: OsVersion,
+    other: Option<OsVersion>,
     /// Whether the first block of the boot partition is erased.
     disabled: bool,
     /// The number of completed reinstall steps, while the machine runs from the installer image.
-    pub(crate) renewing: Option<usize>,
-    given: u8,
+    pub(crate) reinstall_step: Option<usize>,
+    request_count: u8,
 }
 
-impl Orders {
+impl Operations {
     pub(crate) fn killed(&mut self) {
-        let anew = |open: OpenOrder| OpenOrder {
+        let restarted = |open: PendingOperation| PendingOperation {
             order: open.order,
-            ..OpenOrder::default()
+            ..PendingOperation::default()
         };
-        self.open = self.open.take().map(anew);
-        self.retire = Retire::Nothing;
+        self.pending = self.pending.take().map(restarted);
+        self.retire = PodStopLevel::Nothing;
     }
 
     /// Only a reset is stored in the ledger, so a power cut drops any other operation.
-    pub(crate) fn power_goes(&mut self) {
+    pub(crate) fn power_cut(&mut self) {
         self.killed();
-        self.open
-            .take_if(|open| !matches!(open.order.verb, MachineVerb::Reset(_)));
-        self.renewing = self.renewing.map(|_| 0);
+        self.pending
+            .take_if(|open| !matches!(open.order.verb, MachineOperationKind::Reset(_)));
+        self.reinstall_step = self.reinstall_step.map(|_| 0);
     }
 
     pub(crate) fn leaves(&self) -> bool {
-        self.open
+        self.pending
             .as_ref()
-            .is_some_and(|open| open.order.verb.leaves())
+            .is_some_and(|open| open.order.verb.leaves_cluster())
     }
 
     /// Whether a boot is prepared for an operation that is no longer pending.
-    pub(crate) fn is_stray(&self) -> bool {
+    pub(crate) fn has_orphaned_boot(&self) -> bool {
         self.prepared.as_ref().is_some_and(|prepared| {
-            self.open
+            self.pending
                 .as_ref()
                 .is_none_or(|open| open.order != *prepared)
         })
@@ -79,50 +81,57 @@ impl Orders {
 
 impl World {
     /// Requests an operation, with the machine API's checks.
-    pub(crate) fn order(&mut self, at: usize, verb: Verb) {
+    pub(crate) fn request_operation(&mut self, at: usize, verb: OperationKind) {
         let machine = &self.machines[at];
-        let (orders, works) = (&machine.orders, Default::default());
-        if !machine.power || orders.open.is_some() {
+        let (operations, works) = (&machine.operations, Default::default());
+        if !machine.power || operations.pending.is_some() {
             return;
         }
         let wipe = |etcd| {
-            MachineVerb::Reset(Wipe {
+            MachineOperationKind::Reset(WipeTargets {
                 etcd,
-                ..Wipe::default()
+                ..WipeTargets::default()
             })
         };
-        let force = matches!(verb, Verb::ForcedReboot | Verb::ForcedReset);
-        let verb = match (verb, orders.other) {
-            (Verb::Reboot | Verb::ForcedReboot, _) => MachineVerb::Reboot,
-            (Verb::Shutdown, _) => MachineVerb::Shutdown,
-            (Verb::Upgrade, _) => MachineVerb::Upgrade {
-                version: version(orders.given + 1),
+        let force = matches!(
+            verb,
+            OperationKind::ForcedReboot | OperationKind::ForcedReset
+        );
+        let verb = match (verb, operations.other) {
+            (OperationKind::Reboot | OperationKind::ForcedReboot, _) => {
+                MachineOperationKind::Reboot
+            }
+            (OperationKind::Shutdown, _) => MachineOperationKind::Shutdown,
+            (OperationKind::Upgrade, _) => MachineOperationKind::Upgrade {
+                version: version(operations.request_count + 1),
                 works,
             },
-            (Verb::Rollback, Some(version)) => MachineVerb::Upgrade { version, works },
-            (Verb::Rollback, None) => return,
-            (Verb::ResetState, _) => wipe(false),
-            (Verb::Reset | Verb::ForcedReset, _) => wipe(true),
+            (OperationKind::Rollback, Some(version)) => {
+                MachineOperationKind::Upgrade { version, works }
+            }
+            (OperationKind::Rollback, None) => return,
+            (OperationKind::ResetState, _) => wipe(false),
+            (OperationKind::Reset | OperationKind::ForcedReset, _) => wipe(true),
         };
-        let may = match verb.leaves() {
+        let allowed = match verb.leaves_cluster() {
             _ if force => true,
             true => self.may_leave(at),
-            false => self.may_go_down(at, verb.purpose()),
+            false => self.may_go_down(at, verb.lock_purpose()),
         };
-        if may {
-            let orders = &mut self.machines[at].orders;
-            orders.given += 1;
-            let id = format!("{}-{}", verb.word(), orders.given);
-            let order = MachineOrder {
+        if allowed {
+            let operations = &mut self.machines[at].operations;
+            operations.request_count += 1;
+            let id = format!("{}-{}", verb.as_str(), operations.request_count);
+            let operation = MachineOperation {
                 id,
                 verb,
                 force,
                 drain_seconds: 60,
-                ..MachineOrder::default()
+                ..MachineOperation::default()
             };
-            orders.open = Some(OpenOrder {
-                order,
-                ..OpenOrder::default()
+            operations.pending = Some(PendingOperation {
+                order: operation,
+                ..PendingOperation::default()
             });
         }
     }
@@ -130,32 +139,40 @@ impl World {
     // Applies the same rules as for `etcd leave`: no other etcd operation may be pending, and
     // voters without data do not count.
     fn may_leave(&self, at: usize) -> bool {
-        let members = self.without_ghosts(&self.listed(at));
+        let members = self.mark_dataless_unreachable(&self.member_list(at));
         let own = members
             .iter()
-            .find(|m: &&Member| self.machines[at].data == Some(m.id));
-        self.machines.iter().all(|m| m.ordered().is_none())
-            && own.is_none_or(|own| removal_refused(&members, own.id).is_none())
+            .find(|m: &&EtcdMember| self.machines[at].data == Some(m.id));
+        self.machines
+            .iter()
+            .all(|m| m.pending_etcd_operation().is_none())
+            && own.is_none_or(|own| removal_refusal(&members, own.id).is_none())
     }
 
     pub(crate) fn cancel(&mut self, at: usize) {
         let machine = &mut self.machines[at];
         if machine.power {
             (
-                machine.orders.open,
-                machine.orders.prepared,
-                machine.orders.retire,
-            ) = (None, None, Retire::Nothing);
+                machine.operations.pending,
+                machine.operations.prepared,
+                machine.operations.retire,
+            ) = (None, None, PodStopLevel::Nothing);
         }
     }
 
     /// Executes one action of an operation, unless the operation is no longer pending. `completes`
     /// is false if the agent is killed during the action.
-    pub(crate) fn step_down(&mut self, at: usize, id: &str, action: &Action, whole: bool) -> bool {
+    pub(crate) fn execute_operation_step(
+        &mut self,
+        at: usize,
+        id: &str,
+        action: &Action,
+        completes: bool,
+    ) -> bool {
         let machine = &mut self.machines[at];
         let Some(open) = machine
-            .orders
-            .open
+            .operations
+            .pending
             .as_mut()
             .filter(|open| open.order.id == id)
         else {
@@ -166,26 +183,26 @@ impl World {
             // A slow machine has one pod, which is gone by the second pass.
             Action::EvictPods { left, .. } => {
                 let on_node = vec![NodePod::default(); usize::from(left.is_none() && machine.slow)];
-                let mut drainer = Drainer::new(DrainLimits::of(&open.order, true));
+                let mut drainer = Drainer::new(DrainLimits::for_operation(&open.order, true));
                 let now = std::time::Duration::ZERO;
-                for pod in drainer.listed(&on_node, now) {
-                    drainer.evicted(&pod, Ok(()), now);
+                for pod in drainer.record_pods(&on_node, now) {
+                    drainer.record_eviction(&pod, Ok(()), now);
                 }
                 open.drain = Some(drainer.finish_pass(Ok(()), now, now));
             }
             Action::StopPods { pods, .. } => {
-                machine.orders.retire = *pods;
-                if *pods == Retire::ApiServer {
+                machine.operations.retire = *pods;
+                if *pods == PodStopLevel::ApiServer {
                     (machine.api_manifest, machine.api) = (None, None);
                 }
             }
             Action::GoDown { .. } => {
-                let off = open.order.verb == MachineVerb::Shutdown;
-                machine.orders.prepared = Some(open.order.clone());
-                if whole {
+                let off = open.order.verb == MachineOperationKind::Shutdown;
+                machine.operations.prepared = Some(open.order.clone());
+                if completes {
                     machine.stop();
                     machine.power = !off;
-                    self.starts(at);
+                    self.boot_prepared(at);
                 }
             }
             Action::CallOff { .. } => self.cancel(at),
@@ -196,126 +213,140 @@ impl World {
 
     /// Checks the invariants before a machine goes down. `fresh` means that the observation is
     /// still accurate. `held` means that it is fresh or that the lock was renewed just before.
-    pub(crate) fn judge_going_down(&mut self, at: usize, seen: &Seen, fresh: bool, held: bool) {
+    pub(crate) fn check_going_down(
+        &mut self,
+        at: usize,
+        seen: &PlannedPass,
+        fresh: bool,
+        held: bool,
+    ) {
         let machine = &self.machines[at];
-        let asked = machine
-            .orders
-            .open
+        let unforced = machine
+            .operations
+            .pending
             .as_ref()
             .is_some_and(|open| !open.order.force);
         let (Process::Up(id), true) = (
             machine.etcd,
-            asked && seen.answered && self.answers(at) && machine.data.is_some(),
+            unforced && seen.got_members && self.etcd_responds(at) && machine.data.is_some(),
         ) else {
             return;
         };
         let voters = self.cluster.voters().count();
-        let others = self.running(at, self.cluster.voters().filter(|voter| *voter != id));
+        let others = self.count_running(at, self.cluster.voters().filter(|voter| *voter != id));
         if fresh && voters > 1 && others < machine_plan::membership::quorum(voters) {
-            self.broken("our own action lost quorum", || {
+            self.record_violation("our own action lost quorum", || {
                 format!("m{at} goes down on request")
             });
         }
         if held {
-            self.goes_away(at, id, true, "goes down");
+            self.record_disruption(at, id, true, "goes down");
         }
     }
 
     /// Carries out the operation that was prepared for the next boot, after a power cut or a
     /// shutdown.
-    pub(crate) fn starts(&mut self, at: usize) {
-        let Machine { orders, data, .. } = &mut self.machines[at];
-        let Some(order) = orders.prepared.take() else {
+    pub(crate) fn boot_prepared(&mut self, at: usize) {
+        let Machine {
+            operations, data, ..
+        } = &mut self.machines[at];
+        let Some(operation) = operations.prepared.take() else {
             return;
         };
-        match order.verb {
-            MachineVerb::Reboot | MachineVerb::Shutdown => {}
-            MachineVerb::Upgrade { version, .. } => {
-                orders.other = Some(std::mem::replace(&mut orders.running, version))
+        match operation.verb {
+            MachineOperationKind::Reboot | MachineOperationKind::Shutdown => {}
+            MachineOperationKind::Upgrade { version, .. } => {
+                operations.other = Some(std::mem::replace(&mut operations.running, version))
             }
-            MachineVerb::Reset(wipe) => {
-                (orders.open, orders.other) = (None, None);
-                if data.is_some_and(|id| self.cluster.votes(id)) && wipe.etcd && !order.force {
-                    self.broken("a voter's data is wiped", || format!("m{at}: {}", order.id));
+            MachineOperationKind::Reset(wipe) => {
+                (operations.pending, operations.other) = (None, None);
+                if data.is_some_and(|id| self.cluster.is_voter(id)) && wipe.etcd && !operation.force
+                {
+                    self.record_violation("a voter's data is wiped", || {
+                        format!("m{at}: {}", operation.id)
+                    });
                 }
                 // The operator applies the same config again.
-                self.lose(at, if wipe.etcd { Lost::All } else { Lost::Ledger });
+                self.lose_state(at, if wipe.etcd { Lost::All } else { Lost::Ledger });
             }
         }
     }
 
     /// Boots the machine from an installer image that reinstalls and keeps data.
-    pub(crate) fn renew(&mut self, at: usize) {
+    pub(crate) fn start_reinstall(&mut self, at: usize) {
         self.machines[at].stop();
-        self.starts(at);
+        self.boot_prepared(at);
         self.machines[at].power = false;
-        self.machines[at].orders.renewing = Some(0);
+        self.machines[at].operations.reinstall_step = Some(0);
     }
 
     /// Runs the next reinstall step.
-    pub(crate) fn renews(&mut self, at: usize) {
+    pub(crate) fn advance_reinstall(&mut self, at: usize) {
         let machine = &mut self.machines[at];
-        let orders = &mut machine.orders;
-        let Some(done) = orders.renewing else {
+        let operations = &mut machine.operations;
+        let Some(done) = operations.reinstall_step else {
             return;
         };
-        let disks = [disk(orders)];
+        let disks = [disk(operations)];
         let due = |disk| {
-            renewal::due(
+            reinstall::should_reinstall(
                 disk,
-                renewal::SlotHistory::default(),
-                version(MEDIUM),
+                reinstall::SlotHistory::default(),
+                version(INSTALLER_VERSION),
                 false,
             )
         };
         let due = done > 0
-            || renewal::installed(&disks).is_ok_and(|disk| disk.map(due) == Some(Ok(true)));
-        orders.renewing = Some(done + 1);
-        match renewal::STEPS.get(done).filter(|_| due) {
-            Some(Step::Disable) => orders.disabled = true,
-            Some(Step::Copy) => {}
-            Some(Step::Name) => (orders.running, orders.other) = (version(MEDIUM), None),
-            Some(Step::Enable) => orders.disabled = false,
+            || reinstall::find_installed_disk(&disks)
+                .is_ok_and(|disk| disk.map(due) == Some(Ok(true)));
+        operations.reinstall_step = Some(done + 1);
+        match reinstall::REINSTALL_STEPS.get(done).filter(|_| due) {
+            Some(ReinstallStep::DisableBoot) => operations.disabled = true,
+            Some(ReinstallStep::CopyImage) => {}
+            Some(ReinstallStep::NameSlots) => {
+                (operations.running, operations.other) = (version(INSTALLER_VERSION), None)
+            }
+            Some(ReinstallStep::EnableBoot) => operations.disabled = false,
             None => {
-                (orders.renewing, machine.power) = (None, true);
-                if orders.disabled
-                    || orders
+                (operations.reinstall_step, machine.power) = (None, true);
+                if operations.disabled
+                    || operations
                         .other
                         .into_iter()
-                        .chain([orders.running])
-                        .all(|has| has < version(MEDIUM))
+                        .chain([operations.running])
+                        .all(|installed| installed < version(INSTALLER_VERSION))
                 {
-                    self.broken("a reinstall is left incomplete", || format!("m{at}"));
+                    self.record_violation("a reinstall is left incomplete", || format!("m{at}"));
                 }
             }
         }
     }
 }
 
-fn disk(orders: &Orders) -> Disk {
-    let part = |has| Part {
+fn disk(operations: &Operations) -> Disk {
+    let part = |installed| DiskPartition {
         path: String::new(),
-        name: format!("usr-{has}"),
+        name: format!("usr-{installed}"),
         formatted: true,
     };
     Disk {
         path: String::new(),
-        others: Vec::new(),
+        other_paths: Vec::new(),
         model: String::new(),
         serial: String::new(),
         wwn: String::new(),
         bytes: 0,
         usb: false,
         unusable: None,
-        holds: if orders.disabled {
-            Holds::Damaged
+        contents: if operations.disabled {
+            DiskContents::DamagedInstallation
         } else {
-            Holds::Machine
+            DiskContents::Installation
         },
-        parts: orders
+        partitions: operations
             .other
             .into_iter()
-            .chain([orders.running])
+            .chain([operations.running])
             .map(part)
             .collect(),
     }

@@ -3,22 +3,22 @@
 use std::fmt;
 
 /// The maximum number of machines in a simulation.
-pub(crate) const MOST: u8 = 5;
+pub(crate) const MAX_MACHINES: u8 = 5;
 
 /// The point during an action at which the agent is killed.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub(crate) enum Death {
+pub(crate) enum KillPoint {
     /// Before the action has any effect.
     Before,
     /// After the action took effect, but before the result is stored.
     After,
     /// While the request is in flight. It arrives later or never.
-    Underway,
+    InFlight,
 }
 
 /// An operation that takes a machine down.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub(crate) enum Verb {
+pub(crate) enum OperationKind {
     Reboot,
     ForcedReboot,
     Shutdown,
@@ -35,18 +35,18 @@ pub(crate) enum Event {
     /// Every machine ticks and reconciles once.
     Round,
     /// The agent runs a reconcile pass.
-    MaintenanceLock,
+    Reconcile,
     /// The agent runs a reconcile pass, but is killed at the action with this index.
-    Killed(u8, Death),
+    Killed(u8, KillPoint),
     /// The agent queries the member list. The rest of the pass runs at the next `Plan`, `Reconcile`
     /// or `Killed`.
-    Ask,
+    QueryMembers,
     /// The agent observes and plans, but acts only at the next `ExecuteLate`.
-    Look,
+    Plan,
     /// The agent executes its earlier plan.
-    Late,
+    ExecuteLate,
     /// The agent runs a reconcile pass in which the member query times out.
-    Blind,
+    QueryTimeout,
     /// The in-flight request of a killed agent arrives.
     Arrives,
     /// The kubelet, etcd and the API server advance by one tick.
@@ -58,9 +58,9 @@ pub(crate) enum Event {
     /// The machine loses or regains power.
     Power,
     /// The machine moves to this network partition, which is either shared or isolated.
-    Side(u8),
+    Partition(u8),
     /// All network partitions end.
-    Unite,
+    HealPartitions,
     /// The disk becomes slow, or fast again. Processes take longer to start on a slow disk.
     Slow,
     /// The clock jumps by this many seconds.
@@ -74,18 +74,18 @@ pub(crate) enum Event {
     /// The machine is replaced, optionally with a new name, a new address or both.
     Replace { name: bool, address: bool },
     /// The machine is wiped and mistakenly set up with the name of the machine at this index.
-    Twin(u8),
+    DuplicateName(u8),
     /// The operator requests a bootstrap.
     Bootstrap,
     /// The operator removes the member at this index of the list. With force, even a responding
     /// member is removed.
     Remove(u8, bool),
     /// The operator requests an operation that takes the machine down.
-    Order(Verb),
+    Operation(OperationKind),
     /// The operator cancels the pending operation.
     Cancel,
     /// The operator boots the machine from an installer image that reinstalls and keeps data.
-    Renew,
+    Reinstall,
     /// The operator requests that the machine leave etcd.
     Leave,
     /// The operator requests that the member's data be set aside.
@@ -96,7 +96,7 @@ pub(crate) enum Event {
     /// too.
     Move(bool),
     /// The operator follows the next step in the machine's status.
-    Obey,
+    FollowNextStep,
 }
 
 use Event::*;
@@ -104,20 +104,20 @@ use Event::*;
 type Draw = fn(&mut Random) -> Event;
 
 const DRAWS: [(u16, Draw); 35] = [
-    (24, |_| MaintenanceLock),
+    (24, |_| Reconcile),
     (24, |_| Tick),
     (10, |_| Round),
-    (8, |r| Killed(r.below(3), r.death())),
-    (5, |_| Ask),
-    (6, |_| Look),
-    (6, |_| Late),
-    (2, |_| Blind),
+    (8, |r| Killed(r.below(3), r.kill_point())),
+    (5, |_| QueryMembers),
+    (6, |_| Plan),
+    (6, |_| ExecuteLate),
+    (2, |_| QueryTimeout),
     (4, |_| Arrives),
     (2, |_| KillEtcd),
     (1, |_| KillApi),
     (4, |_| Power),
-    (2, |r| Side(r.below(4))),
-    (1, |_| Unite),
+    (2, |r| Partition(r.below(4))),
+    (1, |_| HealPartitions),
     (1, |_| Slow),
     (1, |r| {
         Clock(i32::from(r.below(200)) * 1_000_000 - 100_000_000)
@@ -129,25 +129,31 @@ const DRAWS: [(u16, Draw); 35] = [
         name: r.below(2) == 0,
         address: r.below(2) == 0,
     }),
-    (1, |r| Twin(r.below(MOST))),
+    (1, |r| DuplicateName(r.below(MAX_MACHINES))),
     (2, |_| Bootstrap),
-    (2, |r| Remove(r.below(MOST), r.below(2) == 0)),
-    (2, |_| Order(Verb::Reboot)),
-    (1, |_| Order(Verb::Shutdown)),
+    (2, |r| Remove(r.below(MAX_MACHINES), r.below(2) == 0)),
+    (2, |_| Operation(OperationKind::Reboot)),
+    (1, |_| Operation(OperationKind::Shutdown)),
     (2, |r| {
-        Order([Verb::Upgrade, Verb::Rollback][usize::from(r.below(2))])
+        Operation([OperationKind::Upgrade, OperationKind::Rollback][usize::from(r.below(2))])
     }),
-    (2, |_| Order(Verb::Reset)),
+    (2, |_| Operation(OperationKind::Reset)),
     (1, |r| {
-        Order([Verb::ResetState, Verb::ForcedReset, Verb::ForcedReboot][usize::from(r.below(3))])
+        Operation(
+            [
+                OperationKind::ResetState,
+                OperationKind::ForcedReset,
+                OperationKind::ForcedReboot,
+            ][usize::from(r.below(3))],
+        )
     }),
     (1, |_| Cancel),
-    (1, |_| Renew),
+    (1, |_| Reinstall),
     (1, |_| Leave),
     (1, |_| Discard),
     (2, |_| Apply),
     (2, |r| Move(r.below(2) == 0)),
-    (1, |_| Obey),
+    (1, |_| FollowNextStep),
 ];
 
 /// A machine index and the event that happens to that machine.
@@ -161,15 +167,15 @@ pub(crate) struct Schedule {
     /// Whether the machines already form a cluster at the start.
     pub(crate) formed: bool,
     /// Whether the machines have role `etcd` instead of being control planes.
-    pub(crate) apart: bool,
+    pub(crate) dedicated_etcd: bool,
     /// The events that happen before all faults end.
     pub(crate) steps: Vec<Step>,
 }
 
 impl Schedule {
-    pub(crate) fn of_seed(seed: u64) -> Self {
+    pub(crate) fn from_seed(seed: u64) -> Self {
         let mut random = Random(seed);
-        let machines = 1 + random.below(MOST);
+        let machines = 1 + random.below(MAX_MACHINES);
         let formed = random.below(2) == 0;
         let length = 5 + random.below(60);
         let weights: u16 = DRAWS.iter().map(|(weight, _)| weight).sum();
@@ -187,7 +193,7 @@ impl Schedule {
         Self {
             machines,
             formed,
-            apart: random.below(3) == 0,
+            dedicated_etcd: random.below(3) == 0,
             steps,
         }
     }
@@ -195,9 +201,13 @@ impl Schedule {
 
 impl fmt::Display for Schedule {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let as_what = if self.formed { "one cluster" } else { "new" };
-        let of = if self.apart { " of role etcd" } else { "" };
-        writeln!(f, "{} machines{of}, {as_what}", self.machines)?;
+        let state = if self.formed { "one cluster" } else { "new" };
+        let role = if self.dedicated_etcd {
+            " of role etcd"
+        } else {
+            ""
+        };
+        writeln!(f, "{} machines{role}, {state}", self.machines)?;
         for (at, event) in &self.steps {
             writeln!(f, "  m{at} {event:?}")?;
         }
@@ -225,11 +235,11 @@ impl Random {
         u8::try_from(self.next() % u64::from(end)).unwrap_or_default()
     }
 
-    fn death(&mut self) -> Death {
+    fn kill_point(&mut self) -> KillPoint {
         match self.below(3) {
-            0 => Death::Before,
-            1 => Death::After,
-            _ => Death::Underway,
+            0 => KillPoint::Before,
+            1 => KillPoint::After,
+            _ => KillPoint::InFlight,
         }
     }
 }

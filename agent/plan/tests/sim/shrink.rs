@@ -4,7 +4,7 @@ use crate::schedule::Schedule;
 
 /// Removes steps, first in large chunks and then one at a time, as long as the schedule still
 /// fails. Then removes machines that no remaining step uses.
-pub(crate) fn shrunk(found: &Schedule, fails: impl Fn(&Schedule) -> bool) -> Schedule {
+pub(crate) fn shrink(found: &Schedule, fails: impl Fn(&Schedule) -> bool) -> Schedule {
     let mut best = found.clone();
     let mut length = best.steps.len().max(1);
     loop {
@@ -40,16 +40,16 @@ pub(crate) fn shrunk(found: &Schedule, fails: impl Fn(&Schedule) -> bool) -> Sch
 }
 
 #[test]
-fn only_what_is_needed_stays() {
+fn shrinking_keeps_only_the_steps_and_machines_needed_to_fail() {
     use crate::schedule::Event;
-    let steps = (0..40).map(|n| (n % 4, Event::Side(n))).collect();
+    let steps = (0..40).map(|n| (n % 4, Event::Partition(n))).collect();
     let found = Schedule {
         machines: 5,
         formed: false,
-        apart: false,
+        dedicated_etcd: false,
         steps,
     };
-    let needed = [(1, Event::Side(5)), (2, Event::Side(30))];
-    let least = shrunk(&found, |s| needed.iter().all(|step| s.steps.contains(step)));
-    assert_eq!((least.machines, least.steps), (3, needed.to_vec()));
+    let needed = [(1, Event::Partition(5)), (2, Event::Partition(30))];
+    let minimal = shrink(&found, |s| needed.iter().all(|step| s.steps.contains(step)));
+    assert_eq!((minimal.machines, minimal.steps), (3, needed.to_vec()));
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use crate::etcd::Cluster;
 use crate::faults::Lost;
-use crate::invariants::Breach;
+use crate::invariants::Violation;
 use crate::machine::Machine;
 use crate::schedule::{Event, Schedule, Step};
 
@@ -18,40 +18,42 @@ pub(crate) struct World {
     pub(crate) machines: Vec<Machine>,
     pub(crate) cluster: Cluster,
     /// The first invariant that was violated.
-    breach: Option<Breach>,
+    violation: Option<Violation>,
     /// The trace of events and actions, if tracing is enabled.
-    story: Option<Vec<String>>,
+    trace: Option<Vec<String>>,
 }
 
 /// The result of running a schedule.
 pub(crate) struct Outcome {
-    pub(crate) breach: Option<Breach>,
-    pub(crate) story: Vec<String>,
+    pub(crate) violation: Option<Violation>,
+    pub(crate) trace: Vec<String>,
     /// The number of rounds needed to converge after the last fault.
     pub(crate) rounds: usize,
 }
 
 impl World {
-    fn new(count: u8, apart: bool) -> Self {
+    fn new(count: u8, dedicated_etcd: bool) -> Self {
         Self {
-            machines: (0..count).map(|at| Machine::new(at, apart)).collect(),
+            machines: (0..count)
+                .map(|at| Machine::new(at, dedicated_etcd))
+                .collect(),
             cluster: Cluster::default(),
-            breach: None,
-            story: None,
+            violation: None,
+            trace: None,
         }
     }
 
     /// Returns machines that have formed a cluster without any fault.
-    fn formed(count: u8, apart: bool) -> Self {
+    fn formed(count: u8, dedicated_etcd: bool) -> Self {
         type Formed = BTreeMap<(u8, bool), World>;
         thread_local! {
             static FORMED: RefCell<Formed> = const { RefCell::new(BTreeMap::new()) };
         }
-        let kind = (count, apart);
+        let kind = (count, dedicated_etcd);
         if let Some(world) = FORMED.with_borrow(|all| all.get(&kind).cloned()) {
             return world;
         }
-        let mut world = Self::new(count, apart);
+        let mut world = Self::new(count, dedicated_etcd);
         world.bootstrap(0);
         world.settle();
         let formed = world.clone();
@@ -60,30 +62,30 @@ impl World {
     }
 
     /// Runs the schedule, then ends all faults and waits for convergence.
-    pub(crate) fn run(schedule: &Schedule, aloud: bool) -> Outcome {
+    pub(crate) fn run(schedule: &Schedule, tracing: bool) -> Outcome {
         let mut world = if schedule.formed {
-            Self::formed(schedule.machines, schedule.apart)
+            Self::formed(schedule.machines, schedule.dedicated_etcd)
         } else {
-            let mut world = Self::new(schedule.machines, schedule.apart);
+            let mut world = Self::new(schedule.machines, schedule.dedicated_etcd);
             world.bootstrap(0);
             world
         };
-        world.story = aloud.then(Vec::new);
+        world.trace = tracing.then(Vec::new);
         for step in &schedule.steps {
-            world.told(|| format!("  m{} {:?}", step.0, step.1));
+            world.log(|| format!("  m{} {:?}", step.0, step.1));
             world.step(*step);
-            world.check();
-            if world.breach.is_some() {
+            world.check_invariants();
+            if world.violation.is_some() {
                 break;
             }
         }
-        let rounds = match world.breach {
+        let rounds = match world.violation {
             None => world.settle(),
             Some(_) => 0,
         };
         Outcome {
-            breach: world.breach,
-            story: world.story.unwrap_or_default(),
+            violation: world.violation,
+            trace: world.trace.unwrap_or_default(),
             rounds,
         }
     }
@@ -92,26 +94,26 @@ impl World {
         let at = usize::from(at);
         match event {
             Event::Round => self.round(false),
-            Event::MaintenanceLock => self.maintenance_lock(at, false, None),
-            Event::Killed(when, how) => self.maintenance_lock(at, false, Some((when, how))),
-            Event::Ask => self.ask(at),
-            Event::Look => self.look(at, false),
-            Event::Late => self.carry_out(at, false, None),
-            Event::Blind => self.maintenance_lock(at, true, None),
-            Event::Arrives => self.arrives(at),
+            Event::Reconcile => self.reconcile(at, false, None),
+            Event::Killed(when, how) => self.reconcile(at, false, Some((when, how))),
+            Event::QueryMembers => self.query_members(at),
+            Event::Plan => self.observe_and_plan(at, false),
+            Event::ExecuteLate => self.execute_plan(at, false, None),
+            Event::QueryTimeout => self.reconcile(at, true, None),
+            Event::Arrives => self.deliver_in_flight_request(at),
             Event::Tick => self.tick(at),
             Event::KillEtcd => self.kill_etcd(at),
             Event::KillApi => self.machines[at].api = None,
-            Event::Power => self.power(at),
-            Event::Side(mark) => self.side(at, mark),
-            Event::Unite => self.unite(),
+            Event::Power => self.toggle_power(at),
+            Event::Partition(partition) => self.set_partition(at, partition),
+            Event::HealPartitions => self.heal_partitions(),
             Event::Slow => self.machines[at].slow = !self.machines[at].slow,
             Event::Clock(by) => self.machines[at].now += i64::from(by),
-            Event::LoseEtcd => drop(self.lose(at, Lost::Etcd)),
-            Event::LoseLedger => drop(self.lose(at, Lost::Ledger)),
-            Event::LoseAll => drop(self.lose(at, Lost::All)),
+            Event::LoseEtcd => drop(self.lose_state(at, Lost::Etcd)),
+            Event::LoseLedger => drop(self.lose_state(at, Lost::Ledger)),
+            Event::LoseAll => drop(self.lose_state(at, Lost::All)),
             Event::Replace { name, address } => self.replace(at, name, address),
-            Event::Twin(of) => self.twin(at, usize::from(of)),
+            Event::DuplicateName(of) => self.replace_with_duplicate_name(at, usize::from(of)),
             Event::Bootstrap => self.bootstrap(at),
             Event::Remove(place, force) => {
                 let named = self.cluster.members.get(usize::from(place));
@@ -119,25 +121,25 @@ impl World {
                     self.remove(at, id, force);
                 }
             }
-            Event::Order(verb) => self.order(at, verb),
+            Event::Operation(verb) => self.request_operation(at, verb),
             Event::Cancel => self.cancel(at),
-            Event::Renew => self.renew(at),
-            Event::Apply => self.apply(at),
-            Event::Move(keeps) => self.moves(at, keeps),
+            Event::Reinstall => self.start_reinstall(at),
+            Event::Apply => self.apply_config(at),
+            Event::Move(keeps) => self.change_address(at, keeps),
             Event::Leave => self.leave(at, false),
             Event::Discard => self.leave(at, true),
-            Event::Obey => self.obey(at),
+            Event::FollowNextStep => self.follow_next_step(at),
         }
     }
 
-    fn round(&mut self, obeying: bool) {
+    fn round(&mut self, operator_acts: bool) {
         for at in 0..self.machines.len() {
             // Machines that were shut down are eventually powered on again.
-            self.machines[at].power |= obeying;
+            self.machines[at].power |= operator_acts;
             self.tick(at);
-            self.maintenance_lock(at, false, None);
-            if obeying {
-                self.obey(at);
+            self.reconcile(at, false, None);
+            if operator_acts {
+                self.follow_next_step(at);
             }
         }
     }
@@ -145,34 +147,41 @@ impl World {
     /// Ends all faults and lets the operator follow each machine's status. The machines must then
     /// converge within a bounded number of rounds. Returns the number of rounds used.
     fn settle(&mut self) -> usize {
-        self.told(|| "  faults end".to_owned());
+        self.log(|| "  faults end".to_owned());
         self.heal();
         let bound = ROUNDS.1 + ROUNDS.0 * self.machines.len();
         for rounds in 0..bound {
-            if self.breach.is_some() || self.unfinished().is_none() {
+            if self.violation.is_some() || self.unfinished().is_none() {
                 return rounds;
             }
             self.round(true);
-            self.remove_the_gone(0);
-            self.check();
+            self.remove_orphaned_member(0);
+            self.check_invariants();
         }
         if let Some(why) = self.unfinished() {
-            self.broken("the machines never converge to one cluster", || why);
+            self.record_violation("the machines never converge to one cluster", || why);
         }
         bound
     }
 
     /// Records a violation. Only the first one is kept.
-    pub(crate) fn broken(&mut self, rule: &'static str, how: impl FnOnce() -> String) {
-        if self.breach.is_none() {
-            self.breach = Some(Breach { rule, how: how() });
+    pub(crate) fn record_violation(
+        &mut self,
+        rule: &'static str,
+        details: impl FnOnce() -> String,
+    ) {
+        if self.violation.is_none() {
+            self.violation = Some(Violation {
+                rule,
+                details: details(),
+            });
         }
     }
 
     /// Adds a line to the trace, if tracing is enabled.
-    pub(crate) fn told(&mut self, what: impl FnOnce() -> String) {
-        if let Some(story) = &mut self.story {
-            story.push(what());
+    pub(crate) fn log(&mut self, line: impl FnOnce() -> String) {
+        if let Some(trace) = &mut self.trace {
+            trace.push(line());
         }
     }
 }

@@ -9,7 +9,7 @@ use machine_config::{
 use machine_pki::Secret;
 use machine_plan::facts::HostFacts;
 use machine_plan::files::RenderedFile;
-use machine_plan::render::{self, EtcdWish};
+use machine_plan::render::{self, EtcdStartMode};
 use serde_json::Value;
 
 /// Parses and validates a config, as the agent does.
@@ -59,13 +59,13 @@ pub(crate) fn facts(config: &MachineConfig) -> HostFacts {
         control_planes: ["192.0.2.11", "192.0.2.12"]
             .map(|ip| ip.parse().unwrap())
             .into(),
-        ..HostFacts::at(node_ip)
+        ..HostFacts::with_node_ip(node_ip)
     }
 }
 
 /// Returns the etcd start mode of a cluster's first control plane.
-pub(crate) fn first_member(config: &MachineConfig) -> EtcdWish {
-    EtcdWish::New {
+pub(crate) fn first_member(config: &MachineConfig) -> EtcdStartMode {
+    EtcdStartMode::New {
         name: config.hostname().to_string(),
     }
 }
@@ -73,24 +73,36 @@ pub(crate) fn first_member(config: &MachineConfig) -> EtcdWish {
 /// Renders every file of the node.
 pub(crate) fn files(config: &MachineConfig) -> Vec<RenderedFile> {
     let facts = facts(config);
-    let mut files = render::host(config, None);
-    files.extend(render::dns_forward(config, &facts));
-    files.push(render::firewall(config, &facts));
-    if config.role().has_node() {
-        files.extend(render::containerd(config, &facts, None));
-        files.extend(render::kubelet(config, &facts, None));
+    let mut files = render::host_files(config, None);
+    files.extend(render::dns_forward_file(config, &facts));
+    files.push(render::firewall_rules(config, &facts));
+    if config.role().is_kubernetes_node() {
+        files.extend(render::containerd_files(config, &facts, None));
+        files.extend(render::kubelet_files(config, &facts, None));
     }
-    files.extend(render::haproxy(config, &facts, false).into_iter().flatten());
-    files.extend(render::keepalived(config, &facts).into_iter().flatten());
-    if config.role().has_node() && *config.network_addon() == NetworkAddon::Bridge {
-        files.push(render::cni(config, config.pod_subnets(), None));
+    files.extend(
+        render::haproxy_files(config, &facts, false)
+            .into_iter()
+            .flatten(),
+    );
+    files.extend(
+        render::keepalived_files(config, &facts)
+            .into_iter()
+            .flatten(),
+    );
+    if config.role().is_kubernetes_node() && *config.network_addon() == NetworkAddon::Bridge {
+        files.push(render::cni_config(config, config.pod_subnets(), None));
     }
     if config.role().is_control_plane() {
         let wish = first_member(config);
-        files.extend(render::static_pods(config, &facts, &wish, None));
+        files.extend(render::render_static_pods(config, &facts, &wish, None));
     }
     if config.has_etcd_member() && config.etcd_run_as() == EtcdRunAs::Unit {
-        files.push(render::etcd_file(config, &facts, &first_member(config)));
+        files.push(render::etcd_start_file(
+            config,
+            &facts,
+            &first_member(config),
+        ));
     }
     files
 }

@@ -28,10 +28,10 @@ pub const UNIT: &str = "[Unit]\nDescription=Bench probe\n[Service]\nImportCreden
     ExecStart=/usr/bin/sh %d/bench.probe\n";
 
 /// The delay between the machine becoming settled and the first sample that counts.
-const CALM: Duration = Duration::from_secs(30);
+const WARM_UP: Duration = Duration::from_secs(30);
 
 /// How long the settled agent is measured.
-const WATCHED: Duration = Duration::from_secs(120);
+const MEASUREMENT_WINDOW: Duration = Duration::from_secs(120);
 
 /// One line of the probe's output.
 struct Sample {
@@ -44,40 +44,40 @@ struct Sample {
 }
 
 /// Measurements of the idle agent.
-pub struct Agent {
+pub struct IdleAgentStats {
     first: Sample,
     last: Sample,
-    looks: u64,
+    reconcile_passes: u64,
 }
 
 /// Leaves the settled machine idle for a while, then reads the samples that the probe printed.
-pub fn watch(home: &Path, node: &str) -> anyhow::Result<Agent> {
-    let before = looks(home, node)?;
-    let seconds = (CALM + WATCHED).as_secs();
+pub fn measure_idle(home: &Path, node: &str) -> anyhow::Result<IdleAgentStats> {
+    let before = reconcile_count(home, node)?;
+    let seconds = (WARM_UP + MEASUREMENT_WINDOW).as_secs();
     eprintln!("bench: measuring the idle agent for {seconds} s");
     let log = home.join("cp1.serial.log");
-    std::thread::sleep(CALM);
-    let calm = samples(&log)?.len();
-    std::thread::sleep(WATCHED);
+    std::thread::sleep(WARM_UP);
+    let warm_up_samples = read_samples(&log)?.len();
+    std::thread::sleep(MEASUREMENT_WINDOW);
     // The probe prints a sample every ten seconds, or less often on a slow machine.
     let deadline = Deadline::new(60, "samples of the settled agent");
-    let mut seen = samples(&log)?;
-    while seen.len() < calm + 2 {
+    let mut samples = read_samples(&log)?;
+    while samples.len() < warm_up_samples + 2 {
         deadline.left()?;
         std::thread::sleep(Duration::from_secs(1));
-        seen = samples(&log)?;
+        samples = read_samples(&log)?;
     }
     // The measurement window ends at the last sample, so this request does not affect it.
-    let looks = looks(home, node)?.saturating_sub(before);
-    let last = seen.pop().context("no last sample")?;
-    Ok(Agent {
-        first: seen.swap_remove(calm),
+    let passes = reconcile_count(home, node)?.saturating_sub(before);
+    let last = samples.pop().context("no last sample")?;
+    Ok(IdleAgentStats {
+        first: samples.swap_remove(warm_up_samples),
         last,
-        looks,
+        reconcile_passes: passes,
     })
 }
 
-fn looks(home: &Path, node: &str) -> anyhow::Result<u64> {
+fn reconcile_count(home: &Path, node: &str) -> anyhow::Result<u64> {
     let text = machinectl(home, &["status", "-n", node, "-o", "json"], 60)?;
     let digits = text.split("\"looks\":").nth(1).map(|rest| {
         let rest = rest.trim_start().chars();
@@ -89,15 +89,20 @@ fn looks(home: &Path, node: &str) -> anyhow::Result<u64> {
         .with_context(|| format!("the status field `looks` is not a number: {digits:?}"))
 }
 
-fn samples(log: &Path) -> anyhow::Result<Vec<Sample>> {
+fn read_samples(log: &Path) -> anyhow::Result<Vec<Sample>> {
     let bytes = std::fs::read(log).with_context(|| format!("read {}", log.display()))?;
     let text = String::from_utf8_lossy(&bytes).into_owned();
     // The final period marks a complete line.
-    let whole = |line: &&str| line.contains("bench: agent ") && line.trim_end().ends_with('.');
-    Ok(text.lines().filter(whole).filter_map(sample).collect())
+    let is_complete =
+        |line: &&str| line.contains("bench: agent ") && line.trim_end().ends_with('.');
+    Ok(text
+        .lines()
+        .filter(is_complete)
+        .filter_map(parse_sample)
+        .collect())
 }
 
-fn sample(line: &str) -> Option<Sample> {
+fn parse_sample(line: &str) -> Option<Sample> {
     let line = line.trim_end().trim_end_matches('.');
     let field = |name: &str| {
         let mut words = line
@@ -115,24 +120,24 @@ fn sample(line: &str) -> Option<Sample> {
     })
 }
 
-impl Agent {
+impl IdleAgentStats {
     /// Adds the agent's rows to the table.
-    pub fn rows(&self, table: &mut Table) {
+    pub fn add_rows(&self, table: &mut Table) {
         let (first, last) = (&self.first, &self.last);
         let mib = |kib: f64| kib / 1024.0;
-        table.bound("agent: resident, steady", "MiB", mib(last.rss_kib), 12.0);
+        table.check_limit("agent: resident, steady", "MiB", mib(last.rss_kib), 12.0);
         let parts = format!("{:.1} MiB", mib(last.anon_kib));
-        table.tell("agent: resident, anonymous pages only", parts);
-        table.tell(
+        table.record("agent: resident, anonymous pages only", parts);
+        table.record(
             "agent: resident, peak since it started",
             format!("{:.1} MiB", mib(last.peak_kib)),
         );
         let window = last.up - first.up;
         let percent = (last.usage_us - first.usage_us) / 1e6 / window * 100.0;
-        table.bound("agent: CPU when idle", "% of a core", percent, 0.1);
-        table.tell(
+        table.check_limit("agent: CPU when idle", "% of a core", percent, 0.1);
+        table.record(
             "agent: full reconcile passes while idle",
-            self.looks.to_string(),
+            self.reconcile_passes.to_string(),
         );
         table.note(format!("idle window: {window:.0} s of guest time"));
         if (first.pid - last.pid).abs() > 0.5 {

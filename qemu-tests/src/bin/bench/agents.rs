@@ -17,7 +17,7 @@ use hyper::server::conn::http2;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use machined_proto::v1::{ApplyConfigRequest, ApplyConfigResponse};
 use qemu_tests::netns::Net;
-use qemu_tests::{Workshop, gen_config};
+use qemu_tests::{TestDir, gen_config};
 use rustls::crypto::aws_lc_rs;
 use rustls::server::{ResolvesServerCertUsingSni, WebPkiClientVerifier};
 use rustls::sign::CertifiedKey;
@@ -33,7 +33,7 @@ use crate::settings::Settings;
 use crate::table::Table;
 
 const AGENTS: usize = 1000;
-const TIMES: usize = 3;
+const RUNS: usize = 3;
 
 /// The port on which the agents listen. Each agent has its own loopback address.
 const PORT: u16 = 50_000;
@@ -47,24 +47,24 @@ struct Cost {
 
 /// Runs the same `apply-config` command several times and records its duration and peak memory.
 pub fn measure(settings: &Settings, table: &mut Table) -> anyhow::Result<()> {
-    let (shop, _net) = (Workshop::new("bench-agents")?, Net::new()?);
+    let (shop, _net) = (TestDir::new("bench-agents")?, Net::new()?);
     let names: Vec<_> = (1..=AGENTS).map(|n| format!("w{n}")).collect();
-    let mut words = vec!["--name", "bench", "--endpoint", "192.0.2.10:6443"];
+    let mut args = vec!["--name", "bench", "--endpoint", "192.0.2.10:6443"];
     let joined = names.join(",");
-    words.extend(["--control-planes", "cp1", "--workers", &joined]);
-    let documents = gen_config(shop.path(), "bench", &words)?;
-    let tls = Arc::new(tls(&documents, &names)?);
+    args.extend(["--control-planes", "cp1", "--workers", &joined]);
+    let documents = gen_config(shop.path(), "bench", &args)?;
+    let tls = Arc::new(tls_config(&documents, &names)?);
     let accepted = Arc::<AtomicUsize>::default();
-    let (send, begun) = std::sync::mpsc::channel();
+    let (send, started) = std::sync::mpsc::channel();
     let count = Arc::clone(&accepted);
     std::thread::spawn(move || {
         let ended = serve(tls, count, &send);
         let _ = send.send(ended);
     });
-    begun.recv().context("the simulated agents stopped")??;
+    started.recv().context("the simulated agents stopped")??;
 
     let mut costs = Vec::new();
-    for time in 1..=TIMES {
+    for time in 1..=RUNS {
         accepted.store(0, Ordering::Relaxed);
         let cost = apply(settings, shop.path(), &documents, &names)?;
         let seen = accepted.load(Ordering::Relaxed);
@@ -80,8 +80,13 @@ pub fn measure(settings: &Settings, table: &mut Table) -> anyhow::Result<()> {
     }
     let column = |of: fn(&Cost) -> f64| costs.iter().map(of).collect::<Vec<_>>();
     let (seconds, peak) = (column(|cost| cost.seconds), column(|cost| cost.peak));
-    table.spread("apply-config to 1000 simulated agents", "s", &seconds, 10.0);
-    table.spread("apply-config to 1000: peak resident memory", "MB", &peak, 200.0);
+    table.check_median("apply-config to 1000 simulated agents", "s", &seconds, 10.0);
+    table.check_median(
+        "apply-config to 1000: peak resident memory",
+        "MB",
+        &peak,
+        200.0,
+    );
     shop.done();
     Ok(())
 }
@@ -97,7 +102,7 @@ fn apply(
     let at: Vec<_> = at.collect();
     let mut command = Command::new("nsenter");
     command
-        .arg(&Net::seat()[1])
+        .arg(&Net::operator_prefix()[1])
         .arg(&settings.machinectl)
         .args(["apply-config", "-n", &at.join(",")]);
     for name in names {
@@ -109,17 +114,20 @@ fn apply(
         .stdin(Stdio::null())
         .stdout(Stdio::null())
         .stderr(Stdio::piped());
-    let begun = Instant::now();
+    let started = Instant::now();
     // nsenter execs the command, so the child's PID is machinectl's.
     let mut child = command.spawn().context("start machinectl")?;
-    let mut errors = child.stderr.take().context("machinectl's stderr is not piped")?;
+    let mut errors = child
+        .stderr
+        .take()
+        .context("machinectl's stderr is not piped")?;
     let errors = std::thread::spawn(move || {
         let mut text = String::new();
         let _ = errors.read_to_string(&mut text);
         text
     });
-    let (code, peak) = watched(&mut child)?;
-    let seconds = begun.elapsed().as_secs_f64();
+    let (code, peak) = wait_with_peak_memory(&mut child)?;
+    let seconds = started.elapsed().as_secs_f64();
     let errors = errors.join().unwrap_or_default();
     ensure!(code == Some(0), "machinectl exited with {code:?}: {errors}");
     Ok(Cost { seconds, peak })
@@ -127,7 +135,7 @@ fn apply(
 
 /// Waits for the child to exit. Returns its exit code and its peak resident memory in MB, as last
 /// sampled before the exit.
-fn watched(child: &mut Child) -> anyhow::Result<(Option<i32>, f64)> {
+fn wait_with_peak_memory(child: &mut Child) -> anyhow::Result<(Option<i32>, f64)> {
     let (path, mut peak) = (format!("/proc/{}/status", child.id()), 0.0);
     loop {
         let text = std::fs::read_to_string(&path).unwrap_or_default();
@@ -142,12 +150,15 @@ fn watched(child: &mut Child) -> anyhow::Result<(Option<i32>, f64)> {
 }
 
 /// Builds a TLS config that serves each machine's own certificate, taken from its generated config.
-fn tls(documents: &Path, names: &[String]) -> anyhow::Result<ServerConfig> {
+fn tls_config(documents: &Path, names: &[String]) -> anyhow::Result<ServerConfig> {
     let provider = Arc::new(aws_lc_rs::default_provider());
     let (mut resolver, mut roots) = (ResolvesServerCertUsingSni::new(), RootCertStore::empty());
     for name in names {
         let text = std::fs::read_to_string(documents.join(format!("{name}.yaml")))?;
-        let secrets = text.split("\n---\n").nth(1).context("the config has no secrets document")?;
+        let secrets = text
+            .split("\n---\n")
+            .nth(1)
+            .context("the config has no secrets document")?;
         let secrets: Value = serde_saphyr::from_str(secrets)?;
         let pem = |at: &str| {
             let pem = secrets.pointer(at).and_then(Value::as_str);
@@ -177,19 +188,19 @@ fn tls(documents: &Path, names: &[String]) -> anyhow::Result<ServerConfig> {
 fn serve(
     tls: Arc<ServerConfig>,
     accepted: Arc<AtomicUsize>,
-    begun: &std::sync::mpsc::Sender<anyhow::Result<()>>,
+    started: &std::sync::mpsc::Sender<anyhow::Result<()>>,
 ) -> anyhow::Result<()> {
-    Net::sit()?;
+    Net::enter_operator_namespace()?;
     let mut runtime = tokio::runtime::Builder::new_current_thread();
     runtime.enable_all().build()?.block_on(async {
         let listener = TcpListener::bind(SocketAddr::from(([0, 0, 0, 0], PORT))).await?;
-        let _ = begun.send(Ok(()));
+        let _ = started.send(Ok(()));
         let acceptor = TlsAcceptor::from(tls);
         loop {
             let (stream, _) = listener.accept().await?;
             let (acceptor, accepted) = (acceptor.clone(), Arc::clone(&accepted));
             tokio::spawn(async move {
-                if let Err(error) = answer(acceptor, stream, accepted).await {
+                if let Err(error) = serve_connection(acceptor, stream, accepted).await {
                     eprintln!("bench: a simulated agent failed: {error:#}");
                 }
             });
@@ -197,7 +208,7 @@ fn serve(
     })
 }
 
-async fn answer(
+async fn serve_connection(
     acceptor: TlsAcceptor,
     stream: tokio::net::TcpStream,
     accepted: Arc<AtomicUsize>,
@@ -205,7 +216,7 @@ async fn answer(
     stream.set_nodelay(true)?;
     let stream = acceptor.accept(stream).await?;
     let service = hyper::service::service_fn(move |request: hyper::Request<Incoming>| {
-        let agent = Agent(Arc::clone(&accepted));
+        let agent = SimulatedAgent(Arc::clone(&accepted));
         async move {
             let mut grpc = tonic::server::Grpc::new(ProstCodec::default());
             Ok::<_, Infallible>(grpc.unary(agent, request).await)
@@ -220,9 +231,9 @@ async fn answer(
 }
 
 /// A simulated agent that treats every call as `ApplyConfig` and accepts the config.
-struct Agent(Arc<AtomicUsize>);
+struct SimulatedAgent(Arc<AtomicUsize>);
 
-impl tonic::server::UnaryService<ApplyConfigRequest> for Agent {
+impl tonic::server::UnaryService<ApplyConfigRequest> for SimulatedAgent {
     type Response = ApplyConfigResponse;
     type Future = std::future::Ready<Result<tonic::Response<Self::Response>, tonic::Status>>;
 

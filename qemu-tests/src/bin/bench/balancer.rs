@@ -7,7 +7,7 @@ use std::time::Instant;
 use anyhow::ensure;
 use qemu_tests::netns::Cluster;
 
-use crate::client::{Client, Line};
+use crate::client::{Client, HttpConnection};
 use crate::settings::Settings;
 use crate::table::Table;
 use crate::{forwarder, inside};
@@ -15,73 +15,73 @@ use crate::{forwarder, inside};
 /// The number of rounds. Each round sends enough requests of each kind over each route that the p99
 /// does not depend on the two or three slowest.
 const ROUNDS: usize = 10;
-const KEPT: usize = 3000;
-const NEW: usize = 1000;
+const KEEP_ALIVE_REQUESTS: usize = 3000;
+const NEW_CONNECTION_REQUESTS: usize = 1000;
 
 /// A path that the API server serves without contacting any other component.
-const WHAT: &str = "/version";
+const REQUEST_PATH: &str = "/version";
 
 /// Where the load balancer listens on a node.
-const LOCAL: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::LOCALHOST), 7445);
+const LOAD_BALANCER: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::LOCALHOST), 7445);
 
 /// The number of routes to the API server: through the load balancer, direct, and through the
 /// minimal forwarder.
-const WAYS: usize = 3;
+const ROUTES: usize = 3;
 
 /// The p99 latency of each route in one round, in milliseconds.
 struct Round {
-    kept: [f64; WAYS],
-    new: [f64; WAYS],
+    keep_alive: [f64; ROUTES],
+    new_connection: [f64; ROUTES],
 }
 
 /// Measures from the node itself, and alternates between the routes after each request.
 pub fn compare(settings: &Settings, table: &mut Table) -> anyhow::Result<()> {
-    let mut cluster = Cluster::sharing("bench-balancer", &settings.double, &["cp1"])?;
+    let mut cluster = Cluster::with_virtual_ip("bench-balancer", &settings.double, &["cp1"])?;
     cluster.power_on(&["cp1"])?;
     cluster.enrol(&["cp1"])?;
     cluster.bootstrap("cp1", 180)?;
-    cluster.until_together(&["cp1"], 180)?;
-    let at = cluster.at("cp1")?;
+    cluster.until_joined(&["cp1"], 180)?;
+    let at = cluster.node_argument("cp1")?;
     let settled = ["status", "-n", &at, "--wait", "--timeout", "10h"];
     cluster.machinectl(&settled, 180)?;
-    let client = Client::of_kubeconfig(&cluster.home().join("kubeconfig"))?;
+    let client = Client::from_kubeconfig(&cluster.home().join("kubeconfig"))?;
     let node = cluster.node("cp1")?;
     let direct = SocketAddr::new(node.address.parse()?, 6443);
-    let rounds = inside::run(|| node.enter(), || all(client, direct))?;
-    let columns = |of: fn(&Round) -> [f64; WAYS]| {
-        [0, 1, 2].map(|way| {
+    let rounds = inside::run(|| node.enter(), || run_rounds(client, direct))?;
+    let columns = |of: fn(&Round) -> [f64; ROUTES]| {
+        [0, 1, 2].map(|route| {
             rounds
                 .iter()
-                .map(|round| of(round)[way])
+                .map(|round| of(round)[route])
                 .collect::<Vec<_>>()
         })
     };
     for (kind, [ours, peer, bare]) in [
-        ("kept", columns(|round| round.kept)),
-        ("new", columns(|round| round.new)),
+        ("kept", columns(|round| round.keep_alive)),
+        ("new", columns(|round| round.new_connection)),
     ] {
         let figure = format!("load balancer, {kind} connection: p99 | direct");
-        table.more(&figure, "ms", &ours, &peer, 0.2);
+        table.compare_overhead(&figure, "ms", &ours, &peer, 0.2);
         let figure = format!("load balancer, {kind} connection: p99 | a bare forwarder");
-        table.more(&figure, "ms", &ours, &bare, 0.2);
+        table.compare_overhead(&figure, "ms", &ours, &bare, 0.2);
     }
     cluster.done();
     Ok(())
 }
 
-async fn all(client: Client, direct: SocketAddr) -> anyhow::Result<Vec<Round>> {
+async fn run_rounds(client: Client, direct: SocketAddr) -> anyhow::Result<Vec<Round>> {
     let bare = forwarder::start(direct)?;
-    let ways = [LOCAL, direct, bare.at];
+    let routes = [LOAD_BALANCER, direct, bare.address];
     let mut rounds = Vec::new();
     // The first round is a warm-up and is discarded.
     for round in 0..=ROUNDS {
         let found = Round {
-            kept: kept(&client, ways).await?,
-            new: new(&client, ways).await?,
+            keep_alive: measure_keep_alive(&client, routes).await?,
+            new_connection: measure_new_connections(&client, routes).await?,
         };
         eprintln!(
             "bench: round {round}: p99 in ms (load balancer, direct, bare forwarder): kept connection {:.3?}, new connection {:.3?}",
-            found.kept, found.new
+            found.keep_alive, found.new_connection
         );
         if round > 0 {
             rounds.push(found);
@@ -90,47 +90,53 @@ async fn all(client: Client, direct: SocketAddr) -> anyhow::Result<Vec<Round>> {
     Ok(rounds)
 }
 
-async fn kept(client: &Client, ways: [SocketAddr; WAYS]) -> anyhow::Result<[f64; WAYS]> {
-    let mut lines = [
-        client.connect(ways[0]).await?,
-        client.connect(ways[1]).await?,
-        client.connect(ways[2]).await?,
+async fn measure_keep_alive(
+    client: &Client,
+    routes: [SocketAddr; ROUTES],
+) -> anyhow::Result<[f64; ROUTES]> {
+    let mut connections = [
+        client.connect(routes[0]).await?,
+        client.connect(routes[1]).await?,
+        client.connect(routes[2]).await?,
     ];
-    let mut took = [const { Vec::new() }; WAYS];
-    for turn in 0..KEPT {
-        for way in order(turn) {
-            let begun = Instant::now();
-            get(&mut lines[way]).await?;
-            took[way].push(begun.elapsed().as_secs_f64() * 1000.0);
+    let mut took = [const { Vec::new() }; ROUTES];
+    for iteration in 0..KEEP_ALIVE_REQUESTS {
+        for route in route_order(iteration) {
+            let started = Instant::now();
+            get(&mut connections[route]).await?;
+            took[route].push(started.elapsed().as_secs_f64() * 1000.0);
         }
     }
     Ok(took.map(p99))
 }
 
-async fn new(client: &Client, ways: [SocketAddr; WAYS]) -> anyhow::Result<[f64; WAYS]> {
-    let mut took = [const { Vec::new() }; WAYS];
-    for turn in 0..NEW {
-        for way in order(turn) {
-            let begun = Instant::now();
-            get(&mut client.connect(ways[way]).await?).await?;
-            took[way].push(begun.elapsed().as_secs_f64() * 1000.0);
+async fn measure_new_connections(
+    client: &Client,
+    routes: [SocketAddr; ROUTES],
+) -> anyhow::Result<[f64; ROUTES]> {
+    let mut took = [const { Vec::new() }; ROUTES];
+    for iteration in 0..NEW_CONNECTION_REQUESTS {
+        for route in route_order(iteration) {
+            let started = Instant::now();
+            get(&mut client.connect(routes[route]).await?).await?;
+            took[route].push(started.elapsed().as_secs_f64() * 1000.0);
         }
     }
     Ok(took.map(p99))
 }
 
 // Later requests benefit from warm caches, so each route follows each of the others equally often.
-fn order(turn: usize) -> [usize; WAYS] {
-    let mut ways = [0, 1, 2];
-    ways.rotate_left(turn % WAYS);
-    if (turn / WAYS) % 2 == 1 {
-        ways.reverse();
+fn route_order(iteration: usize) -> [usize; ROUTES] {
+    let mut routes = [0, 1, 2];
+    routes.rotate_left(iteration % ROUTES);
+    if (iteration / ROUTES) % 2 == 1 {
+        routes.reverse();
     }
-    ways
+    routes
 }
 
-async fn get(line: &mut Line) -> anyhow::Result<()> {
-    let (code, _) = line.get(WHAT).await?;
+async fn get(connection: &mut HttpConnection) -> anyhow::Result<()> {
+    let (code, _) = connection.get(REQUEST_PATH).await?;
     ensure!(code == 200, "unexpected HTTP status {code}");
     Ok(())
 }

@@ -1,7 +1,7 @@
 //! Compares the time from kernel start to the machine API with the boot time of the same image
 //! without the agent.
 
-use qemu_tests::{Machine, Server, Spec, Workshop};
+use qemu_tests::{Machine, Server, Spec, TestDir};
 
 use crate::guest::{WITHOUT_AGENT, unit};
 use crate::settings::Settings;
@@ -28,7 +28,7 @@ pub fn compare(settings: &Settings, table: &mut Table) -> anyhow::Result<()> {
         peer.push(boot(settings, "multi-user.target", WITHOUT_AGENT, None)?);
         // Use instruction-counted guest time, as the other variants do.
         let server = Server {
-            own_time: true,
+            instruction_clock: true,
             ..Server::default()
         };
         own.push(boot(settings, "machined.service", "", Some(server))?);
@@ -60,7 +60,7 @@ fn boot(
     append: &str,
     server: Option<Server>,
 ) -> anyhow::Result<f64> {
-    let shop = Workshop::new("bench-boot")?;
+    let shop = TestDir::new("bench-boot")?;
     let stamp = unit("bench-stamp.service", &STAMP.replace("AFTER", after));
     let spec = Spec {
         name: "boot".to_owned(),

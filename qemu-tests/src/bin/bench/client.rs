@@ -23,11 +23,11 @@ use tokio_rustls::client::TlsStream;
 pub struct Client(TlsConnector, &'static str);
 
 /// An open connection to a server.
-pub struct Line(TlsStream<TcpStream>);
+pub struct HttpConnection(TlsStream<TcpStream>);
 
 impl Client {
     /// Creates a client with the CA and credentials of a kubeconfig.
-    pub fn of_kubeconfig(path: &Path) -> anyhow::Result<Self> {
+    pub fn from_kubeconfig(path: &Path) -> anyhow::Result<Self> {
         let text = std::fs::read_to_string(path);
         let text = text.with_context(|| format!("read {}", path.display()))?;
         let value: Value = serde_saphyr::from_str(&text)?;
@@ -64,16 +64,16 @@ impl Client {
     }
 
     /// Opens a TLS connection.
-    pub async fn connect(&self, to: SocketAddr) -> anyhow::Result<Line> {
+    pub async fn connect(&self, to: SocketAddr) -> anyhow::Result<HttpConnection> {
         let stream = TcpStream::connect(to).await.context("connect")?;
         stream.set_nodelay(true)?;
         let name = ServerName::try_from(self.1)?;
         let stream = self.0.connect(name, stream).await.context("TLS")?;
-        Ok(Line(stream))
+        Ok(HttpConnection(stream))
     }
 
     /// Sends one GET request on a new connection. Any status other than 200 is an error.
-    pub async fn once(&self, to: SocketAddr, path: &str) -> anyhow::Result<()> {
+    pub async fn get_once(&self, to: SocketAddr, path: &str) -> anyhow::Result<()> {
         let mut line = self.connect(to).await?;
         let (code, _) = line.get(path).await?;
         ensure!(code == 200, "unexpected HTTP status {code}");
@@ -81,12 +81,12 @@ impl Client {
     }
 }
 
-impl Line {
+impl HttpConnection {
     /// Sends a GET request and returns the status code and body. The connection can be reused.
     pub async fn get(&mut self, path: &str) -> anyhow::Result<(u16, Vec<u8>)> {
         let head =
             format!("GET {path} HTTP/1.1\r\nHost: kubernetes\r\nAccept: application/json\r\n\r\n");
-        self.ask(head.as_bytes()).await
+        self.request(head.as_bytes()).await
     }
 
     /// Like [`Self::get`], but with any method and a JSON body, which may be empty.
@@ -101,7 +101,7 @@ impl Line {
             "{method} {path} HTTP/1.1\r\nHost: kubernetes\r\nContent-Type: application/json\r\n\
              Content-Length: {length}\r\n\r\n{body}"
         );
-        self.ask(head.as_bytes()).await
+        self.request(head.as_bytes()).await
     }
 
     /// Streams a response such as a watch, and passes each line to the callback until the callback
@@ -117,7 +117,7 @@ impl Line {
         self.0.flush().await.context("write")?;
         let mut bytes = Vec::with_capacity(65_536);
         loop {
-            self.more(&mut bytes).await?;
+            self.read_more(&mut bytes).await?;
             // Each event is one line, and so is each response header.
             while let Some(end) = bytes.iter().position(|byte| *byte == b'\n') {
                 let line: Vec<u8> = bytes.drain(..=end).collect();
@@ -128,15 +128,15 @@ impl Line {
         }
     }
 
-    async fn ask(&mut self, question: &[u8]) -> anyhow::Result<(u16, Vec<u8>)> {
-        self.0.write_all(question).await.context("write")?;
+    async fn request(&mut self, message: &[u8]) -> anyhow::Result<(u16, Vec<u8>)> {
+        self.0.write_all(message).await.context("write")?;
         self.0.flush().await.context("write")?;
         let mut bytes = Vec::with_capacity(4096);
         let end = loop {
             if let Some(end) = bytes.windows(4).position(|four| four == b"\r\n\r\n") {
                 break end;
             }
-            self.more(&mut bytes).await?;
+            self.read_more(&mut bytes).await?;
         };
         let mut body = bytes.split_off(end + 4);
         let head = String::from_utf8_lossy(&bytes).to_ascii_lowercase();
@@ -151,19 +151,19 @@ impl Line {
         if let Some(length) = field("content-length") {
             let length: usize = length.parse()?;
             while body.len() < length {
-                self.more(&mut body).await?;
+                self.read_more(&mut body).await?;
             }
         } else {
             // The body is chunked and ends with an empty chunk.
             while !body.ends_with(b"\r\n0\r\n\r\n") && body != b"0\r\n\r\n" {
-                self.more(&mut body).await?;
+                self.read_more(&mut body).await?;
             }
-            body = joined(&body)?;
+            body = decode_chunked(&body)?;
         }
         Ok((code, body))
     }
 
-    async fn more(&mut self, bytes: &mut Vec<u8>) -> anyhow::Result<()> {
+    async fn read_more(&mut self, bytes: &mut Vec<u8>) -> anyhow::Result<()> {
         let read = self.0.read_buf(bytes).await.context("read")?;
         ensure!(read > 0, "the server closed the connection");
         Ok(())
@@ -171,7 +171,7 @@ impl Line {
 }
 
 /// Decodes a body in chunked transfer encoding.
-fn joined(mut chunks: &[u8]) -> anyhow::Result<Vec<u8>> {
+fn decode_chunked(mut chunks: &[u8]) -> anyhow::Result<Vec<u8>> {
     let mut body = Vec::with_capacity(chunks.len());
     loop {
         let end = chunks.windows(2).position(|two| two == b"\r\n");
@@ -189,8 +189,8 @@ fn joined(mut chunks: &[u8]) -> anyhow::Result<Vec<u8>> {
 #[cfg(test)]
 mod tests {
     #[test]
-    fn chunks_are_one_body() {
-        let joined = |chunks: &str| super::joined(chunks.as_bytes());
+    fn decodes_chunked_body_and_rejects_truncated_chunk() {
+        let joined = |chunks: &str| super::decode_chunked(chunks.as_bytes());
         assert_eq!(joined("0\r\n\r\n").unwrap(), b"");
         assert_eq!(
             joined("3\r\na\r\n\r\nA\r\n0123456789\r\n0\r\n\r\n").unwrap(),

@@ -6,9 +6,9 @@ use std::time::Instant;
 use anyhow::Context;
 
 /// A measurement in progress.
-pub struct Begun {
+pub struct Stopwatch {
     at: Instant,
-    spent: [f64; 2],
+    cpu_ticks: [f64; 2],
 }
 
 /// The elapsed time and CPU usage of a finished measurement.
@@ -17,44 +17,44 @@ pub struct Effort {
     /// Wall-clock time.
     pub seconds: f64,
     /// CPU seconds used by all processes on this host.
-    pub processor: f64,
+    pub cpu_seconds: f64,
     /// The fraction of the host's total CPU capacity that was used.
     pub busy: f64,
 }
 
-impl Begun {
+impl Stopwatch {
     /// Starts a measurement.
-    pub fn now() -> anyhow::Result<Self> {
+    pub fn start() -> anyhow::Result<Self> {
         Ok(Self {
             at: Instant::now(),
-            spent: spent()?,
+            cpu_ticks: read_cpu_ticks()?,
         })
     }
 
     /// Returns the time and CPU usage since the start.
-    pub fn until_now(&self) -> anyhow::Result<Effort> {
+    pub fn elapsed(&self) -> anyhow::Result<Effort> {
         let seconds = self.at.elapsed().as_secs_f64();
-        let [used, all] = spent()?;
-        let busy = (used - self.spent[0]) / (all - self.spent[1]);
+        let [used, all] = read_cpu_ticks()?;
+        let busy = (used - self.cpu_ticks[0]) / (all - self.cpu_ticks[1]);
         #[expect(clippy::cast_precision_loss, reason = "the CPU count is small")]
         let processors = std::thread::available_parallelism()?.get() as f64;
         Ok(Effort {
             seconds,
-            processor: busy * processors * seconds,
+            cpu_seconds: busy * processors * seconds,
             busy,
         })
     }
 }
 
 /// Returns the busy ticks and the total ticks of all CPUs since the host booted.
-fn spent() -> anyhow::Result<[f64; 2]> {
+fn read_cpu_ticks() -> anyhow::Result<[f64; 2]> {
     let text = std::fs::read_to_string("/proc/stat").context("read /proc/stat")?;
-    read(&text).context("cannot parse the CPU line of /proc/stat")
+    parse_cpu_ticks(&text).context("cannot parse the CPU line of /proc/stat")
 }
 
 // The columns are user, nice, system, idle, iowait, irq, softirq and steal. Guest time is included
 // in user time (proc_stat(5)).
-fn read(text: &str) -> Option<[f64; 2]> {
+fn parse_cpu_ticks(text: &str) -> Option<[f64; 2]> {
     let line = text.lines().next()?.strip_prefix("cpu ")?;
     let each: Option<Vec<f64>> = line
         .split_whitespace()
@@ -70,10 +70,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_idles_is_not_used() {
+    fn busy_cpu_ticks_exclude_idle_and_iowait() {
         let text = "cpu  100 20 30 400 50 6 7 8 90 0\ncpu0 1 2 3 4 5 6 7 8 9 0\n";
-        assert_eq!(read(text), Some([171.0, 621.0]));
-        assert_eq!(read("cpu  1 2 3\n"), None);
-        assert!(spent().unwrap()[0] <= spent().unwrap()[1]);
+        assert_eq!(parse_cpu_ticks(text), Some([171.0, 621.0]));
+        assert_eq!(parse_cpu_ticks("cpu  1 2 3\n"), None);
+        assert!(read_cpu_ticks().unwrap()[0] <= read_cpu_ticks().unwrap()[1]);
     }
 }

@@ -10,7 +10,7 @@ use qemu_tests::netns::{Cluster, VIRTUAL_IP};
 
 use crate::client::Client;
 use crate::guide;
-use crate::load::{Load, Seen};
+use crate::load::{Load, LoadStats};
 use crate::settings::Settings;
 use crate::table::Table;
 
@@ -18,7 +18,7 @@ const ALL: [&str; 3] = ["cp1", "cp2", "cp3"];
 
 /// The pause between faults, long enough for the health checks of both setups to find all API
 /// servers again.
-const CALM: Duration = Duration::from_secs(10);
+const RECOVERY_PAUSE: Duration = Duration::from_secs(10);
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Side {
@@ -43,33 +43,33 @@ const FAULTS: [(Fault, &str); 4] = [
 
 /// Injects each fault into each setup the configured number of times.
 pub fn compare(settings: &Settings, table: &mut Table) -> anyhow::Result<()> {
-    let mut cluster = Cluster::sharing("bench-endpoint", &settings.double, &ALL)?;
+    let mut cluster = Cluster::with_virtual_ip("bench-endpoint", &settings.double, &ALL)?;
     // The machines' firewall blocks every port that machined does not need.
-    cluster.admit("guide", guide::PORT)?;
+    cluster.open_port("guide", guide::PORT)?;
     cluster.power_on(&ALL)?;
     cluster.enrol(&ALL)?;
     cluster.bootstrap("cp1", 180)?;
     for name in ALL {
         guide::start(&mut cluster, name, &ALL)?;
     }
-    let client = Client::of_kubeconfig(&cluster.home().join("kubeconfig"))?;
-    let mut found: [[Vec<Seen>; 2]; 4] = Default::default();
+    let client = Client::from_kubeconfig(&cluster.home().join("kubeconfig"))?;
+    let mut results: [[Vec<LoadStats>; 2]; 4] = Default::default();
     let mut outcome = Ok(());
     'all: for round in 1..=settings.faults {
         for (place, (fault, name)) in FAULTS.into_iter().enumerate() {
             for (column, side) in [Side::Ours, Side::Guide].into_iter().enumerate() {
-                match suffer(&mut cluster, &client, fault, side) {
-                    Ok(seen) => {
-                        let whose = if side == Side::Ours {
+                match inject_fault(&mut cluster, &client, fault, side) {
+                    Ok(stats) => {
+                        let setup = if side == Side::Ours {
                             "ours"
                         } else {
                             "kubeadm HA guide"
                         };
                         eprintln!(
-                            "bench: round {round}: {name}: {whose}: {:.2} s without a response, {} of {} requests failed",
-                            seen.gap, seen.failed, seen.asked
+                            "bench: round {round}: {name}: {setup}: {:.2} s without a response, {} of {} requests failed",
+                            stats.gap, stats.failed, stats.sent
                         );
-                        found[place][column].push(seen);
+                        results[place][column].push(stats);
                     }
                     Err(error) => {
                         outcome = Err(error.context(format!("round {round}: {name}")));
@@ -79,92 +79,95 @@ pub fn compare(settings: &Settings, table: &mut Table) -> anyhow::Result<()> {
             }
         }
     }
-    rows(&found, table);
+    add_rows(&results, table);
     outcome?;
     cluster.done();
     Ok(())
 }
 
-fn rows(found: &[[Vec<Seen>; 2]; 4], table: &mut Table) {
-    let each = |place: usize, of: fn(&Seen) -> f64| {
-        [0, 1].map(|side| found[place][side].iter().map(of).collect::<Vec<_>>())
+fn add_rows(results: &[[Vec<LoadStats>; 2]; 4], table: &mut Table) {
+    let each = |place: usize, of: fn(&LoadStats) -> f64| {
+        [0, 1].map(|side| results[place][side].iter().map(of).collect::<Vec<_>>())
     };
     for (place, (fault, name)) in FAULTS.into_iter().enumerate() {
-        let [ours, peer] = each(place, |seen| seen.gap);
-        let [failed, peers_failed] = each(place, failed);
+        let [ours, peer] = each(place, |stats| stats.gap);
+        let [failed, peers_failed] = each(place, failed_requests);
         if matches!(fault, Fault::Reboot) {
             let figure = format!("endpoint, {name}: requests failed");
-            table.worst(&figure, "", &failed, &peers_failed, 0.0);
-            table.beside(&format!("endpoint, {name}: gap"), "s", &ours, &peer);
+            table.compare_worst(&figure, "", &failed, &peers_failed, 0.0);
+            table.compare_without_target(&format!("endpoint, {name}: gap"), "s", &ours, &peer);
         } else {
-            table.worst(&format!("endpoint, {name}: gap"), "s", &ours, &peer, 1.0);
+            table.compare_worst(&format!("endpoint, {name}: gap"), "s", &ours, &peer, 1.0);
             let figure = format!("endpoint, {name}: requests failed");
-            table.beside(&figure, "", &failed, &peers_failed);
+            table.compare_without_target(&figure, "", &failed, &peers_failed);
         }
     }
 }
 
-#[expect(clippy::cast_precision_loss, reason = "the count is at most a few thousand")]
-fn failed(seen: &Seen) -> f64 {
-    seen.failed as f64
+#[expect(
+    clippy::cast_precision_loss,
+    reason = "the count is at most a few thousand"
+)]
+fn failed_requests(stats: &LoadStats) -> f64 {
+    stats.failed as f64
 }
 
 /// Injects a fault into the machine that holds the setup's address, measures the effect, and
 /// restores the machine.
-fn suffer(
+fn inject_fault(
     cluster: &mut Cluster,
     client: &Client,
     fault: Fault,
     side: Side,
-) -> anyhow::Result<Seen> {
-    let holder = calm(cluster, side)?;
-    let (address, port) = at(side);
+) -> anyhow::Result<LoadStats> {
+    let holder = wait_for_holder(cluster, side)?;
+    let (address, port) = address_of(side);
     let to = SocketAddr::new(address.parse()?, port);
     // Requests time out after one second, except during a planned reboot, when they may take
     // longer.
-    let patience = match fault {
+    let timeout_seconds = match fault {
         Fault::Reboot => 5,
         _ => 1,
     };
-    let load = Load::begin(client, to, Duration::from_secs(patience));
+    let load = Load::start(client, to, Duration::from_secs(timeout_seconds));
     let window = |seconds| std::thread::sleep(Duration::from_secs(seconds));
     window(2);
-    let seen = match fault {
+    let stats = match fault {
         Fault::PowerCut => {
             cluster.cut_power(&holder)?;
             window(15);
-            let seen = load.end()?;
+            let stats = load.finish()?;
             cluster.power_on(&[&holder])?;
             guide::start(cluster, &holder, &ALL)?;
-            seen
+            stats
         }
         Fault::Killed => {
             cluster.node(&holder)?.kill("kube-apiserver")?;
             window(15);
-            load.end()?
+            load.finish()?
         }
         Fault::Frozen => {
             cluster.node(&holder)?.freeze("kube-apiserver")?;
             window(40);
-            let seen = load.end()?;
+            let stats = load.finish()?;
             cluster.node(&holder)?.thaw("kube-apiserver")?;
-            seen
+            stats
         }
         Fault::Reboot => {
-            let node = cluster.at(&holder)?;
+            let node = cluster.node_argument(&holder)?;
             let words = ["reboot", "-n", &node, "--drain-timeout", "20s"];
             cluster.machinectl(&words, 60)?;
-            cluster.rebooted(&holder, 180)?;
+            cluster.complete_reboot(&holder, 180)?;
             guide::start(cluster, &holder, &ALL)?;
-            cluster.until_together(&ALL, 300)?;
-            window(CALM.as_secs());
-            load.end()?
+            cluster.until_joined(&ALL, 300)?;
+            window(RECOVERY_PAUSE.as_secs());
+            load.finish()?
         }
     };
-    Ok(seen)
+    Ok(stats)
 }
 
-fn at(side: Side) -> (&'static str, u16) {
+fn address_of(side: Side) -> (&'static str, u16) {
     match side {
         Side::Ours => (VIRTUAL_IP, 6443),
         Side::Guide => (guide::ADDRESS, guide::PORT),
@@ -173,19 +176,23 @@ fn at(side: Side) -> (&'static str, u16) {
 
 /// Waits until the cluster is healthy again, and returns the machine that holds the setup's
 /// address.
-fn calm(cluster: &mut Cluster, side: Side) -> anyhow::Result<String> {
-    cluster.until_together(&ALL, 300)?;
+fn wait_for_holder(cluster: &mut Cluster, side: Side) -> anyhow::Result<String> {
+    cluster.until_joined(&ALL, 300)?;
     for name in ALL {
-        let node = cluster.at(name)?;
+        let node = cluster.node_argument(name)?;
         let settled = ["status", "-n", &node, "--wait", "--timeout", "10h"];
         cluster.machinectl(&settled, 180)?;
     }
-    std::thread::sleep(CALM);
+    std::thread::sleep(RECOVERY_PAUSE);
     let mut holder = String::new();
     cluster.until(60, "one machine to hold each address", |cluster, _| {
         for of in [Side::Ours, Side::Guide] {
-            let holders = cluster.holders_of(at(of).0)?;
-            ensure!(holders.len() == 1, "{} is held by {holders:?}", at(of).0);
+            let holders = cluster.holders_of(address_of(of).0)?;
+            ensure!(
+                holders.len() == 1,
+                "{} is held by {holders:?}",
+                address_of(of).0
+            );
             if of == side {
                 holder.clone_from(&holders[0]);
             }

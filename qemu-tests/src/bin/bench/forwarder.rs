@@ -11,7 +11,7 @@ use tokio::sync::oneshot;
 /// A running forwarder, which stops when it is dropped.
 pub struct Forwarder {
     /// The listening address.
-    pub at: SocketAddr,
+    pub address: SocketAddr,
     _stop: oneshot::Sender<()>,
 }
 
@@ -32,7 +32,10 @@ pub fn start(to: SocketAddr) -> anyhow::Result<Forwarder> {
             }
         });
     });
-    Ok(Forwarder { at, _stop: stop })
+    Ok(Forwarder {
+        address: at,
+        _stop: stop,
+    })
 }
 
 async fn serve(listener: std::net::TcpListener, to: SocketAddr) -> std::io::Result<()> {

@@ -13,7 +13,7 @@ use qemu_tests::{Deadline, Machine};
 use crate::vitals;
 
 /// How often the guest's reported uptime is read.
-const CADENCE: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// A systemd unit that is passed to a machine as a credential and started by the kernel argument in
 /// `append`.
@@ -43,26 +43,26 @@ pub const WITHOUT_AGENT: &str = "systemd.mask=machined.service";
 /// how busy the host is.
 pub fn node_ready(machine: &Machine, kubeconfig: &Path, log: &Path) -> anyhow::Result<()> {
     let deadline = Deadline::new(600, "node cp1 to be Ready");
-    let mut told = Instant::now();
+    let mut last_logged = Instant::now();
     loop {
-        let Err(why) = watched(machine, kubeconfig, &deadline)? else {
+        let Err(why) = watch_until_ready(machine, kubeconfig, &deadline)? else {
             return Ok(());
         };
-        if told.elapsed() > Duration::from_secs(30) {
+        if last_logged.elapsed() > Duration::from_secs(30) {
             eprintln!("bench: waiting for node cp1 to be Ready: {why}");
-            told = Instant::now();
+            last_logged = Instant::now();
         }
-        let asked = vitals::now(log)?;
-        while vitals::now(log)? < asked + 1.0 {
+        let last_attempt = vitals::uptime(log)?;
+        while vitals::uptime(log)? < last_attempt + 1.0 {
             deadline.left()?;
-            std::thread::sleep(CADENCE);
+            std::thread::sleep(POLL_INTERVAL);
         }
     }
 }
 
 /// Runs one watch until the node is Ready. If the watch ends first, the inner error gives the
 /// reason.
-fn watched(
+fn watch_until_ready(
     machine: &Machine,
     kubeconfig: &Path,
     deadline: &Deadline,
@@ -77,10 +77,13 @@ fn watched(
         .stderr(Stdio::piped())
         .spawn()
         .context("start kubectl")?;
-    let said = kubectl.stdout.take().context("kubectl's stdout is not piped")?;
+    let stdout = kubectl
+        .stdout
+        .take()
+        .context("kubectl's stdout is not piped")?;
     let (send, lines) = mpsc::channel();
     std::thread::spawn(move || {
-        let lines = BufReader::new(said).lines().map_while(Result::ok);
+        let lines = BufReader::new(stdout).lines().map_while(Result::ok);
         lines
             .take_while(|line| send.send(line.clone()).is_ok())
             .count()
@@ -119,7 +122,7 @@ mod tests {
     use super::is_ready;
 
     #[test]
-    fn only_the_ready_condition_counts() {
+    fn node_is_ready_only_if_ready_condition_is_true() {
         let other = r#"{"type":"DiskPressure","status":"False"},"#;
         let node =
             |status: &str| format!(r#"[{other}{{ "type": "Ready", "status": "{status}" }}]"#);

@@ -37,8 +37,8 @@ pub fn start(cluster: &mut Cluster, name: &str, all: &[&str]) -> anyhow::Result<
     let check = folder.join("check_apiserver.sh");
     put(&check, &script())?;
     std::fs::set_permissions(&check, PermissionsExt::from_mode(0o755))?;
-    node.run_beside(&format!("/usr/sbin/haproxy -db -f {FOLDER}/haproxy.cfg"))?;
-    node.run_beside(&format!(
+    node.spawn_process(&format!("/usr/sbin/haproxy -db -f {FOLDER}/haproxy.cfg"))?;
+    node.spawn_process(&format!(
         "/usr/sbin/keepalived --dont-fork --vrrp --log-console --use-file={FOLDER}/keepalived.conf \
          --pid=/run/guide/keepalived.pid --vrrp_pid=/run/guide/vrrp.pid"
     ))

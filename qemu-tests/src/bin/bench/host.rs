@@ -5,22 +5,22 @@ use std::path::Path;
 use std::time::Instant;
 
 use anyhow::{Context, ensure};
-use qemu_tests::{Workshop, run};
+use qemu_tests::{TestDir, run};
 
 use crate::settings::Settings;
 use crate::table::Table;
 
 /// The number of runs. It is odd so that the median is a measured value.
-const TIMES: usize = 5;
+const RUNS: usize = 5;
 
 /// Compares generating a cluster's secrets and 100 node configs with kubeadm generating one node's
 /// certificates.
 pub fn secrets(settings: &Settings, table: &mut Table) -> anyhow::Result<()> {
-    let shop = Workshop::new("bench-secrets")?;
+    let shop = TestDir::new("bench-secrets")?;
     let workers: Vec<_> = (1..=97).map(|n| format!("w{n}")).collect();
     let workers = workers.join(",");
     let (mut ours, mut peer) = (Vec::new(), Vec::new());
-    for time in 1..=TIMES {
+    for time in 1..=RUNS {
         let at = |name: &str| {
             shop.path()
                 .join(format!("{name}-{time}"))
@@ -42,7 +42,10 @@ pub fn secrets(settings: &Settings, table: &mut Table) -> anyhow::Result<()> {
             + timed(&settings.machinectl, &make_configs)?;
         ours.push(both);
         let written = std::fs::read_dir(&configs)?.count();
-        ensure!(written >= 100, "expected configs for 100 nodes in {configs}, but found {written} files");
+        ensure!(
+            written >= 100,
+            "expected configs for 100 nodes in {configs}, but found {written} files"
+        );
 
         let kubeadm = settings.kubernetes.join("kubeadm");
         let mut certs = vec!["init", "phase", "certs", "all", "--cert-dir", &pki];
@@ -60,14 +63,14 @@ pub fn secrets(settings: &Settings, table: &mut Table) -> anyhow::Result<()> {
 
 fn timed(program: &Path, args: &[&str]) -> anyhow::Result<f64> {
     let start = Instant::now();
-    let ran = run(program, args, &[], 60)?;
+    let output = run(program, args, &[], 60)?;
     let took = start.elapsed().as_secs_f64();
     ensure!(
-        ran.code == 0,
+        output.code == 0,
         "{} {} failed: {}",
         program.display(),
         args.join(" "),
-        ran.stderr
+        output.stderr
     );
     Ok(took)
 }
@@ -78,9 +81,9 @@ pub fn binaries(settings: &Settings, table: &mut Table) -> anyhow::Result<()> {
         ("machined", &settings.machined),
         ("machinectl", &settings.machinectl),
     ] {
-        let size =
-            std::fs::metadata(path).with_context(|| format!("read the size of {}", path.display()))?;
-        table.bound(
+        let size = std::fs::metadata(path)
+            .with_context(|| format!("read the size of {}", path.display()))?;
+        table.check_limit(
             &format!("{name}: size, stripped"),
             "MB",
             megabytes(size.len()),
@@ -95,16 +98,16 @@ pub fn image(settings: &Settings, table: &mut Table) -> anyhow::Result<()> {
     let script = settings.scripts.join("size.sh");
     let folder = settings.image_folder()?.display().to_string();
     eprintln!("bench: compressing the image with zstd -19, which takes several minutes");
-    let ran = run(&script, &[&folder], &[], 900)?;
+    let output = run(&script, &[&folder], &[], 900)?;
     ensure!(
-        ran.code == 0,
+        output.code == 0,
         "measuring the image's size failed: {}",
-        ran.stderr
+        output.stderr
     );
-    let mut lines = ran.stdout.lines();
+    let mut lines = output.stdout.lines();
     let bytes = lines.next().and_then(|line| line.trim().parse().ok());
-    let bytes: u64 = bytes.with_context(|| format!("no size in {:?}", ran.stdout))?;
-    table.bound(
+    let bytes: u64 = bytes.with_context(|| format!("no size in {:?}", output.stdout))?;
+    table.check_limit(
         "image with all components, zstd -19 --long",
         "MB",
         megabytes(bytes),

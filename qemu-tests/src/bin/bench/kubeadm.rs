@@ -9,10 +9,10 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::ensure;
-use qemu_tests::netns::{Bare, ENDPOINT, Net, Node};
+use qemu_tests::netns::{AgentlessCluster, ENDPOINT, Net, Node};
 use qemu_tests::{Deadline, put, run_quietly};
 
-use crate::effort::{Begun, Effort};
+use crate::effort::{Effort, Stopwatch};
 use crate::join::ALL;
 use crate::settings::Settings;
 
@@ -59,14 +59,14 @@ pub fn round(settings: &Settings) -> anyhow::Result<Effort> {
 }
 
 /// Like [`round`], but also returns the running machines.
-pub fn cluster(settings: &Settings) -> anyhow::Result<(Bare, Effort)> {
-    let bare = Bare::new("bench-kubeadm", &settings.double, &ALL)?;
+pub fn cluster(settings: &Settings) -> anyhow::Result<(AgentlessCluster, Effort)> {
+    let bare = AgentlessCluster::new("bench-kubeadm", &settings.double, &ALL)?;
     // Keep the runtime sockets open: the kubelets block on them while they request certificates.
     let mut runtimes = Vec::new();
     for node in &bare.nodes {
         runtimes.push(prepare(node)?);
     }
-    let begun = Begun::now()?;
+    let stopwatch = Stopwatch::start()?;
     for (index, node) in bare.nodes.iter().enumerate() {
         let kubeadm = match index {
             0 => {
@@ -75,23 +75,20 @@ pub fn cluster(settings: &Settings) -> anyhow::Result<(Bare, Effort)> {
             }
             _ => "join --config /stand-in/kubeadm.yaml --ignore-preflight-errors=all",
         };
-        let words = "env -i PATH=/stand-in:/opt/kubernetes:/usr/sbin:/usr/bin HOME=/tmp kubeadm";
-        let words: Vec<_> = words.split(' ').chain(kubeadm.split_whitespace()).collect();
-        let ran = bare.run(node, &words, 300)?;
+        let args = "env -i PATH=/stand-in:/opt/kubernetes:/usr/sbin:/usr/bin HOME=/tmp kubeadm";
+        let args: Vec<_> = args.split(' ').chain(kubeadm.split_whitespace()).collect();
+        let output = bare.run(node, &args, 300)?;
         ensure!(
-            ran.code == 0,
+            output.code == 0,
             "kubeadm on {} failed: {}",
             node.name,
-            ran.stderr
+            output.stderr
         );
-        let took = begun.until_now()?.seconds;
-        eprintln!(
-            "bench: kubeadm finished on {} after {took:.1} s",
-            node.name
-        );
+        let took = stopwatch.elapsed()?.seconds;
+        eprintln!("bench: kubeadm finished on {} after {took:.1} s", node.name);
     }
     until_ready(&bare)?;
-    let took = begun.until_now()?;
+    let took = stopwatch.elapsed()?;
     Ok((bare, took))
 }
 
@@ -109,7 +106,7 @@ fn prepare(node: &Node) -> anyhow::Result<UnixListener> {
     }
     let first = node.name == ALL[0];
     put(&stand_in.join("kubeadm.yaml"), &config(node, first))?;
-    put(&stand_in.join("etcd.yaml"), &mirror(node))?;
+    put(&stand_in.join("etcd.yaml"), &etcd_mirror_pod(node))?;
     // Provide a CNI config up front. machined installs its own during the measured time.
     put(&folder("/etc/cni/net.d")?.join("10-bench.conflist"), "{}\n")?;
     folder("/run/containerd")?;
@@ -158,7 +155,7 @@ controlPlane:
     )
 }
 
-fn mirror(node: &Node) -> String {
+fn etcd_mirror_pod(node: &Node) -> String {
     let Node { name, address, .. } = node;
     format!(
         "apiVersion: v1
@@ -178,11 +175,11 @@ spec:
     )
 }
 
-fn until_ready(bare: &Bare) -> anyhow::Result<()> {
+fn until_ready(bare: &AgentlessCluster) -> anyhow::Result<()> {
     let deadline = Deadline::new(180, "kubeadm's nodes to be Ready");
     let kubeconfig = bare.nodes[0].path("/etc/kubernetes/admin.conf")?;
-    let [nsenter, seat] = Net::seat();
-    let words = [
+    let [nsenter, seat] = Net::operator_prefix();
+    let args = [
         &seat,
         "kubectl",
         "get",
@@ -192,8 +189,11 @@ fn until_ready(bare: &Bare) -> anyhow::Result<()> {
     ];
     let env = [("KUBECONFIG", kubeconfig.as_path())];
     loop {
-        let ran = run_quietly(Path::new(&nsenter), &words, &env, &deadline)?;
-        let ready = ran.stdout.split_whitespace().filter(|word| *word == "True");
+        let output = run_quietly(Path::new(&nsenter), &args, &env, &deadline)?;
+        let ready = output
+            .stdout
+            .split_whitespace()
+            .filter(|word| *word == "True");
         if ready.count() == ALL.len() {
             return Ok(());
         }

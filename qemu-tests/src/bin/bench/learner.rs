@@ -10,7 +10,7 @@ use qemu_tests::Deadline;
 use qemu_tests::netns::{Cluster, Net};
 use serde_json::Value;
 
-use crate::client::{Client, Line};
+use crate::client::{Client, HttpConnection};
 use crate::inside;
 use crate::settings::Settings;
 use crate::table::Table;
@@ -19,8 +19,8 @@ const ALL: [&str; 3] = ["cp1", "cp2", "cp3"];
 const PKI: &str = "/etc/kubernetes/pki/etcd";
 
 /// The pause between status requests.
-const AGAIN: Duration = Duration::from_millis(20);
-const PATIENCE: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// In each round, two machines join the cluster one after the other.
 pub fn measure(settings: &Settings, table: &mut Table) -> anyhow::Result<()> {
@@ -30,31 +30,28 @@ pub fn measure(settings: &Settings, table: &mut Table) -> anyhow::Result<()> {
         cluster.power_on(&ALL)?;
         cluster.enrol(&ALL[..1])?;
         cluster.bootstrap("cp1", 180)?;
-        cluster.until_together(&ALL[..1], 180)?;
+        cluster.until_joined(&ALL[..1], 180)?;
         let client = client(&mut cluster)?;
-        let leader = member(&mut cluster, "cp1")?;
+        let leader = member_address(&mut cluster, "cp1")?;
         for (joined, name) in ALL.into_iter().enumerate().skip(1) {
-            let learner = member(&mut cluster, name)?;
+            let learner = member_address(&mut cluster, name)?;
             cluster.enrol(&[name])?;
-            let took = inside::run(Net::sit, || watch(&client, leader, learner))?;
+            let took = inside::run(Net::enter_operator_namespace, || {
+                time_promotion(&client, leader, learner)
+            })?;
             eprintln!("bench: round {round}: {name} became a voter {took:.2} s after it caught up");
             waited.push(took);
-            cluster.until_together(&ALL[..=joined], 180)?;
+            cluster.until_joined(&ALL[..=joined], 180)?;
         }
         cluster.done();
     }
     let worst = waited.iter().copied().fold(f64::NAN, f64::max);
-    table.bound(
-        "caught-up learner to voter: maximum",
-        "s",
-        worst,
-        2.0,
-    );
+    table.check_limit("caught-up learner to voter: maximum", "s", worst, 2.0);
     table.note(format!("learner to voter: each run: {waited:.2?}"));
     Ok(())
 }
 
-fn member(cluster: &mut Cluster, name: &str) -> anyhow::Result<SocketAddr> {
+fn member_address(cluster: &mut Cluster, name: &str) -> anyhow::Result<SocketAddr> {
     Ok(SocketAddr::new(cluster.node(name)?.address.parse()?, 2379))
 }
 
@@ -74,13 +71,17 @@ fn client(cluster: &mut Cluster) -> anyhow::Result<Client> {
 
 /// Returns the seconds between the first status that shows the learner caught up and the first that
 /// shows it as a voter.
-async fn watch(client: &Client, leader: SocketAddr, learner: SocketAddr) -> anyhow::Result<f64> {
+async fn time_promotion(
+    client: &Client,
+    leader: SocketAddr,
+    learner: SocketAddr,
+) -> anyhow::Result<f64> {
     let deadline = Deadline::new(180, "a learner to become a voter");
     let (mut to_leader, mut to_learner) = (None, None);
     let mut caught_up = None;
     loop {
         deadline.left()?;
-        tokio::time::sleep(AGAIN).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
         // The learner does not respond until its etcd has started.
         let Some(own) = status(client, learner, &mut to_learner).await else {
             continue;
@@ -105,23 +106,34 @@ struct Status {
     learner: bool,
 }
 
-async fn status(client: &Client, at: SocketAddr, line: &mut Option<Line>) -> Option<Status> {
-    let asked = tokio::time::timeout(PATIENCE, ask(client, at, line)).await;
-    match asked {
+async fn status(
+    client: &Client,
+    address: SocketAddr,
+    connection: &mut Option<HttpConnection>,
+) -> Option<Status> {
+    let response =
+        tokio::time::timeout(REQUEST_TIMEOUT, request_status(client, address, connection)).await;
+    match response {
         Ok(Ok(status)) => Some(status),
         _ => {
-            *line = None;
+            *connection = None;
             None
         }
     }
 }
 
-async fn ask(client: &Client, at: SocketAddr, line: &mut Option<Line>) -> anyhow::Result<Status> {
-    let line = match line {
-        Some(line) => line,
-        None => line.insert(client.connect(at).await?),
+async fn request_status(
+    client: &Client,
+    address: SocketAddr,
+    connection: &mut Option<HttpConnection>,
+) -> anyhow::Result<Status> {
+    let connection = match connection {
+        Some(connection) => connection,
+        None => connection.insert(client.connect(address).await?),
     };
-    let (code, body) = line.send("POST", "/v3/maintenance/status", "{}").await?;
+    let (code, body) = connection
+        .send("POST", "/v3/maintenance/status", "{}")
+        .await?;
     ensure!(code == 200, "unexpected HTTP status {code}");
     let value: Value = serde_json::from_slice(&body)?;
     let index = value["raftIndex"]

@@ -16,21 +16,21 @@ use tokio::task::JoinSet;
 use crate::client::Client;
 
 /// The time between requests.
-const EACH: Duration = Duration::from_millis(50);
+const REQUEST_INTERVAL: Duration = Duration::from_millis(50);
 
 /// A path that makes the API server read from etcd.
-const WHAT: &str = "/api/v1/namespaces/default";
+const REQUEST_PATH: &str = "/api/v1/namespaces/default";
 
 /// A running load generator in the operator's network namespace.
 pub struct Load {
-    over: Arc<AtomicBool>,
-    thread: JoinHandle<anyhow::Result<Seen>>,
+    stop: Arc<AtomicBool>,
+    thread: JoinHandle<anyhow::Result<LoadStats>>,
 }
 
 /// The outcome of all requests.
-pub struct Seen {
+pub struct LoadStats {
     /// The number of requests sent.
-    pub asked: usize,
+    pub sent: usize,
     /// The number of requests that failed or timed out.
     pub failed: usize,
     /// The longest time without a successful response, in seconds.
@@ -39,74 +39,86 @@ pub struct Seen {
 
 impl Load {
     /// Starts sending requests, each with the given timeout.
-    pub fn begin(client: &Client, to: SocketAddr, patience: Duration) -> Self {
-        let over = Arc::<AtomicBool>::default();
-        let (told, client) = (Arc::clone(&over), client.clone());
+    pub fn start(client: &Client, to: SocketAddr, timeout: Duration) -> Self {
+        let stop = Arc::<AtomicBool>::default();
+        let (stop_flag, client) = (Arc::clone(&stop), client.clone());
         let thread = std::thread::spawn(move || {
-            Net::sit()?;
+            Net::enter_operator_namespace()?;
             let runtime = tokio::runtime::Builder::new_current_thread();
             let runtime = { runtime }.enable_all().build()?;
-            Ok(runtime.block_on(ask(client, to, patience, &told)))
+            Ok(runtime.block_on(send_requests(client, to, timeout, &stop_flag)))
         });
-        Self { over, thread }
+        Self { stop, thread }
     }
 
     /// Stops sending requests and returns the statistics.
-    pub fn end(self) -> anyhow::Result<Seen> {
-        self.over.store(true, Ordering::Relaxed);
-        self.thread.join().ok().context("the load generator panicked")?
+    pub fn finish(self) -> anyhow::Result<LoadStats> {
+        self.stop.store(true, Ordering::Relaxed);
+        self.thread
+            .join()
+            .ok()
+            .context("the load generator panicked")?
     }
 }
 
-async fn ask(client: Client, to: SocketAddr, patience: Duration, over: &AtomicBool) -> Seen {
-    let begun = Instant::now();
-    let mut turn = tokio::time::interval(EACH);
-    let (mut asked, mut answers, mut whys) = (0, vec![begun], BTreeMap::new());
+async fn send_requests(
+    client: Client,
+    to: SocketAddr,
+    timeout: Duration,
+    stop: &AtomicBool,
+) -> LoadStats {
+    let started = Instant::now();
+    let mut ticker = tokio::time::interval(REQUEST_INTERVAL);
+    let (mut asked, mut responses, mut errors) = (0, vec![started], BTreeMap::new());
     let mut running = JoinSet::new();
-    while !over.load(Ordering::Relaxed) {
-        turn.tick().await;
+    while !stop.load(Ordering::Relaxed) {
+        ticker.tick().await;
         asked += 1;
         let client = client.clone();
         running.spawn(async move {
-            let asked = tokio::time::timeout(patience, client.once(to, WHAT)).await;
+            let asked = tokio::time::timeout(timeout, client.get_once(to, REQUEST_PATH)).await;
             let outcome = asked.unwrap_or_else(|_| Err(anyhow::anyhow!("the request timed out")));
             (Instant::now(), outcome)
         });
         while let Some(ended) = running.try_join_next() {
-            count(ended.ok(), &mut answers, &mut whys);
+            record_outcome(ended.ok(), &mut responses, &mut errors);
         }
     }
     // The last requests complete after the end, and that time must not count as a gap.
     let end = Instant::now();
     while let Some(ended) = running.join_next().await {
-        count(ended.ok(), &mut answers, &mut whys);
+        record_outcome(ended.ok(), &mut responses, &mut errors);
     }
-    let gap = longest_gap(answers, end).as_secs_f64();
-    let failed = whys.values().sum();
-    for (why, times) in &whys {
+    let gap = longest_gap(responses, end).as_secs_f64();
+    let failed = errors.values().sum();
+    for (why, times) in &errors {
         eprintln!("bench: {times} requests failed with: {why}");
     }
-    Seen { asked, failed, gap }
+    LoadStats {
+        sent: asked,
+        failed,
+        gap,
+    }
 }
 
 /// Returns the longest time between two responses, or between the last response and `end`.
-fn longest_gap(mut answers: Vec<Instant>, end: Instant) -> Duration {
-    answers.retain(|at| *at <= end);
-    answers.push(end);
-    answers.sort();
-    let gaps = answers.windows(2).map(|pair| pair[1] - pair[0]);
+fn longest_gap(mut responses: Vec<Instant>, end: Instant) -> Duration {
+    responses.retain(|at| *at <= end);
+    responses.push(end);
+    responses.sort();
+    let gaps = responses.windows(2).map(|pair| pair[1] - pair[0]);
     gaps.max().unwrap_or_default()
 }
 
-fn count(
+fn record_outcome(
     ended: Option<(Instant, anyhow::Result<()>)>,
-    answers: &mut Vec<Instant>,
-    whys: &mut BTreeMap<String, usize>,
+    responses: &mut Vec<Instant>,
+    errors: &mut BTreeMap<String, usize>,
 ) {
     match ended {
-        Some((at, Ok(()))) => answers.push(at),
-        Some((_, Err(why))) => *whys.entry(format!("{why:#}")).or_default() += 1,
-        None => *whys.entry("the client panicked".to_owned()).or_default() += 1,
+        Some((at, Ok(()))) => responses.push(at),
+        Some((_, Err(why))) => *errors.entry(format!("{why:#}")).or_default() += 1,
+        None => *errors.entry("the client panicked".to_owned()).or_default() += 1,
     }
 }
 
@@ -115,14 +127,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_gap_is_between_answers_whoever_asked_first() {
-        let begun = Instant::now();
-        let at = |millis| begun + Duration::from_millis(millis);
+    fn longest_gap_between_responses_ignores_request_order() {
+        let started = Instant::now();
+        let at = |millis| started + Duration::from_millis(millis);
         // A request sent before the gap may complete after one that was sent later.
-        let answers = vec![begun, at(100), at(900), at(950), at(400), at(5000)];
-        assert_eq!(longest_gap(answers, at(1000)), Duration::from_millis(500));
+        let responses = vec![started, at(100), at(900), at(950), at(400), at(5000)];
+        assert_eq!(longest_gap(responses, at(1000)), Duration::from_millis(500));
         assert_eq!(
-            longest_gap(vec![begun], at(700)),
+            longest_gap(vec![started], at(700)),
             Duration::from_millis(700)
         );
     }

@@ -17,9 +17,9 @@ mod join;
 mod kubeadm;
 mod learner;
 mod load;
-mod look;
 mod ours;
 mod peer;
+mod reconcile;
 mod settings;
 mod table;
 mod traffic;
@@ -56,7 +56,7 @@ fn measure(settings: &Settings, table: &mut Table) -> anyhow::Result<()> {
         ("endpoint", endpoint::compare),
         ("balancer", balancer::compare),
         ("agents", agents::measure),
-        ("look", look::compare),
+        ("look", reconcile::compare),
     ];
     for (name, part) in parts {
         if settings.wants(name) {
@@ -85,7 +85,7 @@ fn ready(settings: &Settings, table: &mut Table) -> anyhow::Result<()> {
         peers.push(peer.round(settings, round)?);
     }
     peer.done();
-    let each = |of: fn(&ours::Ours) -> f64| ours.iter().map(of).collect::<Vec<_>>();
+    let each = |of: fn(&ours::MachinedRound) -> f64| ours.iter().map(of).collect::<Vec<_>>();
     let theirs = |of: fn(&peer::Round) -> f64| peers.iter().map(of).collect::<Vec<_>>();
     // A kubeadm node is usable once it is Ready and `kubeadm init` has finished.
     let usable = theirs(|round| round.ready.max(round.ended));
@@ -96,13 +96,13 @@ fn ready(settings: &Settings, table: &mut Table) -> anyhow::Result<()> {
         &usable,
         0.45,
     );
-    table.beside(
+    table.compare_without_target(
         "config accepted to node Ready | kubeadm init started to node Ready",
         "s",
         &each(|round| round.ready),
         &theirs(|round| round.ready),
     );
-    table.beside(
+    table.compare_without_target(
         "config accepted to all settled | kubeadm init ended, node Ready",
         "s",
         &each(|round| round.settled),
@@ -116,7 +116,7 @@ fn ready(settings: &Settings, table: &mut Table) -> anyhow::Result<()> {
         0.9,
     );
     if let Some(first) = ours.first() {
-        first.agent.rows(table);
+        first.agent.add_rows(table);
     }
     Ok(())
 }

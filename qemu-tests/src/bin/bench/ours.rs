@@ -2,15 +2,15 @@
 
 use std::path::Path;
 
-use qemu_tests::{Machine, Spec, Workshop, machinectl};
+use qemu_tests::{Machine, Spec, TestDir, machinectl};
 
-use crate::agent::{self, Agent, PROBE, UNIT};
+use crate::agent::{self, IdleAgentStats, PROBE, UNIT};
 use crate::guest::{node_ready, unit};
 use crate::settings::Settings;
 use crate::vitals;
 
 /// The results of one round.
-pub struct Ours {
+pub struct MachinedRound {
     /// Seconds of guest time until the node is Ready. Timing starts before the config is sent, so
     /// it includes enrollment.
     pub ready: f64,
@@ -20,22 +20,22 @@ pub struct Ours {
     /// Memory in use once all pods are running, in MiB.
     pub memory: f64,
     /// The idle agent's resource use afterwards.
-    pub agent: Agent,
+    pub agent: IdleAgentStats,
 }
 
 /// Boots a machine, applies its config and bootstraps a cluster on it.
-pub fn round(settings: &Settings, round: usize) -> anyhow::Result<Ours> {
-    let shop = Workshop::new(&format!("bench-ours-{round}"))?;
+pub fn round(settings: &Settings, round: usize) -> anyhow::Result<MachinedRound> {
+    let shop = TestDir::new(&format!("bench-ours-{round}"))?;
     let home = shop.path();
     let at = |name: &str| home.join(name).display().to_string();
     let (cluster, bundle, kubeconfig) = (at("bench"), at("cp1.enrolment"), at("kubeconfig"));
     let (secrets, config) = (at("bench/secrets.yaml"), at("bench/cp1.yaml"));
-    let mut words = vec!["gen", "config", "--name", "bench", "-o", &cluster];
-    words.extend(["--endpoint", "10.0.2.15:6443", "--control-planes", "cp1"]);
-    words.extend(["--cert-sans", "127.0.0.1", "--node-subnets", "10.0.2.0/24"]);
-    machinectl(home, &words, 30)?;
-    let words = ["gen", "enrolment", "cp1", "--secrets", &secrets, "-o"];
-    machinectl(home, &[&words[..], &[bundle.as_str()]].concat(), 30)?;
+    let mut args = vec!["gen", "config", "--name", "bench", "-o", &cluster];
+    args.extend(["--endpoint", "10.0.2.15:6443", "--control-planes", "cp1"]);
+    args.extend(["--cert-sans", "127.0.0.1", "--node-subnets", "10.0.2.0/24"]);
+    machinectl(home, &args, 30)?;
+    let args = ["gen", "enrolment", "cp1", "--secrets", &secrets, "-o"];
+    machinectl(home, &[&args[..], &[bundle.as_str()]].concat(), 30)?;
 
     let probe = unit("bench-probe.service", UNIT);
     let spec = Spec {
@@ -48,30 +48,33 @@ pub fn round(settings: &Settings, round: usize) -> anyhow::Result<Ours> {
         append: probe.append,
         ..Spec::default()
     };
-    let machine = Machine::boot(&settings.image()?, &shop, &vitals::told(spec))?;
+    let machine = Machine::boot(&settings.image()?, &shop, &vitals::with_probe(spec))?;
     machine.console("machined: maintenance", 120)?;
     let node = format!("cp1={}", machine.api);
 
     let log = home.join("cp1.serial.log");
-    let start = vitals::now(&log)?;
+    let start = vitals::uptime(&log)?;
     machinectl(home, &["apply-config", "-n", &node, "-f", &config], 60)?;
-    machine.console("cp1 is serving the machine API with config generation 1", 60)?;
+    machine.console(
+        "cp1 is serving the machine API with config generation 1",
+        60,
+    )?;
     machinectl(home, &["bootstrap", "-n", &node], 60)?;
-    let words = ["kubeconfig", "-n", &node, "--server", &machine.kube, "-o"];
-    machinectl(home, &[&words[..], &[kubeconfig.as_str()]].concat(), 60)?;
+    let args = ["kubeconfig", "-n", &node, "--server", &machine.kube, "-o"];
+    machinectl(home, &[&args[..], &[kubeconfig.as_str()]].concat(), 60)?;
     node_ready(&machine, Path::new(&kubeconfig), &log)?;
-    let ready = vitals::now(&log)? - start;
+    let ready = vitals::uptime(&log)? - start;
     eprintln!("bench: machined: node Ready after {ready:.1} s");
     let wait = ["status", "-n", &node, "--wait", "--timeout", "10m"];
     machinectl(home, &wait, 600)?;
-    let settled = vitals::now(&log)? - start;
+    let settled = vitals::uptime(&log)? - start;
     eprintln!("bench: machined: settled after {settled:.1} s");
 
-    let memory = vitals::used(&machine, Path::new(&kubeconfig), &log)?;
-    let agent = agent::watch(home, &node)?;
+    let memory = vitals::memory_in_use(&machine, Path::new(&kubeconfig), &log)?;
+    let agent = agent::measure_idle(home, &node)?;
     machine.cut_power();
     shop.done();
-    Ok(Ours {
+    Ok(MachinedRound {
         ready,
         settled,
         memory,

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::process::Command;
 
 use anyhow::{Context, ensure};
-use qemu_tests::{Machine, Spec, Workshop, put, run};
+use qemu_tests::{Machine, Spec, TestDir, put, run};
 
 use crate::guest::{WITHOUT_AGENT, node_ready, unit};
 use crate::settings::Settings;
@@ -28,7 +28,7 @@ pub struct Round {
 
 /// A machine disk whose containerd store already holds the control plane's container images.
 pub struct Peer {
-    shop: Workshop,
+    shop: TestDir,
     tools: PathBuf,
 }
 
@@ -36,10 +36,10 @@ impl Peer {
     /// Builds container images from the node image's binaries and imports them in a guest, so that
     /// each round starts with the images already pulled.
     pub fn prepare(settings: &Settings) -> anyhow::Result<Self> {
-        let shop = Workshop::new("bench-peer")?;
+        let shop = TestDir::new("bench-peer")?;
         let tools = shop.path().join("tools.erofs");
         eprintln!("bench: building the disk for kubeadm");
-        let made = run(
+        let output = run(
             &settings.scripts.join("peer/disk.sh"),
             &[
                 &settings.image_folder()?.display().to_string(),
@@ -50,14 +50,14 @@ impl Peer {
             120,
         )?;
         ensure!(
-            made.code == 0,
+            output.code == 0,
             "cannot build the disk for kubeadm: {}",
-            made.stderr
+            output.stderr
         );
         let peer = Self { shop, tools };
         let mut machine = peer.boot(settings, "store", "import.sh")?;
         machine.console("bench: imported", 400)?;
-        machine.ended(60)?;
+        machine.wait_for_exit(60)?;
         Ok(peer)
     }
 
@@ -65,7 +65,7 @@ impl Peer {
     pub fn round(&self, settings: &Settings, round: usize) -> anyhow::Result<Round> {
         let name = format!("round-{round}");
         let disk = self.shop.path().join(format!("{name}.qcow2"));
-        let made = Command::new("qemu-img")
+        let output = Command::new("qemu-img")
             .args([
                 "create",
                 "-q",
@@ -79,22 +79,27 @@ impl Peer {
             .arg(&disk)
             .status()
             .context("start qemu-img")?;
-        ensure!(made.success(), "qemu-img create {} failed", disk.display());
+        ensure!(
+            output.success(),
+            "qemu-img create {} failed",
+            disk.display()
+        );
         let machine = self.boot(settings, &name, "init.sh")?;
         machine.console("bench: kubeadm starts", 120)?;
         let log = self.shop.path().join(format!("{name}.serial.log"));
-        let start = vitals::now(&log)?;
+        let start = vitals::uptime(&log)?;
         let line = machine.console("bench: admin.conf ", 300)?;
         let kubeconfig = self.kubeconfig(&line)?;
         node_ready(&machine, &kubeconfig, &log)?;
-        let ready = vitals::now(&log)? - start;
+        let ready = vitals::uptime(&log)? - start;
         eprintln!("bench: kubeadm: node Ready after {ready:.1} s");
-        let said = machine.console("bench: kubeadm ended after ", 600)?;
-        let ended = said.split("ended after ").nth(1);
+        let end_line = machine.console("bench: kubeadm ended after ", 600)?;
+        let ended = end_line.split("ended after ").nth(1);
         let ended = ended.and_then(|rest| rest.split_whitespace().next()?.parse::<f64>().ok());
-        let ended = ended.with_context(|| format!("the console line {said:?} has no duration"))?;
+        let ended =
+            ended.with_context(|| format!("the console line {end_line:?} has no duration"))?;
         eprintln!("bench: kubeadm: init finished after {ended:.1} s");
-        let memory = vitals::used(&machine, &kubeconfig, &log)?;
+        let memory = vitals::memory_in_use(&machine, &kubeconfig, &log)?;
         machine.cut_power();
         Ok(Round {
             ready,
@@ -117,7 +122,7 @@ impl Peer {
             extra_disk: Some(self.tools.clone()),
             ..Spec::default()
         };
-        Machine::boot(&settings.image()?, &self.shop, &vitals::told(spec))
+        Machine::boot(&settings.image()?, &self.shop, &vitals::with_probe(spec))
     }
 
     fn kubeconfig(&self, line: &str) -> anyhow::Result<PathBuf> {

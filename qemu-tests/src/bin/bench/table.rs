@@ -29,7 +29,7 @@ impl Table {
     }
 
     /// Adds a row that compares the medians without a target.
-    pub fn beside(&mut self, figure: &str, unit: &str, ours: &[f64], peer: &[f64]) {
+    pub fn compare_without_target(&mut self, figure: &str, unit: &str, ours: &[f64], peer: &[f64]) {
         let (a, b) = (median(ours), median(peer));
         let shown = [a, b].map(|value| format!("{} {unit}", number(value)));
         let [ours, peer] = shown;
@@ -41,7 +41,14 @@ impl Table {
 
     /// Adds a row whose target limits our worst value, shown next to the peer's worst. With few
     /// values, the worst is the p99.
-    pub fn worst(&mut self, figure: &str, unit: &str, ours: &[f64], peer: &[f64], target: f64) {
+    pub fn compare_worst(
+        &mut self,
+        figure: &str,
+        unit: &str,
+        ours: &[f64],
+        peer: &[f64],
+        target: f64,
+    ) {
         let worst = |of: &[f64]| of.iter().copied().fold(f64::NAN, f64::max);
         let (a, b) = (worst(ours), worst(peer));
         self.rows.push([
@@ -57,10 +64,17 @@ impl Table {
 
     /// Adds a row whose target limits the median of the per-run differences between our value and
     /// the peer's.
-    pub fn more(&mut self, figure: &str, unit: &str, ours: &[f64], peer: &[f64], target: f64) {
+    pub fn compare_overhead(
+        &mut self,
+        figure: &str,
+        unit: &str,
+        ours: &[f64],
+        peer: &[f64],
+        target: f64,
+    ) {
         let (a, b) = (median(ours), median(peer));
-        let more: Vec<_> = ours.iter().zip(peer).map(|(a, b)| a - b).collect();
-        let middle = median(&more);
+        let overhead: Vec<_> = ours.iter().zip(peer).map(|(a, b)| a - b).collect();
+        let middle = median(&overhead);
         self.rows.push([
             figure.to_owned(),
             format!("{} {unit}", number(a)),
@@ -69,17 +83,17 @@ impl Table {
             format!("<= +{target} {unit}"),
             verdict(middle <= target),
         ]);
-        self.note(format!("{figure}: overhead in each run: {more:+.3?}"));
+        self.note(format!("{figure}: overhead in each run: {overhead:+.3?}"));
     }
 
     /// Adds a row whose target limits our median, and lists every run in a note.
-    pub fn spread(&mut self, figure: &str, unit: &str, ours: &[f64], target: f64) {
-        self.bound(figure, unit, median(ours), target);
+    pub fn check_median(&mut self, figure: &str, unit: &str, ours: &[f64], target: f64) {
+        self.check_limit(figure, unit, median(ours), target);
         self.note(format!("{figure}: each run: {ours:.2?}"));
     }
 
     /// Adds a row whose target limits a single value.
-    pub fn bound(&mut self, figure: &str, unit: &str, ours: f64, target: f64) {
+    pub fn check_limit(&mut self, figure: &str, unit: &str, ours: f64, target: f64) {
         self.rows.push([
             figure.to_owned(),
             format!("{} {unit}", number(ours)),
@@ -91,7 +105,7 @@ impl Table {
     }
 
     /// Adds a row without a target.
-    pub fn tell(&mut self, figure: &str, ours: String) {
+    pub fn record(&mut self, figure: &str, ours: String) {
         let none = || "-".to_owned();
         self.rows
             .push([figure.to_owned(), ours, none(), none(), none(), none()]);
@@ -148,15 +162,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_miss_is_shown_and_a_hit_too() {
+    fn table_marks_each_benchmark_target_as_met_or_missed() {
         let mut table = Table::default();
         table.compare("slow", "s", &[3.0, 1.0, 2.0], &[2.0], 0.6);
         table.compare("quick", "s", &[1.0], &[2.0, 4.0], 0.6);
-        table.bound("small", "MB", 8.0, 8.0);
-        table.bound("nothing measured", "MB", f64::NAN, 8.0);
-        table.worst("gap", "s", &[0.5, 1.5], &[4.0], 1.0);
-        table.more("way", "ms", &[1.1, 1.3, 9.0], &[1.0, 1.0, 1.0], 0.2);
-        table.more("long way", "ms", &[1.5], &[1.0], 0.2);
+        table.check_limit("small", "MB", 8.0, 8.0);
+        table.check_limit("nothing measured", "MB", f64::NAN, 8.0);
+        table.compare_worst("gap", "s", &[0.5, 1.5], &[4.0], 1.0);
+        table.compare_overhead("way", "ms", &[1.1, 1.3, 9.0], &[1.0, 1.0, 1.0], 0.2);
+        table.compare_overhead("long way", "ms", &[1.5], &[1.0], 0.2);
         let text = table.to_string();
         let line = |name: &str| {
             let mut lines = text.lines().filter(|line| line.starts_with(name));

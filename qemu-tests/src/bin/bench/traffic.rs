@@ -18,7 +18,7 @@ use crate::settings::Settings;
 use crate::table::Table;
 use crate::{inside, kubeadm};
 
-const MAPS: &str = "/api/v1/namespaces/default/configmaps";
+const CONFIG_MAPS: &str = "/api/v1/namespaces/default/configmaps";
 
 /// The number of 1 kB objects that are written and then read.
 const OBJECTS: usize = 3000;
@@ -28,13 +28,13 @@ const CLIENTS: usize = 12;
 const WATCHES: usize = 30;
 
 /// How long the watches may lag behind the last write.
-const BEHIND: Duration = Duration::from_secs(300);
+const MAX_WATCH_LAG: Duration = Duration::from_secs(300);
 
 /// An object's name appears within this many bytes of the start of its watch event.
-const NAMED: usize = 200;
+const NAME_SEARCH_BYTES: usize = 200;
 
 /// How long a new cluster stays idle before the load starts. Startup cost is measured separately.
-const STOOD: Duration = Duration::from_secs(60);
+const WARM_UP: Duration = Duration::from_secs(60);
 
 /// The name and unit of each metric, and its maximum ratio to the peer's value.
 const FIGURES: [(&str, &str, f64); 5] = [
@@ -49,13 +49,19 @@ const FIGURES: [(&str, &str, f64); 5] = [
 pub fn compare(settings: &Settings, table: &mut Table) -> anyhow::Result<()> {
     let (mut ours, mut peer) = (Vec::new(), Vec::new());
     for round in 1..=settings.rounds {
-        let mut cluster = Cluster::together("bench-load", &settings.double, &ALL)?;
+        let mut cluster = Cluster::bootstrapped("bench-load", &settings.double, &ALL)?;
         let pki = cluster.node(ALL[0])?.path("/etc/kubernetes/pki/etcd")?;
-        ours.push(bear(&cluster.home().join("kubeconfig"), &pki)?);
+        ours.push(measure_under_load(
+            &cluster.home().join("kubeconfig"),
+            &pki,
+        )?);
         cluster.done();
         let bare = kubeadm::cluster(settings)?.0;
         let at = bare.nodes[0].path("/etc/kubernetes")?;
-        peer.push(bear(&at.join("admin.conf"), &at.join("pki/etcd"))?);
+        peer.push(measure_under_load(
+            &at.join("admin.conf"),
+            &at.join("pki/etcd"),
+        )?);
         bare.done();
         eprintln!("bench: round {round}: {ours:.1?} against {peer:.1?}");
     }
@@ -66,9 +72,9 @@ pub fn compare(settings: &Settings, table: &mut Table) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn bear(kubeconfig: &Path, pki: &Path) -> anyhow::Result<[f64; 5]> {
-    std::thread::sleep(STOOD);
-    let api = Client::of_kubeconfig(kubeconfig)?;
+fn measure_under_load(kubeconfig: &Path, pki: &Path) -> anyhow::Result<[f64; 5]> {
+    std::thread::sleep(WARM_UP);
+    let api = Client::from_kubeconfig(kubeconfig)?;
     let read = |name: &str| std::fs::read(pki.join(name)).with_context(|| name.to_owned());
     let etcd = Client::new(
         "localhost",
@@ -76,19 +82,19 @@ fn bear(kubeconfig: &Path, pki: &Path) -> anyhow::Result<[f64; 5]> {
         &read("healthcheck-client.crt")?,
         &read("healthcheck-client.key")?,
     )?;
-    inside::run(Net::sit, || async move {
-        let before = synced(&etcd).await?;
+    inside::run(Net::enter_operator_namespace, || async move {
+        let before = wal_fsync_totals(&etcd).await?;
         let mut watches = JoinSet::new();
         for index in 0..WATCHES {
             let api = api.clone();
             watches.spawn(async move { watch(&api, index).await });
         }
-        let [written, write] = all(&api, true).await?;
-        let deadline = tokio::time::timeout(BEHIND, watches.join_all()).await;
+        let [written, write] = access_all_objects(&api, true).await?;
+        let deadline = tokio::time::timeout(MAX_WATCH_LAG, watches.join_all()).await;
         let ended = deadline.context("the watches lag more than five minutes behind the writes")?;
         ended.into_iter().collect::<anyhow::Result<()>>()?;
-        let after = synced(&etcd).await?;
-        let [took, read] = all(&api, false).await?;
+        let after = wal_fsync_totals(&etcd).await?;
+        let [took, read] = access_all_objects(&api, false).await?;
         let sync = 1000.0 * (after[0] - before[0]) / (after[1] - before[1]);
         Ok([written, write, took, read, sync])
     })
@@ -96,20 +102,22 @@ fn bear(kubeconfig: &Path, pki: &Path) -> anyhow::Result<[f64; 5]> {
 
 /// Writes or reads each object once. Returns the total time in seconds and the p99 latency in
 /// milliseconds.
-async fn all(api: &Client, write: bool) -> anyhow::Result<[f64; 2]> {
-    let begun = Instant::now();
+async fn access_all_objects(api: &Client, write: bool) -> anyhow::Result<[f64; 2]> {
+    let started = Instant::now();
     let mut clients = JoinSet::new();
     for client in 0..CLIENTS {
         let api = api.clone();
         clients.spawn(async move {
-            let mut line = api.connect(server(client)).await?;
+            let mut connection = api.connect(server(client)).await?;
             let mut took = Vec::new();
             for index in (client..OBJECTS).step_by(CLIENTS) {
                 let (name, at) = (format!("load-{index}"), Instant::now());
                 let (code, _) = if write {
-                    line.send("POST", MAPS, &map(&name)).await?
+                    connection
+                        .send("POST", CONFIG_MAPS, &config_map(&name))
+                        .await?
                 } else {
-                    line.get(&format!("{MAPS}/{name}")).await?
+                    connection.get(&format!("{CONFIG_MAPS}/{name}")).await?
                 };
                 ensure!(code < 300, "{name}: {code}");
                 took.push(at.elapsed().as_secs_f64() * 1000.0);
@@ -119,7 +127,7 @@ async fn all(api: &Client, write: bool) -> anyhow::Result<[f64; 2]> {
     }
     let took = clients.join_all().await.into_iter();
     let took: Vec<Vec<f64>> = took.collect::<anyhow::Result<_>>()?;
-    let seconds = begun.elapsed().as_secs_f64();
+    let seconds = started.elapsed().as_secs_f64();
     let mut took = took.concat();
     took.sort_by(f64::total_cmp);
     let last = took.get(took.len() * 99 / 100).context("no requests")?;
@@ -128,27 +136,30 @@ async fn all(api: &Client, write: bool) -> anyhow::Result<[f64; 2]> {
 
 /// Watches until every object has been received.
 async fn watch(api: &Client, index: usize) -> anyhow::Result<()> {
-    let mut line = api.connect(server(index)).await?;
-    let (path, mut seen) = (format!("{MAPS}?watch=true"), 0);
+    let mut connection = api.connect(server(index)).await?;
+    let (path, mut seen) = (format!("{CONFIG_MAPS}?watch=true"), 0);
     let deadline = Deadline::new(300, "a watch to see all objects");
-    line.follow(&path, |event| {
-        let head = event.get(..NAMED).unwrap_or(event);
-        seen += usize::from(head.windows(5).any(|word| word == b"load-"));
-        deadline.left()?;
-        Ok(seen < OBJECTS)
-    })
-    .await
+    connection
+        .follow(&path, |event| {
+            let head = event.get(..NAME_SEARCH_BYTES).unwrap_or(event);
+            seen += usize::from(head.windows(5).any(|word| word == b"load-"));
+            deadline.left()?;
+            Ok(seen < OBJECTS)
+        })
+        .await
 }
 
 /// Returns the total duration and the count of the first etcd member's WAL fsyncs.
-async fn synced(etcd: &Client) -> anyhow::Result<[f64; 2]> {
+async fn wal_fsync_totals(etcd: &Client) -> anyhow::Result<[f64; 2]> {
     let at = SocketAddr::new(server(0).ip(), 2379);
     let (code, body) = etcd.connect(at).await?.get("/metrics").await?;
     ensure!(code == 200, "etcd's metrics: {code}");
     let text = String::from_utf8_lossy(&body).into_owned();
     let value = |name: &str| {
         let name = format!("etcd_disk_wal_fsync_duration_seconds_{name} ");
-        let value = text.lines().find_map(|line| line.strip_prefix(&name));
+        let value = text
+            .lines()
+            .find_map(|connection| connection.strip_prefix(&name));
         let value = value.with_context(|| format!("etcd has no metric {name}"))?;
         Ok::<f64, anyhow::Error>(value.trim().parse()?)
     };
@@ -160,7 +171,7 @@ fn server(index: usize) -> SocketAddr {
     SocketAddr::from(([192, 0, 2, last], 6443))
 }
 
-fn map(name: &str) -> String {
+fn config_map(name: &str) -> String {
     let map = json!({
         "apiVersion": "v1",
         "kind": "ConfigMap",

@@ -13,7 +13,7 @@ use crate::clock;
 use crate::units::{AGENT, Units};
 
 /// The unit's RestartSec.
-const AGAIN: Duration = Duration::from_secs(1);
+const RESTART_DELAY: Duration = Duration::from_secs(1);
 
 const AGENT_PROGRAM: &str = "/opt/machined";
 const LOG: &str = "/var/log/machined.log";
@@ -26,12 +26,12 @@ pub(crate) async fn supervise(units: Units) -> anyhow::Result<()> {
     }
     loop {
         let log = File::options().create(true).append(true).open(LOG)?;
-        let run = std::fs::read_to_string("/proc/sys/kernel/random/uuid")?;
+        let invocation_id = std::fs::read_to_string("/proc/sys/kernel/random/uuid")?;
         let mut command = Command::from(clock::command(AGENT_PROGRAM));
         command
             .env_clear()
             .env("PATH", "/usr/sbin:/usr/bin")
-            .env("INVOCATION_ID", run.trim().replace('-', ""))
+            .env("INVOCATION_ID", invocation_id.trim().replace('-', ""))
             .env("DBUS_SYSTEM_BUS_ADDRESS", crate::bus::ADDRESS)
             .stdin(Stdio::null())
             .stdout(log.try_clone()?)
@@ -40,19 +40,19 @@ pub(crate) async fn supervise(units: Units) -> anyhow::Result<()> {
             command.env("CREDENTIALS_DIRECTORY", CREDENTIALS);
         }
         let mut child = command.spawn().context("start the agent")?;
-        clock::begin(child.id())?;
+        clock::resume(child.id())?;
         let pid = child.id().and_then(|id| Pid::from_raw(id.cast_signed()));
         units.change(AGENT, |unit| unit.pid = pid);
-        units.runs(AGENT);
-        let ended = child.wait().await?;
+        units.mark_running(AGENT);
+        let status = child.wait().await?;
         units.change(AGENT, |unit| {
             (unit.active, unit.sub, unit.pid) = ("activating", "auto-restart", None);
             unit.restarts += 1;
         });
-        if units.goes_down() {
+        if units.is_shutting_down() {
             return Ok(());
         }
-        println!("node: the agent ended: {ended}");
-        tokio::time::sleep(AGAIN).await;
+        println!("node: the agent ended: {status}");
+        tokio::time::sleep(RESTART_DELAY).await;
     }
 }

@@ -11,11 +11,11 @@ use tokio::io::AsyncBufReadExt;
 use zbus::object_server::SignalEmitter;
 use zbus::{Connection, ObjectPath, ObjectServer, OwnedObjectPath, fdo, interface};
 
-use crate::beside::Beside;
 use crate::containers::Pods;
+use crate::extra_processes::ExtraProcesses;
 use crate::services::Services;
-use crate::units::{AGENT, Down, FIREWALL, Units};
-use crate::{agent, clock, kubelet, once, report, slots};
+use crate::units::{AGENT, FIREWALL, ShutdownAction, Units};
+use crate::{agent, clock, kubelet, oneshot, report, slots};
 
 pub(crate) const ADDRESS: &str = "unix:path=/run/dbus/system_bus_socket";
 const SYSTEMD: &str = "/org/freedesktop/systemd1";
@@ -23,8 +23,8 @@ const LOGIN: &str = "/org/freedesktop/login1";
 
 /// Exit codes that tell the test harness how the node went down. Any other code means that
 /// `node-double` crashed.
-const OFF: u8 = 10;
-const REBOOT: u8 = 11;
+const EXIT_POWER_OFF: u8 = 10;
+const EXIT_REBOOT: u8 = 11;
 
 pub(crate) async fn run() -> anyhow::Result<ExitCode> {
     // Open the console for writing too, so that reading never reaches the end of the file.
@@ -41,9 +41,9 @@ pub(crate) async fn run() -> anyhow::Result<ExitCode> {
     slots::boot().context("run the mock boot loader")?;
     let _bus = start_bus().await?;
     let (units, pods) = (Units::new(), Pods::default());
-    let beside = Beside::default();
-    let (to_units, to_pods, to_beside) = (units.clone(), pods.clone(), beside.clone());
-    std::thread::spawn(move || obey(&to_units, &to_pods, &to_beside));
+    let extra = ExtraProcesses::default();
+    let (to_units, to_pods, to_extra) = (units.clone(), pods.clone(), extra.clone());
+    std::thread::spawn(move || handle_commands(&to_units, &to_pods, &to_extra));
     let _connection = zbus::connection::Builder::address(ADDRESS)
         .serve_at(
             SYSTEMD,
@@ -56,38 +56,38 @@ pub(crate) async fn run() -> anyhow::Result<ExitCode> {
         .await
         .context("acquire systemd's D-Bus names")?;
     let down = tokio::select! {
-        down = units.down() => down,
-        ended = agent::supervise(units.clone()) => { ended?; units.down().await }
-        ended = kubelet::run(units.clone(), pods.clone()) => { ended?; Down::Off }
-        ended = kubelet::healthz(units.clone()) => { ended?; Down::Off }
-        () = report::run(units.clone()) => Down::Off,
+        down = units.wait_for_shutdown() => down,
+        ended = agent::supervise(units.clone()) => { ended?; units.wait_for_shutdown().await }
+        ended = kubelet::run(units.clone(), pods.clone()) => { ended?; ShutdownAction::Off }
+        ended = kubelet::healthz(units.clone()) => { ended?; ShutdownAction::Off }
+        () = report::run(units.clone()) => ShutdownAction::Off,
     };
     println!("node: shutting down: {down:?}");
     // Like systemd, signal everything at once, without any ordering.
     units.signal(AGENT, Signal::TERM);
-    beside.stop_all();
+    extra.stop_all();
     pods.stop_all().await;
     Ok(ExitCode::from(match down {
-        Down::Off => OFF,
-        Down::Reboot => REBOOT,
+        ShutdownAction::Off => EXIT_POWER_OFF,
+        ShutdownAction::Reboot => EXIT_REBOOT,
     }))
 }
 
 /// Executes the test harness's commands from standard input, such as killing a process. The end of
 /// input means that the harness has exited, so the node exits too.
-fn obey(units: &Units, pods: &Pods, beside: &Beside) {
-    for order in std::io::stdin().lines().map_while(Result::ok) {
-        match order.split_once(' ') {
+fn handle_commands(units: &Units, pods: &Pods, extra: &ExtraProcesses) {
+    for command in std::io::stdin().lines().map_while(Result::ok) {
+        match command.split_once(' ') {
             Some(("kill", name)) if units.get(name).is_some() => units.signal(name, Signal::KILL),
             Some(("kill", name)) => pods.signal(name, Signal::KILL),
             Some(("freeze", name)) => pods.signal(name, Signal::STOP),
             Some(("thaw", name)) => pods.signal(name, Signal::CONT),
-            Some(("run", words)) => beside.run(words),
-            Some(("ahead", seconds)) => match clock::leap(seconds) {
+            Some(("run", words)) => extra.run(words),
+            Some(("ahead", seconds)) => match clock::set_offset(seconds) {
                 Ok(()) => println!("node: is {seconds} s ahead"),
                 Err(error) => println!("node: cannot shift the clock: {error:#}"),
             },
-            _ => println!("node: unknown command: {order}"),
+            _ => println!("node: unknown command: {command}"),
         }
     }
     std::process::exit(0);
@@ -101,7 +101,10 @@ async fn start_bus() -> anyhow::Result<tokio::process::Child> {
         .stdout(Stdio::piped())
         .spawn()
         .context("start dbus-daemon")?;
-    let out = bus.stdout.take().context("dbus-daemon's stdout is not piped")?;
+    let out = bus
+        .stdout
+        .take()
+        .context("dbus-daemon's stdout is not piped")?;
     let first = tokio::io::BufReader::new(out).lines().next_line().await?;
     first.context("dbus-daemon exited before printing its address")?;
     Ok(bus)
@@ -110,10 +113,10 @@ async fn start_bus() -> anyhow::Result<tokio::process::Child> {
 async fn load_rules() -> anyhow::Result<()> {
     let mut nft = tokio::process::Command::new("/usr/sbin/nft");
     nft.args(["-f", "/etc/nftables.d/machined.nft"]);
-    let ran = nft.env_clear().stdin(Stdio::null()).output().await;
-    let ran = ran.context("run nft")?;
-    let why = String::from_utf8_lossy(&ran.stderr);
-    anyhow::ensure!(ran.status.success(), "{}: {why}", ran.status);
+    let output = nft.env_clear().stdin(Stdio::null()).output().await;
+    let output = output.context("run nft")?;
+    let why = String::from_utf8_lossy(&output.stderr);
+    anyhow::ensure!(output.status.success(), "{}: {why}", output.status);
     Ok(())
 }
 
@@ -122,17 +125,17 @@ struct Login(Units);
 #[interface(name = "org.freedesktop.login1.Manager")]
 impl Login {
     fn reboot(&self, _interactive: bool) {
-        self.0.go_down(Down::Reboot);
+        self.0.shut_down(ShutdownAction::Reboot);
     }
 
     fn power_off(&self, _interactive: bool) {
-        self.0.go_down(Down::Off);
+        self.0.shut_down(ShutdownAction::Off);
     }
 }
 
 /// One entry of `ListUnitsByNames`: name, description, load state, active state, sub state,
 /// followed unit, object path, and the job's ID, type and object path.
-type Listed = (
+type UnitListEntry = (
     String,
     String,
     String,
@@ -161,11 +164,11 @@ impl Manager {
         println!("node: {operation} {unit}");
         let mut result = "done";
         // A oneshot unit runs in the background, so that the caller gets the job path at once.
-        let once = once::file(unit).filter(|_| operation != "stop");
+        let once = oneshot::unit_file(unit).filter(|_| operation != "stop");
         match (operation, unit) {
             // The nftables rules affect only this node's network namespace.
             ("start" | "restart" | "reload", FIREWALL) => match load_rules().await {
-                Ok(()) => self.0.runs(unit),
+                Ok(()) => self.0.mark_running(unit),
                 Err(error) => {
                     println!("node: {unit}: {error:#}");
                     result = "failed";
@@ -174,12 +177,12 @@ impl Manager {
             // The supervisor restarts the agent.
             ("restart", AGENT) => self.0.signal(AGENT, Signal::TERM),
             _ if once.is_some() => {}
-            _ if let Some(done) = slots::work(unit) => {
+            _ if let Some(done) = slots::run_release_unit(unit) => {
                 done.map_err(|error| fdo::Error::Failed(format!("{error:#}")))?;
             }
             _ if self.1.job(operation, unit) => {}
             ("stop", _) => {}
-            _ => self.0.runs(unit),
+            _ => self.0.mark_running(unit),
         }
         let job = format!("{SYSTEMD}/job/1");
         let job = OwnedObjectPath::try_from(job).map_err(|e| fdo::Error::Failed(e.to_string()))?;
@@ -187,7 +190,7 @@ impl Manager {
         let units = self.0.clone();
         tokio::spawn(async move {
             let result = match once {
-                Some(file) => once::run(&units, &unit, file).await,
+                Some(file) => oneshot::run(&units, &unit, file).await,
                 None => result,
             };
             let emitter = SignalEmitter::new(&connection, SYSTEMD)?;
@@ -212,7 +215,7 @@ impl Manager {
         let label: String = name.bytes().map(hex).collect();
         let path = OwnedObjectPath::try_from(format!("{SYSTEMD}/unit/{label}"))
             .map_err(|e| fdo::Error::Failed(e.to_string()))?;
-        let view = || View(self.0.clone(), name.clone());
+        let view = || UnitObject(self.0.clone(), name.clone());
         server.at(path.clone(), view()).await?;
         server.at(path.clone(), Service(view())).await?;
         Ok(path)
@@ -222,11 +225,11 @@ impl Manager {
         &self,
         names: Vec<String>,
         #[zbus(object_server)] server: &ObjectServer,
-    ) -> fdo::Result<Vec<Listed>> {
+    ) -> fdo::Result<Vec<UnitListEntry>> {
         let mut listed = Vec::new();
         for name in names {
             let path = self.load_unit(name.clone(), server).await?;
-            let view = View(self.0.clone(), name.clone());
+            let view = UnitObject(self.0.clone(), name.clone());
             listed.push((
                 name,
                 String::new(),
@@ -292,10 +295,10 @@ impl Manager {
 }
 
 /// A unit's D-Bus object.
-struct View(Units, String);
+struct UnitObject(Units, String);
 
 #[interface(name = "org.freedesktop.systemd1.Unit")]
-impl View {
+impl UnitObject {
     #[zbus(property)]
     fn load_state(&self) -> &str {
         self.0.get(&self.1).map_or("not-found", |_| "loaded")
@@ -313,13 +316,13 @@ impl View {
 }
 
 /// The `Service` interface of a unit's D-Bus object.
-struct Service(View);
+struct Service(UnitObject);
 
 #[interface(name = "org.freedesktop.systemd1.Service")]
 impl Service {
     #[zbus(property)]
     fn result(&self) -> &str {
-        let View(units, name) = &self.0;
+        let UnitObject(units, name) = &self.0;
         units.get(name).map_or("success", |unit| unit.result)
     }
 
@@ -330,7 +333,7 @@ impl Service {
 
     #[zbus(property, name = "NRestarts")]
     fn restarts(&self) -> u32 {
-        let View(units, name) = &self.0;
+        let UnitObject(units, name) = &self.0;
         units.get(name).map_or(0, |unit| unit.restarts)
     }
 }

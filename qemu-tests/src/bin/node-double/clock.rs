@@ -1,4 +1,4 @@
-//! Shifts the node's clock for tests that need it. The environment variable `AHEAD` gives the
+//! Shifts the node's clock for tests that need it. The environment variable `OFFSET_SECONDS` gives the
 //! offset in seconds.
 
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
@@ -8,17 +8,17 @@ use qemu_tests::netns::clock;
 
 const DOUBLE: &str = "/proc/self/exe";
 
-static MOVES: AtomicBool = AtomicBool::new(false);
-static AHEAD: AtomicI64 = AtomicI64::new(0);
+static SHIFT_ENABLED: AtomicBool = AtomicBool::new(false);
+static OFFSET_SECONDS: AtomicI64 = AtomicI64::new(0);
 
 /// Reads the offset from the environment. Call this before starting any process or thread.
-pub(crate) fn read() -> anyhow::Result<()> {
+pub(crate) fn init_from_env() -> anyhow::Result<()> {
     if let Ok(ahead) = std::env::var("AHEAD") {
         let ahead = ahead.parse().context("AHEAD")?;
         // This process acts as the kubelet and systemd, so it needs the shifted time too.
-        clock::own(ahead)?;
-        AHEAD.store(ahead, Ordering::Relaxed);
-        MOVES.store(true, Ordering::Relaxed);
+        clock::shift_self(ahead)?;
+        OFFSET_SECONDS.store(ahead, Ordering::Relaxed);
+        SHIFT_ENABLED.store(true, Ordering::Relaxed);
     }
     Ok(())
 }
@@ -26,7 +26,7 @@ pub(crate) fn read() -> anyhow::Result<()> {
 /// Builds a command for `program`. After spawning the command, call [`resume`] to let the process
 /// run.
 pub(crate) fn command(program: &str) -> std::process::Command {
-    if MOVES.load(Ordering::Relaxed) {
+    if SHIFT_ENABLED.load(Ordering::Relaxed) {
         clock::command(DOUBLE, program)
     } else {
         std::process::Command::new(program)
@@ -34,18 +34,18 @@ pub(crate) fn command(program: &str) -> std::process::Command {
 }
 
 /// Lets a spawned process run with the node's clock offset.
-pub(crate) fn begin(pid: Option<u32>) -> anyhow::Result<()> {
+pub(crate) fn resume(pid: Option<u32>) -> anyhow::Result<()> {
     match pid {
-        Some(pid) if MOVES.load(Ordering::Relaxed) => {
-            clock::begin(pid, AHEAD.load(Ordering::Relaxed))
+        Some(pid) if SHIFT_ENABLED.load(Ordering::Relaxed) => {
+            clock::resume(pid, OFFSET_SECONDS.load(Ordering::Relaxed))
         }
         _ => Ok(()),
     }
 }
 
 /// Sets a new clock offset for all running and future processes on the node.
-pub(crate) fn leap(ahead: &str) -> anyhow::Result<()> {
+pub(crate) fn set_offset(ahead: &str) -> anyhow::Result<()> {
     let ahead = ahead.parse().context("the clock offset is not a number")?;
-    AHEAD.store(ahead, Ordering::Relaxed);
-    clock::leap(ahead)
+    OFFSET_SECONDS.store(ahead, Ordering::Relaxed);
+    clock::shift_all(ahead)
 }

@@ -24,11 +24,11 @@ use crate::{clock, image};
 const LOGS: &str = "/var/log/pods";
 
 /// The kubelet's restart backoff. It applies from the second restart on and doubles each time.
-const PAUSE: Duration = Duration::from_secs(10);
-const LONGEST: Duration = Duration::from_secs(300);
+const INITIAL_BACKOFF: Duration = Duration::from_secs(10);
+const MAX_BACKOFF: Duration = Duration::from_secs(300);
 
 /// The termination grace period, in seconds, if the manifest sets none.
-const GRACE: u64 = 30;
+const DEFAULT_GRACE_SECONDS: u64 = 30;
 
 /// The running pods, keyed by manifest path.
 #[derive(Clone, Default)]
@@ -45,7 +45,7 @@ struct Running {
 impl Pods {
     /// Starts and stops pods to match the manifests. A pod whose manifest changed is stopped now
     /// and started by a later call.
-    pub(crate) fn agree(&self, wanted: &BTreeMap<String, String>) {
+    pub(crate) fn reconcile(&self, wanted: &BTreeMap<String, String>) {
         let mut running = self.lock();
         running.retain(|_, pod| !pod.task.is_finished());
         for (path, pod) in running.iter() {
@@ -61,9 +61,9 @@ impl Pods {
             match Pod::read(manifest) {
                 Ok(pod) => {
                     println!("node: starting pod {}", pod.name);
-                    let (stop, told) = watch::channel(false);
+                    let (stop, stop_requested) = watch::channel(false);
                     let (pid, name) = (Arc::default(), pod.name.clone());
-                    let task = tokio::spawn(pod.run(Arc::clone(&pid), told));
+                    let task = tokio::spawn(pod.run(Arc::clone(&pid), stop_requested));
                     let manifest = manifest.clone();
                     let pod = Running {
                         manifest,
@@ -123,9 +123,11 @@ impl Pod {
         let host_network = pod.pointer("/spec/hostNetwork") == Some(&Value::Bool(true));
         ensure!(host_network, "only pods with hostNetwork are supported");
         let words = pod.pointer("/spec/containers/0/command");
-        let words = words.and_then(Value::as_array).context("the container has no command")?;
+        let words = words
+            .and_then(Value::as_array)
+            .context("the container has no command")?;
         let words = words.iter().filter_map(Value::as_str);
-        let command = words.map(image::here);
+        let command = words.map(image::resolve);
         let mut folders = Vec::new();
         let volumes = pod.pointer("/spec/volumes").and_then(Value::as_array);
         for volume in volumes.into_iter().flatten() {
@@ -141,7 +143,9 @@ impl Pod {
         let (host, uid) = (host.trim(), text("/metadata/uid"));
         let folder = format!("kube-system_{name}-{host}_{uid}");
         let grace = pod.pointer("/spec/terminationGracePeriodSeconds");
-        let grace = grace.and_then(Value::as_u64).unwrap_or(GRACE);
+        let grace = grace
+            .and_then(Value::as_u64)
+            .unwrap_or(DEFAULT_GRACE_SECONDS);
         Ok(Self {
             command: command.collect(),
             folders,
@@ -152,29 +156,29 @@ impl Pod {
     }
 
     async fn run(self, pid: Arc<Mutex<Option<Pid>>>, mut stop: watch::Receiver<bool>) {
-        let (mut pause, mut restarts) = (Duration::ZERO, 0_u32);
+        let (mut backoff, mut restarts) = (Duration::ZERO, 0_u32);
         loop {
-            let begun = Instant::now();
-            match self.once(restarts, &pid, &mut stop).await {
+            let started = Instant::now();
+            match self.run_once(restarts, &pid, &mut stop).await {
                 Ok(true) => return,
                 Ok(false) => {}
                 Err(error) => println!("node: cannot run pod {}: {error:#}", self.name),
             }
-            if begun.elapsed() > 2 * LONGEST {
-                pause = Duration::ZERO;
+            if started.elapsed() > 2 * MAX_BACKOFF {
+                backoff = Duration::ZERO;
             }
             tokio::select! {
-                () = tokio::time::sleep(pause) => {}
+                () = tokio::time::sleep(backoff) => {}
                 _ = stop.wait_for(|stop| *stop) => return,
             }
-            pause = (2 * pause).clamp(PAUSE, LONGEST);
+            backoff = (2 * backoff).clamp(INITIAL_BACKOFF, MAX_BACKOFF);
             restarts += 1;
         }
     }
 
     // Runs the container once. Returns `true` if it was stopped on request, and `false` if it
     // exited.
-    async fn once(
+    async fn run_once(
         &self,
         restarts: u32,
         pid: &Mutex<Option<Pid>>,
@@ -198,22 +202,22 @@ impl Pod {
             .stderr(Stdio::piped())
             .spawn()
             .with_context(|| format!("start {program}"))?;
-        clock::begin(child.id())?;
+        clock::resume(child.id())?;
         *locked(pid) = child.id().and_then(|id| Pid::from_raw(id.cast_signed()));
         let log = self.logs.join(format!("{restarts}.log"));
         let log = File::options().create(true).append(true).open(log)?;
         if let (Some(out), Some(err)) = (child.stdout.take(), child.stderr.take()) {
-            tokio::spawn(keep(out, "stdout", log.try_clone()?));
-            tokio::spawn(keep(err, "stderr", log));
+            tokio::spawn(write_cri_log(out, "stdout", log.try_clone()?));
+            tokio::spawn(write_cri_log(err, "stderr", log));
         }
-        let told = tokio::select! {
+        let stop_requested = tokio::select! {
             ended = child.wait() => {
                 println!("node: pod {} ended: {}", self.name, ended?);
                 false
             }
             _ = stop.wait_for(|stop| *stop) => true,
         };
-        if told {
+        if stop_requested {
             if let Some(pid) = *locked(pid) {
                 let _ = kill_process(pid, Signal::TERM);
             }
@@ -226,13 +230,13 @@ impl Pod {
             }
         }
         *locked(pid) = None;
-        Ok(told)
+        Ok(stop_requested)
     }
 }
 
 /// Writes a stream to the log in the CRI format: timestamp, stream name, full or partial flag, and
 /// text.
-async fn keep(stream: impl AsyncRead + Unpin, name: &str, mut log: File) {
+async fn write_cri_log(stream: impl AsyncRead + Unpin, name: &str, mut log: File) {
     let mut lines = BufReader::new(stream).lines();
     while let Ok(Some(line)) = lines.next_line().await {
         let _ = writeln!(log, "{} {name} F {line}", jiff::Timestamp::now());

@@ -13,7 +13,7 @@ pub(crate) fn run() -> anyhow::Result<ExitCode> {
         .arg("system")
         .spawn()
         .context("start the node's system")?;
-    clock::begin(Some(child.id()))?;
+    clock::resume(Some(child.id()))?;
     let system = i32::try_from(child.id())?;
     loop {
         let Some((pid, status)) = wait(WaitOptions::empty())? else {

@@ -14,14 +14,14 @@ const MANIFESTS: &str = "/etc/kubernetes/manifests";
 const HEALTHZ: &str = "127.0.0.1:10248";
 
 /// The real kubelet uses inotify, but polling four small files is cheap enough.
-const LOOK: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 pub(crate) async fn run(units: Units, pods: Pods) -> anyhow::Result<()> {
-    let mut turn = tokio::time::interval(LOOK);
+    let mut ticker = tokio::time::interval(POLL_INTERVAL);
     loop {
-        turn.tick().await;
-        if units.is_active(KUBELET) && !units.goes_down() {
-            pods.agree(&manifests()?);
+        ticker.tick().await;
+        if units.is_active(KUBELET) && !units.is_shutting_down() {
+            pods.reconcile(&manifests()?);
         }
     }
 }
@@ -32,7 +32,7 @@ pub(crate) async fn healthz(units: Units) -> anyhow::Result<()> {
     loop {
         let (mut stream, _) = listener.accept().await?;
         if units.is_active(KUBELET) {
-            let _ = tokio::time::timeout(LOOK, stream.read(&mut [0; 1024])).await;
+            let _ = tokio::time::timeout(POLL_INTERVAL, stream.read(&mut [0; 1024])).await;
             let _ = stream.write_all(b"HTTP/1.0 200 OK\r\n\r\nok").await;
         }
     }

@@ -4,15 +4,15 @@
 
 mod agent;
 mod balance;
-mod beside;
 mod bus;
 mod clock;
 mod containers;
+mod extra_processes;
 mod http;
 mod image;
 mod init;
 mod kubelet;
-mod once;
+mod oneshot;
 mod report;
 mod services;
 mod slots;
@@ -34,37 +34,39 @@ fn main() -> ExitCode {
 }
 
 fn run() -> anyhow::Result<ExitCode> {
-    let words: Vec<String> = std::env::args().skip(1).collect();
-    let words: Vec<&str> = words.iter().map(String::as_str).collect();
-    match words[..] {
-        ["wait", ref words @ ..] => return moved::wait(words),
-        ["ahead", seconds, ref words @ ..] => return ahead(seconds, words),
-        _ => clock::read()?,
+    let args: Vec<String> = std::env::args().skip(1).collect();
+    let args: Vec<&str> = args.iter().map(String::as_str).collect();
+    match args[..] {
+        ["wait", ref args @ ..] => return moved::exec_stopped(args),
+        ["ahead", seconds, ref args @ ..] => return run_with_clock_offset(seconds, args),
+        _ => clock::init_from_env()?,
     }
-    if let ["init"] = words[..] {
+    if let ["init"] = args[..] {
         return init::run();
     }
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
         .context("start the runtime")?;
-    match words[..] {
+    match args[..] {
         ["system"] => runtime.block_on(bus::run()),
         ["balance", at, ports, to] => runtime.block_on(balance::run(at, ports, to)),
-        _ => bail!("usage: node-double init | system | balance ADDRESS PORTS ADDRESSES | ahead SECONDS PROGRAM..."),
+        _ => bail!(
+            "usage: node-double init | system | balance ADDRESS PORTS ADDRESSES | ahead SECONDS PROGRAM..."
+        ),
     }
 }
 
 /// Runs a program with its clock shifted by `seconds`.
-fn ahead(seconds: &str, words: &[&str]) -> anyhow::Result<ExitCode> {
-    let [program, words @ ..] = words else {
+fn run_with_clock_offset(seconds: &str, args: &[&str]) -> anyhow::Result<ExitCode> {
+    let [program, args @ ..] = args else {
         bail!("no program");
     };
     let mut child = moved::command("/proc/self/exe", program)
-        .args(words)
+        .args(args)
         .spawn()
         .with_context(|| format!("start {program}"))?;
-    moved::begin(child.id(), seconds.parse()?)?;
+    moved::resume(child.id(), seconds.parse()?)?;
     let code = child.wait()?.code().unwrap_or(1);
     Ok(ExitCode::from(u8::try_from(code)?))
 }

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use anyhow::Context;
 use serde_json::{Value, json};
 
-use crate::http::Door;
+use crate::http::KubectlProxy;
 use crate::image;
 use crate::units::{KUBELET, Units};
 
@@ -18,32 +18,32 @@ const CERTIFICATE: &str = "/var/lib/kubelet/pki/kubelet-client-current.pem";
 const FLAGS: &str = "/var/lib/kubelet/kubeadm-flags.env";
 const NETWORKS: &str = "/etc/cni/net.d";
 
-const LOOK: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How often the kubelet renews its lease and updates the node status.
-const BEAT: Duration = Duration::from_secs(10);
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(10);
 
 /// How long a simulated pod takes to become Ready.
-const STARTS: Duration = Duration::from_secs(15);
+const POD_START_DELAY: Duration = Duration::from_secs(15);
 
 /// Runs until the node goes down.
 pub(crate) async fn run(units: Units) {
-    let mut turn = tokio::time::interval(LOOK);
-    turn.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-    let (mut door, mut last, mut told) = (None, None, String::new());
+    let mut ticker = tokio::time::interval(POLL_INTERVAL);
+    ticker.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    let (mut proxy, mut last, mut last_error) = (None, None, String::new());
     loop {
-        turn.tick().await;
-        if !units.is_active(KUBELET) || units.goes_down() {
-            (door, last) = (None, None);
+        ticker.tick().await;
+        if !units.is_active(KUBELET) || units.is_shutting_down() {
+            (proxy, last) = (None, None);
             continue;
         }
-        match beat(&mut door, &mut last).await {
-            Ok(()) => told.clear(),
+        match sync_node(&mut proxy, &mut last).await {
+            Ok(()) => last_error.clear(),
             Err(error) => {
                 let why = format!("{error:#}");
-                if why != told {
+                if why != last_error {
                     println!("node: kubelet: {why}");
-                    told = why;
+                    last_error = why;
                 }
             }
         }
@@ -51,38 +51,44 @@ pub(crate) async fn run(units: Units) {
 }
 
 /// The time and the readiness of the last status update.
-type Last = Option<(Instant, bool)>;
+type LastStatusUpdate = Option<(Instant, bool)>;
 
-async fn beat(door: &mut Option<Door>, last: &mut Last) -> anyhow::Result<()> {
+async fn sync_node(
+    proxy: &mut Option<KubectlProxy>,
+    last: &mut LastStatusUpdate,
+) -> anyhow::Result<()> {
     if !Path::new(KUBECONFIG).exists() && Path::new(CERTIFICATE).exists() {
-        own_kubeconfig()?;
+        write_kubeconfig()?;
     }
     let Ok(kubeconfig) = std::fs::read_to_string(KUBECONFIG) else {
         return Ok(());
     };
-    if !door.as_mut().is_some_and(|door| door.fits(&kubeconfig)) {
-        *door = Some(Door::open(KUBECONFIG, &kubeconfig)?);
+    if !proxy
+        .as_mut()
+        .is_some_and(|proxy| proxy.is_running_with(&kubeconfig))
+    {
+        *proxy = Some(KubectlProxy::start(KUBECONFIG, &kubeconfig)?);
         *last = None;
     }
-    let Some(door) = door.as_ref().filter(|door| door.is_there()) else {
+    let Some(proxy) = proxy.as_ref().filter(|proxy| proxy.is_listening()) else {
         return Ok(());
     };
     let node = Node::read()?;
     if last.is_none() {
-        node.register(door).await?;
+        node.register(proxy).await?;
     }
     let ready = node.has_network();
-    if last.is_none_or(|(at, was)| was != ready || at.elapsed() >= BEAT) {
-        node.tell(door, ready).await?;
-        node.renew_lease(door).await?;
+    if last.is_none_or(|(at, was)| was != ready || at.elapsed() >= HEARTBEAT_INTERVAL) {
+        node.update_status(proxy, ready).await?;
+        node.renew_lease(proxy).await?;
         *last = Some((Instant::now(), ready));
     }
-    node.let_go(door).await
+    node.sync_pods(proxy).await
 }
 
 /// Writes the kubeconfig as a worker's kubelet does: from the bootstrap kubeconfig and its own
 /// client certificate.
-fn own_kubeconfig() -> anyhow::Result<()> {
+fn write_kubeconfig() -> anyhow::Result<()> {
     let mut kubeconfig: Value = serde_saphyr::from_str(&std::fs::read_to_string(BOOTSTRAP)?)?;
     kubeconfig["users"][0]["user"] =
         json!({ "client-certificate": CERTIFICATE, "client-key": CERTIFICATE });
@@ -102,23 +108,28 @@ struct Node {
 /// In tests that simulate OS images, returns the version of the kubelet binary that these
 /// environment variables select. The result is cached until the next boot.
 fn version(variables: &str) -> &'static str {
-    static SAID: OnceLock<String> = OnceLock::new();
-    SAID.get_or_init(|| {
-        let program = image::named(
+    static VERSION: OnceLock<String> = OnceLock::new();
+    VERSION.get_or_init(|| {
+        let program = image::resolve_in(
             "kubelet",
             variables,
             "KUBELET_PROGRAMS",
             "/usr/lib/kubernetes/bin",
         );
-        let said = Path::new("/var/slots").exists().then(|| {
+        let value = Path::new("/var/slots").exists().then(|| {
             std::process::Command::new(program)
                 .arg("--version")
                 .output()
                 .ok()
         });
-        let said = String::from_utf8(said.flatten().map(|said| said.stdout).unwrap_or_default())
-            .unwrap_or_default();
-        said.trim().trim_start_matches("Kubernetes ").to_owned()
+        let value = String::from_utf8(
+            value
+                .flatten()
+                .map(|value| value.stdout)
+                .unwrap_or_default(),
+        )
+        .unwrap_or_default();
+        value.trim().trim_start_matches("Kubernetes ").to_owned()
     })
 }
 
@@ -138,8 +149,12 @@ impl Node {
             Some(json!({ "key": key, "value": value, "effect": effect }))
         };
         Ok(Self {
-            name: flag("hostname-override").context("the kubelet has no --hostname-override flag")?.to_owned(),
-            address: flag("node-ip").context("the kubelet has no --node-ip flag")?.to_owned(),
+            name: flag("hostname-override")
+                .context("the kubelet has no --hostname-override flag")?
+                .to_owned(),
+            address: flag("node-ip")
+                .context("the kubelet has no --node-ip flag")?
+                .to_owned(),
             version: version(&text),
             taints: taints
                 .flat_map(|all| all.split(','))
@@ -150,9 +165,11 @@ impl Node {
 
     /// The kubelet reports its network as ready once a CNI config exists.
     fn has_network(&self) -> bool {
-        let is_one = |name: &Path| name.extension().is_some_and(|e| e == "conflist");
+        let is_cni_config = |name: &Path| name.extension().is_some_and(|e| e == "conflist");
         let entries = std::fs::read_dir(NETWORKS).into_iter().flatten().flatten();
-        entries.into_iter().any(|entry| is_one(&entry.path()))
+        entries
+            .into_iter()
+            .any(|entry| is_cni_config(&entry.path()))
     }
 
     fn status(&self, ready: bool) -> Value {
@@ -172,7 +189,7 @@ impl Node {
         } else {
             "network plugin is not ready: cni config uninitialized"
         };
-        let room =
+        let resources =
             json!({ "cpu": "2", "memory": "4Gi", "pods": "110", "ephemeral-storage": "10Gi" });
         json!({
             "addresses": [
@@ -186,15 +203,15 @@ impl Node {
                 condition("Ready", ready, message),
             ],
             "nodeInfo": { "osImage": "machined OS", "kubeletVersion": self.version },
-            "capacity": room,
-            "allocatable": room,
+            "capacity": resources,
+            "allocatable": resources,
             "daemonEndpoints": { "kubeletEndpoint": { "Port": 10250 } },
         })
     }
 
-    async fn register(&self, door: &Door) -> anyhow::Result<()> {
+    async fn register(&self, proxy: &KubectlProxy) -> anyhow::Result<()> {
         let path = format!("/api/v1/nodes/{}", self.name);
-        let (code, _) = door.ask("GET", &path, "json", &Value::Null).await?;
+        let (code, _) = proxy.request("GET", &path, "json", &Value::Null).await?;
         if code != 404 {
             anyhow::ensure!(code == 200, "GET {path}: {code}");
             return Ok(());
@@ -213,19 +230,22 @@ impl Node {
             "spec": { "taints": self.taints },
             "status": self.status(false),
         });
-        door.told("POST", "/api/v1/nodes", "json", &node).await?;
+        proxy
+            .request_ok("POST", "/api/v1/nodes", "json", &node)
+            .await?;
         println!("node: registered {}", self.name);
         Ok(())
     }
 
-    async fn tell(&self, door: &Door, ready: bool) -> anyhow::Result<()> {
+    async fn update_status(&self, proxy: &KubectlProxy, ready: bool) -> anyhow::Result<()> {
         let path = format!("/api/v1/nodes/{}/status", self.name);
         let patch = json!({ "status": self.status(ready) });
-        door.told("PATCH", &path, "strategic-merge-patch+json", &patch)
+        proxy
+            .request_ok("PATCH", &path, "strategic-merge-patch+json", &patch)
             .await
     }
 
-    async fn renew_lease(&self, door: &Door) -> anyhow::Result<()> {
+    async fn renew_lease(&self, proxy: &KubectlProxy) -> anyhow::Result<()> {
         let leases = "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases";
         let path = format!("{leases}/{}", self.name);
         let now = jiff::Timestamp::now().strftime("%Y-%m-%dT%H:%M:%S.%6fZ");
@@ -239,32 +259,32 @@ impl Node {
                 "renewTime": now.to_string(),
             },
         });
-        let (code, seen) = door.ask("GET", &path, "json", &Value::Null).await?;
+        let (code, current) = proxy.request("GET", &path, "json", &Value::Null).await?;
         if code == 404 {
-            return door.told("POST", leases, "json", &lease).await;
+            return proxy.request_ok("POST", leases, "json", &lease).await;
         }
-        lease["metadata"]["resourceVersion"] = seen["metadata"]["resourceVersion"].clone();
-        door.told("PUT", &path, "json", &lease).await
+        lease["metadata"]["resourceVersion"] = current["metadata"]["resourceVersion"].clone();
+        proxy.request_ok("PUT", &path, "json", &lease).await
     }
 
     /// Advances simulated pods and deletes terminating pods. Only static pods really run here, so
     /// there is nothing to stop first.
-    async fn let_go(&self, door: &Door) -> anyhow::Result<()> {
+    async fn sync_pods(&self, proxy: &KubectlProxy) -> anyhow::Result<()> {
         let path = format!("/api/v1/pods?fieldSelector=spec.nodeName%3D{}", self.name);
-        let (_, pods) = door.ask("GET", &path, "json", &Value::Null).await?;
+        let (_, pods) = proxy.request("GET", &path, "json", &Value::Null).await?;
         for pod in pods["items"].as_array().into_iter().flatten() {
             let metadata = &pod["metadata"];
-            play(door, pod).await?;
-            let (Some(space), Some(name), Some(_)) = (
+            simulate_pod_start(proxy, pod).await?;
+            let (Some(namespace), Some(name), Some(_)) = (
                 metadata["namespace"].as_str(),
                 metadata["name"].as_str(),
                 metadata["deletionTimestamp"].as_str(),
             ) else {
                 continue;
             };
-            let path = format!("/api/v1/namespaces/{space}/pods/{name}");
+            let path = format!("/api/v1/namespaces/{namespace}/pods/{name}");
             let now = json!({ "gracePeriodSeconds": 0 });
-            door.told("DELETE", &path, "json", &now).await?;
+            proxy.request_ok("DELETE", &path, "json", &now).await?;
         }
         Ok(())
     }
@@ -272,24 +292,25 @@ impl Node {
 
 /// Marks a pod with the label `played` as Ready once [`POD_START_DELAY`] has passed since its
 /// creation.
-async fn play(door: &Door, pod: &Value) -> anyhow::Result<()> {
-    let said = |at: &str| pod.pointer(at).and_then(Value::as_str).unwrap_or_default();
-    if said("/metadata/labels/played").is_empty()
-        || said("/status/phase") != "Pending"
-        || !said("/metadata/deletionTimestamp").is_empty()
+async fn simulate_pod_start(proxy: &KubectlProxy, pod: &Value) -> anyhow::Result<()> {
+    let value = |at: &str| pod.pointer(at).and_then(Value::as_str).unwrap_or_default();
+    if value("/metadata/labels/played").is_empty()
+        || value("/status/phase") != "Pending"
+        || !value("/metadata/deletionTimestamp").is_empty()
     {
         return Ok(());
     }
-    let made: jiff::Timestamp = said("/metadata/creationTimestamp").parse()?;
-    if jiff::Timestamp::now() < made + STARTS {
+    let created: jiff::Timestamp = value("/metadata/creationTimestamp").parse()?;
+    if jiff::Timestamp::now() < created + POD_START_DELAY {
         return Ok(());
     }
     let path = format!(
         "/api/v1/namespaces/{}/pods/{}/status",
-        said("/metadata/namespace"),
-        said("/metadata/name")
+        value("/metadata/namespace"),
+        value("/metadata/name")
     );
     let status = json!({ "status": { "phase": "Running", "conditions": [{ "type": "Ready", "status": "True" }] } });
-    door.told("PATCH", &path, "strategic-merge-patch+json", &status)
+    proxy
+        .request_ok("PATCH", &path, "strategic-merge-patch+json", &status)
         .await
 }

@@ -16,7 +16,7 @@ use crate::clock;
 use crate::units::Units;
 
 /// The units' RestartSec.
-const AGAIN: Duration = Duration::from_secs(1);
+const RESTART_DELAY: Duration = Duration::from_secs(1);
 
 struct Service {
     unit: &'static str,
@@ -26,7 +26,7 @@ struct Service {
     folder: &'static str,
     reload: Signal,
     /// A unit that is started and stopped together with this unit.
-    beside: Option<&'static str>,
+    companion: Option<&'static str>,
 }
 
 /// A placeholder that expands to all words of the `ARGUMENTS` environment variable.
@@ -40,7 +40,7 @@ const SERVICES: [Service; 4] = [
         environment: Some("/etc/etcd/etcd.env"),
         folder: "/var/lib/etcd",
         reload: Signal::TERM,
-        beside: None,
+        companion: None,
     },
     Service {
         unit: "haproxy.service",
@@ -49,7 +49,7 @@ const SERVICES: [Service; 4] = [
         environment: None,
         folder: "/run/haproxy",
         reload: Signal::USR2,
-        beside: None,
+        companion: None,
     },
     Service {
         unit: "machined-readyz.service",
@@ -58,7 +58,7 @@ const SERVICES: [Service; 4] = [
         environment: Some("/etc/keepalived/readyz.env"),
         folder: "/run/machined-readyz",
         reload: Signal::TERM,
-        beside: None,
+        companion: None,
     },
     Service {
         unit: "keepalived.service",
@@ -74,7 +74,7 @@ const SERVICES: [Service; 4] = [
         environment: None,
         folder: "/run/keepalived",
         reload: Signal::HUP,
-        beside: Some("machined-readyz.service"),
+        companion: Some("machined-readyz.service"),
     },
 ];
 
@@ -98,13 +98,13 @@ impl Services {
         let Some(service) = SERVICES.iter().find(|service| service.unit == unit) else {
             return false;
         };
-        if let Some(beside) = service.beside.filter(|_| operation != "reload") {
-            self.job(operation, beside);
+        if let Some(companion) = service.companion.filter(|_| operation != "reload") {
+            self.job(operation, companion);
         }
-        let runs = self.units.get(unit).is_some_and(|unit| unit.pid.is_some());
+        let is_running = self.units.get(unit).is_some_and(|unit| unit.pid.is_some());
         match operation {
-            "reload" if runs => self.units.signal(unit, service.reload),
-            "start" if runs => {}
+            "reload" if is_running => self.units.signal(unit, service.reload),
+            "start" if is_running => {}
             "stop" => self.stop(service),
             _ => {
                 self.stop(service);
@@ -126,16 +126,16 @@ impl Services {
     }
 
     fn start(&self, service: &'static Service) {
-        let (stop, told) = watch::channel(false);
+        let (stop, stopped) = watch::channel(false);
         self.lock().insert(service.unit, stop);
         let units = self.units.clone();
-        units.runs(service.unit);
+        units.mark_running(service.unit);
         tokio::spawn(async move {
-            while !*told.borrow() {
-                if let Err(error) = once(service, &units, &told).await {
+            while !*stopped.borrow() {
+                if let Err(error) = run_once(service, &units, &stopped).await {
                     println!("node: {}: {error:#}", service.unit);
                 }
-                tokio::time::sleep(AGAIN).await;
+                tokio::time::sleep(RESTART_DELAY).await;
             }
         });
     }
@@ -145,23 +145,23 @@ impl Services {
     }
 }
 
-async fn once(
+async fn run_once(
     service: &Service,
     units: &Units,
-    told: &watch::Receiver<bool>,
+    stopped: &watch::Receiver<bool>,
 ) -> anyhow::Result<()> {
     let mut child = spawn(service)?;
     let pid = child.id().and_then(|id| Pid::from_raw(id.cast_signed()));
     // The service was stopped while it was starting. Its PID is not recorded yet, so nothing else
     // would kill it.
-    if *told.borrow() {
+    if *stopped.borrow() {
         child.kill().await?;
         return Ok(());
     }
     units.change(service.unit, |unit| unit.pid = pid);
-    units.runs(service.unit);
+    units.mark_running(service.unit);
     let ended = child.wait().await?;
-    if !*told.borrow() {
+    if !*stopped.borrow() {
         println!("node: {} ended: {ended}", service.unit);
         units.change(service.unit, |unit| {
             (unit.active, unit.sub, unit.pid) = ("activating", "auto-restart", None);
@@ -182,7 +182,7 @@ fn spawn(service: &Service) -> anyhow::Result<Child> {
     let program = if service.program.starts_with('/') {
         service.program.to_owned()
     } else {
-        crate::image::by_path(service.program, &variables)
+        crate::image::resolve_in_path(service.program, &variables)
     };
     let mut command = Command::from(clock::command(&program));
     command
@@ -203,6 +203,6 @@ fn spawn(service: &Service) -> anyhow::Result<Child> {
     let child = command
         .spawn()
         .with_context(|| format!("start {}", service.program))?;
-    clock::begin(child.id())?;
+    clock::resume(child.id())?;
     Ok(child)
 }

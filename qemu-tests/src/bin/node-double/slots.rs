@@ -58,14 +58,18 @@ pub(crate) fn boot() -> anyhow::Result<()> {
         ("/run/udev/data/b1:1", ""),
         ("/dev/machined/esp", ""),
     ] {
-        std::fs::create_dir_all(Path::new(path).parent().context("the path has no parent directory")?)?;
+        std::fs::create_dir_all(
+            Path::new(path)
+                .parent()
+                .context("the path has no parent directory")?,
+        )?;
         put(Path::new(path), text)?;
     }
     std::os::unix::fs::symlink("/sys/block/vda/esp", "/sys/class/block/esp")?;
-    slot("other").map_or(Ok(()), |other| beside(&other))
+    slot("other").map_or(Ok(()), |other| set_inactive_slot(&other))
 }
 
-fn beside(version: &str) -> anyhow::Result<()> {
+fn set_inactive_slot(version: &str) -> anyhow::Result<()> {
     set("other", version)?;
     put(
         Path::new("/run/udev/data/b1:2"),
@@ -74,7 +78,7 @@ fn beside(version: &str) -> anyhow::Result<()> {
 }
 
 /// Does the work of a `machined-release@.service` instance. Returns `None` for other units.
-pub(crate) fn work(unit: &str) -> Option<anyhow::Result<()>> {
+pub(crate) fn run_release_unit(unit: &str) -> Option<anyhow::Result<()>> {
     Some(match unit.strip_prefix("machined-release@")? {
         "write.service" => write(),
         "start.service" => start(),
@@ -83,7 +87,11 @@ pub(crate) fn work(unit: &str) -> Option<anyhow::Result<()>> {
 }
 
 fn write() -> anyhow::Result<()> {
-    beside(read(RECEIVED)?["version"].as_str().context("the received release has no version")?)?;
+    set_inactive_slot(
+        read(RECEIVED)?["version"]
+            .as_str()
+            .context("the received release has no version")?,
+    )?;
     put(
         Path::new("/run/machined/release"),
         &json!({ "step": "prepared", "percent": 100 }).to_string(),
@@ -95,5 +103,8 @@ fn start() -> anyhow::Result<()> {
     let boot = std::fs::read_to_string("/run/boot_id")?;
     let trial = json!({ "version": 1, "number": 1, "from": slot("running"), "to": to, "boot": boot.trim() });
     put(Path::new(TRIAL), &trial.to_string())?;
-    set("next", to.as_str().context("the release request has no version")?)
+    set(
+        "next",
+        to.as_str().context("the release request has no version")?,
+    )
 }

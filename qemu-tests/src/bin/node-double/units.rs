@@ -49,7 +49,7 @@ pub(crate) struct Unit {
 
 /// How the node goes down.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Down {
+pub(crate) enum ShutdownAction {
     Off,
     Reboot,
 }
@@ -57,7 +57,7 @@ pub(crate) enum Down {
 #[derive(Clone)]
 pub(crate) struct Units {
     known: Arc<Mutex<BTreeMap<String, Unit>>>,
-    down: Arc<tokio::sync::watch::Sender<Option<Down>>>,
+    down: Arc<tokio::sync::watch::Sender<Option<ShutdownAction>>>,
 }
 
 impl Units {
@@ -98,7 +98,7 @@ impl Units {
     }
 
     /// Marks a unit as running after a start, restart or reload.
-    pub(crate) fn runs(&self, name: &str) {
+    pub(crate) fn mark_running(&self, name: &str) {
         self.change(name, |unit| {
             (unit.active, unit.sub, unit.result) = ("active", "running", "success");
         });
@@ -111,23 +111,23 @@ impl Units {
         }
     }
 
-    pub(crate) fn go_down(&self, how: Down) {
-        self.down.send_replace(Some(how));
+    pub(crate) fn shut_down(&self, action: ShutdownAction) {
+        self.down.send_replace(Some(action));
     }
 
-    pub(crate) fn goes_down(&self) -> bool {
+    pub(crate) fn is_shutting_down(&self) -> bool {
         self.down.borrow().is_some()
     }
 
     /// Waits until a shutdown or reboot is requested.
-    pub(crate) async fn down(&self) -> Down {
-        let mut told = self.down.subscribe();
+    pub(crate) async fn wait_for_shutdown(&self) -> ShutdownAction {
+        let mut receiver = self.down.subscribe();
         loop {
-            if let Some(how) = *told.borrow_and_update() {
-                return how;
+            if let Some(action) = *receiver.borrow_and_update() {
+                return action;
             }
-            if told.changed().await.is_err() {
-                return Down::Off;
+            if receiver.changed().await.is_err() {
+                return ShutdownAction::Off;
             }
         }
     }

@@ -2,104 +2,118 @@
 
 use std::collections::BTreeMap;
 
-use super::{Holder, not_for};
+use super::{SecretsRecipient, forbidden_for_role};
 use crate::document::{RegistryClientSection, StoreClientSection, UserSection};
-use crate::path::Path;
-use crate::problem::Fault;
-use crate::report::Report;
-use crate::rules::runtime::registry_host;
-use crate::secrets::{RegistryClient, User};
+use crate::path::DocumentPath;
+use crate::problem::ValueError;
+use crate::report::ProblemReport;
+use crate::rules::runtime::check_registry_host;
+use crate::secrets::{RegistryCredentials, UserCredentials};
 use crate::types::Role;
 
-pub(super) fn registries(
+pub(super) fn validate_registries(
     sections: BTreeMap<String, RegistryClientSection>,
     role: Option<Role>,
-    report: &mut Report<'_>,
-) -> BTreeMap<String, RegistryClient> {
-    let root = Path::root().key("registries");
+    report: &mut ProblemReport<'_>,
+) -> BTreeMap<String, RegistryCredentials> {
+    let root = DocumentPath::root().key("registries");
     if role == Some(Role::Etcd) && !sections.is_empty() {
-        report.key(&root, not_for(Role::Etcd));
+        report.reject_key(&root, forbidden_for_role(Role::Etcd));
     }
     let mut clients = BTreeMap::new();
     for (host, section) in sections {
         let at = root.key(&host);
-        if let Err(fault) = registry_host(&host) {
+        if let Err(error) = check_registry_host(&host) {
             // With wrong indentation, this key could be a secret, so the error does not include it.
-            let place = report.place(&at);
-            report.push(place, &root, fault);
+            let position = report.position_of(&at);
+            report.push(position, &root, error);
             continue;
         }
         let user = match (section.username, section.password) {
-            (Some(username), Some(password)) => Some(User { username, password }),
+            (Some(username), Some(password)) => Some(UserCredentials { username, password }),
             (None, None) => None,
             (Some(_), None) => {
-                report.value(&at, Fault::new("has a username but no password"));
+                report.reject_value(&at, ValueError::new("has a username but no password"));
                 None
             }
             (None, Some(_)) => {
-                let fault = Fault::new("has a password but no username");
-                report.value(&at, fault.hint("add a username; with a token, many registries accept any name"));
+                let error = ValueError::new("has a password but no username");
+                report.reject_value(
+                    &at,
+                    error.hint("add a username; with a token, many registries accept any name"),
+                );
                 None
             }
         };
         let certificate = match (section.certificate, section.key) {
-            (Some(certificate), Some(key)) if is_pair(&certificate, key.expose()) => {
+            (Some(certificate), Some(key))
+                if is_pem_certificate_and_key(&certificate, key.expose()) =>
+            {
                 Some((certificate, key))
             }
             (None, None) => None,
             _ => {
-                let fault = Fault::new("needs both a valid client certificate and its private key");
-                report.value(&at, fault.hint("write certificate and key in PEM, each as a YAML block after |"));
+                let error =
+                    ValueError::new("needs both a valid client certificate and its private key");
+                report.reject_value(
+                    &at,
+                    error.hint("write certificate and key in PEM, each as a YAML block after |"),
+                );
                 None
             }
         };
-        clients.insert(host, RegistryClient { user, certificate });
+        clients.insert(host, RegistryCredentials { user, certificate });
     }
     clients
 }
 
 /// Whether `certificate` is a valid PEM certificate and `key` looks like a PEM private key. Does
 /// not check that they match.
-pub fn is_pair(certificate: &str, key: &str) -> bool {
-    machine_pki::inspect(certificate).is_ok() && key.contains("PRIVATE KEY-----")
+pub fn is_pem_certificate_and_key(certificate: &str, key: &str) -> bool {
+    machine_pki::inspect_certificate(certificate).is_ok() && key.contains("PRIVATE KEY-----")
 }
 
-pub(super) fn proxy(section: Option<UserSection>, report: &mut Report<'_>) -> Option<User> {
+pub(super) fn validate_proxy(
+    section: Option<UserSection>,
+    report: &mut ProblemReport<'_>,
+) -> Option<UserCredentials> {
     let UserSection { username, password } = section?;
-    let at = Path::root().key("proxy");
+    let at = DocumentPath::root().key("proxy");
     if username.is_empty() || username.contains(':') || username.chars().any(char::is_control) {
-        report.value(
+        report.reject_value(
             &at.key("username"),
-            Fault::new("the proxy username must not be empty, or contain a colon or control characters"),
+            ValueError::new(
+                "the proxy username must not be empty, or contain a colon or control characters",
+            ),
         );
     }
     if password.expose().chars().any(char::is_control) {
-        report.value(
+        report.reject_value(
             &at.key("password"),
-            Fault::new("the proxy password must not contain control characters"),
+            ValueError::new("the proxy password must not contain control characters"),
         );
     }
-    Some(User { username, password })
+    Some(UserCredentials { username, password })
 }
 
-pub(super) fn backup_store(
+pub(super) fn validate_backup_store(
     section: Option<StoreClientSection>,
-    holder: &Holder,
-    report: &mut Report<'_>,
-) -> Option<User> {
-    let at = Path::root().key("backupStore");
+    recipient: &SecretsRecipient,
+    report: &mut ProblemReport<'_>,
+) -> Option<UserCredentials> {
+    let at = DocumentPath::root().key("backupStore");
     let Some(section) = section else {
-        if holder.sends_backups {
-            let fault = Fault::new("is required because cluster.etcd.backup.s3 is set");
-            report.value(
+        if recipient.uploads_backups {
+            let error = ValueError::new("is required because cluster.etcd.backup.s3 is set");
+            report.reject_value(
                 &at,
-                fault.hint("set accessKey and secretKey to the credentials from your S3 provider"),
+                error.hint("set accessKey and secretKey to the credentials from your S3 provider"),
             );
         }
         return None;
     };
-    if holder.role == Some(Role::Worker) {
-        report.key(&at, not_for(Role::Worker));
+    if recipient.role == Some(Role::Worker) {
+        report.reject_key(&at, forbidden_for_role(Role::Worker));
     }
     let plain = |text: &str| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_graphic());
     for (name, text) in [
@@ -107,11 +121,14 @@ pub(super) fn backup_store(
         ("secretKey", section.secret_key.expose()),
     ] {
         if !plain(text) {
-            let fault = Fault::new("must be non-empty printable ASCII without spaces");
-            report.value(&at.key(name), fault.hint("copy the key exactly as your S3 provider issued it"));
+            let error = ValueError::new("must be non-empty printable ASCII without spaces");
+            report.reject_value(
+                &at.key(name),
+                error.hint("copy the key exactly as your S3 provider issued it"),
+            );
         }
     }
-    Some(User {
+    Some(UserCredentials {
         username: section.access_key,
         password: section.secret_key,
     })

@@ -1,75 +1,91 @@
 //! Validates the etcd secrets: a CA if the cluster runs its own etcd, or client credentials for an
 //! external etcd.
 
-use machine_pki::{inspect, key_matches};
+use machine_pki::{inspect_certificate, key_matches_certificate};
 
-use super::{Holder, check_certificate, missing, not_for, only_section};
+use super::{
+    SecretsRecipient, check_ca_certificate, check_single_pem_block, forbidden_for_role,
+    missing_for_role,
+};
 use crate::document::{EtcdClientSection, SecretsDocument};
-use crate::path::Path;
-use crate::problem::Fault;
-use crate::report::Report;
+use crate::path::DocumentPath;
+use crate::problem::ValueError;
+use crate::report::ProblemReport;
 use crate::types::Role;
 
 /// Checks that `etcdCA` or `externalEtcd` is present, as the machine requires. The cluster's
 /// secrets file is not for a specific machine, so it may have both.
-pub(super) fn whose(document: &SecretsDocument, holder: &Holder, report: &mut Report<'_>) {
-    let root = Path::root();
-    let (authority, client) = (root.key("etcdCA"), root.key("externalEtcd"));
-    let there = (document.etcd_ca.is_some(), document.external_etcd.is_some());
-    if let Some(role @ (Role::Worker | Role::Etcd)) = holder.role
-        && there.1
+pub(super) fn validate_presence(
+    document: &SecretsDocument,
+    recipient: &SecretsRecipient,
+    report: &mut ProblemReport<'_>,
+) {
+    let root = DocumentPath::root();
+    let (ca_at, client_at) = (root.key("etcdCA"), root.key("externalEtcd"));
+    let present = (document.etcd_ca.is_some(), document.external_etcd.is_some());
+    if let Some(role @ (Role::Worker | Role::Etcd)) = recipient.role
+        && present.1
     {
-        report.key(&client, not_for(role));
+        report.reject_key(&client_at, forbidden_for_role(role));
     }
-    if holder.role == Some(Role::Etcd) && !there.0 {
-        report.value(&authority, missing(Role::Etcd));
+    if recipient.role == Some(Role::Etcd) && !present.0 {
+        report.reject_value(&ca_at, missing_for_role(Role::Etcd));
     }
-    if holder.role != Some(Role::ControlPlane) {
+    if recipient.role != Some(Role::ControlPlane) {
         return;
     }
-    match (holder.external_etcd, there) {
-        (Some(true), (of_its_own, of_another)) => {
-            if of_its_own {
-                let fault = Fault::new("the etcd CA is unused, because the cluster has an external etcd");
-                report.key(&authority, fault.hint("remove the field from this machine's secrets"));
+    match (recipient.external_etcd, present) {
+        (Some(true), (has_ca, has_client)) => {
+            if has_ca {
+                let error = ValueError::new(
+                    "the etcd CA is unused, because the cluster has an external etcd",
+                );
+                report.reject_key(
+                    &ca_at,
+                    error.hint("remove the field from this machine's secrets"),
+                );
             }
-            if !of_another {
-                let fault = Fault::new("is required because cluster.etcd.external is set");
-                report.value(
-                    &client,
-                    fault.hint("get ca, certificate and key from the operator of the external etcd"),
+            if !has_client {
+                let error = ValueError::new("is required because cluster.etcd.external is set");
+                report.reject_value(
+                    &client_at,
+                    error
+                        .hint("get ca, certificate and key from the operator of the external etcd"),
                 );
             }
         }
         (Some(false), (_, true)) => {
-            let fault = Fault::new("has no effect unless cluster.etcd.external is set");
-            report.key(&client, fault.hint("remove the field from this machine's secrets"));
-            if !there.0 {
-                report.value(&authority, missing(Role::ControlPlane));
+            let error = ValueError::new("has no effect unless cluster.etcd.external is set");
+            report.reject_key(
+                &client_at,
+                error.hint("remove the field from this machine's secrets"),
+            );
+            if !present.0 {
+                report.reject_value(&ca_at, missing_for_role(Role::ControlPlane));
             }
         }
         (Some(false), (false, false)) | (None, (false, false)) => {
-            report.value(&authority, missing(Role::ControlPlane));
+            report.reject_value(&ca_at, missing_for_role(Role::ControlPlane));
         }
         _ => {}
     }
 }
 
 /// Validates the client credentials for an external etcd.
-pub(super) fn judge(section: &EtcdClientSection, report: &mut Report<'_>) {
-    let at = Path::root().key("externalEtcd");
-    if let Err(fault) = check_certificate(&section.ca) {
-        report.wrong(&at.key("ca"), fault);
+pub(super) fn validate_client(section: &EtcdClientSection, report: &mut ProblemReport<'_>) {
+    let at = DocumentPath::root().key("externalEtcd");
+    if let Err(error) = check_ca_certificate(&section.ca) {
+        report.reject_subtree(&at.key("ca"), error);
     }
-    if let Err(fault) = only_section(&section.certificate, "CERTIFICATE") {
-        report.wrong(&at.key("certificate"), fault);
-    } else if inspect(&section.certificate).is_err() {
-        report.wrong(
+    if let Err(error) = check_single_pem_block(&section.certificate, "CERTIFICATE") {
+        report.reject_subtree(&at.key("certificate"), error);
+    } else if inspect_certificate(&section.certificate).is_err() {
+        report.reject_subtree(
             &at.key("certificate"),
-            Fault::new("is not a PEM certificate"),
+            ValueError::new("is not a PEM certificate"),
         );
-    } else if !key_matches(&section.certificate, &section.key) {
-        let fault = Fault::new("the private key does not match the client certificate");
-        report.value(&at.key("key"), fault);
+    } else if !key_matches_certificate(&section.certificate, &section.key) {
+        let error = ValueError::new("the private key does not match the client certificate");
+        report.reject_value(&at.key("key"), error);
     }
 }

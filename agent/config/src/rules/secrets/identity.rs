@@ -1,35 +1,35 @@
 //! Validates a worker's initial certificate: it must be issued to that worker, match its key, and
 //! be signed by the machine CA.
 
-use machine_pki::{inspect, issued_by, key_matches};
+use machine_pki::{inspect_certificate, is_issued_by, key_matches_certificate};
 
-use super::only_section;
+use super::check_single_pem_block;
 use crate::document::IdentitySection;
-use crate::path::Path;
-use crate::problem::Fault;
-use crate::report::Report;
+use crate::path::DocumentPath;
+use crate::problem::ValueError;
+use crate::report::ProblemReport;
 use crate::secrets::{MACHINE_GROUP, MachineIdentity};
 use crate::types::Role;
 
 /// Validates `machineIdentity` against the machine CA's certificate and the hostname, if they are
 /// known.
-pub(super) fn judge(
+pub(super) fn validate(
     section: IdentitySection,
-    authority: Option<&str>,
+    ca_certificate: Option<&str>,
     role: Option<Role>,
     hostname: Option<&str>,
-    report: &mut Report<'_>,
+    report: &mut ProblemReport<'_>,
 ) -> MachineIdentity {
-    let at = Path::root().key("machineIdentity");
+    let at = DocumentPath::root().key("machineIdentity");
     if let Some(role @ (Role::ControlPlane | Role::Etcd)) = role {
-        let fault = Fault::new("only a worker may have a machineIdentity");
+        let error = ValueError::new("only a worker may have a machineIdentity");
         let hint = match role {
             Role::Etcd => "remove the field; a machine of role etcd issues its own certificate",
             _ => "remove the field; a control plane issues its own certificate",
         };
-        report.key(&at, fault.hint(hint));
-    } else if let Err((field, fault)) = check(&section, authority, hostname) {
-        report.value(&at.key(field), fault);
+        report.reject_key(&at, error.hint(hint));
+    } else if let Err((field, error)) = check_identity(&section, ca_certificate, hostname) {
+        report.reject_value(&at.key(field), error);
     }
     MachineIdentity {
         certificate: section.certificate,
@@ -37,29 +37,37 @@ pub(super) fn judge(
     }
 }
 
-fn check(
+fn check_identity(
     section: &IdentitySection,
-    authority: Option<&str>,
+    ca_certificate: Option<&str>,
     hostname: Option<&str>,
-) -> Result<(), (&'static str, Fault)> {
-    const MADE: &str = "machinectl gen config generates a certificate for each worker";
-    let wrong = |message: String| ("certificate", Fault::new(message).hint(MADE));
+) -> Result<(), (&'static str, ValueError)> {
+    const HINT: &str = "machinectl gen config generates a certificate for each worker";
+    let certificate_error = |message: String| ("certificate", ValueError::new(message).hint(HINT));
     let pem = &section.certificate;
-    only_section(pem, "CERTIFICATE").map_err(|fault| ("certificate", fault))?;
-    let facts = inspect(pem).map_err(|_| wrong("is not a PEM certificate".to_owned()))?;
+    check_single_pem_block(pem, "CERTIFICATE").map_err(|error| ("certificate", error))?;
+    let facts = inspect_certificate(pem)
+        .map_err(|_| certificate_error("is not a PEM certificate".to_owned()))?;
     if facts.is_ca || !facts.organizations.iter().any(|o| o == MACHINE_GROUP) {
-        return Err(wrong(format!("must be a leaf certificate with the organization {MACHINE_GROUP}")));
+        return Err(certificate_error(format!(
+            "must be a leaf certificate with the organization {MACHINE_GROUP}"
+        )));
     }
     if let Some(name) = hostname.filter(|name| **name != facts.common_name) {
-        let message = format!("the certificate was issued for {:?}, but the hostname is {name:?}", facts.common_name);
-        return Err(wrong(message));
+        let message = format!(
+            "the certificate was issued for {:?}, but the hostname is {name:?}",
+            facts.common_name
+        );
+        return Err(certificate_error(message));
     }
-    if authority.is_some_and(|ca| !issued_by(pem, ca)) {
-        return Err(wrong("the certificate is not signed by machineCA".to_owned()));
+    if ca_certificate.is_some_and(|ca| !is_issued_by(pem, ca)) {
+        return Err(certificate_error(
+            "the certificate is not signed by machineCA".to_owned(),
+        ));
     }
-    if !key_matches(pem, &section.key) {
-        let fault = Fault::new("the private key does not match the worker's certificate");
-        return Err(("key", fault.hint(MADE)));
+    if !key_matches_certificate(pem, &section.key) {
+        let error = ValueError::new("the private key does not match the worker's certificate");
+        return Err(("key", error.hint(HINT)));
     }
     Ok(())
 }

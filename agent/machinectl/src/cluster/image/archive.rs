@@ -5,19 +5,26 @@ use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::context::user_folder;
+use crate::context::xdg_dir;
 use crate::failure::Failure;
-use crate::fetch::{checked, digest_of, fetched, ran};
+use crate::fetch::{download, file_sha256, parse_digest, run_command};
 
 /// Returns the directory of a node image that was given as a directory, an archive or a URL.
 /// Downloads and unpacks it if necessary.
-pub(in crate::cluster) fn unpacked(image: &Path, digest: Option<&str>) -> Result<PathBuf, Failure> {
-    let images = user_folder("XDG_CACHE_HOME", ".cache")?.join("machinectl/images");
-    unpacked_below(&images, image, digest)
+pub(in crate::cluster) fn ensure_unpacked(
+    image: &Path,
+    digest: Option<&str>,
+) -> Result<PathBuf, Failure> {
+    let images = xdg_dir("XDG_CACHE_HOME", ".cache")?.join("machinectl/images");
+    ensure_unpacked_in(&images, image, digest)
 }
 
-fn unpacked_below(images: &Path, image: &Path, digest: Option<&str>) -> Result<PathBuf, Failure> {
-    let digest = digest.map(checked).transpose()?;
+fn ensure_unpacked_in(
+    images: &Path,
+    image: &Path,
+    digest: Option<&str>,
+) -> Result<PathBuf, Failure> {
+    let digest = digest.map(parse_digest).transpose()?;
     let url = image
         .to_str()
         .filter(|text| text.starts_with("http://") || text.starts_with("https://"));
@@ -28,48 +35,54 @@ fn unpacked_below(images: &Path, image: &Path, digest: Option<&str>) -> Result<P
             "{} is a directory, but the digest {digest} can only be checked against an archive file",
             image.display()
         );
-        return Err(Failure::usage(message).next("omit --image-digest"));
+        return Err(Failure::usage(message).with_next_step("omit --image-digest"));
     }
     if url.is_none() && !image.is_file() {
         return Ok(image.to_owned());
     }
     if url.is_some() && digest.is_none() {
-        return Err(Failure::usage("a node image that is given as a URL requires a digest")
-            .next("add the image's digest: --image-digest sha256:…"));
+        return Err(
+            Failure::usage("a node image that is given as a URL requires a digest")
+                .with_next_step("add the image's digest: --image-digest sha256:…"),
+        );
     }
-    if let Some(place) = digest.as_ref().map(|digest| images.join(digest))
-        && place.is_dir()
+    if let Some(cached) = digest.as_ref().map(|digest| images.join(digest))
+        && cached.is_dir()
     {
-        return Ok(place);
+        return Ok(cached);
     }
-    let make =
-        |error: std::io::Error| Failure::failed(format!("cannot write to the image cache {}: {error}", images.display()));
-    std::fs::create_dir_all(images).map_err(make)?;
+    let cache_error = |error: std::io::Error| {
+        Failure::failed(format!(
+            "cannot write to the image cache {}: {error}",
+            images.display()
+        ))
+    };
+    std::fs::create_dir_all(images).map_err(cache_error)?;
     // The temporary directory is removed however this function returns.
     let work = tempfile::Builder::new()
         .prefix(".new.")
         .tempdir_in(images)
-        .map_err(make)?;
+        .map_err(cache_error)?;
     let file = match url {
-        Some(url) => fetched(url, work.path())?,
+        Some(url) => download(url, work.path())?,
         None => image.to_owned(),
     };
-    let found = digest_of(&file)?;
-    if let Some(digest) = digest.filter(|digest| *digest != found) {
+    let actual = file_sha256(&file)?;
+    if let Some(digest) = digest.filter(|digest| *digest != actual) {
         let message = format!(
-            "digest mismatch: image {} has the digest {found}, but {digest} was expected",
+            "digest mismatch: image {} has the digest {actual}, but {digest} was expected",
             image.display()
         );
         return Err(Failure::refused(message)
-            .next("check the digest with whoever provided it, and do not use an image that does not match"));
+            .with_next_step("check the digest with whoever provided it, and do not use an image that does not match"));
     }
-    let place = images.join(&found);
-    if place.is_dir() {
-        return Ok(place);
+    let cached = images.join(&actual);
+    if cached.is_dir() {
+        return Ok(cached);
     }
-    crate::tell!("unpacking {} into {}", image.display(), place.display());
+    crate::tell!("unpacking {} into {}", image.display(), cached.display());
     let folder = work.path().join("image");
-    std::fs::create_dir(&folder).map_err(make)?;
+    std::fs::create_dir(&folder).map_err(cache_error)?;
     // Most of the disk image is empty, so extract it as a sparse file.
     let mut tar = Command::new("tar");
     tar.args([
@@ -80,12 +93,12 @@ fn unpacked_below(images: &Path, image: &Path, digest: Option<&str>) -> Result<P
         "--file",
     ])
     .arg(&file);
-    ran(tar.arg("--directory").arg(&folder), "tar")?;
+    run_command(tar.arg("--directory").arg(&folder), "tar")?;
     // Flush before the rename, so that a directory with the final name is complete even after a
     // power cut.
-    sync_tree(&folder).map_err(make)?;
-    std::fs::rename(&folder, &place).map_err(make)?;
-    Ok(place)
+    sync_tree(&folder).map_err(cache_error)?;
+    std::fs::rename(&folder, &cached).map_err(cache_error)?;
+    Ok(cached)
 }
 
 /// Flushes a directory and everything in it to disk. `syncfs` would do that in one call, but only
@@ -111,7 +124,7 @@ mod tests {
     use crate::files;
 
     /// Starts a local HTTP server that answers every request with `file`, and returns its URL.
-    fn served(file: &Path) -> String {
+    fn serve_file(file: &Path) -> String {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let at = listener.local_addr().unwrap();
         let bytes = std::fs::read(file).unwrap();
@@ -136,11 +149,16 @@ mod tests {
     }
 
     #[test]
-    fn an_image_is_unpacked_once_and_no_other_is_taken_for_it() {
+    fn image_archive_is_verified_by_digest_and_unpacked_once() {
         let folder = tempfile::tempdir().unwrap();
         let (images, source) = (folder.path().join("images"), folder.path().join("source"));
         std::fs::create_dir(&source).unwrap();
-        files::write(&source.join("vmlinuz"), b"kernel", files::Access::Everyone).unwrap();
+        files::write(
+            &source.join("vmlinuz"),
+            b"kernel",
+            files::FileAccess::Everyone,
+        )
+        .unwrap();
         let file = folder.path().join("image.tar.gz");
         let packed = Command::new("tar")
             .arg("-czf")
@@ -150,9 +168,9 @@ mod tests {
             .arg(".")
             .status();
         assert!(packed.unwrap().success());
-        let url = served(&file);
+        let url = serve_file(&file);
         let url = Path::new(&url);
-        let get = |image: &Path, digest: Option<&str>| unpacked_below(&images, image, digest);
+        let get = |image: &Path, digest: Option<&str>| ensure_unpacked_in(&images, image, digest);
 
         assert_eq!(
             get(&source, None).unwrap(),
@@ -168,8 +186,12 @@ mod tests {
         assert!(get(&source, Some(&"0".repeat(64))).is_err());
         assert!(get(url, Some("sha256:12")).is_err());
         let other = get(url, Some(&"0".repeat(64))).unwrap_err();
-        assert!(other.message.contains("digest mismatch"), "{}", other.message);
-        let digest = format!("sha256:{}", digest_of(&file).unwrap());
+        assert!(
+            other.message.contains("digest mismatch"),
+            "{}",
+            other.message
+        );
+        let digest = format!("sha256:{}", file_sha256(&file).unwrap());
         let place = get(url, Some(&digest)).unwrap();
         assert_eq!(std::fs::read(place.join("vmlinuz")).unwrap(), b"kernel");
         assert_eq!(get(&file, None).unwrap(), place);

@@ -6,13 +6,13 @@ use std::time::Instant;
 use machined_proto::v1::{EtcdBackupInfo, EtcdBackupRequest, EtcdBackupsRequest};
 use serde_json::json;
 
-use super::receive;
-use crate::args::{BackupsArgs, BackupsCommand, Common, Output};
-use crate::client::Link;
+use super::receive_snapshot;
+use crate::args::{BackupsArgs, BackupsCommand, GlobalArgs, OutputArgs};
+use crate::client::ApiConnection;
 use crate::failure::Failure;
-use crate::files::{self, NewFile};
+use crate::files::{self, AtomicFile};
 use crate::fleet;
-use crate::output::{self, table};
+use crate::output::{self, format_table};
 use crate::session::Session;
 use crate::target::Target;
 use crate::time;
@@ -20,139 +20,144 @@ use crate::time;
 const VERB: &str = "etcd backups";
 
 pub(super) async fn run(
-    common: &Common,
+    common: &GlobalArgs,
     session: &Session,
     args: BackupsArgs,
 ) -> Result<(), Failure> {
     match args.command {
         None => list(session, args.output).await,
         Some(BackupsCommand::Get { name, file, force }) => {
-            let began = Instant::now();
-            let mut new = NewFile::open(&file, force)?;
-            let (link, told) = find(session, &name).await?;
-            let got = get(common, &link, &told, |part| new.write(part)).await?;
-            new.keep()?;
+            let started = Instant::now();
+            let mut new = AtomicFile::open(&file, force)?;
+            let (link, backup) = find_backup(session, &name).await?;
+            let summary = download(common, &link, &backup, |chunk| new.write(chunk)).await?;
+            new.commit()?;
             files::print(&format!(
-                "{}: {got}, in {}\n",
+                "{}: {summary}, in {}\n",
                 file.display(),
-                time::span(began.elapsed())
+                time::format_duration(started.elapsed())
             ))
         }
     }
 }
 
-async fn of(session: &Session, target: &Target) -> Result<(Link, Vec<EtcdBackupInfo>), Failure> {
+async fn list_on_machine(
+    session: &Session,
+    target: &Target,
+) -> Result<(ApiConnection, Vec<EtcdBackupInfo>), Failure> {
     let link = session.connect(target).await?;
-    let mut machine = link.machine();
+    let mut machine = link.machine_client();
     let listed = link.call(VERB, machine.etcd_backups(EtcdBackupsRequest {}));
     let backups = listed.await?.backups;
     Ok((link, backups))
 }
 
-async fn list(session: &Session, output: Output) -> Result<(), Failure> {
-    let outcomes = fleet::ask(session.targets()?, |target| async move {
-        Ok(of(session, &target).await?.1)
+async fn list(session: &Session, output: OutputArgs) -> Result<(), Failure> {
+    let outcomes = fleet::run_concurrently(session.targets()?, |target| async move {
+        Ok(list_on_machine(session, &target).await?.1)
     })
     .await;
-    let mut all: Vec<_> = fleet::good(&outcomes)
-        .flat_map(|(node, backups)| backups.iter().map(move |one| (node, one)))
+    let mut all: Vec<_> = fleet::successes(&outcomes)
+        .flat_map(|(node, backups)| backups.iter().map(move |backup| (node, backup)))
         .collect();
-    all.sort_by(|(_, one), (_, other)| other.name.cmp(&one.name));
-    let value =
-        json!({ "backups": all.iter().map(|(node, one)| shape(node, one)).collect::<Vec<_>>() });
-    output::show(output.format, &value, || {
+    all.sort_by(|(_, backup), (_, other)| other.name.cmp(&backup.name));
+    let value = json!({ "backups": all.iter().map(|(node, backup)| backup_to_json(node, backup)).collect::<Vec<_>>() });
+    output::print_result(output.format, &value, || {
         let header = [
             "NAME", "MACHINE", "TAKEN", "REVISION", "SIZE", "PROVEN", "SENT",
         ];
         let sent = |ms: i64| match ms {
             0 => "no".to_owned(),
-            ms => time::shown(ms),
+            ms => time::format_timestamp(ms),
         };
-        let rows = all.iter().map(|(node, one)| {
+        let rows = all.iter().map(|(node, backup)| {
             vec![
-                one.name.clone(),
+                backup.name.clone(),
                 (*node).to_owned(),
-                time::shown(one.taken_ms),
-                one.revision.to_string(),
-                format!("{} MiB", one.bytes.div_ceil(super::MIB)),
-                time::shown(one.proven_ms),
-                sent(one.sent_ms),
+                time::format_timestamp(backup.taken_ms),
+                backup.revision.to_string(),
+                format!("{} MiB", backup.bytes.div_ceil(super::MIB)),
+                time::format_timestamp(backup.proven_ms),
+                sent(backup.sent_ms),
             ]
         });
-        table(&header, rows)
+        format_table(&header, rows)
     })?;
-    fleet::conclude(outcomes)
+    fleet::report_failures(outcomes)
 }
 
-fn shape(node: &str, one: &EtcdBackupInfo) -> serde_json::Value {
-    let moment = |ms: i64| (ms != 0).then(|| time::shown(ms));
+fn backup_to_json(node: &str, backup: &EtcdBackupInfo) -> serde_json::Value {
+    let timestamp = |ms: i64| (ms != 0).then(|| time::format_timestamp(ms));
     json!({
-        "name": one.name,
+        "name": backup.name,
         "machine": node,
-        "taken": moment(one.taken_ms),
-        "revision": one.revision,
-        "keys": one.keys,
-        "bytes": one.bytes,
-        "sha256": one.sha256,
-        "proven": moment(one.proven_ms),
-        "sent": moment(one.sent_ms),
+        "taken": timestamp(backup.taken_ms),
+        "revision": backup.revision,
+        "keys": backup.keys,
+        "bytes": backup.bytes,
+        "sha256": backup.sha256,
+        "proven": timestamp(backup.proven_ms),
+        "sent": timestamp(backup.sent_ms),
     })
 }
 
 /// Finds a machine that has the named backup. Searches the selected targets first, then every other
 /// machine in the context.
-pub(super) async fn find(session: &Session, name: &str) -> Result<(Link, EtcdBackupInfo), Failure> {
-    let mut asked = Vec::new();
-    let mut silent = None;
-    for target in session.targets()?.into_iter().chain(session.everyone()) {
-        if asked.contains(&target) {
+pub(super) async fn find_backup(
+    session: &Session,
+    name: &str,
+) -> Result<(ApiConnection, EtcdBackupInfo), Failure> {
+    let mut searched = Vec::new();
+    let mut first_failure = None;
+    for target in session.targets()?.into_iter().chain(session.all_targets()) {
+        if searched.contains(&target) {
             continue;
         }
-        match of(session, &target).await {
+        match list_on_machine(session, &target).await {
             Ok((link, backups)) => {
-                if let Some(found) = backups.into_iter().find(|one| one.name == name) {
+                if let Some(found) = backups.into_iter().find(|backup| backup.name == name) {
                     return Ok((link, found));
                 }
             }
-            Err(failure) => silent = silent.or(Some(failure)),
+            Err(failure) => first_failure = first_failure.or(Some(failure)),
         }
-        asked.push(target);
+        searched.push(target);
     }
-    let none = Failure::usage(format!(
+    let not_found = Failure::usage(format!(
         "no reachable machine has an etcd backup named {name}"
     ));
-    let none = none.next("list the available backups: machinectl etcd backups");
-    Err(match silent {
+    let not_found = not_found.with_next_step("list the available backups: machinectl etcd backups");
+    Err(match first_failure {
         Some(failure) => Failure {
-            message: format!("{}; {}", none.message, failure.message),
-            ..none
+            message: format!("{}; {}", not_found.message, failure.message),
+            ..not_found
         },
-        None => none,
+        None => not_found,
     })
 }
 
 /// Downloads a backup into `write` and checks it against the digest that the machine recorded when
 /// it verified the backup. Returns the size and digest as text.
-pub(super) async fn get(
-    common: &Common,
-    link: &Link,
-    told: &EtcdBackupInfo,
+pub(super) async fn download(
+    common: &GlobalArgs,
+    link: &ApiConnection,
+    backup: &EtcdBackupInfo,
     write: impl FnMut(&[u8]) -> Result<(), Failure>,
 ) -> Result<String, Failure> {
     let verb = "etcd backups get";
-    let mut machine = link.machine();
-    let name = told.name.clone();
+    let mut machine = link.machine_client();
+    let name = backup.name.clone();
     let call = machine.etcd_backup(EtcdBackupRequest { name });
     let stream = link.call(verb, call).await?;
-    let (size, digest) = receive(common, link, verb, stream, write).await?;
-    if digest == told.sha256 {
+    let (size, digest) = receive_snapshot(common, link, verb, stream, write).await?;
+    if digest == backup.sha256 {
         Ok(format!("{size} bytes, sha256 {digest}"))
     } else {
         Err(Failure::failed(format!(
             "{}: etcd backup {} no longer matches its verified checksum, so the machine's disk may be failing; the download was discarded",
             link.target(),
-            told.name
+            backup.name
         ))
-        .next("choose another backup: machinectl etcd backups"))
+        .with_next_step("choose another backup: machinectl etcd backups"))
     }
 }

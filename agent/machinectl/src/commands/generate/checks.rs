@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
 use machine_config::generate::NodeDocuments;
-use machine_config::{Bundle, ClusterSecrets, Endpoint, IpNet, Problems, Role};
+use machine_config::{ClusterSecrets, ConfigBundle, Endpoint, IpNet, Problems, Role};
 
 use crate::args::GenConfigArgs;
 use crate::failure::Failure;
@@ -14,12 +14,16 @@ use crate::files;
 
 /// Prints the warnings for the generated configs. A warning that applies to several configs is
 /// printed once.
-pub(super) fn warn(args: &GenConfigArgs, members: Option<String>, documents: &[NodeDocuments]) {
+pub(super) fn print_warnings(
+    args: &GenConfigArgs,
+    members: Option<String>,
+    documents: &[NodeDocuments],
+) {
     let configs = documents
         .iter()
         .filter_map(|node| machine_config::read(node.config.as_bytes()).ok());
     let all = configs.flat_map(|bundle| machine_config::warnings(&bundle.config));
-    let mut said: BTreeSet<String> = all.chain(members).collect();
+    let mut lines: BTreeSet<String> = all.chain(members).collect();
     let ipv6 = |text: &String| text.matches(':').count() > 1;
     let mut named = args
         .control_planes
@@ -27,19 +31,19 @@ pub(super) fn warn(args: &GenConfigArgs, members: Option<String>, documents: &[N
         .filter(|text| text.contains('='))
         .peekable();
     if named.peek().is_some() && named.all(ipv6) && args.service_subnet.is_none() {
-        said.insert(
+        lines.insert(
             "pods and services will get IPv4 addresses; for IPv6-only machines, pass --pod-subnet fd00:10:244::/56 --service-subnet fd00:10:96::/112"
                 .to_owned(),
         );
     }
-    for warning in said {
+    for warning in lines {
         crate::tell!("warning: {warning}");
     }
 }
 
 /// Warns if the endpoint points at the only control plane but not at the API server's port. With
 /// several control planes, config validation gives the warning.
-pub(super) fn endpoint(text: &str, machines: &[(String, Role, IpAddr)]) {
+pub(super) fn warn_about_endpoint_port(text: &str, machines: &[(String, Role, IpAddr)]) {
     let Ok(endpoint) = text.parse::<Endpoint>() else {
         return;
     };
@@ -62,31 +66,33 @@ pub(super) fn endpoint(text: &str, machines: &[(String, Role, IpAddr)]) {
 
 /// Fails if two configs have the same name or address, for example because one patch set it for
 /// both.
-fn apart(one: &Bundle, other: &Bundle) -> Result<(), Failure> {
-    let clash = machine_config::clashes(&one.config, &other.config);
+fn ensure_no_clash(one: &ConfigBundle, other: &ConfigBundle) -> Result<(), Failure> {
+    let clash = machine_config::duplicate_identifiers(&one.config, &other.config);
     match clash.first() {
         Some(what) => Err(Failure::usage(format!(
             "{what} would be assigned to both {} and {}",
             one.config.hostname(),
             other.config.hostname()
         ))
-        .next("give each machine a unique value; --patch NAME=FILE patches a single machine")),
+        .with_next_step(
+            "give each machine a unique value; --patch NAME=FILE patches a single machine",
+        )),
         None => Ok(()),
     }
 }
 
-pub(super) fn at_virtual_ip(name: &str) -> Failure {
+pub(super) fn virtual_ip_conflict(name: &str) -> Failure {
     Failure::usage(format!("machine {name} has the same address as the virtual IP"))
-        .next("choose an unused address for the virtual IP: it moves between the control planes on failover")
+        .with_next_step("choose an unused address for the virtual IP: it moves between the control planes on failover")
 }
 
 /// Checks that no machine address is inside the pod or service subnet, and that the pod subnet is
 /// large enough for all nodes. A problem is an error if `strict` is set, as for a new cluster, and
 /// otherwise a warning, because an existing cluster may be unable to change its subnets.
-pub(super) fn have_room(
+pub(super) fn check_subnets(
     machines: &[(String, Role, IpAddr)],
     new: &[NodeDocuments],
-    refuses: bool,
+    strict: bool,
 ) -> Result<(), Failure> {
     let first = new
         .first()
@@ -95,46 +101,51 @@ pub(super) fn have_room(
         return Ok(());
     };
     let config = &first.config;
-    let mut found = Vec::new();
+    let mut problems = Vec::new();
     let ranges = [
         ("pods", config.pod_subnets()),
         ("services", config.service_subnets()),
     ];
     for (name, role, ip) in machines {
         if config.virtual_ips().any(|shared| shared == *ip) {
-            return Err(at_virtual_ip(name));
+            return Err(virtual_ip_conflict(name));
         }
         let inside = |(_, nets): &&(&str, &[IpNet])| nets.iter().any(|net| net.contains(ip));
-        if let Some((whose, nets)) = ranges.iter().find(inside) {
+        if let Some((purpose, nets)) = ranges.iter().find(inside) {
             let nets: Vec<_> = nets.iter().map(ToString::to_string).collect();
-            found.push(format!(
-                "the address {ip} of machine {name} is inside {}, the subnet for {whose}",
+            problems.push(format!(
+                "the address {ip} of machine {name} is inside {}, the subnet for {purpose}",
                 nets.join(",")
             ));
         }
         if *role != Role::ControlPlane && config.control_plane_endpoint().ip() == Some(*ip) {
             // Only a warning, because the machine may also run a load balancer.
-            crate::tell!("warning: the endpoint points at {name}, which does not serve the Kubernetes API");
+            crate::tell!(
+                "warning: the endpoint points at {name}, which does not serve the Kubernetes API"
+            );
         }
     }
-    let nodes = new.iter().filter(|node| node.role.has_node()).count();
-    let given = config.network_addon().needs_node_subnets();
-    for net in config.pod_subnets().iter().filter(|_| given) {
+    let nodes = new
+        .iter()
+        .filter(|node| node.role.is_kubernetes_node())
+        .count();
+    let uses_node_subnets = config.network_addon().needs_node_subnets();
+    for net in config.pod_subnets().iter().filter(|_| uses_node_subnets) {
         // The controller manager's default prefix length for each node's pod subnet.
-        let part: u8 = if net.addr().is_ipv4() { 24 } else { 64 };
-        let parts = 1_usize << part.saturating_sub(net.prefix_len()).min(16);
-        if nodes > parts {
-            found.push(format!(
-                "the pod subnet {net} is too small for {nodes} nodes: it fits {parts} nodes with a /{part} each"
+        let node_prefix_len: u8 = if net.addr().is_ipv4() { 24 } else { 64 };
+        let capacity = 1_usize << node_prefix_len.saturating_sub(net.prefix_len()).min(16);
+        if nodes > capacity {
+            problems.push(format!(
+                "the pod subnet {net} is too small for {nodes} nodes: it fits {capacity} nodes with a /{node_prefix_len} each"
             ));
         }
     }
-    match found.first() {
-        Some(first) if refuses => Err(Failure::usage(first.clone()).next(
+    match problems.first() {
+        Some(first) if strict => Err(Failure::usage(first.clone()).with_next_step(
             "choose other ranges with --pod-subnet and --service-subnet, or pass --force to keep these",
         )),
         _ => {
-            for text in found {
+            for text in problems {
                 crate::tell!("warning: {text}");
             }
             Ok(())
@@ -143,11 +154,13 @@ pub(super) fn have_room(
 }
 
 /// Reads the valid machine configs in a directory, sorted by file name.
-pub(in crate::commands) fn configs(folder: &Path) -> impl Iterator<Item = (PathBuf, Bundle)> {
-    let there = std::fs::read_dir(folder).into_iter().flatten().flatten();
-    let mut there: Vec<_> = there.map(|entry| entry.path()).collect();
-    there.sort();
-    there.into_iter().filter_map(|path| {
+pub(in crate::commands) fn read_configs(
+    folder: &Path,
+) -> impl Iterator<Item = (PathBuf, ConfigBundle)> {
+    let entries = std::fs::read_dir(folder).into_iter().flatten().flatten();
+    let mut entries: Vec<_> = entries.map(|entry| entry.path()).collect();
+    entries.sort();
+    entries.into_iter().filter_map(|path| {
         // Skip anything but regular files: opening a FIFO would block until it has a writer.
         if path.extension().is_none_or(|kind| kind != "yaml") || !path.is_file() {
             return None;
@@ -159,20 +172,24 @@ pub(in crate::commands) fn configs(folder: &Path) -> impl Iterator<Item = (PathB
 
 /// Finds an existing config of this cluster in `folder` to use as the template for new machines.
 /// Prefers a control plane's config.
-pub(super) fn like(folder: &Path, secrets: &ClusterSecrets) -> Option<(PathBuf, Bundle)> {
+pub(super) fn find_template_config(
+    folder: &Path,
+    secrets: &ClusterSecrets,
+) -> Option<(PathBuf, ConfigBundle)> {
     let id = machine_config::generate::cluster_id(secrets).unwrap_or_default();
-    let mut ours: Vec<_> = configs(folder)
+    let mut cluster_configs: Vec<_> = read_configs(folder)
         .filter(|(_, bundle)| bundle.config.cluster_id() == id)
         .collect();
-    ours.sort_by_key(|(_, bundle)| !bundle.config.role().is_control_plane());
-    ours.into_iter().next()
+    cluster_configs.sort_by_key(|(_, bundle)| !bundle.config.role().is_control_plane());
+    cluster_configs.into_iter().next()
 }
 
 /// Returns the control plane addresses listed in this cluster's existing configs in `folder`.
-pub(super) fn control_planes(folder: &Path, secrets: &ClusterSecrets) -> Vec<String> {
+pub(super) fn existing_control_planes(folder: &Path, secrets: &ClusterSecrets) -> Vec<String> {
     let id = machine_config::generate::cluster_id(secrets).unwrap_or_default();
-    let ours = configs(folder).filter(|(_, bundle)| bundle.config.cluster_id() == id);
-    let all: BTreeSet<IpAddr> = ours
+    let cluster_configs =
+        read_configs(folder).filter(|(_, bundle)| bundle.config.cluster_id() == id);
+    let all: BTreeSet<IpAddr> = cluster_configs
         .flat_map(|(_, bundle)| bundle.config.control_planes().to_vec())
         .collect();
     all.iter().map(ToString::to_string).collect()
@@ -183,28 +200,31 @@ pub(super) fn control_planes(folder: &Path, secrets: &ClusterSecrets) -> Vec<Str
 ///
 /// `force` allows different settings, because it replaces all the configs. It never allows
 /// replacing another cluster's configs, which may be the only copy of that cluster's keys.
-pub(in crate::commands) fn of_one_cluster(
+pub(in crate::commands) fn ensure_same_cluster(
     folder: &Path,
     new: &[NodeDocuments],
     force: bool,
 ) -> Result<(), Failure> {
-    let told = |problems: Problems| Failure::failed(format!("cannot parse a generated config: {problems}"));
+    let parse_failure = |problems: Problems| {
+        Failure::failed(format!("cannot parse a generated config: {problems}"))
+    };
     let Some(first) = new.first() else {
         return Ok(());
     };
-    let read = |node: &NodeDocuments| machine_config::read(node.config.as_bytes()).map_err(told);
+    let read =
+        |node: &NodeDocuments| machine_config::read(node.config.as_bytes()).map_err(parse_failure);
     let all = new.iter().map(read).collect::<Result<Vec<_>, _>>()?;
     for (index, one) in all.iter().enumerate() {
         for other in all.iter().skip(index + 1) {
-            apart(one, other)?;
+            ensure_no_clash(one, other)?;
         }
     }
     let first = read(first)?;
-    for (path, old) in configs(folder) {
+    for (path, old) in read_configs(folder) {
         // A machine cannot clash with its own previous config, which is being replaced.
-        let names = |one: &&Bundle| one.config.hostname() != old.config.hostname();
+        let names = |one: &&ConfigBundle| one.config.hostname() != old.config.hostname();
         for one in all.iter().filter(names) {
-            for what in machine_config::clashes(&one.config, &old.config) {
+            for what in machine_config::duplicate_identifiers(&one.config, &old.config) {
                 crate::tell!(
                     "warning: {what} is used by both {} and {}; if that machine no longer exists, delete its config file",
                     one.config.hostname(),
@@ -217,23 +237,23 @@ pub(in crate::commands) fn of_one_cluster(
                 "{} belongs to another cluster and contains its keys; the secrets in use do not match that cluster",
                 path.display()
             );
-            return Err(Failure::usage(message).next(
+            return Err(Failure::usage(message).with_next_step(
                 "choose another directory with -o; to add machines to that cluster, pass its secrets with --secrets",
             ));
         }
-        let differ = machine_config::disagreements(&old.config, &first.config);
-        if !differ.is_empty() && !force {
-            let said = differ.iter().map(|(place, old, new)| {
-                format!("  {place}: {old} in the existing config, {new} in the new config")
+        let differences = machine_config::mismatched_settings(&old.config, &first.config);
+        if !differences.is_empty() && !force {
+            let lines = differences.iter().map(|(field, old, new)| {
+                format!("  {field}: {old} in the existing config, {new} in the new config")
             });
-            let said: Vec<_> = said.collect();
+            let lines: Vec<_> = lines.collect();
             let message = format!(
                 "the existing config {} of this cluster has different cluster-wide settings:\n{}",
                 path.display(),
-                said.join("\n")
+                lines.join("\n")
             );
             return Err(Failure::usage(message)
-                .next("pass the same options that generated the existing config; all machines of a cluster must agree on these settings"));
+                .with_next_step("pass the same options that generated the existing config; all machines of a cluster must agree on these settings"));
         }
     }
     Ok(())

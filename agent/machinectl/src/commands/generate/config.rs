@@ -7,25 +7,26 @@ use std::time::SystemTime;
 
 use machine_config::generate::{self as make, ClusterDescription, NodeDescription, NodeDocuments};
 use machine_config::{
-    Bundle, Endpoint, IpNet, KubernetesVersion, MachineConfig, NetworkAddon, Role, members_warning,
+    ConfigBundle, Endpoint, IpNet, KubernetesVersion, MachineConfig, NetworkAddon, Role,
+    etcd_size_warning,
 };
 use machine_pki::Secret;
 
-use super::context::{self, NewContext};
-use super::patches::patches;
-use super::{checks, cluster_secrets, told};
+use super::context::{self, PendingContext};
+use super::patches::read_patches;
+use super::{checks, load_or_generate_secrets, to_failure};
 use crate::args::GenConfigArgs;
 use crate::command;
 use crate::failure::Failure;
-use crate::files::{self, Access};
-use crate::target::{Node, Target};
+use crate::files::{self, FileAccess};
+use crate::target::{ContextNode, Target};
 
 /// The machines named on the `gen config` command line.
 #[derive(Default)]
-struct Nodes {
-    described: Vec<NodeDescription>,
+struct RequestedNodes {
+    descriptions: Vec<NodeDescription>,
     /// The machines that were given with an address.
-    known: Vec<Node>,
+    with_address: Vec<ContextNode>,
     /// The known IP addresses of the control planes.
     control_planes: Vec<String>,
     /// The name, role and IP of each machine whose address is an IP rather than a DNS name.
@@ -35,43 +36,47 @@ struct Nodes {
 }
 
 /// Parses the machine arguments, each of which is `HOSTNAME` or `HOSTNAME=ADDRESS`.
-fn nodes(args: &GenConfigArgs) -> Result<Nodes, Failure> {
+fn parse_nodes(args: &GenConfigArgs) -> Result<RequestedNodes, Failure> {
     let control_planes = args
         .control_planes
         .iter()
         .map(|text| (text, Role::ControlPlane));
     let etcd = args.etcd_nodes.iter().map(|text| (text, Role::Etcd));
     let workers = args.workers.iter().map(|text| (text, Role::Worker));
-    let mut nodes = Nodes {
+    let mut nodes = RequestedNodes {
         etcd_members: args.etcd_members.clone(),
-        ..Nodes::default()
+        ..RequestedNodes::default()
     };
     for (text, role) in control_planes.chain(etcd).chain(workers) {
         let target: Target = text.parse().map_err(Failure::usage)?;
-        let here = |node: &&Node| target.name.is_some() && node.address == target.address();
-        if let Some(other) = nodes.known.iter().find(here) {
+        let same_address =
+            |node: &&ContextNode| target.name.is_some() && node.address == target.address();
+        if let Some(other) = nodes.with_address.iter().find(same_address) {
             let message = format!(
                 "machines {} and {} have the same address",
                 other.name,
                 target.label()
             );
-            return Err(Failure::usage(message).next("give each machine a unique address"));
+            return Err(
+                Failure::usage(message).with_next_step("give each machine a unique address")
+            );
         }
         if args.virtual_ip.as_ref() == Some(&target.host) {
-            return Err(checks::at_virtual_ip(target.label()));
+            return Err(checks::virtual_ip_conflict(target.label()));
         }
         if role == Role::Etcd && target.name.is_none() {
             return Err(
-                Failure::usage(format!("--etcd-nodes {text} has no address"))
-                    .next("write HOSTNAME=ADDRESS: the other machines connect to etcd at that address"),
+                Failure::usage(format!("--etcd-nodes {text} has no address")).with_next_step(
+                    "write HOSTNAME=ADDRESS: the other machines connect to etcd at that address",
+                ),
             );
         }
-        nodes.described.push(NodeDescription {
+        nodes.descriptions.push(NodeDescription {
             hostname: target.label().to_owned(),
             role,
         });
         if target.name.is_some() {
-            nodes.known.push(target.as_node());
+            nodes.with_address.push(target.to_context_node());
         }
         // Only IPs are recorded, because a DNS name may resolve differently later. A non-default
         // port means that the address is forwarded and is not the machine's own.
@@ -90,19 +95,19 @@ fn nodes(args: &GenConfigArgs) -> Result<Nodes, Failure> {
     Ok(nodes)
 }
 
-fn described(
+fn describe_cluster(
     args: &GenConfigArgs,
-    nodes: Nodes,
-    like: Option<&(PathBuf, Bundle)>,
+    nodes: RequestedNodes,
+    template: Option<&(PathBuf, ConfigBundle)>,
 ) -> ClusterDescription {
-    let config = like.map(|(_, bundle)| &bundle.config);
+    let config = template.map(|(_, bundle)| &bundle.config);
     let version = match (&args.kubernetes_version, config) {
         (Some(version), _) => version.clone(),
         (None, Some(_)) => String::new(),
         // With the embedded image, set only the minor version, because OS upgrades bring new patch
         // versions. A registry has an image for every patch version.
         (None, None) => match args.image.as_deref() {
-            None | Some("embedded") => KubernetesVersion::NEWEST.minor_alone(),
+            None | Some("embedded") => KubernetesVersion::NEWEST.to_minor_string(),
             Some(_) => KubernetesVersion::NEWEST.to_string(),
         },
     };
@@ -114,9 +119,9 @@ fn described(
         |list: &Vec<String>, other: Vec<String>| if list.is_empty() { other } else { list.clone() };
     ClusterDescription {
         name: args.name.clone(),
-        endpoint: endpoint(args.endpoint.as_ref().or(args.virtual_ip.as_ref())),
+        endpoint: normalize_endpoint(args.endpoint.as_ref().or(args.virtual_ip.as_ref())),
         kubernetes_version: version,
-        nodes: nodes.described,
+        nodes: nodes.descriptions,
         cert_sans: args.cert_sans.clone(),
         pod_subnet: args.pod_subnet.clone(),
         service_subnet: args.service_subnet.clone(),
@@ -130,14 +135,14 @@ fn described(
         etcd_endpoints: given(&args.etcd_endpoints, external),
         etcd_members: nodes.etcd_members,
         etcd_run_as: args.etcd_run_as.clone(),
-        like: None,
+        base_config: None,
         patches: Vec::new(),
     }
 }
 
 /// Normalizes the API endpoint, adding the default Kubernetes port if none is given. Invalid text
 /// is returned unchanged, for config validation to reject.
-fn endpoint(text: Option<&String>) -> String {
+fn normalize_endpoint(text: Option<&String>) -> String {
     let text = text.map_or("", String::as_str);
     let read = text.parse::<Endpoint>();
     read.map_or_else(|_| text.to_owned(), |endpoint| endpoint.to_string())
@@ -150,104 +155,111 @@ pub(super) fn run(args: &GenConfigArgs) -> Result<(), Failure> {
         .clone()
         .unwrap_or_else(|| PathBuf::from(&args.name));
     if folder == Path::new("-") {
-        return Err(
-            Failure::usage("-o must be a directory, not standard output: a cluster has several config files")
-                .next("machinectl gen config -o FOLDER"),
-        );
+        return Err(Failure::usage(
+            "-o must be a directory, not standard output: a cluster has several config files",
+        )
+        .with_next_step("machinectl gen config -o FOLDER"));
     }
-    let nodes = nodes(args)?;
-    let known = nodes.known.clone();
+    let nodes = parse_nodes(args)?;
+    let known = nodes.with_address.clone();
     let addresses = nodes.addresses.clone();
     if nodes
-        .described
+        .descriptions
         .iter()
         .any(|node| node.hostname == "secrets")
     {
-        let message = "a machine cannot be named `secrets`: its config would overwrite secrets.yaml";
+        let message =
+            "a machine cannot be named `secrets`: its config would overwrite secrets.yaml";
         return Err(Failure::usage(message));
     }
-    let kept = folder.join("secrets.yaml");
-    let (text, secrets) = cluster_secrets(args.secrets.as_deref(), &kept)?;
+    let secrets_path = folder.join("secrets.yaml");
+    let (text, secrets) = load_or_generate_secrets(args.secrets.as_deref(), &secrets_path)?;
     if text.is_some() && args.control_planes.is_empty() {
         return Err(Failure::usage("a new cluster needs at least one control plane machine")
-            .next("add --control-planes, or pass --secrets with the secrets of the cluster to join"));
+            .with_next_step("add --control-planes, or pass --secrets with the secrets of the cluster to join"));
     }
-    let like = if args.force {
+    let template = if args.force {
         // `--force` replaces the existing configs, so they are not used as a template.
         None
     } else {
-        checks::like(&folder, &secrets)
+        checks::find_template_config(&folder, &secrets)
     };
-    check_endpoint(args, like.is_some(), &addresses)?;
+    check_endpoint(args, template.is_some(), &addresses)?;
     let members = match args.etcd_endpoints.len() + nodes.etcd_members.len() {
         // When machines are added to an existing cluster, the etcd member count is unknown.
         0 if text.is_none() => 0,
         0 => args.control_planes.len(),
-        elsewhere => elsewhere,
+        count => count,
     };
     let mut nodes = nodes;
     // Machines that are added later also need the addresses of the existing control planes, unless
     // `--force` replaces those configs.
-    let before = if args.force {
+    let existing = if args.force {
         Vec::new()
     } else {
-        checks::control_planes(&folder, &secrets)
+        checks::existing_control_planes(&folder, &secrets)
     };
-    for ip in before {
+    for ip in existing {
         if !nodes.control_planes.contains(&ip) {
             nodes.control_planes.push(ip);
         }
     }
-    let patches = patches(args, &nodes.described)?;
+    let patches = read_patches(args, &nodes.descriptions)?;
     let description = ClusterDescription {
         patches,
-        like: match &like {
+        base_config: match &template {
             Some((path, _)) => Some(Secret::new(files::read_text(path)?)),
             None => None,
         },
-        ..described(args, nodes, like.as_ref())
+        ..describe_cluster(args, nodes, template.as_ref())
     };
-    let documents = make::documents(&description, &secrets, SystemTime::now()).map_err(told)?;
-    checks::have_room(&addresses, &documents, text.is_some() && !args.force)?;
-    checks::of_one_cluster(&folder, &documents, args.force)?;
-    checks::warn(args, members_warning(members), &documents);
+    let documents =
+        make::node_documents(&description, &secrets, SystemTime::now()).map_err(to_failure)?;
+    checks::check_subnets(&addresses, &documents, text.is_some() && !args.force)?;
+    checks::ensure_same_cluster(&folder, &documents, args.force)?;
+    checks::print_warnings(args, etcd_size_warning(members), &documents);
     // Check every path before writing: a half-written directory is harder to repair than an
     // untouched one.
     for node in &documents {
         let path = folder.join(format!("{}.yaml", node.hostname));
         if !args.force && path.symlink_metadata().is_ok() {
             return Err(Failure::usage(format!("{} already exists", path.display()))
-                .next("list only the new machines, or pass --force to regenerate all listed configs (the old files are kept as backups)"));
+                .with_next_step("list only the new machines, or pass --force to regenerate all listed configs (the old files are kept as backups)"));
         }
     }
     let context = if args.no_context {
         None
     } else {
-        Some(NewContext::of(args, known.clone(), &secrets)?)
+        Some(PendingContext::prepare(args, known.clone(), &secrets)?)
     };
-    files::folder(&folder, Access::Owner)?;
+    files::create_dirs(&folder, FileAccess::Owner)?;
     if let Some(text) = text {
-        files::write_new(&kept, text.expose().as_bytes(), Access::Owner, false)?;
+        files::write_new(
+            &secrets_path,
+            text.expose().as_bytes(),
+            FileAccess::Owner,
+            false,
+        )?;
         crate::tell!(
             "wrote {} (keep it safe: it gives full control of the cluster)",
-            kept.display()
+            secrets_path.display()
         );
     }
     for node in &documents {
         let path = folder.join(format!("{}.yaml", node.hostname));
-        let stream = node.stream();
-        files::set_aside(&path, stream.expose().as_bytes())?;
-        files::write(&path, stream.expose().as_bytes(), Access::Owner)?;
+        let stream = node.to_yaml_stream();
+        files::back_up_if_changed(&path, stream.expose().as_bytes())?;
+        files::write(&path, stream.expose().as_bytes(), FileAccess::Owner)?;
         crate::tell!("wrote {} ({})", path.display(), node.role);
     }
     match context {
         Some(context) => context.save(&args.name)?,
-        None => context::tell_how(args, &known, &kept),
+        None => context::print_add_context_hint(args, &known, &secrets_path),
     }
-    summary(
+    print_summary(
         &folder,
         &documents,
-        like.as_ref().map(|(path, _)| path.as_path()),
+        template.as_ref().map(|(path, _)| path.as_path()),
     )
 }
 
@@ -255,15 +267,15 @@ pub(super) fn run(args: &GenConfigArgs) -> Result<(), Failure> {
 /// endpoint may come from an existing config.
 fn check_endpoint(
     args: &GenConfigArgs,
-    like: bool,
+    has_template: bool,
     addresses: &[(String, Role, IpAddr)],
 ) -> Result<(), Failure> {
-    if args.endpoint.is_none() && args.virtual_ip.is_none() && !like {
+    if args.endpoint.is_none() && args.virtual_ip.is_none() && !has_template {
         return Err(Failure::usage("no Kubernetes API endpoint was specified")
-            .next("pass --endpoint HOST, or --virtual-ip ADDRESS for an address that fails over between the control planes"));
+            .with_next_step("pass --endpoint HOST, or --virtual-ip ADDRESS for an address that fails over between the control planes"));
     }
-    let endpoint = endpoint(args.endpoint.as_ref());
-    checks::endpoint(&endpoint, addresses);
+    let endpoint = normalize_endpoint(args.endpoint.as_ref());
+    checks::warn_about_endpoint_port(&endpoint, addresses);
     let address = endpoint.parse::<Endpoint>().is_ok_and(|e| e.ip().is_some());
     if args.control_planes.len() > 1 && args.virtual_ip.is_none() && address {
         crate::tell!(
@@ -276,8 +288,12 @@ fn check_endpoint(
 }
 
 /// Prints the resulting cluster settings, including the defaults, and the next command to run.
-fn summary(folder: &Path, made: &[NodeDocuments], like: Option<&Path>) -> Result<(), Failure> {
-    let Some(first) = made.first() else {
+fn print_summary(
+    folder: &Path,
+    generated: &[NodeDocuments],
+    template: Option<&Path>,
+) -> Result<(), Failure> {
+    let Some(first) = generated.first() else {
         return Ok(());
     };
     let told = |problems| Failure::failed(format!("cannot parse a generated config: {problems}"));
@@ -293,7 +309,7 @@ fn summary(folder: &Path, made: &[NodeDocuments], like: Option<&Path>) -> Result
         NetworkAddon::None => "on a network add-on that you must install",
         NetworkAddon::Manifests(_) => "on the network add-on from the manifests",
     };
-    let or_not = |has, name| {
+    let with_or_without = |has, name| {
         if has {
             format!("with {name}")
         } else {
@@ -307,27 +323,32 @@ fn summary(folder: &Path, made: &[NodeDocuments], like: Option<&Path>) -> Result
         config.control_plane_endpoint(),
         joined(config.pod_subnets()),
         joined(config.service_subnets()),
-        or_not(config.has_dns(), "CoreDNS"),
-        or_not(config.proxy().enabled, "kube-proxy"),
-        like.map_or_else(String::new, |path| format!(", with settings taken from {}", path.display())),
+        with_or_without(config.has_dns(), "CoreDNS"),
+        with_or_without(config.proxy().enabled, "kube-proxy"),
+        template.map_or_else(String::new, |path| format!(
+            ", with settings taken from {}",
+            path.display()
+        )),
     );
     let name = &first.hostname;
     let path = folder.join(format!("{name}.yaml"));
     let apply = command!("machinectl apply-config -n {} -f {}", name, path.display());
-    let bootstrap = match like {
+    let bootstrap = match template {
         Some(_) => String::new(),
         None => command!(", then machinectl bootstrap -n {}", name),
     };
-    crate::tell!("next: {apply} (or `install` if the machine booted from an installer image){bootstrap}");
+    crate::tell!(
+        "next: {apply} (or `install` if the machine booted from an installer image){bootstrap}"
+    );
     Ok(())
 }
 
 #[cfg(test)]
 mod tests {
-    use super::endpoint;
+    use super::normalize_endpoint;
 
     #[test]
-    fn an_endpoint_without_a_port_gets_kubernetes_own() {
+    fn endpoint_port_defaults_to_6443() {
         for (text, want) in [
             ("10.0.0.1", "10.0.0.1:6443"),
             ("api.example:443", "api.example:443"),
@@ -336,7 +357,7 @@ mod tests {
             ("[fd00::1]:1", "[fd00::1]:1"),
             ("fd00::1:6443", "fd00::1:6443"),
         ] {
-            assert_eq!(endpoint(Some(&text.to_owned())), want);
+            assert_eq!(normalize_endpoint(Some(&text.to_owned())), want);
         }
     }
 }

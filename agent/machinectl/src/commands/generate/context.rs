@@ -7,39 +7,44 @@ use machine_config::ClusterSecrets;
 use crate::args::GenConfigArgs;
 use crate::context::{Context, Contexts};
 use crate::failure::Failure;
-use crate::target::Node;
+use crate::target::ContextNode;
 use crate::{command, identity, session};
 
 /// The contexts file with the generated cluster's context added, before it is saved.
-pub(super) struct NewContext {
-    all: Contexts,
+pub(super) struct PendingContext {
+    contexts: Contexts,
     /// The name of the previously current context, if the new context takes its place.
-    replaces: Option<String>,
+    previous_current: Option<String>,
 }
 
-impl NewContext {
-    pub(super) fn of(
+impl PendingContext {
+    pub(super) fn prepare(
         args: &GenConfigArgs,
-        mut known: Vec<Node>,
+        mut known: Vec<ContextNode>,
         secrets: &ClusterSecrets,
     ) -> Result<Self, Failure> {
-        let mut all = session::contexts_to_change()?;
-        let before = all.find(&args.name).cloned();
-        let before = before.filter(|c| c.ca.trim() == secrets.machine_ca.certificate.trim());
+        let mut all = session::load_contexts_for_update()?;
+        let previous = all.find(&args.name).cloned();
+        let previous = previous.filter(|c| c.ca.trim() == secrets.machine_ca.certificate.trim());
         // Keep the machines that are already in the context.
-        for node in before.iter().flat_map(|c| &c.nodes) {
+        for node in previous.iter().flat_map(|c| &c.nodes) {
             if known.iter().all(|new| new.name != node.name) {
                 known.push(node.clone());
             }
         }
-        let new = before.is_none() || args.force;
-        let context = match before {
+        let new = previous.is_none() || args.force;
+        let context = match previous {
             // Adding machines changes neither the client identity nor the current context.
             Some(context) if !new => Context {
                 nodes: known,
                 ..context
             },
-            _ => identity::new_context(&args.name, known, secrets, &identity::Client::admin())?,
+            _ => identity::new_context(
+                &args.name,
+                known,
+                secrets,
+                &identity::ClientCertSpec::admin(),
+            )?,
         };
         all.add(context, args.force)?;
         let mut replaces = None;
@@ -47,15 +52,20 @@ impl NewContext {
             replaces = all.current().map(str::to_owned);
             all.make_current(&args.name)?;
         }
-        Ok(Self { all, replaces })
+        Ok(Self {
+            contexts: all,
+            previous_current: replaces,
+        })
     }
 
     pub(super) fn save(self, name: &str) -> Result<(), Failure> {
-        self.all.save()?;
-        crate::tell!("wrote context {name} to {}", self.all.path().display());
-        if let Some(before) = self.replaces.filter(|before| before != name) {
-            let back = command!("machinectl context use {}", before);
-            crate::tell!("the current context is now {name} (was {before}); to switch back: {back}");
+        self.contexts.save()?;
+        crate::tell!("wrote context {name} to {}", self.contexts.path().display());
+        if let Some(previous) = self.previous_current.filter(|previous| previous != name) {
+            let back = command!("machinectl context use {}", previous);
+            crate::tell!(
+                "the current context is now {name} (was {previous}); to switch back: {back}"
+            );
         }
         Ok(())
     }
@@ -63,8 +73,12 @@ impl NewContext {
 
 /// Prints the command that creates a context, for use with `--no-context`. `secrets_path` is the
 /// path of a new cluster's secrets.
-pub(super) fn tell_how(args: &GenConfigArgs, known: &[Node], kept: &Path) {
-    let at = |node: &Node| format!("{}={}", node.name, node.address);
+pub(super) fn print_add_context_hint(
+    args: &GenConfigArgs,
+    known: &[ContextNode],
+    secrets_path: &Path,
+) {
+    let at = |node: &ContextNode| format!("{}={}", node.name, node.address);
     let named = match known {
         [] => "NAME=ADDRESS".to_owned(),
         known => known.iter().map(at).collect::<Vec<_>>().join(","),
@@ -72,7 +86,7 @@ pub(super) fn tell_how(args: &GenConfigArgs, known: &[Node], kept: &Path) {
     let add = command!(
         "machinectl context add {} --secrets {} -n {}",
         args.name,
-        args.secrets.as_deref().unwrap_or(kept).display(),
+        args.secrets.as_deref().unwrap_or(secrets_path).display(),
         named
     );
     crate::tell!("to create a context for these machines: {add}");

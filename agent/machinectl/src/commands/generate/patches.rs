@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use machine_config::generate::{NodeDescription, Patch};
+use machine_config::generate::{ConfigPatch, NodeDescription};
 use machine_pki::Secret;
 
 use crate::args::GenConfigArgs;
@@ -11,10 +11,10 @@ use crate::files;
 
 /// Builds the config patches from `--manifest`, `--set-file` and `--patch [MACHINE=]FILE`, where
 /// MACHINE is a hostname or a role.
-pub(super) fn patches(
+pub(super) fn read_patches(
     args: &GenConfigArgs,
     nodes: &[NodeDescription],
-) -> Result<Vec<Patch>, Failure> {
+) -> Result<Vec<ConfigPatch>, Failure> {
     let mut patches = Vec::new();
     if !args.manifests.is_empty() {
         let texts: Result<Vec<_>, _> = args
@@ -23,15 +23,15 @@ pub(super) fn patches(
             .map(|path| files::read_text(path))
             .collect();
         let manifests = serde_json::json!({ "cluster": { "extraManifests": texts? } });
-        patches.push(Patch {
+        patches.push(ConfigPatch {
             name: "--manifest".to_owned(),
             text: Secret::new(manifests.to_string()),
-            whom: None,
+            target: None,
         });
     }
     for text in &args.set_file {
         let Some((field, path)) = text.split_once('=') else {
-            return Err(Failure::usage(format!("--set-file {text} is not in the form FIELD=FILE")).next(
+            return Err(Failure::usage(format!("--set-file {text} is not in the form FIELD=FILE")).with_next_step(
                 "specify the config field and the file, for example cluster.apiServer.auditPolicy=audit.yaml",
             ));
         };
@@ -43,35 +43,37 @@ pub(super) fn patches(
         };
         let keys = field.split('.').chain(name).rev();
         let patch = keys.fold(value, |value, key| serde_json::json!({ key: value }));
-        patches.push(Patch {
+        patches.push(ConfigPatch {
             name: "--set-file".to_owned(),
             text: Secret::new(patch.to_string()),
-            whom: None,
+            target: None,
         });
     }
     for text in &args.patches {
-        let known = |whom: &&str| {
+        let known = |selector: &&str| {
             let mut each = nodes.iter();
-            each.any(|node| node.hostname == *whom || node.role.as_str() == *whom)
-                || ROLES.contains(whom)
+            each.any(|node| node.hostname == *selector || node.role.as_str() == *selector)
+                || ROLES.contains(selector)
         };
-        let unused = |whom: &str| {
+        let unused = |selector: &str| {
             let mut each = nodes.iter();
-            !each.any(|node| node.hostname == whom || node.role.as_str() == whom)
+            !each.any(|node| node.hostname == selector || node.role.as_str() == selector)
         };
-        let (whom, path) = match text.split_once('=') {
-            Some((whom, _)) if ROLES.contains(&whom) && unused(whom) => {
+        let (selector, path) = match text.split_once('=') {
+            Some((selector, _)) if ROLES.contains(&selector) && unused(selector) => {
                 crate::tell!(
-                    "note: --patch {text} has no effect: none of these machines has the role {whom}"
+                    "note: --patch {text} has no effect: none of these machines has the role {selector}"
                 );
                 continue;
             }
-            Some((whom, path)) if known(&whom) => (Some(whom.to_owned()), path),
-            Some((whom, _)) if !Path::new(text).exists() => {
-                return Err(
-                    Failure::usage(format!("--patch {text}: {whom} is not a role or one of the listed machines"))
-                        .next("write NAME=FILE or ROLE=FILE, or just FILE to patch all machines"),
-                );
+            Some((selector, path)) if known(&selector) => (Some(selector.to_owned()), path),
+            Some((selector, _)) if !Path::new(text).exists() => {
+                return Err(Failure::usage(format!(
+                    "--patch {text}: {selector} is not a role or one of the listed machines"
+                ))
+                .with_next_step(
+                    "write NAME=FILE or ROLE=FILE, or just FILE to patch all machines",
+                ));
             }
             _ => (None, text.as_str()),
         };
@@ -80,10 +82,10 @@ pub(super) fn patches(
             .strip_prefix('@')
             .filter(|_| !Path::new(path).exists())
             .unwrap_or(path);
-        patches.push(Patch {
+        patches.push(ConfigPatch {
             name: path.to_owned(),
             text: Secret::new(files::read_text(Path::new(path))?),
-            whom,
+            target: selector,
         });
     }
     Ok(patches)

@@ -3,13 +3,13 @@
 
 use std::path::Path;
 
-use crate::args::{ClientRole, Common, PrometheusArgs};
+use crate::args::{ClientRole, GenPrometheusArgs, GlobalArgs};
 use crate::documents;
 use crate::failure::Failure;
-use crate::files::{self, Access};
-use crate::identity::{self, Client};
+use crate::files::{self, FileAccess};
+use crate::identity::{self, ClientCertSpec};
 use crate::session;
-use crate::target::Node;
+use crate::target::ContextNode;
 
 /// The Prometheus alerting rules.
 const ALERTS: &str = include_str!("../../../dist/alerts.yml");
@@ -17,62 +17,67 @@ const ALERTS: &str = include_str!("../../../dist/alerts.yml");
 /// The Grafana dashboard, as JSON.
 const DASHBOARD: &str = include_str!("../../../dist/dashboard.json");
 
-pub(super) fn run(common: &Common, args: &PrometheusArgs) -> Result<(), Failure> {
+pub(super) fn run(common: &GlobalArgs, args: &GenPrometheusArgs) -> Result<(), Failure> {
     let nodes = if common.node.is_empty() {
-        let contexts = session::contexts()?;
-        contexts.choose(session::asked(common))?.nodes.clone()
+        let contexts = session::load_contexts()?;
+        contexts
+            .select(session::requested_context(common))?
+            .nodes
+            .clone()
     } else {
-        crate::commands::context::nodes(&common.node)?
+        crate::commands::context::parse_nodes(&common.node)?
     };
     if nodes.is_empty() {
         return Err(
-            Failure::usage("there are no machines to monitor").next("list the machines with -n, for example -n cp1=10.0.0.11,cp2=10.0.0.12")
+            Failure::usage("there are no machines to monitor").with_next_step(
+                "list the machines with -n, for example -n cp1=10.0.0.11,cp2=10.0.0.12",
+            ),
         );
     }
-    let client = Client {
+    let client = ClientCertSpec {
         user: "prometheus".to_owned(),
         role: ClientRole::Reader,
         lifetime: args.lifetime,
     };
     let secrets = documents::read_secrets(&args.secrets)?;
-    let made = identity::new_context("prometheus", nodes, &secrets, &client)?;
+    let context = identity::new_context("prometheus", nodes, &secrets, &client)?;
     let folder = &args.output;
     std::fs::create_dir_all(folder).map_err(|error| {
         Failure::failed(format!(
             "cannot create directory {}: {}",
             folder.display(),
-            files::plain(&error)
+            files::describe_io_error(&error)
         ))
     })?;
-    let config = configuration(&made.nodes);
+    let config = render_prometheus_config(&context.nodes);
     for (name, text, access) in [
-        ("prometheus.yml", config.as_str(), Access::Everyone),
-        ("alerts.yml", ALERTS, Access::Everyone),
-        ("dashboard.json", DASHBOARD, Access::Everyone),
-        ("ca.crt", &made.ca, Access::Everyone),
-        ("client.crt", &made.certificate, Access::Everyone),
-        ("client.key", made.key.expose(), Access::Owner),
+        ("prometheus.yml", config.as_str(), FileAccess::Everyone),
+        ("alerts.yml", ALERTS, FileAccess::Everyone),
+        ("dashboard.json", DASHBOARD, FileAccess::Everyone),
+        ("ca.crt", &context.ca, FileAccess::Everyone),
+        ("client.crt", &context.certificate, FileAccess::Everyone),
+        ("client.key", context.key.expose(), FileAccess::Owner),
     ] {
         let path = folder.join(name);
         if name.ends_with(".yml") || name.ends_with(".json") {
-            files::set_aside(&path, text.as_bytes())?;
+            files::back_up_if_changed(&path, text.as_bytes())?;
         }
         files::write(&path, text.as_bytes(), access)?;
         crate::tell!("wrote {}", path.display());
     }
-    let told = shown(&folder.join("prometheus.yml"));
+    let config_path = quote_path(&folder.join("prometheus.yml"));
     crate::tell!(
-        "next: run prometheus --config.file={told}, or copy its scrape jobs and alerts.yml into your own Prometheus config"
+        "next: run prometheus --config.file={config_path}, or copy its scrape jobs and alerts.yml into your own Prometheus config"
     );
     Ok(())
 }
 
-fn shown(path: &Path) -> String {
-    crate::output::word(&path.display().to_string())
+fn quote_path(path: &Path) -> String {
+    crate::output::shell_quote(&path.display().to_string())
 }
 
 /// Renders `prometheus.yml`. Prometheus resolves the file names in it relative to that file.
-fn configuration(nodes: &[Node]) -> String {
+fn render_prometheus_config(nodes: &[ContextNode]) -> String {
     let mut text =
         "global: {scrape_interval: 30s}\nrule_files: [alerts.yml]\nscrape_configs:\n".to_owned();
     for (job, path) in [("machined", "/metrics"), ("etcd", "/metrics/etcd")] {
@@ -80,7 +85,7 @@ fn configuration(nodes: &[Node]) -> String {
             "- job_name: {job}\n  scheme: https\n  metrics_path: {path}\n  \
              tls_config: {{ca_file: ca.crt, cert_file: client.crt, key_file: client.key}}\n  static_configs:\n"
         ));
-        for Node { name, address } in nodes {
+        for ContextNode { name, address } in nodes {
             text.push_str(&format!(
                 "  - {{targets: [\"{address}\"], labels: {{machine: \"{name}\"}}}}\n"
             ));
@@ -94,12 +99,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_machine_is_asked_for_both() {
-        let node = |name: &str, address: &str| Node {
+    fn every_scrape_job_targets_every_machine() {
+        let node = |name: &str, address: &str| ContextNode {
             name: name.to_owned(),
             address: address.to_owned(),
         };
-        let text = configuration(&[
+        let text = render_prometheus_config(&[
             node("cp1", "10.0.0.11:50000"),
             node("cp2", "[fd00::2]:50000"),
         ]);
@@ -119,25 +124,28 @@ mod tests {
         use super::ALERTS;
 
         #[test]
-        fn every_alert_tells_when_its_cause_is_there() {
+        fn every_alert_has_a_passing_promtool_test() {
             let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/dist");
             let causes = std::fs::read_to_string(format!("{folder}/alerts_test.yml")).unwrap();
             let names = ALERTS
                 .lines()
                 .filter_map(|line| line.trim().strip_prefix("- alert: "));
-            let untold: Vec<_> = names
+            let untested: Vec<_> = names
                 .filter(|name| !causes.contains(&format!("alertname: {name}")))
                 .collect();
-            assert!(untold.is_empty(), "alerts_test.yml has no test for {untold:?}");
+            assert!(
+                untested.is_empty(),
+                "alerts_test.yml has no test for {untested:?}"
+            );
             let mut promtool = Command::new("promtool");
             promtool
                 .args(["test", "rules", "alerts_test.yml"])
                 .current_dir(folder);
             let output = promtool.output().expect("run promtool");
-            let said = String::from_utf8_lossy(&output.stderr);
+            let stderr = String::from_utf8_lossy(&output.stderr);
             assert!(
                 output.status.success(),
-                "{}{said}",
+                "{}{stderr}",
                 String::from_utf8_lossy(&output.stdout)
             );
         }

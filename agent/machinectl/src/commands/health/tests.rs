@@ -1,7 +1,7 @@
 use super::*;
 use machined_proto::v1::{Condition, Rollout, Stage};
 
-fn machine(name: &str, kubernetes: &str, status: StatusResponse) -> Outcome<Heard> {
+fn machine(name: &str, kubernetes: &str, status: StatusResponse) -> MachineOutcome<MachineReport> {
     let version = VersionResponse {
         kubernetes_version: kubernetes.into(),
         ..Default::default()
@@ -12,20 +12,20 @@ fn machine(name: &str, kubernetes: &str, status: StatusResponse) -> Outcome<Hear
         result: "exit-code".into(),
         ..Default::default()
     };
-    let result = Ok(Heard {
+    let result = Ok(MachineReport {
         status,
         version,
         services: vec![failed],
-        members: Vec::new(),
+        etcd_member_ids: Vec::new(),
     });
-    Outcome {
+    MachineOutcome {
         target: name.parse().unwrap(),
         result,
     }
 }
 
 #[test]
-fn all_causes_are_told_and_each_has_a_next_step() {
+fn every_health_problem_is_reported_with_a_next_step() {
     let stage = |verdict: &str| Stage {
         name: "etcd".into(),
         verdict: verdict.into(),
@@ -43,7 +43,7 @@ fn all_causes_are_told_and_each_has_a_next_step() {
         }],
         ..Default::default()
     };
-    let findings = of_machine(&machine("cp1", "v1.37.3", status), "cp1=192.0.2.7:50000");
+    let findings = machine_findings(&machine("cp1", "v1.37.3", status), "cp1=192.0.2.7:50000");
     let checks: Vec<_> = findings
         .iter()
         .map(|finding| finding.check.as_str())
@@ -65,7 +65,7 @@ fn all_causes_are_told_and_each_has_a_next_step() {
 }
 
 #[test]
-fn a_next_step_is_told_once_and_names_the_machine_as_it_was_named() {
+fn next_step_is_printed_once_and_uses_the_node_argument_as_typed() {
     let stage = |name: &str, message: &str, next: &str| Stage {
         name: name.into(),
         verdict: "blocked".into(),
@@ -88,8 +88,8 @@ fn a_next_step_is_told_once_and_names_the_machine_as_it_was_named() {
         conditions: vec![missing],
         ..Default::default()
     };
-    let findings = of_machine(&machine("cp1", "v1.37.3", status), "cp1=192.0.2.7:50000");
-    let texts: String = findings.iter().map(Finding::to_string).collect();
+    let findings = machine_findings(&machine("cp1", "v1.37.3", status), "cp1=192.0.2.7:50000");
+    let texts: String = findings.iter().map(HealthFinding::to_string).collect();
     assert_eq!(
         texts,
         "cp1: volume-missing data: no disk fits\n  next: name it by its serial; change machine.volumes\n\
@@ -102,16 +102,19 @@ fn a_next_step_is_told_once_and_names_the_machine_as_it_was_named() {
 }
 
 #[test]
-fn versions_that_differ_are_a_finding_of_the_cluster() {
+fn version_skew_is_reported_as_a_cluster_finding() {
     let one = || machine("a", "v1.37.3", StatusResponse::default());
     let other = machine("b", "v1.36.0", StatusResponse::default());
-    assert_eq!(of_cluster(&[one(), one()]), []);
-    assert_eq!(of_cluster(&[one(), other])[0].cause, "v1.36.0, v1.37.3");
+    assert_eq!(cluster_findings(&[one(), one()]), []);
+    assert_eq!(
+        cluster_findings(&[one(), other])[0].cause,
+        "v1.36.0, v1.37.3"
+    );
 }
 
 #[test]
-fn a_stopped_rollout_is_a_finding_by_the_latest_word() {
-    let says = |name, kubernetes, state: &str, looked_ms| {
+fn stopped_rollout_is_reported_only_if_the_newest_status_shows_it() {
+    let with_rollout = |name, kubernetes, state: &str, looked_ms| {
         let rollout = Rollout {
             version: "1.2.0".into(),
             state: state.into(),
@@ -127,33 +130,33 @@ fn a_stopped_rollout_is_a_finding_by_the_latest_word() {
         };
         machine(name, kubernetes, status)
     };
-    let told = |outcomes: &[_]| -> String {
-        let findings = of_cluster(outcomes);
-        findings.iter().map(Finding::to_string).collect()
+    let findings_text = |outcomes: &[_]| -> String {
+        let findings = cluster_findings(outcomes);
+        findings.iter().map(HealthFinding::to_string).collect()
     };
-    let stopped = || says("cp1", "v1.37.3", "stopped", 2);
+    let stopped = || with_rollout("cp1", "v1.37.3", "stopped", 2);
     assert_eq!(
-        told(&[stopped(), says("cp2", "v1.37.3", "running", 1)]),
+        findings_text(&[stopped(), with_rollout("cp2", "v1.37.3", "running", 1)]),
         "(cluster): rollout: rollout of 1.2.0: 0 of 4 machines done; stopped: w1: the machine rolled back\n  next: machinectl rollout resume\n"
     );
     assert_eq!(
-        told(&[stopped(), says("cp2", "v1.36.8", "running", 3)]),
+        findings_text(&[stopped(), with_rollout("cp2", "v1.36.8", "running", 3)]),
         "(cluster): Kubernetes versions: v1.36.8, v1.37.3\n  next: a rollout has not finished; check it with: machinectl rollout status\n"
     );
 }
 
 #[test]
-fn two_clusters_of_the_same_secrets_are_told_apart() {
+fn two_etcd_clusters_bootstrapped_with_the_same_secrets_are_detected() {
     let of = |lists: [&[u64]; 3]| {
-        let heard = ["cp1", "cp2", "cp3"].into_iter().zip(lists);
-        let outcomes = heard.map(|(name, members)| {
+        let entry = ["cp1", "cp2", "cp3"].into_iter().zip(lists);
+        let outcomes = entry.map(|(name, members)| {
             let mut outcome = machine(name, "v1.37.3", StatusResponse::default());
-            if let Ok(heard) = &mut outcome.result {
-                heard.members = members.to_vec();
+            if let Ok(entry) = &mut outcome.result {
+                entry.etcd_member_ids = members.to_vec();
             }
             outcome
         });
-        of_cluster(&outcomes.collect::<Vec<_>>())
+        cluster_findings(&outcomes.collect::<Vec<_>>())
     };
     assert_eq!(of([&[1, 2], &[1, 2, 3], &[]]), []);
     let apart = of([&[1], &[], &[3]]);

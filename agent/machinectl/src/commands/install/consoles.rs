@@ -14,76 +14,88 @@ use crate::files;
 use crate::target::Target;
 
 /// The console text that precedes a machine's address. `CODE_PREFIX` precedes its enrollment code.
-const WAITS: &str = "machined: maintenance, waiting for a config at ";
-const CODE: &str = "machined: enrolment code ";
+const ADDRESS_PREFIX: &str = "machined: maintenance, waiting for a config at ";
+const CODE_PREFIX: &str = "machined: enrolment code ";
 
 /// How many bytes are read from the end of a console log.
-const READ: u64 = 4 << 20;
+const MAX_TAIL_BYTES: u64 = 4 << 20;
 
 /// Returns the address and enrollment code that the named machine last printed to its console log
 /// in `folder`.
-pub(super) fn find(folder: &Path, name: &str) -> Result<(Target, EnrolmentCode), Failure> {
-    let path = of(folder, name)?;
-    let bytes = end(&path).map_err(|error| {
-        Failure::usage(format!("cannot read {}: {}", path.display(), files::plain(&error)))
+pub(super) fn find_waiting_machine(
+    folder: &Path,
+    name: &str,
+) -> Result<(Target, EnrolmentCode), Failure> {
+    let path = log_path(folder, name)?;
+    let bytes = read_tail(&path).map_err(|error| {
+        Failure::usage(format!(
+            "cannot read {}: {}",
+            path.display(),
+            files::describe_io_error(&error)
+        ))
     })?;
     let text = String::from_utf8_lossy(&bytes);
-    let (address, code) = last(&text).ok_or_else(|| {
+    let (address, code) = last_address_and_code(&text).ok_or_else(|| {
         Failure::failed(format!(
             "{}: the console log shows no machine waiting for a config with an enrollment code",
             path.display()
         ))
-        .next("boot the machine from the installer image, and try again when its console shows an enrollment code")
+        .with_next_step("boot the machine from the installer image, and try again when its console shows an enrollment code")
     })?;
     let target: Target = format!("{name}={address}")
         .parse()
         .map_err(|why| Failure::failed(format!("{}: {why}", path.display())))?;
-    Ok((target, enrol::code(code)?))
+    Ok((target, enrol::parse_code(code)?))
 }
 
-fn end(path: &Path) -> std::io::Result<Vec<u8>> {
+fn read_tail(path: &Path) -> std::io::Result<Vec<u8>> {
     let mut file = File::open(path)?;
-    let from = file.metadata()?.len().saturating_sub(READ);
+    let from = file.metadata()?.len().saturating_sub(MAX_TAIL_BYTES);
     file.seek(SeekFrom::Start(from))?;
     let mut bytes = Vec::new();
-    file.take(READ).read_to_end(&mut bytes)?;
+    file.take(MAX_TAIL_BYTES).read_to_end(&mut bytes)?;
     Ok(bytes)
 }
 
 /// Finds a machine's console log: the file named after the machine, with or without an extension
 /// (`cp1`, `cp1.log`).
-fn of(folder: &Path, name: &str) -> Result<PathBuf, Failure> {
+fn log_path(folder: &Path, name: &str) -> Result<PathBuf, Failure> {
     let read = std::fs::read_dir(folder).map_err(|error| {
         Failure::usage(format!(
             "cannot read {}: {}",
             folder.display(),
-            files::plain(&error)
+            files::describe_io_error(&error)
         ))
     })?;
-    let is = |path: &PathBuf| path.file_name().is_some_and(|file| file == name);
-    let begins = |path: &PathBuf| path.file_stem().is_some_and(|file| file == name);
+    let name_matches = |path: &PathBuf| path.file_name().is_some_and(|file| file == name);
+    let stem_matches = |path: &PathBuf| path.file_stem().is_some_and(|file| file == name);
     let mut all: Vec<_> = read.flatten().map(|entry| entry.path()).collect();
     all.sort();
-    let found = all.iter().find(|path| is(path) || begins(path));
+    let found = all
+        .iter()
+        .find(|path| name_matches(path) || stem_matches(path));
     found.cloned().ok_or_else(|| {
-        Failure::usage(format!("{} contains no console log for machine {name}", folder.display()))
-            .next(format!("name the console log file {name}.log"))
+        Failure::usage(format!(
+            "{} contains no console log for machine {name}",
+            folder.display()
+        ))
+        .with_next_step(format!("name the console log file {name}.log"))
     })
 }
 
 /// Returns the first address in the last "waiting for a config" line, and the last enrollment code
 /// after that line. Returns `None` if either is missing.
-fn last(text: &str) -> Option<(&str, &str)> {
-    let (at, _) = text.match_indices(WAITS).last()?;
-    let said = &text[at + WAITS.len()..];
-    let address = word(said);
-    let (at, _) = said.match_indices(CODE).last()?;
-    let code = word(&said[at + CODE.len()..]);
-    let waits = address.starts_with(|c: char| c.is_ascii_hexdigit() || c == '[');
-    waits.then_some((address, code))
+fn last_address_and_code(text: &str) -> Option<(&str, &str)> {
+    let (at, _) = text.match_indices(ADDRESS_PREFIX).last()?;
+    let rest = &text[at + ADDRESS_PREFIX.len()..];
+    let address = first_word(rest);
+    let (at, _) = rest.match_indices(CODE_PREFIX).last()?;
+    let code = first_word(&rest[at + CODE_PREFIX.len()..]);
+    let is_address = address.starts_with(|c: char| c.is_ascii_hexdigit() || c == '[');
+    is_address.then_some((address, code))
 }
 
-fn word(text: &str) -> &str {
+fn first_word(text: &str) -> &str {
     let end = text.find(|c: char| c.is_whitespace() || c.is_control() || c == ',');
     &text[..end.unwrap_or(text.len())]
 }
@@ -93,22 +105,26 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_newest_words_of_a_console_count() {
+    fn address_and_code_come_from_the_last_console_banner() {
         let banner = |at: &str, code: &str| {
             format!(
-                "\u{1b}[2J{WAITS}{at}\r\n{CODE}{code}\r\nmachined: machinectl install -n ADDRESS\r\n"
+                "\u{1b}[2J{ADDRESS_PREFIX}{at}\r\n{CODE_PREFIX}{code}\r\nmachined: machinectl install -n ADDRESS\r\n"
             )
         };
         let twice =
             banner("no address yet", "OLD") + &banner("192.0.2.7:50000, [fd00::7]:50000", "NEW");
-        assert_eq!(last(&twice), Some(("192.0.2.7:50000", "NEW")));
         assert_eq!(
-            last(&banner("[fd00::7]:50000", "A")),
+            last_address_and_code(&twice),
+            Some(("192.0.2.7:50000", "NEW"))
+        );
+        assert_eq!(
+            last_address_and_code(&banner("[fd00::7]:50000", "A")),
             Some(("[fd00::7]:50000", "A"))
         );
-        assert_eq!(last(&banner("no address yet", "A")), None);
-        let enrolled = format!("{WAITS}192.0.2.7:50000\nmachined: enrolment by the trust anchor");
-        assert_eq!(last(&(twice + &enrolled)), None);
-        assert_eq!(last("login:"), None);
+        assert_eq!(last_address_and_code(&banner("no address yet", "A")), None);
+        let enrolled =
+            format!("{ADDRESS_PREFIX}192.0.2.7:50000\nmachined: enrolment by the trust anchor");
+        assert_eq!(last_address_and_code(&(twice + &enrolled)), None);
+        assert_eq!(last_address_and_code("login:"), None);
     }
 }

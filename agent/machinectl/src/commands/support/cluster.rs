@@ -10,23 +10,23 @@ use machined_proto::v1::KubeconfigRequest;
 use tokio::io::AsyncReadExt;
 use tokio::process::Command;
 
-use crate::commands::health::Heard;
+use crate::commands::health::MachineReport;
 use crate::failure::Failure;
-use crate::files::plain;
-use crate::fleet::Outcome;
+use crate::files::describe_io_error;
+use crate::fleet::MachineOutcome;
 use crate::kubeconfig;
 use crate::session::Session;
 use crate::target::Target;
 use crate::time;
 
 /// The lifetime of the temporary kubeconfig, which is the shortest that machines issue.
-const LIFETIME_SECONDS: u32 = 600;
+const KUBECONFIG_LIFETIME_SECONDS: u32 = 600;
 
 /// How many bytes of each kubectl command's output are kept.
-const BYTES: u64 = 8 << 20;
+const MAX_OUTPUT_BYTES: u64 = 8 << 20;
 
 /// The archive files to create, each with the kubectl arguments that produce it.
-const ASKED: [(&str, &[&str]); 6] = [
+const KUBECTL_QUERIES: [(&str, &[&str]); 6] = [
     ("version.yaml", &["version", "--output=yaml"]),
     ("nodes.txt", &["get", "nodes", "--output=wide"]),
     ("nodes.yaml", &["get", "nodes", "--output=yaml"]),
@@ -61,7 +61,7 @@ const ASKED: [(&str, &[&str]); 6] = [
 
 /// The kubectl output collected for the support archive.
 #[derive(Default)]
-pub(super) struct ClusterFindings {
+pub(super) struct CollectedClusterData {
     /// The name and content of each collected file.
     pub(super) files: Vec<(String, String)>,
     /// The name of each item that could not be collected, with the reason.
@@ -70,53 +70,73 @@ pub(super) struct ClusterFindings {
 
 /// Runs the kubectl queries with a kubeconfig from a control plane. The kubeconfig expires after
 /// ten minutes and is not added to the archive.
-pub(super) async fn ask(session: &Session, machines: &[Outcome<Heard>]) -> ClusterFindings {
-    let mut told = ClusterFindings::default();
-    let mut none = |why: &str| told.missing.push(("all data".to_owned(), why.to_owned()));
-    let can = |heard: &Heard| heard.version.role == Role::ControlPlane.as_str();
-    let mut machines = machines.iter();
-    let Some(control_plane) = machines.find(|machine| machine.result.as_ref().is_ok_and(can))
-    else {
-        none("no control plane is reachable to issue a kubeconfig");
-        return told;
+pub(super) async fn collect_cluster_data(
+    session: &Session,
+    machines: &[MachineOutcome<MachineReport>],
+) -> CollectedClusterData {
+    let mut collected = CollectedClusterData::default();
+    let mut skip_all = |why: &str| {
+        collected
+            .missing
+            .push(("all data".to_owned(), why.to_owned()))
     };
-    let kubeconfig = match made(session, &control_plane.target).await {
+    let is_control_plane =
+        |report: &MachineReport| report.version.role == Role::ControlPlane.as_str();
+    let mut machines = machines.iter();
+    let Some(control_plane) =
+        machines.find(|machine| machine.result.as_ref().is_ok_and(is_control_plane))
+    else {
+        skip_all("no control plane is reachable to issue a kubeconfig");
+        return collected;
+    };
+    let kubeconfig = match temporary_kubeconfig(session, &control_plane.target).await {
         Ok(kubeconfig) => kubeconfig,
         Err(failure) => {
-            none(&failure.message);
-            return told;
+            skip_all(&failure.message);
+            return collected;
         }
     };
-    for (name, arguments) in ASKED {
-        match run(kubeconfig.path(), arguments, session.limits.call).await {
-            Ok(text) => told.files.push((name.to_owned(), text)),
+    for (name, arguments) in KUBECTL_QUERIES {
+        match run_kubectl(kubeconfig.path(), arguments, session.limits.call).await {
+            Ok(text) => collected.files.push((name.to_owned(), text)),
             // If the first query fails, the others would fail too, each only after its timeout.
-            Err(why) if told.files.is_empty() => {
-                told.missing.push(("all data".to_owned(), why));
-                return told;
+            Err(why) if collected.files.is_empty() => {
+                collected.missing.push(("all data".to_owned(), why));
+                return collected;
             }
-            Err(why) => told.missing.push((name.to_owned(), why)),
+            Err(why) => collected.missing.push((name.to_owned(), why)),
         }
     }
-    told
+    collected
 }
 
-async fn made(session: &Session, target: &Target) -> Result<tempfile::NamedTempFile, Failure> {
+async fn temporary_kubeconfig(
+    session: &Session,
+    target: &Target,
+) -> Result<tempfile::NamedTempFile, Failure> {
     let link = session.connect(target).await?;
     let request = KubeconfigRequest {
-        lifetime_seconds: LIFETIME_SECONDS,
+        lifetime_seconds: KUBECONFIG_LIFETIME_SECONDS,
     };
-    let mut machine = link.machine();
-    let made = link.call("kubeconfig", machine.kubeconfig(request)).await?;
-    let made = kubeconfig::fetched(target, made)?;
-    let unwritten =
-        |error: std::io::Error| Failure::failed(format!("cannot write a temporary kubeconfig: {}", plain(&error)));
-    let mut file = tempfile::NamedTempFile::new().map_err(unwritten)?;
-    file.write_all(made.as_bytes()).map_err(unwritten)?;
+    let mut machine = link.machine_client();
+    let issued = link.call("kubeconfig", machine.kubeconfig(request)).await?;
+    let issued = kubeconfig::from_response(target, issued)?;
+    let write_failure = |error: std::io::Error| {
+        Failure::failed(format!(
+            "cannot write a temporary kubeconfig: {}",
+            describe_io_error(&error)
+        ))
+    };
+    let mut file = tempfile::NamedTempFile::new().map_err(write_failure)?;
+    file.write_all(issued.as_bytes()).map_err(write_failure)?;
     Ok(file)
 }
 
-async fn run(kubeconfig: &Path, arguments: &[&str], limit: Duration) -> Result<String, String> {
+async fn run_kubectl(
+    kubeconfig: &Path,
+    arguments: &[&str],
+    limit: Duration,
+) -> Result<String, String> {
     let mut kubectl = Command::new("kubectl");
     kubectl
         .arg(format!("--kubeconfig={}", kubeconfig.display()))
@@ -128,31 +148,37 @@ async fn run(kubeconfig: &Path, arguments: &[&str], limit: Duration) -> Result<S
         .kill_on_drop(true);
     let mut child = kubectl.spawn().map_err(|error| match error.kind() {
         std::io::ErrorKind::NotFound => "kubectl is not installed on this computer".to_owned(),
-        _ => format!("cannot start kubectl: {}", plain(&error)),
+        _ => format!("cannot start kubectl: {}", describe_io_error(&error)),
     })?;
     let (out, err) = (child.stdout.take(), child.stderr.take());
-    let ended = async {
-        let (text, said) = tokio::join!(read(out), read(err));
+    let finished = async {
+        let (text, errors) = tokio::join!(read_limited(out), read_limited(err));
         match child.wait().await {
             Ok(status) if status.success() => Ok(text),
-            Ok(_) => Err(format!("kubectl: {}", said.trim())),
-            Err(error) => Err(format!("kubectl: {}", plain(&error))),
+            Ok(_) => Err(format!("kubectl: {}", errors.trim())),
+            Err(error) => Err(format!("kubectl: {}", describe_io_error(&error))),
         }
     };
-    match tokio::time::timeout(limit, ended).await {
-        Ok(ended) => ended,
-        Err(_) => Err(format!("kubectl did not finish within {}", time::span(limit))),
+    match tokio::time::timeout(limit, finished).await {
+        Ok(finished) => finished,
+        Err(_) => Err(format!(
+            "kubectl did not finish within {}",
+            time::format_duration(limit)
+        )),
     }
 }
 
 /// Reads a pipe up to `MAX_OUTPUT_BYTES`. The rest is read and discarded, so that kubectl does not
 /// block on a full pipe.
-async fn read(from: Option<impl tokio::io::AsyncRead + Unpin>) -> String {
+async fn read_limited(from: Option<impl tokio::io::AsyncRead + Unpin>) -> String {
     let Some(mut from) = from else {
         return String::new();
     };
     let mut bytes = Vec::new();
-    let _ = (&mut from).take(BYTES).read_to_end(&mut bytes).await;
+    let _ = (&mut from)
+        .take(MAX_OUTPUT_BYTES)
+        .read_to_end(&mut bytes)
+        .await;
     let _ = tokio::io::copy(&mut from, &mut tokio::io::sink()).await;
     String::from_utf8_lossy(&bytes).into_owned()
 }

@@ -6,32 +6,36 @@ use std::collections::VecDeque;
 use machined_proto::v1::{DmesgRequest, LogLine, LogsRequest};
 use tonic::{Response, Status, Streaming};
 
-use crate::client::Link;
+use crate::client::ApiConnection;
 use crate::commands::logs;
 use crate::failure::Failure;
 
 /// The maximum number of lines kept per log.
-pub(super) const LINES: u32 = 5000;
+pub(super) const MAX_LOG_LINES: u32 = 5000;
 
 /// The maximum number of bytes kept per log.
-pub(super) const BYTES: usize = 2 << 20;
+pub(super) const MAX_LOG_BYTES: usize = 2 << 20;
 
 /// Selects the log to collect from a machine.
-pub(super) enum Lines {
+pub(super) enum LogSelector {
     /// The journal of one systemd unit in the current boot.
     Unit(String),
     /// The last journal lines of all units in the previous boot.
-    BootBefore,
+    PreviousBoot,
     /// The kernel log of the current boot.
     Kernel,
 }
 
 /// Fetches the newest lines of a log, oldest first. If the stream fails or times out, returns the
 /// lines received so far.
-pub(super) async fn of(link: &Link, lines: Lines, since_ms: i64) -> Result<String, Failure> {
-    let mut machine = link.machine();
-    let (everybody, stream) = match lines {
-        Lines::Kernel => {
+pub(super) async fn fetch_log(
+    link: &ApiConnection,
+    selector: LogSelector,
+    since_ms: i64,
+) -> Result<String, Failure> {
+    let mut machine = link.machine_client();
+    let (with_unit, stream) = match selector {
+        LogSelector::Kernel => {
             let request = DmesgRequest {
                 follow: false,
                 redact: true,
@@ -39,75 +43,75 @@ pub(super) async fn of(link: &Link, lines: Lines, since_ms: i64) -> Result<Strin
             };
             (false, open(link, machine.dmesg(request)).await?)
         }
-        Lines::Unit(unit) => {
+        LogSelector::Unit(unit) => {
             let request = LogsRequest {
                 unit,
                 since_ms,
-                ..newest()
+                ..tail_request()
             };
             (false, open(link, machine.logs(request)).await?)
         }
-        Lines::BootBefore => {
+        LogSelector::PreviousBoot => {
             let request = LogsRequest {
                 boot: -1,
-                ..newest()
+                ..tail_request()
             };
             (true, open(link, machine.logs(request)).await?)
         }
     };
-    read(link, stream, everybody).await
+    read(link, stream, with_unit).await
 }
 
-fn newest() -> LogsRequest {
+fn tail_request() -> LogsRequest {
     LogsRequest {
-        tail: LINES,
+        tail: MAX_LOG_LINES,
         redact: true,
         ..LogsRequest::default()
     }
 }
 
 async fn open(
-    link: &Link,
+    link: &ApiConnection,
     call: impl Future<Output = Result<Response<Streaming<LogLine>>, Status>>,
 ) -> Result<Streaming<LogLine>, Failure> {
     link.call("logs", call).await
 }
 
 async fn read(
-    link: &Link,
+    link: &ApiConnection,
     mut stream: Streaming<LogLine>,
-    everybody: bool,
+    with_unit: bool,
 ) -> Result<String, Failure> {
-    let mut kept = Newest::default();
-    let whole = link.in_time("logs", async {
+    let mut tail = LogTail::default();
+    let reading = link.with_call_timeout("logs", async {
         while let Some(line) = stream
             .message()
             .await
-            .map_err(|status| link.told("logs", &status))?
+            .map_err(|status| link.explain_status("logs", &status))?
         {
-            kept.push(logs::text(None, &line, everybody));
+            tail.push(logs::format_log_line(None, &line, with_unit));
         }
         Ok(())
     });
-    match whole.await {
-        Err(failure) if kept.lines.is_empty() => Err(failure),
-        Err(failure) => Ok(kept.text(&format!("[log truncated here: {}]\n", failure.message))),
-        Ok(()) => Ok(kept.text("")),
+    match reading.await {
+        Err(failure) if tail.lines.is_empty() => Err(failure),
+        Err(failure) => Ok(tail.text(&format!("[log truncated here: {}]\n", failure.message))),
+        Ok(()) => Ok(tail.text("")),
     }
 }
 
 #[derive(Default)]
-struct Newest {
+struct LogTail {
     lines: VecDeque<String>,
     bytes: usize,
     dropped: usize,
 }
 
-impl Newest {
+impl LogTail {
     fn push(&mut self, line: String) {
         self.bytes += line.len();
         self.lines.push_back(line);
-        while self.bytes > BYTES || self.lines.len() > LINES as usize {
+        while self.bytes > MAX_LOG_BYTES || self.lines.len() > MAX_LOG_LINES as usize {
             let Some(oldest) = self.lines.pop_front() else {
                 break;
             };
@@ -117,12 +121,12 @@ impl Newest {
     }
 
     fn text(&self, end: &str) -> String {
-        let begin = match self.dropped {
+        let header = match self.dropped {
             0 => String::new(),
             count => format!("[{count} older lines omitted]\n"),
         };
         let lines = self.lines.iter().map(String::as_str);
-        [begin.as_str()]
+        [header.as_str()]
             .into_iter()
             .chain(lines)
             .chain([end])
@@ -135,15 +139,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_newest_lines_are_kept_and_what_is_not_is_said() {
-        let mut kept = Newest::default();
-        for number in 0..LINES + 2 {
+    fn long_log_keeps_the_newest_lines_and_notes_the_omitted_count() {
+        let mut kept = LogTail::default();
+        for number in 0..MAX_LOG_LINES + 2 {
             kept.push(format!("{number}\n"));
         }
         let text = kept.text("");
         assert!(text.starts_with("[2 older lines omitted]\n2\n3\n"));
-        assert!(text.ends_with(&format!("\n{}\n", LINES + 1)));
-        kept.push("x".repeat(BYTES));
-        assert_eq!((kept.lines.len(), kept.bytes), (1, BYTES));
+        assert!(text.ends_with(&format!("\n{}\n", MAX_LOG_LINES + 1)));
+        kept.push("x".repeat(MAX_LOG_BYTES));
+        assert_eq!((kept.lines.len(), kept.bytes), (1, MAX_LOG_BYTES));
     }
 }

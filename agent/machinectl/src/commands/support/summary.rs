@@ -1,23 +1,23 @@
 //! Builds `summary.txt`, the overview at the top of a support archive.
 
-use crate::commands::health::{Finding, Heard};
-use crate::fleet::{self, Outcome};
-use crate::output::{wide_table, yes};
+use crate::commands::health::{HealthFinding, MachineReport};
+use crate::fleet::{self, MachineOutcome};
+use crate::output::{format_wide_table, yes_or_no};
 use crate::wait;
 
 /// The contents of a support archive's `summary.txt`.
-pub(super) struct Summary<'a> {
+pub(super) struct ArchiveSummary<'a> {
     /// The first line, which names the context, the time and the user.
-    pub(super) made: String,
-    pub(super) machines: &'a [Outcome<Heard>],
-    pub(super) findings: &'a [Finding],
+    pub(super) title: String,
+    pub(super) machines: &'a [MachineOutcome<MachineReport>],
+    pub(super) findings: &'a [HealthFinding],
     /// The machine, name and reason of each item that could not be collected.
     pub(super) missing: &'a [(String, String, String)],
     /// A note on the data that was skipped because of the client's role.
-    pub(super) unasked: Option<&'static str>,
+    pub(super) skipped: Option<&'static str>,
 }
 
-const FILES: &str = "\
+const FILE_GUIDE: &str = "\
 machines/NAME/status.yaml         stages and conditions, as machinectl status shows them
 machines/NAME/events.txt          what its agent did
 machines/NAME/plan*.yaml          what its agent is about to do, what should be, what was seen
@@ -31,10 +31,10 @@ machines/NAME/version.yaml        what it runs
 cluster/                          what kubectl says: nodes, pods of kube-system, events, the control plane's logs
 ";
 
-impl Summary<'_> {
-    pub(super) fn text(&self) -> String {
-        let mut text = format!("{}\n\n", self.made);
-        text.push_str(&self.machines());
+impl ArchiveSummary<'_> {
+    pub(super) fn render(&self) -> String {
+        let mut text = format!("{}\n\n", self.title);
+        text.push_str(&self.machine_table());
         text.push_str("\nProblems\n\n");
         if self.findings.is_empty() {
             text.push_str("the machines report no problems\n");
@@ -43,18 +43,18 @@ impl Summary<'_> {
             text.push_str(&finding.to_string());
         }
         text.push_str("\nNot included in this archive\n\n");
-        if let Some(unasked) = self.unasked {
-            text.push_str(&format!("{unasked}\n"));
+        if let Some(skipped) = self.skipped {
+            text.push_str(&format!("{skipped}\n"));
         }
         for (place, what, why) in self.missing {
             text.push_str(&format!("{place}: {what}: {}\n", why.replace('\n', "\n  ")));
         }
         text.push_str("secrets: known and suspected secrets are replaced with <redacted>\n");
-        text.push_str(&format!("\nArchive contents\n\n{FILES}"));
+        text.push_str(&format!("\nArchive contents\n\n{FILE_GUIDE}"));
         text
     }
 
-    fn machines(&self) -> String {
+    fn machine_table(&self) -> String {
         let header = [
             "NODE",
             "ANSWERS",
@@ -66,8 +66,8 @@ impl Summary<'_> {
             "READY",
             "WRONG",
         ];
-        let good = fleet::good(self.machines).map(|(node, heard)| {
-            let (status, version) = (&heard.status, &heard.version);
+        let reachable = fleet::successes(self.machines).map(|(node, report)| {
+            let (status, version) = (&report.status, &report.version);
             let conditions = status.conditions.iter().map(|c| c.name.as_str());
             vec![
                 node.to_owned(),
@@ -76,20 +76,21 @@ impl Summary<'_> {
                 version.version.clone(),
                 version.kubernetes_version.clone(),
                 status.generation.to_string(),
-                yes(status.settled),
-                if wait::is_node(status) {
-                    yes(status.node_ready)
+                yes_or_no(status.settled),
+                if wait::is_kubernetes_node(status) {
+                    yes_or_no(status.node_ready)
                 } else {
                     "-".to_owned()
                 },
                 conditions.collect::<Vec<_>>().join(","),
             ]
         });
-        let silent = self
+        let unreachable = self
             .machines
             .iter()
             .filter(|machine| machine.result.is_err());
-        let silent = silent.map(|machine| vec![machine.target.label().to_owned(), "no".to_owned()]);
-        wide_table(&header, good.chain(silent))
+        let unreachable =
+            unreachable.map(|machine| vec![machine.target.label().to_owned(), "no".to_owned()]);
+        format_wide_table(&header, reachable.chain(unreachable))
     }
 }

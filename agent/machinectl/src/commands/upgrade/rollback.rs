@@ -7,32 +7,39 @@ use std::collections::BTreeMap;
 use machined_proto::v1::{CheckRollbackRequest, CheckRollbackResponse, SystemVersions};
 use tonic::{Code, Response};
 
-use super::{Asked, Switch, ask, conclude, drain, in_order, is_older, start};
-use crate::args::{Common, RollbackArgs};
-use crate::client::Link;
+use super::{
+    SlotSwitch, UpgradeCandidate, drain, is_older, query_candidate, report_results, switch_slot,
+    upgrade_order,
+};
+use crate::args::{GlobalArgs, RollbackArgs};
+use crate::client::ApiConnection;
 use crate::failure::Failure;
 use crate::files;
-use crate::fleet::{self, Outcome};
-use crate::output::table;
+use crate::fleet::{self, MachineOutcome};
+use crate::output::format_table;
 use crate::session::Session;
 
 /// Checks all named machines first, and then rolls them back one at a time.
-pub(in crate::commands) async fn run(common: &Common, args: RollbackArgs) -> Result<(), Failure> {
+pub(in crate::commands) async fn run(
+    common: &GlobalArgs,
+    args: RollbackArgs,
+) -> Result<(), Failure> {
     let session = &Session::open(common)?;
-    let checked = fleet::ask(session.named_targets("rollback")?, |target| async move {
-        let link = session.connect(&target).await?;
-        let asked = ask(&link).await?;
-        let check = check(&link, &asked.system, args.power.force).await?;
-        match check.refused.first() {
-            Some(reason) => Err(Failure::failed(format!("{target}: {reason}"))),
-            None => Ok((asked, check)),
-        }
-    })
-    .await;
+    let checked =
+        fleet::run_concurrently(session.named_targets("rollback")?, |target| async move {
+            let link = session.connect(&target).await?;
+            let candidate = query_candidate(&link).await?;
+            let check = check_rollback(&link, &candidate.system, args.power.force).await?;
+            match check.refused.first() {
+                Some(reason) => Err(Failure::failed(format!("{target}: {reason}"))),
+                None => Ok((candidate, check)),
+            }
+        })
+        .await;
     if checked.iter().any(|outcome| outcome.result.is_err()) {
-        return fleet::conclude(checked);
+        return fleet::report_failures(checked);
     }
-    let Selection {
+    let RollbackSelection {
         machines,
         versions,
         skipped,
@@ -42,29 +49,30 @@ pub(in crate::commands) async fn run(common: &Common, args: RollbackArgs) -> Res
             "there is no version to roll back to:\n  {}",
             skipped.join("\n  ")
         );
-        return Err(Failure::refused(message)
-            .next("to install any other release, including an older one, use machinectl upgrade"));
+        return Err(Failure::refused(message).with_next_step(
+            "to install any other release, including an older one, use machinectl upgrade",
+        ));
     }
     for reason in skipped {
         crate::tell!("skipping {reason}");
     }
     drain::warn_about_hard_limit(args.power.drain, args.power.force);
     if args.dry_run {
-        let row = |(name, asked): (&str, &Asked)| {
+        let row = |(name, candidate): (&str, &UpgradeCandidate)| {
             vec![
                 name.to_owned(),
-                asked.system.running.clone(),
+                candidate.system.running.clone(),
                 versions[name].clone(),
             ]
         };
-        files::print(&table(
+        files::print(&format_table(
             &["NODE", "RUNNING", "ROLLS BACK TO"],
-            fleet::good(&machines).map(row),
+            fleet::successes(&machines).map(row),
         ))?;
         if !args.power.force {
             drain::warn_about_pods(
                 session,
-                in_order(machines),
+                upgrade_order(machines),
                 args.power.drain.max_grace_seconds(),
             )
             .await;
@@ -72,16 +80,16 @@ pub(in crate::commands) async fn run(common: &Common, args: RollbackArgs) -> Res
         return Ok(());
     }
     let versions = &versions;
-    let done = fleet::one_by_one(in_order(machines), |target| async move {
-        let switch = Switch {
+    let done = fleet::run_sequentially(upgrade_order(machines), |target| async move {
+        let switch = SlotSwitch {
             version: &versions[target.label()],
             rollback: true,
             power: args.power,
             timeout: args.timeout,
         };
-        Box::pin(start(session, &target, switch)).await
+        Box::pin(switch_slot(session, &target, switch)).await
     });
-    conclude(
+    report_results(
         session,
         done.await,
         "rolled back",
@@ -91,19 +99,23 @@ pub(in crate::commands) async fn run(common: &Common, args: RollbackArgs) -> Res
 }
 
 #[derive(Default)]
-struct Selection {
+struct RollbackSelection {
     /// The machines that have a version to roll back to.
-    machines: Vec<Outcome<Asked>>,
+    machines: Vec<MachineOutcome<UpgradeCandidate>>,
     /// The rollback version of each machine, by machine label.
     versions: BTreeMap<String, String>,
     /// The machines that cannot be rolled back, each with the reason.
     skipped: Vec<String>,
 }
 
-fn select(checked: Vec<Outcome<(Asked, CheckRollbackResponse)>>) -> Selection {
-    let mut selection = Selection::default();
-    for Outcome { target, result } in checked {
-        let Ok((asked, check)) = result else { continue };
+fn select(
+    checked: Vec<MachineOutcome<(UpgradeCandidate, CheckRollbackResponse)>>,
+) -> RollbackSelection {
+    let mut selection = RollbackSelection::default();
+    for MachineOutcome { target, result } in checked {
+        let Ok((candidate, check)) = result else {
+            continue;
+        };
         for warning in &check.warnings {
             crate::tell!("{}: warning: {warning}", target.label());
         }
@@ -115,23 +127,23 @@ fn select(checked: Vec<Outcome<(Asked, CheckRollbackResponse)>>) -> Selection {
             selection
                 .versions
                 .insert(target.label().to_owned(), check.version);
-            selection.machines.push(Outcome {
+            selection.machines.push(MachineOutcome {
                 target,
-                result: Ok(asked),
+                result: Ok(candidate),
             });
         }
     }
     selection
 }
 
-async fn check(
-    link: &Link,
+async fn check_rollback(
+    link: &ApiConnection,
     system: &SystemVersions,
     force: bool,
 ) -> Result<CheckRollbackResponse, Failure> {
     let call = async {
         match link
-            .machine()
+            .machine_client()
             .check_rollback(CheckRollbackRequest { force })
             .await
         {

@@ -6,19 +6,19 @@ fn dashboard() -> Dashboard {
     Dashboard::new("demo", ["cp1", "cp2", "w1"].map(str::to_owned))
 }
 
-fn status(role: &str) -> News {
-    News::Status(0, Box::new(role_of(role)))
+fn status(role: &str) -> FeedUpdate {
+    FeedUpdate::Status(0, Box::new(status_with_role(role)))
 }
 
-fn role_of(role: &str) -> StatusResponse {
+fn status_with_role(role: &str) -> StatusResponse {
     StatusResponse {
         role: role.into(),
         ..StatusResponse::default()
     }
 }
 
-fn said(text: &str) -> News {
-    News::Line(LogLine {
+fn log_line(text: &str) -> FeedUpdate {
+    FeedUpdate::Line(LogLine {
         message: text.into(),
         priority: 6,
         ..LogLine::default()
@@ -26,73 +26,94 @@ fn said(text: &str) -> News {
 }
 
 #[test]
-fn a_machine_that_goes_silent_keeps_what_it_said_and_comes_back() {
+fn unreachable_machine_keeps_its_last_status_and_recovers() {
     let (mut dashboard, now) = (dashboard(), Instant::now());
-    dashboard.hear(status("controlplane"), now);
-    dashboard.hear(News::Silent(0, "no answer".into()), now);
-    dashboard.hear(
-        News::Silent(0, "refused".into()),
+    dashboard.apply_update(status("controlplane"), now);
+    dashboard.apply_update(FeedUpdate::Unreachable(0, "no answer".into()), now);
+    dashboard.apply_update(
+        FeedUpdate::Unreachable(0, "refused".into()),
         now + Duration::from_secs(9),
     );
     let machine = &dashboard.machines[0];
-    assert_eq!(machine.silent, Some((now, "refused".to_owned())));
+    assert_eq!(machine.unreachable, Some((now, "refused".to_owned())));
     assert!(machine.status.is_some());
-    dashboard.hear(status("controlplane"), now);
-    assert_eq!(dashboard.machines[0].silent, None);
+    dashboard.apply_update(status("controlplane"), now);
+    assert_eq!(dashboard.machines[0].unreachable, None);
 }
 
 #[test]
-fn only_what_is_shown_is_asked_for() {
+fn only_data_for_the_visible_tab_is_requested() {
     let (mut dashboard, now) = (dashboard(), Instant::now());
-    assert_eq!(dashboard.watch(), None);
-    dashboard.wish(Wish::View(View::Events));
-    assert_eq!(dashboard.watch(), Some(Watch::Events(0)));
-    dashboard.wish(Wish::Machine(5));
-    assert_eq!(dashboard.watch(), Some(Watch::Events(2)), "the selection stops at the last machine");
-    dashboard.wish(Wish::NextView);
-    dashboard.wish(Wish::Unit(1));
-    assert_eq!(dashboard.watch(), Some(Watch::Log(2, "kubelet")));
-    dashboard.wish(Wish::NextView);
-    assert_eq!(dashboard.watch(), None, "no machine is known to run etcd");
-    dashboard.hear(status("controlplane"), now);
-    dashboard.hear(News::Status(2, Box::new(role_of("worker"))), now);
-    assert_eq!(dashboard.watch(), Some(Watch::Etcd(0)), "a worker runs no etcd, so a control plane is queried");
-    dashboard.hear(News::Silent(0, "off".into()), now);
-    assert_eq!(dashboard.watch(), None);
-    dashboard.wish(Wish::NextView);
-    assert_eq!(dashboard.view, View::Stages);
-    dashboard.wish(Wish::ViewBefore);
-    assert_eq!(dashboard.view, View::Etcd);
+    assert_eq!(dashboard.subscription(), None);
+    dashboard.action(UserAction::SelectTab(DetailTab::Events));
+    assert_eq!(dashboard.subscription(), Some(Subscription::Events(0)));
+    dashboard.action(UserAction::MoveMachine(5));
+    assert_eq!(
+        dashboard.subscription(),
+        Some(Subscription::Events(2)),
+        "the selection stops at the last machine"
+    );
+    dashboard.action(UserAction::NextTab);
+    dashboard.action(UserAction::MoveUnit(1));
+    assert_eq!(
+        dashboard.subscription(),
+        Some(Subscription::Log(2, "kubelet"))
+    );
+    dashboard.action(UserAction::NextTab);
+    assert_eq!(
+        dashboard.subscription(),
+        None,
+        "no machine is known to run etcd"
+    );
+    dashboard.apply_update(status("controlplane"), now);
+    dashboard.apply_update(
+        FeedUpdate::Status(2, Box::new(status_with_role("worker"))),
+        now,
+    );
+    assert_eq!(
+        dashboard.subscription(),
+        Some(Subscription::Etcd(0)),
+        "a worker runs no etcd, so a control plane is queried"
+    );
+    dashboard.apply_update(FeedUpdate::Unreachable(0, "off".into()), now);
+    assert_eq!(dashboard.subscription(), None);
+    dashboard.action(UserAction::NextTab);
+    assert_eq!(dashboard.view, DetailTab::Stages);
+    dashboard.action(UserAction::PreviousTab);
+    assert_eq!(dashboard.view, DetailTab::Etcd);
 }
 
 #[test]
-fn lines_are_bounded_stay_where_they_are_read_and_go_with_their_machine() {
+fn log_buffer_is_capped_keeps_scroll_position_and_resets_per_machine() {
     let (mut dashboard, now) = (dashboard(), Instant::now());
-    dashboard.wish(Wish::View(View::Logs));
-    for number in 0..KEPT + 5 {
-        dashboard.hear(said(&number.to_string()), now);
+    dashboard.action(UserAction::SelectTab(DetailTab::Logs));
+    for number in 0..MAX_SCROLLBACK_LINES + 5 {
+        dashboard.apply_update(log_line(&number.to_string()), now);
     }
     assert_eq!(
         (dashboard.lines.len(), &*dashboard.lines[0].text),
-        (KEPT, "5")
+        (MAX_SCROLLBACK_LINES, "5")
     );
-    dashboard.wish(Wish::Scroll(-10));
-    dashboard.hear(said("a\u{1b}[2Jb"), now);
-    assert_eq!(dashboard.scrolled, 11);
+    dashboard.action(UserAction::Scroll(-10));
+    dashboard.apply_update(log_line("a\u{1b}[2Jb"), now);
+    assert_eq!(dashboard.scroll_offset, 11);
     assert_eq!(dashboard.lines.back().unwrap().text, "a [2Jb");
-    dashboard.wish(Wish::End);
-    assert_eq!(dashboard.scrolled, 0);
-    dashboard.wish(Wish::Machine(1));
+    dashboard.action(UserAction::End);
+    assert_eq!(dashboard.scroll_offset, 0);
+    dashboard.action(UserAction::MoveMachine(1));
     assert!(dashboard.lines.is_empty());
 }
 
 #[test]
-fn a_log_without_lines_is_told_from_one_that_is_asked_for() {
+fn empty_log_is_distinguished_from_a_log_that_is_still_loading() {
     let (mut dashboard, now) = (dashboard(), Instant::now());
-    dashboard.wish(Wish::View(View::Logs));
-    assert!(!dashboard.begun);
-    dashboard.hear(News::Begins, now);
-    assert!(dashboard.begun);
-    dashboard.wish(Wish::Unit(1));
-    assert!(!dashboard.begun, "the other unit's log is still loading");
+    dashboard.action(UserAction::SelectTab(DetailTab::Logs));
+    assert!(!dashboard.stream_started);
+    dashboard.apply_update(FeedUpdate::StreamStarted, now);
+    assert!(dashboard.stream_started);
+    dashboard.action(UserAction::MoveUnit(1));
+    assert!(
+        !dashboard.stream_started,
+        "the other unit's log is still loading"
+    );
 }

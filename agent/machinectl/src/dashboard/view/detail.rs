@@ -8,79 +8,88 @@ use ratatui::layout::Rect;
 use ratatui::text::{Line, Span, Text};
 use ratatui::widgets::{Paragraph, Wrap};
 
-use super::Look;
-use crate::commands::mebibytes;
-use crate::dashboard::state::{self, Dashboard, View};
+use super::Theme;
+use crate::commands::format_mebibytes;
+use crate::dashboard::state::{self, Dashboard, DetailTab};
 use crate::time;
 
-pub(super) fn draw(frame: &mut Frame<'_>, area: Rect, dashboard: &Dashboard, look: Look) {
-    if dashboard.shows_newest() {
-        return log(frame, area, dashboard, look);
+pub(super) fn draw(frame: &mut Frame<'_>, area: Rect, dashboard: &Dashboard, theme: Theme) {
+    if dashboard.scrolls_from_end() {
+        return draw_scrollback(frame, area, dashboard, theme);
     }
-    let status = dashboard.machine().and_then(|m| m.status.as_ref());
+    let status = dashboard.selected_machine().and_then(|m| m.status.as_ref());
     let lines = match (dashboard.view, status, &dashboard.etcd) {
-        (View::Etcd, _, Some(etcd)) => members(etcd, look),
-        (View::Etcd, ..) => vec![waiting(
+        (DetailTab::Etcd, _, Some(etcd)) => etcd_member_lines(etcd, theme),
+        (DetailTab::Etcd, ..) => vec![placeholder_line(
             dashboard,
             "no machine with an etcd member is reachable",
-            look,
+            theme,
         )],
         (_, Some(status), _) => {
-            let old = dashboard.machine().is_some_and(|m| m.silent.is_some());
-            let why = old.then(|| silent(dashboard, look));
-            why.into_iter().chain(stages(status, look)).collect()
+            let stale = dashboard
+                .selected_machine()
+                .is_some_and(|m| m.unreachable.is_some());
+            let why = stale.then(|| connection_state_line(dashboard, theme));
+            why.into_iter().chain(stage_lines(status, theme)).collect()
         }
-        (_, None, _) => vec![silent(dashboard, look)],
+        (_, None, _) => vec![connection_state_line(dashboard, theme)],
     };
     let text = Paragraph::new(Text::from(lines)).wrap(Wrap { trim: false });
-    let scrolled = u16::try_from(dashboard.scrolled).unwrap_or(u16::MAX);
+    let scrolled = u16::try_from(dashboard.scroll_offset).unwrap_or(u16::MAX);
     frame.render_widget(text.scroll((scrolled, 0)), area);
 }
 
-fn silent(dashboard: &Dashboard, look: Look) -> Line<'static> {
+fn connection_state_line(dashboard: &Dashboard, theme: Theme) -> Line<'static> {
     match dashboard
-        .machine()
-        .and_then(|machine| machine.silent.as_ref())
+        .selected_machine()
+        .and_then(|machine| machine.unreachable.as_ref())
     {
-        Some((_, why)) => Line::styled(why.clone(), look.bad()),
-        None => Line::styled("asked", look.quiet()),
+        Some((_, why)) => Line::styled(why.clone(), theme.bad()),
+        None => Line::styled("asked", theme.dim()),
     }
 }
 
-fn waiting(dashboard: &Dashboard, none: &'static str, look: Look) -> Line<'static> {
-    match (&dashboard.broken, dashboard.watch()) {
-        (Some(why), _) => Line::styled(why.replace('\n', " "), look.bad()),
-        (None, Some(_)) if dashboard.begun => Line::styled("no entries yet", look.quiet()),
-        (None, Some(_)) => Line::styled("asked", look.quiet()),
-        (None, None) => Line::styled(none, look.quiet()),
+fn placeholder_line(dashboard: &Dashboard, none: &'static str, theme: Theme) -> Line<'static> {
+    match (&dashboard.stream_error, dashboard.subscription()) {
+        (Some(why), _) => Line::styled(why.replace('\n', " "), theme.bad()),
+        (None, Some(_)) if dashboard.stream_started => Line::styled("no entries yet", theme.dim()),
+        (None, Some(_)) => Line::styled("asked", theme.dim()),
+        (None, None) => Line::styled(none, theme.dim()),
     }
 }
 
-fn stages(status: &StatusResponse, look: Look) -> Vec<Line<'static>> {
+fn stage_lines(status: &StatusResponse, theme: Theme) -> Vec<Line<'static>> {
     let mut lines = Vec::new();
     for condition in &status.conditions {
         let what = format!("{} {}", condition.name, condition.object);
         lines.push(Line::from(vec![
-            Span::styled(what.trim_end().to_owned(), look.bad()),
-            Span::raw(format!(" since {}", time::shown(condition.since_ms))),
+            Span::styled(what.trim_end().to_owned(), theme.bad()),
+            Span::raw(format!(
+                " since {}",
+                time::format_timestamp(condition.since_ms)
+            )),
         ]));
         lines.push(Line::raw(format!("  {}", condition.message)));
         let log = condition.log.iter();
-        lines.extend(log.map(|line| Line::styled(format!("  | {line}"), look.quiet())));
+        lines.extend(log.map(|line| Line::styled(format!("  | {line}"), theme.dim())));
         if !condition.next_step.is_empty() {
             lines.push(Line::raw(format!("  next: {}", condition.next_step)));
         }
     }
-    let (settled, open): (Vec<_>, Vec<_>) = status
+    let (settled, unsettled): (Vec<_>, Vec<_>) = status
         .stages
         .iter()
         .partition(|stage| stage.verdict == StageVerdict::Settled);
-    let longest = open.iter().map(|stage| stage.name.len()).max().unwrap_or(0);
-    for stage in open {
+    let longest = unsettled
+        .iter()
+        .map(|stage| stage.name.len())
+        .max()
+        .unwrap_or(0);
+    for stage in unsettled {
         let style = if stage.verdict == StageVerdict::Failed {
-            look.bad()
+            theme.bad()
         } else {
-            look.waits()
+            theme.pending()
         };
         lines.push(Line::from(vec![
             Span::raw(format!("{:longest$}  ", stage.name)),
@@ -91,19 +100,19 @@ fn stages(status: &StatusResponse, look: Look) -> Vec<Line<'static>> {
     if !settled.is_empty() {
         let names: Vec<_> = settled.iter().map(|stage| stage.name.as_str()).collect();
         lines.push(Line::from(vec![
-            Span::styled("settled: ", look.good()),
+            Span::styled("settled: ", theme.good()),
             Span::raw(names.join(", ")),
         ]));
     }
     lines
 }
 
-fn members(etcd: &EtcdStatusResponse, look: Look) -> Vec<Line<'static>> {
+fn etcd_member_lines(etcd: &EtcdStatusResponse, theme: Theme) -> Vec<Line<'static>> {
     let header = format!(
         "{:24}{:8}{:>10}  {:8}{}",
         "MEMBER", "VERSION", "DB", "", "WRONG"
     );
-    let mut lines = vec![Line::styled(header, look.quiet())];
+    let mut lines = vec![Line::styled(header, theme.dim())];
     let mut members: Vec<_> = etcd.members.iter().collect();
     members.sort_by_key(|status| status.member.as_ref().map(|member| &member.name));
     for status in members {
@@ -113,12 +122,12 @@ fn members(etcd: &EtcdStatusResponse, look: Look) -> Vec<Line<'static>> {
             (_, true) => "learns",
             _ => "",
         };
-        let wrong = status
+        let problems = status
             .alarms
             .iter()
             .chain(&status.errors)
             .chain([&member.silent]);
-        let wrong: Vec<_> = wrong.filter(|why| !why.is_empty()).cloned().collect();
+        let problems: Vec<_> = problems.filter(|why| !why.is_empty()).cloned().collect();
         let name = if member.name.is_empty() {
             "(not started)"
         } else {
@@ -129,21 +138,21 @@ fn members(etcd: &EtcdStatusResponse, look: Look) -> Vec<Line<'static>> {
                 "{name:24}{:8}{:>10}  {role:8}",
                 status.version,
                 match member.silent.as_str() {
-                    "" => mebibytes(status.db_bytes),
+                    "" => format_mebibytes(status.db_bytes),
                     _ => "-".to_owned(),
                 }
             )),
-            Span::styled(wrong.join("; "), look.bad()),
+            Span::styled(problems.join("; "), theme.bad()),
         ]));
     }
     if !etcd.unread.is_empty() {
         lines.push(Line::styled(
             format!("cannot read from etcd: {}", etcd.unread),
-            look.bad(),
+            theme.bad(),
         ));
     }
     for finding in &etcd.findings {
-        lines.push(Line::styled(finding.cause.clone(), look.bad()));
+        lines.push(Line::styled(finding.cause.clone(), theme.bad()));
         lines.push(Line::raw(format!("  next: {}", finding.next_step)));
     }
     let advice = etcd.advice.iter();
@@ -152,26 +161,26 @@ fn members(etcd: &EtcdStatusResponse, look: Look) -> Vec<Line<'static>> {
 }
 
 /// Draws event or log lines with the newest at the bottom. Long lines wrap onto several rows.
-fn log(frame: &mut Frame<'_>, area: Rect, dashboard: &Dashboard, look: Look) {
+fn draw_scrollback(frame: &mut Frame<'_>, area: Rect, dashboard: &Dashboard, theme: Theme) {
     if dashboard.lines.is_empty() {
-        return frame.render_widget(waiting(dashboard, "", look), area);
+        return frame.render_widget(placeholder_line(dashboard, "", theme), area);
     }
     let height = usize::from(area.height);
     let width = usize::from(area.width.max(1));
     let last = dashboard
         .lines
         .len()
-        .saturating_sub(dashboard.scrolled)
+        .saturating_sub(dashboard.scroll_offset)
         .max(1);
     let (mut shown, mut rows) = (Vec::new(), 0);
     for line in dashboard.lines.iter().take(last).rev() {
         if rows >= height {
             break;
         }
-        let pieces = wrapped(line, width);
+        let pieces = wrap_line(line, width);
         rows += pieces.len();
-        let style = if line.bad {
-            look.bad()
+        let style = if line.is_error {
+            theme.bad()
         } else {
             ratatui::style::Style::new()
         };
@@ -182,8 +191,8 @@ fn log(frame: &mut Frame<'_>, area: Rect, dashboard: &Dashboard, look: Look) {
                 .map(|piece| Line::styled(piece, style)),
         );
     }
-    if let Some(why) = &dashboard.broken {
-        shown.insert(0, Line::styled(why.replace('\n', " "), look.bad()));
+    if let Some(why) = &dashboard.stream_error {
+        shown.insert(0, Line::styled(why.replace('\n', " "), theme.bad()));
     }
     shown.truncate(height);
     shown.reverse();
@@ -191,9 +200,9 @@ fn log(frame: &mut Frame<'_>, area: Rect, dashboard: &Dashboard, look: Look) {
 }
 
 /// Prefixes a line with its time of day and splits it into rows of `width` characters.
-fn wrapped(line: &state::Line, width: usize) -> Vec<String> {
-    let moment = time::shown(line.time_ms);
-    let clock = moment.get(11..19).unwrap_or("--:--:--");
+fn wrap_line(line: &state::ScrollbackLine, width: usize) -> Vec<String> {
+    let timestamp = time::format_timestamp(line.time_ms);
+    let clock = timestamp.get(11..19).unwrap_or("--:--:--");
     let text: Vec<char> = format!("{clock} {}", line.text).chars().collect();
     text.chunks(width)
         .map(|piece| piece.iter().collect())

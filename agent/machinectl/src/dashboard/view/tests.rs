@@ -13,10 +13,10 @@ use ratatui::backend::TestBackend;
 use serde_json::Value;
 
 use super::*;
-use crate::dashboard::state::{News, Wish};
-use crate::files::{Access, write};
+use crate::dashboard::state::{FeedUpdate, UserAction};
+use crate::files::{FileAccess, write};
 
-const COLOURS: Look = Look { colour: true };
+const WITH_COLOR: Theme = Theme { color: true };
 
 fn folder(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR"))
@@ -24,7 +24,7 @@ fn folder(name: &str) -> PathBuf {
         .join(name)
 }
 
-fn answers(name: &str) -> Vec<Value> {
+fn recorded_responses(name: &str) -> Vec<Value> {
     let path = folder("answers").join(name);
     let text = std::fs::read_to_string(&path).unwrap();
     let read = serde_json::Deserializer::from_str(&text).into_iter();
@@ -42,7 +42,7 @@ fn texts(value: &Value) -> Vec<String> {
         .collect()
 }
 
-fn moment(value: &Value, name: &str) -> i64 {
+fn timestamp_ms(value: &Value, name: &str) -> i64 {
     let time = text(value, name).parse::<jiff::Timestamp>();
     time.map_or(0, jiff::Timestamp::as_millisecond)
 }
@@ -51,35 +51,35 @@ fn list<T>(value: &Value, read: impl Fn(&Value) -> T) -> Vec<T> {
     value.as_array().into_iter().flatten().map(read).collect()
 }
 
-fn status(said: &Value) -> StatusResponse {
+fn status(response: &Value) -> StatusResponse {
     StatusResponse {
-        hostname: text(said, "hostname"),
-        role: text(said, "role"),
-        generation: said["generation"].as_u64().unwrap(),
-        settled: said["settled"].as_bool().unwrap(),
-        node_ready: said["nodeReady"].as_bool().unwrap(),
-        stages: list(&said["stages"], |stage| Stage {
+        hostname: text(response, "hostname"),
+        role: text(response, "role"),
+        generation: response["generation"].as_u64().unwrap(),
+        settled: response["settled"].as_bool().unwrap(),
+        node_ready: response["nodeReady"].as_bool().unwrap(),
+        stages: list(&response["stages"], |stage| Stage {
             name: text(stage, "name"),
             verdict: text(stage, "verdict"),
             message: text(stage, "message"),
             cause: text(stage, "cause"),
             next_step: text(stage, "nextStep"),
         }),
-        conditions: list(&said["conditions"], |condition| Condition {
+        conditions: list(&response["conditions"], |condition| Condition {
             name: text(condition, "name"),
             object: text(condition, "object"),
             message: text(condition, "message"),
             next_step: text(condition, "nextStep"),
-            since_ms: moment(condition, "since"),
+            since_ms: timestamp_ms(condition, "since"),
             log: texts(&condition["log"]),
         }),
         ..StatusResponse::default()
     }
 }
 
-fn etcd(said: &Value) -> EtcdStatusResponse {
+fn etcd(response: &Value) -> EtcdStatusResponse {
     EtcdStatusResponse {
-        members: list(&said["members"], |member| EtcdMemberStatus {
+        members: list(&response["members"], |member| EtcdMemberStatus {
             member: Some(EtcdMember {
                 name: text(member, "name"),
                 learner: member["learner"].as_bool().unwrap(),
@@ -103,89 +103,89 @@ fn etcd(said: &Value) -> EtcdStatusResponse {
 
 /// Returns a dashboard of three control planes. The snapshots show the last as unreachable for 75
 /// seconds.
-fn dashboard(began: Instant) -> Dashboard {
-    let answers = answers("status.json").remove(0);
+fn dashboard(started: Instant) -> Dashboard {
+    let answers = recorded_responses("status.json").remove(0);
     let machines = answers.as_array().unwrap();
     let names = machines.iter().map(|machine| text(machine, "node"));
     let mut dashboard = Dashboard::new("demo", names);
     for (at, machine) in machines.iter().enumerate() {
         let status = Box::new(status(&machine["result"]));
-        dashboard.hear(News::Status(at, status), began);
+        dashboard.apply_update(FeedUpdate::Status(at, status), started);
     }
-    let silent = "cp3 at 192.0.2.13:50000 did not respond within 10s".to_owned();
-    dashboard.hear(News::Silent(2, silent), began);
+    let reason = "cp3 at 192.0.2.13:50000 did not respond within 10s".to_owned();
+    dashboard.apply_update(FeedUpdate::Unreachable(2, reason), started);
     dashboard
 }
 
 /// Asserts that the rendered dashboard matches the stored snapshot `name`.
-fn shows(name: &str, dashboard: &Dashboard, size: (u16, u16), began: Instant) {
+fn assert_snapshot(name: &str, dashboard: &Dashboard, size: (u16, u16), started: Instant) {
     let mut terminal = Terminal::new(TestBackend::new(size.0, size.1)).unwrap();
-    let now = began + Duration::from_secs(75);
-    let drawn = terminal.draw(|frame| draw(frame, dashboard, COLOURS, now));
+    let now = started + Duration::from_secs(75);
+    let drawn = terminal.draw(|frame| draw(frame, dashboard, WITH_COLOR, now));
     let cells = drawn.unwrap().buffer.content.chunks(usize::from(size.0));
     let lines = cells.map(|row| row.iter().map(|cell| cell.symbol()).collect::<String>());
     let picture: String = lines.map(|line| format!("{}\n", line.trim_end())).collect();
     let path = folder("pictures").join(format!("{name}.txt"));
     if std::env::var_os("UPDATE").is_some() {
-        write(&path, picture.as_bytes(), Access::Everyone).unwrap();
+        write(&path, picture.as_bytes(), FileAccess::Everyone).unwrap();
     }
-    let kept = std::fs::read_to_string(&path).unwrap_or_default();
-    assert_eq!(picture, kept, "{}", path.display());
+    let expected = std::fs::read_to_string(&path).unwrap_or_default();
+    assert_eq!(picture, expected, "{}", path.display());
 }
 
 #[test]
-fn machines_and_what_the_chosen_one_says() {
-    let began = Instant::now();
-    let mut dashboard = dashboard(began);
-    shows("stages", &dashboard, (80, 24), began);
-    shows("stages-wide", &dashboard, (132, 30), began);
-    shows("stages-small", &dashboard, (40, 10), began);
-    shows("too-small", &dashboard, (39, 9), began);
-    dashboard.wish(Wish::Machine(1));
-    dashboard.wish(Wish::View(View::Events));
-    shows("events-asked", &dashboard, (80, 24), began);
-    for event in answers("events.json") {
+fn every_dashboard_tab_matches_its_snapshot() {
+    let started = Instant::now();
+    let mut dashboard = dashboard(started);
+    assert_snapshot("stages", &dashboard, (80, 24), started);
+    assert_snapshot("stages-wide", &dashboard, (132, 30), started);
+    assert_snapshot("stages-small", &dashboard, (40, 10), started);
+    assert_snapshot("too-small", &dashboard, (39, 9), started);
+    dashboard.action(UserAction::MoveMachine(1));
+    dashboard.action(UserAction::SelectTab(DetailTab::Events));
+    assert_snapshot("events-asked", &dashboard, (80, 24), started);
+    for event in recorded_responses("events.json") {
         let event = Event {
-            time_ms: moment(&event, "time"),
+            time_ms: timestamp_ms(&event, "time"),
             kind: text(&event, "kind"),
             object: text(&event, "object"),
             message: text(&event, "message"),
             ..Event::default()
         };
-        dashboard.hear(News::Event(event), began);
+        dashboard.apply_update(FeedUpdate::Event(event), started);
     }
-    shows("events", &dashboard, (80, 24), began);
-    dashboard.wish(Wish::Scroll(-10));
-    shows("events-before", &dashboard, (80, 24), began);
-    dashboard.wish(Wish::View(View::Logs));
-    dashboard.hear(
-        News::Broken(
+    assert_snapshot("events", &dashboard, (80, 24), started);
+    dashboard.action(UserAction::Scroll(-10));
+    assert_snapshot("events-before", &dashboard, (80, 24), started);
+    dashboard.action(UserAction::SelectTab(DetailTab::Logs));
+    dashboard.apply_update(
+        FeedUpdate::StreamFailed(
             "cp2: logs is not permitted: this call requires the operator role; the role of ann is reader".into(),
         ),
-        began,
+        started,
     );
-    shows("logs-refused", &dashboard, (80, 24), began);
+    assert_snapshot("logs-refused", &dashboard, (80, 24), started);
     let line = |message: &str, priority| LogLine {
         message: message.into(),
         priority,
         ..LogLine::default()
     };
-    dashboard.hear(
-        News::Line(line("machined: cp2 is serving the machine API", 6)),
-        began,
+    dashboard.apply_update(
+        FeedUpdate::Line(line("machined: cp2 is serving the machine API", 6)),
+        started,
     );
-    dashboard.hear(News::Line(line(&"long ".repeat(30), 3)), began);
-    shows("logs", &dashboard, (80, 24), began);
-    dashboard.wish(Wish::View(View::Etcd));
-    let members = etcd(&answers("etcd.json")[0]);
-    dashboard.hear(News::Etcd(Box::new(members)), began);
-    shows("etcd", &dashboard, (80, 24), began);
+    dashboard.apply_update(FeedUpdate::Line(line(&"long ".repeat(30), 3)), started);
+    assert_snapshot("logs", &dashboard, (80, 24), started);
+    dashboard.action(UserAction::SelectTab(DetailTab::Etcd));
+    let members = etcd(&recorded_responses("etcd.json")[0]);
+    dashboard.apply_update(FeedUpdate::Etcd(Box::new(members)), started);
+    assert_snapshot("etcd", &dashboard, (80, 24), started);
 }
 
 #[test]
-fn a_rollout_is_shown_as_the_control_plane_has_it_that_read_it_last() {
-    let began = Instant::now();
-    let mut dashboard = dashboard(began);
+fn rollout_is_shown_from_the_control_plane_with_the_newest_status() {
+    let started = Instant::now();
+    let mut dashboard = dashboard(started);
     for (at, done, state, message) in [
         (0, 1, "running", ""),
         (1, 2, "held", "cp3: the machine is not responding"),
@@ -202,19 +202,19 @@ fn a_rollout_is_shown_as_the_control_plane_has_it_that_read_it_last() {
             ..Rollout::default()
         });
     }
-    shows("rollout", &dashboard, (132, 10), began);
+    assert_snapshot("rollout", &dashboard, (132, 10), started);
 }
 
 #[test]
-fn without_colours_weight_alone_tells() {
-    let began = Instant::now();
-    let dashboard = dashboard(began);
-    let colours = |look| {
+fn no_cell_is_colored_when_color_is_disabled() {
+    let started = Instant::now();
+    let dashboard = dashboard(started);
+    let colored_cells = |style| {
         let mut terminal = Terminal::new(TestBackend::new(80, 24)).unwrap();
-        let drawn = terminal.draw(|frame| draw(frame, &dashboard, look, began));
+        let drawn = terminal.draw(|frame| draw(frame, &dashboard, style, started));
         let cells = drawn.unwrap().buffer.content.iter();
         cells.filter(|cell| cell.fg != Color::Reset).count()
     };
-    assert_eq!(colours(Look { colour: false }), 0);
-    assert!(colours(COLOURS) > 0);
+    assert_eq!(colored_cells(Theme { color: false }), 0);
+    assert!(colored_cells(WITH_COLOR) > 0);
 }

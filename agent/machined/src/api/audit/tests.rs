@@ -3,21 +3,21 @@
 use super::*;
 use crate::api::peer::PeerIdentity;
 
-fn record() -> Record {
+fn record() -> AuditRecord {
     let identity = PeerIdentity {
         name: "alice\n\"x".to_owned(),
         role: None,
         ..PeerIdentity::default()
     };
     let peer = Peer::new(([10, 0, 2, 2], 4711).into(), Some(identity), [0; 32]);
-    Record::new(&peer, "ApplyConfig").generation(7)
+    AuditRecord::new(&peer, "ApplyConfig").with_generation(7)
 }
 
 #[tokio::test]
-async fn change_is_not_confirmed_without_its_line() {
+async fn change_returns_an_error_if_its_audit_entry_cannot_be_written() {
     let directory = tempfile::tempdir().unwrap();
-    let audit = Audit::new(directory.path(), Arc::new(Board::default()));
-    let error = audit.confirm(record()).await.unwrap_err();
+    let audit = AuditLog::new(directory.path(), Arc::new(StatusBoard::default()));
+    let error = audit.log_change(record()).await.unwrap_err();
     assert!(
         error
             .message()
@@ -27,16 +27,16 @@ async fn change_is_not_confirmed_without_its_line() {
 }
 
 #[tokio::test]
-async fn a_line_is_one_json_object_and_an_event() {
+async fn audit_entry_is_written_as_one_json_line_and_published_as_an_event() {
     let directory = tempfile::tempdir().unwrap();
     let (path, board) = (
         directory.path().join("new/audit.log"),
-        Arc::new(Board::default()),
+        Arc::new(StatusBoard::default()),
     );
-    let audit = Audit::new(&path, Arc::clone(&board));
+    let audit = AuditLog::new(&path, Arc::clone(&board));
     audit.append(record()).await.unwrap();
     audit
-        .append(record().refused(&Status::aborted("stale")))
+        .append(record().with_error(&Status::aborted("stale")))
         .await
         .unwrap();
     let text = std::fs::read_to_string(&path).unwrap();
@@ -60,12 +60,12 @@ async fn a_line_is_one_json_object_and_an_event() {
 }
 
 #[tokio::test]
-async fn large_files_are_put_aside_and_old_ones_go() {
+async fn audit_log_is_rotated_when_full_and_the_oldest_file_is_deleted() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("audit.log");
-    let audit = Audit::new(&path, Arc::new(Board::default()));
-    let full = vec![b'x'; usize::try_from(ROTATE_AT).unwrap()];
-    for _ in 0..KEPT + 2 {
+    let audit = AuditLog::new(&path, Arc::new(StatusBoard::default()));
+    let full = vec![b'x'; usize::try_from(ROTATE_AT_BYTES).unwrap()];
+    for _ in 0..MAX_ROTATED_FILES + 2 {
         machine_node::durable::replace(&path, &full, 0o600).unwrap();
         audit.append(record()).await.unwrap();
     }
@@ -86,13 +86,13 @@ async fn large_files_are_put_aside_and_old_ones_go() {
 }
 
 #[tokio::test]
-async fn what_cannot_be_written_is_told() {
+async fn unwritable_audit_log_raises_a_condition() {
     let directory = tempfile::tempdir().unwrap();
-    let board = Arc::new(Board::default());
+    let board = Arc::new(StatusBoard::default());
     // The log path is a directory, so opening it for writing fails.
-    let audit = Audit::new(directory.path(), Arc::clone(&board));
+    let audit = AuditLog::new(directory.path(), Arc::clone(&board));
     assert!(audit.append(record()).await.is_err());
-    audit.note(record()).await;
+    audit.log_best_effort(record()).await;
     let (events, _) = board.events_from(0);
     assert!(
         events
@@ -102,32 +102,32 @@ async fn what_cannot_be_written_is_told() {
 }
 
 #[tokio::test]
-async fn half_a_line_is_left_behind() {
+async fn partial_line_in_audit_log_does_not_corrupt_later_entries() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("audit.log");
     machine_node::durable::replace(&path, b"{\"time_ms\":17", 0o600).unwrap();
-    let audit = Audit::new(&path, Arc::new(Board::default()));
+    let audit = AuditLog::new(&path, Arc::new(StatusBoard::default()));
     audit.append(record()).await.unwrap();
     audit.append(record()).await.unwrap();
     let text = std::fs::read_to_string(&path).unwrap();
-    let whole = text
+    let valid = text
         .lines()
         .filter(|l| serde_json::from_str::<serde_json::Value>(l).is_ok());
-    assert_eq!((whole.count(), text.lines().count()), (2, 3));
+    assert_eq!((valid.count(), text.lines().count()), (2, 3));
 }
 
 #[test]
-fn refusals_are_written_again_after_a_while() {
+fn logging_of_denied_calls_is_rate_limited_and_counts_skipped_entries() {
     let begin = Instant::now();
-    let mut refusals = Refusals {
-        budget: Budget::new(
-            Rate {
+    let mut refusals = DeniedCallLimiter {
+        budget: TokenBucket::new(
+            RateLimit {
                 burst: 2.0,
-                ..REFUSALS
+                ..DENIED_CALL_RATE
             },
             begin,
         ),
-        silent: 0,
+        suppressed: 0,
     };
     let taken = [0, 1, 2, 3, 62, 63].map(|s| refusals.take(begin + Duration::from_secs(s)));
     assert_eq!(taken, [Some(0), Some(0), None, None, Some(2), None]);

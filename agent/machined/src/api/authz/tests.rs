@@ -14,17 +14,17 @@ fn methods() -> Vec<String> {
     ] {
         for file in FileDescriptorSet::decode(bytes).unwrap().file {
             for service in &file.service {
-                let of = |m: &prost_types::MethodDescriptorProto| {
+                let path_of = |m: &prost_types::MethodDescriptorProto| {
                     format!("/{}.{}/{}", file.package(), service.name(), m.name())
                 };
-                found.extend(service.method.iter().map(of));
+                found.extend(service.method.iter().map(path_of));
             }
         }
     }
     found
 }
 
-fn peer(role: Option<Role>) -> Peer {
+fn peer(role: Option<CallerRole>) -> Peer {
     let identity = PeerIdentity {
         name: "somebody".to_owned(),
         role,
@@ -36,11 +36,11 @@ fn peer(role: Option<Role>) -> Peer {
 /// Lists the role of every method a second time, so that a new method or a changed role fails this
 /// test until someone decides who may call the method.
 #[test]
-fn every_method_has_the_role_stated_here() {
-    let stated = |path: &str| {
+fn every_api_method_requires_the_expected_role() {
+    let expected_access = |path: &str| {
         let (service, method) = path[1..].split_once('/').unwrap();
         match (service, method) {
-            ("grpc.health.v1.Health", _) => Access::Authenticated,
+            ("grpc.health.v1.Health", _) => RequiredAccess::Authenticated,
             ("machine.v1.EnrolmentService", "Prove" | "Enrol" | "Install") => ADMIN,
             (
                 "machine.v1.MachineService",
@@ -67,7 +67,7 @@ fn every_method_has_the_role_stated_here() {
                 | "DeleteToken" | "PrepareUpgrade" | "Upgrade" | "CheckRollback" | "RaiseMinor"
                 | "Reset" | "DeleteNode",
             ) => ADMIN,
-            ("machine.v1.MachineService", "SignCertificate") => Access::Machine,
+            ("machine.v1.MachineService", "SignCertificate") => RequiredAccess::Machine,
             ("machine.v1.MachineService", "GetMinors")
             | ("machine.v1.RolloutService", "GetRollout") => READER,
             ("machine.v1.RolloutService", "PauseRollout" | "AbortRollout") => OPERATOR,
@@ -78,22 +78,22 @@ fn every_method_has_the_role_stated_here() {
     let methods = methods();
     assert!(methods.len() >= 19, "{methods:?}");
     for path in methods {
-        assert_eq!(required(&path), stated(&path), "{path}");
+        assert_eq!(required_access(&path), expected_access(&path), "{path}");
     }
 }
 
 #[test]
-fn the_table_names_methods_that_exist() {
+fn role_table_lists_only_existing_methods() {
     let methods = methods();
-    for (path, _) in TABLE {
+    for (path, _) in ACCESS_BY_METHOD {
         let known = methods.iter().any(|m| m == path) || path.starts_with("/grpc.reflection.v1.");
-        let known = known || super::super::metrics::is_plain(path);
+        let known = known || super::super::metrics::is_metrics_path(path);
         assert!(known, "{path} is not an API method");
     }
 }
 
 #[test]
-fn what_is_not_listed_is_the_admins() {
+fn unlisted_paths_require_the_admin_role() {
     for path in [
         "/",
         "",
@@ -101,79 +101,79 @@ fn what_is_not_listed_is_the_admins() {
         "/machine.v1.MachineService/New",
     ] {
         assert!(
-            check(Some(&peer(Some(Role::Operator))), path).is_err(),
+            authorize(Some(&peer(Some(CallerRole::Operator))), path).is_err(),
             "{path}"
         );
         assert!(
-            check(Some(&peer(Some(Role::Admin))), path).is_ok(),
+            authorize(Some(&peer(Some(CallerRole::Admin))), path).is_ok(),
             "{path}"
         );
     }
 }
 
 #[test]
-fn greater_roles_may_do_what_lesser_ones_may() {
+fn higher_roles_include_the_permissions_of_lower_roles() {
     let status = "/machine.v1.MachineService/Status";
     let reboot = "/machine.v1.MachineService/Reboot";
     let apply = "/machine.v1.MachineService/ApplyConfig";
     let health = "/grpc.health.v1.Health/Check";
-    let may = |role, path| check(Some(&peer(role)), path).is_ok();
+    let may = |role, path| authorize(Some(&peer(role)), path).is_ok();
     let row = |role| [health, status, reboot, apply].map(|path| may(role, path));
     assert_eq!(row(None), [true, false, false, false]);
-    assert_eq!(row(Some(Role::Reader)), [true, true, false, false]);
-    assert_eq!(row(Some(Role::Operator)), [true, true, true, false]);
-    assert_eq!(row(Some(Role::Admin)), [true, true, true, true]);
+    assert_eq!(row(Some(CallerRole::Reader)), [true, true, false, false]);
+    assert_eq!(row(Some(CallerRole::Operator)), [true, true, true, false]);
+    assert_eq!(row(Some(CallerRole::Admin)), [true, true, true, true]);
     assert_eq!(
-        check(None, health).unwrap_err().code(),
+        authorize(None, health).unwrap_err().code(),
         tonic::Code::Unauthenticated
     );
-    let stranger = Peer::new(([127, 0, 0, 1], 1).into(), None, [0; 32]);
-    stranger.set_proved();
+    let anonymous = Peer::new(([127, 0, 0, 1], 1).into(), None, [0; 32]);
+    anonymous.set_authenticated();
     assert!(
-        check(Some(&stranger), health).is_err(),
+        authorize(Some(&anonymous), health).is_err(),
         "the enrolment code must not replace a client certificate"
     );
 }
 
 #[test]
-fn the_greatest_organization_counts() {
+fn role_is_the_highest_among_the_certificates_organizations() {
     assert_eq!(
-        Role::of(["machined:reader", "machined:operator"]),
-        Some(Role::Operator)
+        CallerRole::from_organizations(["machined:reader", "machined:operator"]),
+        Some(CallerRole::Operator)
     );
     assert_eq!(
-        Role::of(["machined:node", "system:masters", "Machined:Admin"]),
+        CallerRole::from_organizations(["machined:node", "system:masters", "Machined:Admin"]),
         None
     );
 }
 
 #[test]
-fn the_threat_model_says_who_may_call_what() {
+fn threat_model_doc_lists_the_methods_of_each_role() {
     let rows = [
         (
             "any certificate issued by the machine CA",
-            Access::Authenticated,
+            RequiredAccess::Authenticated,
         ),
-        ("a machine of the cluster", Access::Machine),
+        ("a machine of the cluster", RequiredAccess::Machine),
         ("reader", READER),
         ("operator: also", OPERATOR),
         ("admin: also", ADMIN),
     ];
     let mut table = "| who | calls |\n|---|---|\n".to_owned();
     let methods = methods();
-    let others = TABLE.iter().map(|(path, _)| (*path).to_owned());
+    let others = ACCESS_BY_METHOD.iter().map(|(path, _)| (*path).to_owned());
     let all = others.filter(|path| !methods.contains(path));
     let all: Vec<_> = methods.iter().cloned().chain(all).collect();
     for (who, access) in rows {
-        let its = all.iter().filter(|path| required(path) == access);
-        let its = its.filter(|path| !path.contains("EnrolmentService"));
-        let its = its.map(|path| match path.rsplit_once('/') {
+        let names = all.iter().filter(|path| required_access(path) == access);
+        let names = names.filter(|path| !path.contains("EnrolmentService"));
+        let names = names.map(|path| match path.rsplit_once('/') {
             Some((service, method)) if service.contains('.') => method.to_owned(),
             _ => path.clone(),
         });
-        let its: std::collections::BTreeSet<_> = its.collect();
-        let its: Vec<_> = its.iter().map(|one| format!("`{one}`")).collect();
-        table += &format!("| {who} | {} |\n", its.join(", "));
+        let names: std::collections::BTreeSet<_> = names.collect();
+        let names: Vec<_> = names.iter().map(|name| format!("`{name}`")).collect();
+        table += &format!("| {who} | {} |\n", names.join(", "));
     }
-    machine_node::testing::stands_in_the_manual("threat-model.md", "roles", &table);
+    machine_node::testing::assert_docs_section("threat-model.md", "roles", &table);
 }

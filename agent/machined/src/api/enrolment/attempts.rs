@@ -6,60 +6,60 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use machine_pki::PkiError;
-use machine_pki::code::{EnrolmentCode, Side};
+use machine_pki::code::{EnrolmentCode, ProofSender};
 
-use crate::api::listen::source;
+use crate::api::listen::source_key;
 
 /// The number of wrong proofs at which the backoff starts, which allows for typing mistakes.
-const FREE: u32 = 5;
+const FREE_ATTEMPTS: u32 = 5;
 
 /// The initial backoff, which doubles with each further wrong proof.
-const FIRST_WAIT: Duration = Duration::from_secs(10);
+const INITIAL_BACKOFF: Duration = Duration::from_secs(10);
 
 /// The upper limit of the backoff after wrong proofs.
-const LONGEST_WAIT: Duration = Duration::from_secs(300);
+const MAX_BACKOFF: Duration = Duration::from_secs(300);
 
 /// The maximum number of source addresses remembered for a wrong guess. The set is cleared when it
 /// is full.
-const GUESSED: usize = 1024;
+const MAX_TRACKED_SOURCES: usize = 1024;
 
 /// The reason why a proof of the enrolment code was rejected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum Refusal {
+pub enum ProofError {
     /// The code has already been used to enrol a config.
     #[error("the enrolment code has already been used")]
-    Used,
+    CodeUsed,
     /// The client must wait this long before its next attempt.
     #[error("too many wrong enrolment codes: try again in {} s", .0.as_secs() + 1)]
-    Wait(Duration),
+    RateLimited(Duration),
     /// The proof was made with another code or for another TLS connection.
     #[error(
         "enrolment failed: the code does not match the one on this machine's console, or the connection is being intercepted"
     )]
-    Wrong,
+    WrongProof,
 }
 
 /// Verifies proofs of the enrolment code. The code does not change after wrong guesses: its 90
 /// random bits are enough, and a code read from the console must still be valid when it is typed.
-pub struct Attempts(Mutex<AttemptsState>);
+pub struct CodeVerifier(Mutex<CodeVerifierState>);
 
-struct AttemptsState {
+struct CodeVerifierState {
     code: Option<EnrolmentCode>,
-    wrong: u32,
+    wrong_proofs: u32,
     not_before: Option<Instant>,
-    guessed: HashSet<IpAddr>,
+    failed_sources: HashSet<IpAddr>,
 }
 
-impl Attempts {
+impl CodeVerifier {
     /// Generates an enrolment code and passes it to `show`.
     pub fn new(show: impl FnOnce(&EnrolmentCode)) -> Result<Self, PkiError> {
         let code = EnrolmentCode::generate()?;
         show(&code);
-        Ok(Self(Mutex::new(AttemptsState {
+        Ok(Self(Mutex::new(CodeVerifierState {
             code: Some(code),
-            wrong: 0,
+            wrong_proofs: 0,
             not_before: None,
-            guessed: HashSet::new(),
+            failed_sources: HashSet::new(),
         })))
     }
 
@@ -67,42 +67,42 @@ impl Attempts {
     ///
     /// The backoff applies only to sources that have guessed wrong. Otherwise anyone on the network
     /// could lock the operator out by guessing continuously.
-    pub fn prove(
+    pub fn verify_proof(
         &self,
         from: IpAddr,
         exporter: &[u8],
         proof: &[u8],
         now: Instant,
-    ) -> Result<[u8; 32], Refusal> {
-        let (from, mut state) = (source(from), self.lock());
-        let code = state.code.as_ref().ok_or(Refusal::Used)?;
+    ) -> Result<[u8; 32], ProofError> {
+        let (from, mut state) = (source_key(from), self.lock());
+        let code = state.code.as_ref().ok_or(ProofError::CodeUsed)?;
         if let Some(not_before) = state.not_before.filter(|at| *at > now)
-            && state.guessed.contains(&from)
+            && state.failed_sources.contains(&from)
         {
-            return Err(Refusal::Wait(not_before - now));
+            return Err(ProofError::RateLimited(not_before - now));
         }
-        if code.verify(Side::Client, exporter, proof) {
-            return Ok(code.proof(Side::Machine, exporter));
+        if code.verify(ProofSender::Client, exporter, proof) {
+            return Ok(code.proof(ProofSender::Machine, exporter));
         }
-        state.wrong = state.wrong.saturating_add(1);
-        if state.guessed.len() >= GUESSED {
-            state.guessed.clear();
+        state.wrong_proofs = state.wrong_proofs.saturating_add(1);
+        if state.failed_sources.len() >= MAX_TRACKED_SOURCES {
+            state.failed_sources.clear();
         }
-        state.guessed.insert(from);
-        if state.wrong >= FREE {
-            let doublings = (state.wrong - FREE).min(8);
-            let wait = FIRST_WAIT * 2_u32.pow(doublings);
-            state.not_before = Some(now + wait.min(LONGEST_WAIT));
+        state.failed_sources.insert(from);
+        if state.wrong_proofs >= FREE_ATTEMPTS {
+            let doublings = (state.wrong_proofs - FREE_ATTEMPTS).min(8);
+            let wait = INITIAL_BACKOFF * 2_u32.pow(doublings);
+            state.not_before = Some(now + wait.min(MAX_BACKOFF));
         }
-        Err(Refusal::Wrong)
+        Err(ProofError::WrongProof)
     }
 
     /// Invalidates the enrolment code, so that all further proofs fail.
-    pub fn use_up(&self) {
+    pub fn invalidate_code(&self) {
         self.lock().code = None;
     }
 
-    fn lock(&self) -> MutexGuard<'_, AttemptsState> {
+    fn lock(&self) -> MutexGuard<'_, CodeVerifierState> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -112,81 +112,89 @@ mod tests {
     use super::*;
 
     const OPERATOR: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(10, 0, 2, 2));
-    const STRANGER: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(10, 0, 2, 66));
+    const GUESSER: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(10, 0, 2, 66));
 
-    fn attempts() -> (Attempts, EnrolmentCode) {
+    fn attempts() -> (CodeVerifier, EnrolmentCode) {
         let mut shown = None;
-        let attempts = Attempts::new(|code| shown = Some(code.clone())).unwrap();
+        let attempts = CodeVerifier::new(|code| shown = Some(code.clone())).unwrap();
         (attempts, shown.unwrap())
     }
 
     #[test]
-    fn a_right_proof_is_answered_and_an_echo_is_wrong() {
+    fn valid_proof_is_accepted_but_replayed_or_echoed_proof_is_rejected() {
         let (attempts, code) = attempts();
         let now = Instant::now();
-        let right = code.proof(Side::Client, b"channel");
-        let answer = attempts.prove(OPERATOR, b"channel", &right, now).unwrap();
-        assert!(code.verify(Side::Machine, b"channel", &answer));
+        let valid = code.proof(ProofSender::Client, b"channel");
+        let machine_proof = attempts
+            .verify_proof(OPERATOR, b"channel", &valid, now)
+            .unwrap();
+        assert!(code.verify(ProofSender::Machine, b"channel", &machine_proof));
         assert_eq!(
-            attempts.prove(OPERATOR, b"other", &right, now),
-            Err(Refusal::Wrong)
+            attempts.verify_proof(OPERATOR, b"other", &valid, now),
+            Err(ProofError::WrongProof)
         );
         assert_eq!(
-            attempts.prove(OPERATOR, b"channel", &answer, now),
-            Err(Refusal::Wrong)
+            attempts.verify_proof(OPERATOR, b"channel", &machine_proof, now),
+            Err(ProofError::WrongProof)
         );
         assert_eq!(
-            attempts.prove(OPERATOR, b"channel", b"", now),
-            Err(Refusal::Wrong)
+            attempts.verify_proof(OPERATOR, b"channel", b"", now),
+            Err(ProofError::WrongProof)
         );
     }
 
     #[test]
-    fn guesses_wait_longer_and_longer_but_not_those_who_did_not_guess() {
+    fn wrong_codes_cause_exponential_backoff_only_for_their_source_address() {
         let (attempts, code) = attempts();
         let now = Instant::now();
-        for _ in 0..FREE {
+        for _ in 0..FREE_ATTEMPTS {
             assert_eq!(
-                attempts.prove(STRANGER, b"x", b"guess", now),
-                Err(Refusal::Wrong)
+                attempts.verify_proof(GUESSER, b"x", b"guess", now),
+                Err(ProofError::WrongProof)
             );
         }
-        let wait = Refusal::Wait(FIRST_WAIT);
-        assert_eq!(attempts.prove(STRANGER, b"x", b"guess", now), Err(wait));
-        let later = now + FIRST_WAIT;
+        let wait = ProofError::RateLimited(INITIAL_BACKOFF);
         assert_eq!(
-            attempts.prove(STRANGER, b"x", b"guess", later),
-            Err(Refusal::Wrong)
+            attempts.verify_proof(GUESSER, b"x", b"guess", now),
+            Err(wait)
         );
-        let wait = Refusal::Wait(FIRST_WAIT * 2);
-        assert_eq!(attempts.prove(STRANGER, b"x", b"guess", later), Err(wait));
+        let later = now + INITIAL_BACKOFF;
+        assert_eq!(
+            attempts.verify_proof(GUESSER, b"x", b"guess", later),
+            Err(ProofError::WrongProof)
+        );
+        let wait = ProofError::RateLimited(INITIAL_BACKOFF * 2);
+        assert_eq!(
+            attempts.verify_proof(GUESSER, b"x", b"guess", later),
+            Err(wait)
+        );
 
-        let right = code.proof(Side::Client, b"y");
-        assert!(attempts.prove(OPERATOR, b"y", &right, later).is_ok());
+        let valid = code.proof(ProofSender::Client, b"y");
+        assert!(attempts.verify_proof(OPERATOR, b"y", &valid, later).is_ok());
         assert!(matches!(
-            attempts.prove(STRANGER, b"y", &right, later),
-            Err(Refusal::Wait(_))
+            attempts.verify_proof(GUESSER, b"y", &valid, later),
+            Err(ProofError::RateLimited(_))
         ));
     }
 
     #[test]
-    fn no_number_of_strangers_takes_the_code_from_who_reads_it() {
+    fn wrong_codes_from_many_addresses_do_not_lock_out_the_operator() {
         let (attempts, code) = attempts();
         let now = Instant::now();
-        for stranger in 0..100 {
-            let stranger = IpAddr::from([10, 0, 3, stranger]);
-            let _ = attempts.prove(stranger, b"x", b"guess", now);
+        for guesser in 0..100 {
+            let guesser = IpAddr::from([10, 0, 3, guesser]);
+            let _ = attempts.verify_proof(guesser, b"x", b"guess", now);
         }
-        let right = code.proof(Side::Client, b"y");
-        assert!(attempts.prove(OPERATOR, b"y", &right, now).is_ok());
+        let valid = code.proof(ProofSender::Client, b"y");
+        assert!(attempts.verify_proof(OPERATOR, b"y", &valid, now).is_ok());
     }
 
     #[test]
-    fn a_used_code_is_dead() {
+    fn used_enrolment_code_is_rejected() {
         let (attempts, code) = attempts();
-        attempts.use_up();
-        let proof = code.proof(Side::Client, b"x");
-        let answer = attempts.prove(OPERATOR, b"x", &proof, Instant::now());
-        assert_eq!(answer, Err(Refusal::Used));
+        attempts.invalidate_code();
+        let proof = code.proof(ProofSender::Client, b"x");
+        let machine_proof = attempts.verify_proof(OPERATOR, b"x", &proof, Instant::now());
+        assert_eq!(machine_proof, Err(ProofError::CodeUsed));
     }
 }

@@ -6,79 +6,84 @@ use std::sync::Arc;
 use futures_util::StreamExt;
 use futures_util::stream::{self, BoxStream};
 use machine_config::DiskSelector;
-use machine_node::ledger::Acceptance;
-use machine_node::provision::install::{self, Installer, Progress};
+use machine_node::ledger::ConfigSubmission;
+use machine_node::provision::install::{self, InstallProgress, Installer};
 use machine_node::storage::disks;
-use machine_plan::disks::{Disk, Holds};
+use machine_plan::disks::{Disk, DiskContents};
 use machined_proto::v1;
 use tonic::Status;
 
-use super::{convert, read_first};
+use super::{convert, parse_first_config};
 
 /// The stream of responses to an `Install` call.
-pub type Answers = BoxStream<'static, Result<v1::InstallResponse, Status>>;
+pub type InstallResponses = BoxStream<'static, Result<v1::InstallResponse, Status>>;
 
 /// Returns the install plan and, unless this is a dry run, starts the install and streams its
 /// progress.
-pub async fn answer(
+pub async fn handle_install(
     installer: &Arc<Installer>,
     request: v1::InstallRequest,
     by: String,
-) -> Result<Answers, Status> {
-    let asks = request.dry_run || request.document.is_empty();
-    if let (false, Progress::Doing { device, .. }) = (asks, &*installer.progress().borrow()) {
-        return Ok(follow(installer, plan(&[], device)));
+) -> Result<InstallResponses, Status> {
+    let is_dry_run = request.dry_run || request.document.is_empty();
+    if let (false, InstallProgress::Running { device, .. }) =
+        (is_dry_run, &*installer.progress().borrow())
+    {
+        return Ok(stream_progress(installer, plan_response(&[], device)));
     }
-    let listed = disks::list().await;
+    let listed = disks::list_disks().await;
     let disks = listed.map_err(|error| Status::internal(format!("{error:#}")))?;
     if request.document.is_empty() {
-        return Ok(stream::iter([Ok(plan(&disks, ""))]).boxed());
+        return Ok(stream::iter([Ok(plan_response(&disks, ""))]).boxed());
     }
-    let (text, bundle) = read_first(request.document).await?;
-    let asked = selector(request.disk.unwrap_or_default())?;
-    let wish = if asked.is_empty() {
+    let (text, bundle) = parse_first_config(request.document).await?;
+    let requested = selector_from_proto(request.disk.unwrap_or_default())?;
+    let disk_selector = if requested.is_empty() {
         bundle.config.install_disk()
     } else {
-        &asked
+        &requested
     };
-    let disk = install::choose(&disks, wish)
-        .map_err(|refusal| convert::conflict("machine.install.disk", refusal.why, &refusal.next))?;
-    let plan = plan(&disks, &disk.path);
+    let disk = install::select_install_disk(&disks, disk_selector).map_err(|refusal| {
+        convert::conflict_status("machine.install.disk", refusal.reason, &refusal.hint)
+    })?;
+    let plan = plan_response(&disks, &disk.path);
     if request.dry_run {
         return Ok(stream::iter([Ok(plan)]).boxed());
     }
-    let accepted = Acceptance {
-        sent_ms: convert::sent(request.sent_ms),
-        ..Acceptance::new(text, bundle, by)
+    let accepted = ConfigSubmission {
+        sent_ms: convert::optional_timestamp(request.sent_ms),
+        ..ConfigSubmission::new(text, bundle, by)
     };
-    installer.begin(disk, accepted);
-    Ok(follow(installer, plan))
+    installer.start_install(disk, accepted);
+    Ok(stream_progress(installer, plan))
 }
 
-fn follow(installer: &Installer, plan: v1::InstallResponse) -> Answers {
+fn stream_progress(installer: &Installer, plan: v1::InstallResponse) -> InstallResponses {
     let mut progress = installer.progress();
     progress.mark_changed();
     // The stream ends when the install does, because the machine then reboots.
-    let told = stream::unfold(Some(progress), |progress| async {
+    let updates = stream::unfold(Some(progress), |progress| async {
         let mut progress = progress?;
         progress.changed().await.ok()?;
         let now = progress.borrow_and_update().clone();
-        let over = matches!(now, Progress::Done(_) | Progress::Failed(_));
-        Some((told(&now), (!over).then_some(progress)))
+        let finished = matches!(now, InstallProgress::Done(_) | InstallProgress::Failed(_));
+        Some((progress_to_proto(&now), (!finished).then_some(progress)))
     });
-    stream::iter([Ok(plan)]).chain(told).boxed()
+    stream::iter([Ok(plan)]).chain(updates).boxed()
 }
 
-fn told(progress: &Progress) -> Result<v1::InstallResponse, Status> {
+fn progress_to_proto(progress: &InstallProgress) -> Result<v1::InstallResponse, Status> {
     let (step, percent) = match progress {
-        Progress::None => (String::new(), 0),
-        Progress::Doing { step, percent, .. } => ((*step).to_owned(), *percent),
-        Progress::Done(speed) if speed.is_empty() => ("restarting".to_owned(), 100),
-        Progress::Done(speed) => (format!("restarting; the disk {speed}"), 100),
-        Progress::Failed(why) => {
-            return Err(Status::aborted(format!(
-                "{why}; the disk is not bootable"
-            )));
+        InstallProgress::None => (String::new(), 0),
+        InstallProgress::Running { step, percent, .. } => ((*step).to_owned(), *percent),
+        InstallProgress::Done(latency_report) if latency_report.is_empty() => {
+            ("restarting".to_owned(), 100)
+        }
+        InstallProgress::Done(latency_report) => {
+            (format!("restarting; the disk {latency_report}"), 100)
+        }
+        InstallProgress::Failed(why) => {
+            return Err(Status::aborted(format!("{why}; the disk is not bootable")));
         }
     };
     Ok(v1::InstallResponse {
@@ -88,7 +93,7 @@ fn told(progress: &Progress) -> Result<v1::InstallResponse, Status> {
     })
 }
 
-fn plan(disks: &[Disk], device: &str) -> v1::InstallResponse {
+fn plan_response(disks: &[Disk], device: &str) -> v1::InstallResponse {
     let disk = |disk: &Disk| v1::Disk {
         device: disk.path.clone(),
         model: disk.model.clone(),
@@ -97,8 +102,12 @@ fn plan(disks: &[Disk], device: &str) -> v1::InstallResponse {
         bytes: disk.bytes,
         holds: disk
             .unusable
-            .map_or_else(|| disk.holds.to_string(), str::to_owned),
-        free: disk.unusable.is_none() && matches!(disk.holds, Holds::Nothing | Holds::Unfinished),
+            .map_or_else(|| disk.contents.to_string(), str::to_owned),
+        free: disk.unusable.is_none()
+            && matches!(
+                disk.contents,
+                DiskContents::Empty | DiskContents::UnfinishedInstall
+            ),
     };
     let plan = v1::InstallPlan {
         disks: disks.iter().map(disk).collect(),
@@ -110,14 +119,16 @@ fn plan(disks: &[Disk], device: &str) -> v1::InstallResponse {
     }
 }
 
-fn selector(asked: v1::DiskSelector) -> Result<DiskSelector, Status> {
-    let said = |text: String| (!text.is_empty()).then_some(text);
-    let size = said(asked.size).map(|size| size.parse()).transpose();
+fn selector_from_proto(requested: v1::DiskSelector) -> Result<DiskSelector, Status> {
+    let non_empty = |text: String| (!text.is_empty()).then_some(text);
+    let size = non_empty(requested.size)
+        .map(|size| size.parse())
+        .transpose();
     Ok(DiskSelector {
-        serial: said(asked.serial),
-        wwn: said(asked.wwn),
-        model: said(asked.model),
-        size: size.map_err(|fault| Status::invalid_argument(format!("disk size {fault}")))?,
-        path: said(asked.path),
+        serial: non_empty(requested.serial),
+        wwn: non_empty(requested.wwn),
+        model: non_empty(requested.model),
+        size: size.map_err(|error| Status::invalid_argument(format!("disk size {error}")))?,
+        path: non_empty(requested.path),
     })
 }

@@ -1,7 +1,7 @@
 //! Tests the enrolment API of a machine in maintenance mode over real TLS, with an enrolment code
 //! and with an enrolment bundle.
 
-use machine_pki::code::{EnrolmentCode, Side};
+use machine_pki::code::{EnrolmentCode, ProofSender};
 use machined_proto::v1::enrolment_service_client::EnrolmentServiceClient;
 use machined_proto::v1::machine_service_client::MachineServiceClient;
 use prost::Message;
@@ -12,27 +12,27 @@ use tonic::transport::Channel;
 
 use super::*;
 use crate::api::fixture::{self, channel, cluster, credentials};
-use crate::status::Board;
+use crate::status::StatusBoard;
 
 type Codes = Arc<std::sync::Mutex<Vec<EnrolmentCode>>>;
 
-struct Maintained {
+struct MaintenanceServer {
     address: std::net::SocketAddr,
     codes: Codes,
     ledger: Arc<Ledger>,
     stop: CancellationToken,
-    task: JoinHandle<Result<Ended, ApiError>>,
+    task: JoinHandle<Result<MaintenanceOutcome, ApiError>>,
     directory: tempfile::TempDir,
 }
 
-async fn with(anchor: Anchor, codes: Codes) -> Maintained {
+async fn start_server(anchor: TrustAnchor, codes: Codes) -> MaintenanceServer {
     let directory = tempfile::tempdir().unwrap();
     let ledger = fixture::ledger(directory.path());
-    let board = Arc::new(Board::default());
-    let audit = Audit::new(&directory.path().join("audit.log"), Arc::clone(&board));
+    let board = Arc::new(StatusBoard::default());
+    let audit = AuditLog::new(&directory.path().join("audit.log"), Arc::clone(&board));
     let (listener, address) = fixture::listener().await;
     let stop = CancellationToken::new();
-    let task = tokio::spawn(maintain(
+    let task = tokio::spawn(serve_enrolment(
         listener,
         anchor,
         Arc::clone(&ledger),
@@ -41,7 +41,7 @@ async fn with(anchor: Anchor, codes: Codes) -> Maintained {
         None,
         stop.clone(),
     ));
-    Maintained {
+    MaintenanceServer {
         address,
         codes,
         ledger,
@@ -51,18 +51,18 @@ async fn with(anchor: Anchor, codes: Codes) -> Maintained {
     }
 }
 
-async fn by_a_code() -> Maintained {
+async fn start_server_with_code() -> MaintenanceServer {
     let codes = Codes::default();
     let keep = Arc::clone(&codes);
     let show = Box::new(move |code: &EnrolmentCode| keep.lock().unwrap().push(code.clone()));
-    let maintained = with(Anchor::Code { show }, codes).await;
-    while maintained.codes.lock().unwrap().is_empty() {
+    let server = start_server(TrustAnchor::Code { show }, codes).await;
+    while server.codes.lock().unwrap().is_empty() {
         tokio::task::yield_now().await;
     }
-    maintained
+    server
 }
 
-impl Maintained {
+impl MaintenanceServer {
     fn code(&self) -> EnrolmentCode {
         self.codes.lock().unwrap().last().unwrap().clone()
     }
@@ -97,17 +97,17 @@ async fn enrol(client: &mut EnrolmentClient, document: &str, dry_run: bool) -> R
 }
 
 #[tokio::test]
-async fn by_code_from_end_to_end() {
-    let machine = by_a_code().await;
+async fn enrolment_with_code_validates_stores_and_audits_the_config() {
+    let machine = start_server_with_code().await;
     let (channel_, exporter) = channel(machine.address, None).await.unwrap();
     let mut client = EnrolmentClient::new(channel_);
     let code = machine.code();
 
-    let answer = prove(&mut client, &code.proof(Side::Client, &exporter))
+    let machine_proof = prove(&mut client, &code.proof(ProofSender::Client, &exporter))
         .await
         .unwrap();
     assert!(
-        code.verify(Side::Machine, &exporter, &answer),
+        code.verify(ProofSender::Machine, &exporter, &machine_proof),
         "the machine must also prove that it knows the code"
     );
 
@@ -131,7 +131,10 @@ async fn by_code_from_end_to_end() {
     .unwrap_err();
     assert_eq!(refused.code(), Code::InvalidArgument);
     let problems = v1::Problems::decode(refused.details()).unwrap().problems;
-    assert!(problems.len() > 1, "all problems must be reported at once: {problems:?}");
+    assert!(
+        problems.len() > 1,
+        "all problems must be reported at once: {problems:?}"
+    );
     assert!(problems.iter().any(|p| p.line == 3), "{problems:?}");
 
     let refused = enrol(&mut client, &cluster().config, false)
@@ -149,8 +152,8 @@ async fn by_code_from_end_to_end() {
             .unwrap(),
         1
     );
-    let ended = machine.task.await.unwrap().unwrap();
-    assert_eq!(ended, Ended::Enrolled { generation: 1 });
+    let outcome = machine.task.await.unwrap().unwrap();
+    assert_eq!(outcome, MaintenanceOutcome::Enrolled { generation: 1 });
     let current = machine.ledger.current().unwrap();
     assert_eq!(current.generation.by, "enrolment code");
     assert_eq!(current.generation.sent_ms, Some(1_700_000_000_000));
@@ -164,8 +167,8 @@ async fn by_code_from_end_to_end() {
 }
 
 #[tokio::test]
-async fn a_stranger_is_not_even_read() {
-    let machine = by_a_code().await;
+async fn config_from_an_unauthenticated_client_is_rejected_without_parsing() {
+    let machine = start_server_with_code().await;
     let (channel_, exporter) = channel(machine.address, None).await.unwrap();
     let mut client = EnrolmentClient::new(channel_.clone());
     // An invalid and a valid config get the same response, because neither is parsed.
@@ -181,14 +184,16 @@ async fn a_stranger_is_not_even_read() {
         .await;
     assert_eq!(other.unwrap_err().code(), Code::Unauthenticated);
 
-    let long = prove(&mut client, &[0; PROOF_LIMIT + 1]).await.unwrap_err();
+    let long = prove(&mut client, &[0; MAX_PROOF_MESSAGE_BYTES + 1])
+        .await
+        .unwrap_err();
     assert!(
         matches!(long.code(), Code::OutOfRange | Code::ResourceExhausted),
         "{long:?}"
     );
     let wrong = EnrolmentCode::generate()
         .unwrap()
-        .proof(Side::Client, &exporter);
+        .proof(ProofSender::Client, &exporter);
     assert_eq!(
         prove(&mut client, &wrong).await.unwrap_err().code(),
         Code::Unauthenticated
@@ -205,11 +210,11 @@ async fn a_stranger_is_not_even_read() {
 }
 
 #[tokio::test]
-async fn a_proof_belongs_to_one_connection() {
-    let machine = by_a_code().await;
+async fn proof_of_enrolment_code_is_valid_only_on_its_own_connection() {
+    let machine = start_server_with_code().await;
     let (first, exporter) = channel(machine.address, None).await.unwrap();
     let (second, _) = channel(machine.address, None).await.unwrap();
-    let proof = machine.code().proof(Side::Client, &exporter);
+    let proof = machine.code().proof(ProofSender::Client, &exporter);
     prove(&mut EnrolmentClient::new(first), &proof)
         .await
         .unwrap();
@@ -226,40 +231,40 @@ async fn a_proof_belongs_to_one_connection() {
 /// Starts a TLS proxy with its own certificate that forwards traffic in both directions.
 async fn man_in_the_middle(
     machine: std::net::SocketAddr,
-    seen: tokio::sync::oneshot::Sender<[u8; 32]>,
+    exporter_sender: tokio::sync::oneshot::Sender<[u8; 32]>,
 ) -> std::net::SocketAddr {
     let (listener, address) = fixture::listener().await;
     tokio::spawn(async move {
         let front = ServerTls::new(
-            &Credentials::ephemeral(SystemTime::now()).unwrap(),
+            &ServerCredentials::ephemeral(SystemTime::now()).unwrap(),
             Arc::default(),
         )
         .unwrap();
         let (victim, _) = listener.accept().await.unwrap();
-        let mut victim = TlsAcceptor::from(front.present())
+        let mut victim = TlsAcceptor::from(front.current_config())
             .accept(victim)
             .await
             .unwrap();
         let mut machine = fixture::connect(machine, &fixture::tls(None))
             .await
             .unwrap();
-        let _ = seen.send(fixture::exporter(machine.get_ref().1));
+        let _ = exporter_sender.send(fixture::exporter(machine.get_ref().1));
         let _ = tokio::io::copy_bidirectional(&mut victim, &mut machine).await;
     });
     address
 }
 
 #[tokio::test]
-async fn a_man_in_the_middle_convinces_neither_side() {
-    let machine = by_a_code().await;
-    let (seen, sees) = tokio::sync::oneshot::channel();
-    let proxy = man_in_the_middle(machine.address, seen).await;
+async fn man_in_the_middle_is_detected_by_both_client_and_machine() {
+    let machine = start_server_with_code().await;
+    let (exporter_sender, exporter_receiver) = tokio::sync::oneshot::channel();
+    let proxy = man_in_the_middle(machine.address, exporter_sender).await;
     let (channel_, exporter) = channel(proxy, None).await.unwrap();
     let mut client = EnrolmentClient::new(channel_);
     let code = machine.code();
 
     // The machine rejects the operator's proof, because the proof is bound to another connection.
-    let refused = prove(&mut client, &code.proof(Side::Client, &exporter))
+    let refused = prove(&mut client, &code.proof(ProofSender::Client, &exporter))
         .await
         .unwrap_err();
     assert_eq!(refused.code(), Code::Unauthenticated);
@@ -271,26 +276,26 @@ async fn a_man_in_the_middle_convinces_neither_side() {
 
     // The operator would likewise reject a proof that the machine made for its connection to the
     // proxy.
-    let theirs = sees.await.unwrap();
-    assert_ne!(theirs, exporter);
+    let proxy_exporter = exporter_receiver.await.unwrap();
+    assert_ne!(proxy_exporter, exporter);
     assert!(!code.verify(
-        Side::Machine,
+        ProofSender::Machine,
         &exporter,
-        &code.proof(Side::Machine, &theirs)
+        &code.proof(ProofSender::Machine, &proxy_exporter)
     ));
 }
 
 #[tokio::test]
-async fn a_used_code_is_refused() {
-    let machine = by_a_code().await;
+async fn only_one_of_two_concurrent_enrolments_succeeds() {
+    let machine = start_server_with_code().await;
     let (first, exporter) = channel(machine.address, None).await.unwrap();
     let (second, other) = channel(machine.address, None).await.unwrap();
     let (mut first, mut second) = (EnrolmentClient::new(first), EnrolmentClient::new(second));
     let code = machine.code();
-    prove(&mut first, &code.proof(Side::Client, &exporter))
+    prove(&mut first, &code.proof(ProofSender::Client, &exporter))
         .await
         .unwrap();
-    prove(&mut second, &code.proof(Side::Client, &other))
+    prove(&mut second, &code.proof(ProofSender::Client, &other))
         .await
         .unwrap();
     // One call wins. The other gets an error, or finds that the server has stopped.
@@ -306,7 +311,7 @@ async fn a_used_code_is_refused() {
     );
     assert_eq!(
         machine.task.await.unwrap().unwrap(),
-        Ended::Enrolled { generation: 1 }
+        MaintenanceOutcome::Enrolled { generation: 1 }
     );
     assert_eq!(machine.ledger.list().len(), 1);
     assert!(
@@ -315,21 +320,23 @@ async fn a_used_code_is_refused() {
     );
 }
 
-fn anchor() -> Anchor {
-    Anchor::Credential(credentials())
+fn anchor() -> TrustAnchor {
+    TrustAnchor::Credential(credentials())
 }
 
 #[tokio::test]
-async fn by_credential_only_an_administrator_enrols() {
-    let machine = with(anchor(), Codes::default()).await;
+async fn enrolment_with_bundle_requires_an_admin_certificate() {
+    let machine = start_server(anchor(), Codes::default()).await;
     assert!(
         refused_by_tls(machine.address, None).await,
         "a client without a certificate must be rejected"
     );
-    let stranger =
-        machine_pki::Authority::generate(machine_pki::AuthorityKind::Machine, SystemTime::now())
-            .unwrap();
-    let forged = fixture::client(&stranger, "eve", "machined:admin");
+    let other_ca = machine_pki::CertificateAuthority::generate(
+        machine_pki::CaKind::Machine,
+        SystemTime::now(),
+    )
+    .unwrap();
+    let forged = fixture::client(&other_ca, "eve", "machined:admin");
     assert!(
         refused_by_tls(machine.address, Some(&forged)).await,
         "a certificate from another CA must be rejected"
@@ -359,7 +366,7 @@ async fn by_credential_only_an_administrator_enrols() {
     );
     assert_eq!(
         machine.task.await.unwrap().unwrap(),
-        Ended::Enrolled { generation: 1 }
+        MaintenanceOutcome::Enrolled { generation: 1 }
     );
     assert_eq!(machine.ledger.current().unwrap().generation.by, "alice");
 }
@@ -368,7 +375,7 @@ async fn by_credential_only_an_administrator_enrols() {
 /// so a rejection shows up only in the first call.
 async fn refused_by_tls(
     address: std::net::SocketAddr,
-    certificate: Option<&machine_pki::Issued>,
+    certificate: Option<&machine_pki::IssuedCertificate>,
 ) -> bool {
     match channel(address, certificate).await {
         Err(_) => true,
@@ -386,7 +393,7 @@ async fn refused_by_tls(
 
 #[tokio::test]
 async fn an_oversized_message_is_refused() {
-    let machine = with(anchor(), Codes::default()).await;
+    let machine = start_server(anchor(), Codes::default()).await;
     let admin = cluster().client("alice", "machined:admin");
     let (channel_, _) = channel(machine.address, Some(&admin)).await.unwrap();
     let mut client = EnrolmentClient::new(channel_);
@@ -400,12 +407,15 @@ async fn an_oversized_message_is_refused() {
     let refused = enrol(&mut client, &large, false).await.unwrap_err();
     assert_eq!(refused.code(), Code::InvalidArgument);
     machine.stop.cancel();
-    assert_eq!(machine.task.await.unwrap().unwrap(), Ended::Stopped);
+    assert_eq!(
+        machine.task.await.unwrap().unwrap(),
+        MaintenanceOutcome::Stopped
+    );
 }
 
 #[tokio::test]
-async fn more_problems_than_fit_are_counted() {
-    let machine = with(anchor(), Codes::default()).await;
+async fn long_list_of_config_problems_is_truncated_with_a_count() {
+    let machine = start_server(anchor(), Codes::default()).await;
     let admin = cluster().client("alice", "machined:admin");
     let (channel_, _) = channel(machine.address, Some(&admin)).await.unwrap();
     let unknown: String = (0..500).map(|n| format!("unknownKey{n}: {n}\n")).collect();
@@ -423,35 +433,41 @@ async fn more_problems_than_fit_are_counted() {
 }
 
 #[tokio::test]
-async fn a_silent_connection_does_not_hold_the_server_up() {
-    let machine = by_a_code().await;
-    let _silent = fixture::connect(machine.address, &fixture::tls(None))
+async fn idle_connections_do_not_delay_server_shutdown() {
+    let machine = start_server_with_code().await;
+    let _idle_tls = fixture::connect(machine.address, &fixture::tls(None))
         .await
         .unwrap();
-    let _mute = tokio::net::TcpStream::connect(machine.address)
+    let _idle_tcp = tokio::net::TcpStream::connect(machine.address)
         .await
         .unwrap();
     machine.stop.cancel();
-    let ended = tokio::time::timeout(2 * server::DRAIN, machine.task).await;
-    assert_eq!(ended.expect("the server must stop").unwrap().unwrap(), Ended::Stopped);
+    let outcome = tokio::time::timeout(2 * server::SHUTDOWN_GRACE_PERIOD, machine.task).await;
+    assert_eq!(
+        outcome.expect("the server must stop").unwrap().unwrap(),
+        MaintenanceOutcome::Stopped
+    );
 }
 
 #[tokio::test]
-async fn a_caller_who_hangs_up_changes_nothing_half() {
-    let machine = by_a_code().await;
+async fn enrolment_is_atomic_when_the_client_disconnects() {
+    let machine = start_server_with_code().await;
     let (channel_, exporter) = channel(machine.address, None).await.unwrap();
     let mut client = EnrolmentClient::new(channel_);
     let code = machine.code();
-    prove(&mut client, &code.proof(Side::Client, &exporter))
+    prove(&mut client, &code.proof(ProofSender::Client, &exporter))
         .await
         .unwrap();
     // Disconnect just after sending the config. If the config arrived, the enrolment must complete.
     let call = async move { enrol(&mut client, &cluster().control_plane, false).await };
     let _ = tokio::time::timeout(std::time::Duration::from_millis(3), call).await;
-    let ended = tokio::time::timeout(std::time::Duration::from_secs(2), machine.task).await;
-    match ended {
-        Ok(ended) => {
-            assert_eq!(ended.unwrap().unwrap(), Ended::Enrolled { generation: 1 });
+    let outcome = tokio::time::timeout(std::time::Duration::from_secs(2), machine.task).await;
+    match outcome {
+        Ok(outcome) => {
+            assert_eq!(
+                outcome.unwrap().unwrap(),
+                MaintenanceOutcome::Enrolled { generation: 1 }
+            );
             assert!(machine.ledger.current().is_some());
         }
         Err(_) => assert!(machine.ledger.current().is_none()),

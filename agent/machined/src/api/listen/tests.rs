@@ -3,31 +3,31 @@
 use super::*;
 
 #[test]
-fn one_source_cannot_take_every_place() {
-    let limit = Arc::new(ConnectionLimit::default());
+fn one_source_address_cannot_use_all_connection_slots() {
+    let limit = Arc::new(ConnectionLimiter::default());
     let greedy: IpAddr = "10.0.2.66".parse().unwrap();
     let mut held: Vec<_> = std::iter::from_fn(|| {
-        let place = ConnectionLimit::enter(&limit, greedy)?;
-        place.shake_hands();
-        Some(place)
+        let slot = ConnectionLimiter::admit(&limit, greedy)?;
+        slot.mark_handshake_done();
+        Some(slot)
     })
     .collect();
-    assert_eq!(held.len(), PER_SOURCE);
+    assert_eq!(held.len(), MAX_CONNECTIONS_PER_SOURCE);
     assert!(
-        ConnectionLimit::enter(&limit, "10.0.2.2".parse().unwrap()).is_some(),
+        ConnectionLimiter::admit(&limit, "10.0.2.2".parse().unwrap()).is_some(),
         "other sources must still get a slot"
     );
     held.pop();
     assert!(
-        ConnectionLimit::enter(&limit, greedy).is_some(),
+        ConnectionLimiter::admit(&limit, greedy).is_some(),
         "a closed connection must free its slot"
     );
 }
 
 #[test]
-fn who_finishes_no_handshake_keeps_nobody_out() {
-    let limit = Arc::new(ConnectionLimit::default());
-    let enter = |host| ConnectionLimit::enter(&limit, IpAddr::from([10, 0, 2, host]));
+fn stalled_tls_handshakes_do_not_lock_out_other_clients() {
+    let limit = Arc::new(ConnectionLimiter::default());
+    let enter = |host| ConnectionLimiter::admit(&limit, IpAddr::from([10, 0, 2, host]));
     let held: Vec<_> = (1..=3)
         .flat_map(|greedy| {
             std::iter::from_fn(move || Some(greedy))
@@ -35,68 +35,79 @@ fn who_finishes_no_handshake_keeps_nobody_out() {
                 .take(1000)
         })
         .collect();
-    assert_eq!(held.len(), HANDSHAKES);
+    assert_eq!(held.len(), MAX_HANDSHAKES);
     let operator = enter(99).expect("the operator must get a slot");
-    assert!(held[0].lost.is_cancelled() && !held[1].lost.is_cancelled());
+    assert!(held[0].evicted.is_cancelled() && !held[1].evicted.is_cancelled());
     // The operator keeps the slot while more connections arrive.
     for host in 1..=60 {
         let _ = enter(host);
     }
-    assert!(!operator.lost.is_cancelled());
+    assert!(!operator.evicted.is_cancelled());
 }
 
 #[test]
-fn nobody_loses_the_only_connection_that_they_have() {
-    let limit = Arc::new(ConnectionLimit::default());
+fn a_sources_only_established_connection_is_never_evicted() {
+    let limit = Arc::new(ConnectionLimiter::default());
     let enter = |n: u8| {
-        let place = ConnectionLimit::enter(&limit, IpAddr::from([10, 0, n, 1]))?;
-        place.shake_hands();
-        Some(place)
+        let slot = ConnectionLimiter::admit(&limit, IpAddr::from([10, 0, n, 1]))?;
+        slot.mark_handshake_done();
+        Some(slot)
     };
     let held: Vec<_> = (0..=255).map_while(enter).collect();
-    assert_eq!(held.len(), CONNECTIONS);
-    assert!(held.iter().all(|place| !place.lost.is_cancelled()));
+    assert_eq!(held.len(), MAX_CONNECTIONS);
+    assert!(held.iter().all(|slot| !slot.evicted.is_cancelled()));
 }
 
 #[test]
-fn unfinished_handshakes_are_bounded_and_everything_is_given_back() {
-    let limit = Arc::new(ConnectionLimit::default());
+fn pending_handshakes_are_limited_and_slots_are_freed_on_drop() {
+    let limit = Arc::new(ConnectionLimiter::default());
     let from = |n: u8| IpAddr::from([10, 0, n, 1]);
     let held: Vec<_> = (0..=255)
-        .map_while(|n| ConnectionLimit::enter(&limit, from(n)))
+        .map_while(|n| ConnectionLimiter::admit(&limit, from(n)))
         .collect();
-    assert_eq!(held.len(), 256, "the newest connection must always get a slot");
-    assert_eq!(limit.lock().all.len(), HANDSHAKES);
+    assert_eq!(
+        held.len(),
+        256,
+        "the newest connection must always get a slot"
+    );
+    assert_eq!(limit.lock().entries.len(), MAX_HANDSHAKES);
     drop(held);
-    assert_eq!(limit.lock().all.len(), 0);
+    assert_eq!(limit.lock().entries.len(), 0);
 }
 
 #[test]
-fn one_network_of_ipv6_is_one_source() {
-    let of = |text: &str| source(text.parse().unwrap());
-    assert_eq!(of("fd00::1"), of("fd00::ffff:1"));
-    assert_ne!(of("fd00::1"), of("fd00:0:0:1::1"));
-    assert_eq!(of("::ffff:10.0.2.2"), of("10.0.2.2"));
-    assert_ne!(of("10.0.2.2"), of("10.0.2.3"));
+fn addresses_in_one_ipv6_64_prefix_count_as_one_source() {
+    let source_of = |text: &str| source_key(text.parse().unwrap());
+    assert_eq!(source_of("fd00::1"), source_of("fd00::ffff:1"));
+    assert_ne!(source_of("fd00::1"), source_of("fd00:0:0:1::1"));
+    assert_eq!(source_of("::ffff:10.0.2.2"), source_of("10.0.2.2"));
+    assert_ne!(source_of("10.0.2.2"), source_of("10.0.2.3"));
 }
 
 #[test]
-fn a_greedy_host_keeps_nobody_of_its_own_ipv6_link_out() {
-    for (shaken, most) in [(false, HANDSHAKES_PER_SOURCE), (true, PER_SOURCE)] {
-        let limit = Arc::new(ConnectionLimit::default());
+fn flooding_host_does_not_lock_out_others_in_its_ipv6_prefix() {
+    for (handshake_done, max_slots) in [
+        (false, MAX_HANDSHAKES_PER_SOURCE),
+        (true, MAX_CONNECTIONS_PER_SOURCE),
+    ] {
+        let limit = Arc::new(ConnectionLimiter::default());
         let enter = |address: &str| {
-            let place = ConnectionLimit::enter(&limit, address.parse().unwrap())?;
-            if shaken {
-                place.shake_hands();
+            let slot = ConnectionLimiter::admit(&limit, address.parse().unwrap())?;
+            if handshake_done {
+                slot.mark_handshake_done();
             }
-            Some(place)
+            Some(slot)
         };
         let held: Vec<_> = (0..1000).map_while(|_| enter("fd00::66")).collect();
-        assert_eq!(held.len(), most);
+        assert_eq!(held.len(), max_slots);
         let operator = enter("fd00::2").expect("the operator must get a slot");
-        assert!(held[0].lost.is_cancelled());
+        assert!(held[0].evicted.is_cancelled());
         assert!(enter("fd00::66").is_none());
-        assert!(!operator.lost.is_cancelled());
-        assert_eq!(limit.lock().all.len(), most, "the prefix must stay within its limit");
+        assert!(!operator.evicted.is_cancelled());
+        assert_eq!(
+            limit.lock().entries.len(),
+            max_slots,
+            "the prefix must stay within its limit"
+        );
     }
 }

@@ -8,7 +8,7 @@ fn journal(directory: &tempfile::TempDir, script: &str) -> Journal {
     let path = directory.path().join("journalctl");
     let text = format!("#!/bin/sh\n{script}\n");
     machine_node::durable::replace(&path, text.as_bytes(), 0o755).unwrap();
-    Journal::with(path)
+    Journal::with_program(path)
 }
 
 async fn all(
@@ -18,7 +18,7 @@ async fn all(
 }
 
 #[test]
-fn arguments_say_what_was_asked() {
+fn logs_request_is_translated_to_journalctl_arguments() {
     let request = v1::LogsRequest {
         unit: "kubelet".to_owned(),
         follow: true,
@@ -34,41 +34,41 @@ fn arguments_say_what_was_asked() {
         "--lines=20",
         "--follow",
     ];
-    assert_eq!(arguments(&request).unwrap(), expected);
+    assert_eq!(journalctl_arguments(&request).unwrap(), expected);
     let everything = v1::LogsRequest {
         follow: true,
         ..Default::default()
     };
     assert_eq!(
-        arguments(&everything).unwrap(),
+        journalctl_arguments(&everything).unwrap(),
         ["--boot=0", "--lines=all", "--follow"]
     );
 }
 
 #[test]
-fn a_unit_is_a_name_and_nothing_else() {
-    assert_eq!(unit("kubelet").unwrap(), "kubelet.service");
-    assert_eq!(unit("etcd.scope").unwrap(), "etcd.scope");
+fn rejects_invalid_unit_name_boot_offset_and_start_time() {
+    assert_eq!(full_unit_name("kubelet").unwrap(), "kubelet.service");
+    assert_eq!(full_unit_name("etcd.scope").unwrap(), "etcd.scope");
     let long = "x".repeat(256);
     for bad in [
         "", "*", "-f", "a b", "../x", "a\nb", "a;b", "kubelet?", &long,
     ] {
-        assert!(unit(bad).is_err(), "{bad:?}");
+        assert!(full_unit_name(bad).is_err(), "{bad:?}");
     }
     let wrong = v1::LogsRequest {
         boot: 1,
         ..Default::default()
     };
-    assert!(arguments(&wrong).is_err());
+    assert!(journalctl_arguments(&wrong).is_err());
     let wrong = v1::LogsRequest {
         since_ms: -1,
         ..Default::default()
     };
-    assert!(arguments(&wrong).is_err());
+    assert!(journalctl_arguments(&wrong).is_err());
 }
 
 #[tokio::test]
-async fn records_become_lines() {
+async fn journal_json_records_are_converted_to_log_lines() {
     let directory = tempfile::tempdir().unwrap();
     let journal = journal(
         &directory,
@@ -79,7 +79,7 @@ not json
 {"_SYSTEMD_UNIT":"init.scope","UNIT":"containerd.service","MESSAGE":null}
 END"#,
     );
-    let lines = all(dmesg(&journal, false).unwrap()).await;
+    let lines = all(stream_dmesg(&journal, false).unwrap()).await;
     let lines: Vec<_> = lines.into_iter().map(Result::unwrap).collect();
     assert_eq!(lines.len(), 3);
     assert_eq!(
@@ -101,36 +101,42 @@ END"#,
 }
 
 #[tokio::test]
-async fn a_huge_record_is_passed_over_and_the_next_is_read() {
+async fn oversized_journal_record_is_omitted_and_the_next_is_read() {
     let directory = tempfile::tempdir().unwrap();
     let script = r#"printf '{"MESSAGE":"'; head -c 600000 /dev/zero | tr '\0' x; echo '"}'
 echo '{"MESSAGE":"next"}'"#;
-    let lines = all(dmesg(&journal(&directory, script), false).unwrap()).await;
+    let lines = all(stream_dmesg(&journal(&directory, script), false).unwrap()).await;
     let messages: Vec<_> = lines
         .into_iter()
         .map(|line| line.unwrap().message)
         .collect();
-    assert_eq!(messages, ["<omitted a journal record larger than 262144 bytes>", "next"]);
+    assert_eq!(
+        messages,
+        [
+            "<omitted a journal record larger than 262144 bytes>",
+            "next"
+        ]
+    );
 }
 
 #[tokio::test]
-async fn complaints_reach_the_caller() {
+async fn journalctl_errors_are_returned_to_the_caller() {
     let directory = tempfile::tempdir().unwrap();
     let journal = journal(&directory, "echo 'no such boot' >&2; exit 1");
-    let lines = all(dmesg(&journal, false).unwrap()).await;
+    let lines = all(stream_dmesg(&journal, false).unwrap()).await;
     let status = lines.into_iter().next().unwrap().unwrap_err();
     assert_eq!(status.message(), "journalctl: no such boot");
 }
 
 #[tokio::test]
-async fn the_program_ends_with_the_stream() {
+async fn journalctl_is_killed_when_the_stream_is_dropped() {
     let directory = tempfile::tempdir().unwrap();
     let pid = directory.path().join("pid");
     let script = format!(
         "echo $$ > {}; echo '{{\"MESSAGE\":\"one\"}}'; exec sleep 600",
         pid.display()
     );
-    let mut stream = Box::pin(dmesg(&journal(&directory, &script), true).unwrap());
+    let mut stream = Box::pin(stream_dmesg(&journal(&directory, &script), true).unwrap());
     assert_eq!(stream.next().await.unwrap().unwrap().message, "one");
     let pid = std::fs::read_to_string(pid).unwrap();
     let process = std::path::PathBuf::from(format!("/proc/{}", pid.trim()));
@@ -149,7 +155,7 @@ async fn the_program_ends_with_the_stream() {
 }
 
 #[tokio::test]
-async fn logs_that_are_handed_on_hold_no_secret_of_a_config() {
+async fn config_secrets_are_redacted_from_logs_when_redaction_is_on() {
     let directory = tempfile::tempdir().unwrap();
     let ledger = machine_node::testing::cluster::configured(directory.path());
     let entry = ledger.current().unwrap();
@@ -163,8 +169,8 @@ async fn logs_that_are_handed_on_hold_no_secret_of_a_config() {
         (true, "joins with <redacted>".to_owned()),
         (false, format!("joins with {token}")),
     ] {
-        let lines = dmesg(&journal, false).unwrap();
-        let lines = all(scrubbed(lines, scrubber(&ledger, redact))).await;
+        let lines = stream_dmesg(&journal, false).unwrap();
+        let lines = all(redact_lines(lines, secret_scrubber(&ledger, redact))).await;
         assert_eq!(lines[0].as_ref().unwrap().message, expected);
     }
 }

@@ -5,22 +5,22 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use machine_node::time::now_ms;
-use machine_plan::machine_order::{MachineOrder, MachineVerb};
-use machine_plan::reset::Wipe;
+use machine_plan::machine_operation::{MachineOperation, MachineOperationKind};
+use machine_plan::reset::WipeTargets;
 use tonic::Status;
 
-use super::Machine;
-use crate::api::audit::Record;
+use super::MachineHandler;
+use crate::api::audit::AuditRecord;
 use crate::api::peer::Peer;
 
 /// How long a forced operation tries to take the maintenance lock.
-const FORCED: Duration = Duration::from_secs(2);
+const FORCED_LOCK_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The default and the maximum drain timeout, in seconds.
-const DRAIN: (u32, u32) = (60, 3600);
+const DRAIN_SECONDS: (u32, u32) = (60, 3600);
 
 /// The upper limit of `budget_seconds` and `max_grace_seconds`.
-const DAY: u32 = 86_400;
+const MAX_WAIT_SECONDS: u32 = 86_400;
 
 /// The fields that all requests to take a machine down have in common.
 #[derive(Clone, Copy)]
@@ -32,35 +32,35 @@ pub(super) struct DrainOptions {
 }
 
 /// Validates a request and returns its operation record.
-pub(super) fn order(
+pub(super) fn build_operation(
     peer: &Peer,
-    verb: MachineVerb,
+    verb: MachineOperationKind,
     options: DrainOptions,
-) -> Result<MachineOrder, Status> {
+) -> Result<MachineOperation, Status> {
     let DrainOptions {
         drain_seconds: drain,
         budget_seconds,
         max_grace_seconds,
         force,
     } = options;
-    for (field, seconds, most) in [
-        ("drain", drain, DRAIN.1),
-        ("budget", budget_seconds, DAY),
-        ("max_grace", max_grace_seconds, DAY),
+    for (field, seconds, limit) in [
+        ("drain", drain, DRAIN_SECONDS.1),
+        ("budget", budget_seconds, MAX_WAIT_SECONDS),
+        ("max_grace", max_grace_seconds, MAX_WAIT_SECONDS),
     ] {
-        if seconds > most {
-            let why = format!("{field}_seconds is {seconds}, but the maximum is {most}");
+        if seconds > limit {
+            let why = format!("{field}_seconds is {seconds}, but the maximum is {limit}");
             return Err(Status::invalid_argument(why));
         }
     }
     let ordered_ms = now_ms();
-    Ok(MachineOrder {
-        id: format!("{}-{ordered_ms}", verb.word()),
-        by: peer.by(),
+    Ok(MachineOperation {
+        id: format!("{}-{ordered_ms}", verb.as_str()),
+        by: peer.audit_name(),
         ordered_ms,
         verb,
         force,
-        drain_seconds: if drain == 0 { DRAIN.0 } else { drain },
+        drain_seconds: if drain == 0 { DRAIN_SECONDS.0 } else { drain },
         budget_seconds,
         max_grace_seconds,
         strict_drain: false,
@@ -69,8 +69,8 @@ pub(super) fn order(
 
 /// Returns the error message for a request that is refused because the operation `id` is in
 /// progress.
-pub(super) fn busy(id: &str) -> String {
-    let force = if id.starts_with(MachineVerb::Reset(Wipe::default()).word()) {
+pub(super) fn in_progress_message(id: &str) -> String {
+    let force = if id.starts_with(MachineOperationKind::Reset(WipeTargets::default()).as_str()) {
         "A forced reboot or shutdown only delays a reset until the next boot"
     } else {
         "--force replaces the running operation"
@@ -78,67 +78,82 @@ pub(super) fn busy(id: &str) -> String {
     format!("operation {id} is in progress; cancel it with machinectl cancel. {force}")
 }
 
-impl Machine {
+impl MachineHandler {
     /// Stores an operation and returns its ID. Fails if the machine may not go down or another
     /// operation is in progress.
-    pub(super) async fn give(&self, record: Record, order: MachineOrder) -> Result<String, Status> {
-        let (parts, force, purpose) = (&self.parts, order.force, order.verb.purpose());
-        let given = async {
-            let _asking = parts.orders.asking();
+    pub(super) async fn submit_operation(
+        &self,
+        record: AuditRecord,
+        operation: MachineOperation,
+    ) -> Result<String, Status> {
+        let (parts, force, purpose) = (&self.parts, operation.force, operation.verb.lock_purpose());
+        let stored = async {
+            let _asking = parts.operations.request_guard();
             // A member that leaves etcd has already had its own check, because the remaining
             // members need a smaller quorum.
-            if !force && !order.verb.leaves() && parts.orders.open().is_none() {
-                parts.control.may_go_down(purpose).await?;
+            if !force
+                && !operation.verb.leaves_cluster()
+                && parts.operations.open_operation().is_none()
+            {
+                parts.control.acquire_maintenance_lock(purpose).await?;
             }
-            parts.orders.give(order).map_err(|other| busy(&other))
+            parts
+                .operations
+                .submit(operation)
+                .map_err(|other| in_progress_message(&other))
         };
-        let given = given.await;
+        let stored = stored.await;
         parts.wake.wake();
-        if let (true, Ok(id)) = (force, given.clone()) {
+        if let (true, Ok(id)) = (force, stored.clone()) {
             let control = Arc::clone(&parts.control);
             tokio::spawn(async move {
                 // Take the lock if possible, but go down regardless. A failure to go down is
                 // reported as an event.
-                let _ = tokio::time::timeout(FORCED, control.may_go_down(purpose)).await;
-                let _ = control.go_down(id).await;
+                let _ = tokio::time::timeout(
+                    FORCED_LOCK_TIMEOUT,
+                    control.acquire_maintenance_lock(purpose),
+                )
+                .await;
+                let _ = control.power_down_now(id).await;
             });
         }
-        self.noted(record, given).await
+        self.audit_operation(record, stored).await
     }
 
     /// Cancels the operation with this ID, or the open operation if `id` is empty.
-    pub(super) async fn cancel(&self, peer: &Peer, id: &str) -> Result<String, Status> {
-        let called_off = match self.parts.orders.open() {
+    pub(super) async fn handle_cancel(&self, peer: &Peer, id: &str) -> Result<String, Status> {
+        let canceled = match self.parts.operations.open_operation() {
             None => Err("no reboot, shutdown, upgrade or reset is in progress".to_owned()),
-            Some(open) if !id.is_empty() && open.id != id => {
-                Err(format!("cannot cancel operation {id}: the operation in progress is {}", open.id))
-            }
+            Some(open) if !id.is_empty() && open.id != id => Err(format!(
+                "cannot cancel operation {id}: the operation in progress is {}",
+                open.id
+            )),
             Some(open) => {
-                let why = format!("{} requested the cancellation", peer.by());
+                let why = format!("{} requested the cancellation", peer.audit_name());
                 self.parts
                     .control
-                    .call_off(open.id.clone(), why)
+                    .cancel_operation(open.id.clone(), why)
                     .await
                     .map(|()| open.id)
             }
         };
-        self.noted(Record::new(peer, "CancelOrder"), called_off)
+        self.audit_operation(AuditRecord::new(peer, "CancelOrder"), canceled)
             .await
     }
 
     /// Writes the result to the audit log. The operation stands even if that write fails, because
     /// it may be what frees a full disk.
-    pub(super) async fn noted(
+    pub(super) async fn audit_operation(
         &self,
-        record: Record,
+        record: AuditRecord,
         id: Result<String, String>,
     ) -> Result<String, Status> {
         let id = id.map_err(Status::failed_precondition);
         let record = match &id {
-            Ok(id) => record.object(id.clone()),
-            Err(status) => record.refused(status),
+            Ok(id) => record.with_object(id.clone()),
+            Err(status) => record.with_error(status),
         };
-        self.parts.audit.note(record).await;
+        self.parts.audit.log_best_effort(record).await;
         id
     }
 }
@@ -147,8 +162,8 @@ impl Machine {
 mod tests {
     #[test]
     fn force_is_not_offered_as_a_way_to_stop_a_reset() {
-        assert!(super::busy("reboot-1").contains("--force replaces"));
-        let reset = super::busy("reset-1");
+        assert!(super::in_progress_message("reboot-1").contains("--force replaces"));
+        let reset = super::in_progress_message("reset-1");
         assert!(
             reset.contains("machinectl cancel") && reset.contains("only delays"),
             "{reset}"

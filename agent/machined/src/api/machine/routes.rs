@@ -9,62 +9,66 @@ use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 use tonic::service::Routes;
 
-use super::Machine;
-use super::shown::Shown;
-use crate::api::authz::{Access, Role, required};
-use crate::api::budget::{Budgets, Rate};
-use crate::api::limited::Limited;
-use crate::api::rollout::Rollouts;
-use crate::api::{Parts, metrics};
+use super::MachineHandler;
+use super::digest_mask::DigestMasker;
+use crate::api::authz::{CallerRole, RequiredAccess, required_access};
+use crate::api::budget::{KeyedRateLimiter, RateLimit};
+use crate::api::limited::SizeLimitedService;
+use crate::api::rollout::RolloutApi;
+use crate::api::{ApiContext, metrics};
 
 /// The maximum number of concurrent streams across all connections; each log stream is a process.
 /// Event streams have a separate limit of the same size, so that readers cannot block logs and
 /// snapshots.
-pub(super) const STREAMS: usize = 24;
+pub(super) const MAX_STREAMS: usize = 24;
 
 /// The maximum message size, in bytes, except for admin calls, which carry configs, files and
 /// operations.
-const SHORT: usize = 16 << 10;
+const SMALL_MESSAGE_LIMIT: usize = 16 << 10;
 
 /// The rate limit for certificates issued to one machine. A worker needs three at each start and
 /// two per day. Each adds an audit log entry, and one machine must not flood that log.
-const SIGNED: Rate = Rate {
+const SIGNING_RATE: RateLimit = RateLimit {
     burst: 60.0,
-    pause: Duration::from_secs(600),
+    refill_interval: Duration::from_secs(600),
 };
 
 /// Builds the routes of a configured machine: the machine and rollout services, metrics, health and
 /// reflection.
-pub(in crate::api) async fn routes(parts: Parts, stop: &CancellationToken) -> Routes {
-    let places = || Arc::new(Semaphore::new(STREAMS));
+pub(in crate::api) async fn build_routes(parts: ApiContext, stop: &CancellationToken) -> Routes {
+    let stream_slots = || Arc::new(Semaphore::new(MAX_STREAMS));
     let metrics = metrics::routes(Arc::clone(&parts.board));
-    let is_long = |path: &str| required(path) == Access::Role(Role::Admin);
-    let rollouts = RolloutServiceServer::new(Rollouts(parts.clone()));
-    let rollouts = Limited {
-        short: rollouts.clone().max_decoding_message_size(SHORT),
-        long: rollouts.max_decoding_message_size(machined_proto::MESSAGE_LIMIT),
-        is_long,
+    let is_long = |path: &str| required_access(path) == RequiredAccess::Role(CallerRole::Admin);
+    let rollouts = RolloutServiceServer::new(RolloutApi(parts.clone()));
+    let rollouts = SizeLimitedService {
+        small: rollouts
+            .clone()
+            .max_decoding_message_size(SMALL_MESSAGE_LIMIT),
+        large: rollouts.max_decoding_message_size(machined_proto::MESSAGE_LIMIT),
+        needs_large_limit: is_long,
     };
-    let machine = Machine {
+    let machine = MachineHandler {
         parts,
-        streams: places(),
-        watchers: places(),
-        upgrades: Arc::default(),
-        signed: Arc::new(Budgets::new(SIGNED)),
-        shown: Arc::new(Shown::new()),
+        streams: stream_slots(),
+        watchers: stream_slots(),
+        staging_lock: Arc::default(),
+        signing_limiter: Arc::new(KeyedRateLimiter::new(SIGNING_RATE)),
+        digest_masker: Arc::new(DigestMasker::new()),
         stop: stop.clone(),
     };
     let machine = MachineServiceServer::new(machine)
         .max_encoding_message_size(4 * machined_proto::MESSAGE_LIMIT);
     let limited = |bytes| machine.clone().max_decoding_message_size(bytes);
-    let machine = Limited {
-        short: limited(SHORT),
-        long: limited(machined_proto::MESSAGE_LIMIT),
-        is_long,
+    let machine = SizeLimitedService {
+        small: limited(SMALL_MESSAGE_LIMIT),
+        large: limited(machined_proto::MESSAGE_LIMIT),
+        needs_large_limit: is_long,
     };
     let (health, health_service) = tonic_health::server::health_reporter();
-    let health_service = health_service.max_decoding_message_size(SHORT);
-    health.set_serving::<MachineServiceServer<Machine>>().await;
+    let health_service = health_service.max_decoding_message_size(SMALL_MESSAGE_LIMIT);
+    health
+        .set_serving::<MachineServiceServer<MachineHandler>>()
+        .await;
     let routes = Routes::from(metrics)
         .add_service(machine)
         .add_service(rollouts)
@@ -77,7 +81,9 @@ pub(in crate::api) async fn routes(parts: Parts, stop: &CancellationToken) -> Ro
         .with_service_name("grpc.health.v1.Health")
         .build_v1();
     match reflection {
-        Ok(reflection) => routes.add_service(reflection.max_decoding_message_size(SHORT)),
+        Ok(reflection) => {
+            routes.add_service(reflection.max_decoding_message_size(SMALL_MESSAGE_LIMIT))
+        }
         Err(error) => {
             // Reflection is only a convenience for tools; the API works without it.
             tracing::error!("cannot enable gRPC reflection: {error}");

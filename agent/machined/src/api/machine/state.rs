@@ -1,29 +1,31 @@
 //! Builds the responses to the `Version`, `Status` and `Inspect` calls.
 
 use machine_config::MachineConfig;
-use machine_node::conditions::Kind;
+use machine_node::conditions::ConditionKind;
 use machine_node::host::cmdline;
 use machine_node::host::image;
-use machine_node::ledger::{Generation, State};
+use machine_node::ledger::{Generation, GenerationState};
 use machine_node::time::now_ms;
 use machine_node::{boot, facts};
-use machine_plan::machine_order::MachineVerb;
-use machine_plan::rollout::{EXTENDED_GATES, SEALED_ROLLOUTS};
-use machine_plan::until_boot::{Booted, UntilBoot, until_boot};
+use machine_plan::machine_operation::MachineOperationKind;
+use machine_plan::rollout::{EXTENDED_GATES_FEATURE, SEALED_ROLLOUTS_FEATURE};
+use machine_plan::until_boot::{BootFacts, ChangePendingReboot, changes_pending_reboot};
 use machined_proto::v1;
 use tonic::Status;
 
-use super::Machine;
-use super::upgrade::versions;
-use crate::api::rollout::messages::summary;
+use super::MachineHandler;
+use super::upgrade::system_versions;
+use crate::api::rollout::messages::rollout_summary;
 use crate::api::{convert, logs};
 
-impl Machine {
-    pub(super) fn what_it_is(&self) -> v1::VersionResponse {
+impl MachineHandler {
+    pub(super) fn version_response(&self) -> v1::VersionResponse {
         let current = self.parts.ledger.current();
         let config = current.as_ref().map(|entry| &entry.bundle.config);
         v1::VersionResponse {
-            features: [EXTENDED_GATES, SEALED_ROLLOUTS].map(str::to_owned).into(),
+            features: [EXTENDED_GATES_FEATURE, SEALED_ROLLOUTS_FEATURE]
+                .map(str::to_owned)
+                .into(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
             hostname: config.map(|c| c.hostname().to_string()).unwrap_or_default(),
             role: config.map(|c| c.role().to_string()).unwrap_or_default(),
@@ -37,15 +39,15 @@ impl Machine {
         }
     }
 
-    pub(super) fn how_it_is(&self) -> v1::StatusResponse {
+    pub(super) fn status_response(&self) -> v1::StatusResponse {
         let status = self.parts.board.status();
-        let wrong = self.parts.board.conditions();
+        let active_conditions = self.parts.board.conditions();
         let current = self.parts.ledger.current();
         let config = current.as_ref().map(|entry| &entry.bundle.config);
         let generation = current.as_ref().map_or(0, |entry| entry.generation.number);
         let revert_at = self.parts.ledger.pending_try();
-        let etcd_order = self.parts.ledger.etcd_order().ok().flatten();
-        let order = self.parts.orders.open();
+        let etcd_operation = self.parts.ledger.etcd_operation().ok().flatten();
+        let operation = self.parts.operations.open_operation();
         v1::StatusResponse {
             hostname: config.map(|c| c.hostname().to_string()).unwrap_or_default(),
             role: config.map(|c| c.role().to_string()).unwrap_or_default(),
@@ -54,43 +56,53 @@ impl Machine {
             // no operation is open.
             settled: status.settled
                 && status.generation == generation
-                && order.is_none()
-                && etcd_order.is_none_or(|order| order.done),
-            stages: status.stages.into_iter().map(convert::stage).collect(),
-            conditions: self.without_secrets(wrong.into_iter().map(convert::condition).collect()),
+                && operation.is_none()
+                && etcd_operation.is_none_or(|operation| operation.done),
+            stages: status
+                .stages
+                .into_iter()
+                .map(convert::stage_to_proto)
+                .collect(),
+            conditions: self.redact_conditions(
+                active_conditions
+                    .into_iter()
+                    .map(convert::condition_to_proto)
+                    .collect(),
+            ),
             node_ready: status.node_ready,
-            looks: status.looks,
-            last_event: self.parts.board.last_event(),
+            looks: status.passes,
+            last_event: self.parts.board.last_event_number(),
             revert_at_ms: revert_at.map_or(0, |(_, left)| now_ms().saturating_add_unsigned(left)),
-            next_boot: self.next_boot(generation, config),
-            going_down: match order.as_ref().map(|order| &order.verb) {
-                Some(MachineVerb::Shutdown) => "shutdown".to_owned(),
+            next_boot: self.next_boot_changes(generation, config),
+            going_down: match operation.as_ref().map(|operation| &operation.verb) {
+                Some(MachineOperationKind::Shutdown) => "shutdown".to_owned(),
                 Some(_) => "reboot".to_owned(),
                 None => String::new(),
             },
-            order: order.map(|order| v1::Order {
-                verb: order.verb.word().to_owned(),
-                id: order.id,
-                by: order.by,
-                ordered_ms: order.ordered_ms,
+            order: operation.map(|operation| v1::Order {
+                verb: operation.verb.as_str().to_owned(),
+                id: operation.id,
+                by: operation.by,
+                ordered_ms: operation.ordered_ms,
             }),
             looked_at: status.generation,
             rollout: self
                 .parts
                 .board
                 .rollout()
-                .filter(|last| last.is_open())
-                .map(|open| summary(&open)),
-            system: Some(versions(&self.parts.control.system())),
+                .filter(|last| last.needs_leader())
+                .map(|open| rollout_summary(&open)),
+            system: Some(system_versions(&self.parts.control.installed_versions())),
         }
     }
 
     /// Describes the changes that will take effect at the next boot.
-    fn next_boot(&self, generation: u64, config: Option<&MachineConfig>) -> Vec<String> {
+    fn next_boot_changes(&self, generation: u64, config: Option<&MachineConfig>) -> Vec<String> {
         let ledger = &self.parts.ledger;
-        let waits =
-            |(one, state): &(Generation, State)| *state == State::Staged && one.number > generation;
-        let staged = ledger.list().into_iter().rfind(waits);
+        let is_staged = |(one, state): &(Generation, GenerationState)| {
+            *state == GenerationState::Staged && one.number > generation
+        };
+        let staged = ledger.list().into_iter().rfind(is_staged);
         let staged = staged.map(|(staged, _)| {
             format!(
                 "staged generation {} replaces generation {generation}",
@@ -100,30 +112,34 @@ impl Machine {
         let Some(config) = config else {
             return staged.into_iter().collect();
         };
-        let earlier = ledger.earlier();
+        let earlier = ledger.previous_generations();
         let earlier = earlier.iter().filter(|one| one.this_boot);
         let earlier: Vec<_> = earlier.map(|one| &one.entry.bundle.config).collect();
         let arguments = cmdline::config_arguments();
-        let booted = Booted {
+        let booted = BootFacts {
             arguments: &arguments.iter().map(String::as_str).collect::<Vec<_>>(),
-            memory: facts::memory(),
+            memory: facts::total_memory_kb(),
         };
         // Leave out settings that the kernel has rejected, because a reboot will not apply them.
         let conditions = self.parts.board.conditions();
-        let refused = |one: &UntilBoot| {
-            let mut refused = conditions.iter().filter(|c| c.kind == Kind::KernelRefused);
+        let refused = |one: &ChangePendingReboot| {
+            let mut refused = conditions
+                .iter()
+                .filter(|c| c.kind == ConditionKind::KernelRefused);
             refused.any(|condition| one.field == format!("machine.{}", condition.object))
         };
-        let kept = until_boot(&earlier, config, &booted).into_iter();
-        let kept = kept.filter(|one| !refused(one)).map(|one| one.to_string());
-        staged.into_iter().chain(kept).collect()
+        let pending = changes_pending_reboot(&earlier, config, &booted).into_iter();
+        let pending = pending
+            .filter(|one| !refused(one))
+            .map(|one| one.to_string());
+        staged.into_iter().chain(pending).collect()
     }
 
     /// Removes secrets from the log lines that conditions quote, because the reader role can see
     /// conditions.
-    fn without_secrets(&self, mut conditions: Vec<v1::Condition>) -> Vec<v1::Condition> {
-        let quotes = conditions.iter().any(|condition| !condition.log.is_empty());
-        let scrubber = logs::scrubber(&self.parts.ledger, quotes);
+    fn redact_conditions(&self, mut conditions: Vec<v1::Condition>) -> Vec<v1::Condition> {
+        let has_log_lines = conditions.iter().any(|condition| !condition.log.is_empty());
+        let scrubber = logs::secret_scrubber(&self.parts.ledger, has_log_lines);
         for line in conditions
             .iter_mut()
             .flat_map(|condition| &mut condition.log)
@@ -134,16 +150,20 @@ impl Machine {
     }
 
     /// Returns the observed state, desired state or plan of the last reconcile pass, as JSON.
-    pub(super) fn inspected(&self, what: i32) -> Result<String, Status> {
-        let last = self.parts.board.intermediates();
+    pub(super) fn inspect_json(&self, what: i32) -> Result<String, Status> {
+        let last = self.parts.board.last_pass();
         let last = last.as_deref();
         match v1::Intermediate::try_from(what) {
-            Ok(v1::Intermediate::Observed) => self.shown.json(last.map(|l| &l.observed)),
-            Ok(v1::Intermediate::Desired) => self.shown.json(last.map(|l| &*l.desired)),
-            Ok(v1::Intermediate::Plan) => self.shown.json(last.map(|l| &l.plan)),
-            Ok(v1::Intermediate::Unspecified) | Err(_) => {
-                Err(Status::invalid_argument("the field \"what\" must be OBSERVED, DESIRED or PLAN"))
+            Ok(v1::Intermediate::Observed) => {
+                self.digest_masker.to_masked_json(last.map(|l| &l.observed))
             }
+            Ok(v1::Intermediate::Desired) => {
+                self.digest_masker.to_masked_json(last.map(|l| &*l.desired))
+            }
+            Ok(v1::Intermediate::Plan) => self.digest_masker.to_masked_json(last.map(|l| &l.plan)),
+            Ok(v1::Intermediate::Unspecified) | Err(_) => Err(Status::invalid_argument(
+                "the field \"what\" must be OBSERVED, DESIRED or PLAN",
+            )),
         }
     }
 }

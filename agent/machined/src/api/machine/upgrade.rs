@@ -3,69 +3,76 @@
 
 use futures_util::stream::BoxStream;
 use futures_util::{Stream, StreamExt};
-use machine_node::upgrade::release::{self, System};
-use machine_pki::{PublicKeys, Signed};
+use machine_node::upgrade::release::{self, InstalledVersions};
+use machine_pki::{ReleasePublicKeys, SignedManifest};
 use machine_plan::api_states::UpgradeState;
-use machine_plan::machine_order::MachineVerb;
-use machine_plan::minors::Has;
-use machine_plan::release::{BootPreflight, Here, Manifest, Version, refusals};
+use machine_plan::machine_operation::MachineOperationKind;
+use machine_plan::minor_versions::BundledMinorVersions;
+use machine_plan::release::{
+    BootPreflight, OsVersion, PreflightContext, ReleaseManifest, preflight_failures,
+};
 use machined_proto::v1;
-use machined_proto::v1::prepare_upgrade_request::Part as Sent;
+use machined_proto::v1::prepare_upgrade_request::Part as RequestPart;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
-use super::Machine;
+use super::MachineHandler;
 use super::power;
-use crate::api::audit::Record;
-use crate::api::etcd::orders::SILENCE;
+use crate::api::audit::AuditRecord;
+use crate::api::etcd::operations::UPLOAD_IDLE_TIMEOUT;
 use crate::api::peer::Peer;
 
 /// The stream of progress updates that the `PrepareUpgrade` RPC returns.
-pub(super) type Answers = BoxStream<'static, Result<v1::PrepareUpgradeResponse, Status>>;
+pub(super) type PrepareUpgradeProgress =
+    BoxStream<'static, Result<v1::PrepareUpgradeResponse, Status>>;
 
 /// The share of the overall progress, in percent, that receiving the release accounts for. Writing
 /// it to disk is the rest.
-const RECEIVED: u32 = 40;
+const RECEIVE_PROGRESS_PERCENT: u32 = 40;
 
 /// The maximum size in bytes of a release's manifest, and of its list of signing keys.
-const HEAD: usize = 256 << 10;
+const MAX_RELEASE_HEADER_BYTES: usize = 256 << 10;
 
-impl Machine {
+impl MachineHandler {
     /// Verifies a release and runs the preflight checks. Unless the request is a dry run, then
     /// stages the release in the inactive slot.
-    pub(super) async fn prepare(
+    pub(super) async fn stage_release(
         &self,
         peer: Peer,
         parts: impl Stream<Item = Result<v1::PrepareUpgradeRequest, Status>> + Send + Unpin + 'static,
-    ) -> Result<Answers, Status> {
+    ) -> Result<PrepareUpgradeProgress, Status> {
         let mut parts = parts;
-        let record = Record::new(&peer, "PrepareUpgrade");
-        let first = timeout(SILENCE, parts.next()).await;
-        let first =
-            first.map_err(|_| Status::deadline_exceeded("timed out waiting for the release manifest"))?;
-        let Some(Sent::Wish(wish)) = first.transpose()?.and_then(|first| first.part) else {
+        let record = AuditRecord::new(&peer, "PrepareUpgrade");
+        let first = timeout(UPLOAD_IDLE_TIMEOUT, parts.next()).await;
+        let first = first
+            .map_err(|_| Status::deadline_exceeded("timed out waiting for the release manifest"))?;
+        let Some(RequestPart::Wish(options)) = first.transpose()?.and_then(|first| first.part)
+        else {
             return Err(Status::invalid_argument(
                 "the first message of the stream must contain the release manifest",
             ));
         };
-        let dry_run = wish.dry_run;
-        let system = self.parts.control.system();
-        let judged = self.judged(wish, &system).await;
-        let object = judged.as_ref().map_or_else(
+        let dry_run = options.dry_run;
+        let system = self.parts.control.installed_versions();
+        let verified = self.verify_release(options, &system).await;
+        let object = verified.as_ref().map_or_else(
             |_| "unverified release".to_owned(),
             |(manifest, _)| manifest.version.to_string(),
         );
-        let record = record.object(object);
-        let (manifest, refused) = match judged {
-            judged if dry_run => judged?,
+        let record = record.with_object(object);
+        let (manifest, refused) = match verified {
+            verified if dry_run => verified?,
             Ok((manifest, refused)) if !refused.is_empty() => {
                 let refusal = Status::failed_precondition(refused.join("; "));
-                self.parts.audit.note(record.refused(&refusal)).await;
+                self.parts
+                    .audit
+                    .log_best_effort(record.with_error(&refusal))
+                    .await;
                 (manifest, refused)
             }
-            judged => self.written_down(record, judged, |_| None).await?,
+            verified => self.audit_result(record, verified, |_| None).await?,
         };
         if dry_run || !refused.is_empty() {
             let answer = v1::PrepareUpgradeResponse {
@@ -74,61 +81,68 @@ impl Machine {
             };
             return Ok(futures_util::stream::iter([Ok(answer)]).boxed());
         }
-        let Ok(turn) = self.upgrades.clone().try_lock_owned() else {
+        let Ok(staging_lock) = self.staging_lock.clone().try_lock_owned() else {
             return Err(Status::failed_precondition(
                 "another release is being staged on this machine: try again when it has finished",
             ));
         };
-        let (tell, answers) = mpsc::channel(16);
+        let (sender, responses) = mpsc::channel(16);
         let (control, board) = (self.parts.control.clone(), self.parts.board.clone());
         tokio::spawn(async move {
-            let _turn = turn;
+            let _staging_lock = staging_lock;
             let object = format!("version {}", manifest.version);
             let prepared = async {
-                let blobs = parts.map(|part| part.map(release::blob));
+                let blobs = parts.map(|part| part.map(release::release_chunk));
                 // A client that reads too slowly misses this progress update.
-                let came = |percent| {
-                    drop(tell.try_send(Ok(answer("receiving", percent * RECEIVED / 100))))
+                let on_progress = |percent| {
+                    drop(sender.try_send(Ok(progress_response(
+                        "receiving",
+                        percent * RECEIVE_PROGRESS_PERCENT / 100,
+                    ))))
                 };
-                release::receive(&system.folder, &manifest, blobs, came).await?;
+                release::receive_release(&system.staging_dir, &manifest, blobs, on_progress)
+                    .await?;
                 let mut progress = control.write_release();
                 while let Some(step) = progress.next().await {
                     let step = step.map_err(Status::failed_precondition)?;
-                    let percent = RECEIVED + step.percent * (100 - RECEIVED) / 100;
+                    let percent = RECEIVE_PROGRESS_PERCENT
+                        + step.percent * (100 - RECEIVE_PROGRESS_PERCENT) / 100;
                     // Staging continues if the client has disconnected.
-                    let _ = tell.send(Ok(answer(&step.step, percent))).await;
+                    let _ = sender
+                        .send(Ok(progress_response(&step.step, percent)))
+                        .await;
                 }
                 Ok::<_, Status>(())
             };
             match prepared.await {
-                Ok(()) => drop(board.emit(
+                Ok(()) => drop(board.emit_event(
                     "upgrade",
                     object,
                     "release staged; boot it with machinectl upgrade",
                 )),
                 Err(status) => {
-                    board.emit(
+                    board.emit_event(
                         "upgrade",
                         object,
                         format!("cannot stage the release: {}", status.message()),
                     );
                     // The send fails only if the client has disconnected.
-                    let _ = tell.send(Err(status)).await;
+                    let _ = sender.send(Err(status)).await;
                 }
             }
         });
-        Ok(ReceiverStream::new(answers).boxed())
+        Ok(ReceiverStream::new(responses).boxed())
     }
 
     /// Verifies the release's signatures. Returns its manifest and the messages of the preflight
     /// checks that failed.
-    async fn judged(
+    async fn verify_release(
         &self,
-        wish: v1::UpgradeWish,
-        system: &System,
-    ) -> Result<(Manifest, Vec<String>), Status> {
+        options: v1::UpgradeWish,
+        system: &InstalledVersions,
+    ) -> Result<(ReleaseManifest, Vec<String>), Status> {
         let refused = |why: String| Status::failed_precondition(why);
-        if wish.manifest.len().max(wish.keys.len()) > HEAD {
+        if options.manifest.len().max(options.keys.len()) > MAX_RELEASE_HEADER_BYTES {
             return Err(Status::invalid_argument(
                 "the release's manifest or key list is too large: is the file a machined release?",
             ));
@@ -138,52 +152,52 @@ impl Machine {
             .ledger
             .current()
             .ok_or_else(|| refused("this machine has no config".to_owned()))?;
-        let own = entry.bundle.config.release_keys().join("\n");
-        let own = PublicKeys::read(own.as_bytes()).unwrap_or_default();
-        let roots = std::fs::read(&system.roots).unwrap_or_default();
-        let roots = PublicKeys::read(&roots).unwrap_or_default();
-        let signed = Signed {
-            message: wish.manifest,
-            signatures: wish.manifest_signatures,
-            keys: wish.keys,
-            keys_signatures: wish.keys_signatures,
+        let config_keys = entry.bundle.config.release_keys().join("\n");
+        let config_keys = ReleasePublicKeys::from_pem(config_keys.as_bytes()).unwrap_or_default();
+        let roots = std::fs::read(&system.roots_path).unwrap_or_default();
+        let roots = ReleasePublicKeys::from_pem(&roots).unwrap_or_default();
+        let signed = SignedManifest {
+            message: options.manifest,
+            signatures: options.manifest_signatures,
+            keys: options.keys,
+            keys_signatures: options.keys_signatures,
         };
-        let believed = signed
-            .by(&roots, system.min_keys_serial, &own)
+        let verified_manifest = signed
+            .verify(&roots, system.min_keys_serial, &config_keys)
             .map_err(|e| refused(e.to_string()))?;
-        let manifest = Manifest::read(believed).map_err(refused)?;
+        let manifest = ReleaseManifest::parse(verified_manifest).map_err(refused)?;
         let pins = self.parts.ledger.pins();
-        let here = Here {
+        let context = PreflightContext {
             version: system.running,
-            floor: system.floor,
-            started_from_outside: !system.own_disk,
-            trying: system.trying(),
+            min_version: system.min_version,
+            external_kernel: !system.boots_from_disk,
+            version_on_trial: system.version_on_trial(),
             pins: &pins,
-            api_server: self.cluster_minor(&manifest.has()).await,
-            free: system.free,
+            api_server: self.cluster_minor(&manifest.bundled_minors()).await,
+            free_bytes: system.free_bytes,
             config: &entry.bundle.config,
         };
-        let mut found = refusals(&manifest, &here);
+        let mut problems = preflight_failures(&manifest, &context);
         // During an open operation, staging could overwrite the version that is about to boot, or
         // be interrupted by the reboot.
-        let open = self.parts.orders.open();
-        found.extend(open.map(|open| {
+        let open = self.parts.operations.open_operation();
+        problems.extend(open.map(|open| {
             format!(
                 "operation {} is in progress: wait for it to finish, or cancel it with machinectl cancel",
                 open.id
             )
         }));
-        Ok((manifest, found))
+        Ok((manifest, problems))
     }
 
     /// Returns the minor version of the cluster's API server. Queries the cluster only if a release
     /// with these bundled minor versions lacks a version that this machine runs.
-    async fn cluster_minor(&self, has: &Has) -> Option<u16> {
+    async fn cluster_minor(&self, bundled: &BundledMinorVersions) -> Option<u16> {
         let entry = self.parts.ledger.current()?;
         self.parts
             .ledger
             .pins()
-            .lacking(&entry.bundle.config, has, None)
+            .missing_versions(&entry.bundle.config, bundled, None)
             .first()?;
         self.parts.control.cluster_minor().await
     }
@@ -191,18 +205,22 @@ impl Machine {
     /// Returns an error message if the OS version in the inactive slot lacks a Kubernetes or etcd
     /// minor version that this machine needs. If the slot holds the previous OS version, its
     /// bundled minor versions are unknown, so any minor upgrade since then is an error.
-    async fn lacks_minors(&self, system: &System) -> Option<String> {
+    async fn missing_minor_version(&self, system: &InstalledVersions) -> Option<String> {
         let (pins, other, entry) = (
             self.parts.ledger.pins(),
-            system.other?,
+            system.inactive?,
             self.parts.ledger.current()?,
         );
-        match &system.other_has {
-            Some(has) => {
-                let lacking = pins.lacking(&entry.bundle.config, has, self.cluster_minor(has).await);
+        match &system.inactive_minors {
+            Some(bundled) => {
+                let lacking = pins.missing_versions(
+                    &entry.bundle.config,
+                    bundled,
+                    self.cluster_minor(bundled).await,
+                );
                 lacking.first().map(|why| format!("version {other} {why}"))
             }
-            None => pins.were_raised_on(system.running).then(|| {
+            None => pins.was_upgraded_on(system.running).then(|| {
                 format!(
                     "Kubernetes or etcd was upgraded to a new minor version since OS version \
                      {other} ran on this machine. To roll back, run machinectl upgrade with the \
@@ -213,23 +231,27 @@ impl Machine {
     }
 
     /// Returns the reason why the machine cannot boot `version` from its inactive slot now.
-    async fn refusal_to_boot(&self, system: &System, version: Version) -> Option<String> {
+    async fn refusal_to_boot(
+        &self,
+        system: &InstalledVersions,
+        version: OsVersion,
+    ) -> Option<String> {
         let preflight = BootPreflight {
             running: system.running,
-            inactive: system.other,
-            floor: system.floor,
-            external_kernel: !system.own_disk,
-            on_trial: system.on_trial || system.trying().is_some(),
-            staging: self.upgrades.try_lock().is_err(),
+            inactive: system.inactive,
+            min_version: system.min_version,
+            external_kernel: !system.boots_from_disk,
+            on_trial: system.on_trial || system.version_on_trial().is_some(),
+            staging: self.staging_lock.try_lock().is_err(),
         };
         match preflight.check(version) {
-            Ok(()) => self.lacks_minors(system).await,
+            Ok(()) => self.missing_minor_version(system).await,
             Err(refusal) => Some(refusal.to_string()),
         }
     }
 
     /// Returns the reason why `version` cannot run with this machine's config.
-    async fn refusal_of_config(&self, version: Version) -> Option<String> {
+    async fn config_incompatibility(&self, version: OsVersion) -> Option<String> {
         match self
             .parts
             .control
@@ -246,7 +268,7 @@ impl Machine {
                 let message = format!("could not check the config: {error}");
                 self.parts
                     .board
-                    .emit("upgrade", format!("version {version}"), message);
+                    .emit_event("upgrade", format!("version {version}"), message);
                 None
             }
         }
@@ -254,7 +276,7 @@ impl Machine {
 
     /// Runs a rollback's preflight checks, and changes nothing.
     pub(super) async fn rollback_preflight(&self, force: bool) -> v1::CheckRollbackResponse {
-        let system = self.parts.control.system();
+        let system = self.parts.control.installed_versions();
         let mut answer = v1::CheckRollbackResponse::default();
         match system.previous_version() {
             Err(reason) => answer.unavailable = reason,
@@ -273,7 +295,9 @@ impl Machine {
                     .refused
                     .extend(self.refusal_to_boot(&system, version).await);
                 if answer.refused.is_empty() && !force {
-                    answer.refused.extend(self.refusal_of_config(version).await);
+                    answer
+                        .refused
+                        .extend(self.config_incompatibility(version).await);
                 }
             }
         }
@@ -282,14 +306,14 @@ impl Machine {
 
     /// Submits an operation that reboots the machine into the OS version in the inactive slot.
     /// Returns the operation's ID.
-    pub(super) async fn start_other(
+    pub(super) async fn boot_inactive_version(
         &self,
         peer: &Peer,
         request: v1::UpgradeRequest,
     ) -> Result<String, Status> {
-        let wrong = |why: String| Status::invalid_argument(why);
-        let version: Version = request.version.parse().map_err(wrong)?;
-        let system = self.parts.control.system();
+        let invalid = |why: String| Status::invalid_argument(why);
+        let version: OsVersion = request.version.parse().map_err(invalid)?;
+        let system = self.parts.control.installed_versions();
         let refused = match system.previous_version() {
             Err(reason) if request.rollback => Some(reason),
             _ => self.refusal_to_boot(&system, version).await,
@@ -297,29 +321,36 @@ impl Machine {
         // A rollout stages its release again after every config change, which repeats this check.
         let checks_config = !request.force && !request.strict_drain;
         let refused = match refused {
-            None if checks_config => self.refusal_of_config(version).await,
+            None if checks_config => self.config_incompatibility(version).await,
             refused => refused,
         };
-        let record = Record::new(peer, "Upgrade");
+        let record = AuditRecord::new(peer, "Upgrade");
         if let Some(why) = refused {
-            return self.noted(record, Err(why)).await;
+            return self.audit_operation(record, Err(why)).await;
         }
-        let works = self.parts.control.works().await;
-        let how = power::DrainOptions {
+        let health = self.parts.control.health_snapshot().await;
+        let drain_options = power::DrainOptions {
             drain_seconds: request.drain_seconds,
             budget_seconds: request.budget_seconds,
             max_grace_seconds: request.max_grace_seconds,
             force: request.force,
         };
-        let mut order = power::order(peer, MachineVerb::Upgrade { version, works }, how)?;
-        order.strict_drain = request.strict_drain;
-        self.give(record, order).await
+        let mut operation = power::build_operation(
+            peer,
+            MachineOperationKind::Upgrade {
+                version,
+                works: health,
+            },
+            drain_options,
+        )?;
+        operation.strict_drain = request.strict_drain;
+        self.submit_operation(record, operation).await
     }
 }
 
 /// Builds the OS version section of the machine's status: the versions in both slots and the result
 /// of the last upgrade.
-pub(super) fn versions(system: &System) -> v1::SystemVersions {
+pub(super) fn system_versions(system: &InstalledVersions) -> v1::SystemVersions {
     let trial = system.trial.as_ref().filter(|trial| trial.to.is_some());
     let outcome = trial.and_then(|trial| trial.outcome.as_ref());
     let state = match (trial, outcome) {
@@ -328,14 +359,14 @@ pub(super) fn versions(system: &System) -> v1::SystemVersions {
         (_, Some(outcome)) if outcome.kept => UpgradeState::Kept.as_str(),
         _ => UpgradeState::RolledBack.as_str(),
     };
-    let text = |version: Option<Version>| {
+    let text = |version: Option<OsVersion>| {
         version
             .map(|version| version.to_string())
             .unwrap_or_default()
     };
     v1::SystemVersions {
         running: system.running.to_string(),
-        other: text(system.other),
+        other: text(system.inactive),
         tried: text(trial.and_then(|trial| trial.to)),
         state: state.to_owned(),
         message: match (trial, outcome) {
@@ -346,7 +377,7 @@ pub(super) fn versions(system: &System) -> v1::SystemVersions {
     }
 }
 
-fn answer(step: &str, percent: u32) -> v1::PrepareUpgradeResponse {
+fn progress_response(step: &str, percent: u32) -> v1::PrepareUpgradeResponse {
     v1::PrepareUpgradeResponse {
         refused: Vec::new(),
         step: step.to_owned(),

@@ -2,67 +2,76 @@
 
 use std::str::FromStr;
 
-use machine_plan::minors::Part;
-use machine_plan::rollout::{Goal, Options, Rollout, State};
+use machine_plan::minor_versions::VersionedComponent;
+use machine_plan::rollout::{MachineUpgradeState, Rollout, RolloutSettings, TargetMinorVersions};
 use machined_proto::v1;
 
-use crate::rollout::orders::Started;
+use crate::rollout::requests::RolloutStartOutcome;
 
 /// Parses the options of a rollout request. Unset fields get their default values.
-pub(super) fn options(given: &v1::RolloutOptions) -> Result<Options, String> {
-    fn all<T: FromStr<Err = String>>(field: &str, texts: &[String]) -> Result<Vec<T>, String> {
+pub(super) fn parse_options(request: &v1::RolloutOptions) -> Result<RolloutSettings, String> {
+    fn parse_all<T: FromStr<Err = String>>(
+        field: &str,
+        texts: &[String],
+    ) -> Result<Vec<T>, String> {
         texts
             .iter()
             .map(|text| text.parse().map_err(|why| format!("{field}: {why}")))
             .collect()
     }
-    let default = Options::default();
+    let default = RolloutSettings::default();
     let or = |seconds, default| if seconds == 0 { default } else { seconds };
-    Ok(Options {
-        max_unavailable: match given.max_unavailable.as_str() {
+    Ok(RolloutSettings {
+        max_unavailable: match request.max_unavailable.as_str() {
             "" => default.max_unavailable,
             text => text
                 .parse()
                 .map_err(|why| format!("max_unavailable: {why}"))?,
         },
-        canary_seconds: given.canary_seconds,
-        pause_seconds: given.pause_seconds,
-        drain_seconds: or(given.drain_seconds, default.drain_seconds),
-        budget_seconds: or(given.budget_seconds, default.budget_seconds),
-        max_grace_seconds: given.max_grace_seconds,
-        timeout_seconds: or(given.machine_timeout_seconds, default.timeout_seconds),
-        hours: all("hours", &given.hours)?,
-        gates: all("wait_for", &given.wait_for)?,
-        downgrade: given.downgrade,
+        canary_seconds: request.canary_seconds,
+        pause_seconds: request.pause_seconds,
+        drain_seconds: or(request.drain_seconds, default.drain_seconds),
+        budget_seconds: or(request.budget_seconds, default.budget_seconds),
+        max_grace_seconds: request.max_grace_seconds,
+        timeout_seconds: or(request.machine_timeout_seconds, default.timeout_seconds),
+        hours: parse_all("hours", &request.hours)?,
+        gates: parse_all("wait_for", &request.wait_for)?,
+        downgrade: request.downgrade,
     })
 }
 
-pub(super) fn goal(kubernetes: &str, etcd: &str) -> Result<Goal, String> {
-    let minor = |field: &str, part: Part, text: &str| {
+pub(super) fn parse_target_minors(
+    kubernetes: &str,
+    etcd: &str,
+) -> Result<TargetMinorVersions, String> {
+    let minor = |field: &str, part: VersionedComponent, text: &str| {
         (!text.is_empty())
-            .then(|| part.minor(text).map_err(|why| format!("{field}: {why}")))
+            .then(|| {
+                part.parse_minor(text)
+                    .map_err(|why| format!("{field}: {why}"))
+            })
             .transpose()
     };
-    Ok(Goal {
-        kubernetes: minor("kubernetes", Part::ApiServer, kubernetes)?,
-        etcd: minor("etcd", Part::Etcd, etcd)?,
+    Ok(TargetMinorVersions {
+        kubernetes: minor("kubernetes", VersionedComponent::ApiServer, kubernetes)?,
+        etcd: minor("etcd", VersionedComponent::Etcd, etcd)?,
         release: None,
     })
 }
 
 /// Converts a rollout to protobuf, without the per-machine details.
-pub(in crate::api) fn summary(rollout: &Rollout) -> v1::Rollout {
+pub(in crate::api) fn rollout_summary(rollout: &Rollout) -> v1::Rollout {
     let (options, count) = (&rollout.options, |count: usize| {
         u32::try_from(count).unwrap_or(u32::MAX)
     });
-    let (steps, at) = rollout.route();
+    let (steps, at) = rollout.describe_steps();
     v1::Rollout {
         step: count((at + 1).min(steps.len())),
         steps,
         version: rollout.version.to_string(),
         state: rollout.phase.as_str().to_owned(),
         message: rollout.message.clone(),
-        next_step: rollout.next_step(),
+        next_step: rollout.operator_hint(),
         by: rollout.by.clone(),
         ordered_ms: rollout.ordered_ms,
         leader: rollout.leader.clone(),
@@ -71,12 +80,12 @@ pub(in crate::api) fn summary(rollout: &Rollout) -> v1::Rollout {
             rollout
                 .machines
                 .iter()
-                .filter(|one| one.state == State::Done)
+                .filter(|one| one.state == MachineUpgradeState::Done)
                 .count(),
         ),
         total: count(rollout.machines.len()),
         next: rollout
-            .next()
+            .next_machine()
             .map(|one| one.name.clone())
             .unwrap_or_default(),
         options: Some(v1::RolloutOptions {
@@ -96,7 +105,7 @@ pub(in crate::api) fn summary(rollout: &Rollout) -> v1::Rollout {
     }
 }
 
-pub(super) fn rollout(rollout: &Rollout) -> v1::Rollout {
+pub(super) fn rollout_details(rollout: &Rollout) -> v1::Rollout {
     let machines = rollout.machines.iter().map(|one| v1::RolloutMachine {
         name: one.name.clone(),
         role: one.role.to_string(),
@@ -104,28 +113,30 @@ pub(super) fn rollout(rollout: &Rollout) -> v1::Rollout {
             .running
             .map(|version| version.to_string())
             .unwrap_or_default(),
-        state: one.state.word().to_owned(),
+        state: one.state.as_str().to_owned(),
         message: one.note.clone(),
     });
     v1::Rollout {
         machines: machines.collect(),
         others: rollout.others.clone(),
-        ..summary(rollout)
+        ..rollout_summary(rollout)
     }
 }
 
-pub(super) fn started(started: Started) -> v1::StartRolloutResponse {
-    let was_open = matches!(started, Started::Open(_));
+pub(super) fn start_response(started: RolloutStartOutcome) -> v1::StartRolloutResponse {
+    let was_open = matches!(started, RolloutStartOutcome::AlreadyOpen(_));
     match started {
-        Started::Refused(refused) => v1::StartRolloutResponse {
+        RolloutStartOutcome::Refused(refused) => v1::StartRolloutResponse {
             refused,
             ..Default::default()
         },
-        Started::New(one) | Started::Open(one) => v1::StartRolloutResponse {
-            rollout: Some(rollout(&one)),
-            was_open,
-            ..Default::default()
-        },
+        RolloutStartOutcome::New(one) | RolloutStartOutcome::AlreadyOpen(one) => {
+            v1::StartRolloutResponse {
+                rollout: Some(rollout_details(&one)),
+                was_open,
+                ..Default::default()
+            }
+        }
     }
 }
 
@@ -134,22 +145,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn options_that_are_left_out_have_their_defaults_and_the_others_come_back() {
+    fn omitted_rollout_options_get_defaults_and_set_options_round_trip() {
         assert_eq!(
-            options(&v1::RolloutOptions::default()),
-            Ok(Options::default())
+            parse_options(&v1::RolloutOptions::default()),
+            Ok(RolloutSettings::default())
         );
-        let record = Rollout::read(include_str!(
+        let record = Rollout::from_json(include_str!(
             "../../../../plan/src/rollout/tests/format-1.json"
         ))
         .unwrap();
-        let shown = summary(&record);
+        let shown = rollout_summary(&record);
         assert_eq!((shown.done, shown.total, shown.next.as_str()), (1, 7, ""));
-        assert_eq!(options(&shown.options.unwrap()), Ok(record.options));
+        assert_eq!(parse_options(&shown.options.unwrap()), Ok(record.options));
         let wrong = v1::RolloutOptions {
             hours: vec!["nights".to_owned()],
             ..Default::default()
         };
-        assert!(options(&wrong).unwrap_err().starts_with("hours: "));
+        assert!(parse_options(&wrong).unwrap_err().starts_with("hours: "));
     }
 }

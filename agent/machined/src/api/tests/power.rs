@@ -3,15 +3,15 @@
 use super::*;
 
 #[tokio::test]
-async fn a_reboot_is_written_down_shown_and_left_to_the_loop() {
-    let served = served().await;
+async fn reboot_is_recorded_shown_in_status_and_can_be_canceled() {
+    let served = start_api().await;
     let mut client = client(&served, "machined:operator").await;
     let request = v1::RebootRequest {
         budget_seconds: 600,
         ..Default::default()
     };
     let id = client.reboot(request).await.unwrap().into_inner().order;
-    let order = served.orders.open().unwrap();
+    let order = served.operations.open_operation().unwrap();
     assert_eq!(
         (&order.id, order.drain_seconds, order.budget_seconds),
         (&id, 60, 600)
@@ -34,15 +34,15 @@ async fn a_reboot_is_written_down_shown_and_left_to_the_loop() {
     assert!(refused.message().contains(&id), "{refused}");
     client.cancel_order(cancel("")).await.unwrap();
     assert_eq!(
-        *served.control.done.lock().unwrap(),
+        *served.control.calls.lock().unwrap(),
         [format!("call off {id}")]
     );
 }
 
 #[tokio::test]
-async fn a_machine_that_is_needed_refuses_and_goes_without_a_look_by_force() {
-    let served = served().await;
-    *served.control.needed.lock().unwrap() = Some("1 of 3 voters".to_owned());
+async fn machine_needed_for_quorum_refuses_reboot_unless_forced() {
+    let served = start_api().await;
+    *served.control.shutdown_refusal.lock().unwrap() = Some("1 of 3 voters".to_owned());
     let mut client = client(&served, "machined:operator").await;
     let refused = client
         .reboot(v1::RebootRequest::default())
@@ -50,7 +50,7 @@ async fn a_machine_that_is_needed_refuses_and_goes_without_a_look_by_force() {
         .unwrap_err();
     assert_eq!(refused.code(), Code::FailedPrecondition);
     assert_eq!(served.audit().last().unwrap()["method"], "Reboot");
-    assert!(!served.orders.in_progress());
+    assert!(!served.operations.in_progress());
     let request = v1::ShutdownRequest {
         drain_seconds: 3601,
         ..Default::default()
@@ -63,14 +63,14 @@ async fn a_machine_that_is_needed_refuses_and_goes_without_a_look_by_force() {
         ..Default::default()
     };
     let id = client.reboot(request).await.unwrap().into_inner().order;
-    let done = || served.control.done.lock().unwrap().clone();
+    let done = || served.control.calls.lock().unwrap().clone();
     wait_while(|| done().is_empty(), "the forced reboot starts").await;
     assert_eq!(done(), [format!("go down {id}")]);
 }
 
 #[tokio::test]
-async fn of_two_orders_to_go_down_the_first_is_carried_out_and_once() {
-    let served = served().await;
+async fn repeated_shutdown_is_idempotent_and_blocks_a_reboot() {
+    let served = start_api().await;
     let mut client = client(&served, "machined:operator").await;
     let down = v1::ShutdownRequest::default;
     let first = client.shutdown(down()).await.unwrap().into_inner();
@@ -80,12 +80,15 @@ async fn of_two_orders_to_go_down_the_first_is_carried_out_and_once() {
         .await
         .unwrap_err();
     assert!(refused.message().starts_with(&first.order), "{refused}");
-    assert_eq!(served.orders.open().unwrap().verb, MachineVerb::Shutdown);
+    assert_eq!(
+        served.operations.open_operation().unwrap().verb,
+        MachineOperationKind::Shutdown
+    );
 }
 
 #[tokio::test]
-async fn a_reset_is_ordered_only_with_a_scope_and_nothing_against_it() {
-    let served = served().await;
+async fn reset_requires_a_scope_and_passing_preflight_checks() {
+    let served = start_api().await;
     let mut client = client(&served, "machined:admin").await;
     let refused = client.reset(v1::ResetRequest::default()).await.unwrap_err();
     assert_eq!(refused.code(), Code::InvalidArgument);
@@ -105,15 +108,15 @@ async fn a_reset_is_ordered_only_with_a_scope_and_nothing_against_it() {
     for (request, refused) in [(dry, 0), (wrong, 1)] {
         let answer = client.reset(request).await.unwrap().into_inner();
         assert_eq!((answer.order.as_str(), answer.refused.len()), ("", refused));
-        assert!(!answer.lost.is_empty() && !served.orders.in_progress());
+        assert!(!answer.lost.is_empty() && !served.operations.in_progress());
     }
     let answer = client.reset(request).await.unwrap().into_inner();
-    assert_eq!(served.orders.open().unwrap().id, answer.order);
+    assert_eq!(served.operations.open_operation().unwrap().id, answer.order);
 }
 
 #[tokio::test]
-async fn the_grace_limit_is_validated_previewed_and_recorded() {
-    let served = served().await;
+async fn max_grace_period_is_validated_previewed_and_recorded() {
+    let served = start_api().await;
     let mut client = client(&served, "machined:operator").await;
     let preview = client
         .preview_drain(v1::PreviewDrainRequest::default())
@@ -125,7 +128,14 @@ async fn the_grace_limit_is_validated_previewed_and_recorded() {
     };
     let refused = client.reboot(request(86_401)).await.unwrap_err();
     assert!(refused.message().contains("max_grace_seconds"), "{refused}");
-    assert!(!served.orders.in_progress());
+    assert!(!served.operations.in_progress());
     client.reboot(request(7200)).await.unwrap();
-    assert_eq!(served.orders.open().unwrap().max_grace_seconds, 7200);
+    assert_eq!(
+        served
+            .operations
+            .open_operation()
+            .unwrap()
+            .max_grace_seconds,
+        7200
+    );
 }

@@ -2,9 +2,9 @@
 
 use aws_lc_rs::signature::{Ed25519KeyPair, KeyPair};
 use data_encoding::BASE64;
-use machine_node::upgrade::release::System;
-use machine_node::upgrade::trial::{Outcome, Record};
-use machine_plan::trial::Works;
+use machine_node::upgrade::release::InstalledVersions;
+use machine_node::upgrade::trial::{TrialOutcome, TrialRecord};
+use machine_plan::trial::HealthSnapshot;
 use machined_proto::v1::prepare_upgrade_request::Part;
 
 use super::*;
@@ -13,8 +13,8 @@ const USR: &[u8] = b"a system";
 const IMAGE: &[u8] = b"a kernel image";
 
 /// Returns the first message of a release upload. `key` signs both the manifest and the key list.
-fn wish(key: &Ed25519KeyPair, version: &str) -> v1::UpgradeWish {
-    let pem = public(key);
+fn signed_header(key: &Ed25519KeyPair, version: &str) -> v1::UpgradeWish {
+    let pem = public_key_pem(key);
     let manifest = machine_node::testing::manifest(version, USR, IMAGE);
     v1::UpgradeWish {
         manifest_signatures: key.sign(&manifest).as_ref().to_vec(),
@@ -25,7 +25,7 @@ fn wish(key: &Ed25519KeyPair, version: &str) -> v1::UpgradeWish {
     }
 }
 
-fn public(key: &Ed25519KeyPair) -> String {
+fn public_key_pem(key: &Ed25519KeyPair) -> String {
     let head = [
         0x30, 0x2a, 0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0x70, 0x03, 0x21, 0x00,
     ];
@@ -38,22 +38,22 @@ fn public(key: &Ed25519KeyPair) -> String {
 
 /// Starts the API of a machine that runs version 1.1.0, has enough free space and trusts `key` as a
 /// root key.
-async fn machine(key: &Ed25519KeyPair) -> (Served, tempfile::TempDir) {
-    let (served, folder) = (served().await, tempfile::tempdir().unwrap());
+async fn machine(key: &Ed25519KeyPair) -> (TestApiServer, tempfile::TempDir) {
+    let (served, folder) = (start_api().await, tempfile::tempdir().unwrap());
     let roots = folder.path().join("roots.pem");
-    machine_node::durable::replace(&roots, public(key).as_bytes(), 0o600).unwrap();
-    *served.control.system.lock().unwrap() = System {
+    machine_node::durable::replace(&roots, public_key_pem(key).as_bytes(), 0o600).unwrap();
+    *served.control.system.lock().unwrap() = InstalledVersions {
         running: "1.1.0".parse().unwrap(),
-        own_disk: true,
-        free: 1 << 40,
-        folder: folder.path().join("release"),
-        roots,
-        ..System::default()
+        boots_from_disk: true,
+        free_bytes: 1 << 40,
+        staging_dir: folder.path().join("release"),
+        roots_path: roots,
+        ..InstalledVersions::default()
     };
     (served, folder)
 }
 
-async fn prepared(
+async fn upload_release(
     client: &mut MachineClient,
     parts: Vec<Part>,
 ) -> Result<Vec<v1::PrepareUpgradeResponse>, tonic::Status> {
@@ -61,31 +61,36 @@ async fn prepared(
         .into_iter()
         .map(|part| v1::PrepareUpgradeRequest { part: Some(part) });
     let parts: Vec<_> = parts.collect();
-    let mut answers = client
+    let mut responses = client
         .prepare_upgrade(tokio_stream::iter(parts))
         .await?
         .into_inner();
     let mut all = Vec::new();
-    while let Some(answer) = answers.message().await? {
-        all.push(answer);
+    while let Some(response) = responses.message().await? {
+        all.push(response);
     }
     Ok(all)
 }
 
 #[tokio::test]
-async fn a_release_is_received_written_and_started_by_an_admin() {
+async fn admin_can_upload_stage_and_boot_a_release() {
     let key = Ed25519KeyPair::from_seed_unchecked(&[7; 32]).unwrap();
     let (served, folder) = machine(&key).await;
     let mut client = client(&served, "machined:admin").await;
-    let wish = wish(&key, "1.2.0");
-    let parts = || vec![Part::Wish(wish.clone()), Part::Blob([USR, IMAGE].concat())];
-    let answers = prepared(&mut client, parts()).await.unwrap();
-    assert_eq!(answers.last().unwrap().percent, 100);
-    let kept = std::fs::read(folder.path().join("release/kernel.efi")).unwrap();
-    assert_eq!(kept, IMAGE);
+    let header = signed_header(&key, "1.2.0");
+    let parts = || {
+        vec![
+            Part::Wish(header.clone()),
+            Part::Blob([USR, IMAGE].concat()),
+        ]
+    };
+    let responses = upload_release(&mut client, parts()).await.unwrap();
+    assert_eq!(responses.last().unwrap().percent, 100);
+    let stored = std::fs::read(folder.path().join("release/kernel.efi")).unwrap();
+    assert_eq!(stored, IMAGE);
     assert_eq!(served.audit().last().unwrap()["method"], "PrepareUpgrade");
 
-    served.control.system.lock().unwrap().other = Some("1.2.0".parse().unwrap());
+    served.control.system.lock().unwrap().inactive = Some("1.2.0".parse().unwrap());
     let request = |version: &str| v1::UpgradeRequest {
         version: version.to_owned(),
         force: true,
@@ -94,72 +99,92 @@ async fn a_release_is_received_written_and_started_by_an_admin() {
     };
     let refused = client.upgrade(request("1.3.0")).await.unwrap_err();
     assert!(
-        refused.message().contains("runs 1.1.0, and its inactive slot holds 1.2.0"),
+        refused
+            .message()
+            .contains("runs 1.1.0, and its inactive slot holds 1.2.0"),
         "{refused}"
     );
     client.upgrade(request("1.2.0")).await.unwrap();
-    assert_eq!(served.control.done.lock().unwrap()[0], "write the release");
-    assert!(served.orders.open().unwrap().strict_drain);
-    let verb = served.orders.open().unwrap().verb;
-    assert!(matches!(verb, MachineVerb::Upgrade { version, .. } if version.to_string() == "1.2.0"));
-    let answers = prepared(&mut client, parts()).await.unwrap();
+    assert_eq!(served.control.calls.lock().unwrap()[0], "write the release");
+    assert!(served.operations.open_operation().unwrap().strict_drain);
+    let verb = served.operations.open_operation().unwrap().verb;
     assert!(
-        answers[0].refused[0].contains("is in progress: wait for it to finish"),
-        "{answers:?}"
+        matches!(verb, MachineOperationKind::Upgrade { version, .. } if version.to_string() == "1.2.0")
+    );
+    let responses = upload_release(&mut client, parts()).await.unwrap();
+    assert!(
+        responses[0].refused[0].contains("is in progress: wait for it to finish"),
+        "{responses:?}"
     );
 }
 
 #[tokio::test]
-async fn what_speaks_against_a_release_is_told_and_nothing_is_kept() {
+async fn rejected_release_is_reported_with_reasons_and_not_stored() {
     let key = Ed25519KeyPair::from_seed_unchecked(&[7; 32]).unwrap();
     let (served, folder) = machine(&key).await;
     let mut client = client(&served, "machined:admin").await;
     let blob = || Part::Blob([USR, IMAGE].concat());
 
     let stranger = Ed25519KeyPair::from_seed_unchecked(&[8; 32]).unwrap();
-    let parts = vec![Part::Wish(wish(&stranger, "1.2.0")), blob()];
-    let refused = prepared(&mut client, parts).await.unwrap_err();
-    assert!(refused.message().contains("not signed by a root key"), "{refused}");
+    let parts = vec![Part::Wish(signed_header(&stranger, "1.2.0")), blob()];
+    let refused = upload_release(&mut client, parts).await.unwrap_err();
+    assert!(
+        refused.message().contains("not signed by a root key"),
+        "{refused}"
+    );
     served.control.system.lock().unwrap().min_keys_serial = 2;
-    let parts = vec![Part::Wish(wish(&key, "1.2.0")), blob()];
-    let refused = prepared(&mut client, parts).await.unwrap_err();
+    let parts = vec![Part::Wish(signed_header(&key, "1.2.0")), blob()];
+    let refused = upload_release(&mut client, parts).await.unwrap_err();
     assert!(refused.message().contains("was revoked"), "{refused}");
     served.control.system.lock().unwrap().min_keys_serial = 0;
 
     {
         let mut system = served.control.system.lock().unwrap();
-        (system.free, system.own_disk) = (0, false);
+        (system.free_bytes, system.boots_from_disk) = (0, false);
     }
-    let parts = vec![Part::Wish(wish(&key, "1.1.0")), blob()];
-    let answers = prepared(&mut client, parts).await.unwrap();
-    let [only] = answers.as_slice() else {
-        panic!("{answers:?}")
+    let parts = vec![Part::Wish(signed_header(&key, "1.1.0")), blob()];
+    let responses = upload_release(&mut client, parts).await.unwrap();
+    let [only] = responses.as_slice() else {
+        panic!("{responses:?}")
     };
     let logged = served.audit().last().unwrap().to_string();
-    assert!(logged.contains("boots its kernel from a hypervisor"), "{logged}");
-    for why in ["boots its kernel from a hypervisor", "already runs version", "MB are free"] {
+    assert!(
+        logged.contains("boots its kernel from a hypervisor"),
+        "{logged}"
+    );
+    for why in [
+        "boots its kernel from a hypervisor",
+        "already runs version",
+        "MB are free",
+    ] {
         assert!(only.refused.iter().any(|one| one.contains(why)), "{only:?}");
     }
 
     {
         let mut system = served.control.system.lock().unwrap();
-        (system.free, system.own_disk) = (1 << 40, true);
+        (system.free_bytes, system.boots_from_disk) = (1 << 40, true);
     }
-    let parts = vec![Part::Wish(wish(&key, "1.2.0")), Part::Blob(USR.to_vec())];
-    let refused = prepared(&mut client, parts).await.unwrap_err();
-    assert!(refused.message().contains("upload ended early"), "{refused}");
+    let parts = vec![
+        Part::Wish(signed_header(&key, "1.2.0")),
+        Part::Blob(USR.to_vec()),
+    ];
+    let refused = upload_release(&mut client, parts).await.unwrap_err();
+    assert!(
+        refused.message().contains("upload ended early"),
+        "{refused}"
+    );
     assert!(!folder.path().join("release/received.json").exists());
-    assert!(served.control.done.lock().unwrap().is_empty());
+    assert!(served.control.calls.lock().unwrap().is_empty());
 }
 
 #[tokio::test]
-async fn a_config_says_whose_releases_count_too() {
+async fn release_signed_by_a_key_from_the_config_is_accepted() {
     let key = Ed25519KeyPair::from_seed_unchecked(&[7; 32]).unwrap();
     let (served, folder) = machine(&key).await;
     let mut client = client(&served, "machined:admin").await;
     let company = Ed25519KeyPair::from_seed_unchecked(&[8; 32]).unwrap();
     // The keys have no trailing newline, as with YAML's `|-` block style.
-    let keys = [&key, &company].map(|key| public(key).trim_end().to_owned());
+    let keys = [&key, &company].map(|key| public_key_pem(key).trim_end().to_owned());
     let keys = serde_json::to_string(&keys).unwrap();
     let document = cluster().control_plane.replacen(
         "machine:\n",
@@ -172,16 +197,16 @@ async fn a_config_says_whose_releases_count_too() {
     };
     client.apply_config(request).await.unwrap();
     let parts = vec![
-        Part::Wish(wish(&company, "1.2.0")),
+        Part::Wish(signed_header(&company, "1.2.0")),
         Part::Blob([USR, IMAGE].concat()),
     ];
-    let answers = prepared(&mut client, parts).await.unwrap();
-    assert_eq!(answers.last().unwrap().percent, 100);
+    let responses = upload_release(&mut client, parts).await.unwrap();
+    assert_eq!(responses.last().unwrap().percent, 100);
     assert!(folder.path().join("release/received.json").exists());
 }
 
 #[tokio::test]
-async fn a_rollback_is_refused_for_a_staged_version_a_refused_config_and_the_floor() {
+async fn rollback_rejects_staged_only_too_old_or_config_incompatible_versions() {
     let key = Ed25519KeyPair::from_seed_unchecked(&[7; 32]).unwrap();
     let (served, _folder) = machine(&key).await;
     let client = client(&served, "machined:admin").await;
@@ -202,15 +227,17 @@ async fn a_rollback_is_refused_for_a_staged_version_a_refused_config_and_the_flo
             check.contains(reason) && status.message().contains(reason),
             "{check} {status}"
         );
-        assert!(!served.orders.in_progress());
+        assert!(!served.operations.in_progress());
     };
-    let change = |change: &dyn Fn(&mut System)| change(&mut served.control.system.lock().unwrap());
+    let change = |change: &dyn Fn(&mut InstalledVersions)| {
+        change(&mut served.control.system.lock().unwrap())
+    };
 
-    change(&|system| (system.other, system.last_staged) = (version("1.0.0"), version("1.0.0")));
+    change(&|system| (system.inactive, system.last_staged) = (version("1.0.0"), version("1.0.0")));
     refused("only staged").await;
-    change(&|system| (system.last_staged, system.floor) = (version("1.1.0"), system.running));
+    change(&|system| (system.last_staged, system.min_version) = (version("1.1.0"), system.running));
     refused("the minimum allowed version is 1.1.0").await;
-    change(&|system| system.floor = Default::default());
+    change(&|system| system.min_version = Default::default());
     *served.control.config_problems.lock().unwrap() =
         vec!["machine.colour: unknown field".to_owned()];
     refused("machine.colour").await;
@@ -220,20 +247,20 @@ async fn a_rollback_is_refused_for_a_staged_version_a_refused_config_and_the_flo
     // memory.
     for (healthy, warns) in [(None, true), (Some(Default::default()), false)] {
         change(&|system| {
-            let kept = Outcome {
+            let stored = TrialOutcome {
                 kept: true,
                 why: String::new(),
                 at_ms: 0,
             };
-            system.trial = Some(Record {
+            system.trial = Some(TrialRecord {
                 from: "1.0.0".parse().unwrap(),
                 to: Some(system.running),
-                before: Works {
+                before: HealthSnapshot {
                     healthy: healthy.clone(),
-                    ..Works::default()
+                    ..HealthSnapshot::default()
                 },
-                outcome: Some(kept),
-                ..Record::default()
+                outcome: Some(stored),
+                ..TrialRecord::default()
             });
         });
         let check = client
@@ -244,5 +271,5 @@ async fn a_rollback_is_refused_for_a_staged_version_a_refused_config_and_the_flo
         assert_eq!(warnings.contains("keeps /opt"), warns, "{warnings}");
     }
     client.clone().upgrade(rollback.clone()).await.unwrap();
-    assert!(served.orders.in_progress());
+    assert!(served.operations.in_progress());
 }

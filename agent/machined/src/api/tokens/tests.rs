@@ -2,7 +2,7 @@ use machine_node::testing::cluster::cluster;
 
 use super::*;
 
-fn bundle() -> Bundle {
+fn bundle() -> ConfigBundle {
     machine_config::read(cluster().control_plane.as_bytes()).unwrap()
 }
 
@@ -11,9 +11,13 @@ fn request() -> v1::CreateTokenRequest {
 }
 
 #[test]
-fn a_token_ends_after_a_day_unless_told() {
+fn token_expires_after_a_day_by_default() {
     let now = UNIX_EPOCH + Duration::from_secs(1_800_000_000);
-    let expires = |request| asked(&bundle(), request, now).unwrap().expires();
+    let expires = |request| {
+        token_from_request(&bundle(), request, now)
+            .unwrap()
+            .expires()
+    };
     let after = |seconds| Some(now + Duration::from_secs(seconds));
     assert_eq!(expires(request()), after(86_400));
     let short = v1::CreateTokenRequest {
@@ -30,20 +34,20 @@ fn a_token_ends_after_a_day_unless_told() {
         never_expires: true,
         ..short
     };
-    assert!(asked(&bundle(), both, now).is_err());
+    assert!(token_from_request(&bundle(), both, now).is_err());
 }
 
 #[test]
-fn no_two_tokens_are_alike() {
+fn generated_tokens_are_unique() {
     let now = SystemTime::now();
-    let token = || asked(&bundle(), request(), now).unwrap();
+    let token = || token_from_request(&bundle(), request(), now).unwrap();
     assert_ne!(token().token(), token().token());
 }
 
 #[test]
-fn the_hash_is_of_the_key_that_the_api_server_is_vouched_for_by() {
+fn ca_hashes_cover_the_public_key_of_each_kubernetes_ca() {
     let bundle = bundle();
-    let authority = &bundle
+    let ca = &bundle
         .secrets
         .as_ref()
         .unwrap()
@@ -51,23 +55,25 @@ fn the_hash_is_of_the_key_that_the_api_server_is_vouched_for_by() {
         .as_ref()
         .unwrap()
         .certificate;
-    let hash = machine_pki::inspect(authority).unwrap().spki_sha256;
+    let hash = machine_pki::inspect_certificate(ca).unwrap().spki_sha256;
     assert_eq!(ca_hashes(&bundle).unwrap(), [format!("sha256:{hash}")]);
     // During a CA rotation, there are two CA certificates.
     let mut both = bundle.clone();
     let secrets = both.secrets.as_mut().unwrap();
-    let etcds = secrets.etcd_ca.as_ref().unwrap().certificate.clone();
-    let authority = secrets.kubernetes_ca.as_mut().unwrap();
-    authority.certificate.push_str(&etcds);
+    let etcd_ca_pem = secrets.etcd_ca.as_ref().unwrap().certificate.clone();
+    let ca = secrets.kubernetes_ca.as_mut().unwrap();
+    ca.certificate.push_str(&etcd_ca_pem);
     assert_eq!(ca_hashes(&both).unwrap().len(), 2);
 }
 
 #[test]
-fn a_worker_has_no_tokens() {
+fn worker_refuses_to_create_tokens() {
     let worker = machine_config::read(cluster().worker.as_bytes()).unwrap();
-    let refused = asked(&worker, request(), SystemTime::now()).unwrap_err();
+    let refused = token_from_request(&worker, request(), SystemTime::now()).unwrap_err();
     assert!(
-        refused.message().contains("send the request to a control plane"),
+        refused
+            .message()
+            .contains("send the request to a control plane"),
         "{refused}"
     );
 }

@@ -1,26 +1,27 @@
 //! Reports failed backups and uploads.
 
-use machine_plan::backup::{BackupsSeen, Failure, RunEnd};
+use machine_plan::backup::{BackupFailure, BackupRunResult, ObservedBackups};
 
-use crate::conditions::{Condition, Kind};
+use crate::conditions::{Condition, ConditionKind};
 
 /// Returns the conditions for failed backups and uploads. A backup failure clears when any machine
 /// has taken a later verified backup.
-pub fn conditions(seen: &BackupsSeen) -> Vec<Condition> {
-    let last = seen
+pub fn backup_conditions(observed: &ObservedBackups) -> Vec<Condition> {
+    let last = observed
         .record
         .seen()
-        .and_then(|seen| seen.record.last.as_ref());
-    let later = |end: &&RunEnd| last.is_none_or(|last| last.taken <= end.at);
-    let taking = seen.taking.end.iter().filter(later);
+        .and_then(|observed| observed.record.last.as_ref());
+    let is_current = |end: &&BackupRunResult| last.is_none_or(|last| last.taken <= end.at);
+    let taking = observed.backup_runs.end.iter().filter(is_current);
     let taking = taking.flat_map(|end| &end.failed).map(|one| ("etcd", one));
-    let sending = seen.sending.end.iter();
+    let sending = observed.upload_runs.end.iter();
     let sending = sending.flat_map(|end| end.unsent.iter().chain(&end.unpruned));
-    let wrong = |(object, failure): (&str, &Failure)| {
-        Condition::new(Kind::BackupFailed, object, &failure.why).next(&failure.next)
+    let to_condition = |(object, failure): (&str, &BackupFailure)| {
+        Condition::new(ConditionKind::BackupFailed, object, &failure.why)
+            .with_next_step(&failure.next)
     };
     taking
         .chain(sending.map(|one| ("storage", one)))
-        .map(wrong)
+        .map(to_condition)
         .collect()
 }

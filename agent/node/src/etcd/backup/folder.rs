@@ -6,30 +6,30 @@ use std::io::{Error, ErrorKind};
 use std::path::PathBuf;
 
 use futures_util::StreamExt;
-use machine_plan::backup::is_name;
+use machine_plan::backup::is_backup_name;
 use serde::{Deserialize, Serialize};
 use tokio::io::AsyncReadExt;
 
 use crate::durable;
-use crate::etcd::Snapshot;
+use crate::etcd::SnapshotStream;
 use crate::paths;
 
 /// The file extension of a complete snapshot.
-const DATA: &str = "db";
-const FACTS: &str = "json";
-const PART: &str = "part";
-const SCRATCH: &str = "proof";
+const SNAPSHOT_EXTENSION: &str = "db";
+const METADATA_EXTENSION: &str = "json";
+const PARTIAL_EXTENSION: &str = "part";
+const SCRATCH_DIR_NAME: &str = "proof";
 
 /// The size in bytes of the chunks in which a backup is streamed.
-const PIECE: usize = 256 << 10;
+const CHUNK_SIZE: usize = 256 << 10;
 
 /// The directory that holds this machine's etcd backups.
 #[derive(Debug, Clone)]
-pub struct Folder(PathBuf);
+pub struct BackupDirectory(PathBuf);
 
 /// The metadata file of a stored etcd backup. Only verified backups have one.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Kept {
+pub struct BackupMetadata {
     /// The format version of this file. See [`Self::VERSION`].
     pub version: u32,
     /// The backup's name, which is also the stem of its file names.
@@ -53,71 +53,73 @@ pub struct Kept {
     pub sent: Option<i64>,
 }
 
-impl Kept {
+impl BackupMetadata {
     /// The current format version of the metadata file.
     pub const VERSION: u32 = 1;
 }
 
-impl Default for Folder {
+impl Default for BackupDirectory {
     fn default() -> Self {
-        Self::at(paths::BACKUPS)
+        Self::at(paths::BACKUPS_DIR)
     }
 }
 
-impl fmt::Display for Folder {
+impl fmt::Display for BackupDirectory {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}", self.0.display())
     }
 }
 
-impl Folder {
+impl BackupDirectory {
     /// Uses the directory at the given path instead of the default location.
     pub fn at(folder: impl Into<PathBuf>) -> Self {
         Self(folder.into())
     }
 
     /// Returns the path to which a snapshot is written until it has been verified.
-    pub fn part(&self, name: &str) -> PathBuf {
-        self.0.join(format!("{name}.{PART}"))
+    pub fn partial_path(&self, name: &str) -> PathBuf {
+        self.0.join(format!("{name}.{PARTIAL_EXTENSION}"))
     }
 
     /// Returns the directory for test restores, which run one at a time. Its name omits the machine
     /// name because it contains Unix sockets, whose paths are limited to 107 bytes.
-    pub fn scratch(&self) -> PathBuf {
-        self.0.join(SCRATCH)
+    pub fn scratch_dir(&self) -> PathBuf {
+        self.0.join(SCRATCH_DIR_NAME)
     }
 
     /// Returns the path of the named backup's snapshot file.
-    pub fn data(&self, name: &str) -> PathBuf {
-        self.0.join(format!("{name}.{DATA}"))
+    pub fn snapshot_path(&self, name: &str) -> PathBuf {
+        self.0.join(format!("{name}.{SNAPSHOT_EXTENSION}"))
     }
 
-    fn facts(&self, name: &str) -> PathBuf {
-        self.0.join(format!("{name}.{FACTS}"))
+    fn metadata_path(&self, name: &str) -> PathBuf {
+        self.0.join(format!("{name}.{METADATA_EXTENSION}"))
     }
 
     /// Creates the backup directory if it does not exist.
-    pub fn make(&self) -> std::io::Result<()> {
+    pub fn create_if_missing(&self) -> std::io::Result<()> {
         if self.0.is_dir() {
             return Ok(());
         }
-        if let Some(above) = self.0.parent() {
-            durable::make_directories(above)?;
+        if let Some(parent) = self.0.parent() {
+            durable::make_directories(parent)?;
         }
         durable::make_directory(&self.0, 0o700)
     }
 
     /// Removes the files that an interrupted run left behind.
-    pub fn tidy(&self) -> std::io::Result<()> {
-        if self.scratch().exists() {
-            durable::remove_all(&self.scratch())?;
+    pub fn remove_incomplete(&self) -> std::io::Result<()> {
+        if self.scratch_dir().exists() {
+            durable::remove_all(&self.scratch_dir())?;
         }
         for entry in std::fs::read_dir(&self.0)? {
             let path = entry?.path();
-            let ending = path.extension().unwrap_or_default().to_string_lossy();
+            let extension = path.extension().unwrap_or_default().to_string_lossy();
             let name = path.file_stem().unwrap_or_default().to_string_lossy();
-            let pair = self.data(&name).exists() && self.facts(&name).exists();
-            if !is_name(&name) || (matches!(&*ending, DATA | FACTS) && pair) {
+            let pair = self.snapshot_path(&name).exists() && self.metadata_path(&name).exists();
+            if !is_backup_name(&name)
+                || (matches!(&*extension, SNAPSHOT_EXTENSION | METADATA_EXTENSION) && pair)
+            {
                 continue;
             }
             durable::remove(&path)?;
@@ -126,43 +128,46 @@ impl Folder {
     }
 
     /// Removes the named backup's partial snapshot, if any, and the test restore directory.
-    pub fn forget(&self, name: &str) {
+    pub fn remove_temporary_files(&self, name: &str) {
         // The next run removes anything that cannot be removed now.
-        let _ = durable::remove_all(&self.scratch());
-        let _ = durable::remove(&self.part(name));
+        let _ = durable::remove_all(&self.scratch_dir());
+        let _ = durable::remove(&self.partial_path(name));
     }
 
     /// Turns a verified partial snapshot into a backup. The metadata is written last, because a
     /// snapshot without metadata does not count as a backup.
-    pub fn keep(&self, kept: &Kept) -> std::io::Result<()> {
-        durable::rename(&self.part(&kept.name), &self.data(&kept.name))?;
+    pub fn commit(&self, metadata: &BackupMetadata) -> std::io::Result<()> {
+        durable::rename(
+            &self.partial_path(&metadata.name),
+            &self.snapshot_path(&metadata.name),
+        )?;
         durable::sync(&self.0)?;
-        self.note(kept)
+        self.write_metadata(metadata)
     }
 
     /// Writes a backup's metadata file atomically.
-    pub fn note(&self, kept: &Kept) -> std::io::Result<()> {
-        let text = serde_json::to_vec(kept)?;
-        durable::replace(&self.facts(&kept.name), &text, 0o600)
+    pub fn write_metadata(&self, metadata: &BackupMetadata) -> std::io::Result<()> {
+        let text = serde_json::to_vec(metadata)?;
+        durable::replace(&self.metadata_path(&metadata.name), &text, 0o600)
     }
 
     /// Removes a backup. The metadata is removed first, so a listed backup always has its snapshot.
     pub fn remove(&self, name: &str) -> std::io::Result<()> {
-        durable::remove(&self.facts(name))?;
+        durable::remove(&self.metadata_path(name))?;
         durable::sync(&self.0)?;
-        durable::remove(&self.data(name))
+        durable::remove(&self.snapshot_path(name))
     }
 
     /// Streams the named backup in chunks, each with the number of bytes that remain. Returns
     /// `None` if there is no such backup.
-    pub async fn read(&self, name: &str) -> std::io::Result<Option<Snapshot>> {
-        if !is_name(name) || !self.facts(name).exists() {
+    pub async fn read(&self, name: &str) -> std::io::Result<Option<SnapshotStream>> {
+        if !is_backup_name(name) || !self.metadata_path(name).exists() {
             return Ok(None);
         }
-        let file = tokio::fs::File::open(self.data(name)).await?;
+        let file = tokio::fs::File::open(self.snapshot_path(name)).await?;
         let left = file.metadata().await?.len();
         let parts = futures_util::stream::try_unfold((file, left), async |(mut file, left)| {
-            let mut part = vec![0; PIECE];
+            let mut part = vec![0; CHUNK_SIZE];
             let read = file.read(&mut part).await.map_err(|e| e.to_string())?;
             part.truncate(read);
             let left = left.saturating_sub(read as u64);
@@ -172,7 +177,7 @@ impl Folder {
     }
 
     /// Lists all complete backups, newest first.
-    pub fn list(&self) -> std::io::Result<Vec<Kept>> {
+    pub fn list(&self) -> std::io::Result<Vec<BackupMetadata>> {
         let entries = match std::fs::read_dir(&self.0) {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
             entries => entries?,
@@ -180,29 +185,35 @@ impl Folder {
         let mut all = Vec::new();
         for entry in entries {
             let path = entry?.path();
-            if path.extension().is_some_and(|ending| ending == FACTS)
-                && let Some(kept) = read(&path)?
-                && self.data(&kept.name).exists()
+            if path
+                .extension()
+                .is_some_and(|extension| extension == METADATA_EXTENSION)
+                && let Some(metadata) = read_metadata(&path)?
+                && self.snapshot_path(&metadata.name).exists()
             {
-                all.push(kept);
+                all.push(metadata);
             }
         }
-        all.sort_by(|one: &Kept, other| other.name.cmp(&one.name));
+        all.sort_by(|a: &BackupMetadata, b| b.name.cmp(&a.name));
         Ok(all)
     }
 }
 
 /// Reads a metadata file. Returns `None` if it has another format version, such as one from a newer
 /// agent.
-fn read(path: &std::path::Path) -> std::io::Result<Option<Kept>> {
+fn read_metadata(path: &std::path::Path) -> std::io::Result<Option<BackupMetadata>> {
     let text = match std::fs::read(path) {
         // The backup was removed after the directory was listed.
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
         text => text?,
     };
-    let kept: Result<Kept, _> = serde_json::from_slice(&text);
-    match kept {
-        Ok(kept) if kept.version == Kept::VERSION && is_name(&kept.name) => Ok(Some(kept)),
+    let metadata: Result<BackupMetadata, _> = serde_json::from_slice(&text);
+    match metadata {
+        Ok(metadata)
+            if metadata.version == BackupMetadata::VERSION && is_backup_name(&metadata.name) =>
+        {
+            Ok(Some(metadata))
+        }
         Ok(_) => Ok(None),
         Err(error) => Err(Error::other(format!("{}: {error}", path.display()))),
     }

@@ -7,34 +7,34 @@ use std::path::{Path, PathBuf};
 use anyhow::Context;
 use machine_config::{BackupStore, ClusterSecrets, MachineConfig};
 use machine_pki::Secret;
-use machine_plan::backup::{BackupRun, RunEnd, Runs, Store};
+use machine_plan::backup::{BackupRun, BackupRunResult, RunHistory, S3Target};
 use machine_plan::membership::MemberId;
 use serde::{Deserialize, Serialize};
 
 use crate::durable;
-use crate::paths::NOTES;
+use crate::paths::NOTES_DIR;
 use crate::time::now_ms;
 
 /// A helper process that reads a job file, does the job, writes a result file and exits.
-pub struct Work {
+pub struct HelperProcess {
     /// The systemd unit that runs the process.
     pub unit: &'static str,
     /// The name of the file in which the agent describes the job.
-    pub job: &'static str,
+    pub job_file: &'static str,
     /// The name of the file to which the process writes the result.
-    pub end: &'static str,
+    pub result_file: &'static str,
 }
 
 /// The API server's default prefix for etcd keys (`--etcd-prefix`).
-const PREFIX: &str = "/registry";
+const DEFAULT_ETCD_PREFIX: &str = "/registry";
 
 /// How many backups are kept if the config has no backup settings. A rollout across two Kubernetes
 /// minor versions and one etcd minor version takes this many.
-const KEPT: usize = 3;
+const DEFAULT_BACKUPS_KEPT: usize = 3;
 
 /// The parameters of one backup or upload run, as stored in the job file.
 #[derive(Debug, Serialize, Deserialize)]
-pub struct Job {
+pub struct BackupJob {
     /// When the job was created, in seconds since boot.
     pub began: u64,
     /// The ID of this machine's etcd member.
@@ -54,14 +54,14 @@ pub struct Job {
     /// contains it.
     pub first_key: String,
     /// The S3 bucket and credentials for uploads, if configured.
-    pub store: Option<Store>,
+    pub store: Option<S3Target>,
     /// The directory of the `etcd` and `etcdutl` binaries, if the member runs an older version than
     /// the image's newest.
     #[serde(default)]
     pub programs: Option<String>,
 }
 
-impl Job {
+impl BackupJob {
     /// Builds a job from the config's backup settings. Without such settings, a few backups are
     /// kept locally. `proxy` returns the proxy to use for a given host.
     pub fn new(
@@ -69,18 +69,18 @@ impl Job {
         secrets: Option<&ClusterSecrets>,
         member: MemberId,
         address: IpAddr,
-        over: Option<i64>,
+        expected_revision: Option<i64>,
         proxy: impl Fn(&str) -> Option<Secret>,
     ) -> Self {
-        let wish = config.etcd_backup();
+        let settings = config.etcd_backup();
         let mut args = config.api_server().extra_args.iter().rev();
         let prefix = args.find(|arg| arg.name == "etcd-prefix");
-        let prefix = prefix.map_or(PREFIX, |arg| arg.value.trim_end_matches('/'));
+        let prefix = prefix.map_or(DEFAULT_ETCD_PREFIX, |arg| arg.value.trim_end_matches('/'));
         let user = secrets.and_then(|secrets| secrets.backup_store.as_ref());
         let cluster = format!("{}-{}", config.cluster_name(), config.cluster_id());
         let store = |store: &BackupStore| {
             let user = user?;
-            Some(Store {
+            Some(S3Target {
                 place: BackupStore {
                     prefix: format!("{}{cluster}/", store.prefix),
                     ..store.clone()
@@ -97,32 +97,38 @@ impl Job {
             machine: config.hostname().to_string(),
             address,
             peer_url: machine_plan::render::etcd_peer_url(address),
-            over,
-            keep: wish.map_or(KEPT, |wish| wish.keep),
+            over: expected_revision,
+            keep: settings.map_or(DEFAULT_BACKUPS_KEPT, |settings| settings.keep),
             first_key: format!("/{}/namespaces/kube-system", prefix.trim_start_matches('/')),
-            store: wish.and_then(|wish| wish.store.as_ref()).and_then(store),
-            programs: machine_plan::render::older_etcd(config),
+            store: settings
+                .and_then(|settings| settings.store.as_ref())
+                .and_then(store),
+            programs: machine_plan::render::older_etcd_dir(config),
         }
     }
 
     /// Serializes the job for the job file. The result is a secret because it contains the S3
     /// credentials.
-    pub fn written(&self) -> anyhow::Result<Secret> {
+    pub fn to_json(&self) -> anyhow::Result<Secret> {
         Ok(Secret::new(serde_json::to_string(self)?))
     }
 }
 
-impl Work {
+impl HelperProcess {
     /// Returns the path of the job file.
-    pub fn path(&self) -> PathBuf {
-        Path::new(NOTES).join(self.job)
+    pub fn job_path(&self) -> PathBuf {
+        Path::new(NOTES_DIR).join(self.job_file)
     }
 
     /// Reads the job file, runs `work` on the job, and writes the result file.
-    pub async fn run(&self, work: impl AsyncFnOnce(&Job) -> RunEnd) -> anyhow::Result<()> {
-        let path = self.path();
-        let text = std::fs::read(&path).with_context(|| format!("cannot read {}", path.display()))?;
-        let job: Job = serde_json::from_slice(&text)
+    pub async fn run(
+        &self,
+        work: impl AsyncFnOnce(&BackupJob) -> BackupRunResult,
+    ) -> anyhow::Result<()> {
+        let path = self.job_path();
+        let text =
+            std::fs::read(&path).with_context(|| format!("cannot read {}", path.display()))?;
+        let job: BackupJob = serde_json::from_slice(&text)
             .with_context(|| format!("cannot parse {}", path.display()))?;
         let mut end = work(&job).await;
         end.at = now_ms() / 1000;
@@ -134,29 +140,29 @@ impl Work {
             began: job.began,
             ended: Some(end),
         };
-        let path = Path::new(NOTES).join(self.end);
+        let path = Path::new(NOTES_DIR).join(self.result_file);
         durable::replace(&path, &serde_json::to_vec(&run)?, 0o600)
             .with_context(|| format!("cannot write {}", path.display()))
     }
 
     /// Returns the latest run of this boot and the latest result. While a run is in progress, the
     /// result is that of the previous run.
-    pub fn runs(&self) -> Runs {
-        self.runs_in(Path::new(NOTES))
+    pub fn read_runs(&self) -> RunHistory {
+        self.read_runs_in(Path::new(NOTES_DIR))
     }
 
-    pub(super) fn runs_in(&self, folder: &Path) -> Runs {
+    pub(super) fn read_runs_in(&self, folder: &Path) -> RunHistory {
         #[derive(Deserialize)]
-        struct Began {
+        struct JobStart {
             began: u64,
         }
-        let job = std::fs::read(folder.join(self.job)).ok();
-        let began = job.and_then(|job| serde_json::from_slice::<Began>(&job).ok());
-        let end = std::fs::read(folder.join(self.end)).ok();
+        let job = std::fs::read(folder.join(self.job_file)).ok();
+        let began = job.and_then(|job| serde_json::from_slice::<JobStart>(&job).ok());
+        let end = std::fs::read(folder.join(self.result_file)).ok();
         let ended = end.and_then(|end| serde_json::from_slice::<BackupRun>(&end).ok());
-        Runs {
+        RunHistory {
             end: ended.as_ref().and_then(|run| run.ended.clone()),
-            last: began.map(|Began { began }| {
+            last: began.map(|JobStart { began }| {
                 let ended = ended.filter(|run| run.began == began);
                 ended.unwrap_or(BackupRun { began, ended: None })
             }),

@@ -5,19 +5,19 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use etcd_client::{Compare, CompareOp, KeyValue, Txn, TxnOp};
-use machine_plan::backup::{BackupRecord, LastBackup, RecordSeen, Taking};
+use machine_plan::backup::{BackupInProgress, BackupRecord, LastBackup, ObservedBackupRecord};
 use machine_plan::membership::MemberId;
 use machine_plan::observed::Probe;
 
 use super::EtcdClient;
-use super::link::{Failed, limited, said};
+use super::connection::{RequestError, describe_error, with_timeout};
 
 /// The etcd key of the backup record.
-pub(super) const BACKUP: &str = "/machined/v1/backup";
+pub(super) const BACKUP_RECORD_KEY: &str = "/machined/v1/backup";
 
 /// How many times to try recording a backup's result when other machines change the record
 /// concurrently.
-const TRIES: usize = 5;
+const MAX_UPDATE_ATTEMPTS: usize = 5;
 
 impl EtcdClient {
     /// Records that this machine is taking a backup, if the record is still at `expected_revision`.
@@ -25,14 +25,14 @@ impl EtcdClient {
     /// verified backup, if any.
     pub async fn claim_backup(
         &self,
-        at: &BTreeSet<IpAddr>,
-        taking: Taking,
-        over: i64,
-    ) -> Result<Option<Option<LastBackup>>, Failed> {
-        let voter = self.voter(at).await?;
+        addresses: &BTreeSet<IpAddr>,
+        taking: BackupInProgress,
+        expected_revision: i64,
+    ) -> Result<Option<Option<LastBackup>>, RequestError> {
+        let voter = self.connect_to_voter(addresses).await?;
         let last = match voter.backup {
-            Probe::Seen(seen) if seen.revision == over => seen.record.last,
-            Probe::Absent if over == 0 => None,
+            Probe::Seen(observed) if observed.revision == expected_revision => observed.record.last,
+            Probe::Absent if expected_revision == 0 => None,
             _ => return Ok(None),
         };
         let record = BackupRecord {
@@ -40,22 +40,23 @@ impl EtcdClient {
             last,
             taking: Some(taking),
         };
-        let told = replace(&mut voter.client.clone(), &record, over).await?;
-        Ok(told.then_some(record.last))
+        let swapped =
+            compare_and_swap(&mut voter.client.clone(), &record, expected_revision).await?;
+        Ok(swapped.then_some(record.last))
     }
 
     /// Removes this member's claim from the backup record, and records `last` as the newest backup
     /// if it is set.
     pub async fn finish_backup(
         &self,
-        at: &BTreeSet<IpAddr>,
+        addresses: &BTreeSet<IpAddr>,
         member: MemberId,
         last: Option<LastBackup>,
-    ) -> Result<(), Failed> {
-        for _ in 0..TRIES {
-            let voter = self.voter(at).await?;
-            let (before, over) = match voter.backup {
-                Probe::Seen(seen) => (Some(seen.record), seen.revision),
+    ) -> Result<(), RequestError> {
+        for _ in 0..MAX_UPDATE_ATTEMPTS {
+            let voter = self.connect_to_voter(addresses).await?;
+            let (before, expected_revision) = match voter.backup {
+                Probe::Seen(observed) => (Some(observed.record), observed.revision),
                 Probe::Absent => (None, 0),
                 Probe::Unreadable(why) => return Err(why),
             };
@@ -65,7 +66,7 @@ impl EtcdClient {
                 last: last.clone().or(known),
                 taking: taking.filter(|taking| taking.member != member),
             };
-            if replace(&mut voter.client.clone(), &record, over).await? {
+            if compare_and_swap(&mut voter.client.clone(), &record, expected_revision).await? {
                 return Ok(());
             }
         }
@@ -73,29 +74,38 @@ impl EtcdClient {
     }
 }
 
-async fn replace(
+async fn compare_and_swap(
     client: &mut etcd_client::Client,
     record: &BackupRecord,
-    over: i64,
-) -> Result<bool, Failed> {
+    expected_revision: i64,
+) -> Result<bool, RequestError> {
     let txn = Txn::new()
         // A missing key has revision 0.
-        .when([Compare::mod_revision(BACKUP, CompareOp::Equal, over)])
-        .and_then([TxnOp::put(BACKUP, record.written()?, None)]);
-    let answer = limited(client.txn(txn)).await.map_err(said)?;
-    Ok(answer.succeeded())
+        .when([Compare::mod_revision(
+            BACKUP_RECORD_KEY,
+            CompareOp::Equal,
+            expected_revision,
+        )])
+        .and_then([TxnOp::put(BACKUP_RECORD_KEY, record.to_bytes()?, None)]);
+    let response = with_timeout(client.txn(txn))
+        .await
+        .map_err(describe_error)?;
+    Ok(response.succeeded())
 }
 
 /// Finds and parses the backup record among the given etcd keys.
-pub(super) fn recorded(kept: &[KeyValue]) -> Probe<RecordSeen> {
-    let Some(kept) = kept.iter().find(|kept| kept.key() == BACKUP.as_bytes()) else {
+pub(super) fn parse_backup_record(stored: &[KeyValue]) -> Probe<ObservedBackupRecord> {
+    let Some(stored) = stored
+        .iter()
+        .find(|stored| stored.key() == BACKUP_RECORD_KEY.as_bytes())
+    else {
         return Probe::Absent;
     };
-    match BackupRecord::read(kept.value()) {
-        Ok(record) => Probe::Seen(RecordSeen {
+    match BackupRecord::from_bytes(stored.value()) {
+        Ok(record) => Probe::Seen(ObservedBackupRecord {
             record,
-            revision: kept.mod_revision(),
+            revision: stored.mod_revision(),
         }),
-        Err(why) => Probe::Unreadable(format!("cannot parse etcd key {BACKUP}: {why}")),
+        Err(why) => Probe::Unreadable(format!("cannot parse etcd key {BACKUP_RECORD_KEY}: {why}")),
     }
 }

@@ -6,10 +6,10 @@ use std::time::Duration;
 use etcd_client::{Client, Compare, CompareOp, PutOptions, Txn, TxnOp};
 use tokio::time::Instant;
 
-use super::link::{Failed, limited};
+use super::connection::{RequestError, with_timeout};
 
 /// The lock's etcd key. Its value is the peer URL or the ID of the member that is being changed.
-const CHANGE: &str = "/machined/v1/change";
+const CHANGE_LOCK_KEY: &str = "/machined/v1/change";
 
 /// The lock's lease time. It is longer than the wait for the lock plus a change, and it frees the
 /// lock if the holder dies.
@@ -17,37 +17,39 @@ const LEASE_SECONDS: i64 = 15;
 
 /// How long to wait for another machine to release the lock.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(2);
-const CHANGE_RETRY: Duration = Duration::from_millis(50);
+const CHANGE_RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The membership change lock, as held by this machine. It contains the lease ID, or `None` if etcd
 /// refused the lock.
-pub(super) struct MemberChange(Option<i64>);
+pub(super) struct MemberChangeLock(Option<i64>);
 
-impl MemberChange {
+impl MemberChangeLock {
     /// Waits for the lock and takes it. If etcd rejects the write, as it does while it is full or
     /// corrupt, the caller continues without the lock, because a membership change may be needed to
     /// repair the cluster.
-    pub(super) async fn begin(client: &mut Client, what: &str) -> Result<Self, Failed> {
-        let Ok(lease) = limited(client.lease_grant(LEASE_SECONDS, None)).await else {
+    pub(super) async fn acquire(client: &mut Client, subject: &str) -> Result<Self, RequestError> {
+        let Ok(lease) = with_timeout(client.lease_grant(LEASE_SECONDS, None)).await else {
             return Ok(Self(None));
         };
         let change = Self(Some(lease.id()));
-        let until = Instant::now() + CHANGE_TIMEOUT;
+        let deadline = Instant::now() + CHANGE_TIMEOUT;
         loop {
-            let with = PutOptions::new().with_lease(lease.id());
-            let taking = Txn::new()
+            let options = PutOptions::new().with_lease(lease.id());
+            let txn = Txn::new()
                 // A missing key has revision 0.
-                .when([Compare::mod_revision(CHANGE, CompareOp::Equal, 0)])
-                .and_then([TxnOp::put(CHANGE, what, Some(with))]);
-            match limited(client.txn(taking)).await {
+                .when([Compare::mod_revision(CHANGE_LOCK_KEY, CompareOp::Equal, 0)])
+                .and_then([TxnOp::put(CHANGE_LOCK_KEY, subject, Some(options))]);
+            match with_timeout(client.txn(txn)).await {
                 Ok(taken) if taken.succeeded() => return Ok(change),
-                Ok(_) if Instant::now() < until => tokio::time::sleep(CHANGE_RETRY).await,
+                Ok(_) if Instant::now() < deadline => {
+                    tokio::time::sleep(CHANGE_RETRY_INTERVAL).await
+                }
                 Ok(_) => {
-                    change.end(client).await;
+                    change.release(client).await;
                     return Err("another machine is changing etcd's membership".to_owned());
                 }
                 Err(_) => {
-                    change.end(client).await;
+                    change.release(client).await;
                     return Ok(Self(None));
                 }
             }
@@ -55,9 +57,9 @@ impl MemberChange {
     }
 
     /// Releases the lock. If that fails, the lease expires instead.
-    pub(super) async fn end(self, client: &mut Client) {
+    pub(super) async fn release(self, client: &mut Client) {
         if let Some(lease) = self.0 {
-            let _ = limited(client.lease_revoke(lease)).await;
+            let _ = with_timeout(client.lease_revoke(lease)).await;
         }
     }
 }

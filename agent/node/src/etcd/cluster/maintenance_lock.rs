@@ -5,16 +5,16 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use etcd_client::{Compare, CompareOp, KeyValue, Txn, TxnOp, TxnOpResponse};
-use machine_plan::maintenance_lock::{LockSeen, MaintenanceLock, renews};
+use machine_plan::maintenance_lock::{MaintenanceLock, ObservedLock, is_lock_renewal};
 use machine_plan::observed::Probe;
 
-use super::link::{limited, said};
-use super::{EtcdClient, failed};
+use super::connection::{describe_error, with_timeout};
+use super::{EtcdClient, etcd_error};
 use crate::NodeError;
 
 /// The lock's etcd key, outside the API server's prefix. It has no lease, because a rebooting
 /// machine must hold the lock until it is healthy again.
-pub(super) const TURN: &str = "/machined/v1/turn";
+pub(super) const LOCK_KEY: &str = "/machined/v1/turn";
 
 impl EtcdClient {
     /// Tries to replace the observed lock, `expected`, with `maintenance_lock`. Losing to another
@@ -22,14 +22,14 @@ impl EtcdClient {
     /// machine's own lock is an error.
     pub async fn acquire_lock(
         &self,
-        at: &BTreeSet<IpAddr>,
+        addresses: &BTreeSet<IpAddr>,
         maintenance_lock: &MaintenanceLock,
-        over: Option<&LockSeen>,
+        expected: Option<&ObservedLock>,
     ) -> Result<(), NodeError> {
-        match self.try_lock(at, maintenance_lock, over).await {
-            Ok(false) if renews(maintenance_lock, over) => {
-                Err(not_taken("this machine no longer holds the lock".to_owned()))
-            }
+        match self.try_lock(addresses, maintenance_lock, expected).await {
+            Ok(false) if is_lock_renewal(maintenance_lock, expected) => Err(acquire_error(
+                "this machine no longer holds the lock".to_owned(),
+            )),
             tried => tried.map(drop),
         }
     }
@@ -38,27 +38,31 @@ impl EtcdClient {
     /// machine now holds it.
     pub async fn try_lock(
         &self,
-        at: &BTreeSet<IpAddr>,
+        addresses: &BTreeSet<IpAddr>,
         maintenance_lock: &MaintenanceLock,
-        over: Option<&LockSeen>,
+        expected: Option<&ObservedLock>,
     ) -> Result<bool, NodeError> {
-        let value = maintenance_lock.written().map_err(not_taken)?;
-        let mut client = self.voter(at).await.map_err(not_taken)?.client;
+        let value = maintenance_lock.to_bytes().map_err(acquire_error)?;
+        let mut client = self
+            .connect_to_voter(addresses)
+            .await
+            .map_err(acquire_error)?
+            .client;
         // A missing key has revision 0.
-        let known = over.map_or(0, |seen| seen.revision);
-        let taking = Txn::new()
-            .when([Compare::mod_revision(TURN, CompareOp::Equal, known)])
-            .and_then([TxnOp::put(TURN, value, None)])
-            .or_else([TxnOp::get(TURN, None)]);
-        let answer = limited(client.txn(taking)).await;
-        let answer = answer.map_err(|e| not_taken(said(e)))?;
-        if answer.succeeded() {
+        let revision = expected.map_or(0, |observed| observed.revision);
+        let txn = Txn::new()
+            .when([Compare::mod_revision(LOCK_KEY, CompareOp::Equal, revision)])
+            .and_then([TxnOp::put(LOCK_KEY, value, None)])
+            .or_else([TxnOp::get(LOCK_KEY, None)]);
+        let response = with_timeout(client.txn(txn)).await;
+        let response = response.map_err(|e| acquire_error(describe_error(e)))?;
+        if response.succeeded() {
             return Ok(true);
         }
         // An earlier attempt may have succeeded without the agent receiving the response.
-        Ok(answer.op_responses().iter().any(|op| match op {
-            TxnOpResponse::Get(there) => match held(there.kvs()) {
-                Probe::Seen(seen) => seen.maintenance_lock == *maintenance_lock,
+        Ok(response.op_responses().iter().any(|op| match op {
+            TxnOpResponse::Get(existing) => match parse_lock(existing.kvs()) {
+                Probe::Seen(observed) => observed.maintenance_lock == *maintenance_lock,
                 _ => false,
             },
             _ => false,
@@ -68,33 +72,40 @@ impl EtcdClient {
     /// Releases the lock, unless it has changed since it was observed.
     pub async fn release_lock(
         &self,
-        at: &BTreeSet<IpAddr>,
-        seen: &LockSeen,
+        addresses: &BTreeSet<IpAddr>,
+        observed: &ObservedLock,
     ) -> Result<(), NodeError> {
-        let fail = |why| failed("release", "the maintenance lock".to_owned(), why);
-        let mut client = self.voter(at).await.map_err(fail)?.client;
-        let giving = Txn::new()
-            .when([Compare::mod_revision(TURN, CompareOp::Equal, seen.revision)])
-            .and_then([TxnOp::delete(TURN, None)]);
-        let given = limited(client.txn(giving)).await;
-        given.map(drop).map_err(|e| fail(said(e)))
+        let fail = |why| etcd_error("release", "the maintenance lock".to_owned(), why);
+        let mut client = self.connect_to_voter(addresses).await.map_err(fail)?.client;
+        let txn = Txn::new()
+            .when([Compare::mod_revision(
+                LOCK_KEY,
+                CompareOp::Equal,
+                observed.revision,
+            )])
+            .and_then([TxnOp::delete(LOCK_KEY, None)]);
+        let result = with_timeout(client.txn(txn)).await;
+        result.map(drop).map_err(|e| fail(describe_error(e)))
     }
 }
 
 /// Finds and parses the maintenance lock among the given etcd keys.
-pub(super) fn held(kept: &[KeyValue]) -> Probe<LockSeen> {
-    let Some(kept) = kept.iter().find(|kept| kept.key() == TURN.as_bytes()) else {
+pub(super) fn parse_lock(stored: &[KeyValue]) -> Probe<ObservedLock> {
+    let Some(stored) = stored
+        .iter()
+        .find(|stored| stored.key() == LOCK_KEY.as_bytes())
+    else {
         return Probe::Absent;
     };
-    match MaintenanceLock::read(kept.value()) {
-        Ok(maintenance_lock) => Probe::Seen(LockSeen {
+    match MaintenanceLock::from_bytes(stored.value()) {
+        Ok(maintenance_lock) => Probe::Seen(ObservedLock {
             maintenance_lock,
-            revision: kept.mod_revision(),
+            revision: stored.mod_revision(),
         }),
-        Err(why) => Probe::Unreadable(format!("cannot parse etcd key {TURN}: {why}")),
+        Err(why) => Probe::Unreadable(format!("cannot parse etcd key {LOCK_KEY}: {why}")),
     }
 }
 
-fn not_taken(why: String) -> NodeError {
-    failed("take", "the maintenance lock".to_owned(), why)
+fn acquire_error(why: String) -> NodeError {
+    etcd_error("take", "the maintenance lock".to_owned(), why)
 }

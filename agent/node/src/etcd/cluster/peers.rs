@@ -17,11 +17,11 @@ pub enum EtcdPeers {
 impl EtcdPeers {
     /// Chooses the members to query. `has_data` means that etcd has data on this machine;
     /// `bootstrapping` means that a bootstrap operation is still open.
-    pub fn of(begun: bool, bootstrapping: bool, joined: Option<&Membership>) -> Self {
+    pub fn choose(has_data: bool, bootstrapping: bool, joined: Option<&Membership>) -> Self {
         match joined {
-            None if begun => Self::Own,
+            None if has_data => Self::Own,
             None if bootstrapping => Self::Nobody,
-            Some(joined) if begun && joined.voter => Self::Own,
+            Some(joined) if has_data && joined.voter => Self::Own,
             _ => Self::Others,
         }
     }

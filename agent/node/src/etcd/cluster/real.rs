@@ -1,13 +1,13 @@
 //! Tests with real etcd processes: three machines form a cluster while their agents and members are
 //! killed, and then one machine loses its disk.
 
+mod address_change;
 mod alarms;
+mod locks;
 mod machine;
 mod machines;
 mod matrix;
-mod moves;
 mod recover;
-mod turns;
 
 use std::collections::BTreeSet;
 use std::process::Command;
@@ -16,18 +16,21 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use rand::RngExt;
 
-use crate::crash_matrix::{kind, proven};
+use crate::crash_matrix::{assert_tested_cells, kind};
 use crate::testing::control_plane::etcd_tool;
 use crate::testing::within;
-use machines::{Machines, TOGETHER, agent};
+use machines::{CLUSTER_TIMEOUT, Machines, spawn_agent};
 
 #[tokio::test]
-async fn three_members_come_together_under_kills_and_a_wiped_one_comes_back() {
+async fn three_members_join_despite_kills_and_a_wiped_member_rejoins() {
     let mut machines = Machines::new();
-    machines.machines[0].ledger.order_bootstrap("test").unwrap();
+    machines.machines[0]
+        .ledger
+        .request_bootstrap("test")
+        .unwrap();
     let mut random = rand::rng();
     let mut left = 40;
-    let together = async |this: &mut Machines| {
+    let all_joined = async |this: &mut Machines| {
         // Kills a random agent or etcd member. Requests that are lost must be retried.
         if left > 0 && random.random_bool(0.2) {
             left -= 1;
@@ -40,15 +43,17 @@ async fn three_members_come_together_under_kills_and_a_wiped_one_comes_back() {
         }
         left == 0
             && this
-                .listed(0)
+                .started_members(0)
                 .iter()
                 .filter(|(_, _, learner)| !learner)
                 .count()
                 == 3
     };
-    machines.until("three voters despite the kills", together).await;
+    machines
+        .until("three voters despite the kills", all_joined)
+        .await;
     machines.until_three_voters().await;
-    let before = machines.listed(0);
+    let before = machines.started_members(0);
 
     // Wipes the bootstrap machine, which must rejoin and not bootstrap a second cluster. The
     // machine is off while its disk is replaced.
@@ -56,7 +61,7 @@ async fn three_members_come_together_under_kills_and_a_wiped_one_comes_back() {
     let _ = (&mut machines.agents[0]).await;
     drop(machines.etcds[0].take());
     machines.machines[0].wipe();
-    machines.agents[0] = agent(&machines.machines[0]);
+    machines.agents[0] = spawn_agent(&machines.machines[0]);
     let id = |listed: &[(String, String, bool)], name: &str| {
         listed
             .iter()
@@ -64,13 +69,15 @@ async fn three_members_come_together_under_kills_and_a_wiped_one_comes_back() {
             .map(|(_, id, _)| id.clone())
     };
     let old = id(&before, "cp1");
-    let back = async |this: &mut Machines| {
-        let listed = this.listed(1);
+    let rejoined = async |this: &mut Machines| {
+        let listed = this.started_members(1);
         let new = id(&listed, "cp1");
         new.is_some() && new != old && listed.iter().filter(|(_, _, learner)| !learner).count() == 3
     };
-    machines.until("the wiped machine is a voter again", back).await;
-    let now = machines.listed(1);
+    machines
+        .until("the wiped machine is a voter again", rejoined)
+        .await;
+    let now = machines.started_members(1);
     for name in ["cp2", "cp3"] {
         assert_eq!(
             id(&before, name),
@@ -78,19 +85,22 @@ async fn three_members_come_together_under_kills_and_a_wiped_one_comes_back() {
             "{name} must keep its member ID"
         );
     }
-    what_is_copied_is_whole(&machines).await;
-    who_leads_hands_over(&machines).await;
+    check_snapshot_is_complete(&machines).await;
+    check_leadership_transfer(&machines).await;
 }
 
 #[tokio::test]
-async fn of_two_that_are_added_in_the_same_moment_none_waits_in_vain() {
+async fn concurrent_joins_both_return_and_add_exactly_one_learner() {
     let mut machines = Machines::new();
     for index in 1..3 {
         machines.agents[index].abort();
         let _ = (&mut machines.agents[index]).await;
     }
-    machines.machines[0].ledger.order_bootstrap("test").unwrap();
-    let first = async |this: &mut Machines| this.listed(0).len() == 1;
+    machines.machines[0]
+        .ledger
+        .request_bootstrap("test")
+        .unwrap();
+    let first = async |this: &mut Machines| this.started_members(0).len() == 1;
     machines.until("the first member", first).await;
     let at = BTreeSet::from([machines.machines[0].address()]);
     let join = async |index: usize| {
@@ -120,7 +130,7 @@ async fn of_two_that_are_added_in_the_same_moment_none_waits_in_vain() {
 
 /// Checks that the machine with the virtual IP gives up etcd leadership, even if it is interrupted
 /// before or after the transfer.
-async fn who_leads_hands_over(machines: &Machines) {
+async fn check_leadership_transfer(machines: &Machines) {
     let leader = async || {
         let at = [machines.machines[0].address()].into();
         let elected = async {
@@ -133,32 +143,42 @@ async fn who_leads_hands_over(machines: &Machines) {
                 tokio::time::sleep(Duration::from_millis(50)).await;
             }
         };
-        within(TOGETHER, "an elected leader", elected).await
+        within(CLUSTER_TIMEOUT, "an elected leader", elected).await
     };
     // Transfers leadership three times in a row.
     for _ in 0..3 {
-        let leads = leader().await;
-        for machine in machines.machines.iter().filter(|m| m.name != leads) {
-            assert_eq!(machine.with_the_address().await, None);
+        let leader_name = leader().await;
+        for machine in machines.machines.iter().filter(|m| m.name != leader_name) {
+            assert_eq!(machine.next_action_with_virtual_ip().await, None);
             let url = machine.desired().etcd.peer_url;
-            let nothing = machine.cluster.forfeit(machine.address(), &url, true).await;
+            let nothing = machine
+                .cluster
+                .transfer_leadership(machine.address(), &url, true)
+                .await;
             assert_eq!(nothing, Ok(None), "only the leader transfers leadership");
         }
-        let machine = machines.machines.iter().find(|m| m.name == leads).unwrap();
-        let action = machine.with_the_address().await.unwrap();
+        let machine = machines
+            .machines
+            .iter()
+            .find(|m| m.name == leader_name)
+            .unwrap();
+        let action = machine.next_action_with_virtual_ip().await.unwrap();
         assert_eq!(kind(&action), "ForfeitLeadership");
-        assert_eq!(machine.with_the_address().await, Some(action.clone()));
+        assert_eq!(
+            machine.next_action_with_virtual_ip().await,
+            Some(action.clone())
+        );
         for _ in 0..2 {
             let done = machine.execute(&machine.desired(), &action).await;
             done.unwrap();
             assert_ne!(leader().await, machine.name);
-            assert_eq!(machine.with_the_address().await, None);
+            assert_eq!(machine.next_action_with_virtual_ip().await, None);
         }
-        proven(kind(&action), [true, false, true, false, false, false]);
+        assert_tested_cells(kind(&action), [true, false, true, false, false, false]);
     }
 }
 
-async fn what_is_copied_is_whole(machines: &Machines) {
+async fn check_snapshot_is_complete(machines: &Machines) {
     let machine = &machines.machines[0];
     let at = BTreeSet::from([machine.address()]);
     let members = machine.cluster.members(&at).await;
@@ -189,6 +209,6 @@ async fn what_is_copied_is_whole(machines: &Machines) {
         ))
         .output()
         .unwrap();
-    let said = String::from_utf8_lossy(&restored.stderr);
-    assert!(restored.status.success(), "{said}");
+    let stderr = String::from_utf8_lossy(&restored.stderr);
+    assert!(restored.status.success(), "{stderr}");
 }

@@ -2,50 +2,50 @@
 
 use std::collections::BTreeMap;
 
-use machine_plan::backup::RecordSeen;
+use machine_plan::backup::ObservedBackupRecord;
 use machine_plan::etcd_health::MemberStatus;
-use machine_plan::maintenance_lock::LockSeen;
-use machine_plan::membership::{Member, MemberId};
+use machine_plan::maintenance_lock::ObservedLock;
+use machine_plan::membership::{EtcdMember, MemberId};
 use machine_plan::observed::Probe;
 
 /// The state of the etcd cluster, as reported by a voting member.
 #[derive(Debug, Clone, PartialEq)]
 pub struct MembersReport {
     /// All members of the cluster. `Absent` means that there was no member to query.
-    pub members: Probe<Vec<Member>>,
+    pub members: Probe<Vec<EtcdMember>>,
     /// The maintenance lock, if any machine holds it.
-    pub maintenance_lock: Probe<LockSeen>,
+    pub maintenance_lock: Probe<ObservedLock>,
     /// The backup record that all machines share.
-    pub backup: Probe<RecordSeen>,
+    pub backup: Probe<ObservedBackupRecord>,
     /// Whether this report came from the local member and that member responds only on loopback.
-    pub astray: bool,
+    pub loopback_only: bool,
     /// The alarms of members that have been removed from the cluster.
-    pub alarms_left: Vec<(MemberId, String)>,
+    pub stale_alarms: Vec<(MemberId, String)>,
     /// The alarms of current members.
     pub alarms: Vec<(MemberId, String)>,
     /// The status of each member that responded.
-    pub told: BTreeMap<MemberId, MemberStatus>,
+    pub statuses: BTreeMap<MemberId, MemberStatus>,
 }
 
 impl MembersReport {
     /// The report when there is no member to query.
-    pub const NOBODY: Self = Self {
+    pub const EMPTY: Self = Self {
         members: Probe::Absent,
         maintenance_lock: Probe::Absent,
         backup: Probe::Absent,
-        astray: false,
-        alarms_left: Vec::new(),
+        loopback_only: false,
+        stale_alarms: Vec::new(),
         alarms: Vec::new(),
-        told: BTreeMap::new(),
+        statuses: BTreeMap::new(),
     };
 
     /// Returns the report for a query that no voter answered.
-    pub fn silence(why: &str) -> Self {
+    pub fn unreachable(why: &str) -> Self {
         Self {
             members: Probe::Unreadable(why.to_owned()),
             maintenance_lock: Probe::Unreadable(why.to_owned()),
             backup: Probe::Unreadable(why.to_owned()),
-            ..Self::NOBODY
+            ..Self::EMPTY
         }
     }
 }

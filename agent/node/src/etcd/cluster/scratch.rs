@@ -7,10 +7,14 @@ use hyper_util::rt::TokioIo;
 use tokio::net::UnixStream;
 use tonic::transport::Endpoint;
 
-use super::link::{Failed, limited, said};
+use super::connection::{RequestError, describe_error, with_timeout};
 
 /// Returns the number of keys at `revision`, and whether `key` is among them.
-pub async fn read(socket: &Path, revision: i64, key: &str) -> Result<(i64, bool), Failed> {
+pub async fn count_keys(
+    socket: &Path,
+    revision: i64,
+    key: &str,
+) -> Result<(i64, bool), RequestError> {
     let socket = socket.to_owned();
     let connector = tower::service_fn(move |_: http::Uri| {
         let socket = socket.clone();
@@ -19,17 +23,21 @@ pub async fn read(socket: &Path, revision: i64, key: &str) -> Result<(i64, bool)
     let channel = Endpoint::from_static("http://etcd")
         .connect_with_connector(connector)
         .await
-        .map_err(|e| crate::error::chain(&e))?;
+        .map_err(|e| crate::error::format_error_chain(&e))?;
     let client = Client::from_channel(etcd_client::Channel::Tonic(channel), None).await;
-    let mut client = client.map_err(said)?;
+    let mut client = client.map_err(describe_error)?;
     // Read at the snapshot's revision, because a lease may expire after the restore and delete its
     // keys.
     let all = GetOptions::new()
         .with_all_keys()
         .with_count_only()
         .with_revision(revision);
-    let all = limited(client.get("", Some(all))).await.map_err(said)?;
+    let all = with_timeout(client.get("", Some(all)))
+        .await
+        .map_err(describe_error)?;
     let one = GetOptions::new().with_count_only().with_revision(revision);
-    let one = limited(client.get(key, Some(one))).await.map_err(said)?;
+    let one = with_timeout(client.get(key, Some(one)))
+        .await
+        .map_err(describe_error)?;
     Ok((all.count(), one.count() == 1))
 }

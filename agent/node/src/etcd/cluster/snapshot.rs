@@ -5,38 +5,40 @@ use std::net::IpAddr;
 
 use futures_util::StreamExt;
 use futures_util::stream::BoxStream;
-use machine_plan::membership::to_copy;
+use machine_plan::membership::choose_snapshot_source;
 use machine_plan::observed::Probe;
 
-use super::link::{at_member, limited};
-use super::{EtcdClient, address};
+use super::connection::{describe_member_error, with_timeout};
+use super::{EtcdClient, member_address};
 
 impl EtcdClient {
     /// Streams a snapshot from a voter. Each item is a chunk of the file and the number of bytes
     /// that remain.
     pub async fn snapshot(
         &self,
-        at: &BTreeSet<IpAddr>,
+        addresses: &BTreeSet<IpAddr>,
         own_url: Option<&str>,
     ) -> Result<BoxStream<'static, Result<(Vec<u8>, u64), String>>, String> {
-        let members = match self.members(at).await {
+        let members = match self.members(addresses).await {
             Probe::Seen(members) => members,
             Probe::Unreadable(why) => return Err(format!("no etcd member responds: {why}")),
             Probe::Absent => return Err("no etcd member is known".to_owned()),
         };
-        let chosen = to_copy(&members, own_url);
-        let ip = chosen.and_then(address).ok_or("no voting etcd member responds")?;
+        let chosen = choose_snapshot_source(&members, own_url);
+        let ip = chosen
+            .and_then(member_address)
+            .ok_or("no voting etcd member responds")?;
         let mut client = self.connect(ip).await?;
-        let stream = limited(client.snapshot()).await;
-        let stream = stream.map_err(|e| at_member(ip, e))?;
+        let stream = with_timeout(client.snapshot()).await;
+        let stream = stream.map_err(|e| describe_member_error(ip, e))?;
         // The stream owns the client, because dropping the client closes the connection.
         Ok(futures_util::stream::try_unfold(
             (client, stream),
             move |(client, mut stream)| async move {
-                let part = limited(stream.message()).await;
-                let part = part.map_err(|e| at_member(ip, e))?;
-                Ok(part.map(|part| {
-                    let parts = (part.blob().to_vec(), part.remaining_bytes());
+                let chunk = with_timeout(stream.message()).await;
+                let chunk = chunk.map_err(|e| describe_member_error(ip, e))?;
+                Ok(chunk.map(|chunk| {
+                    let parts = (chunk.blob().to_vec(), chunk.remaining_bytes());
                     (parts, (client, stream))
                 }))
             },

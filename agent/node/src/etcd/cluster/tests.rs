@@ -3,27 +3,32 @@ use crate::testing::Scratch;
 use crate::testing::cluster;
 
 #[tokio::test]
-async fn who_could_not_be_remembered_is_not_added() {
+async fn etcd_join_is_refused_while_the_ledger_is_unwritable() {
     let scratch = Scratch::new();
     let ledger = cluster::ledger(scratch.path());
     let folder = scratch.path().join("ledger");
-    let (cluster, nobody) = (EtcdClient::new(scratch.path()), BTreeSet::new());
+    let (cluster, no_endpoints) = (EtcdClient::new(scratch.path()), BTreeSet::new());
     let join = async || {
-        let done = cluster.join(&nobody, "cp2", "https://b:2380", &ledger);
+        let done = cluster.join(&no_endpoints, "cp2", "https://b:2380", &ledger);
         done.await.unwrap_err().to_string()
     };
     std::fs::remove_dir_all(&folder).unwrap();
-    assert!(ledger.keep_control_planes(&[]).is_err());
+    assert!(ledger.store_control_planes(&[]).is_err());
     let why = join().await;
-    assert!(why.contains("membership could not be stored in the ledger"), "{why}");
+    assert!(
+        why.contains("membership could not be stored in the ledger"),
+        "{why}"
+    );
     std::fs::create_dir(&folder).unwrap();
     let why = join().await;
     assert!(why.contains("no other etcd member is known"), "{why}");
 }
 
 #[test]
-fn a_learner_that_has_not_caught_up_has_no_vote_yet() {
-    let words = "etcdserver: can only promote a learner member";
-    assert!(has_vote(words));
-    assert!(!has_vote(&format!("{words} which is in sync with leader")));
+fn promote_error_distinguishes_a_voter_from_a_lagging_learner() {
+    let message = "etcdserver: can only promote a learner member";
+    assert!(is_already_voter_error(message));
+    assert!(!is_already_voter_error(&format!(
+        "{message} which is in sync with leader"
+    )));
 }

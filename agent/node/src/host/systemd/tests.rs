@@ -16,7 +16,7 @@ use std::time::Duration;
 use bench::Bench;
 
 /// The time limit for a whole scenario on a busy test host.
-const LIMIT: Duration = Duration::from_secs(90);
+const SCENARIO_TIMEOUT: Duration = Duration::from_secs(90);
 
 macro_rules! scenarios {
     ($($name:ident),+ $(,)?) => {
@@ -24,33 +24,33 @@ macro_rules! scenarios {
             $(#[tokio::test]
             async fn $name() {
                 let bench = super::Bench::scripted().await;
-                crate::testing::within(super::LIMIT, "the scenario", super::scenarios::$name(bench)).await;
+                crate::testing::within(super::SCENARIO_TIMEOUT, "the scenario", super::scenarios::$name(bench)).await;
             })+
         }
         mod real {
             $(#[tokio::test]
             async fn $name() {
                 let bench = super::Bench::real().await;
-                crate::testing::within(super::LIMIT, "the scenario", super::scenarios::$name(bench)).await;
+                crate::testing::within(super::SCENARIO_TIMEOUT, "the scenario", super::scenarios::$name(bench)).await;
             })+
         }
     };
 }
 
 scenarios!(
-    a_job_is_followed_to_its_end,
-    a_job_that_fails_names_unit_and_result,
-    who_is_started_again_by_itself_is_told_from_who_is_not,
-    a_unit_that_did_a_part_is_done_and_says_so,
-    a_unit_whose_need_fails_is_a_dependency_failure,
-    a_job_that_systemd_gives_up_on_is_a_timeout,
-    a_job_that_never_ends_has_a_deadline,
-    a_unit_that_is_not_there_is_absent_and_cannot_be_started,
-    a_manager_that_goes_away_ends_the_wait,
-    jobs_and_failures_without_a_job_are_changes,
-    the_end_of_the_connection_ends_the_changes,
-    changed_unit_files_count_after_one_reload,
-    a_unit_is_stopped_and_one_that_does_not_run_is_stopped,
+    start_restart_and_reload_wait_for_the_job_to_finish,
+    failed_job_error_names_the_unit_and_result,
+    detects_whether_a_failed_unit_restarts_automatically,
+    partially_successful_unit_succeeds_and_reports_its_exit_status,
+    failed_requirement_is_reported_as_a_dependency_failure,
+    systemd_job_timeout_is_reported,
+    waiting_for_a_stuck_job_times_out,
+    missing_unit_is_absent_and_cannot_be_started,
+    waiting_for_a_job_fails_when_systemd_disconnects,
+    change_stream_reports_finished_jobs_and_crashed_units,
+    change_stream_ends_when_systemd_disconnects,
+    changed_unit_files_take_effect_after_one_daemon_reload,
+    stopping_a_unit_is_idempotent,
 );
 
 mod queue {
@@ -58,22 +58,25 @@ mod queue {
         use super::super::bench::{Behaviour, Bench};
 
         #[tokio::test]
-        async fn a_unit_whose_job_still_waits_has_not_ended() {
+        async fn unit_with_a_queued_job_does_not_count_as_finished() {
             let bench = Bench::real().await;
             bench.write(&[
                 ("stuck.service", Behaviour::NeverStarts),
                 ("later.service", Behaviour::Needs("stuck.service")),
             ]);
             let systemd = &bench.systemd;
-            assert!(systemd.has_ended("later.service").await);
-            systemd.begin("later.service").await.unwrap();
-            let later = systemd.unit("later.service").await;
+            assert!(systemd.has_finished("later.service").await);
+            systemd
+                .start_without_waiting("later.service")
+                .await
+                .unwrap();
+            let later = systemd.unit_state("later.service").await;
             assert_eq!(later.seen().unwrap().active_state, "inactive");
             for unit in ["later.service", "stuck.service"] {
-                assert!(!systemd.has_ended(unit).await, "{unit}");
+                assert!(!systemd.has_finished(unit).await, "{unit}");
             }
             systemd.stop("stuck.service").await.unwrap();
-            assert!(systemd.has_ended("stuck.service").await);
+            assert!(systemd.has_finished("stuck.service").await);
         }
 
         #[tokio::test]
@@ -83,13 +86,13 @@ mod queue {
                 ("stuck.service", Behaviour::NeverStarts),
                 ("kubelet.service", Behaviour::Works),
             ]);
-            bench.put(
+            bench.write_unit_file(
                 "down.target",
                 "[Unit]\nConflicts=kubelet.service\nRequires=stuck.service\nAfter=stuck.service\n",
             );
             let systemd = &bench.systemd;
             let restart_kubelet = async {
-                while systemd.has_ended("down.target").await {
+                while systemd.has_finished("down.target").await {
                     tokio::task::yield_now().await;
                 }
                 systemd.start("kubelet.service").await
@@ -104,18 +107,18 @@ mod queue {
 
 // Only the mock can force this ordering, but a real systemd on a busy machine can produce it too.
 #[tokio::test]
-async fn a_job_that_ends_before_the_call_returns_is_seen() {
+async fn job_that_finishes_before_the_dbus_reply_is_not_missed() {
     let bench = Bench::scripted().await;
     bench.write(&[("quick.service", bench::Behaviour::Works)]);
     bench.script().end_jobs_before_replying();
     let restart = bench.systemd.restart("quick.service");
-    crate::testing::within(LIMIT, "the job", restart)
+    crate::testing::within(SCENARIO_TIMEOUT, "the job", restart)
         .await
         .unwrap();
 }
 
 #[tokio::test]
-async fn one_reload_serves_many_units() {
+async fn one_daemon_reload_covers_all_changed_units() {
     let bench = Bench::scripted().await;
     bench.write(&[
         ("one.service", bench::Behaviour::Works),
@@ -129,22 +132,22 @@ async fn one_reload_serves_many_units() {
 }
 
 #[test]
-fn object_paths_are_read_as_systemd_writes_them() {
+fn unit_names_are_decoded_from_escaped_dbus_object_paths() {
     for name in ["kubelet.service", "a-b_c@d.mount", "1.service", "ü.scope"] {
         assert_eq!(
-            super::unit_name(&double::label(name)).as_deref(),
+            super::unescape_unit_name(&double::label(name)).as_deref(),
             Some(name)
         );
     }
     for broken in ["a_", "a_2", "a_zz", "_ff"] {
-        assert_eq!(super::unit_name(broken), None, "{broken}");
+        assert_eq!(super::unescape_unit_name(broken), None, "{broken}");
     }
 }
 
 #[tokio::test]
-async fn a_system_that_goes_down_is_known_by_its_state() {
+async fn shutdown_is_detected_from_the_system_state() {
     let bench = Bench::scripted().await;
-    assert!(!bench.systemd.stops_all().await);
-    bench.script().go_down();
-    assert!(bench.systemd.stops_all().await);
+    assert!(!bench.systemd.is_shutting_down().await);
+    bench.script().begin_shutdown();
+    assert!(bench.systemd.is_shutting_down().await);
 }

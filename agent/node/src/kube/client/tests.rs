@@ -6,7 +6,7 @@ use futures_util::{StreamExt, stream};
 use serde_json::{Value, json};
 
 use super::*;
-use crate::kube::resource::Resources;
+use crate::kube::resource::DiscoveryCache;
 use crate::testing::api_server::ApiServer;
 use crate::testing::within;
 
@@ -16,24 +16,24 @@ fn status(code: u16, message: &str) -> (u16, Value) {
 }
 
 #[tokio::test]
-async fn one_connection_serves_one_question_after_another() {
+async fn sequential_requests_reuse_one_connection() {
     let api = ApiServer::start(|asked| (200, json!({ "path": asked.path }))).await;
     let client = api.client();
     for number in 0..5 {
         let path = format!("/api/v1/nodes?n={number}");
-        let said: Value = client.get(&path).await.unwrap();
-        assert_eq!(said["path"], path);
+        let response: Value = client.get(&path).await.unwrap();
+        assert_eq!(response["path"], path);
     }
     assert_eq!(api.connections(), 1);
     let at_once = (0..10).map(|_| client.check("/readyz"));
     let all = futures_util::future::join_all(at_once).await;
     assert!(all.iter().all(Result::is_ok), "{all:?}");
-    let kept = client.0.idle.lock().unwrap().len();
-    assert!(kept <= MOST_IDLE, "{kept}");
+    let idle = client.0.idle.lock().unwrap().len();
+    assert!(idle <= MAX_IDLE_CONNECTIONS, "{idle}");
 }
 
 #[tokio::test]
-async fn a_kept_connection_that_was_closed_is_no_error() {
+async fn client_reconnects_when_an_idle_connection_was_closed() {
     let api = ApiServer::start_with(|_| (200, stream::iter([Bytes::from("{}")]).boxed()));
     let api = api.await;
     let client = api.client();
@@ -45,39 +45,47 @@ async fn a_kept_connection_that_was_closed_is_no_error() {
 }
 
 #[tokio::test]
-async fn what_is_refused_says_why_and_where_nobody_is_it_is_known() {
+async fn errors_distinguish_api_rejection_tls_failure_and_refused_connection() {
     let api = ApiServer::start(|asked| match (asked.method.as_str(), asked.path.as_str()) {
         ("GET", "/api/v1/nodes/a%2Fb") => status(404, "nodes \"a/b\" not found"),
         _ => (500, json!("[-]etcd failed")),
     })
     .await;
     let client = api.client();
-    let path = format!("/api/v1/nodes/{}", escaped("a/b"));
+    let path = format!("/api/v1/nodes/{}", percent_encode("a/b"));
     let why = client.get::<Value>(&path).await.unwrap_err();
-    assert!(matches!(why, Error::Refused { code: 404, .. }), "{why:?}");
+    assert!(
+        matches!(why, KubeError::Refused { code: 404, .. }),
+        "{why:?}"
+    );
     assert_eq!(why.to_string(), "nodes \"a/b\" not found");
     let why = client.check("/readyz").await.unwrap_err();
     assert_eq!(why.to_string(), "\"[-]etcd failed\"");
-    assert!(!why.nobody_listens());
+    assert!(!why.is_connection_refused());
 
-    let stranger = api.client_with(None);
-    let why = stranger.check("/readyz").await.unwrap_err();
-    assert!(!matches!(why, Error::Refused { .. }), "{why:?}");
+    let anonymous = api.client_with(None);
+    let why = anonymous.check("/readyz").await.unwrap_err();
+    assert!(!matches!(why, KubeError::Refused { .. }), "{why:?}");
 
     api.stop();
     let gone = async {
         loop {
             match api.client().check("/readyz").await {
-                Err(why) if why.nobody_listens() => break,
+                Err(why) if why.is_connection_refused() => break,
                 _ => tokio::time::sleep(Duration::from_millis(20)).await,
             }
         }
     };
-    within(Duration::from_secs(20), "the connection to be refused", gone).await;
+    within(
+        Duration::from_secs(20),
+        "the connection to be refused",
+        gone,
+    )
+    .await;
 }
 
 #[tokio::test]
-async fn a_watch_reads_lines_however_they_come_and_ends_with_the_connection() {
+async fn watch_reassembles_split_events_and_ends_with_the_connection() {
     let parts = [
         "{\"type\":\"ADDED\",\"obj",
         "ect\":1}\n{\"type\":\"MODIFIED\",",
@@ -105,12 +113,17 @@ async fn a_watch_reads_lines_however_they_come_and_ends_with_the_connection() {
         assert_eq!((event.kind.as_str(), event.object), (kind, object));
     }
     api.hang_up();
-    let end = within(Duration::from_secs(10), "the end of the watch", watch.next()).await;
+    let end = within(
+        Duration::from_secs(10),
+        "the end of the watch",
+        watch.next(),
+    )
+    .await;
     assert!(end.is_none(), "{end:?}");
 }
 
 #[tokio::test]
-async fn a_refused_watch_says_why() {
+async fn rejected_watch_returns_the_api_server_message() {
     let api = ApiServer::start(|_| status(410, "too old")).await;
     let why = api
         .client()
@@ -121,18 +134,20 @@ async fn a_refused_watch_says_why() {
 }
 
 #[tokio::test]
-async fn patches_say_what_they_are() {
+async fn patch_requests_set_the_content_type_of_their_patch_kind() {
     let asked = std::sync::Arc::new(Mutex::new(Vec::new()));
     let log = std::sync::Arc::clone(&asked);
     let api = ApiServer::start(move |asked| {
         let body = String::from_utf8(asked.body.to_vec()).unwrap();
-        log.lock().unwrap().push(format!("{} {body}", asked.kind));
+        log.lock()
+            .unwrap()
+            .push(format!("{} {body}", asked.content_type));
         (200, json!({}))
     })
     .await;
     let client = api.client();
     let body = json!({ "spec": null });
-    for patch in [Patch::Apply, Patch::Merge] {
+    for patch in [PatchType::Apply, PatchType::Merge] {
         client.patch("/api/v1/nodes/a", patch, &body).await.unwrap();
     }
     let expected = [
@@ -143,7 +158,7 @@ async fn patches_say_what_they_are() {
 }
 
 #[tokio::test]
-async fn the_api_server_says_where_objects_are() {
+async fn object_paths_are_resolved_through_cached_api_discovery() {
     let api = ApiServer::start(|asked| {
         let resource = |name: &str, kind: &str, namespaced: bool| {
             json!({ "name": name, "kind": kind, "namespaced": namespaced })
@@ -160,7 +175,7 @@ async fn the_api_server_says_where_objects_are() {
         (200, json!({ "resources": resources }))
     })
     .await;
-    let (client, mut resources) = (api.client(), Resources::default());
+    let (client, mut resources) = (api.client(), DiscoveryCache::default());
     let object = |version: &str, kind: &str, namespace: Option<&str>| {
         let metadata = json!({ "name": "system:a", "namespace": namespace });
         json!({ "apiVersion": version, "kind": kind, "metadata": metadata })
@@ -176,19 +191,21 @@ async fn the_api_server_says_where_objects_are() {
             "/apis/example.org/v1/namespaces/default/oxen/system:a",
         ),
     ] {
-        assert_eq!(resources.path(&client, &object).await.unwrap(), path);
+        assert_eq!(resources.object_path(&client, &object).await.unwrap(), path);
     }
     assert_eq!(
-        api.asked().len(),
+        api.requests().len(),
         2,
         "discovery must run once per API group: {:?}",
-        api.asked()
+        api.requests()
     );
     for (version, kind) in [("v1", "Ox"), ("example.org/v2", "Ox")] {
-        let why = resources.path(&client, &object(version, kind, None)).await;
+        let why = resources
+            .object_path(&client, &object(version, kind, None))
+            .await;
         let expected = format!("the cluster does not serve kind {kind} in API version {version}");
         assert_eq!(why.unwrap_err().to_string(), expected);
     }
     // An unknown kind repeats the discovery, because it may have been defined since.
-    assert_eq!(api.asked().len(), 4, "{:?}", api.asked());
+    assert_eq!(api.requests().len(), 4, "{:?}", api.requests());
 }

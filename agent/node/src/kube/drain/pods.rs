@@ -8,7 +8,7 @@ use serde::Deserialize;
 use serde::de::IgnoredAny;
 use serde_json::json;
 
-use crate::kube::{Error, KubeClient, List, escaped};
+use crate::kube::{KubeClient, KubeError, ObjectList, percent_encode};
 
 /// The taint that Kubernetes puts on a cordoned node.
 const CORDON_TAINT: &str = "node.kubernetes.io/unschedulable";
@@ -123,13 +123,13 @@ impl DrainPod {
                 (None, Some(_)) => Some(format!("{}-{}", self.metadata.name, volume.name)),
                 (None, None) => None,
             };
-        let namespace = escaped(&self.metadata.namespace);
+        let namespace = percent_encode(&self.metadata.namespace);
         let names = self.spec.volumes.iter().filter_map(claim_name);
         names
             .map(|name| {
                 format!(
                     "/api/v1/namespaces/{namespace}/persistentvolumeclaims/{}",
-                    escaped(&name)
+                    percent_encode(&name)
                 )
             })
             .collect()
@@ -144,14 +144,18 @@ impl Toleration {
     }
 }
 
-pub(super) async fn list(client: &KubeClient, node: &str) -> Result<Vec<DrainPod>, Error> {
-    let selector = escaped(&format!("spec.nodeName={node}"));
+pub(super) async fn list(client: &KubeClient, node: &str) -> Result<Vec<DrainPod>, KubeError> {
+    let selector = percent_encode(&format!("spec.nodeName={node}"));
     let path = format!("/api/v1/pods?fieldSelector={selector}");
-    Ok(client.get::<List<DrainPod>>(&path).await?.items())
+    Ok(client.get::<ObjectList<DrainPod>>(&path).await?.items())
 }
 
 /// Requests a pod's eviction. A pod that no longer exists counts as evicted.
-pub(super) async fn evict(client: &KubeClient, pod: &PodId, version: &str) -> Result<(), Error> {
+pub(super) async fn evict(
+    client: &KubeClient,
+    pod: &PodId,
+    version: &str,
+) -> Result<(), KubeError> {
     let PodId {
         namespace,
         name,
@@ -166,11 +170,11 @@ pub(super) async fn evict(client: &KubeClient, pod: &PodId, version: &str) -> Re
     });
     let path = format!(
         "/api/v1/namespaces/{}/pods/{}/eviction",
-        escaped(namespace),
-        escaped(name)
+        percent_encode(namespace),
+        percent_encode(name)
     );
     match client.post(&path, &eviction).await {
-        Err(Error::Refused { code: 404, .. }) => Ok(()),
+        Err(KubeError::Refused { code: 404, .. }) => Ok(()),
         result => result,
     }
 }

@@ -7,7 +7,7 @@ use std::sync::Mutex;
 use serde_json::Value;
 
 use super::*;
-use crate::kube::cordon::cordoned_here;
+use crate::kube::cordon::is_cordoned_by_agent;
 use crate::testing::api_server::ApiServer;
 
 const DEFAULT: DrainLimits = DrainLimits {
@@ -52,15 +52,15 @@ fn facts(change: Value) -> rules::NodePod {
 }
 
 #[test]
-fn pods_that_belong_to_the_node_stay() {
-    assert!(facts(json!({})).is_evicted());
+fn mirror_daemonset_and_finished_pods_are_not_evicted() {
+    assert!(facts(json!({})).should_evict());
     for stays in [
         json!({"metadata": {"annotations": {"kubernetes.io/config.mirror": "x"}}}),
         json!({"metadata": {"ownerReferences": [
             {"kind": "DaemonSet", "name": "d", "apiVersion": "apps/v1", "uid": "u", "controller": true}]}}),
         json!({"status": {"phase": "Succeeded"}}),
     ] {
-        assert!(!facts(stays.clone()).is_evicted(), "{stays}");
+        assert!(!facts(stays.clone()).should_evict(), "{stays}");
     }
 }
 
@@ -94,38 +94,40 @@ fn the_grace_period_of_a_deletion_overrides_the_pods_own() {
 }
 
 #[test]
-fn only_an_earlier_runs_cordon_is_taken_back() {
-    let marked = |boot: &str| BTreeMap::from([(MARK.to_owned(), boot.to_owned())]);
-    assert!(cordoned_here(&marked("an earlier run")));
-    assert!(cordoned_here(&marked(&boot::run_id())));
-    assert!(!cordoned_here(&BTreeMap::new()));
+fn cordon_is_recognized_by_its_annotation_from_any_agent_run() {
+    let marked = |boot: &str| BTreeMap::from([(CORDON_ANNOTATION.to_owned(), boot.to_owned())]);
+    assert!(is_cordoned_by_agent(&marked("an earlier run")));
+    assert!(is_cordoned_by_agent(&marked(&boot::invocation_id())));
+    assert!(!is_cordoned_by_agent(&BTreeMap::new()));
 }
 
-async fn told(client: Result<KubeClient, String>, limit: Duration) -> Vec<String> {
-    let told = Mutex::new(Vec::new());
-    let tell = |message| told.lock().unwrap().push(message);
+async fn drain_events(client: Result<KubeClient, String>, limit: Duration) -> Vec<String> {
+    let events = Mutex::new(Vec::new());
+    let report = |message| events.lock().unwrap().push(message);
     let limits = DrainLimits {
         drain: limit,
         ..DrainLimits::BEFORE_KUBELET_RESTART
     };
-    drain(client, "cp1", limits, &tell).await;
-    told.into_inner().unwrap()
+    drain(client, "cp1", limits, &report).await;
+    events.into_inner().unwrap()
 }
 
 #[tokio::test]
 async fn an_unreachable_api_does_not_delay_a_kubelet_restart() {
-    let away = Err("/etc/kubernetes/admin.conf: not there".to_owned());
-    let said = told(away, Duration::from_secs(60)).await;
+    let unavailable = Err("/etc/kubernetes/admin.conf: not there".to_owned());
+    let events = drain_events(unavailable, Duration::from_secs(60)).await;
     assert_eq!(
-        said,
-        ["drain gave up after 0 s, because API requests fail: /etc/kubernetes/admin.conf: not there"]
+        events,
+        [
+            "drain gave up after 0 s, because API requests fail: /etc/kubernetes/admin.conf: not there"
+        ]
     );
     // The time limit expires while a request is in flight.
     let api = api(vec![], vec![vec![]]).await;
     tokio::time::pause();
-    let said = told(Ok(api.client()), Duration::ZERO).await;
+    let events = drain_events(Ok(api.client()), Duration::ZERO).await;
     assert_eq!(
-        said,
+        events,
         ["drain gave up after 0 s, because API requests fail: the API server did not respond"]
     );
 }
@@ -187,20 +189,23 @@ async fn pods_are_evicted_until_none_is_left() {
         vec![vec![pod(json!({}))], vec![pod(json!({}))], vec![]],
     )
     .await;
-    let said = told(Ok(api.client()), Duration::from_secs(60)).await;
-    assert_eq!(said, ["pods to evict: n/p", "done: all pods were evicted"]);
-    let asked = api.asked();
+    let events = drain_events(Ok(api.client()), Duration::from_secs(60)).await;
+    assert_eq!(
+        events,
+        ["pods to evict: n/p", "done: all pods were evicted"]
+    );
+    let asked = api.requests();
     assert_eq!(asked[1], "PATCH /api/v1/nodes/cp1");
     let evicted = "POST /api/v1/namespaces/n/pods/p/eviction";
     assert_eq!(asked.iter().filter(|a| *a == evicted).count(), 1);
 }
 
 #[tokio::test]
-async fn a_pod_that_stays_is_named_at_the_deadline() {
+async fn drain_timeout_names_the_remaining_pods() {
     let nodes = vec![node("cp1", json!({})), node("w1", json!({}))];
     let api = api(nodes, vec![vec![pod(json!({}))]]).await;
-    let said = told(Ok(api.client()), Duration::from_secs(2)).await;
-    let last = said.last().unwrap();
+    let events = drain_events(Ok(api.client()), Duration::from_secs(2)).await;
+    let last = events.last().unwrap();
     assert!(
         last.starts_with("drain timed out after ") && last.ends_with("pods still on the node: n/p"),
         "{last}"
@@ -208,15 +213,15 @@ async fn a_pod_that_stays_is_named_at_the_deadline() {
 }
 
 #[tokio::test]
-async fn why_a_pod_may_not_leave_is_said_once_also_where_it_has_nowhere_to_go() {
+async fn refused_eviction_is_reported_once_even_if_other_nodes_are_tainted() {
     let full = json!({"spec": {"taints": [{"key": "k", "effect": "NoSchedule"}]}});
     let nodes = vec![node("cp1", json!({})), node("w1", full)];
     let held = vec![pod(json!({"metadata": {"name": "held"}}))];
-    let away = vec![Value::Null];
-    let api = api(nodes, vec![held.clone(), away, held, vec![]]).await;
-    let said = told(Ok(api.client()), Duration::from_secs(60)).await;
+    let unavailable = vec![Value::Null];
+    let api = api(nodes, vec![held.clone(), unavailable, held, vec![]]).await;
+    let events = drain_events(Ok(api.client()), Duration::from_secs(60)).await;
     assert_eq!(
-        said,
+        events,
         [
             "pods to evict: n/held",
             "cannot evict n/held: it would violate the budget",
@@ -227,49 +232,57 @@ async fn why_a_pod_may_not_leave_is_said_once_also_where_it_has_nowhere_to_go() 
 }
 
 #[tokio::test]
-async fn a_lone_node_is_not_cordoned() {
+async fn only_node_of_a_cluster_is_not_cordoned_or_drained() {
     let api = api(vec![node("cp1", json!({}))], vec![vec![]]).await;
-    let said = told(Ok(api.client()), Duration::from_secs(60)).await;
-    assert_eq!(said, ["skipped: the cluster has no other node that could run the pods"]);
-    assert_eq!(api.asked().len(), 1);
+    let events = drain_events(Ok(api.client()), Duration::from_secs(60)).await;
+    assert_eq!(
+        events,
+        ["skipped: the cluster has no other node that could run the pods"]
+    );
+    assert_eq!(api.requests().len(), 1);
 }
 
 #[tokio::test]
-async fn a_strict_drain_is_held_by_whatever_keeps_it_from_evicting() {
-    let mut drain = Draining::new(STRICT);
+async fn strict_drain_is_blocked_by_api_errors_and_refused_evictions() {
+    let mut drain = DrainSession::new(STRICT);
     let nodes = vec![node("cp1", json!({})), node("w1", json!({}))];
     let twice = vec![pod(json!({"metadata": {"name": "twice"}}))];
     let answers = api(nodes, vec![vec![Value::Null], twice.clone(), twice, vec![]]).await;
     let refused = ["cannot evict n/twice: it has two budgets"];
-    for held in [&["cannot drain: service unavailable"][..], &refused, &refused, &[]] {
-        drain.pass(&Ok(answers.client()), "cp1", &drop).await;
-        assert_eq!(drain.seen.held, held);
-        assert_eq!(drain.seen.is_over(), held.is_empty());
+    for held in [
+        &["cannot drain: service unavailable"][..],
+        &refused,
+        &refused,
+        &[],
+    ] {
+        drain.run_pass(&Ok(answers.client()), "cp1", &drop).await;
+        assert_eq!(drain.status.held, held);
+        assert_eq!(drain.status.is_over(), held.is_empty());
     }
 
-    let mut drain = Draining::new(STRICT);
+    let mut drain = DrainSession::new(STRICT);
     let lone = api(vec![node("cp1", json!({}))], vec![vec![]]).await;
-    drain.pass(&Ok(lone.client()), "cp1", &drop).await;
-    assert!(drain.seen.is_over() && drain.seen.held.is_empty());
+    drain.run_pass(&Ok(lone.client()), "cp1", &drop).await;
+    assert!(drain.status.is_over() && drain.status.held.is_empty());
 }
 
 #[tokio::test]
-async fn outside_rollouts_errors_are_retried_and_every_refusal_holds() {
+async fn default_drain_retries_api_errors_and_is_blocked_by_refused_evictions() {
     let nodes = vec![node("cp1", json!({})), node("w1", json!({}))];
     let twice = vec![pod(json!({"metadata": {"name": "twice"}}))];
     let api = api(nodes, vec![vec![Value::Null], twice]).await;
-    let mut drain = Draining::new(DEFAULT);
-    drain.pass(&Ok(api.client()), "cp1", &drop).await;
-    assert!(!drain.seen.is_over());
-    drain.pass(&Ok(api.client()), "cp1", &drop).await;
+    let mut drain = DrainSession::new(DEFAULT);
+    drain.run_pass(&Ok(api.client()), "cp1", &drop).await;
+    assert!(!drain.status.is_over());
+    drain.run_pass(&Ok(api.client()), "cp1", &drop).await;
     assert_eq!(
-        drain.seen.held,
+        drain.status.held,
         ["cannot evict n/twice: it has two budgets"]
     );
 }
 
 #[tokio::test]
-async fn the_drain_waits_for_all_volumes_but_those_of_remaining_pods() {
+async fn drain_waits_for_volumes_to_detach_except_those_of_remaining_pods() {
     let name = |handle: &str| format!("kubernetes.io/csi/d^{handle}");
     let status = json!({"status": {
         "volumesAttached": [{"name": name("attached")}, {"name": name("logs")}],
@@ -284,14 +297,14 @@ async fn the_drain_waits_for_all_volumes_but_those_of_remaining_pods() {
         vec![vec![daemon]],
     )
     .await;
-    let mut drain = Draining::new(DEFAULT);
-    drain.pass(&Ok(api.client()), "cp1", &drop).await;
-    assert_eq!(drain.seen.volumes, [name("attached"), name("in-use")]);
-    assert!(!drain.seen.is_over());
+    let mut drain = DrainSession::new(DEFAULT);
+    drain.run_pass(&Ok(api.client()), "cp1", &drop).await;
+    assert_eq!(drain.status.volumes, [name("attached"), name("in-use")]);
+    assert!(!drain.status.is_over());
 }
 
 #[tokio::test]
-async fn a_preview_names_what_pods_lose_and_changes_nothing() {
+async fn drain_preview_warns_about_data_loss_and_changes_nothing() {
     let bare = pod(
         json!({"metadata": {"ownerReferences": []}, "spec": {"volumes": [{"name": "v", "emptyDir": {}}]}}),
     );
@@ -312,7 +325,7 @@ async fn a_preview_names_what_pods_lose_and_changes_nothing() {
         ]
     );
     assert!(
-        api.asked()
+        api.requests()
             .iter()
             .all(|request| request.starts_with("GET "))
     );

@@ -5,14 +5,14 @@ use std::collections::BTreeSet;
 use serde_json::Value;
 
 use super::pods::DrainPod;
-use crate::kube::{Error, KubeClient, escaped, node_path};
+use crate::kube::{KubeClient, KubeError, node_path, percent_encode};
 
 /// Returns the volumes that are attached to the node or in use there, except the CSI volumes of `remaining` pods.
 pub(super) async fn unused(
     client: &KubeClient,
     node: &str,
     remaining: &[DrainPod],
-) -> Result<Vec<String>, Error> {
+) -> Result<Vec<String>, KubeError> {
     let node: Value = client.get(&node_path(node)).await?;
     let list = |field: &str| node["status"][field].as_array().into_iter().flatten();
     let attached = list("volumesAttached").map(|volume| &volume["name"]);
@@ -36,7 +36,7 @@ pub(super) async fn unused(
 /// Returns the name that a claim's CSI volume has in a node's status.
 async fn csi_volume(client: &KubeClient, claim_path: &str) -> Option<String> {
     let claim: Value = client.get(claim_path).await.ok()?;
-    let name = escaped(claim["spec"]["volumeName"].as_str()?);
+    let name = percent_encode(claim["spec"]["volumeName"].as_str()?);
     let volume: Value = client
         .get(&format!("/api/v1/persistentvolumes/{name}"))
         .await

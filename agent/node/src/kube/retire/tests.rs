@@ -8,38 +8,42 @@ use super::*;
 use crate::testing::api_server::ApiServer;
 
 #[test]
-fn a_lease_is_this_machines_by_its_whole_name() {
-    assert!(is_of("cp1_b2f0", "cp1"));
+fn lease_holder_must_match_the_whole_machine_name() {
+    assert!(is_holder_on_host("cp1_b2f0", "cp1"));
     for other in ["cp2_b2f0", "cp10_b2f0", "cp1", ""] {
-        assert!(!is_of(other, "cp1"), "{other}");
+        assert!(!is_holder_on_host(other, "cp1"), "{other}");
     }
 }
 
 #[tokio::test]
-async fn pods_that_nobody_ends_are_not_waited_for() {
+async fn does_not_wait_for_pods_to_stop_if_kubelet_is_not_running() {
     use std::future::{pending, ready};
-    let why = unless_left_alone(pending(), ready(())).await.unwrap_err();
+    let why = wait_while_kubelet_runs(pending(), ready(()))
+        .await
+        .unwrap_err();
     assert!(why.to_string().contains("kubelet"), "{why}");
-    unless_left_alone(ready(Ok(())), ready(())).await.unwrap();
+    wait_while_kubelet_runs(ready(Ok(())), ready(()))
+        .await
+        .unwrap();
 }
 
 #[tokio::test]
-async fn who_listens_is_told_from_who_does_not() {
+async fn detects_whether_a_local_port_is_open() {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let port = listener.local_addr().unwrap().port();
-    assert!(listens(port).await);
+    assert!(is_listening(port).await);
     drop(listener);
-    assert!(!listens(port).await);
+    assert!(!is_listening(port).await);
 }
 
 #[tokio::test]
-async fn every_lease_is_tried_and_only_what_failed_is_an_error() {
+async fn lease_release_continues_after_an_error_and_ignores_conflicts() {
     // Reading the first lease fails. The second lease has changed by the time it is released.
     let asked = std::sync::Arc::new(Mutex::new(Vec::new()));
-    let heard = std::sync::Arc::clone(&asked);
+    let log = std::sync::Arc::clone(&asked);
     let api = ApiServer::start(move |asked| {
         let name = asked.path.rsplit('/').next().unwrap_or_default().to_owned();
-        heard.lock().unwrap().push(format!("{} {name}", asked.method));
+        log.lock().unwrap().push(format!("{} {name}", asked.method));
         match (asked.method.as_str(), name.as_str()) {
             ("GET", "kube-scheduler") => (
                 200,
@@ -50,12 +54,14 @@ async fn every_lease_is_tried_and_only_what_failed_is_an_error() {
         }
     })
     .await;
-    let error = give_leases_up(Ok(api.client()), "cp1").await.unwrap_err();
-    let said = error.to_string();
+    let error = release_controller_leases(Ok(api.client()), "cp1")
+        .await
+        .unwrap_err();
+    let message = error.to_string();
     assert!(
-        said.starts_with("cannot release lease kube-controller-manager: ")
-            && said.contains("no etcd"),
-        "{said}"
+        message.starts_with("cannot release lease kube-controller-manager: ")
+            && message.contains("no etcd"),
+        "{message}"
     );
     assert_eq!(
         *asked.lock().unwrap(),

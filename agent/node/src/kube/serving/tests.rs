@@ -8,7 +8,7 @@ use super::*;
 use crate::testing::api_server::ApiServer;
 use crate::testing::within;
 
-const RIGHT: &[u8] = include_bytes!("../tests/real/serving/right.csr");
+const VALID_CSR: &[u8] = include_bytes!("../tests/real/serving/right.csr");
 
 fn csr(name: &str, request: &str, conditions: Value) -> Value {
     json!({
@@ -17,7 +17,7 @@ fn csr(name: &str, request: &str, conditions: Value) -> Value {
             "creationTimestamp": "2026-01-02T03:04:05Z",
         },
         "spec": {
-            "signerName": SIGNER, "request": request, "usages": ["server auth"],
+            "signerName": KUBELET_SERVING_SIGNER, "request": request, "usages": ["server auth"],
             "username": "system:node:w1", "groups": ["system:nodes"],
         },
         "status": { "conditions": conditions },
@@ -29,8 +29,8 @@ fn condition(kind: &str) -> Value {
 }
 
 #[test]
-fn only_what_nobody_has_decided_on_is_open() {
-    let open = |value: Value| Csr::deserialize(value).unwrap().is_open();
+fn only_undecided_kubelet_serving_csrs_are_pending() {
+    let open = |value: Value| Csr::deserialize(value).unwrap().is_pending();
     assert!(open(csr("a", "", json!([]))));
     for kind in ["Approved", "Denied", "Failed"] {
         assert!(!open(csr("a", "", condition(kind))), "{kind}");
@@ -44,24 +44,30 @@ fn only_what_nobody_has_decided_on_is_open() {
 }
 
 #[test]
-fn what_a_request_asks_is_read_or_it_is_said_why_not() {
-    let seen = |request: &str| {
+fn csr_is_parsed_or_reported_unreadable_with_a_reason() {
+    let observe = |request: &str| {
         let csr = csr("a", request, json!([]));
-        Csr::deserialize(csr).unwrap().seen()
+        Csr::deserialize(csr).unwrap().into_request()
     };
-    let right = seen(&BASE64.encode(RIGHT));
-    assert_eq!((&*right.uid, right.made), ("uid of a", 1_767_323_045));
-    let asks = right.asks.seen().unwrap();
-    assert_eq!(asks.common_names, ["system:node:w1"]);
-    let long = BASE64.encode(&[b'x'; LONGEST]);
+    let valid = observe(&BASE64.encode(VALID_CSR));
+    assert_eq!((&*valid.uid, valid.made), ("uid of a", 1_767_323_045));
+    let contents = valid.asks.seen().unwrap();
+    assert_eq!(contents.common_names, ["system:node:w1"]);
+    let long = BASE64.encode(&[b'x'; MAX_REQUEST_LEN]);
     for (request, expected) in [
         ("", "cannot parse the certificate signing request: "),
         ("%", "the request is not base64-encoded text"),
-        (&BASE64.encode(&[0xff]), "the request is not base64-encoded text"),
-        (&BASE64.encode(b"x"), "cannot parse the certificate signing request: "),
+        (
+            &BASE64.encode(&[0xff]),
+            "the request is not base64-encoded text",
+        ),
+        (
+            &BASE64.encode(b"x"),
+            "cannot parse the certificate signing request: ",
+        ),
         (&long, "the request is longer than"),
     ] {
-        match seen(request).asks {
+        match observe(request).asks {
             Probe::Unreadable(why) => assert!(why.starts_with(expected), "{why}"),
             other => panic!("{request}: {other:?}"),
         }
@@ -69,22 +75,22 @@ fn what_a_request_asks_is_read_or_it_is_said_why_not() {
 }
 
 #[test]
-fn what_was_said_is_remembered_while_there_is_something_left() {
-    let told = SaidRemarks::default();
-    let one = ServingRequest {
+fn reported_csr_problem_is_remembered_while_the_user_has_a_pending_csr() {
+    let reported = ReportedRemarks::default();
+    let one = KubeletServingCsr {
         username: "alice".to_owned(),
-        ..ServingRequest::default()
+        ..KubeletServingCsr::default()
     };
-    told.note("alice", "why");
-    told.note("bob", "why");
-    assert_eq!(told.of(&Probe::Absent).len(), 2);
-    let left = told.of(&Probe::Seen([one].into()));
+    reported.record("alice", "why");
+    reported.record("bob", "why");
+    assert_eq!(reported.prune_and_list(&Probe::Absent).len(), 2);
+    let left = reported.prune_and_list(&Probe::Seen([one].into()));
     assert_eq!(left.keys().collect::<Vec<_>>(), ["alice"]);
-    assert_eq!(told.of(&Probe::Seen([].into())).len(), 0);
+    assert_eq!(reported.prune_and_list(&Probe::Seen([].into())).len(), 0);
 }
 
 #[tokio::test]
-async fn a_look_takes_open_requests_from_the_watch() {
+async fn watch_keeps_the_list_of_pending_csrs_up_to_date() {
     let list = json!({
         "metadata": { "resourceVersion": "3" },
         "items": [csr("a", "", json!([])), csr("done", "", condition("Approved"))],
@@ -100,52 +106,64 @@ async fn a_look_takes_open_requests_from_the_watch() {
         event("MODIFIED", csr("done", "", condition("Approved"))),
         event("DELETED", csr("b", "", json!([]))),
     ];
-    let api = ApiServer::start_with(move |asked| {
+    let api = ApiServer::start_with(move |request| {
         let of = "fieldSelector=spec.signerName%3Dkubernetes.io%2Fkubelet-serving&";
         assert!(
-            asked.path.starts_with(&format!("{REQUESTS}?{of}")),
+            request.path.starts_with(&format!("{CSRS_PATH}?{of}")),
             "{}",
-            asked.path
+            request.path
         );
-        if asked.path.contains("watch=true") {
+        if request.path.contains("watch=true") {
             (200, stream::iter(events.clone()).boxed())
         } else {
             (200, stream::iter([Bytes::from(list.to_string())]).boxed())
         }
     })
     .await;
-    let known = Watched::default();
+    let known = WatchCache::default();
     let names = || {
-        let all: Option<Arc<[ServingRequest]>> = known.all();
+        let all: Option<Arc<[KubeletServingCsr]>> = known.all();
         all.map(|all| all.iter().map(|one| one.name.clone()).collect::<Vec<_>>())
     };
     assert_eq!(names(), None);
     {
         let client = api.client();
-        let mut news = std::pin::pin!(changes(&client, &known).await.unwrap());
+        let mut updates = std::pin::pin!(watch_csrs(&client, &known).await.unwrap());
         for expected in [&["a"][..], &["a", "b"], &["b"], &[]] {
-            let one = within(Duration::from_secs(10), "news", news.next()).await;
+            let one = within(Duration::from_secs(10), "news", updates.next()).await;
             assert_eq!(one, Some(()));
             assert_eq!(names().unwrap(), expected);
         }
-        let end = within(Duration::from_secs(10), "the end of the watch", news.next()).await;
+        let end = within(
+            Duration::from_secs(10),
+            "the end of the watch",
+            updates.next(),
+        )
+        .await;
         assert_eq!(end, None);
     }
-    assert_eq!(names(), None, "the list must be cleared when the watch ends");
-    assert_eq!(api.asked().len(), 2);
+    assert_eq!(
+        names(),
+        None,
+        "the list must be cleared when the watch ends"
+    );
+    assert_eq!(api.requests().len(), 2);
 }
 
 /// Approves CSR `a` on a mock API server that answers GET with `stored` and PATCH with the status
 /// `change`. Returns the result and the number of patches.
-async fn approving(there: (u16, Value), change: u16) -> (Result<bool, Error>, usize) {
+async fn approve_on_mock_server(
+    stored: (u16, Value),
+    change: u16,
+) -> (Result<bool, KubeError>, usize) {
     let count = Arc::new(AtomicUsize::new(0));
     let counted = Arc::clone(&count);
-    let api = ApiServer::start(move |asked| match asked.method.as_str() {
-        "GET" => there.clone(),
+    let api = ApiServer::start(move |request| match request.method.as_str() {
+        "GET" => stored.clone(),
         _ => {
-            assert_eq!(asked.path, format!("{REQUESTS}/a/approval"));
+            assert_eq!(request.path, format!("{CSRS_PATH}/a/approval"));
             counted.fetch_add(1, Ordering::SeqCst);
-            let patch: Value = serde_json::from_slice(&asked.body).unwrap();
+            let patch: Value = serde_json::from_slice(&request.body).unwrap();
             assert_eq!(patch["metadata"]["resourceVersion"], "7");
             assert_eq!(patch["status"]["conditions"][1]["type"], "Approved");
             (change, json!({ "kind": "Status", "message": "no" }))
@@ -157,23 +175,23 @@ async fn approving(there: (u16, Value), change: u16) -> (Result<bool, Error>, us
 }
 
 #[tokio::test]
-async fn an_approval_is_of_the_request_that_was_judged() {
+async fn approval_applies_only_to_the_csr_that_was_validated() {
     let open = || csr("a", "", condition("Theirs"));
-    let mut anew = open();
-    anew["metadata"]["uid"] = "another".into();
+    let mut recreated = open();
+    recreated["metadata"]["uid"] = "another".into();
     let decided = csr("a", "", condition("Denied"));
     let gone = json!({ "kind": "Status", "message": "not found" });
-    for (there, change, expected, changes) in [
+    for (stored, change, expected, changes) in [
         ((200, open()), 200, true, 1),
         ((200, open()), 409, false, 1),
         ((200, open()), 404, true, 1),
         ((200, decided), 200, true, 0),
-        ((200, anew), 200, false, 0),
+        ((200, recreated), 200, false, 0),
         ((404, gone), 200, true, 0),
     ] {
-        let (done, count) = approving(there.clone(), change).await;
-        assert_eq!((done.unwrap(), count), (expected, changes), "{there:?}");
+        let (done, count) = approve_on_mock_server(stored.clone(), change).await;
+        assert_eq!((done.unwrap(), count), (expected, changes), "{stored:?}");
     }
-    let (refused, _) = approving((200, open()), 403).await;
+    let (refused, _) = approve_on_mock_server((200, open()), 403).await;
     assert_eq!(refused.unwrap_err().to_string(), "no");
 }

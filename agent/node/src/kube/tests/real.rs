@@ -7,7 +7,7 @@ mod encryption;
 mod serving;
 mod settings;
 
-use machine_plan::release::Version;
+use machine_plan::release::OsVersion;
 use std::collections::BTreeMap;
 use std::os::unix::fs::PermissionsExt;
 use std::time::Duration;
@@ -15,25 +15,25 @@ use std::time::Duration;
 use data_encoding::BASE64;
 use machine_config::generate;
 use machine_plan::observed::Probe;
-use machine_plan::render::{BOOTSTRAP_KUBECONFIG, NodeChange};
+use machine_plan::render::{BOOTSTRAP_KUBECONFIG, NodePatch};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
 use crate::kube::endpoint;
-use crate::kube::{Connector, Error, KubeClient};
-use crate::testing::control_plane::{ControlPlane, printed};
+use crate::kube::{ApiServerConnector, KubeClient, KubeError};
+use crate::testing::control_plane::{ControlPlane, stdout_of};
 use crate::testing::external_etcd::{ExternalEtcd, etcdctl};
 use crate::testing::{Scratch, within};
 
 const NODE: &str = "cp1";
-const JOINING: &str = "system:bootstrappers:kubeadm:default-node-token";
+const BOOTSTRAP_TOKEN_GROUP: &str = "system:bootstrappers:kubeadm:default-node-token";
 
 /// Maps the kind, namespace and name of each object that the agent applies to its resource version.
-fn versions(cluster: &ControlPlane) -> BTreeMap<String, String> {
+fn resource_versions(cluster: &ControlPlane) -> BTreeMap<String, String> {
     let list =
         json!({ "apiVersion": "v1", "kind": "List", "items": cluster.desired.objects.wanted });
     let seen = cluster.kubectl(&["get", "-f", "-", "-o", "json"], &list.to_string());
-    let seen: Value = serde_json::from_str(&printed(seen)).unwrap();
+    let seen: Value = serde_json::from_str(&stdout_of(seen)).unwrap();
     let version = |object: &Value| {
         let version = object["metadata"]["resourceVersion"].as_str().unwrap();
         (
@@ -50,7 +50,7 @@ fn versions(cluster: &ControlPlane) -> BTreeMap<String, String> {
 }
 
 #[tokio::test]
-async fn every_object_is_applied_and_a_second_time_changes_nothing() {
+async fn applying_cluster_objects_is_idempotent_and_reverts_edits() {
     let cluster = ControlPlane::start().await;
     let objects = &cluster.desired.objects.wanted;
     assert!(objects.len() > 10, "{}", objects.len());
@@ -59,24 +59,24 @@ async fn every_object_is_applied_and_a_second_time_changes_nothing() {
         .apply(
             &cluster.access,
             objects,
-            &cluster.desired.objects.kept,
-            Some(Version::default()),
+            &cluster.desired.objects.cluster_owned,
+            Some(OsVersion::default()),
         )
         .await
         .unwrap();
-    let first = versions(&cluster);
+    let first = resource_versions(&cluster);
     assert_eq!(first.len(), objects.len());
     cluster
         .kube
         .apply(
             &cluster.access,
             objects,
-            &cluster.desired.objects.kept,
-            Some(Version::default()),
+            &cluster.desired.objects.cluster_owned,
+            Some(OsVersion::default()),
         )
         .await
         .unwrap();
-    assert_eq!(versions(&cluster), first);
+    assert_eq!(resource_versions(&cluster), first);
 
     // Applying again reverts a user's edit.
     let patch = r#"{"data":{"kubeconfig":"mine"}}"#;
@@ -89,14 +89,14 @@ async fn every_object_is_applied_and_a_second_time_changes_nothing() {
         "-p",
         patch,
     ];
-    printed(cluster.kubectl(&change, ""));
+    stdout_of(cluster.kubectl(&change, ""));
     cluster
         .kube
         .apply(
             &cluster.access,
             objects,
-            &cluster.desired.objects.kept,
-            Some(Version::default()),
+            &cluster.desired.objects.cluster_owned,
+            Some(OsVersion::default()),
         )
         .await
         .unwrap();
@@ -109,19 +109,22 @@ async fn every_object_is_applied_and_a_second_time_changes_nothing() {
         "-o",
         "json",
     ];
-    let info: Value = serde_json::from_str(&printed(cluster.kubectl(&show, ""))).unwrap();
+    let info: Value = serde_json::from_str(&stdout_of(cluster.kubectl(&show, ""))).unwrap();
     assert_ne!(info["data"]["kubeconfig"], "mine");
 }
 
 #[tokio::test]
-async fn an_api_server_serves_from_an_etcd_of_somebody_else() {
+async fn api_server_works_with_an_external_etcd() {
     let scratch = Scratch::new();
     let etcd = ExternalEtcd::start(&scratch);
     let url = etcd.url();
     let cluster = ControlPlane::start_on(Some(etcd)).await;
     assert!(cluster.desired.etcd.start.is_none() && cluster.desired.etcd.elsewhere);
-    let authorities = &cluster.bundle.secrets.as_ref().unwrap();
-    assert!(authorities.etcd_ca.is_none(), "an external etcd needs no etcd CA in the cluster secrets");
+    let secrets = &cluster.bundle.secrets.as_ref().unwrap();
+    assert!(
+        secrets.etcd_ca.is_none(),
+        "an external etcd needs no etcd CA in the cluster secrets"
+    );
     for (path, mode) in [
         ("/etc/kubernetes/pki/apiserver-etcd-client.key", 0o600),
         ("/etc/kubernetes/pki/etcd/ca.crt", 0o644),
@@ -135,8 +138,8 @@ async fn an_api_server_serves_from_an_etcd_of_somebody_else() {
         .apply(
             &cluster.access,
             objects,
-            &cluster.desired.objects.kept,
-            Some(Version::default()),
+            &cluster.desired.objects.cluster_owned,
+            Some(OsVersion::default()),
         )
         .await
         .unwrap();
@@ -144,10 +147,10 @@ async fn an_api_server_serves_from_an_etcd_of_somebody_else() {
         &["-n", "kube-public", "get", "configmap", "cluster-info"],
         "",
     );
-    printed(shown);
+    stdout_of(shown);
     let kept = "/registry/configmaps/kube-public/cluster-info";
     let kept = etcdctl(&scratch, &url, &["get", kept, "--keys-only"]);
-    assert!(printed(kept).contains("cluster-info"));
+    assert!(stdout_of(kept).contains("cluster-info"));
     // `kubeadm join` reads the external etcd's URL from this ConfigMap.
     let shown = [
         "-n",
@@ -158,17 +161,17 @@ async fn an_api_server_serves_from_an_etcd_of_somebody_else() {
         "-o",
         "yaml",
     ];
-    let shown = printed(cluster.kubectl(&shown, ""));
+    let shown = stdout_of(cluster.kubectl(&shown, ""));
     assert!(shown.contains(&format!("- {url}")), "{shown}");
 }
 
 #[tokio::test]
-async fn a_node_is_marked_and_no_taint_is_lost() {
+async fn node_labels_and_taints_are_updated_without_losing_others() {
     let cluster = ControlPlane::start().await;
     let (kube, access) = (&cluster.kube, &cluster.access);
-    assert_eq!(kube.node(access, NODE).await, Probe::Absent);
+    assert_eq!(kube.observe_node(access, NODE).await, Probe::Absent);
     let why = kube
-        .mark(access, NODE, &NodeChange::default())
+        .update_node(access, NODE, &NodePatch::default())
         .await
         .unwrap_err();
     assert_eq!(
@@ -183,7 +186,7 @@ async fn a_node_is_marked_and_no_taint_is_lost() {
             "taints": [{ "key": "theirs", "effect": "NoExecute" }],
         },
     });
-    printed(cluster.kubectl(&["create", "-f", "-"], &node.to_string()));
+    stdout_of(cluster.kubectl(&["create", "-f", "-"], &node.to_string()));
     let cidrs = cluster.desired.next_pod_cidrs(&[]).unwrap();
     for _ in 0..2 {
         kube.assign_pod_cidrs(access, NODE, cidrs.as_slice(), NODE)
@@ -201,15 +204,15 @@ async fn a_node_is_marked_and_no_taint_is_lost() {
         let pairs = pairs.iter().cloned();
         pairs.map(|(key, value)| (key, Some(value))).collect()
     };
-    let change = NodeChange {
+    let change = NodePatch {
         labels: set(labels),
         annotations: set(&annotations),
         taints: taints.clone(),
         untaint: Vec::new(),
     };
     for _ in 0..2 {
-        kube.mark(access, NODE, &change).await.unwrap();
-        let Probe::Seen(seen) = kube.node(access, NODE).await else {
+        kube.update_node(access, NODE, &change).await.unwrap();
+        let Probe::Seen(seen) = kube.observe_node(access, NODE).await else {
             panic!("the node must exist");
         };
         assert_eq!(seen.labels["theirs"], "stays");
@@ -228,17 +231,17 @@ async fn a_node_is_marked_and_no_taint_is_lost() {
 
     // Taints are removed by key and effect.
     let (key, _, effect) = taints[0].clone();
-    let back = NodeChange {
+    let back = NodePatch {
         annotations: [(annotations[0].0.clone(), None)].into(),
         untaint: vec![
             (key.clone(), effect),
             ("theirs".to_owned(), "NoSchedule".to_owned()),
         ],
-        ..NodeChange::default()
+        ..NodePatch::default()
     };
     for _ in 0..2 {
-        kube.mark(access, NODE, &back).await.unwrap();
-        let Probe::Seen(seen) = kube.node(access, NODE).await else {
+        kube.update_node(access, NODE, &back).await.unwrap();
+        let Probe::Seen(seen) = kube.observe_node(access, NODE).await else {
             panic!("the node must exist");
         };
         assert!(!seen.annotations.contains_key(&annotations[0].0));
@@ -250,18 +253,20 @@ async fn a_node_is_marked_and_no_taint_is_lost() {
     }
 
     // Of two concurrent updates, one gets a conflict and retries.
-    let taint = |key: String| NodeChange {
+    let taint = |key: String| NodePatch {
         taints: vec![(key, String::new(), "NoSchedule".to_owned())],
-        ..NodeChange::default()
+        ..NodePatch::default()
     };
     for round in 0..12 {
         let (one, two) = (taint(format!("one-{round}")), taint(format!("two-{round}")));
-        let both =
-            futures_util::join!(kube.mark(access, NODE, &one), kube.mark(access, NODE, &two));
+        let both = futures_util::join!(
+            kube.update_node(access, NODE, &one),
+            kube.update_node(access, NODE, &two)
+        );
         both.0.unwrap();
         both.1.unwrap();
     }
-    let Probe::Seen(seen) = kube.node(access, NODE).await else {
+    let Probe::Seen(seen) = kube.observe_node(access, NODE).await else {
         panic!("the node must exist");
     };
     let put = |taint: &&(String, String, String)| taint.0.contains('-') && !taint.0.contains('/');
@@ -274,14 +279,14 @@ async fn a_node_is_marked_and_no_taint_is_lost() {
 }
 
 #[tokio::test]
-async fn an_api_server_that_is_away_is_a_value() {
+async fn hung_or_stopped_api_server_yields_errors_instead_of_blocking() {
     let mut cluster = ControlPlane::start().await;
     // The API server hangs, but the kernel still accepts connections.
     cluster.api_server.signal(Signal::STOP);
-    let (kube, access) = (super::super::Kube::default(), cluster.access.clone());
+    let (kube, access) = (super::super::KubeApi::default(), cluster.access.clone());
     let probes = async {
-        let ready = crate::probe::limited(kube.ready(&access));
-        let node = crate::probe::limited(kube.node(&access, NODE));
+        let ready = crate::probe::with_probe_timeout(kube.probe_readiness(&access));
+        let node = crate::probe::with_probe_timeout(kube.observe_node(&access, NODE));
         futures_util::join!(ready, node)
     };
     let (ready, node) = within(Duration::from_secs(30), "the probes", Box::pin(probes)).await;
@@ -290,22 +295,22 @@ async fn an_api_server_that_is_away_is_a_value() {
     }
     cluster.api_server.signal(Signal::CONT);
     let back = async {
-        while kube.ready(&access).await != Probe::Seen(()) {
+        while kube.probe_readiness(&access).await != Probe::Seen(()) {
             tokio::time::sleep(Duration::from_millis(200)).await;
         }
     };
     within(Duration::from_secs(60), "ready again", back).await;
 
     cluster.api_server.kill();
-    assert_eq!(kube.ready(&access).await, Probe::Absent);
-    let node = kube.node(&access, NODE).await;
+    assert_eq!(kube.probe_readiness(&access).await, Probe::Absent);
+    let node = kube.observe_node(&access, NODE).await;
     assert!(matches!(&node, Probe::Unreadable(_)), "{node:?}");
     let why = kube
         .apply(
             &access,
             &cluster.desired.objects.wanted,
-            &cluster.desired.objects.kept,
-            Some(Version::default()),
+            &cluster.desired.objects.cluster_owned,
+            Some(OsVersion::default()),
         )
         .await
         .unwrap_err();
@@ -315,7 +320,7 @@ async fn an_api_server_that_is_away_is_a_value() {
         "{why}"
     );
     let why = kube
-        .mark(&access, NODE, &NodeChange::default())
+        .update_node(&access, NODE, &NodePatch::default())
         .await
         .unwrap_err();
     assert!(
@@ -325,7 +330,7 @@ async fn an_api_server_that_is_away_is_a_value() {
 }
 
 #[tokio::test]
-async fn kubectl_finds_the_rights_that_joining_takes() {
+async fn applied_objects_grant_the_permissions_that_nodes_need_to_join() {
     let cluster = ControlPlane::start().await;
     let objects = &cluster.desired.objects.wanted;
     cluster
@@ -333,18 +338,22 @@ async fn kubectl_finds_the_rights_that_joining_takes() {
         .apply(
             &cluster.access,
             objects,
-            &cluster.desired.objects.kept,
-            Some(Version::default()),
+            &cluster.desired.objects.cluster_owned,
+            Some(OsVersion::default()),
         )
         .await
         .unwrap();
-    rights(&cluster);
-    cluster_info(&cluster).await;
-    token(&cluster);
+    check_permissions(&cluster);
+    check_anonymous_cluster_info(&cluster).await;
+    check_bootstrap_token(&cluster);
 }
 
-fn rights(cluster: &ControlPlane) {
-    let token = ["--as=system:bootstrap:abcdef", "--as-group", JOINING];
+fn check_permissions(cluster: &ControlPlane) {
+    let token = [
+        "--as=system:bootstrap:abcdef",
+        "--as-group",
+        BOOTSTRAP_TOKEN_GROUP,
+    ];
     let node = ["--as=system:node:w1", "--as-group", "system:nodes"];
     let kubelets = ["--as=kube-apiserver-kubelet-client", "--as-group", "none"];
     let csr = "certificatesigningrequests";
@@ -390,9 +399,9 @@ fn rights(cluster: &ControlPlane) {
         (&kubelets, true, &["get", "nodes", "--subresource=proxy"]),
     ];
     for (who, expected, what) in table {
-        let asked = cluster.kubectl(&[&["auth", "can-i"], what, who].concat(), "");
-        let answer = String::from_utf8_lossy(&asked.stdout).trim().to_owned();
-        let error = String::from_utf8_lossy(&asked.stderr);
+        let output = cluster.kubectl(&[&["auth", "can-i"], what, who].concat(), "");
+        let answer = String::from_utf8_lossy(&output.stdout).trim().to_owned();
+        let error = String::from_utf8_lossy(&output.stderr);
         let expected = if expected { "yes" } else { "no" };
         assert_eq!(answer, expected, "{what:?} as {who:?}: {error}");
     }
@@ -400,14 +409,15 @@ fn rights(cluster: &ControlPlane) {
 
 /// Checks what `kubeadm join` reads anonymously. kubectl is not used, because it prompts for a
 /// username and password instead of connecting anonymously.
-async fn cluster_info(cluster: &ControlPlane) {
-    let authority = std::fs::read_to_string(cluster.path("/etc/kubernetes/pki/ca.crt")).unwrap();
+async fn check_anonymous_cluster_info(cluster: &ControlPlane) {
+    let ca = std::fs::read_to_string(cluster.path("/etc/kubernetes/pki/ca.crt")).unwrap();
     let host = cluster.address.to_string();
     let server = format!("https://{host}:6443");
-    let nobody = KubeClient::new(Connector::new(host.as_str(), 6443, &authority, None).unwrap());
+    let anonymous =
+        KubeClient::new(ApiServerConnector::new(host.as_str(), 6443, &ca, None).unwrap());
     let get = async |place: &str| {
         let path = format!("/api/v1/namespaces/kube-public/{place}");
-        nobody.get::<Value>(&path).await
+        anonymous.get::<Value>(&path).await
     };
     let info = get("configmaps/cluster-info").await.unwrap();
     let text = info["data"]["kubeconfig"].as_str().unwrap();
@@ -415,20 +425,20 @@ async fn cluster_info(cluster: &ControlPlane) {
     let found = &found["clusters"][0]["cluster"];
     assert_eq!(
         found["certificate-authority-data"],
-        BASE64.encode(authority.as_bytes())
+        BASE64.encode(ca.as_bytes())
     );
     assert_eq!(found["server"], server);
     for more in ["configmaps", "secrets"] {
         let refused = get(more).await.unwrap_err();
         assert!(
-            matches!(&refused, Error::Refused { code: 403, .. }),
+            matches!(&refused, KubeError::Refused { code: 403, .. }),
             "{more}: {refused}"
         );
     }
 }
 
 /// Sends a worker's first request with the bootstrap kubeconfig that the agent writes.
-fn token(cluster: &ControlPlane) {
+fn check_bootstrap_token(cluster: &ControlPlane) {
     let ours = |file: &&machine_plan::files::RenderedFile| file.path == BOOTSTRAP_KUBECONFIG;
     let file = cluster.worker.authorities.iter().find(ours).unwrap();
     cluster.write(file);
@@ -443,12 +453,12 @@ fn token(cluster: &ControlPlane) {
         },
     });
     let create = ["create", "-f", "-", "-o", "json"];
-    let made = cluster.with_config(&config, &create, &request.to_string());
-    let made: Value = serde_json::from_str(&printed(made)).unwrap();
-    let name = made["spec"]["username"].as_str().unwrap();
+    let created = cluster.with_config(&config, &create, &request.to_string());
+    let created: Value = serde_json::from_str(&stdout_of(created)).unwrap();
+    let name = created["spec"]["username"].as_str().unwrap();
     assert!(name.starts_with("system:bootstrap:"), "{name}");
-    let groups = made["spec"]["groups"].as_array().unwrap();
-    assert!(groups.contains(&JOINING.into()), "{groups:?}");
+    let groups = created["spec"]["groups"].as_array().unwrap();
+    assert!(groups.contains(&BOOTSTRAP_TOKEN_GROUP.into()), "{groups:?}");
 
     // A token with one character changed is rejected.
     let text = std::fs::read_to_string(&config).unwrap();
@@ -456,23 +466,23 @@ fn token(cluster: &ControlPlane) {
     let token = text[at..].lines().next().unwrap();
     let other = if token.ends_with('0') { '1' } else { '0' };
     let wrong = format!("--token={}{other}", &token[..token.len() - 1]);
-    let refused = cluster.stranger(&[&wrong, "get", "nodes"], "");
+    let refused = cluster.kubectl_without_kubeconfig(&[&wrong, "get", "nodes"], "");
     let error = String::from_utf8_lossy(&refused.stderr);
     assert!(error.contains("Unauthorized"), "{error}");
 }
 
 #[tokio::test]
-async fn a_cluster_that_has_begun_answers_whoever_shares_its_authority() {
+async fn existing_cluster_is_detected_only_if_it_responds_and_has_the_same_ca() {
     let mut cluster = ControlPlane::start().await;
     let config = cluster.bundle.config.clone();
     let ours = cluster.bundle.secrets.clone().unwrap();
-    let foreign = generate::secrets(std::time::SystemTime::now()).unwrap();
+    let foreign = generate::new_secrets(std::time::SystemTime::now()).unwrap();
     let foreign = machine_config::read_secrets(foreign.expose().as_bytes()).unwrap();
-    assert!(endpoint::answers(&config, &ours).await);
-    assert!(!endpoint::answers(&config, &foreign).await);
+    assert!(endpoint::is_cluster_reachable(&config, &ours).await);
+    assert!(!endpoint::is_cluster_reachable(&config, &foreign).await);
     cluster.api_server.signal(Signal::STOP);
-    assert!(!endpoint::answers(&config, &ours).await);
+    assert!(!endpoint::is_cluster_reachable(&config, &ours).await);
     cluster.api_server.signal(Signal::CONT);
     cluster.api_server.kill();
-    assert!(!endpoint::answers(&config, &ours).await);
+    assert!(!endpoint::is_cluster_reachable(&config, &ours).await);
 }

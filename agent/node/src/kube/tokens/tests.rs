@@ -19,35 +19,35 @@ fn refused(code: u16) -> (u16, Value) {
 }
 
 #[tokio::test]
-async fn the_same_token_again_is_no_other() {
-    let ours = token("abcdef.0123456789abcdef").object();
-    let there = ours.clone();
-    let api = ApiServer::start(move |asked| match (&*asked.method, &*asked.path) {
-        ("POST", SECRETS) => refused(409),
+async fn creating_a_token_is_idempotent_but_a_different_secret_conflicts() {
+    let ours = token("abcdef.0123456789abcdef").to_secret_object();
+    let stored = ours.clone();
+    let api = ApiServer::start(move |request| match (&*request.method, &*request.path) {
+        ("POST", SECRETS_PATH) => refused(409),
         ("GET", "/api/v1/namespaces/kube-system/secrets/bootstrap-token-abcdef") => {
-            (200, there.clone())
+            (200, stored.clone())
         }
         _ => refused(500),
     })
     .await;
     let client = api.client();
     create(&client, "abcdef", &ours).await.unwrap();
-    let other = token("abcdef.0123456789abcdee").object();
+    let other = token("abcdef.0123456789abcdee").to_secret_object();
     let why = create(&client, "abcdef", &other).await.unwrap_err();
     assert_eq!(why, TokenError::Exists("abcdef".to_owned()));
     let why = create(
         &client,
         "abcdeg",
-        &token("abcdeg.0123456789abcdef").object(),
+        &token("abcdeg.0123456789abcdef").to_secret_object(),
     )
     .await;
     assert_eq!(why.unwrap_err().to_string(), "cannot make token abcdeg: no");
 }
 
 #[tokio::test]
-async fn a_list_says_what_is_wrong_and_no_secret() {
+async fn token_list_reports_problems_and_omits_the_secret() {
     let with = |key: &str, value: &str, name: &str| {
-        let mut secret = token("abcdef.0123456789abcdef").object();
+        let mut secret = token("abcdef.0123456789abcdef").to_secret_object();
         secret["data"][key] = BASE64.encode(value.as_bytes()).into();
         secret["metadata"]["name"] = name.into();
         secret
@@ -59,9 +59,9 @@ async fn a_list_says_what_is_wrong_and_no_secret() {
         with("expiration", "tomorrow", right),
         with("usage-bootstrap-signing", "false", "bootstrap-token-other"),
     ]);
-    let api = ApiServer::start(move |asked| {
+    let api = ApiServer::start(move |request| {
         assert!(
-            asked
+            request
                 .path
                 .ends_with("?fieldSelector=type%3Dbootstrap.kubernetes.io%2Ftoken")
         );
@@ -89,8 +89,8 @@ async fn a_list_says_what_is_wrong_and_no_secret() {
 }
 
 #[tokio::test]
-async fn what_is_not_there_cannot_be_deleted() {
-    let api = ApiServer::start(|asked| match (&*asked.method, &*asked.path) {
+async fn deleting_an_unknown_token_is_an_error() {
+    let api = ApiServer::start(|request| match (&*request.method, &*request.path) {
         ("DELETE", "/api/v1/namespaces/kube-system/secrets/bootstrap-token-abcdef") => {
             (200, json!({ "kind": "Status", "status": "Success" }))
         }

@@ -5,16 +5,16 @@ use std::process::Command;
 
 use super::*;
 use crate::testing::control_plane::kubernetes_program;
-use crate::testing::space::Space;
+use crate::testing::space::NetNamespace;
 
 #[test]
-fn its_rules_are_told_from_anybody_elses_and_go_by_its_own_word() {
-    let space = Space::new();
-    let ruled = |rules: &str| {
+fn only_kube_proxy_rules_are_detected_and_its_cleanup_removes_them() {
+    let space = NetNamespace::new();
+    let detected_in = |rules: &str| {
         space.load(&format!("flush ruleset\n{rules}")).unwrap();
         space.run(|| has_rules().unwrap())
     };
-    assert!(!ruled(""));
+    assert!(!detected_in(""));
     // kubelet's chains, more than fit in one netlink response, and a chain with kube-proxy's name
     // in another table.
     let many: String = (0..3000)
@@ -22,17 +22,19 @@ fn its_rules_are_told_from_anybody_elses_and_go_by_its_own_word() {
         .collect();
     let others =
         format!("add table ip nat\n{many}add table ip other\nadd chain ip other KUBE-SERVICES\n");
-    assert!(!ruled(&others));
-    assert!(ruled(&format!("{others}add chain ip nat KUBE-SERVICES\n")));
-    assert!(ruled(
+    assert!(!detected_in(&others));
+    assert!(detected_in(&format!(
+        "{others}add chain ip nat KUBE-SERVICES\n"
+    )));
+    assert!(detected_in(
         "add table ip6 nat\nadd chain ip6 nat KUBE-SERVICES\n"
     ));
-    assert!(ruled(
+    assert!(detected_in(
         "add table ip kube-proxy\nadd chain ip kube-proxy services\n"
     ));
     // The same command as in `machined-proxy-cleanup.service`.
     let cleaned = space.run(|| {
-        let mut program = Command::new(kubernetes_program(NAME));
+        let mut program = Command::new(kubernetes_program(KUBE_PROXY));
         program.arg("--cleanup").output().unwrap()
     });
     let why = String::from_utf8_lossy(&cleaned.stderr).into_owned();

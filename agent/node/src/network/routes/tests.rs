@@ -2,15 +2,15 @@ use nix::sched::{CloneFlags, unshare};
 
 use super::*;
 
-fn route(to: &str, via: &str) -> Route {
-    Route {
+fn route(to: &str, via: &str) -> PodRoute {
+    PodRoute {
         to: to.parse().unwrap(),
         via: via.parse().unwrap(),
     }
 }
 
-async fn seen() -> Vec<Route> {
-    let Probe::Seen(mut routes) = look().await else {
+async fn observed_routes() -> Vec<PodRoute> {
+    let Probe::Seen(mut routes) = observe_routes().await else {
         panic!("the routes cannot be read")
     };
     routes.sort();
@@ -18,7 +18,7 @@ async fn seen() -> Vec<Route> {
 }
 
 // Runs the test in its own network namespace, which is destroyed when the thread ends.
-fn alone<F: Future<Output = ()>>(test: impl FnOnce() -> F + Send + 'static) {
+fn in_network_namespace<F: Future<Output = ()>>(test: impl FnOnce() -> F + Send + 'static) {
     let thread = std::thread::spawn(|| {
         unshare(CloneFlags::CLONE_NEWNET).expect("make a network namespace: run as root");
         let mut runtime = tokio::runtime::Builder::new_current_thread();
@@ -40,55 +40,52 @@ fn alone<F: Future<Output = ()>>(test: impl FnOnce() -> F + Send + 'static) {
 }
 
 #[test]
-fn routes_are_set_changed_and_removed_and_again_is_fine() {
-    alone(|| async {
+fn adding_changing_and_removing_routes_is_idempotent() {
+    in_network_namespace(|| async {
         let (w1, w2) = (
             route("10.244.1.0/24", "10.9.0.2"),
             route("fd44:0:0:2::/64", "fd09::3"),
         );
         for _ in 0..2 {
-            set(&[w1.clone(), w2.clone()], &[]).await.unwrap();
-            assert_eq!(seen().await, [w1.clone(), w2.clone()]);
+            update_routes(&[w1.clone(), w2.clone()], &[]).await.unwrap();
+            assert_eq!(observed_routes().await, [w1.clone(), w2.clone()]);
         }
         let moved = [
             route("10.244.1.0/24", "10.9.0.4"),
             route("fd44:0:0:2::/64", "fd09::4"),
         ];
-        set(&moved, &[]).await.unwrap();
-        assert_eq!(seen().await, moved);
+        update_routes(&moved, &[]).await.unwrap();
+        assert_eq!(observed_routes().await, moved);
         for _ in 0..2 {
-            set(&[], &moved).await.unwrap();
-            assert_eq!(seen().await, []);
+            update_routes(&[], &moved).await.unwrap();
+            assert_eq!(observed_routes().await, []);
         }
     });
 }
 
 #[test]
-fn other_peoples_routes_are_not_ours() {
-    alone(|| async {
+fn routes_added_by_other_programs_are_ignored() {
+    in_network_namespace(|| async {
         let handle = connect().unwrap();
-        let mut foreign = message(&route("10.244.7.0/24", "10.9.0.2")).unwrap();
+        let mut foreign = route_message(&route("10.244.7.0/24", "10.9.0.2")).unwrap();
         foreign.header.protocol = RouteProtocol::Static;
         handle.route().add(foreign).execute().await.unwrap();
-        assert_eq!(seen().await, []);
+        assert_eq!(observed_routes().await, []);
     });
 }
 
 #[test]
-fn a_route_that_is_refused_is_named_and_keeps_no_other_back() {
-    alone(|| async {
+fn rejected_route_is_reported_and_does_not_block_other_routes() {
+    in_network_namespace(|| async {
         let (far, near) = (
             route("10.244.1.0/24", "192.0.2.1"),
             route("10.244.2.0/24", "10.9.0.2"),
         );
-        let refused = set(&[far, near.clone()], &[])
+        let refused = update_routes(&[far, near.clone()], &[])
             .await
             .unwrap_err()
             .to_string();
-        assert!(
-            refused.contains("10.244.1.0/24 via 192.0.2.1"),
-            "{refused}"
-        );
-        assert_eq!(seen().await, [near]);
+        assert!(refused.contains("10.244.1.0/24 via 192.0.2.1"), "{refused}");
+        assert_eq!(observed_routes().await, [near]);
     });
 }

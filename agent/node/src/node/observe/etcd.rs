@@ -1,87 +1,98 @@
 //! Observes etcd for a reconcile pass.
 
-use machine_plan::backup::BackupsSeen;
-use machine_plan::observed::{EtcdSeen, Probe, SlowWrites};
+use machine_plan::backup::ObservedBackups;
+use machine_plan::observed::{ObservedEtcd, Probe, SlowWrites};
 
-use super::Look;
+use super::ObserveContext;
 use crate::etcd::cluster::MembersReport;
-use crate::node::membership;
-use crate::probe::{PROBE, if_so, silent};
+use crate::node::probe_membership;
+use crate::probe::{PROBE_TIMEOUT, probe_if, probe_timeout_message};
 use crate::{etcd, files};
 
 /// The results of querying the local and the remote etcd members.
-pub(super) struct Answers {
+pub(super) struct EtcdResponses {
     health: Probe<()>,
     report: MembersReport,
-    begun_elsewhere: Option<String>,
+    existing_cluster: Option<String>,
     slow_writes: Option<SlowWrites>,
-    listens: Probe<()>,
+    external_etcd: Probe<()>,
 }
 
-pub(super) async fn ask(look: &Look<'_>) -> Answers {
-    let (node, entry, desired) = (look.node, look.entry, look.desired);
-    let address = look.facts.node_ip;
+pub(super) async fn query(context: &ObserveContext<'_>) -> EtcdResponses {
+    let (node, entry, desired) = (context.node, context.entry, context.desired);
+    let address = context.facts.node_ip;
     let members = async {
-        let health = etcd::health(desired, address).await;
-        let report = node.members(entry, desired, address, &health);
-        let report = tokio::time::timeout(PROBE, Box::pin(report)).await;
-        let report = report.unwrap_or_else(|_| MembersReport::silence(&silent()));
+        let health = etcd::local_member_health(desired, address).await;
+        let report = node.query_etcd(entry, desired, address, &health);
+        let report = tokio::time::timeout(PROBE_TIMEOUT, Box::pin(report)).await;
+        let report =
+            report.unwrap_or_else(|_| MembersReport::unreachable(&probe_timeout_message()));
         (health, report)
     };
-    let begun = async {
+    let search = async {
         let peer_url = &desired.etcd.peer_url;
-        if look.bootstrap_ordered && desired.etcd.start.is_some() {
-            node.begun_elsewhere(entry, peer_url, address).await
+        if context.bootstrap_requested && desired.etcd.start.is_some() {
+            node.find_existing_cluster(entry, peer_url, address).await
         } else {
             None
         }
     };
     let writes = async {
         if desired.etcd.start.is_some() {
-            node.etcd_memory.writes.look().await
+            node.etcd_history.writes.observe().await
         } else {
             None
         }
     };
-    let not_begun = look.seeks_cluster() || look.bootstrap_ordered;
-    let machines = if_so(not_begun, etcd::listens(&desired.etcd.machines));
+    let not_bootstrapped = context.is_searching_for_cluster() || context.bootstrap_requested;
+    let machines = probe_if(
+        not_bootstrapped,
+        etcd::probe_any_member(&desired.etcd.machines),
+    );
     let ((health, report), begun_elsewhere, slow_writes, listens) =
-        futures_util::join!(members, begun, writes, machines);
-    Answers {
+        futures_util::join!(members, search, writes, machines);
+    EtcdResponses {
         health,
         report,
-        begun_elsewhere,
+        existing_cluster: begun_elsewhere,
         slow_writes,
-        listens,
+        external_etcd: listens,
     }
 }
 
-impl Answers {
-    pub(super) async fn seen(self, look: &Look<'_>, holds_virtual_ip: bool) -> EtcdSeen {
-        let (node, desired, report) = (look.node, look.desired, self.report);
-        let memory = &node.etcd_memory;
+impl EtcdResponses {
+    pub(super) async fn into_observed(
+        self,
+        context: &ObserveContext<'_>,
+        holds_virtual_ip: bool,
+    ) -> ObservedEtcd {
+        let (node, desired, report) = (context.node, context.desired, self.report);
+        let history = &node.etcd_history;
         let backups = match desired.etcd.backup_interval {
-            Some(_) => node.backups(report.backup, desired.etcd.backup_sends).await,
-            None => BackupsSeen::default(),
+            Some(_) => {
+                node.observe_backups(report.backup, desired.etcd.backup_sends)
+                    .await
+            }
+            None => ObservedBackups::default(),
         };
-        EtcdSeen {
+        ObservedEtcd {
             // Check for data after listing the members. Otherwise a member that started in between
             // would be listed by name but appear to have lost its data.
             data: files::has_etcd_member(),
             health: self.health,
-            listens: self.listens,
-            membership: membership(&node.ledger),
-            quorum_recently_lost: memory.quorum.recently_lost(&report.members),
+            listens: self.external_etcd,
+            membership: probe_membership(&node.ledger),
+            quorum_recently_lost: history.quorum.recently_lost(&report.members),
             members: report.members,
-            alarms_left: report.alarms_left,
+            alarms_left: report.stale_alarms,
             alarms: report.alarms,
-            told: report.told,
-            defragmented: memory.defragmented.lately(),
-            leads_though_slow: memory.slow_disk.active(self.slow_writes.is_some()),
+            told: report.statuses,
+            defragmented: history.defragmented.recent_members(),
+            leads_though_slow: history.slow_disk.should_wait(self.slow_writes.is_some()),
             slow_writes: self.slow_writes,
-            begun_elsewhere: self.begun_elsewhere,
-            member_at_old_address: report.astray,
-            keeps_leadership: memory.virtual_ip.active(holds_virtual_ip),
+            begun_elsewhere: self.existing_cluster,
+            member_at_old_address: report.loopback_only,
+            keeps_leadership: history.virtual_ip.should_wait(holds_virtual_ip),
             maintenance_lock: report.maintenance_lock,
             backups,
         }

@@ -2,72 +2,83 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use machine_plan::desired::{CNI_FILE, OURS};
-use machine_plan::observed::{HostSeen, Probe, Route, UnitSeen};
+use machine_plan::desired::{CNI_FILE, MANAGED_PATHS};
+use machine_plan::observed::{ObservedHost, ObservedUnit, PodRoute, Probe};
 
-use super::Look;
+use super::ObserveContext;
 use crate::network::routes;
-use crate::paths::unit_note;
+use crate::paths::unit_note_path;
 use crate::pki::certs;
-use crate::probe::{PROBE, limited, silent};
+use crate::probe::{PROBE_TIMEOUT, probe_timeout_message, with_probe_timeout};
 use crate::storage::{disk_space, volumes};
 use crate::upgrade::trial;
 use crate::{boot, facts, files};
 
 /// The results of querying systemd and the kernel.
-pub(super) struct Answers {
-    units: BTreeMap<String, Probe<UnitSeen>>,
-    routes: Probe<Vec<Route>>,
+pub(super) struct HostResponses {
+    units: BTreeMap<String, Probe<ObservedUnit>>,
+    routes: Probe<Vec<PodRoute>>,
 }
 
-pub(super) async fn ask(look: &Look<'_>) -> Answers {
-    let (units, routes) = futures_util::join!(units(look), limited(routes::look()));
-    Answers { units, routes }
+pub(super) async fn query(context: &ObserveContext<'_>) -> HostResponses {
+    let (units, routes) = futures_util::join!(
+        query_units(context),
+        with_probe_timeout(routes::observe_routes())
+    );
+    HostResponses { units, routes }
 }
 
-async fn units(look: &Look<'_>) -> BTreeMap<String, Probe<UnitSeen>> {
-    let names: Vec<&str> = look.desired.unit_names().collect();
-    let listed = tokio::time::timeout(PROBE, look.node.systemd.units(&names)).await;
-    let listed = listed.unwrap_or_else(|_| vec![Probe::Unreadable(silent()); names.len()]);
-    let with_inputs = |(name, mut seen): (&str, Probe<UnitSeen>)| {
-        if let Probe::Seen(unit) = &mut seen {
-            unit.inputs = files::note(&unit_note(name));
+async fn query_units(context: &ObserveContext<'_>) -> BTreeMap<String, Probe<ObservedUnit>> {
+    let names: Vec<&str> = context.desired.unit_names().collect();
+    let listed =
+        tokio::time::timeout(PROBE_TIMEOUT, context.node.systemd.unit_states(&names)).await;
+    let listed =
+        listed.unwrap_or_else(|_| vec![Probe::Unreadable(probe_timeout_message()); names.len()]);
+    let with_inputs = |(name, mut observed): (&str, Probe<ObservedUnit>)| {
+        if let Probe::Seen(unit) = &mut observed {
+            unit.inputs = files::read_note(&unit_note_path(name));
         }
-        (name.to_owned(), seen)
+        (name.to_owned(), observed)
     };
     names.into_iter().zip(listed).map(with_inputs).collect()
 }
 
-impl Answers {
-    pub(super) fn seen(mut self, look: &Look<'_>, holds_virtual_ip: bool) -> HostSeen {
-        let bundle = &look.entry.bundle;
-        volumes::judge(&mut self.units, bundle.config.volumes());
-        let wanted = look.desired.files().map(|f| f.path.clone());
-        let ours = OURS.iter().flat_map(|shape| files::of_shape(shape));
-        let ours = ours.filter(|path| !files::belongs_to_addon(path));
-        let paths: BTreeSet<String> = wanted.chain(ours).collect();
+impl HostResponses {
+    pub(super) fn into_observed(
+        mut self,
+        context: &ObserveContext<'_>,
+        holds_virtual_ip: bool,
+    ) -> ObservedHost {
+        let bundle = &context.entry.bundle;
+        volumes::invalidate_unit_if_volume_lost(&mut self.units, bundle.config.volumes());
+        let desired_paths = context.desired.files().map(|f| f.path.clone());
+        let managed = MANAGED_PATHS
+            .iter()
+            .flat_map(|pattern| files::expand_pattern(pattern));
+        let managed = managed.filter(|path| !files::belongs_to_addon(path));
+        let paths: BTreeSet<String> = desired_paths.chain(managed).collect();
         let file = |path: String| {
-            let seen = files::look(&path);
-            (path, seen)
+            let observed = files::observe_file(&path);
+            (path, observed)
         };
-        HostSeen {
+        ObservedHost {
             hostname: facts::hostname(),
             boot: boot::boot_id(),
             up: boot::uptime(),
-            node_ip: if look.facts.node_ip.is_unspecified() {
+            node_ip: if context.facts.node_ip.is_unspecified() {
                 Probe::Absent
             } else {
-                Probe::Seen(look.facts.node_ip)
+                Probe::Seen(context.facts.node_ip)
             },
-            addresses: look.facts.addresses.clone(),
+            addresses: context.facts.addresses.clone(),
             holds_virtual_ip,
             files: paths.into_iter().map(file).collect(),
-            pod_network: files::shared_text(CNI_FILE),
-            leaves: certs::look(&look.desired.leaves, bundle, &look.node.leaves),
+            pod_network: files::read_shared_file(CNI_FILE),
+            leaves: certs::observe_leaves(&context.desired.leaves, bundle, &context.node.leaves),
             units: self.units,
             routes: self.routes,
-            file_systems: disk_space::look(),
-            on_trial: trial::goes_on(),
+            file_systems: disk_space::observe_disk_space(),
+            on_trial: trial::trial_in_progress(),
         }
     }
 }

@@ -7,44 +7,51 @@ use std::sync::atomic::Ordering;
 use std::time::SystemTime;
 
 use machine_config::Role;
-use machine_plan::minors::Part;
-use machine_plan::observed::{HostSeen, KubeSeen, NodeSeen, PeerSeen, Probe, ProxyLeft};
-use machine_plan::serving::ServingRequest;
+use machine_plan::minor_versions::VersionedComponent;
+use machine_plan::observed::{
+    KubeProxyRemnants, ObservedHost, ObservedKubernetes, ObservedNode, ObservedPeerNode, Probe,
+};
+use machine_plan::serving::KubeletServingCsr;
 
-use super::Look;
+use super::ObserveContext;
 use crate::files;
 use crate::kube::{endpoint, kubelet, kubelet_state, pods};
 use crate::network::proxy;
-use crate::paths::{note, unit_note};
-use crate::probe::if_so;
+use crate::paths::{note_path, unit_note_path};
+use crate::probe::probe_if;
 
 /// The results of querying the API servers.
-pub(super) struct Answers {
+pub(super) struct KubeResponses {
     certificate: Probe<()>,
     api_server: Probe<()>,
     endpoint: Probe<()>,
     minors: (Option<u16>, Option<u16>),
-    node: Probe<NodeSeen>,
-    peers: Probe<Arc<[PeerSeen]>>,
-    serving: Probe<Arc<[ServingRequest]>>,
+    node: Probe<ObservedNode>,
+    peers: Probe<Arc<[ObservedPeerNode]>>,
+    serving: Probe<Arc<[KubeletServingCsr]>>,
     serving_reported: BTreeMap<String, BTreeSet<String>>,
 }
 
-pub(super) async fn ask(look: &Look<'_>) -> Answers {
-    let (machine, entry) = (look.node, look.entry);
-    let (role, name) = (look.desired.role, &look.desired.hostname);
-    let folder = Path::new(kubelet::PKI);
-    let certificate = machine.asked.look(folder, name, SystemTime::now());
-    let (serving, serving_reported) = machine.kube.serving();
+pub(super) async fn query(context: &ObserveContext<'_>) -> KubeResponses {
+    let (machine, entry) = (context.node, context.entry);
+    let (role, name) = (context.desired.role, &context.desired.hostname);
+    let folder = Path::new(kubelet::KUBELET_PKI_DIR);
+    let certificate = machine
+        .certificate_requests
+        .observe(folder, name, SystemTime::now());
+    let (serving, serving_reported) = machine.kube.pending_serving_csrs();
     let (api_server, endpoint, minors, node, peers) = futures_util::join!(
-        if_so(role.is_control_plane(), machine.own_api(entry)),
-        endpoint(look, &certificate),
-        Box::pin(minors(look)),
+        probe_if(
+            role.is_control_plane(),
+            machine.probe_local_api_server(entry)
+        ),
+        probe_endpoint(context, &certificate),
+        Box::pin(query_minors(context)),
         // A machine without a Node has no API server to query about Nodes.
-        if_so(role.has_node(), machine.own_node(entry, name)),
-        if_so(role.has_node(), machine.other_nodes(entry, name)),
+        probe_if(role.is_kubernetes_node(), machine.own_node(entry, name)),
+        probe_if(role.is_kubernetes_node(), machine.other_nodes(entry, name)),
     );
-    Answers {
+    KubeResponses {
         certificate,
         api_server,
         endpoint,
@@ -58,19 +65,19 @@ pub(super) async fn ask(look: &Look<'_>) -> Answers {
 
 /// Probes the cluster's endpoint, but only if this machine has no other way to know that its
 /// cluster exists.
-async fn endpoint(look: &Look<'_>, certificate: &Probe<()>) -> Probe<()> {
-    let (bundle, role) = (&look.entry.bundle, look.desired.role);
-    let asks = match role {
-        Role::ControlPlane => look.seeks_cluster(),
+async fn probe_endpoint(context: &ObserveContext<'_>, certificate: &Probe<()>) -> Probe<()> {
+    let (bundle, role) = (&context.entry.bundle, context.desired.role);
+    let should_probe = match role {
+        Role::ControlPlane => context.is_searching_for_cluster(),
         Role::Worker => certificate.seen().is_none(),
         Role::Etcd => false,
     };
-    if asks && let Some(secrets) = &bundle.secrets {
-        if !endpoint::answers(&bundle.config, secrets).await {
+    if should_probe && let Some(secrets) = &bundle.secrets {
+        if !endpoint::is_cluster_reachable(&bundle.config, secrets).await {
             return Probe::Absent;
         }
         if role == Role::Worker {
-            look.node.asked.endpoint_answers();
+            context.node.certificate_requests.record_endpoint_up();
         }
     }
     Probe::Seen(())
@@ -79,34 +86,38 @@ async fn endpoint(look: &Look<'_>, certificate: &Probe<()>) -> Probe<()> {
 /// Returns the minor versions of the cluster's API server and of the local one. The first is
 /// queried only just before starting a component that must be compatible with it, and the second
 /// only while the local server is trying a new version.
-async fn minors(look: &Look<'_>) -> (Option<u16>, Option<u16>) {
-    let (desired, pins) = (look.desired, look.node.ledger.pins());
+async fn query_minors(context: &ObserveContext<'_>) -> (Option<u16>, Option<u16>) {
+    let (desired, pins) = (context.desired, context.node.ledger.pins());
     let starts = match &desired.api_server {
         Some(manifest) => {
-            !pins.hold_kubernetes()
+            !pins.is_kubernetes_pinned()
                 && !desired.control_planes.is_empty()
                 && !Path::new(&manifest.path).exists()
         }
-        None => !unit_note(kubelet::UNIT).exists(),
+        None => !unit_note_path(kubelet::KUBELET_UNIT).exists(),
     };
-    let cluster = if starts && desired.minor(Part::Kubelet).is_some() {
-        look.node.cluster_minor(look.entry).await
+    let cluster = if starts && desired.minor_version(VersionedComponent::Kubelet).is_some() {
+        context.node.cluster_minor(context.entry).await
     } else {
         // If the image lacks the data's version, this keeps an older API server from starting.
         pins.kubernetes_of_data
-            .filter(|minor| Some(*minor) > desired.minor(Part::ApiServer))
+            .filter(|minor| Some(*minor) > desired.minor_version(VersionedComponent::ApiServer))
     };
-    let own = if pins.tries_api_server() {
-        look.node.api_server_minor(look.entry).await
+    let own = if pins.is_api_server_on_trial() {
+        context.node.api_server_minor(context.entry).await
     } else {
         None
     };
     (cluster, own)
 }
 
-impl Answers {
-    pub(super) fn seen(self, look: &Look<'_>, host: &HostSeen) -> KubeSeen {
-        let (machine, entry, desired) = (look.node, look.entry, look.desired);
+impl KubeResponses {
+    pub(super) fn into_observed(
+        self,
+        context: &ObserveContext<'_>,
+        host: &ObservedHost,
+    ) -> ObservedKubernetes {
+        let (machine, entry, desired) = (context.node, context.entry, context.desired);
         let joined = match desired.role {
             Role::ControlPlane => self.api_server.seen().is_some(),
             Role::Worker => self.certificate.seen().is_some(),
@@ -114,37 +125,39 @@ impl Answers {
         };
         // Check this only when kubelet is about to be restarted, to avoid reading the same files in
         // every pass.
-        let kubelet_gives_anew = desired.kubelet.as_ref().is_some_and(|unit| {
-            let seen = host.units.get(unit.name);
-            let inputs = seen.and_then(|seen| seen.seen()?.inputs.as_ref());
+        let resets_assignments = desired.kubelet.as_ref().is_some_and(|unit| {
+            let observed = host.units.get(unit.name);
+            let inputs = observed.and_then(|observed| observed.seen()?.inputs.as_ref());
             inputs.is_some_and(|inputs| !inputs.starts_with(&unit.inputs))
-                && kubelet_state::gives_anew(unit)
+                && kubelet_state::will_reset_assignments(unit)
         });
-        let address = look.facts.node_ip;
-        KubeSeen {
+        let address = context.facts.node_ip;
+        ObservedKubernetes {
             locked_secrets: machine
                 .locked_secrets
-                .look(entry, address, &self.api_server),
+                .observe(entry, address, &self.api_server),
             api_server: self.api_server,
             endpoint: self.endpoint,
             cluster_minor: self.minors.0,
             api_server_minor: self.minors.1,
-            has_stored_minors: machine.ledger.pins().hold_kubernetes(),
-            endpoint_silence: machine.endpoint_memory.look(entry, joined, &host.addresses),
+            has_stored_minors: machine.ledger.pins().is_kubernetes_pinned(),
+            endpoint_silence: machine
+                .endpoint_monitor
+                .observe(entry, joined, &host.addresses),
             kubelet_certificate: self.certificate,
-            kubelet_gives_anew,
+            kubelet_gives_anew: resets_assignments,
             node: self.node,
             peers: self.peers,
             serving: self.serving,
             serving_reported: self.serving_reported,
-            proxy_left: if desired.role.has_node() && !desired.has_proxy() {
-                proxy::look()
+            proxy_left: if desired.role.is_kubernetes_node() && !desired.has_kube_proxy() {
+                proxy::observe_kube_proxy()
             } else {
-                ProxyLeft::Nothing
+                KubeProxyRemnants::Nothing
             },
-            applied: files::note(&note("applied")),
-            renewed: machine.renewed.load(Ordering::Relaxed),
-            static_pods: pods::restarts(desired.pod_logs(), &desired.hostname),
+            applied: files::read_note(&note_path("applied")),
+            renewed: machine.last_restart.load(Ordering::Relaxed),
+            static_pods: pods::restart_counts(desired.pod_logs_dir(), &desired.hostname),
         }
     }
 }

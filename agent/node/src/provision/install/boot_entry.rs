@@ -10,11 +10,11 @@ use anyhow::Context;
 use machine_plan::disks::Disk;
 use rustix::fs::{IFlags, ioctl_getflags, ioctl_setflags};
 
-use crate::host::firmware::{SENT, VARIABLES};
+use crate::host::firmware::{EFIVARS_DIR, SENT_TO_DISK_VARIABLE};
 use crate::host::programs;
 
 /// Timeout for `efibootmgr`. Firmware can be slow to write variables.
-const ASKED: Duration = Duration::from_secs(60);
+const EFIBOOTMGR_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The name of the entry in the firmware's boot menu.
 const LABEL: &str = "machined";
@@ -24,70 +24,78 @@ const ATTRIBUTES: [u8; 4] = [7, 0, 0, 0];
 
 /// The maximum number of attempts to boot a disk that does not come up. Without a limit, firmware
 /// that ignores `BootNext` would boot the installer image forever.
-const TRIES: u8 = 3;
+const MAX_BOOT_ATTEMPTS: u8 = 3;
 
 /// Offset of the mount time, write time and mount count in an ext4 superblock. These bytes change
 /// with every boot.
-const MOUNTS: u64 = 1024 + 0x2c;
+const MOUNT_STAMP_OFFSET: u64 = 1024 + 0x2c;
 
-type Mounts = [u8; 10];
+type MountStamp = [u8; 10];
 
 /// Puts this disk first in the firmware's boot order.
-pub async fn prefer(disk: &Path) -> anyhow::Result<()> {
-    if !Path::new(VARIABLES).exists() {
+pub async fn set_default_boot_disk(disk: &Path) -> anyhow::Result<()> {
+    if !Path::new(EFIVARS_DIR).exists() {
         return Ok(());
     }
-    let before = programs::run("efibootmgr", &[], "", ASKED).await?;
-    for number in numbers(&before) {
+    let before = programs::run("efibootmgr", &[], "", EFIBOOTMGR_TIMEOUT).await?;
+    for number in own_entry_numbers(&before) {
         programs::run(
             "efibootmgr",
             &["--quiet", "--delete-bootnum", "--bootnum", number],
             "",
-            ASKED,
+            EFIBOOTMGR_TIMEOUT,
         )
         .await?;
     }
     let disk = disk.display().to_string();
-    let words = [
+    let args = [
         "--quiet", "--create", "--disk", &disk, "--part", "1", "--label", LABEL,
     ];
     let loader = ["--loader", r"\EFI\BOOT\BOOTX64.EFI"];
-    let words = [&words[..], &loader[..]].concat();
-    programs::run("efibootmgr", &words, "", ASKED)
+    let args = [&args[..], &loader[..]].concat();
+    programs::run("efibootmgr", &args, "", EFIBOOTMGR_TIMEOUT)
         .await
         .map(drop)
 }
 
 /// Makes the firmware boot this disk next. Returns `false` if there are no EFI variables or the
 /// attempts for this disk are used up.
-pub async fn send_to(disk: &Disk) -> anyhow::Result<bool> {
-    if !Path::new(VARIABLES).exists() {
+pub async fn set_next_boot_disk(disk: &Disk) -> anyhow::Result<bool> {
+    if !Path::new(EFIVARS_DIR).exists() {
         return Ok(false);
     }
-    let state = disk.parts.iter().find(|part| part.name == "state");
+    let state = disk.partitions.iter().find(|part| part.name == "state");
     let mounts = match state {
-        Some(part) => mounts(Path::new(&part.path))?,
+        Some(part) => read_mount_stamp(Path::new(&part.path))?,
         // The state partition is created when the machine first boots from the disk.
-        None => Mounts::default(),
+        None => MountStamp::default(),
     };
-    let variable = Path::new(VARIABLES).join(SENT);
-    let Some(noted) = noted(&std::fs::read(&variable).unwrap_or_default(), mounts) else {
+    let variable = Path::new(EFIVARS_DIR).join(SENT_TO_DISK_VARIABLE);
+    let Some(record) = next_attempt_record(&std::fs::read(&variable).unwrap_or_default(), mounts)
+    else {
         return Ok(false);
     };
-    prefer(Path::new(&disk.path)).await?;
-    let all = programs::run("efibootmgr", &[], "", ASKED).await?;
-    let number = numbers(&all)
+    set_default_boot_disk(Path::new(&disk.path)).await?;
+    let all = programs::run("efibootmgr", &[], "", EFIBOOTMGR_TIMEOUT).await?;
+    let number = own_entry_numbers(&all)
         .next()
         .context("the firmware did not store the new boot entry")?;
-    programs::run("efibootmgr", &["--quiet", "--bootnext", number], "", ASKED).await?;
-    keep(&variable, &noted).with_context(|| format!("cannot write {}", variable.display()))?;
+    programs::run(
+        "efibootmgr",
+        &["--quiet", "--bootnext", number],
+        "",
+        EFIBOOTMGR_TIMEOUT,
+    )
+    .await?;
+    write_efi_variable(&variable, &record)
+        .with_context(|| format!("cannot write {}", variable.display()))?;
     Ok(true)
 }
 
-pub(super) fn mounts(state: &Path) -> anyhow::Result<Mounts> {
-    let mut mounts = Mounts::default();
+pub(super) fn read_mount_stamp(state: &Path) -> anyhow::Result<MountStamp> {
+    let mut mounts = MountStamp::default();
     File::open(state)
-        .and_then(|file| file.read_exact_at(&mut mounts, MOUNTS))
+        .and_then(|file| file.read_exact_at(&mut mounts, MOUNT_STAMP_OFFSET))
         .with_context(|| format!("cannot read {}", state.display()))?;
     Ok(mounts)
 }
@@ -95,16 +103,16 @@ pub(super) fn mounts(state: &Path) -> anyhow::Result<Mounts> {
 /// Returns the EFI variable contents for the next boot attempt, or `None` if no attempts remain.
 /// The contents are the attributes, the disk's mount stamp, and the number of attempts made with
 /// that stamp.
-fn noted(before: &[u8], mounts: Mounts) -> Option<Vec<u8>> {
+fn next_attempt_record(previous: &[u8], mounts: MountStamp) -> Option<Vec<u8>> {
     let known = [&ATTRIBUTES[..], &mounts].concat();
-    let tries = match before.strip_prefix(&known[..]) {
+    let tries = match previous.strip_prefix(&known[..]) {
         Some([tries]) => *tries,
         _ => 0,
     };
-    (tries < TRIES).then(|| [&known[..], &[tries + 1]].concat())
+    (tries < MAX_BOOT_ATTEMPTS).then(|| [&known[..], &[tries + 1]].concat())
 }
 
-fn keep(variable: &Path, value: &[u8]) -> std::io::Result<()> {
+fn write_efi_variable(variable: &Path, value: &[u8]) -> std::io::Result<()> {
     // The kernel marks unknown EFI variables as immutable, so clear that flag first.
     if let Ok(file) = File::open(variable) {
         let flags = ioctl_getflags(&file)?;
@@ -120,7 +128,7 @@ fn keep(variable: &Path, value: &[u8]) -> std::io::Result<()> {
 
 /// Returns the numbers of machined's entries in `efibootmgr` output. Each line has the form
 /// `Boot0003* machined`, followed by a tab and the device path.
-fn numbers(listed: &str) -> impl Iterator<Item = &str> {
+fn own_entry_numbers(listed: &str) -> impl Iterator<Item = &str> {
     listed.lines().filter_map(|line| {
         let (number, rest) = line.strip_prefix("Boot")?.split_at_checked(4)?;
         let name = rest.trim_start_matches(['*', ' ']).split('\t').next()?;
@@ -133,23 +141,30 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_disk_that_does_not_start_is_tried_three_times_and_one_that_does_always() {
-        let (before, after) = (Mounts::default(), [1; 10]);
-        let mut kept = Vec::new();
-        for _ in 0..TRIES {
-            kept = noted(&kept, before).unwrap();
+    fn disk_gets_three_boot_attempts_and_a_successful_boot_resets_the_count() {
+        let (before, after) = (MountStamp::default(), [1; 10]);
+        let mut record = Vec::new();
+        for _ in 0..MAX_BOOT_ATTEMPTS {
+            record = next_attempt_record(&record, before).unwrap();
         }
-        assert_eq!(noted(&kept, before), None);
-        let again = noted(&kept, after).unwrap();
-        assert_eq!(again.last(), Some(&1), "the count restarts because the machine has booted from the disk");
-        assert!(noted(b"another form", after).is_some());
+        assert_eq!(next_attempt_record(&record, before), None);
+        let again = next_attempt_record(&record, after).unwrap();
+        assert_eq!(
+            again.last(),
+            Some(&1),
+            "the count restarts because the machine has booted from the disk"
+        );
+        assert!(next_attempt_record(b"another form", after).is_some());
     }
 
     #[test]
-    fn our_entries_are_told_from_others() {
+    fn finds_only_efi_boot_entries_named_machined() {
         let listed = "BootCurrent: 0001\nBootOrder: 0001,0003\n\
                       Boot0001* UEFI QEMU DVD-ROM\tPciRoot(0x0)\nBoot0003* machined\tHD(1,GPT,…)\n\
                       Boot000A  machined\tHD(1)\nBoot000B* machined old\tHD(1)\n";
-        assert_eq!(numbers(listed).collect::<Vec<_>>(), ["0003", "000A"]);
+        assert_eq!(
+            own_entry_numbers(listed).collect::<Vec<_>>(),
+            ["0003", "000A"]
+        );
     }
 }

@@ -4,18 +4,18 @@ use anyhow::{Context, ensure};
 
 /// The partition offsets, in bytes from the start of the disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Layout {
+pub struct PartitionOffsets {
     /// The offset of the EFI system partition.
     pub esp: u64,
     /// The offset of the first `/usr` partition.
     pub usr: u64,
     /// The offset of the dm-verity hash tree for that `/usr` partition.
-    pub tree: u64,
+    pub verity: u64,
 }
 
 /// One partition line of an `sfdisk` script.
 #[derive(Debug, Clone)]
-pub struct Described {
+pub struct PartitionSpec {
     start: u64,
     /// The partition size in bytes.
     pub size: u64,
@@ -27,10 +27,10 @@ pub struct Described {
     pub id: String,
 }
 
-impl Described {
+impl PartitionSpec {
     /// Parses the first line whose partition name starts with `name`. Lines have the form
     /// `start=1MiB, size=1024MiB, …, name="esp"`.
-    pub fn read(table: &str, name: &str) -> anyhow::Result<Self> {
+    pub fn parse(table: &str, name: &str) -> anyhow::Result<Self> {
         let named = format!("name=\"{name}");
         let line = table
             .lines()
@@ -44,7 +44,9 @@ impl Described {
             let number = field(key)
                 .strip_suffix("MiB")
                 .and_then(|number| number.parse::<u64>().ok());
-            let number = number.with_context(|| format!("the installer image's partition table has no partition {name}"))?;
+            let number = number.with_context(|| {
+                format!("the installer image's partition table has no partition {name}")
+            })?;
             ensure!(
                 number < 1 << 20,
                 "the installer image's partition table has an out-of-range value for {name}: {key}{number} MiB"
@@ -61,13 +63,13 @@ impl Described {
     }
 }
 
-impl Layout {
+impl PartitionOffsets {
     /// Parses the offsets from the installer image's `sfdisk` script.
-    pub fn read(table: &str) -> anyhow::Result<Self> {
-        let start = |name: &str| Described::read(table, name).map(|line| line.start);
+    pub fn parse(table: &str) -> anyhow::Result<Self> {
+        let start = |name: &str| PartitionSpec::parse(table, name).map(|line| line.start);
         Ok(Self {
             esp: start("esp\"")?,
-            tree: start("usr-verity-")?,
+            verity: start("usr-verity-")?,
             usr: start("usr-")?,
         })
     }
@@ -78,18 +80,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn partitions_are_found_by_name() {
+    fn partition_offsets_are_looked_up_by_name() {
         let table = "label: gpt\nstart=1MiB, size=9MiB, name=\"esp\"\nstart=10MiB, size=5MiB, name=\"usr-x\"\n\
                      start=15MiB, size=5MiB, name=\"usr-verity-x\"\nstart=20MiB, name=\"_empty\"\n";
-        let layout = Layout::read(table).unwrap();
-        let mib = [layout.esp, layout.usr, layout.tree].map(|bytes| bytes >> 20);
+        let layout = PartitionOffsets::parse(table).unwrap();
+        let mib = [layout.esp, layout.usr, layout.verity].map(|bytes| bytes >> 20);
         assert_eq!(mib, [1, 10, 15]);
         for broken in [
             "",
             "start=1, name=\"esp\"",
             &table.replace("10MiB", "99999999999MiB"),
         ] {
-            assert!(Layout::read(broken).is_err(), "{broken}");
+            assert!(PartitionOffsets::parse(broken).is_err(), "{broken}");
         }
     }
 }

@@ -4,13 +4,13 @@ use machine_config::read;
 
 use super::*;
 use crate::ledger::Ledger;
+use crate::testing::assert_docs_section;
 use crate::testing::cluster::cluster;
-use crate::testing::stands_in_the_manual;
 
-fn accepted() -> Acceptance {
+fn accepted() -> ConfigSubmission {
     let text = cluster().control_plane.clone();
     let bundle = read(text.as_bytes()).unwrap();
-    Acceptance::new(text, bundle, "medium".to_owned())
+    ConfigSubmission::new(text, bundle, "medium".to_owned())
 }
 
 #[test]
@@ -37,24 +37,33 @@ fn slot_history_is_read_from_the_trial_record() {
 }
 
 #[test]
-fn a_medium_renews_only_where_it_takes_the_config_on_the_disk() {
+fn reinstall_requires_an_image_that_supports_the_config_on_disk() {
     let var = tempfile::tempdir().unwrap();
-    let takes = |has: &str| {
-        renew::accepted(
+    let check_image = |image_version: &str| {
+        reinstall::check_stored_config(
             var.path(),
             Some(
-                &has.parse::<machine_config::KubernetesVersion>()
+                &image_version
+                    .parse::<machine_config::KubernetesVersion>()
                     .unwrap()
                     .into(),
             ),
         )
         .map_err(|why| why.to_string())
     };
-    assert_eq!(takes("v1.35.0"), Ok(Vec::new()), "the disk has no config");
-    state::give(var.path(), accepted()).unwrap();
+    assert_eq!(
+        check_image("v1.35.0"),
+        Ok(Vec::new()),
+        "the disk has no config"
+    );
+    state::write_initial_state(var.path(), accepted()).unwrap();
     let minor = accepted().bundle.config.configured_version().minor();
-    assert_eq!(takes(&format!("v1.{minor}.99")), Ok(Vec::new()));
-    assert!(takes("v1.30.0").unwrap_err().contains("is not compatible with this OS image"));
+    assert_eq!(check_image(&format!("v1.{minor}.99")), Ok(Vec::new()));
+    assert!(
+        check_image("v1.30.0")
+            .unwrap_err()
+            .contains("is not compatible with this OS image")
+    );
     crate::durable::replace(
         &var.path().join("lib/machined/ledger/0000000002.generation"),
         b"of another day",
@@ -62,7 +71,7 @@ fn a_medium_renews_only_where_it_takes_the_config_on_the_disk() {
     )
     .unwrap();
     assert!(
-        takes(&format!("v1.{minor}.0"))
+        check_image(&format!("v1.{minor}.0"))
             .unwrap_err()
             .contains("cannot read the newest config on the disk")
     );
@@ -75,7 +84,7 @@ mod real {
     use std::process::Command;
 
     use super::*;
-    use crate::storage::disks::content::tests::former_pool;
+    use crate::storage::disks::content::tests::write_zfs_labels;
     use crate::testing::disk::{LoopDisk, run};
 
     const DISK: u64 = 12 << 30;
@@ -88,27 +97,33 @@ start=97MiB, size=8MiB, type=77FF5F63-E7B6-4633-ACF4-1565B864C0E6, name=\"usr-ve
 
     /// Each point at which the power can fail, and what the disk then boots. These are the rows of
     /// a table in `docs/operations/install.md`.
-    const CUTS: [(&str, &str); 7] = [
+    const POWER_LOSS_POINTS: [(&str, &str); 7] = [
         ("before the install", "its previous contents"),
         ("while creating partitions", "nothing"),
         ("while copying the OS", "nothing"),
         ("while creating file systems", "nothing"),
         ("while storing the config", "nothing"),
-        ("before the boot partition's first block is written", "nothing"),
-        ("after that block is written", "the installed machine, with its config"),
+        (
+            "before the boot partition's first block is written",
+            "nothing",
+        ),
+        (
+            "after that block is written",
+            "the installed machine, with its config",
+        ),
     ];
 
-    struct Bench {
+    struct InstallFixture {
         folder: tempfile::TempDir,
         source: InstallSource,
         disk: PathBuf,
     }
 
-    fn text(path: &Path) -> &str {
+    fn path_str(path: &Path) -> &str {
         path.to_str().unwrap()
     }
 
-    impl Bench {
+    impl InstallFixture {
         fn new() -> Self {
             let folder = tempfile::tempdir().unwrap();
             let at = |name: &str| folder.path().join(name);
@@ -116,14 +131,14 @@ start=97MiB, size=8MiB, type=77FF5F63-E7B6-4633-ACF4-1565B864C0E6, name=\"usr-ve
                 table: at("table"),
                 esp: at("esp"),
                 usr: at("usr"),
-                tree: at("usr-verity"),
+                verity: at("usr-verity"),
             };
             crate::durable::replace(&source.table, TABLE.as_bytes(), 0o600).unwrap();
             let file = File::create(&source.esp).unwrap();
             file.set_len(64 << 20).unwrap();
-            run("mkfs.vfat", &["-F", "32", "-s", "1", text(&source.esp)]);
+            run("mkfs.vfat", &["-F", "32", "-s", "1", path_str(&source.esp)]);
             file.set_len(9 << 20).unwrap();
-            for (path, byte) in [(&source.usr, 1_u8), (&source.tree, 2)] {
+            for (path, byte) in [(&source.usr, 1_u8), (&source.verity, 2)] {
                 crate::durable::replace(path, &vec![byte; 5_000_000], 0o600).unwrap();
             }
             let disk = at("disk");
@@ -136,7 +151,7 @@ start=97MiB, size=8MiB, type=77FF5F63-E7B6-4633-ACF4-1565B864C0E6, name=\"usr-ve
         }
 
         /// Whether firmware would find a boot partition file system on the disk.
-        fn starts(&self) -> bool {
+        fn is_bootable(&self) -> bool {
             let probe = [
                 "--probe",
                 "--offset",
@@ -156,7 +171,7 @@ start=97MiB, size=8MiB, type=77FF5F63-E7B6-4633-ACF4-1565B864C0E6, name=\"usr-ve
 
         /// Mounts the state partition and runs `work` on its mount point.
         fn with_state<T>(&self, work: impl FnOnce(&Path) -> T) -> T {
-            let table = run("sfdisk", &["--dump", text(&self.disk)]);
+            let table = run("sfdisk", &["--dump", path_str(&self.disk)]);
             let line = table
                 .lines()
                 .find(|line| line.contains("name=\"state\""))
@@ -172,9 +187,12 @@ start=97MiB, size=8MiB, type=77FF5F63-E7B6-4633-ACF4-1565B864C0E6, name=\"usr-ve
             );
             let place = self.folder.path().join("state");
             std::fs::create_dir_all(&place).unwrap();
-            run("mount", &["-o", &options, text(&self.disk), text(&place)]);
+            run(
+                "mount",
+                &["-o", &options, path_str(&self.disk), path_str(&place)],
+            );
             let done = work(&place);
-            run("umount", &[text(&place)]);
+            run("umount", &[path_str(&place)]);
             done
         }
 
@@ -185,37 +203,39 @@ start=97MiB, size=8MiB, type=77FF5F63-E7B6-4633-ACF4-1565B864C0E6, name=\"usr-ve
             if steps == 0 {
                 return;
             }
-            let layout = write::partition(source, disk).await.unwrap();
-            let torn = InstallSource {
+            let layout = write::write_partition_table(source, disk).await.unwrap();
+            let unreadable_source = InstallSource {
                 esp: PathBuf::from("/nowhere"),
                 ..source.clone()
             };
             match steps {
                 1 => return,
                 2 => {
-                    write::copy(&torn, disk, layout, |_, _| {}).unwrap_err();
+                    write::copy_image(&unreadable_source, disk, layout, |_, _| {}).unwrap_err();
                     return;
                 }
-                _ => write::copy(source, disk, layout, |_, _| {}).unwrap(),
+                _ => write::copy_image(source, disk, layout, |_, _| {}).unwrap(),
             }
             let definitions =
                 Path::new(env!("CARGO_MANIFEST_DIR")).join("../../image/tree/usr/lib/repart.d");
-            write::make_state(disk, &definitions).await.unwrap();
+            write::create_state_partitions(disk, &definitions)
+                .await
+                .unwrap();
             if steps > 3 {
-                self.with_state(|var| state::give(var, accepted()).unwrap());
+                self.with_state(|var| state::write_initial_state(var, accepted()).unwrap());
             }
             if steps > 5 {
-                write::finish(source, disk, layout).unwrap();
+                write::write_boot_block(source, disk, layout).unwrap();
             }
         }
 
-        fn is_whole(&self) {
-            assert!(self.starts());
+        fn assert_fully_installed(&self) {
+            assert!(self.is_bootable());
             let disk = File::open(&self.disk).unwrap();
             for (path, mib) in [
                 (&self.source.esp, 1_u64),
                 (&self.source.usr, 65),
-                (&self.source.tree, 97),
+                (&self.source.verity, 97),
             ] {
                 let expected = std::fs::read(path).unwrap();
                 let mut found = vec![0; expected.len()];
@@ -235,42 +255,41 @@ start=97MiB, size=8MiB, type=77FF5F63-E7B6-4633-ACF4-1565B864C0E6, name=\"usr-ve
     /// both cases the boot partition's first block decides whether the disk boots, and a new
     /// install does not depend on anything that an earlier attempt left behind.
     #[tokio::test]
-    async fn a_power_cut_leaves_no_install_or_a_whole_one() {
-        let bench = Bench::new();
-        bench.install(CUTS.len() - 1).await;
-        bench.is_whole();
-        let mut page =
-            String::from("| power fails | the disk boots | recovery |\n|---|---|---|\n");
-        for (steps, (when, starts)) in CUTS.iter().enumerate() {
+    async fn power_loss_during_install_never_leaves_a_partial_install_bootable() {
+        let bench = InstallFixture::new();
+        bench.install(POWER_LOSS_POINTS.len() - 1).await;
+        bench.assert_fully_installed();
+        let mut page = String::from("| power fails | the disk boots | recovery |\n|---|---|---|\n");
+        for (steps, (when, starts)) in POWER_LOSS_POINTS.iter().enumerate() {
             bench.install(steps).await;
-            let whole = steps == 0 || steps == CUTS.len() - 1;
-            assert_eq!(bench.starts(), whole, "{when}");
+            let bootable = steps == 0 || steps == POWER_LOSS_POINTS.len() - 1;
+            assert_eq!(bench.is_bootable(), bootable, "{when}");
             // An unfinished install needs a marker, because zeros in this block together with a
             // state partition indicate a damaged system disk.
-            let mut first = [0; disks::content::UNFINISHED.len()];
+            let mut first = [0; disks::content::UNFINISHED_INSTALL_MARKER.len()];
             File::open(&bench.disk)
                 .unwrap()
                 .read_exact_at(&mut first, 1 << 20)
                 .unwrap();
             assert_eq!(
-                first == disks::content::UNFINISHED.as_bytes(),
-                !whole,
+                first == disks::content::UNFINISHED_INSTALL_MARKER.as_bytes(),
+                !bootable,
                 "{when}"
             );
-            let then = if whole {
+            let then = if bootable {
                 "–"
             } else {
                 "the next boot from the installer image restarts the install"
             };
             page += &format!("| {when} | {starts} | {then} |\n");
-            bench.install(CUTS.len() - 1).await;
-            bench.is_whole();
+            bench.install(POWER_LOSS_POINTS.len() - 1).await;
+            bench.assert_fully_installed();
         }
-        stands_in_the_manual("operations/install.md", "power cuts", &page);
+        assert_docs_section("operations/install.md", "power cuts", &page);
     }
 
     /// The partition table of a machine that was installed before releases existed, scaled down.
-    const EARLIER: &str = "label: gpt
+    const LEGACY_TABLE: &str = "label: gpt
 start=1MiB, size=64MiB, type=C12A7328-F81F-11D2-BA4B-00A0C93EC93B, name=esp
 size=32MiB, type=8484680C-9521-48C6-9C11-B0720656F69E, name=usr-3fa9c2d1e0b7
 size=8MiB, type=77FF5F63-E7B6-4633-ACF4-1565B864C0E6, name=usr-verity-3fa9c2d1e0b7
@@ -281,25 +300,25 @@ size=8MiB, name=state
 ";
 
     #[tokio::test]
-    async fn a_renewal_that_is_cut_short_begins_anew_and_touches_no_data() {
-        use machine_plan::renewal::STEPS;
-        let bench = Bench::new();
+    async fn interrupted_reinstall_can_be_retried_and_preserves_data() {
+        use machine_plan::reinstall::REINSTALL_STEPS;
+        let bench = InstallFixture::new();
         let renew = async |disk: &LoopDisk, source: &InstallSource, steps: usize| {
-            let renewal = renew::Renewal::new(source, disk.path()).await?;
-            for step in &STEPS[..steps] {
-                renewal.take(*step).await?;
+            let renewal = reinstall::Reinstall::new(source, disk.path()).await?;
+            for step in &REINSTALL_STEPS[..steps] {
+                renewal.run_step(*step).await?;
             }
             anyhow::Ok(())
         };
-        let torn = InstallSource {
-            tree: PathBuf::from("/"),
+        let unreadable_source = InstallSource {
+            verity: PathBuf::from("/"),
             ..bench.source.clone()
         };
-        for (source, steps) in (1..STEPS.len())
+        for (source, steps) in (1..REINSTALL_STEPS.len())
             .map(|steps| (&bench.source, steps))
-            .chain([(&torn, 2)])
+            .chain([(&unreadable_source, 2)])
         {
-            let disk = LoopDisk::new(163 << 20, EARLIER);
+            let disk = LoopDisk::new(163 << 20, LEGACY_TABLE);
             let parts = disk.parts();
             run("mkfs.vfat", &[&parts[0]]);
             for part in [&parts[1], &parts[5], &parts[6]] {
@@ -308,20 +327,22 @@ size=8MiB, name=state
             let before = disk.bytes();
             assert_eq!(
                 renew(&disk, source, steps).await.is_ok(),
-                source.tree != torn.tree
+                source.verity != unreadable_source.verity
             );
             assert!(
-                disk.bytes()[1 << 20..][..write::HELD_BACK]
+                disk.bytes()[1 << 20..][..write::BOOT_BLOCK_SIZE]
                     .iter()
                     .all(|byte| *byte == 0),
                 "the disk must not be bootable after step {steps}"
             );
-            renew(&disk, &bench.source, STEPS.len()).await.unwrap();
+            renew(&disk, &bench.source, REINSTALL_STEPS.len())
+                .await
+                .unwrap();
             let after = disk.bytes();
             for (path, mib) in [
                 (&bench.source.esp, 1),
                 (&bench.source.usr, 105),
-                (&bench.source.tree, 137),
+                (&bench.source.verity, 137),
             ] {
                 assert!(
                     after[mib << 20..].starts_with(&std::fs::read(path).unwrap()),
@@ -332,7 +353,7 @@ size=8MiB, name=state
             for kept in [65 << 20..105 << 20, 145 << 20..161 << 20] {
                 assert!(before[kept.clone()] == after[kept], "after step {steps}");
             }
-            let table = disks::table::read(disk.path()).await.unwrap();
+            let table = disks::table::read_partitions(disk.path()).await.unwrap();
             let names: Vec<_> = table.iter().map(|entry| entry.name.as_str()).collect();
             assert_eq!(
                 names,
@@ -353,14 +374,14 @@ size=8MiB, name=state
     /// A new partition may end where the old ZFS pool ended. udev would then find both signatures
     /// on it.
     #[tokio::test]
-    async fn of_a_former_pool_nothing_is_found_on_the_new_partitions() {
-        let bench = Bench::new();
-        former_pool(&bench.disk);
-        let found = || run("wipefs", &["--no-act", text(&bench.disk)]);
+    async fn install_leaves_no_old_zfs_signatures_on_new_partitions() {
+        let bench = InstallFixture::new();
+        write_zfs_labels(&bench.disk);
+        let found = || run("wipefs", &["--no-act", path_str(&bench.disk)]);
         assert!(found().contains("zfs_member"));
-        bench.install(CUTS.len() - 1).await;
+        bench.install(POWER_LOSS_POINTS.len() - 1).await;
         assert!(!found().contains("zfs_member"));
-        let table = run("sfdisk", &["--dump", text(&bench.disk)]);
+        let table = run("sfdisk", &["--dump", path_str(&bench.disk)]);
         let starts = table.lines().filter_map(|line| {
             let (_, rest) = line.split_once("start=")?;
             let (start, rest) = rest.split_once(", size=")?;
@@ -377,63 +398,66 @@ size=8MiB, name=state
                 .arg(&bench.disk)
                 .output()
                 .unwrap();
-            let told = format!("{output:?}");
+            let blkid_output = format!("{output:?}");
             assert!(
-                !told.contains("zfs") && !told.contains("ambivalent"),
-                "{told}"
+                !blkid_output.contains("zfs") && !blkid_output.contains("ambivalent"),
+                "{blkid_output}"
             );
         }
     }
 
     /// A loop device that maps a file from an offset.
-    struct Loop(String);
+    struct OffsetLoopDevice(String);
 
-    impl Loop {
+    impl OffsetLoopDevice {
         fn new(file: &Path, offset: &str) -> Self {
-            let words = ["--find", "--show", "--offset", offset, text(file)];
+            let words = ["--find", "--show", "--offset", offset, path_str(file)];
             Self(run("losetup", &words).trim().to_owned())
         }
     }
 
-    impl Drop for Loop {
+    impl Drop for OffsetLoopDevice {
         fn drop(&mut self) {
             let _ = Command::new("losetup").args(["--detach", &self.0]).status();
         }
     }
 
     #[test]
-    fn what_others_have_read_of_a_partition_is_not_believed() {
+    fn dropping_the_page_cache_discards_stale_partition_data() {
         let folder = tempfile::tempdir().unwrap();
         let file = folder.path().join("disk");
         File::create(&file).unwrap().set_len(4 << 20).unwrap();
-        let (disk, part) = (Loop::new(&file, "0"), Loop::new(&file, "1048576"));
-        let looks = File::open(&part.0).unwrap();
+        let (disk, part) = (
+            OffsetLoopDevice::new(&file, "0"),
+            OffsetLoopDevice::new(&file, "1048576"),
+        );
+        let open_partition = File::open(&part.0).unwrap();
         let first = || {
             let mut first = [0];
-            looks.read_exact_at(&mut first, 0).unwrap();
+            open_partition.read_exact_at(&mut first, 0).unwrap();
             first[0]
         };
         assert_eq!(first(), 0);
-        let whole = File::options().write(true).open(&disk.0).unwrap();
-        whole.write_all_at(&[7; 4096], 1 << 20).unwrap();
-        whole.sync_all().unwrap();
+        let bootable = File::options().write(true).open(&disk.0).unwrap();
+        bootable.write_all_at(&[7; 4096], 1 << 20).unwrap();
+        bootable.sync_all().unwrap();
         // Without this call, the kernel serves the cached page until it is evicted.
-        write::forget(Path::new(&part.0)).unwrap();
+        write::drop_page_cache(Path::new(&part.0)).unwrap();
         assert_eq!(first(), 7);
     }
 
     #[test]
-    fn a_disk_tells_that_the_machine_has_run_from_it() {
+    fn each_mount_of_the_state_partition_is_detectable_on_disk() {
         let folder = tempfile::tempdir().unwrap();
         let (state, place) = (folder.path().join("state"), folder.path().join("var"));
         File::create(&state).unwrap().set_len(16 << 20).unwrap();
-        run("mkfs.ext4", &["-q", text(&state)]);
+        run("mkfs.ext4", &["-q", path_str(&state)]);
         std::fs::create_dir(&place).unwrap();
-        let mut last = boot_entry::mounts(&state).unwrap();
+        let mut last = boot_entry::read_mount_stamp(&state).unwrap();
         for _ in 0..2 {
-            run("mount", &["-o", "loop", text(&state), text(&place)]);
-            run("umount", &[text(&place)]);
-            let now = boot_entry::mounts(&state).unwrap();
+            run("mount", &["-o", "loop", path_str(&state), path_str(&place)]);
+            run("umount", &[path_str(&place)]);
+            let now = boot_entry::read_mount_stamp(&state).unwrap();
             assert_ne!(std::mem::replace(&mut last, now), now);
         }
     }

@@ -13,25 +13,25 @@ use anyhow::Context;
 use rustix::fs::{Advice, fadvise, ioctl_blksszget};
 
 use super::fat;
-use super::layout::Layout;
+use super::layout::PartitionOffsets;
 use crate::host::programs;
-use crate::storage::disks::content::UNFINISHED;
+use crate::storage::disks::content::UNFINISHED_INSTALL_MARKER;
 
 /// The number of bytes at the start of the EFI system partition that are written last. Without
 /// them, firmware finds no file system there.
-pub const HELD_BACK: usize = 4096;
+pub const BOOT_BLOCK_SIZE: usize = 4096;
 
 /// The number of bytes copied per read and write.
-const PIECE: usize = 4 << 20;
+const CHUNK_SIZE: usize = 4 << 20;
 
 /// The number of bytes written between syncs, so that progress reflects the disk rather than the
 /// page cache.
-const SYNCED: u64 = 64 << 20;
+const SYNC_EVERY_BYTES: u64 = 64 << 20;
 
-const TABLE: Duration = Duration::from_secs(60);
+const SFDISK_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Timeout for creating file systems. Some disks are slow to discard their old contents.
-const FORMAT: Duration = Duration::from_secs(600);
+const FORMAT_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// The paths of the files that an install copies to disk.
 #[derive(Debug, Clone)]
@@ -43,38 +43,41 @@ pub struct InstallSource {
     /// The `/usr` image, read through dm-verity.
     pub usr: PathBuf,
     /// The dm-verity hash tree of `/usr`.
-    pub tree: PathBuf,
+    pub verity: PathBuf,
 }
 
 /// Makes the disk unbootable, then writes the new partition table.
-pub async fn partition(source: &InstallSource, disk: &Path) -> anyhow::Result<Layout> {
-    let table = table(source)?;
-    let layout = Layout::read(&table)?;
+pub async fn write_partition_table(
+    source: &InstallSource,
+    disk: &Path,
+) -> anyhow::Result<PartitionOffsets> {
+    let table = read_partition_script(source)?;
+    let layout = PartitionOffsets::parse(&table)?;
     // An earlier install has its EFI system partition at the same offset.
-    clear(disk, layout.esp, UNFINISHED.as_bytes())?;
+    clear_boot_block(disk, layout.esp, UNFINISHED_INSTALL_MARKER.as_bytes())?;
     let path = disk.display().to_string();
-    let words = [
+    let args = [
         "--quiet",
         "--lock",
         "--wipe=always",
         "--wipe-partitions=always",
         &path,
     ];
-    programs::run("sfdisk", &words, &table, TABLE).await?;
+    programs::run("sfdisk", &args, &table, SFDISK_TIMEOUT).await?;
     Ok(layout)
 }
 
 /// Reads the installer image's `sfdisk` script.
-pub fn table(source: &InstallSource) -> anyhow::Result<String> {
+pub fn read_partition_script(source: &InstallSource) -> anyhow::Result<String> {
     std::fs::read_to_string(&source.table)
         .with_context(|| format!("cannot read {}", source.table.display()))
 }
 
 /// Makes the disk unbootable by overwriting the boot block at `offset` with `marker`.
-pub fn clear(disk: &Path, at: u64, mark: &[u8]) -> anyhow::Result<()> {
-    let (file, mut block) = (open(disk)?, mark.to_vec());
-    block.resize(HELD_BACK, 0);
-    file.write_all_at(&block, at)
+pub fn clear_boot_block(disk: &Path, offset: u64, marker: &[u8]) -> anyhow::Result<()> {
+    let (file, mut block) = (open(disk)?, marker.to_vec());
+    block.resize(BOOT_BLOCK_SIZE, 0);
+    file.write_all_at(&block, offset)
         .and_then(|()| file.sync_all())
         .with_context(|| format!("cannot write to {}", disk.display()))
 }
@@ -86,74 +89,78 @@ fn open(disk: &Path) -> anyhow::Result<File> {
 
 /// Copies the whole image to the disk except the boot block. Calls `on_progress` with the bytes
 /// written and the total. Blocks the thread.
-pub fn copy(
+pub fn copy_image(
     source: &InstallSource,
     disk: &Path,
-    layout: Layout,
-    mut told: impl FnMut(u64, u64),
+    layout: PartitionOffsets,
+    mut on_progress: impl FnMut(u64, u64),
 ) -> anyhow::Result<()> {
     let parts = [
         (&source.usr, layout.usr, 0),
-        (&source.tree, layout.tree, 0),
-        (&source.esp, layout.esp, HELD_BACK as u64),
+        (&source.verity, layout.verity, 0),
+        (&source.esp, layout.esp, BOOT_BLOCK_SIZE as u64),
     ];
-    let mut all = 0;
+    let mut total = 0;
     for (path, _, skipped) in parts {
-        all += length(path)?.saturating_sub(skipped);
+        total += size_in_bytes(path)?.saturating_sub(skipped);
     }
     let target = open(disk)?;
     let (mut done, mut unsynced) = (0, 0);
-    let mut piece = vec![0; PIECE];
+    let mut chunk = vec![0; CHUNK_SIZE];
     for (path, start, skipped) in parts {
         let file = File::open(path).with_context(|| format!("cannot open {}", path.display()))?;
         let mut at = skipped;
         loop {
-            let read = file.read_at(&mut piece, at);
-            let read =
-                read.with_context(|| format!("cannot read {}: the installer image may be damaged", path.display()))?;
+            let read = file.read_at(&mut chunk, at);
+            let read = read.with_context(|| {
+                format!(
+                    "cannot read {}: the installer image may be damaged",
+                    path.display()
+                )
+            })?;
             if read == 0 {
                 break;
             }
-            let written = target.write_all_at(&piece[..read], start + at);
+            let written = target.write_all_at(&chunk[..read], start + at);
             written.with_context(|| format!("cannot write to {}", disk.display()))?;
             at += read as u64;
             done += read as u64;
             unsynced += read as u64;
-            if unsynced >= SYNCED {
+            if unsynced >= SYNC_EVERY_BYTES {
                 target
                     .sync_data()
                     .with_context(|| format!("cannot write to {}", disk.display()))?;
                 unsynced = 0;
-                told(done, all);
+                on_progress(done, total);
             }
         }
     }
     target
         .write_all_at(
-            &beginning(source, &target)?[HELD_BACK..],
-            layout.esp + HELD_BACK as u64,
+            &esp_reserved_area(source, &target)?[BOOT_BLOCK_SIZE..],
+            layout.esp + BOOT_BLOCK_SIZE as u64,
         )
         .and_then(|()| target.sync_all())
         .with_context(|| format!("cannot write to {}", disk.display()))
 }
 
 /// Returns the FAT reserved area of the EFI system partition, converted to this disk's sector size.
-fn beginning(source: &InstallSource, disk: &File) -> anyhow::Result<Vec<u8>> {
+fn esp_reserved_area(source: &InstallSource, disk: &File) -> anyhow::Result<Vec<u8>> {
     // A regular file has no sector size, so assume 512 bytes.
     let sector = ioctl_blksszget(disk).map_or(512, |size| size as usize);
     let read = || {
         let file = File::open(&source.esp)?;
-        let mut first = vec![0; HELD_BACK];
+        let mut first = vec![0; BOOT_BLOCK_SIZE];
         file.read_exact_at(&mut first, 0)?;
-        let mut small = vec![0; fat::reserved(&first)?.max(HELD_BACK)];
+        let mut small = vec![0; fat::reserved_area_size(&first)?.max(BOOT_BLOCK_SIZE)];
         file.read_exact_at(&mut small, 0)?;
-        fat::with_sectors(&small, sector)
+        fat::convert_sector_size(&small, sector)
     };
     read().with_context(|| format!("cannot read {}", source.esp.display()))
 }
 
 /// Returns the size of a file or block device in bytes.
-fn length(path: &Path) -> anyhow::Result<u64> {
+fn size_in_bytes(path: &Path) -> anyhow::Result<u64> {
     use std::io::{Seek, SeekFrom};
     let length = File::open(path).and_then(|mut file| file.seek(SeekFrom::End(0)));
     length.with_context(|| format!("cannot read the size of {}", path.display()))
@@ -161,11 +168,11 @@ fn length(path: &Path) -> anyhow::Result<u64> {
 
 /// Creates and formats the etcd and state partitions. Uses the same `systemd-repart` definitions as
 /// the first boot of a raw disk image.
-pub async fn make_state(disk: &Path, definitions: &Path) -> anyhow::Result<()> {
+pub async fn create_state_partitions(disk: &Path, definitions: &Path) -> anyhow::Result<()> {
     let definitions = format!("--definitions={}", definitions.display());
     let disk = disk.display().to_string();
-    let words = ["--dry-run=no", "--no-pager", &definitions, &disk];
-    programs::run("systemd-repart", &words, "", FORMAT)
+    let args = ["--dry-run=no", "--no-pager", &definitions, &disk];
+    programs::run("systemd-repart", &args, "", FORMAT_TIMEOUT)
         .await
         .map(drop)
 }
@@ -173,17 +180,24 @@ pub async fn make_state(disk: &Path, definitions: &Path) -> anyhow::Result<()> {
 /// Drops a partition's cached pages, so that it is read from disk again. udev probes partitions
 /// while the whole disk is being written, and the stale data stays cached as long as udev has the
 /// partition open.
-pub fn forget(partition: &Path) -> anyhow::Result<()> {
+pub fn drop_page_cache(partition: &Path) -> anyhow::Result<()> {
     File::open(partition)
         .and_then(|file| Ok(fadvise(&file, 0, None, Advice::DontNeed)?))
         .with_context(|| format!("cannot drop the page cache of {}", partition.display()))
 }
 
 /// Writes the boot block, which makes the disk bootable. This is the last step of an install.
-pub fn finish(source: &InstallSource, disk: &Path, layout: Layout) -> anyhow::Result<()> {
+pub fn write_boot_block(
+    source: &InstallSource,
+    disk: &Path,
+    layout: PartitionOffsets,
+) -> anyhow::Result<()> {
     let target = open(disk)?;
     target
-        .write_all_at(&beginning(source, &target)?[..HELD_BACK], layout.esp)
+        .write_all_at(
+            &esp_reserved_area(source, &target)?[..BOOT_BLOCK_SIZE],
+            layout.esp,
+        )
         .and_then(|()| target.sync_all())
         .with_context(|| format!("cannot write to {}", disk.display()))
 }

@@ -8,62 +8,77 @@ use std::time::Duration;
 
 use serde_json::json;
 
-use crate::kube::access::access;
-use crate::kube::{ClusterAccess, Error, Kube, KubeClient, NodeObject, Patch, node_path};
-use crate::ledger::Entry;
+use crate::kube::access::cluster_access;
+use crate::kube::{
+    ClusterAccess, KubeApi, KubeClient, KubeError, NodeObject, PatchType, node_path,
+};
+use crate::ledger::ConfigEntry;
 
 /// The Node annotation that holds the ID of the reset operation.
-const MARK: &str = "machined/reset";
+const RESET_ANNOTATION: &str = "machined/reset";
 
 /// Timeout for updating the Node. The cluster may no longer exist.
-const TRIED: Duration = Duration::from_secs(10);
+const API_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Annotates this machine's Node as reset. A control plane machine also deletes the Node, through
 /// another machine's API server.
-pub(crate) async fn give_up(entry: &Entry, order: &str) -> Result<(), String> {
+pub(crate) async fn deregister_node(entry: &ConfigEntry, operation_id: &str) -> Result<(), String> {
     let config = &entry.bundle.config;
     let (name, deletes) = (config.hostname().as_str(), config.role().is_control_plane());
     let at = if deletes {
-        ClusterAccess::elsewhere(config)
+        ClusterAccess::via_endpoint(config)
     } else {
-        access(entry)
+        cluster_access(entry)
     };
-    let given = async {
-        let client = Kube::default().client(&at)?;
-        let patch = json!({ "metadata": { "annotations": { MARK: order } } });
-        match client.patch(&node_path(name), Patch::Merge, &patch).await {
-            Ok(()) if deletes => delete(&client, name, order).await,
-            marked => gone(marked),
+    let result = async {
+        let client = KubeApi::default().client(&at)?;
+        let patch = json!({ "metadata": { "annotations": { RESET_ANNOTATION: operation_id } } });
+        match client
+            .patch(&node_path(name), PatchType::Merge, &patch)
+            .await
+        {
+            Ok(()) if deletes => delete_reset_node(&client, name, operation_id).await,
+            marked => ignore_not_found(marked),
         }
     };
-    let given = tokio::time::timeout(TRIED, given)
+    let result = tokio::time::timeout(API_TIMEOUT, result)
         .await
         .unwrap_or_else(|_| Err("the Kubernetes API is not responding".to_owned()));
-    given.map_err(|why| format!("Node {name} may still be registered in the cluster: {why}"))
+    result.map_err(|why| format!("Node {name} may still be registered in the cluster: {why}"))
 }
 
 /// Deletes a Node only if this reset operation annotated it. A newer Node with the same name is
 /// never deleted.
-pub async fn delete(client: &KubeClient, name: &str, order: &str) -> Result<(), String> {
+pub async fn delete_reset_node(
+    client: &KubeClient,
+    name: &str,
+    operation_id: &str,
+) -> Result<(), String> {
     let path = node_path(name);
     let metadata = match client.get::<NodeObject>(&path).await {
         Ok(node) => node.metadata,
-        Err(error) => return gone(Err(error)),
+        Err(error) => return ignore_not_found(Err(error)),
     };
-    if metadata.annotations.get(MARK).is_none_or(|by| by != order) {
-        return Err(format!("Node {name} is not marked as reset by this operation"));
+    if metadata
+        .annotations
+        .get(RESET_ANNOTATION)
+        .is_none_or(|by| by != operation_id)
+    {
+        return Err(format!(
+            "Node {name} is not marked as reset by this operation"
+        ));
     }
-    gone(
+    ignore_not_found(
         client
-            .delete_if(&path, &json!({ "preconditions": { "uid": metadata.uid } }))
+            .delete_with_options(&path, &json!({ "preconditions": { "uid": metadata.uid } }))
             .await,
     )
 }
 
 /// Treats "not found" as success, because the goal is to remove the Node.
-fn gone(asked: Result<(), Error>) -> Result<(), String> {
-    match asked {
-        Ok(()) | Err(Error::Refused { code: 404, .. }) => Ok(()),
+fn ignore_not_found(result: Result<(), KubeError>) -> Result<(), String> {
+    match result {
+        Ok(()) | Err(KubeError::Refused { code: 404, .. }) => Ok(()),
         Err(error) => Err(error.to_string()),
     }
 }

@@ -8,9 +8,9 @@ use std::path::Path;
 use anyhow::Context;
 use rustix::mount::MountFlags;
 
-use super::wipe::tell;
-use crate::conditions::{Condition, Kind};
-use crate::paths::note;
+use super::wipe::log_progress;
+use crate::conditions::{Condition, ConditionKind};
+use crate::paths::note_path;
 use crate::provision::install::state;
 use crate::{durable, files};
 
@@ -20,11 +20,11 @@ const FILE: &str = "machined-not-wiped";
 
 /// One line for each disk that a wipe has skipped.
 #[derive(Debug, Default)]
-pub(super) struct NotWiped(Vec<String>);
+pub(super) struct SkippedDisks(Vec<String>);
 
-impl NotWiped {
+impl SkippedDisks {
     pub(super) fn add(&mut self, reason: String) {
-        tell(&format!("NOT wiped by the reset: {reason}"));
+        log_progress(&format!("NOT wiped by the reset: {reason}"));
         self.0.push(reason);
     }
 
@@ -33,25 +33,30 @@ impl NotWiped {
         if self.0.is_empty() {
             return Ok(());
         }
-        state::mounted(partition, MountFlags::empty(), |var| {
+        state::with_mounted_state(partition, MountFlags::empty(), |var| {
             durable::make_directories(&var.join("lib")).context("cannot create /var/lib")?;
             let path = var.join("lib").join(FILE);
-            durable::replace(&path, self.0.join("; ").as_bytes(), 0o600).context("cannot write the list of disks that were not wiped")
+            durable::replace(&path, self.0.join("; ").as_bytes(), 0o600)
+                .context("cannot write the list of disks that were not wiped")
         })
     }
 }
 
 /// Returns the condition for the last reset, if it skipped a disk. The condition lasts until the next boot.
-pub fn condition() -> Option<Condition> {
-    reported(&Path::new("/var/lib").join(FILE), &note(FILE))
+pub fn not_wiped_condition() -> Option<Condition> {
+    take_stored_condition(&Path::new("/var/lib").join(FILE), &note_path(FILE))
 }
 
-pub(super) fn reported(stored: &Path, this_boot: &Path) -> Option<Condition> {
-    let list = files::note(stored).or_else(|| files::note(this_boot))?;
+pub(super) fn take_stored_condition(stored: &Path, this_boot: &Path) -> Option<Condition> {
+    let list = files::read_note(stored).or_else(|| files::read_note(this_boot))?;
     // If either step fails, the condition comes back after the next boot.
     if stored.exists() && files::set_note(this_boot, &list).is_ok() {
         let _ = durable::remove(stored);
     }
     let message = format!("the last reset did not wipe everything: {list}");
-    Some(Condition::new(Kind::DiskNotWiped, "reset", message))
+    Some(Condition::new(
+        ConditionKind::DiskNotWiped,
+        "reset",
+        message,
+    ))
 }

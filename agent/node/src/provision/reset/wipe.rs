@@ -8,28 +8,30 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
-use machine_plan::disks::{Disk, Size};
-use machine_plan::reset::Wipe;
+use machine_plan::disks::{Disk, DisplaySize};
+use machine_plan::reset::WipeTargets;
 use rustix::fs::{FallocateFlags, OFlags, fallocate};
 
-use super::not_wiped::NotWiped;
-use super::{DOOMED, RECORD, STATE, call_state, state};
+use super::not_wiped::SkippedDisks;
+use super::{
+    PENDING_WIPE_NAME, RECORD_FILE, STATE_NAME, find_state_partition, rename_state_partition,
+};
 use crate::host::cmdline;
 use crate::host::{firmware, programs};
 use crate::storage::disks;
 use crate::storage::disks::table;
-use crate::upgrade::boot_loader::esp::{self, Esp};
+use crate::upgrade::boot_loader::esp::{self, MountedEsp};
 use crate::upgrade::release;
 use crate::{boot, durable};
 
 /// How long to wait for missing disks. Disks behind RAID adapters and USB appear late.
-const APPEARS: Duration = Duration::from_secs(60);
+const DISK_WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
-const FORMAT: Duration = Duration::from_secs(600);
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// The number of bytes erased at each end of a device. This covers partition tables and signatures
 /// in a quick wipe.
-const ENDS: u64 = 16 << 20;
+const EDGE_BYTES: u64 = 16 << 20;
 
 /// Ceph keeps copies of an OSD's label at 1, 10, 100 and 1000 GiB, and `wipefs` knows none of them.
 /// [`EDGE_BYTES`] bytes are erased at each offset, which also covers an OSD on a logical volume
@@ -37,14 +39,14 @@ const ENDS: u64 = 16 << 20;
 const CEPH_LABELS: [u64; 4] = [1 << 30, 10 << 30, 100 << 30, 1000 << 30];
 
 /// The number of bytes zeroed per system call.
-const PIECE: u64 = 256 << 20;
+const CHUNK_SIZE: u64 = 256 << 20;
 /// How often progress is printed on the console.
-const PROGRESS: Duration = Duration::from_secs(30);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(30);
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-enum Step {
+enum WipeStep {
     /// Erases an additional disk or one of its partitions. A failure does not stop the wipe.
-    Other(PathBuf),
+    EraseExtra(PathBuf),
     Erase(PathBuf),
     /// Creates a file system with the given label.
     Format(PathBuf, &'static str),
@@ -52,56 +54,66 @@ enum Step {
     Finish,
 }
 
-pub(super) fn tell(what: &str) {
-    tracing::info!("reset: {what}");
-    boot::console(&format!("machined: reset: {what}"));
+pub(super) fn log_progress(message: &str) {
+    tracing::info!("reset: {message}");
+    boot::write_to_consoles(&format!("machined: reset: {message}"));
 }
 
 pub(super) async fn run(disk: &Path) -> anyhow::Result<()> {
-    if state(disk).await?.name != DOOMED {
+    if find_state_partition(disk).await?.name != PENDING_WIPE_NAME {
         return Ok(());
     }
-    let mut not_wiped = NotWiped::default();
-    let wipe = in_esp(ordered).await.unwrap_or_else(|error| {
-        not_wiped.add(format!("everything except the state partition: {error:#}"));
-        Wipe::default()
-    });
-    if let Err(error) = release::forget_others(disk).await {
-        tell(&format!(
+    let mut not_wiped = SkippedDisks::default();
+    let wipe = with_mounted_esp(read_wipe_request)
+        .await
+        .unwrap_or_else(|error| {
+            not_wiped.add(format!("everything except the state partition: {error:#}"));
+            WipeTargets::default()
+        });
+    if let Err(error) = release::remove_other_versions(disk).await {
+        log_progress(&format!(
             "another OS version or old kernel arguments may remain on the disk: {error:#}"
         ));
     }
-    firmware::forget_choices();
-    firmware::forget(firmware::SENT);
-    let found = others(&wipe, &mut not_wiped).await;
-    for step in steps(disk, &wipe, &found).await? {
-        take(disk, &step, wipe.quick, &mut not_wiped).await?;
+    firmware::clear_boot_overrides();
+    firmware::delete_variable(firmware::SENT_TO_DISK_VARIABLE);
+    let found = find_extra_disks(&wipe, &mut not_wiped).await;
+    for step in plan_steps(disk, &wipe, &found).await? {
+        run_step(disk, &step, wipe.quick, &mut not_wiped).await?;
     }
     // The record has no effect now that the state partition has its normal name, so ignore errors.
-    let _ = in_esp(|root| Ok(durable::remove(&root.join(RECORD))?)).await;
-    tell("done");
+    let _ = with_mounted_esp(|root| Ok(durable::remove(&root.join(RECORD_FILE))?)).await;
+    log_progress("done");
     if cmdline::has_config_arguments() {
-        tell("rebooting to drop the kernel arguments of the previous config");
-        programs::run("systemctl", &["--force", "reboot"], "", FORMAT).await?;
+        log_progress("rebooting to drop the kernel arguments of the previous config");
+        programs::run("systemctl", &["--force", "reboot"], "", COMMAND_TIMEOUT).await?;
     }
     Ok(())
 }
 
-async fn in_esp<T>(work: impl FnOnce(&Path) -> anyhow::Result<T>) -> anyhow::Result<T> {
-    work(Esp::mount(Path::new(esp::OWN)).await?.path())
+async fn with_mounted_esp<T>(work: impl FnOnce(&Path) -> anyhow::Result<T>) -> anyhow::Result<T> {
+    work(
+        MountedEsp::mount(Path::new(esp::SYSTEM_ESP_DEVICE))
+            .await?
+            .path(),
+    )
 }
 
-fn ordered(root: &Path) -> anyhow::Result<Wipe> {
-    let read = || anyhow::Ok(serde_json::from_slice(&std::fs::read(root.join(RECORD))?)?);
+fn read_wipe_request(root: &Path) -> anyhow::Result<WipeTargets> {
+    let read = || {
+        anyhow::Ok(serde_json::from_slice(&std::fs::read(
+            root.join(RECORD_FILE),
+        )?)?)
+    };
     read().context("cannot read the wipe request from the boot partition")
 }
 
 /// Finds the additional disks to wipe under their device names in this boot, and waits for missing
 /// disks to appear.
-async fn others(wipe: &Wipe, not_wiped: &mut NotWiped) -> Vec<Disk> {
-    let began = Instant::now();
+async fn find_extra_disks(wipe: &WipeTargets, not_wiped: &mut SkippedDisks) -> Vec<Disk> {
+    let started = Instant::now();
     while !wipe.disks.is_empty() {
-        let all = disks::list().await.unwrap_or_default();
+        let all = disks::list_disks().await.unwrap_or_default();
         let found =
             |id: &machine_plan::reset::DiskId| id.find(&all).filter(|disk| disk.unusable.is_none());
         let mut missing = wipe
@@ -109,7 +121,7 @@ async fn others(wipe: &Wipe, not_wiped: &mut NotWiped) -> Vec<Disk> {
             .iter()
             .filter(|id| found(id).is_none())
             .peekable();
-        if missing.peek().is_none() || began.elapsed() >= APPEARS {
+        if missing.peek().is_none() || started.elapsed() >= DISK_WAIT_TIMEOUT {
             missing.for_each(|id| {
                 let names = format!("{} {}", id.serial, id.wwn);
                 not_wiped.add(format!("disk {} is missing or in use", names.trim()));
@@ -121,58 +133,62 @@ async fn others(wipe: &Wipe, not_wiped: &mut NotWiped) -> Vec<Disk> {
     Vec::new()
 }
 
-async fn steps(disk: &Path, wipe: &Wipe, others: &[Disk]) -> anyhow::Result<Vec<Step>> {
+async fn plan_steps(
+    disk: &Path,
+    wipe: &WipeTargets,
+    extra_disks: &[Disk],
+) -> anyhow::Result<Vec<WipeStep>> {
     let mut steps = Vec::new();
-    for other in others {
+    for other in extra_disks {
         // Erase the partitions before the table that locates them, because a later table may put
         // partitions at the same offsets.
         let parts = other
-            .parts
+            .partitions
             .iter()
             .filter(|_| wipe.quick)
             .map(|part| &part.path);
         steps.extend(
             parts
                 .chain([&other.path])
-                .map(|path| Step::Other(path.into())),
+                .map(|path| WipeStep::EraseExtra(path.into())),
         );
     }
-    let entries = table::read(disk).await?;
+    let entries = table::read_partitions(disk).await?;
     let etcd = entries
         .into_iter()
         .find(|entry| wipe.etcd && entry.name == "etcd");
     for (entry, label) in etcd
         .map(|entry| (entry, "etcd"))
         .into_iter()
-        .chain([(state(disk).await?, STATE)])
+        .chain([(find_state_partition(disk).await?, STATE_NAME)])
     {
         steps.extend([
-            Step::Erase(entry.node.clone()),
-            Step::Format(entry.node, label),
+            WipeStep::Erase(entry.node.clone()),
+            WipeStep::Format(entry.node, label),
         ]);
     }
-    steps.push(Step::Finish);
+    steps.push(WipeStep::Finish);
     Ok(steps)
 }
 
-async fn take(
+async fn run_step(
     disk: &Path,
-    step: &Step,
+    step: &WipeStep,
     quick: bool,
-    not_wiped: &mut NotWiped,
+    not_wiped: &mut SkippedDisks,
 ) -> anyhow::Result<()> {
     match step {
-        Step::Other(device) => {
+        WipeStep::EraseExtra(device) => {
             if let Err(error) = erase(device, quick).await {
                 not_wiped.add(format!("{error:#}"));
             }
             Ok(())
         }
-        Step::Erase(device) => erase(device, quick).await,
+        WipeStep::Erase(device) => erase(device, quick).await,
         // These options match the ones that systemd-repart uses.
-        Step::Format(device, label) => {
+        WipeStep::Format(device, label) => {
             let device = device.display().to_string();
-            let words = [
+            let args = [
                 "-q",
                 "-F",
                 "-L",
@@ -189,16 +205,16 @@ async fn take(
                 "lazy_itable_init=1",
                 &device,
             ];
-            programs::run("mkfs.ext4", &words, "", FORMAT)
+            programs::run("mkfs.ext4", &args, "", COMMAND_TIMEOUT)
                 .await
                 .map(drop)
         }
-        Step::Finish => {
+        WipeStep::Finish => {
             // Before the partition is renamed: after a power cut, the wipe then runs and reports again.
-            if let Err(error) = not_wiped.store(&state(disk).await?.node) {
-                tell(&format!("cannot record what was not wiped: {error:#}"));
+            if let Err(error) = not_wiped.store(&find_state_partition(disk).await?.node) {
+                log_progress(&format!("cannot record what was not wiped: {error:#}"));
             }
-            call_state(disk, STATE).await
+            rename_state_partition(disk, STATE_NAME).await
         }
     }
 }
@@ -212,21 +228,21 @@ async fn erase(device: &Path, quick: bool) -> anyhow::Result<()> {
             .custom_flags(OFlags::EXCL.bits().cast_signed())
             .open(device)?;
         let length = file.seek(SeekFrom::End(0))?;
-        tell(&format!("wiping {path}, {}", Size(length)));
-        let ends = ENDS.min(length);
-        zero(&file, 0, ends)?;
-        zero(&file, length - ends, ends)?;
+        log_progress(&format!("wiping {path}, {}", DisplaySize(length)));
+        let edge = EDGE_BYTES.min(length);
+        zero_range(&file, 0, edge)?;
+        zero_range(&file, length - edge, edge)?;
         for at in CEPH_LABELS.into_iter().filter(|at| *at < length) {
-            zero(&file, at, ENDS.min(length - at))?;
+            zero_range(&file, at, EDGE_BYTES.min(length - at))?;
         }
-        let (mut at, mut told) = (0, Instant::now());
+        let (mut at, mut last_report) = (0, Instant::now());
         while !quick && at < length {
-            let piece = PIECE.min(length - at);
-            zero(&file, at, piece)?;
-            at += piece;
-            if told.elapsed() >= PROGRESS {
-                tell(&format!("wiping {path}: {} %", at / length.div_ceil(100)));
-                told = Instant::now();
+            let chunk = CHUNK_SIZE.min(length - at);
+            zero_range(&file, at, chunk)?;
+            at += chunk;
+            if last_report.elapsed() >= PROGRESS_INTERVAL {
+                log_progress(&format!("wiping {path}: {} %", at / length.div_ceil(100)));
+                last_report = Instant::now();
             }
         }
         file.sync_all()
@@ -238,10 +254,12 @@ async fn erase(device: &Path, quick: bool) -> anyhow::Result<()> {
             "wipefs",
             &["--quiet", "--all", "--force", &path],
             "",
-            FORMAT,
+            COMMAND_TIMEOUT,
         )
         .await?;
-    } else if let Err(error) = programs::run("blkdiscard", &["--force", &path], "", FORMAT).await {
+    } else if let Err(error) =
+        programs::run("blkdiscard", &["--force", &path], "", COMMAND_TIMEOUT).await
+    {
         // Zeros take space on thin storage, and a discard returns it. Not every disk supports that.
         tracing::info!("reset: cannot discard {path}: {error:#}");
     }
@@ -251,8 +269,8 @@ async fn erase(device: &Path, quick: bool) -> anyhow::Result<()> {
 /// Zeroes a byte range. Tries `PUNCH_HOLE` first, which lets the disk discard the blocks but is not
 /// supported everywhere, then `ZERO_RANGE`, for which the kernel writes zeros. Both guarantee that
 /// reads return zeros.
-fn zero(file: &File, at: u64, length: u64) -> std::io::Result<()> {
-    let by = |way| fallocate(file, way | FallocateFlags::KEEP_SIZE, at, length);
+fn zero_range(file: &File, at: u64, length: u64) -> std::io::Result<()> {
+    let by = |mode| fallocate(file, mode | FallocateFlags::KEEP_SIZE, at, length);
     Ok(by(FallocateFlags::PUNCH_HOLE).or_else(|_| by(FallocateFlags::ZERO_RANGE))?)
 }
 

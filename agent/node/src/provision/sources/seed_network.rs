@@ -7,7 +7,7 @@ use std::path::Path;
 use std::sync::{Mutex, PoisonError};
 
 use anyhow::{Context, anyhow};
-use machine_config::{Network, read_seed_network};
+use machine_config::{NetworkSettings, read_seed_network};
 use machine_plan::render;
 
 use crate::host::systemd::Systemd;
@@ -15,14 +15,14 @@ use crate::paths;
 use crate::{boot, durable, files};
 
 /// Glob patterns for the network files that an earlier seed may have left.
-const RENDERED: [&str; 2] = [
+const RENDERED_FILE_PATTERNS: [&str; 2] = [
     "/etc/systemd/network/10-machined-*.network",
     "/etc/systemd/resolved.conf.d/90-machined.conf",
 ];
 
 /// Returns the network config stored from a seed. It is empty if the machine never had a seed with
 /// a network config.
-pub fn stored() -> Network {
+pub fn stored_seed_network() -> NetworkSettings {
     let bytes = std::fs::read(paths::SEED_NETWORK).ok();
     bytes
         .and_then(|bytes| read_seed_network(&bytes).ok())
@@ -35,7 +35,7 @@ pub fn stored() -> Network {
 pub(super) async fn update(from_seed: Option<anyhow::Result<String>>) {
     static LAST_MESSAGE: Mutex<String> = Mutex::new(String::new());
     let saved = from_seed.map_or(Ok(()), |text| store(&text?));
-    let message = match (saved, apply(&stored()).await) {
+    let message = match (saved, apply(&stored_seed_network()).await) {
         (Err(error), _) | (_, Err(error)) => {
             format!("machined: cannot apply the seed's network-config: {error:#}")
         }
@@ -44,7 +44,7 @@ pub(super) async fn update(from_seed: Option<anyhow::Result<String>>) {
     };
     let mut last = LAST_MESSAGE.lock().unwrap_or_else(PoisonError::into_inner);
     if *last != message {
-        boot::console(&message);
+        boot::write_to_consoles(&message);
         *last = message;
     }
 }
@@ -60,14 +60,16 @@ fn store(text: &str) -> anyhow::Result<()> {
 
 /// Writes the network files, and reloads networkd and resolved if needed. Returns whether any file
 /// changed.
-async fn apply(network: &Network) -> anyhow::Result<bool> {
-    let wanted = render::network(network);
-    let existing = RENDERED.iter().flat_map(|shape| files::of_shape(shape));
+async fn apply(network: &NetworkSettings) -> anyhow::Result<bool> {
+    let wanted = render::network_files(network);
+    let existing = RENDERED_FILE_PATTERNS
+        .iter()
+        .flat_map(|pattern| files::expand_pattern(pattern));
     let mut stale: BTreeSet<String> = existing.filter(|path| Path::new(path).exists()).collect();
     let mut changed = false;
     for file in &wanted {
         stale.remove(&file.path);
-        if files::look(&file.path)
+        if files::observe_file(&file.path)
             .seen()
             .is_none_or(|seen| seen.digest != file.digest())
         {

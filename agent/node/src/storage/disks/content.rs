@@ -11,49 +11,60 @@ use std::path::{Path, PathBuf};
 use anyhow::Context;
 use serde::Deserialize;
 
-use super::{LIST, programs};
+use super::{COMMAND_TIMEOUT, programs};
 
 /// The `wipefs` names of the supported partition table types. A table alone does not indicate data.
-const TABLES: [&str; 3] = ["gpt", "dos", "PMBR"];
+const PARTITION_TABLE_TYPES: [&str; 3] = ["gpt", "dos", "PMBR"];
 
 /// The marker that a running install writes at the start of the EFI system partition. Zeros would
 /// be indistinguishable from a damaged system disk.
-pub const UNFINISHED: &str = "machined: an unfinished install";
+pub const UNFINISHED_INSTALL_MARKER: &str = "machined: an unfinished install";
 
 /// The number of bytes read from each end of a device.
-const ENDS: u64 = 4096;
+const EDGE_BYTES: u64 = 4096;
 
 /// Returns a description of the data on a device, or `None` if it is empty. `has_partitions` is
 /// whether the kernel shows partitions on it.
-pub async fn unseen(device: &str, divided: bool) -> Option<String> {
-    match look(device, divided).await {
+pub async fn detect_hidden_content(device: &str, has_partitions: bool) -> Option<String> {
+    match probe_device(device, has_partitions).await {
         Ok(found) => found,
         Err(error) => Some(format!("unreadable data ({error:#})")),
     }
 }
 
-async fn look(device: &str, divided: bool) -> anyhow::Result<Option<String>> {
+async fn probe_device(device: &str, has_partitions: bool) -> anyhow::Result<Option<String>> {
     let path = PathBuf::from(device);
     let read = tokio::task::spawn_blocking(move || read_ends(&path));
     // Read the device first, because `wipefs` reports an unreadable disk the same way as an empty
     // disk.
-    let first = tokio::time::timeout(LIST, read)
+    let first = tokio::time::timeout(COMMAND_TIMEOUT, read)
         .await
         .context("reading the device timed out")???;
-    if first.starts_with(UNFINISHED.as_bytes()) {
-        return Ok(Some(UNFINISHED.to_owned()));
+    if first.starts_with(UNFINISHED_INSTALL_MARKER.as_bytes()) {
+        return Ok(Some(UNFINISHED_INSTALL_MARKER.to_owned()));
     }
-    let listed = programs::run("wipefs", &["--no-act", "--json", device], "", LIST).await?;
-    let found = signatures(&listed)?;
+    let listed = programs::run(
+        "wipefs",
+        &["--no-act", "--json", device],
+        "",
+        COMMAND_TIMEOUT,
+    )
+    .await?;
+    let found = parse_signatures(&listed)?;
     let data: Vec<&str> = found.iter().map(String::as_str).collect();
-    let data: Vec<&str> = data.into_iter().filter(|it| !TABLES.contains(it)).collect();
+    let data: Vec<&str> = data
+        .into_iter()
+        .filter(|it| !PARTITION_TABLE_TYPES.contains(it))
+        .collect();
     if !data.is_empty() {
         return Ok(Some(data.join(" and ")));
     }
-    if found.is_empty() || divided {
+    if found.is_empty() || has_partitions {
         return Ok(None);
     }
-    let lost = super::table::read(Path::new(device)).await?.len();
+    let lost = super::table::read_partitions(Path::new(device))
+        .await?
+        .len();
     Ok((lost > 0).then(|| "a partition table that this machine cannot read".to_owned()))
 }
 
@@ -62,24 +73,25 @@ fn read_ends(device: &Path) -> anyhow::Result<Vec<u8>> {
     let mut file = File::open(device)?;
     let length = file.seek(SeekFrom::End(0))?;
     let mut read = Vec::new();
-    for at in [0, length.saturating_sub(ENDS)] {
+    for at in [0, length.saturating_sub(EDGE_BYTES)] {
         file.seek(SeekFrom::Start(at))?;
-        file.by_ref().take(ENDS).read_to_end(&mut read)?;
+        file.by_ref().take(EDGE_BYTES).read_to_end(&mut read)?;
     }
     Ok(read)
 }
 
 /// Parses `wipefs --json` output into the distinct signature types.
-fn signatures(listed: &str) -> anyhow::Result<Vec<String>> {
+fn parse_signatures(listed: &str) -> anyhow::Result<Vec<String>> {
     #[derive(Deserialize)]
-    struct Listed {
+    struct WipefsOutput {
         signatures: Vec<Signature>,
     }
     #[derive(Deserialize)]
     struct Signature {
         r#type: String,
     }
-    let listed: Listed = serde_json::from_str(listed).context("cannot parse the output of wipefs")?;
+    let listed: WipefsOutput =
+        serde_json::from_str(listed).context("cannot parse the output of wipefs")?;
     let mut kinds = Vec::new();
     for Signature { r#type: kind } in listed.signatures {
         if !kinds.contains(&kind) {
@@ -96,7 +108,7 @@ pub(crate) mod tests {
     use super::*;
 
     /// Writes the signatures of a ZFS pool's last two labels at the end of a disk.
-    pub(crate) fn former_pool(disk: &Path) {
+    pub(crate) fn write_zfs_labels(disk: &Path) {
         const LABEL: u64 = 256 * 1024;
         let file = File::options().write(true).open(disk).unwrap();
         let length = file.metadata().unwrap().len();
@@ -154,7 +166,7 @@ pub(crate) mod tests {
             }
 
             fn with_zfs(self) -> Self {
-                former_pool(&self.path());
+                write_zfs_labels(&self.path());
                 self
             }
 
@@ -165,15 +177,15 @@ pub(crate) mod tests {
                 self
             }
 
-            async fn holds(&self) -> Option<String> {
-                unseen(self.path().to_str().unwrap(), false).await
+            async fn contents(&self) -> Option<String> {
+                detect_hidden_content(self.path().to_str().unwrap(), false).await
             }
         }
 
         /// `lsblk` reports each of these disks as empty, even after udev and the kernel have probed
         /// them.
         #[tokio::test]
-        async fn what_lsblk_does_not_see_is_data_all_the_same() {
+        async fn detects_data_that_lsblk_misses() {
             let ext4 = ["-q", "-F", "-E", "nodiscard"];
             let table = "label: gpt\nsize=64MiB\n";
             let large = Disk::new();
@@ -193,14 +205,18 @@ pub(crate) mod tests {
             let damaged = Disk::new().with("sfdisk", &["--quiet"], table);
             damaged.write(&[0; 33 * 512], 512);
             let unreadable = "a partition table that this machine cannot read";
-            for (what, disk, holds) in [
+            for (case, disk, holds) in [
                 ("nothing", Disk::new(), None),
                 (
                     "a table without partitions",
                     Disk::new().with("sfdisk", &["--quiet"], "label: gpt\n"),
                     None,
                 ),
-                ("an old ZFS pool", Disk::new().with_zfs(), Some("zfs_member")),
+                (
+                    "an old ZFS pool",
+                    Disk::new().with_zfs(),
+                    Some("zfs_member"),
+                ),
                 (
                     "two signatures",
                     Disk::new().with_zfs().with("mkfs.ext4", &ext4, ""),
@@ -213,14 +229,16 @@ pub(crate) mod tests {
                     Some(unreadable),
                 ),
             ] {
-                assert_eq!(disk.holds().await.as_deref(), holds, "{what}");
+                assert_eq!(disk.contents().await.as_deref(), holds, "{case}");
             }
         }
 
         #[tokio::test]
-        async fn what_cannot_be_read_is_not_empty() {
+        async fn unreadable_device_is_not_treated_as_empty() {
             // The first page of the address space is unmapped, so the read fails.
-            let found = unseen("/proc/self/mem", false).await.unwrap();
+            let found = detect_hidden_content("/proc/self/mem", false)
+                .await
+                .unwrap();
             assert!(found.contains("unreadable data"), "{found}");
         }
     }

@@ -4,30 +4,30 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use super::table::entries;
-use super::{LIST, programs};
+use super::table::parse_partitions;
+use super::{COMMAND_TIMEOUT, programs};
 
 /// How long a new partition may take to appear.
-const APPEARS: Duration = Duration::from_secs(30);
+const PARTITION_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How long udev may take, on a slow machine, to start rereading a changed partition table.
-const QUIET: Duration = Duration::from_secs(1);
+const UDEV_REREAD_DELAY: Duration = Duration::from_secs(1);
 
 /// Waits until the named partition of a disk exists and returns its device path. The name is looked
 /// up in the disk's own table, because udev may still associate the partition number with an old
 /// name after a change.
-pub async fn partition(disk: &Path, name: &str) -> anyhow::Result<PathBuf> {
-    let began = Instant::now();
+pub async fn wait_for_partition(disk: &Path, name: &str) -> anyhow::Result<PathBuf> {
+    let started = Instant::now();
     let path = disk.display().to_string();
     loop {
-        let table = programs::run("sfdisk", &["--json", &path], "", LIST).await?;
-        match named(&table, name)? {
-            Some(node) if node.exists() && is_quiet(&node).await => return Ok(node),
+        let table = programs::run("sfdisk", &["--json", &path], "", COMMAND_TIMEOUT).await?;
+        match find_by_name(&table, name)? {
+            Some(node) if node.exists() && is_stable(&node).await => return Ok(node),
             _ => {}
         }
-        let waited = APPEARS.as_secs();
+        let waited = PARTITION_TIMEOUT.as_secs();
         anyhow::ensure!(
-            began.elapsed() < APPEARS,
+            started.elapsed() < PARTITION_TIMEOUT,
             "partition {name} did not appear on {path} within {waited} s"
         );
         tokio::time::sleep(Duration::from_millis(200)).await;
@@ -39,13 +39,13 @@ pub async fn partition(disk: &Path, name: &str) -> anyhow::Result<PathBuf> {
 /// udev makes the kernel reread a table when its writer closes the disk. All partitions then
 /// disappear and reappear, and systemd unmounts anything mounted in the meantime and stops the
 /// units that depend on it.
-async fn is_quiet(partition: &Path) -> bool {
+async fn is_stable(partition: &Path) -> bool {
     let name = partition.file_name().unwrap_or_default();
     let number = || std::fs::metadata(Path::new("/sys/class/block").join(name)).map(|it| it.ino());
     let before = number();
-    for pause in [QUIET, Duration::ZERO] {
+    for pause in [UDEV_REREAD_DELAY, Duration::ZERO] {
         // If udev is not running, nothing rereads the table.
-        if let Err(error) = programs::run("udevadm", &["settle"], "", LIST).await {
+        if let Err(error) = programs::run("udevadm", &["settle"], "", COMMAND_TIMEOUT).await {
             tracing::warn!("cannot wait for udev: {error:#}");
         }
         tokio::time::sleep(pause).await;
@@ -54,8 +54,8 @@ async fn is_quiet(partition: &Path) -> bool {
 }
 
 /// Returns the device of the named partition from `sfdisk --json` output.
-fn named(table: &str, name: &str) -> anyhow::Result<Option<PathBuf>> {
-    let mut entries = entries(table)?.into_iter();
+fn find_by_name(table: &str, name: &str) -> anyhow::Result<Option<PathBuf>> {
+    let mut entries = parse_partitions(table)?.into_iter();
     Ok(entries
         .find(|entry| entry.name == name)
         .map(|entry| entry.node))
@@ -66,7 +66,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_partition_is_found_by_the_name_in_its_disks_table() {
+    fn finds_partition_by_its_gpt_name() {
         let table = r#"{"partitiontable": {"label": "gpt", "partitions": [
             {"node": "/dev/nvme0n1p1", "start": 2048, "name": "esp"},
             {"node": "/dev/nvme0n1p6", "start": 10569728},
@@ -76,9 +76,9 @@ mod tests {
             ("state", Some("/dev/nvme0n1p7")),
             ("etcd", None),
         ] {
-            assert_eq!(named(table, name).unwrap(), node.map(PathBuf::from));
+            assert_eq!(find_by_name(table, name).unwrap(), node.map(PathBuf::from));
         }
         let empty = r#"{"partitiontable": {"label": "gpt"}}"#;
-        assert_eq!(named(empty, "esp").unwrap(), None);
+        assert_eq!(find_by_name(empty, "esp").unwrap(), None);
     }
 }

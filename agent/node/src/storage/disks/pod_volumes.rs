@@ -1,17 +1,17 @@
 //! Finds the disks that CSI drivers have attached for pods. A hypervisor's volume looks like any local disk.
 
-use super::Device;
+use super::BlockDevice;
 
-const KUBELET: &str = "/var/lib/kubelet/";
+const KUBELET_DIR: &str = "/var/lib/kubelet/";
 
 /// Returns the paths of the disks of which any part is mounted or mapped as a CSI volume.
-pub(super) fn among(disks: &[Device], mountinfo: &str) -> Vec<String> {
+pub(super) fn find_csi_disks(disks: &[BlockDevice], mountinfo: &str) -> Vec<String> {
     let mapped: Vec<_> = mountinfo.lines().filter_map(mapped_device).collect();
     let used = disks.iter().filter(|disk| is_used(disk, &mapped));
     used.map(|disk| disk.path.clone()).collect()
 }
 
-fn is_used(device: &Device, mapped: &[&str]) -> bool {
+fn is_used(device: &BlockDevice, mapped: &[&str]) -> bool {
     let mut mountpoints = device.mountpoints.iter().flatten();
     mountpoints.any(|path| is_csi_path(path))
         || mapped.contains(&device.kname.as_str())
@@ -20,7 +20,7 @@ fn is_used(device: &Device, mapped: &[&str]) -> bool {
 
 /// Whether kubelet stages or publishes CSI volumes at this path.
 fn is_csi_path(path: &str) -> bool {
-    path.strip_prefix(KUBELET).is_some_and(|rest| {
+    path.strip_prefix(KUBELET_DIR).is_some_and(|rest| {
         rest.starts_with("plugins/kubernetes.io/csi/")
             || rest.contains("/volumes/kubernetes.io~csi/")
     })
@@ -61,9 +61,9 @@ mod tests {
         let mountinfo = "\
             811 29 0:6 /sdd /var/lib/kubelet/plugins/kubernetes.io/csi/volumeDevices/publish/pvc-3/1234 rw shared:2 - devtmpfs dev rw\n\
             812 29 0:6 /sdf /run/elsewhere rw shared:2 - devtmpfs dev rw\n";
-        let disks: Vec<Device> = serde_json::from_value(disks).unwrap();
+        let disks: Vec<BlockDevice> = serde_json::from_value(disks).unwrap();
         assert_eq!(
-            among(&disks, mountinfo),
+            find_csi_disks(&disks, mountinfo),
             ["/dev/sdb", "/dev/sdc", "/dev/sdd"]
         );
     }

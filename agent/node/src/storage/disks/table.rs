@@ -9,11 +9,11 @@ use serde::Deserialize;
 
 use crate::host::programs;
 
-const TABLE: Duration = Duration::from_secs(60);
+const SFDISK_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A partition as listed by `sfdisk --json`.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
-pub struct Entry {
+pub struct PartitionEntry {
     /// The partition's device path.
     pub node: PathBuf,
     /// The GPT partition name, or empty if there is none.
@@ -34,13 +34,13 @@ pub struct Entry {
 }
 
 /// Reads all partitions from a disk's partition table.
-pub async fn read(disk: &Path) -> anyhow::Result<Vec<Entry>> {
+pub async fn read_partitions(disk: &Path) -> anyhow::Result<Vec<PartitionEntry>> {
     let path = disk.display().to_string();
-    entries(&programs::run("sfdisk", &["--json", &path], "", TABLE).await?)
+    parse_partitions(&programs::run("sfdisk", &["--json", &path], "", SFDISK_TIMEOUT).await?)
 }
 
 /// Parses `sfdisk --json` output, and converts offsets and sizes from sectors to bytes.
-pub fn entries(account: &str) -> anyhow::Result<Vec<Entry>> {
+pub fn parse_partitions(json: &str) -> anyhow::Result<Vec<PartitionEntry>> {
     #[derive(Deserialize)]
     struct Disk {
         partitiontable: Table,
@@ -49,9 +49,10 @@ pub fn entries(account: &str) -> anyhow::Result<Vec<Entry>> {
     struct Table {
         sectorsize: Option<u64>,
         #[serde(default)]
-        partitions: Vec<Entry>,
+        partitions: Vec<PartitionEntry>,
     }
-    let disk: Disk = serde_json::from_str(account).context("cannot parse the partition table from sfdisk")?;
+    let disk: Disk =
+        serde_json::from_str(json).context("cannot parse the partition table from sfdisk")?;
     let Table {
         sectorsize,
         mut partitions,
@@ -64,22 +65,22 @@ pub fn entries(account: &str) -> anyhow::Result<Vec<Entry>> {
     Ok(partitions)
 }
 
-impl Entry {
+impl PartitionEntry {
     /// Sets the partition's UUID, if given, and then its name. Each change is atomic because GPT
     /// keeps two checksummed copies.
-    pub async fn call(&self, disk: &Path, name: &str, id: Option<&str>) -> anyhow::Result<()> {
+    pub async fn rename(&self, disk: &Path, name: &str, id: Option<&str>) -> anyhow::Result<()> {
         let (disk, node) = (disk.display().to_string(), self.node.to_string_lossy());
         let number = node
             .rsplit(|c: char| !c.is_ascii_digit())
             .next()
             .unwrap_or_default();
-        for (what, value) in id
+        for (flag, value) in id
             .map(|id| ("--part-uuid", id))
             .into_iter()
             .chain([("--part-label", name)])
         {
-            let words = ["--quiet", "--lock", what, &disk, number, value];
-            programs::run("sfdisk", &words, "", TABLE)
+            let args = ["--quiet", "--lock", flag, &disk, number, value];
+            programs::run("sfdisk", &args, "", SFDISK_TIMEOUT)
                 .await
                 .with_context(|| format!("cannot rename partition {number} of {disk} to {name}"))?;
         }

@@ -6,10 +6,10 @@ use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::time::Duration;
 
-use machine_plan::observed::Route;
+use machine_plan::observed::PodRoute;
 
 use super::*;
-use crate::testing::space::SILENCE;
+use crate::testing::space::DROP_TIMEOUT;
 
 /// One port of each kind, including kube-proxy's ports and ports of host services. The listeners
 /// only report the client's address.
@@ -19,41 +19,41 @@ const PORTS: [u16; 12] = [
 
 /// A node, a peer on the node's subnet, an external host on another interface, and a pod.
 struct FirewallLab {
-    node: Space,
-    neighbour: Space,
-    stranger: Space,
-    pod: Space,
+    node: NetNamespace,
+    peer: NetNamespace,
+    outsider: NetNamespace,
+    pod: NetNamespace,
 }
 
 fn lab() -> FirewallLab {
-    let [node, neighbour, stranger, pod] = std::array::from_fn(|_| Space::new());
-    node.plug(
+    let [node, peer, outsider, pod] = std::array::from_fn(|_| NetNamespace::new());
+    node.connect_veth(
         "lan",
         ["10.9.0.1/24", "fd09::1/64"],
-        &neighbour,
+        &peer,
         ["10.9.0.2/24", "fd09::2/64"],
     );
-    node.plug(
+    node.connect_veth(
         "wan",
         ["192.0.2.1/24", "2001:db8::1/64"],
-        &stranger,
+        &outsider,
         ["192.0.2.2/24", "2001:db8::2/64"],
     );
-    node.plug(
+    node.connect_veth(
         "cni0",
         ["10.244.0.1/24", "fd44::1/64"],
         &pod,
         ["10.244.0.2/24", "fd44::2/64"],
     );
-    for way in [
+    for route in [
         "route add default via 10.244.0.1",
         "-6 route add default via fd44::1",
     ] {
-        pod.ip(way);
+        pod.ip(route);
     }
     node.run(|| {
-        for switch in ["ipv4/ip_forward", "ipv6/conf/all/forwarding"] {
-            let path = format!("/proc/sys/net/{switch}");
+        for sysctl in ["ipv4/ip_forward", "ipv6/conf/all/forwarding"] {
+            let path = format!("/proc/sys/net/{sysctl}");
             let mut file = File::options().write(true).open(path).unwrap();
             file.write_all(b"1").unwrap();
         }
@@ -61,8 +61,8 @@ fn lab() -> FirewallLab {
     node.serve(&PORTS);
     FirewallLab {
         node,
-        neighbour,
-        stranger,
+        peer,
+        outsider,
         pod,
     }
 }
@@ -70,10 +70,10 @@ fn lab() -> FirewallLab {
 impl FirewallLab {
     /// Returns the ports that the peer, the external host and the pod can reach. Asserts that IPv4
     /// and IPv6 agree.
-    fn admitted(&self) -> [Vec<u16>; 3] {
+    fn reachable_ports(&self) -> [Vec<u16>; 3] {
         let at = [
-            (&self.neighbour, ["10.9.0.1", "fd09::1"]),
-            (&self.stranger, ["192.0.2.1", "2001:db8::1"]),
+            (&self.peer, ["10.9.0.1", "fd09::1"]),
+            (&self.outsider, ["192.0.2.1", "2001:db8::1"]),
             (&self.pod, ["10.244.0.1", "fd44::1"]),
         ];
         at.map(|(from, addresses)| {
@@ -91,27 +91,27 @@ impl FirewallLab {
 }
 
 #[test]
-fn each_role_admits_what_it_needs_and_no_more() {
+fn each_role_opens_only_the_ports_it_needs() {
     let lab = lab();
     assert_eq!(
-        lab.admitted(),
+        lab.reachable_ports(),
         [PORTS.to_vec(), PORTS.to_vec(), PORTS.to_vec()]
     );
 
     lab.node.load(&rules("controlplane", "", "")).unwrap();
-    let [neighbour, stranger, pod] = lab.admitted();
-    assert_eq!(neighbour, [2379, 2380, 6443, 10250, 10256, 30080, 50000]);
-    assert_eq!(stranger, [6443, 30080, 50000]);
-    let but_etcd: Vec<_> = PORTS
+    let [peer, outsider, pod] = lab.reachable_ports();
+    assert_eq!(peer, [2379, 2380, 6443, 10250, 10256, 30080, 50000]);
+    assert_eq!(outsider, [6443, 30080, 50000]);
+    let all_but_etcd: Vec<_> = PORTS
         .into_iter()
         .filter(|p| !(2379..2381).contains(p))
         .collect();
-    assert_eq!(pod, but_etcd);
+    assert_eq!(pod, all_but_etcd);
 
     lab.node.load(&rules("worker", "", "")).unwrap();
-    let [neighbour, stranger, pod] = lab.admitted();
-    assert_eq!(neighbour, [10250, 10256, 30080, 50000]);
-    assert_eq!(stranger, [30080, 50000]);
+    let [peer, outsider, pod] = lab.reachable_ports();
+    assert_eq!(peer, [10250, 10256, 30080, 50000]);
+    assert_eq!(outsider, [30080, 50000]);
     assert_eq!(pod, PORTS);
 
     let machine = "  network:\n    firewall:\n      ingress:\n        - {name: metrics, ports: [9100]}\n        \
@@ -120,23 +120,20 @@ fn each_role_admits_what_it_needs_and_no_more() {
     lab.node
         .load(&rules("controlplane", machine, cluster))
         .unwrap();
-    let [neighbour, stranger, _] = lab.admitted();
-    assert_eq!(
-        neighbour,
-        [2379, 2380, 5000, 6443, 9100, 10250, 10256, 50000]
-    );
-    assert_eq!(stranger, [2379, 2380, 5000, 6443, 9100, 50000]);
+    let [peer, outsider, _] = lab.reachable_ports();
+    assert_eq!(peer, [2379, 2380, 5000, 6443, 9100, 10250, 10256, 50000]);
+    assert_eq!(outsider, [2379, 2380, 5000, 6443, 9100, 50000]);
 
     let off = "  network: {firewall: {enabled: false}}\n";
     lab.node.load(&rules("worker", off, "")).unwrap();
     assert_eq!(
-        lab.admitted(),
+        lab.reachable_ports(),
         [PORTS.to_vec(), PORTS.to_vec(), PORTS.to_vec()]
     );
 }
 
 #[test]
-fn rules_are_replaced_as_a_whole_and_nobody_elses_are_touched() {
+fn rules_are_replaced_atomically_and_other_tables_are_untouched() {
     let lab = lab();
     // The rule that kube-proxy creates for a Service whose pod uses the host network.
     let proxy = "table ip proxy {\n\tchain prerouting {\n\t\ttype nat hook prerouting priority dstnat; policy accept;\n\t\t\
@@ -146,7 +143,7 @@ fn rules_are_replaced_as_a_whole_and_nobody_elses_are_touched() {
     lab.node.load(&rules("controlplane", "", "")).unwrap();
     let loaded = lab.node.rules();
     let reached = lab
-        .stranger
+        .outsider
         .reaches("192.0.2.1".parse().unwrap(), &[9100, 32700]);
     assert_eq!(reached, [(32700, "192.0.2.2".to_owned())]);
     lab.node.load(&rules("controlplane", "", "")).unwrap();
@@ -174,58 +171,58 @@ fn traffic_that_cilium_marks_for_its_proxy_is_accepted() {
     lab.node.load(marks).unwrap();
     for cluster in ["", "  proxy: {mode: ipvs}\n"] {
         lab.node.load(&rules("worker", "", cluster)).unwrap();
-        let [_, stranger, _] = lab.admitted();
-        assert_eq!(stranger, [9100, 30080, 50000], "{cluster}");
+        let [_, outsider, _] = lab.reachable_ports();
+        assert_eq!(outsider, [9100, 30080, 50000], "{cluster}");
     }
 }
 
 #[test]
-fn a_connection_outlives_a_change_of_the_rules() {
+fn established_connection_survives_a_rule_change() {
     let lab = lab();
     let at = "192.0.2.1:50000".parse().unwrap();
     lab.node.load(&rules("worker", "", "")).unwrap();
     let listener = lab
         .node
         .run(|| TcpListener::bind("192.0.2.1:30081").unwrap());
-    let held = lab
-        .stranger
+    let client = lab
+        .outsider
         .run(|| TcpStream::connect("192.0.2.1:30081").unwrap());
-    let (mut there, _) = listener.accept().unwrap();
+    let (mut server, _) = listener.accept().unwrap();
     let moved = "  apiServer: {extraArgs: [{name: service-node-port-range, value: 5000-5100}]}\n";
     lab.node.load(&rules("worker", "", moved)).unwrap();
-    held.set_read_timeout(Some(SILENCE)).unwrap();
-    (&held).write_all(b"still").unwrap();
-    let mut said = [0; 5];
-    there.read_exact(&mut said).unwrap();
-    assert_eq!(&said, b"still");
+    client.set_read_timeout(Some(DROP_TIMEOUT)).unwrap();
+    (&client).write_all(b"still").unwrap();
+    let mut received = [0; 5];
+    server.read_exact(&mut received).unwrap();
+    assert_eq!(&received, b"still");
     let again = lab
-        .stranger
-        .run(move || TcpStream::connect_timeout(&at, SILENCE).is_ok());
+        .outsider
+        .run(move || TcpStream::connect_timeout(&at, DROP_TIMEOUT).is_ok());
     assert!(again, "the machine API must still accept new connections");
 }
 
 #[test]
-fn pods_see_each_others_addresses_and_everybody_else_sees_the_nodes() {
+fn pod_traffic_is_masqueraded_except_between_pods() {
     let lab = lab();
     // The peer is also a node, with a pod address of its own.
     for address in ["10.244.1.2/32", "fd44:0:0:1::2/128 nodad"] {
-        lab.neighbour.ip(&format!("address add {address} dev lo"));
+        lab.peer.ip(&format!("address add {address} dev lo"));
     }
     for way in [
         "route add 10.244.0.0/24 via 10.9.0.1",
         "-6 route add fd44::/64 via fd09::1",
     ] {
-        lab.neighbour.ip(way);
+        lab.peer.ip(way);
     }
-    lab.neighbour.serve(&[80]);
-    lab.stranger.serve(&[80]);
+    lab.peer.serve(&[80]);
+    lab.outsider.serve(&[80]);
     lab.node.load(&rules("worker", "", "")).unwrap();
     lab.node.run(|| {
-        let route = |to: &str, via: &str| Route {
+        let route = |to: &str, via: &str| PodRoute {
             to: to.parse().unwrap(),
             via: via.parse().unwrap(),
         };
-        let ways = [
+        let routes = [
             route("10.244.1.0/24", "10.9.0.2"),
             route("fd44:0:0:1::/64", "fd09::2"),
         ];
@@ -234,13 +231,13 @@ fn pods_see_each_others_addresses_and_everybody_else_sees_the_nodes() {
             .build()
             .unwrap();
         runtime
-            .block_on(crate::network::routes::set(&ways, &[]))
+            .block_on(crate::network::routes::update_routes(&routes, &[]))
             .unwrap();
     });
     // To do neighbor discovery for a pod's packet, the interface needs its link-local address. Wait
     // for the kernel to finish duplicate address detection.
     std::thread::sleep(Duration::from_secs(3));
-    let seen: BTreeSet<_> = [
+    let sources: BTreeSet<_> = [
         "10.244.1.2",
         "fd44:0:0:1::2",
         "10.9.0.2",
@@ -255,27 +252,27 @@ fn pods_see_each_others_addresses_and_everybody_else_sees_the_nodes() {
             lab.pod
                 .reaches(ip.parse().unwrap(), &[80])
                 .pop()
-                .map(|(_, as_whom)| as_whom),
+                .map(|(_, source)| source),
         )
     })
     .collect();
-    let whom = |ip: &str| Some(ip.to_owned());
+    let source_ip = |ip: &str| Some(ip.to_owned());
     let expected = [
-        ("10.244.1.2", whom("10.244.0.2")),
-        ("fd44:0:0:1::2", whom("fd44::2")),
-        ("10.9.0.2", whom("10.9.0.1")),
-        ("fd09::2", whom("fd09::1")),
-        ("192.0.2.2", whom("192.0.2.1")),
-        ("2001:db8::2", whom("2001:db8::1")),
+        ("10.244.1.2", source_ip("10.244.0.2")),
+        ("fd44:0:0:1::2", source_ip("fd44::2")),
+        ("10.9.0.2", source_ip("10.9.0.1")),
+        ("fd09::2", source_ip("fd09::1")),
+        ("192.0.2.2", source_ip("192.0.2.1")),
+        ("2001:db8::2", source_ip("2001:db8::1")),
     ];
-    assert_eq!(seen, BTreeSet::from(expected));
+    assert_eq!(sources, BTreeSet::from(expected));
 }
 
 #[test]
-fn every_golden_is_taken() {
+fn nftables_accepts_the_rules_of_every_golden_config() {
     let folder = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../plan/tests/golden");
-    let node = Space::new();
-    let mut taken = 0;
+    let node = NetNamespace::new();
+    let mut loaded_count = 0;
     for golden in std::fs::read_dir(folder).unwrap() {
         let path = golden
             .unwrap()
@@ -286,32 +283,32 @@ fn every_golden_is_taken() {
             node.load(&text)
                 .unwrap_or_else(|why| panic!("{}: {why}", path.display()));
         }
-        taken += 1;
+        loaded_count += 1;
     }
-    assert!(taken >= 8, "expected at least 8 golden directories");
+    assert!(loaded_count >= 8, "expected at least 8 golden directories");
 }
 
 #[test]
-fn an_address_that_is_given_up_takes_nobody_new() {
+fn released_virtual_ip_refuses_new_api_connections_until_timeout() {
     let lab = lab();
     let shared = "  virtualIP: {address: 10.9.0.1}\n";
     lab.node.load(&rules("controlplane", "", shared)).unwrap();
     let reaches = |address: &str, ports: &[u16]| {
-        let reached = lab.neighbour.reaches(address.parse().unwrap(), ports);
+        let reached = lab.peer.reaches(address.parse().unwrap(), ports);
         reached.into_iter().map(|(port, _)| port).collect()
     };
     let all: Vec<u16> = reaches("10.9.0.1", &[6443, 50000]);
     assert_eq!(all, [6443, 50000]);
-    let leaves = "add element inet machined leaving { 10.9.0.1 timeout 1h }";
-    lab.node.load(leaves).unwrap();
-    let left: Vec<u16> = reaches("10.9.0.1", &[6443, 50000]);
-    assert_eq!(left, [50000]);
+    let mark_leaving = "add element inet machined leaving { 10.9.0.1 timeout 1h }";
+    lab.node.load(mark_leaving).unwrap();
+    let while_leaving: Vec<u16> = reaches("10.9.0.1", &[6443, 50000]);
+    assert_eq!(while_leaving, [50000]);
     let own: Vec<u16> = reaches("fd09::1", &[6443]);
     assert_eq!(own, [6443], "the machine's own address must keep serving");
     // The block expires automatically.
-    let ended = "delete element inet machined leaving { 10.9.0.1 }\n\
+    let expire_now = "delete element inet machined leaving { 10.9.0.1 }\n\
                  add element inet machined leaving { 10.9.0.1 timeout 1ms }";
-    lab.node.load(ended).unwrap();
+    lab.node.load(expire_now).unwrap();
     while lab.node.rules().contains("10.9.0.1 timeout") {
         std::thread::yield_now();
     }
@@ -322,8 +319,8 @@ fn an_address_that_is_given_up_takes_nobody_new() {
 /// A pod's packets leave with the node's address, which may be a control plane's. They have passed
 /// one router by then, so their TTL is below 255.
 #[test]
-fn only_control_planes_of_this_link_speak_of_the_virtual_ip() {
-    const SENDS: &str = "
+fn vrrp_is_accepted_only_from_control_planes_on_the_same_link() {
+    const SEND_VRRP_SCRIPT: &str = "
 import socket, sys
 out = socket.socket(socket.AF_INET, socket.SOCK_RAW, 112)
 out.setsockopt(socket.IPPROTO_IP, socket.IP_TTL, int(sys.argv[2]))
@@ -331,8 +328,8 @@ out.bind((sys.argv[1], 0))
 for _ in range(3):
     out.sendto(b'advertisement', ('10.9.0.1', 0))
 ";
-    let [one, two] = std::array::from_fn(|_| Space::new());
-    one.plug(
+    let [one, two] = std::array::from_fn(|_| NetNamespace::new());
+    one.connect_veth(
         "lan",
         ["10.9.0.1/24", "fd09::1/64"],
         &two,
@@ -340,12 +337,13 @@ for _ in range(3):
     );
     two.ip("address add 10.9.0.3/24 dev en0");
     let virtual_ip = "  virtualIP: {address: 10.9.0.100}\n";
-    let rules = rules_beside(&["10.9.0.1", "10.9.0.2"], "controlplane", "", virtual_ip);
+    let rules =
+        rules_with_control_planes(&["10.9.0.1", "10.9.0.2"], "controlplane", "", virtual_ip);
     one.load(&rules).unwrap();
     let behind = "table inet behind {\nchain in {\ntype filter hook input priority 100\n\
                   meta l4proto 112 counter\n}\n}\n";
     one.load(behind).unwrap();
-    for (from, distance, heard) in [
+    for (from, ttl, packets) in [
         ("10.9.0.2", "254", 0),
         ("10.9.0.3", "255", 0),
         ("10.9.0.2", "255", 3),
@@ -353,14 +351,14 @@ for _ in range(3):
         let sent = two.run(move || {
             let mut command = std::process::Command::new("python3");
             command
-                .args(["-c", SENDS, from, distance])
+                .args(["-c", SEND_VRRP_SCRIPT, from, ttl])
                 .status()
                 .unwrap()
         });
         assert!(sent.success());
         std::thread::sleep(std::time::Duration::from_millis(200));
-        let counted = one.nft(&["list", "table", "inet", "behind"], "").unwrap();
-        let expected = format!("counter packets {heard} ");
-        assert!(counted.contains(&expected), "{from}, {distance}: {counted}");
+        let counters = one.nft(&["list", "table", "inet", "behind"], "").unwrap();
+        let expected = format!("counter packets {packets} ");
+        assert!(counters.contains(&expected), "{from}, {ttl}: {counters}");
     }
 }

@@ -1,19 +1,19 @@
 //! Runs this release's etcd and API server on data stored by an earlier release.
 
-use machine_plan::release::Version;
+use machine_plan::release::OsVersion;
 use std::io::{Read, Write};
 use std::net::TcpListener;
 use std::path::Path;
 use std::process::{Command, Output};
 use std::time::Duration;
 
-use machine_plan::order::{EtcdVerb, RecoverySource};
+use machine_plan::etcd_operation::{EtcdOperationKind, RecoverySource};
 use sha2::{Digest, Sha256};
 
 use super::{STORED, ledger};
-use crate::etcd::data::Data;
+use crate::etcd::data::EtcdDataDir;
 use crate::ledger::Ledger;
-use crate::testing::control_plane::{ControlPlane, below, etcd_program, etcd_tool, printed};
+use crate::testing::control_plane::{ControlPlane, etcd_program, etcd_tool, reroot, stdout_of};
 use crate::testing::etcdutl::restore;
 use crate::testing::{Process, Scratch, within};
 
@@ -21,9 +21,9 @@ use crate::testing::{Process, Scratch, within};
 const MEMBERS: [&str; 3] = ["127.35.16.1", "127.35.16.2", "127.35.16.3"];
 
 /// Long enough for a leader election on a busy machine.
-const START: Duration = Duration::from_secs(60);
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(60);
 
-fn unpacked(archive: &str, folder: &Path) {
+fn unpack(archive: &str, folder: &Path) {
     std::fs::create_dir_all(folder).unwrap();
     let archive = format!("{STORED}/{archive}");
     let mut tar = Command::new("tar");
@@ -31,7 +31,7 @@ fn unpacked(archive: &str, folder: &Path) {
     assert!(tar.status().unwrap().success(), "{archive}");
 }
 
-async fn reads_what_was_kept(scratch: Scratch, ledger: &Ledger) {
+async fn assert_stored_objects_are_readable(scratch: Scratch, ledger: &Ledger) {
     let document = ledger.current().unwrap().bundle.clone();
     let cluster = ControlPlane::start_in(scratch, [document.clone(), document], None);
     let cluster = Box::pin(cluster).await;
@@ -43,36 +43,40 @@ async fn reads_what_was_kept(scratch: Scratch, ledger: &Ledger) {
         .apply(
             &cluster.access,
             objects,
-            &cluster.desired.objects.kept,
-            Some(Version::default()),
+            &cluster.desired.objects.cluster_owned,
+            Some(OsVersion::default()),
         )
         .await
         .unwrap();
-    let get = |kind: &str, what: &str| {
-        let output = format!("jsonpath={{.data.{what}}}");
-        printed(cluster.kubectl(&["get", "-n", "keep", kind, "kept", "-o", &output], ""))
+    let get = |kind: &str, key: &str| {
+        let output = format!("jsonpath={{.data.{key}}}");
+        stdout_of(cluster.kubectl(&["get", "-n", "keep", kind, "kept", "-o", &output], ""))
     };
     assert_eq!(get("configmap", "answer"), "42");
     let word = data_encoding::BASE64.encode(b"stored");
-    assert_eq!(get("secret", "word"), word, "the encrypted Secret must be readable");
+    assert_eq!(
+        get("secret", "word"),
+        word,
+        "the encrypted Secret must be readable"
+    );
     // New objects are stored alongside the old objects.
-    let kept = ["create", "-n", "keep", "configmap", "new"];
-    printed(cluster.kubectl(&kept, ""));
-    let listed = printed(cluster.kubectl(&["get", "configmaps,secrets", "-A", "-o", "name"], ""));
+    let create_args = ["create", "-n", "keep", "configmap", "new"];
+    stdout_of(cluster.kubectl(&create_args, ""));
+    let listed = stdout_of(cluster.kubectl(&["get", "configmaps,secrets", "-A", "-o", "name"], ""));
     assert!(listed.contains("configmap/new") && listed.contains("configmap/kept"));
 }
 
 #[tokio::test]
-async fn a_control_plane_goes_on_with_its_data() {
+async fn control_plane_starts_on_etcd_data_of_an_earlier_release() {
     let scratch = Scratch::new();
-    let folder = below(scratch.path(), "/var/lib/etcd");
-    unpacked("etcd.tar.zst", Path::new(&folder));
+    let folder = reroot(scratch.path(), "/var/lib/etcd");
+    unpack("etcd.tar.zst", Path::new(&folder));
     let ledger = ledger(scratch.path());
-    Box::pin(reads_what_was_kept(scratch, &ledger)).await;
+    Box::pin(assert_stored_objects_are_readable(scratch, &ledger)).await;
 }
 
 #[tokio::test]
-async fn a_control_plane_is_recovered_from_its_snapshot() {
+async fn control_plane_recovers_from_a_snapshot_of_an_earlier_release() {
     let scratch = Scratch::new();
     let ledger = ledger(scratch.path());
     let snapshot = Command::new("zstd")
@@ -81,28 +85,29 @@ async fn a_control_plane_is_recovered_from_its_snapshot() {
         .unwrap()
         .stdout;
     let sha256 = data_encoding::HEXLOWER.encode(&Sha256::digest(&snapshot));
-    crate::durable::replace(&ledger.etcd_snapshot(&sha256), &snapshot, 0o600).unwrap();
+    crate::durable::replace(&ledger.etcd_snapshot_path(&sha256), &snapshot, 0o600).unwrap();
     let from = RecoverySource::Snapshot { sha256 };
-    let order = ledger.order_etcd((EtcdVerb::Recover(from.clone()), false), "test");
-    let order = order.unwrap();
+    let operation =
+        ledger.request_etcd_operation((EtcdOperationKind::Recover(from.clone()), false), "test");
+    let operation = operation.unwrap();
 
-    let folder = below(scratch.path(), "/var/lib/etcd");
+    let folder = reroot(scratch.path(), "/var/lib/etcd");
     std::fs::create_dir_all(&folder).unwrap();
-    let data = Data::at(folder);
+    let data = EtcdDataDir::at(folder);
     restore(
         &data
-            .prepare(&order, &from, "cp1", "https://10.0.2.15:2380", &ledger)
+            .prepare_restore(&operation, &from, "cp1", "https://10.0.2.15:2380", &ledger)
             .unwrap(),
     )
     .await;
-    data.settle(&order).unwrap();
-    data.place(&order, &ledger).unwrap();
-    data.finish(&order, &ledger).unwrap();
-    Box::pin(reads_what_was_kept(scratch, &ledger)).await;
+    data.commit_restore(&operation).unwrap();
+    data.install_restored(&operation, &ledger).unwrap();
+    data.finish(&operation, &ledger).unwrap();
+    Box::pin(assert_stored_objects_are_readable(scratch, &ledger)).await;
 }
 
 /// Starts an etcd member that already has data, as the agent would.
-fn member(folder: &Path, index: usize) -> Process {
+fn start_member(folder: &Path, index: usize) -> Process {
     let (name, ip) = (format!("cp{}", index + 1), MEMBERS[index]);
     let (peer, client) = (format!("http://{ip}:2380"), format!("http://{ip}:2379"));
     Process::start(
@@ -130,51 +135,61 @@ fn etcdctl(index: usize, arguments: &[&str]) -> Output {
 /// In the stored database, etcd 3.5.16 left two members marked as learners, and the second member
 /// with its previous address.
 #[tokio::test]
-async fn three_members_go_on_together_and_not_beside_one_of_before() {
+async fn etcd_3_5_members_upgrade_together_but_refuse_to_start_beside_an_old_one() {
     let scratch = Scratch::new();
-    unpacked("three-members.tar.zst", scratch.path());
+    unpack("three-members.tar.zst", scratch.path());
 
     // Mock the first member as still running the old etcd version.
-    let before = TcpListener::bind((MEMBERS[0], 2380)).unwrap();
-    let answers = std::thread::spawn(move || {
-        let (mut asked, _) = before.accept().unwrap();
-        let size = asked.read(&mut [0; 4096]).unwrap();
-        let said = r#"{"etcdserver":"3.5.16","etcdcluster":"3.5.0"}"#;
-        let head = format!("HTTP/1.1 200 OK\r\nContent-Length: {}\r\n\r\n", said.len());
-        write!(asked, "{head}{said}").unwrap();
+    let old_member = TcpListener::bind((MEMBERS[0], 2380)).unwrap();
+    let responder = std::thread::spawn(move || {
+        let (mut connection, _) = old_member.accept().unwrap();
+        let size = connection.read(&mut [0; 4096]).unwrap();
+        let body = r#"{"etcdserver":"3.5.16","etcdcluster":"3.5.0"}"#;
+        let head = format!("HTTP/1.1 200 OK\r\nContent-Length: {}\r\n\r\n", body.len());
+        write!(connection, "{head}{body}").unwrap();
         size
     });
-    let mut refused = member(scratch.path(), 2);
-    let ended = async {
-        while !refused.ended() {
+    let mut refused = start_member(scratch.path(), 2);
+    let exited = async {
+        while !refused.has_exited() {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     };
-    within(START, "waiting for the third member to refuse to start", ended).await;
+    within(
+        STARTUP_TIMEOUT,
+        "waiting for the third member to refuse to start",
+        exited,
+    )
+    .await;
     let why = "the member at http://127.35.16.1:2380 still runs etcd 3.5.16: shut down all machines that do";
-    assert!(refused.said().contains(why), "{}", refused.said());
-    assert!(answers.join().unwrap() > 0);
+    assert!(refused.log_text().contains(why), "{}", refused.log_text());
+    assert!(responder.join().unwrap() > 0);
 
-    let mut members = [0, 1, 2].map(|index| member(scratch.path(), index));
-    let together = async {
+    let mut members = [0, 1, 2].map(|index| start_member(scratch.path(), index));
+    let all_serving = async {
         let reads = |index: &usize| {
             let read = etcdctl(*index, &["get", "--print-value-only", "keep/last"]);
             read.stdout == b"yes\n"
         };
         while !(0..3).all(|index| reads(&index)) {
-            members.iter_mut().for_each(Process::must_run);
+            members.iter_mut().for_each(Process::assert_running);
             tokio::time::sleep(Duration::from_millis(200)).await;
         }
     };
-    within(START, "waiting for all three members to serve reads", together).await;
+    within(
+        STARTUP_TIMEOUT,
+        "waiting for all three members to serve reads",
+        all_serving,
+    )
+    .await;
     for index in 0..3 {
-        let all = printed(etcdctl(
+        let all = stdout_of(etcdctl(
             index,
             &["get", "keep/", "--prefix", "--count-only", "-w=fields"],
         ));
         assert!(all.contains("\"Count\" : 32"), "{all}");
     }
-    let listed = printed(etcdctl(0, &["member", "list"]));
+    let listed = stdout_of(etcdctl(0, &["member", "list"]));
     for (index, ip) in MEMBERS.iter().enumerate() {
         let voter = format!(
             "started, cp{}, http://{ip}:2380, http://{ip}:2379, false",

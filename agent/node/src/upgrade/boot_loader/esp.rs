@@ -10,50 +10,51 @@ use anyhow::{Context, bail};
 use rustix::fs::ioctl_blksszget;
 use rustix::mount::{MountFlags, UnmountFlags, mount, mount_remount, unmount};
 
-use crate::host::firmware::variable;
+use crate::host::firmware::read_variable;
 use crate::host::programs;
 
 /// The EFI variable that identifies the partition from which the boot loader started, as defined by
 /// systemd's boot loader interface.
-pub const PARTITION: &str = "LoaderDevicePartUUID-4a67b082-0a4c-41cf-b6c7-440b29bb8c4f";
+pub const BOOT_PARTITION_VARIABLE: &str =
+    "LoaderDevicePartUUID-4a67b082-0a4c-41cf-b6c7-440b29bb8c4f";
 
 /// The ESP of the running system's disk, as linked by the initrd's udev rule. The UUID is not
 /// enough, because another disk may have the same one.
-pub const OWN: &str = "/dev/machined/esp";
+pub const SYSTEM_ESP_DEVICE: &str = "/dev/machined/esp";
 
-const SECURE_BOOT: &str = "SecureBoot-8be4df61-93ca-11d2-aa0d-00e098032b8c";
+const SECURE_BOOT_VARIABLE: &str = "SecureBoot-8be4df61-93ca-11d2-aa0d-00e098032b8c";
 
 /// The temporary mount point of the ESP.
-const PLACE: &str = "/run/machined/esp";
+const MOUNT_POINT: &str = "/run/machined/esp";
 
 /// The kernel image directories: the first for the installed image, which the boot loader finds
 /// automatically, and the second for upgrades.
-const IMAGES: [&str; 2] = ["EFI/Linux", "EFI/machined"];
+const KERNEL_IMAGE_DIRS: [&str; 2] = ["EFI/Linux", "EFI/machined"];
 
 /// The offset of the sector size field in the FAT boot sector.
-const SECTOR: u64 = 11;
+const SECTOR_SIZE_OFFSET: u64 = 11;
 
-const SET_UP: Duration = Duration::from_secs(30);
+const LOSETUP_TIMEOUT: Duration = Duration::from_secs(30);
 
-const FLAGS: MountFlags = MountFlags::NOSUID
+const MOUNT_FLAGS: MountFlags = MountFlags::NOSUID
     .union(MountFlags::NODEV)
     .union(MountFlags::NOEXEC);
 
 /// The maximum length of a kernel image's command line, in bytes.
-const LONGEST: u32 = 8192;
+const MAX_CMDLINE_BYTES: u32 = 8192;
 
 /// A mounted EFI system partition. It is unmounted on drop.
-pub struct Esp(PathBuf);
+pub struct MountedEsp(PathBuf);
 
-impl Esp {
+impl MountedEsp {
     /// Mounts the ESP that this machine booted from. Returns `None` if the kernel was not loaded
     /// from a disk.
-    pub async fn booted() -> anyhow::Result<Option<Self>> {
-        let Some(id) = variable(PARTITION) else {
+    pub async fn mount_booted() -> anyhow::Result<Option<Self>> {
+        let Some(id) = read_variable(BOOT_PARTITION_VARIABLE) else {
             return Ok(None);
         };
-        if Path::new(OWN).exists() {
-            return Self::mount(Path::new(OWN)).await.map(Some);
+        if Path::new(SYSTEM_ESP_DEVICE).exists() {
+            return Self::mount(Path::new(SYSTEM_ESP_DEVICE)).await.map(Some);
         }
         // The value is the partition UUID in UTF-16.
         let id: Vec<_> = id.iter().copied().filter(|byte| *byte != 0).collect();
@@ -64,14 +65,17 @@ impl Esp {
 
     /// Mounts the ESP on `device` with synchronous writes.
     pub async fn mount(device: &Path) -> anyhow::Result<Self> {
-        std::fs::create_dir_all(PLACE).with_context(|| format!("cannot create directory {PLACE}"))?;
-        let flags = FLAGS | MountFlags::SYNCHRONOUS;
-        let small = SmallSectors::of(device).await?;
-        let source = small.as_ref().map_or(device, SmallSectors::path);
-        let mounted = mount(source, PLACE, c"vfat", flags, None);
-        if let Some(small) = small {
+        std::fs::create_dir_all(MOUNT_POINT)
+            .with_context(|| format!("cannot create directory {MOUNT_POINT}"))?;
+        let flags = MOUNT_FLAGS | MountFlags::SYNCHRONOUS;
+        let loop_device = SmallSectorLoopDevice::attach_if_needed(device).await?;
+        let source = loop_device
+            .as_ref()
+            .map_or(device, SmallSectorLoopDevice::path);
+        let mounted = mount(source, MOUNT_POINT, c"vfat", flags, None);
+        if let Some(loop_device) = loop_device {
             // The kernel keeps a detached loop device until it is unmounted.
-            small.give_back().await;
+            loop_device.detach().await;
         }
         mounted.with_context(|| format!("cannot mount {}", device.display()))?;
         Ok(Self(device.to_owned()))
@@ -79,44 +83,48 @@ impl Esp {
 
     /// Returns the device path of the disk that contains this ESP.
     pub fn disk(&self) -> anyhow::Result<PathBuf> {
-        disk(&self.0)
+        parent_disk(&self.0)
     }
 
     /// Remounts the ESP without synchronous writes, for copying large files. The caller must then
     /// sync explicitly.
-    pub fn write_at_leisure(&self) -> anyhow::Result<()> {
-        mount_remount(PLACE, FLAGS, "").with_context(|| format!("cannot remount {}", self.0.display()))
+    pub fn remount_async(&self) -> anyhow::Result<()> {
+        mount_remount(MOUNT_POINT, MOUNT_FLAGS, "")
+            .with_context(|| format!("cannot remount {}", self.0.display()))
     }
 
     /// Returns the mount point of the ESP.
     pub fn path(&self) -> &Path {
-        Path::new(PLACE)
+        Path::new(MOUNT_POINT)
     }
 }
 
 /// Returns the device path of the disk that contains a partition.
-pub fn disk(partition: &Path) -> anyhow::Result<PathBuf> {
-    let found = disk_of(partition).and_then(|disk| Some(Path::new("/dev").join(disk.file_name()?)));
+pub fn parent_disk(partition: &Path) -> anyhow::Result<PathBuf> {
+    let found = parent_disk_in_sysfs(partition)
+        .and_then(|disk| Some(Path::new("/dev").join(disk.file_name()?)));
     found.with_context(|| format!("cannot find the disk that contains {}", partition.display()))
 }
 
 /// Returns the sysfs directory of the disk that contains a partition.
-fn disk_of(partition: &Path) -> Option<PathBuf> {
+fn parent_disk_in_sysfs(partition: &Path) -> Option<PathBuf> {
     let partition = partition.canonicalize().ok()?;
-    let place = Path::new("/sys/class/block").join(partition.file_name()?);
-    Some(place.canonicalize().ok()?.parent()?.to_owned())
+    let sysfs_path = Path::new("/sys/class/block").join(partition.file_name()?);
+    Some(sysfs_path.canonicalize().ok()?.parent()?.to_owned())
 }
 
 /// Returns the partition names of the running system's disk.
 pub fn partition_names() -> Vec<String> {
-    disk_of(Path::new(OWN)).map_or_else(Vec::new, |disk| names(&disk, Path::new(UDEV)))
+    parent_disk_in_sysfs(Path::new(SYSTEM_ESP_DEVICE)).map_or_else(Vec::new, |disk| {
+        read_partition_names(&disk, Path::new(UDEV_DATA_DIR))
+    })
 }
 
 /// The udev database. It is used because the kernel keeps the partition names from when it last
 /// read the table.
-const UDEV: &str = "/run/udev/data";
+const UDEV_DATA_DIR: &str = "/run/udev/data";
 
-fn names(disk: &Path, udev: &Path) -> Vec<String> {
+fn read_partition_names(disk: &Path, udev: &Path) -> Vec<String> {
     let inside = std::fs::read_dir(disk).into_iter().flatten().flatten();
     let numbers = inside.filter_map(|entry| std::fs::read_to_string(entry.path().join("dev")).ok());
     let known = numbers.filter_map(|number| {
@@ -130,10 +138,10 @@ fn names(disk: &Path, udev: &Path) -> Vec<String> {
         .collect()
 }
 
-impl Drop for Esp {
+impl Drop for MountedEsp {
     fn drop(&mut self) {
-        if let Err(error) = unmount(PLACE, UnmountFlags::DETACH) {
-            tracing::warn!("cannot unmount {PLACE}: {error}");
+        if let Err(error) = unmount(MOUNT_POINT, UnmountFlags::DETACH) {
+            tracing::warn!("cannot unmount {MOUNT_POINT}: {error}");
         }
     }
 }
@@ -141,23 +149,24 @@ impl Drop for Esp {
 /// A loop device that presents a partition with the sector size of its file system. Linux cannot
 /// mount a file system whose sectors are smaller than the disk's, and earlier installs created such
 /// file systems.
-struct SmallSectors(PathBuf);
+struct SmallSectorLoopDevice(PathBuf);
 
-impl SmallSectors {
-    async fn of(device: &Path) -> anyhow::Result<Option<Self>> {
-        let mut own = [0; 2];
-        let disks = File::open(device).and_then(|file| {
-            file.read_exact_at(&mut own, SECTOR)?;
+impl SmallSectorLoopDevice {
+    async fn attach_if_needed(device: &Path) -> anyhow::Result<Option<Self>> {
+        let mut fs_sector_size = [0; 2];
+        let disk_sector_size = File::open(device).and_then(|file| {
+            file.read_exact_at(&mut fs_sector_size, SECTOR_SIZE_OFFSET)?;
             Ok(ioctl_blksszget(&file)?)
         });
-        let disks = disks.with_context(|| format!("cannot read the sector size of {}", device.display()))?;
-        let own = u16::from_le_bytes(own);
-        if u32::from(own) >= disks {
+        let disk_sector_size = disk_sector_size
+            .with_context(|| format!("cannot read the sector size of {}", device.display()))?;
+        let fs_sector_size = u16::from_le_bytes(fs_sector_size);
+        if u32::from(fs_sector_size) >= disk_sector_size {
             return Ok(None);
         }
-        let (sector, device) = (own.to_string(), device.display().to_string());
-        let words = ["--find", "--show", "--sector-size", &sector, &device];
-        let made = programs::run("losetup", &words, "", SET_UP).await?;
+        let (sector, device) = (fs_sector_size.to_string(), device.display().to_string());
+        let args = ["--find", "--show", "--sector-size", &sector, &device];
+        let made = programs::run("losetup", &args, "", LOSETUP_TIMEOUT).await?;
         Ok(Some(Self(PathBuf::from(made.trim()))))
     }
 
@@ -165,17 +174,19 @@ impl SmallSectors {
         &self.0
     }
 
-    async fn give_back(self) {
+    async fn detach(self) {
         let device = self.0.display().to_string();
-        if let Err(error) = programs::run("losetup", &["--detach", &device], "", SET_UP).await {
+        if let Err(error) =
+            programs::run("losetup", &["--detach", &device], "", LOSETUP_TIMEOUT).await
+        {
             tracing::warn!("{error:#}");
         }
     }
 }
 
 /// Whether UEFI Secure Boot is enabled.
-pub fn secure_boot() -> bool {
-    variable(SECURE_BOOT).is_some_and(|value| value.first() == Some(&1))
+pub fn is_secure_boot_enabled() -> bool {
+    read_variable(SECURE_BOOT_VARIABLE).is_some_and(|value| value.first() == Some(&1))
 }
 
 /// A unified kernel image on the ESP.
@@ -188,22 +199,24 @@ pub struct KernelImage {
 }
 
 /// Lists the readable kernel images on the ESP that is mounted at `root`.
-pub fn kernel_images(root: &Path) -> Vec<KernelImage> {
+pub fn list_kernel_images(root: &Path) -> Vec<KernelImage> {
     let mut found = Vec::new();
-    for folder in IMAGES {
-        let listed = std::fs::read_dir(root.join(folder))
+    for dir in KERNEL_IMAGE_DIRS {
+        let listed = std::fs::read_dir(root.join(dir))
             .into_iter()
             .flatten()
             .flatten();
         for file in listed {
             let name = file.file_name().to_string_lossy().into_owned();
             if !name.starts_with('.') && name.ends_with(".efi") {
-                match arguments(&file.path()) {
+                match read_embedded_cmdline(&file.path()) {
                     Ok(arguments) => found.push(KernelImage {
-                        path: format!("{folder}/{name}"),
+                        path: format!("{dir}/{name}"),
                         arguments,
                     }),
-                    Err(error) => tracing::warn!("cannot read the command line of kernel image {name}: {error:#}"),
+                    Err(error) => tracing::warn!(
+                        "cannot read the command line of kernel image {name}: {error:#}"
+                    ),
                 }
             }
         }
@@ -213,10 +226,10 @@ pub fn kernel_images(root: &Path) -> Vec<KernelImage> {
 }
 
 /// Returns the kernel image that boots the `/usr` with the given dm-verity root hash.
-pub fn kernel_image(root: &Path, usr: &str) -> anyhow::Result<KernelImage> {
-    let all = kernel_images(root).into_iter();
-    let mut starts = all.filter(|image| usr_hash(&image.arguments) == Some(usr));
-    starts
+pub fn find_kernel_image(root: &Path, usr: &str) -> anyhow::Result<KernelImage> {
+    let all = list_kernel_images(root).into_iter();
+    let mut matching = all.filter(|image| usr_hash(&image.arguments) == Some(usr));
+    matching
         .next()
         .context("the running system's kernel image is not on the boot partition")
 }
@@ -229,7 +242,7 @@ pub fn usr_hash(arguments: &str) -> Option<&str> {
 }
 
 /// Reads the `.cmdline` section of a PE executable.
-fn arguments(image: &Path) -> anyhow::Result<String> {
+fn read_embedded_cmdline(image: &Path) -> anyhow::Result<String> {
     let file = File::open(image)?;
     let number = |at: u64| -> anyhow::Result<u32> {
         let mut bytes = [0; 4];
@@ -246,7 +259,7 @@ fn arguments(image: &Path) -> anyhow::Result<String> {
         let mut name = [0; 8];
         file.read_exact_at(&mut name, at)?;
         if &name == b".cmdline" {
-            let length = number(at + 8)?.min(LONGEST);
+            let length = number(at + 8)?.min(MAX_CMDLINE_BYTES);
             let mut text = vec![0; length as usize];
             file.read_exact_at(&mut text, u64::from(number(at + 20)?))?;
             let text = String::from_utf8(text)?;
@@ -277,15 +290,15 @@ pub(crate) mod tests {
         }
         bytes.extend(arguments.as_bytes());
         bytes.push(0);
-        let folder = root.join(IMAGES[0]);
+        let folder = root.join(KERNEL_IMAGE_DIRS[0]);
         std::fs::create_dir_all(&folder).unwrap();
         crate::durable::replace(&folder.join("machined-1.efi"), &bytes, 0o600).unwrap();
     }
 
     #[test]
-    fn partitions_are_known_by_their_names() {
+    fn partition_names_are_read_from_the_udev_database() {
         let (disk, udev) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-        for (part, number, told) in [
+        for (part, number, part_name) in [
             ("sda1", "8:1", "esp"),
             ("sda2", "8:2", "usr-1.2.0"),
             ("power", "", ""),
@@ -295,61 +308,73 @@ pub(crate) mod tests {
             if !number.is_empty() {
                 let line = format!("{number}\n");
                 crate::durable::replace(&folder.join("dev"), line.as_bytes(), 0o600).unwrap();
-                let known = format!("S:disk/by-id/x\nE:ID_PART_ENTRY_NAME={told}\n");
+                let udev_record = format!("S:disk/by-id/x\nE:ID_PART_ENTRY_NAME={part_name}\n");
                 let at = udev.path().join(format!("b{number}"));
-                crate::durable::replace(&at, known.as_bytes(), 0o600).unwrap();
+                crate::durable::replace(&at, udev_record.as_bytes(), 0o600).unwrap();
             }
         }
-        let mut found = names(disk.path(), udev.path());
+        let mut found = read_partition_names(disk.path(), udev.path());
         found.sort();
         assert_eq!(found, ["esp", "usr-1.2.0"]);
     }
 
     #[test]
-    fn a_kernel_image_is_found_by_the_system_that_it_starts() {
+    fn finds_kernel_image_by_usrhash_and_ignores_invalid_files() {
         let root = tempfile::tempdir().unwrap();
         let root = root.path();
         image(root, "usrhash=0 quiet");
-        let found = kernel_image(root, "0").unwrap();
+        let found = find_kernel_image(root, "0").unwrap();
         assert_eq!(found.path, "EFI/Linux/machined-1.efi");
         assert_eq!(found.arguments, "usrhash=0 quiet");
-        let later = root.join(IMAGES[1]);
+        let later = root.join(KERNEL_IMAGE_DIRS[1]);
         std::fs::create_dir_all(&later).unwrap();
         for name in ["broken.efi", ".half.efi.new", "1.2.0.part"] {
             crate::durable::replace(&later.join(name), b"MZ", 0o600).unwrap();
         }
-        assert_eq!(kernel_images(root), [found]);
-        assert!(kernel_image(root, "1").is_err());
+        assert_eq!(list_kernel_images(root), [found]);
+        assert!(find_kernel_image(root, "1").is_err());
     }
 
     /// Tests that use the host's `losetup`.
     mod real {
         use super::*;
 
-        async fn device(words: &[&str]) -> PathBuf {
-            let words = [&["--find", "--show"], words].concat();
-            let made = programs::run("losetup", &words, "", SET_UP).await.unwrap();
-            PathBuf::from(made.trim())
+        async fn device(args: &[&str]) -> PathBuf {
+            let args = [&["--find", "--show"], args].concat();
+            let created = programs::run("losetup", &args, "", LOSETUP_TIMEOUT)
+                .await
+                .unwrap();
+            PathBuf::from(created.trim())
         }
 
         #[tokio::test]
-        async fn a_disk_with_large_sectors_is_read_by_small_ones() {
+        async fn disk_with_4096_byte_sectors_is_read_through_a_512_byte_loop_device() {
             let folder = tempfile::tempdir().unwrap();
             let file = folder.path().join("disk");
-            let made = File::create(&file).unwrap();
-            made.set_len(4 << 20).unwrap();
-            made.write_all_at(&512_u16.to_le_bytes(), SECTOR).unwrap();
+            let created = File::create(&file).unwrap();
+            created.set_len(4 << 20).unwrap();
+            created
+                .write_all_at(&512_u16.to_le_bytes(), SECTOR_SIZE_OFFSET)
+                .unwrap();
             let file = file.to_str().unwrap();
             let small = device(&[file]).await;
             let large = device(&["--sector-size", "4096", file]).await;
-            assert!(SmallSectors::of(&small).await.unwrap().is_none());
-            let seen = SmallSectors::of(&large).await.unwrap().unwrap();
-            let opened = File::open(seen.path()).unwrap();
+            assert!(
+                SmallSectorLoopDevice::attach_if_needed(&small)
+                    .await
+                    .unwrap()
+                    .is_none()
+            );
+            let small_sectors = SmallSectorLoopDevice::attach_if_needed(&large)
+                .await
+                .unwrap()
+                .unwrap();
+            let opened = File::open(small_sectors.path()).unwrap();
             assert_eq!(ioctl_blksszget(&opened).unwrap(), 512);
             drop(opened);
-            seen.give_back().await;
+            small_sectors.detach().await;
             for used in [large, small] {
-                SmallSectors(used).give_back().await;
+                SmallSectorLoopDevice(used).detach().await;
             }
         }
     }

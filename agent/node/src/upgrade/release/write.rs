@@ -11,49 +11,59 @@ use std::path::Path;
 
 use anyhow::{Context, ensure};
 use data_encoding::HEXLOWER;
-use machine_plan::release::{Manifest, Part};
-use machine_plan::starts::{self, Heard, Start, What};
+use machine_plan::boot_entries::{self, BootEntry, BootTarget, ReachablePeers};
+use machine_plan::release::{ReleaseManifest, ReleasePart};
 use rustix::fs::{Advice, fadvise, statvfs};
 use sha2::{Digest, Sha256};
 
 use super::slot;
-use super::{Progress, READY, RECEIVED, accepts, read, tell};
+use super::{
+    RECEIVED_MANIFEST_FILE, STAGED_MANIFEST_FILE, StagingProgress, config_check, read_json,
+    report_progress,
+};
 use crate::durable;
 use crate::host::cmdline;
-use crate::upgrade::boot_loader::esp::Esp;
+use crate::upgrade::boot_loader::esp::MountedEsp;
 use crate::upgrade::boot_loader::{self, esp, signers};
 
-const PIECE: usize = 1 << 20;
+const CHUNK_SIZE: usize = 1 << 20;
 
 /// The number of bytes written between syncs, so that progress reflects the disk rather than the
 /// page cache.
-const SYNCED: u64 = 32 << 20;
+const SYNC_EVERY_BYTES: u64 = 32 << 20;
 
 /// The directory in which the boot loader finds kernel images without a boot entry.
-const LISTED: &str = "EFI/Linux/";
+const AUTO_DISCOVERED_DIR: &str = "EFI/Linux/";
 
 /// Writes the release that was received into `dir` to the inactive slot.
-pub async fn write(folder: &Path) -> anyhow::Result<()> {
-    let manifest: Manifest = read(folder.join(RECEIVED))?;
-    let esp = Esp::booted()
+pub async fn stage_release(dir: &Path) -> anyhow::Result<()> {
+    let manifest: ReleaseManifest = read_json(dir.join(RECEIVED_MANIFEST_FILE))?;
+    let esp = MountedEsp::mount_booted()
         .await?
         .context("this machine does not boot from its own disk")?;
     let running = cmdline::read();
-    let usr = esp::usr_hash(&running).context("the kernel command line has no usrhash=, so the running system cannot be identified")?;
+    let usr = esp::usr_hash(&running).context(
+        "the kernel command line has no usrhash=, so the running system cannot be identified",
+    )?;
     ensure!(
-        !manifest.partitions().any(|(_, to)| is_half(usr, &to.id)),
+        !manifest
+            .partitions()
+            .any(|(_, to)| uuid_matches_root_hash(usr, &to.id)),
         "release {} has the same contents as the running system under a different version number",
         manifest.version
     );
-    let runs = esp::kernel_image(esp.path(), usr)?;
+    let running_image = esp::find_kernel_image(esp.path(), usr)?;
     for (part, _) in manifest
         .files()
         .filter(|(_, path)| **path == manifest.start.image)
     {
-        signers::judge(&folder.join(&part.name), &esp.path().join(&runs.path))?;
+        signers::check_secure_boot_signer(
+            &dir.join(&part.name),
+            &esp.path().join(&running_image.path),
+        )?;
     }
-    forget(&folder.join(READY))?;
-    clear_starts(esp.path(), usr)?;
+    remove_if_exists(&dir.join(STAGED_MANIFEST_FILE))?;
+    remove_other_boot_entries(esp.path(), usr)?;
     let images = manifest.files().map(|(part, _)| part.bytes).sum::<u64>();
     let free = statvfs(esp.path()).context("cannot read the free space of the boot partition")?;
     let free = free.f_bavail.saturating_mul(free.f_frsize);
@@ -64,9 +74,9 @@ pub async fn write(folder: &Path) -> anyhow::Result<()> {
         images / 1_000_000
     );
     let disk = esp.disk()?;
-    let mut idle = Vec::new();
+    let mut inactive = Vec::new();
     for (part, to) in manifest.partitions() {
-        let place = slot::idle(&disk, &to.kind, usr).await?;
+        let place = slot::find_inactive_partition(&disk, &to.kind, usr).await?;
         ensure!(
             part.bytes <= place.entry.size,
             "release part {} has {} bytes, but its partition has only {}",
@@ -75,177 +85,199 @@ pub async fn write(folder: &Path) -> anyhow::Result<()> {
             place.entry.size
         );
         place.clear().await?;
-        idle.push(place);
+        inactive.push(place);
     }
 
-    let mut done = Done {
-        all: manifest.bytes().saturating_mul(2),
-        ..Done::default()
+    let mut progress = ProgressTracker {
+        total: manifest.total_bytes().saturating_mul(2),
+        ..ProgressTracker::default()
     };
-    for ((part, _), place) in manifest.partitions().zip(&idle) {
-        copy(folder, part, &place.entry.node, &mut done)?;
+    for ((part, _), place) in manifest.partitions().zip(&inactive) {
+        copy_and_verify(dir, part, &place.entry.node, &mut progress)?;
     }
-    esp.write_at_leisure()?;
+    esp.remount_async()?;
     for (part, path) in manifest.files() {
-        image(folder, part, &esp.path().join(path), &mut done)?;
+        install_kernel_image(dir, part, &esp.path().join(path), &mut progress)?;
     }
     drop(esp);
-    accepts::ask(&idle, &manifest).await?;
-    for ((_, to), place) in manifest.partitions().zip(&idle) {
-        place.give(to).await?;
+    config_check::check_staged_release(&inactive, &manifest).await?;
+    for ((_, to), place) in manifest.partitions().zip(&inactive) {
+        place.assign_identity(to).await?;
     }
-    durable::replace(&folder.join(READY), &serde_json::to_vec(&manifest)?, 0o600)
-        .context("cannot record that the release is staged")?;
-    forget(&folder.join(RECEIVED))?;
+    durable::replace(
+        &dir.join(STAGED_MANIFEST_FILE),
+        &serde_json::to_vec(&manifest)?,
+        0o600,
+    )
+    .context("cannot record that the release is staged")?;
+    remove_if_exists(&dir.join(RECEIVED_MANIFEST_FILE))?;
     for part in &manifest.parts {
-        forget(&folder.join(&part.name))?;
+        remove_if_exists(&dir.join(&part.name))?;
     }
-    tell(&Progress {
+    report_progress(&StagingProgress {
         step: "prepared".to_owned(),
         percent: 100,
-        ..Progress::default()
+        ..StagingProgress::default()
     });
     Ok(())
 }
 
 /// Whether a partition UUID equals the first or second half of a dm-verity root hash, which ties
 /// the partition to that system.
-pub(super) fn is_half(hash: &str, id: &str) -> bool {
+pub(super) fn uuid_matches_root_hash(hash: &str, id: &str) -> bool {
     let id = id.to_ascii_lowercase().replace('-', "");
     id.len() == 32 && (hash.starts_with(&id) || hash.ends_with(&id))
 }
 
 /// Removes the boot entries and kernel images of other versions, after making sure that the running
 /// system can boot without them.
-fn clear_starts(root: &Path, usr: &str) -> anyhow::Result<()> {
-    let running = esp::kernel_image(root, usr)?;
-    let there = boot_loader::all(root)?;
-    let (own, others): (Vec<_>, Vec<_>) = there
+fn remove_other_boot_entries(root: &Path, usr: &str) -> anyhow::Result<()> {
+    let running = esp::find_kernel_image(root, usr)?;
+    let entries = boot_loader::list_and_repair_entries(root)?;
+    let (own, others): (Vec<_>, Vec<_>) = entries
         .iter()
-        .partition(|start| start.what.image == running.path);
+        .partition(|entry| entry.target.image == running.path);
     ensure!(
-        !own.iter().any(|start| start.is_try()),
+        !own.iter().any(|entry| entry.is_on_trial()),
         "a boot entry is still on trial: reboot the machine first, or wait for its health checks to finish"
     );
     // Without an entry, the boot loader finds only the originally installed kernel image.
-    if starts::first(&there).is_none_or(|first| first.what.image != running.path)
-        && !running.path.starts_with(LISTED)
+    if boot_entries::next_entry_to_boot(&entries)
+        .is_none_or(|first| first.target.image != running.path)
+        && !running.path.starts_with(AUTO_DISCOVERED_DIR)
     {
-        let what = What {
+        let target = BootTarget {
             image: running.path.clone(),
             version: None,
             arguments: None,
         };
-        boot_loader::add(root, &Start::next(&there, what, Heard::default()).kept())?;
+        boot_loader::add_entry(
+            root,
+            &BootEntry::new_trial(&entries, target, ReachablePeers::default()).marked_good(),
+        )?;
     }
-    for start in others {
-        boot_loader::remove(root, start)?;
-        forget(&root.join(&start.what.image))?;
+    for entry in others {
+        boot_loader::remove_entry(root, entry)?;
+        remove_if_exists(&root.join(&entry.target.image))?;
     }
-    for image in esp::kernel_images(root) {
+    for image in esp::list_kernel_images(root) {
         if image.path != running.path {
-            forget(&root.join(&image.path))?;
+            remove_if_exists(&root.join(&image.path))?;
         }
     }
     Ok(())
 }
 
 /// Replaces all boot entries with one that boots the running system without extra kernel arguments.
-pub(super) fn plain_start(root: &Path, usr: &str) -> anyhow::Result<()> {
-    let there = boot_loader::all(root)?;
-    let what = What {
-        image: esp::kernel_image(root, usr)?.path,
+pub(super) fn reset_boot_entries(root: &Path, usr: &str) -> anyhow::Result<()> {
+    let entries = boot_loader::list_and_repair_entries(root)?;
+    let target = BootTarget {
+        image: esp::find_kernel_image(root, usr)?.path,
         version: None,
         arguments: None,
     };
-    boot_loader::add(root, &Start::next(&there, what, Heard::default()).kept())?;
-    there
+    boot_loader::add_entry(
+        root,
+        &BootEntry::new_trial(&entries, target, ReachablePeers::default()).marked_good(),
+    )?;
+    entries
         .iter()
-        .try_for_each(|start| boot_loader::remove(root, start))?;
-    clear_starts(root, usr)
+        .try_for_each(|entry| boot_loader::remove_entry(root, entry))?;
+    remove_other_boot_entries(root, usr)
 }
 
-fn forget(path: &Path) -> anyhow::Result<()> {
-    let gone = match durable::remove(path) {
+fn remove_if_exists(path: &Path) -> anyhow::Result<()> {
+    let removed = match durable::remove(path) {
         Err(e) if e.kind() == ErrorKind::NotFound => return Ok(()),
-        gone => gone,
+        removed => removed,
     };
-    gone.and_then(|()| path.parent().map_or(Ok(()), durable::sync))
+    removed
+        .and_then(|()| path.parent().map_or(Ok(()), durable::sync))
         .with_context(|| format!("cannot remove {}", path.display()))
 }
 
 /// Tracks and reports staging progress. Each byte counts twice, because it is written and then read
 /// back.
 #[derive(Debug, Default)]
-struct Done {
+struct ProgressTracker {
     bytes: u64,
-    all: u64,
-    told: u32,
+    total: u64,
+    reported_percent: u32,
 }
 
-impl Done {
-    fn more(&mut self, bytes: usize, step: &str) {
+impl ProgressTracker {
+    fn advance(&mut self, bytes: usize, step: &str) {
         self.bytes += bytes as u64;
-        let percent = u32::try_from(self.bytes * 95 / self.all.max(1)).unwrap_or(95);
-        if percent > self.told {
-            self.told = percent;
-            tell(&Progress {
+        let percent = u32::try_from(self.bytes * 95 / self.total.max(1)).unwrap_or(95);
+        if percent > self.reported_percent {
+            self.reported_percent = percent;
+            report_progress(&StagingProgress {
                 step: step.to_owned(),
                 percent,
-                ..Progress::default()
+                ..StagingProgress::default()
             });
         }
     }
 }
 
-fn copy(folder: &Path, part: &Part, to: &Path, done: &mut Done) -> anyhow::Result<()> {
-    let from = folder.join(&part.name);
+fn copy_and_verify(
+    dir: &Path,
+    part: &ReleasePart,
+    to: &Path,
+    progress: &mut ProgressTracker,
+) -> anyhow::Result<()> {
+    let from = dir.join(&part.name);
     let source = File::open(&from).with_context(|| format!("cannot open {}", from.display()))?;
     let target = OpenOptions::new()
         .read(true)
         .write(true)
         .open(to)
         .with_context(|| format!("cannot open {}", to.display()))?;
-    let (mut piece, mut at, mut unsynced) = (vec![0; PIECE], 0, 0);
+    let (mut chunk, mut at, mut unsynced) = (vec![0; CHUNK_SIZE], 0, 0);
     loop {
         let read = source
-            .read_at(&mut piece, at)
+            .read_at(&mut chunk, at)
             .with_context(|| format!("cannot read {}", from.display()))?;
         if read == 0 {
             break;
         }
         let fail = || format!("cannot write {} to {}", part.name, to.display());
-        target.write_all_at(&piece[..read], at).with_context(fail)?;
+        target.write_all_at(&chunk[..read], at).with_context(fail)?;
         at += read as u64;
         unsynced += read as u64;
-        if unsynced >= SYNCED {
+        if unsynced >= SYNC_EVERY_BYTES {
             target.sync_data().with_context(fail)?;
             unsynced = 0;
         }
-        done.more(read, "writing");
+        progress.advance(read, "writing");
     }
     target
         .sync_all()
         .with_context(|| format!("cannot write {} to {}", part.name, to.display()))?;
-    proven(&target, part, to, done)
+    verify_written(&target, part, to, progress)
 }
 
 /// Reads a part back from the disk, bypassing the page cache, and verifies its checksum.
-fn proven(target: &File, part: &Part, at: &Path, done: &mut Done) -> anyhow::Result<()> {
+fn verify_written(
+    target: &File,
+    part: &ReleasePart,
+    at: &Path,
+    progress: &mut ProgressTracker,
+) -> anyhow::Result<()> {
     let read = || format!("cannot read {} back from {}", part.name, at.display());
     fadvise(target, 0, None, Advice::DontNeed).with_context(read)?;
-    let (mut digest, mut piece, mut place) = (Sha256::new(), vec![0; PIECE], 0);
+    let (mut digest, mut chunk, mut place) = (Sha256::new(), vec![0; CHUNK_SIZE], 0);
     while place < part.bytes {
         let left = usize::try_from(part.bytes - place)
-            .unwrap_or(PIECE)
-            .min(PIECE);
+            .unwrap_or(CHUNK_SIZE)
+            .min(CHUNK_SIZE);
         let found = target
-            .read_at(&mut piece[..left], place)
+            .read_at(&mut chunk[..left], place)
             .with_context(read)?;
         ensure!(found > 0, "{}: unexpected end of file", read());
-        digest.update(&piece[..found]);
+        digest.update(&chunk[..found]);
         place += found as u64;
-        done.more(found, "verifying written data");
+        progress.advance(found, "verifying written data");
     }
     ensure!(
         HEXLOWER.encode(&digest.finalize()) == part.sha256,
@@ -257,57 +289,69 @@ fn proven(target: &File, part: &Part, at: &Path, done: &mut Done) -> anyhow::Res
 
 /// Copies a kernel image to the ESP under a temporary name, so that the boot loader sees only the
 /// complete file.
-fn image(folder: &Path, part: &Part, to: &Path, done: &mut Done) -> anyhow::Result<()> {
-    let above = to.parent().context("the kernel image path has no parent directory")?;
-    durable::make_directories(above).with_context(|| format!("cannot create directory {}", above.display()))?;
-    let half = to.with_extension("part");
-    forget(&half)?;
-    File::create(&half).with_context(|| format!("cannot create {}", half.display()))?;
-    let written = copy(folder, part, &half, done).and_then(|()| {
-        durable::rename(&half, to)
-            .and_then(|()| durable::sync(above))
+fn install_kernel_image(
+    dir: &Path,
+    part: &ReleasePart,
+    to: &Path,
+    progress: &mut ProgressTracker,
+) -> anyhow::Result<()> {
+    let parent = to
+        .parent()
+        .context("the kernel image path has no parent directory")?;
+    durable::make_directories(parent)
+        .with_context(|| format!("cannot create directory {}", parent.display()))?;
+    let partial_path = to.with_extension("part");
+    remove_if_exists(&partial_path)?;
+    File::create(&partial_path)
+        .with_context(|| format!("cannot create {}", partial_path.display()))?;
+    let written = copy_and_verify(dir, part, &partial_path, progress).and_then(|()| {
+        durable::rename(&partial_path, to)
+            .and_then(|()| durable::sync(parent))
             .with_context(|| format!("cannot write {}", to.display()))
     });
     if written.is_err() {
         // Free the space for the next attempt.
-        let _ = forget(&half);
+        let _ = remove_if_exists(&partial_path);
     }
     written
 }
 
 #[cfg(test)]
 mod tests {
-    use machine_plan::release::Place;
+    use machine_plan::release::PartDestination;
 
     use super::*;
 
-    fn part(name: &str, content: &[u8]) -> Part {
-        Part {
+    fn part(name: &str, content: &[u8]) -> ReleasePart {
+        ReleasePart {
             name: name.to_owned(),
             bytes: content.len() as u64,
             sha256: HEXLOWER.encode(&Sha256::digest(content)),
-            to: Place::File("EFI/machined/1.efi".to_owned()),
+            to: PartDestination::File("EFI/machined/1.efi".to_owned()),
         }
     }
 
     #[test]
-    fn an_image_is_there_as_a_whole_or_not_at_all() {
+    fn kernel_image_is_written_completely_or_not_at_all() {
         let folder = tempfile::tempdir().unwrap();
-        let (folder, content) = (folder.path(), vec![7; 3 * PIECE + 5]);
+        let (folder, content) = (folder.path(), vec![7; 3 * CHUNK_SIZE + 5]);
         durable::replace(&folder.join("kernel"), &content, 0o600).unwrap();
         let (good, to) = (part("kernel", &content), folder.join("esp/EFI/1.efi"));
-        image(folder, &good, &to, &mut Done::default()).unwrap();
+        install_kernel_image(folder, &good, &to, &mut ProgressTracker::default()).unwrap();
         assert!(std::fs::read(&to).unwrap() == content);
 
-        let bad = Part {
+        let bad = ReleasePart {
             sha256: "00".repeat(32),
             ..good
         };
         let other = folder.join("esp/EFI/2.efi");
-        let why = image(folder, &bad, &other, &mut Done::default())
+        let why = install_kernel_image(folder, &bad, &other, &mut ProgressTracker::default())
             .unwrap_err()
             .to_string();
-        assert!(why.contains("differs from the data that was written"), "{why}");
+        assert!(
+            why.contains("differs from the data that was written"),
+            "{why}"
+        );
         assert_eq!(
             std::fs::read_dir(folder.join("esp/EFI")).unwrap().count(),
             1,
@@ -316,81 +360,102 @@ mod tests {
     }
 
     #[test]
-    fn a_reset_leaves_one_entry_without_arguments_wherever_it_is_cut_short() {
+    fn retried_reset_leaves_one_boot_entry_without_extra_kernel_arguments() {
         use crate::durable::steps;
         for count in 0.. {
             let root = tempfile::tempdir().unwrap();
             let root = root.path();
             esp::tests::image(root, "usrhash=0 quiet");
-            let own = What {
+            let running = BootTarget {
                 image: "EFI/Linux/machined-1.efi".into(),
                 version: None,
                 arguments: None,
             };
-            let with = What {
+            let with_arguments = BootTarget {
                 arguments: Some("usrhash=0 hugepages=4".into()),
-                ..own.clone()
+                ..running.clone()
             };
-            boot_loader::add(root, &Start::next(&[], with, Heard::default())).unwrap();
+            boot_loader::add_entry(
+                root,
+                &BootEntry::new_trial(&[], with_arguments, ReachablePeers::default()),
+            )
+            .unwrap();
             steps::record(count);
-            let ended = plain_start(root, "0").is_ok();
+            let completed = reset_boot_entries(root, "0").is_ok();
             steps::recorded();
             assert_eq!(
-                starts::first(&boot_loader::all(root).unwrap())
-                    .unwrap()
-                    .what
-                    .image,
-                own.image
+                boot_entries::next_entry_to_boot(
+                    &boot_loader::list_and_repair_entries(root).unwrap()
+                )
+                .unwrap()
+                .target
+                .image,
+                running.image
             );
-            plain_start(root, "0").unwrap();
-            let left: Vec<_> = boot_loader::all(root)
+            reset_boot_entries(root, "0").unwrap();
+            let remaining: Vec<_> = boot_loader::list_and_repair_entries(root)
                 .unwrap()
                 .into_iter()
-                .map(|start| (start.is_try(), start.what))
+                .map(|entry| (entry.is_on_trial(), entry.target))
                 .collect();
-            assert_eq!(left, [(false, own)], "after step {count}");
-            if ended {
+            assert_eq!(remaining, [(false, running)], "after step {count}");
+            if completed {
                 break;
             }
         }
     }
 
     #[test]
-    fn whenever_the_power_goes_the_running_system_starts() {
+    fn running_system_stays_bootable_if_clearing_boot_entries_is_interrupted() {
         use crate::durable::steps;
         for count in 0.. {
             let root = tempfile::tempdir().unwrap();
             let root = root.path();
             esp::tests::image(root, "usrhash=0 quiet");
-            let old = What {
+            let old = BootTarget {
                 image: "EFI/machined/old.efi".into(),
                 version: None,
                 arguments: None,
             };
             durable::make_directories(&root.join("EFI/machined")).unwrap();
             durable::replace(&root.join(&old.image), b"MZ", 0o600).unwrap();
-            boot_loader::add(root, &Start::next(&[], old, Heard::default()).kept()).unwrap();
-            let own = What {
+            boot_loader::add_entry(
+                root,
+                &BootEntry::new_trial(&[], old, ReachablePeers::default()).marked_good(),
+            )
+            .unwrap();
+            let running = BootTarget {
                 image: "EFI/Linux/machined-1.efi".into(),
                 version: None,
                 arguments: None,
             };
-            boot_loader::add(
+            boot_loader::add_entry(
                 root,
-                &Start::next(&boot_loader::all(root).unwrap(), own, Heard::default()).kept(),
+                &BootEntry::new_trial(
+                    &boot_loader::list_and_repair_entries(root).unwrap(),
+                    running,
+                    ReachablePeers::default(),
+                )
+                .marked_good(),
             )
             .unwrap();
             steps::record(count);
-            let ended = clear_starts(root, "0").is_ok();
+            let completed = remove_other_boot_entries(root, "0").is_ok();
             steps::recorded();
-            let there = boot_loader::all(root).unwrap();
+            let entries = boot_loader::list_and_repair_entries(root).unwrap();
             assert_eq!(
-                starts::first(&there).unwrap().what.image,
+                boot_entries::next_entry_to_boot(&entries)
+                    .unwrap()
+                    .target
+                    .image,
                 "EFI/Linux/machined-1.efi",
                 "after step {count}"
             );
-            if ended {
-                assert!(count > 3, "clearing the entries must take more than three disk steps");
+            if completed {
+                assert!(
+                    count > 3,
+                    "clearing the entries must take more than three disk steps"
+                );
                 assert!(!root.join("EFI/machined/old.efi").exists());
                 break;
             }

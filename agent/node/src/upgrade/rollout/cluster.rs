@@ -4,55 +4,70 @@
 use std::net::IpAddr;
 
 use machine_config::Role;
-use machine_plan::minors::{minor_of, skew};
-use machine_plan::rollout::{Gate, GateState, GateTally, Listed, Listing};
+use machine_plan::minor_versions::{parse_minor_version, skew};
+use machine_plan::rollout::{ClusterListing, Gate, GateState, GateTally, ListedMachine};
 use serde_json::Value;
 
-use crate::kube::{ALL_NODES, KubeClient, List, NodeObject, collection, escaped};
+use crate::kube::{
+    CACHED_NODES_PATH, KubeClient, NodeObject, ObjectList, collection_path, percent_encode,
+};
 
 /// The prefix of `PRETTY_NAME` in the image's os-release. kubelet reports that name as the node's
 /// OS image.
-const OURS: &str = "machined";
+const OS_IMAGE_PREFIX: &str = "machined";
 
 /// The number of objects requested per page.
-const PAGE: usize = 100;
+const PAGE_SIZE: usize = 100;
 
-async fn nodes(client: &KubeClient) -> Result<Vec<NodeObject>, String> {
-    let nodes = client.get::<List<NodeObject>>(ALL_NODES).await;
+async fn list_nodes(client: &KubeClient) -> Result<Vec<NodeObject>, String> {
+    let nodes = client
+        .get::<ObjectList<NodeObject>>(CACHED_NODES_PATH)
+        .await;
     Ok(nodes
         .map_err(|e| format!("cannot list the nodes: {e}"))?
         .items())
 }
 
-fn is_ours(node: &NodeObject) -> bool {
-    node.status.node_info.os_image.starts_with(OURS)
+fn runs_machined(node: &NodeObject) -> bool {
+    node.status.node_info.os_image.starts_with(OS_IMAGE_PREFIX)
 }
 
 /// Returns the kubelet minor version of every node, including nodes that are down or do not run
 /// machined.
-pub(crate) async fn kubelets(client: &KubeClient) -> Result<Vec<skew::Node>, String> {
-    let node = |node: &NodeObject| skew::Node {
+pub(crate) async fn list_kubelet_versions(
+    client: &KubeClient,
+) -> Result<Vec<skew::NodeVersionInfo>, String> {
+    let node = |node: &NodeObject| skew::NodeVersionInfo {
         name: node.metadata.name.clone(),
-        kubelet: minor_of(&node.status.node_info.kubelet_version),
-        foreign_control_plane: node.peer().control_plane && !is_ours(node),
+        kubelet: parse_minor_version(&node.status.node_info.kubelet_version),
+        foreign_control_plane: node.to_observed_peer().control_plane && !runs_machined(node),
     };
-    Ok(nodes(client).await?.iter().map(node).collect())
+    Ok(list_nodes(client).await?.iter().map(node).collect())
 }
 
 /// Lists the machines of a rollout: all nodes, plus the given names and addresses of machines with
 /// role `etcd`. Nodes that do not run machined are listed separately.
-pub async fn list(client: &KubeClient, etcd: Vec<(String, IpAddr)>) -> Result<Listing, String> {
-    let (ours, others): (Vec<_>, Vec<_>) = nodes(client).await?.into_iter().partition(is_ours);
-    let ours = ours.iter().map(NodeObject::peer).map(|node| Listed {
-        role: if node.control_plane {
-            Role::ControlPlane
-        } else {
-            Role::Worker
-        },
-        address: node.addresses.first().copied(),
-        name: node.name,
-    });
-    let etcd = etcd.into_iter().map(|(name, address)| Listed {
+pub async fn list_machines(
+    client: &KubeClient,
+    etcd: Vec<(String, IpAddr)>,
+) -> Result<ClusterListing, String> {
+    let (managed, others): (Vec<_>, Vec<_>) = list_nodes(client)
+        .await?
+        .into_iter()
+        .partition(runs_machined);
+    let managed = managed
+        .iter()
+        .map(NodeObject::to_observed_peer)
+        .map(|node| ListedMachine {
+            role: if node.control_plane {
+                Role::ControlPlane
+            } else {
+                Role::Worker
+            },
+            address: node.addresses.first().copied(),
+            name: node.name,
+        });
+    let etcd = etcd.into_iter().map(|(name, address)| ListedMachine {
         name,
         role: Role::Etcd,
         address: Some(address),
@@ -63,16 +78,19 @@ pub async fn list(client: &KubeClient, etcd: Vec<(String, IpAddr)>) -> Result<Li
             version => format!("{} ({version})", node.metadata.name),
         },
     );
-    Ok(Listing {
-        machines: etcd.chain(ours).collect(),
-        others: others.collect(),
+    Ok(ClusterListing {
+        machines: etcd.chain(managed).collect(),
+        unmanaged_nodes: others.collect(),
     })
 }
 
 /// Returns the reason why a gate is closed, or `None` if it is open. Fails if no object matches or
 /// the API request fails.
-pub async fn closed(client: &KubeClient, gate: &Gate) -> Result<Option<String>, String> {
-    match state(client, gate).await? {
+pub async fn gate_closed_reason(
+    client: &KubeClient,
+    gate: &Gate,
+) -> Result<Option<String>, String> {
+    match query_gate(client, gate).await? {
         GateState::Open(_) => Ok(None),
         GateState::Closed(reason) => Ok(Some(reason)),
         GateState::NoObjects => Err(format!("--wait-for '{gate}': no matching object exists")),
@@ -80,8 +98,8 @@ pub async fn closed(client: &KubeClient, gate: &Gate) -> Result<Option<String>, 
 }
 
 /// Describes the current state of a gate, for a dry run.
-pub async fn describe(client: &KubeClient, gate: &Gate) -> String {
-    match state(client, gate).await {
+pub async fn describe_gate(client: &KubeClient, gate: &Gate) -> String {
+    match query_gate(client, gate).await {
         Ok(GateState::Open(found)) => format!("gate '{gate}' is open: {found}"),
         Ok(GateState::Closed(reason)) => format!("gate '{gate}' is closed: {reason}"),
         Ok(GateState::NoObjects) => format!("gate '{gate}' is closed: no matching object exists"),
@@ -89,9 +107,9 @@ pub async fn describe(client: &KubeClient, gate: &Gate) -> String {
     }
 }
 
-async fn state(client: &KubeClient, gate: &Gate) -> Result<GateState, String> {
+async fn query_gate(client: &KubeClient, gate: &Gate) -> Result<GateState, String> {
     let fail = |why: String| format!("--wait-for '{gate}': {why}");
-    let path = collection(
+    let path = collection_path(
         client,
         &gate.resource,
         gate.group.as_deref(),
@@ -100,9 +118,12 @@ async fn state(client: &KubeClient, gate: &Gate) -> Result<GateState, String> {
     .await;
     let path = path.map_err(|e| fail(e.to_string()))?;
     let mut path = path.ok_or_else(|| {
-        fail("the cluster has no such resource type; list the types with kubectl api-resources".to_owned())
+        fail(
+            "the cluster has no such resource type; list the types with kubectl api-resources"
+                .to_owned(),
+        )
     })?;
-    path += &format!("?limit={PAGE}");
+    path += &format!("?limit={PAGE_SIZE}");
     let name = gate
         .name
         .as_ref()
@@ -112,31 +133,36 @@ async fn state(client: &KubeClient, gate: &Gate) -> Result<GateState, String> {
         .chain(gate.field_selector.clone())
         .collect();
     if !fields.is_empty() {
-        path += &format!("&fieldSelector={}", escaped(&fields.join(",")));
+        path += &format!("&fieldSelector={}", percent_encode(&fields.join(",")));
     }
     if let Some(selector) = &gate.selector {
-        path += &format!("&labelSelector={}", escaped(selector));
+        path += &format!("&labelSelector={}", percent_encode(selector));
     }
-    let (mut tally, mut more) = (GateTally::default(), String::new());
+    let (mut tally, mut continue_token) = (GateTally::default(), String::new());
     loop {
         let page = client
-            .get::<Value>(&format!("{path}&continue={}", escaped(&more)))
+            .get::<Value>(&format!(
+                "{path}&continue={}",
+                percent_encode(&continue_token)
+            ))
             .await;
         let page = page.map_err(|e| fail(e.to_string()))?;
         for object in page["items"].as_array().into_iter().flatten() {
-            gate.count(object, &mut tally);
+            gate.tally_object(object, &mut tally);
         }
         match page["metadata"]["continue"].as_str() {
             None | Some("") => return Ok(gate.state(tally)),
-            Some(token) => token.clone_into(&mut more),
+            Some(token) => token.clone_into(&mut continue_token),
         }
     }
 }
 
 /// Succeeds if all gates are open. Otherwise returns the reason for the first gate that is not.
-pub async fn gates(client: &KubeClient, gates: &[Gate]) -> Result<(), String> {
+pub async fn check_gates(client: &KubeClient, gates: &[Gate]) -> Result<(), String> {
     for gate in gates {
-        closed(client, gate).await?.map_or(Ok(()), Err)?;
+        gate_closed_reason(client, gate)
+            .await?
+            .map_or(Ok(()), Err)?;
     }
     Ok(())
 }
@@ -144,8 +170,8 @@ pub async fn gates(client: &KubeClient, gates: &[Gate]) -> Result<(), String> {
 #[cfg(test)]
 mod tests {
     #[test]
-    fn the_image_is_known_by_its_name() {
+    fn os_name_used_to_recognize_machined_nodes_matches_os_release() {
         let os_release = include_str!("../../../../../image/tree/usr/lib/os-release");
-        assert!(os_release.contains(&format!("\nPRETTY_NAME=\"{}", super::OURS)));
+        assert!(os_release.contains(&format!("\nPRETTY_NAME=\"{}", super::OS_IMAGE_PREFIX)));
     }
 }

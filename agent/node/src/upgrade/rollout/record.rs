@@ -8,14 +8,14 @@ use serde::Deserialize;
 use serde_json::json;
 
 use super::seal;
-use crate::kube::{Error, KubeClient, Metadata, Patch};
+use crate::kube::{KubeClient, KubeError, ObjectMeta, PatchType};
 
-const CONFIG_MAPS: &str = "/api/v1/namespaces/kube-system/configmaps";
+const CONFIG_MAPS_PATH: &str = "/api/v1/namespaces/kube-system/configmaps";
 const NAME: &str = "machined-rollout";
-const KEY: &str = "rollout.json";
+const RECORD_KEY: &str = "rollout.json";
 /// The ConfigMap key of the record's seal. Older agents ignore this key, and leave an outdated seal
 /// when they change the record.
-const SEAL: &str = "seal";
+const SEAL_KEY: &str = "seal";
 
 /// An error from reading or writing the rollout record.
 #[derive(Debug, thiserror::Error)]
@@ -30,12 +30,12 @@ pub enum RecordError {
     Unreadable(String),
     /// The API request failed or returned an unexpected response.
     #[error("cannot access the rollout record through the API server: {0}")]
-    Api(#[from] Error),
+    Api(#[from] KubeError),
 }
 
 /// A rollout record as read from its ConfigMap.
 #[derive(Debug, Clone)]
-pub struct Stored {
+pub struct StoredRollout {
     /// The parsed rollout record.
     pub rollout: Rollout,
     /// The ConfigMap's `resourceVersion`.
@@ -46,27 +46,27 @@ pub struct Stored {
 
 #[derive(Deserialize)]
 struct ConfigMap {
-    metadata: Metadata,
+    metadata: ObjectMeta,
     #[serde(default)]
     data: BTreeMap<String, String>,
 }
 
 /// Reads the record of the cluster's most recent rollout. Returns `None` if there is no record.
-pub async fn read(client: &KubeClient) -> Result<Option<Stored>, RecordError> {
+pub async fn read(client: &KubeClient) -> Result<Option<StoredRollout>, RecordError> {
     let found = match client
-        .get::<ConfigMap>(&format!("{CONFIG_MAPS}/{NAME}"))
+        .get::<ConfigMap>(&format!("{CONFIG_MAPS_PATH}/{NAME}"))
         .await
     {
-        Err(Error::Refused { code: 404, .. }) => return Ok(None),
+        Err(KubeError::Refused { code: 404, .. }) => return Ok(None),
         found => found?,
     };
-    let text = found.data.get(KEY).map_or("", String::as_str);
-    let rollout = Rollout::read(text).map_err(RecordError::Unreadable)?;
-    let sealed = match found.data.get(SEAL) {
-        Some(found) if rollout.is_open() => seal::verify(client, text, found).await?,
+    let text = found.data.get(RECORD_KEY).map_or("", String::as_str);
+    let rollout = Rollout::from_json(text).map_err(RecordError::Unreadable)?;
+    let sealed = match found.data.get(SEAL_KEY) {
+        Some(found) if rollout.needs_leader() => seal::verify_seal(client, text, found).await?,
         _ => false,
     };
-    Ok(Some(Stored {
+    Ok(Some(StoredRollout {
         rollout,
         sealed,
         revision: found.metadata.resource_version.unwrap_or_default(),
@@ -87,7 +87,7 @@ pub async fn write(
 pub async fn update(
     client: &KubeClient,
     rollout: &Rollout,
-    before: &Stored,
+    before: &StoredRollout,
 ) -> Result<(), RecordError> {
     store(client, rollout, Some(&before.revision), before.sealed).await
 }
@@ -98,9 +98,9 @@ async fn store(
     revision: Option<&str>,
     sealed: bool,
 ) -> Result<(), RecordError> {
-    let text = serde_json::to_string(rollout).map_err(|e| Error::Unreadable(e.to_string()))?;
+    let text = serde_json::to_string(rollout).map_err(|e| KubeError::Unreadable(e.to_string()))?;
     let seal = if sealed {
-        Some(seal::seal(client, &text).await?)
+        Some(seal::compute_seal(client, &text).await?)
     } else {
         None
     };
@@ -108,18 +108,22 @@ async fn store(
         "apiVersion": "v1",
         "kind": "ConfigMap",
         "metadata": { "name": NAME, "resourceVersion": revision },
-        "data": { KEY: text, SEAL: seal },
+        "data": { RECORD_KEY: text, SEAL_KEY: seal },
     });
     let written = match revision {
-        None => client.post(CONFIG_MAPS, &object).await,
+        None => client.post(CONFIG_MAPS_PATH, &object).await,
         Some(_) => {
             client
-                .patch(&format!("{CONFIG_MAPS}/{NAME}"), Patch::Merge, &object)
+                .patch(
+                    &format!("{CONFIG_MAPS_PATH}/{NAME}"),
+                    PatchType::Merge,
+                    &object,
+                )
                 .await
         }
     };
     match written {
-        Err(Error::Refused {
+        Err(KubeError::Refused {
             code: 404 | 409, ..
         }) => Err(RecordError::Changed),
         written => Ok(written?),

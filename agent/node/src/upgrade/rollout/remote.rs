@@ -10,13 +10,15 @@ use std::time::{Duration, SystemTime};
 
 use futures_util::StreamExt;
 use machine_config::{MachineIdentity, Role};
-use machine_pki::leaf::Lifetime;
-use machine_pki::{AuthorityKind, LeafRequest, Usage};
+use machine_pki::leaf::CertificateLifetime;
+use machine_pki::{CaKind, LeafCertificateSpec, TlsUsage};
 use machine_plan::api_states::{StageVerdict, UpgradeState};
 use machine_plan::digest::digest;
-use machine_plan::release::Version;
+use machine_plan::release::OsVersion;
 use machine_plan::rollout::{
-    Answer, Asked, Goal, LEASE, Machine, NEEDED, Open, Report, Rollout, State, Trial,
+    LEADER_LEASE, MachineProgress, MachineStatusReport, MachineUpgradeState, OperationInProgress,
+    PreflightReply, RequestOutcome, Rollout, STAGES_REQUIRED_FOR_HEALTH, TargetMinorVersions,
+    TrialBootState,
 };
 use machine_plan::stable_text::operation_end_reason;
 use machine_plan::stages::Stage;
@@ -27,104 +29,120 @@ use machined_proto::v1::rollout_service_client::RolloutServiceClient;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
-use super::kept::{Changing, Kept, Release};
-use crate::host::journal::clipped;
-use crate::ledger::Entry;
+use super::release_cache::{CachedRelease, ReleaseCache, ReleaseCacheWriter};
+use crate::host::journal::truncate_to_line;
+use crate::ledger::ConfigEntry;
 use crate::pki::{certs, signer};
 
 /// Timeout for a query, including the time to connect.
-const ASKED: Duration = Duration::from_secs(15);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Timeout for starting an operation. It is half the leader's lease, so the request has arrived or
 /// timed out before another leader can take over.
-const ORDERED: Duration = Duration::from_secs(LEASE.as_secs() / 2);
+const OPERATION_TIMEOUT: Duration = Duration::from_secs(LEADER_LEASE.as_secs() / 2);
 
 /// The longest allowed gap between two progress messages from a machine that is staging a release.
-const PREPARING: Duration = Duration::from_secs(600);
+const STAGING_IDLE_TIMEOUT: Duration = Duration::from_secs(600);
 /// Timeout for preparing one machine, from start to finish.
-const PREPARED: Duration = Duration::from_secs(3600);
+const PREPARE_TIMEOUT: Duration = Duration::from_secs(3600);
 
 /// The name, role and address of a machine to connect to.
-pub type At<'a> = (&'a str, Role, Option<IpAddr>);
+pub type MachineTarget<'a> = (&'a str, Role, Option<IpAddr>);
 
 /// A client with which a control plane machine calls the machine API of the cluster's machines.
 #[derive(Clone)]
-pub struct Machines {
-    entry: Arc<Entry>,
-    own: Arc<MachineIdentity>,
+pub struct RolloutClient {
+    entry: Arc<ConfigEntry>,
+    identity: Arc<MachineIdentity>,
 }
 
-fn at(machine: &Machine) -> At<'_> {
+fn target_of(machine: &MachineProgress) -> MachineTarget<'_> {
     (&machine.name, machine.role, machine.address)
 }
 
-impl Machines {
+impl RolloutClient {
     /// Creates a client with a new administrator certificate that stays in memory. Audit logs show
     /// its common name, `rollout`.
-    pub fn new(entry: &Arc<Entry>) -> Result<Self, String> {
+    pub fn new(entry: &Arc<ConfigEntry>) -> Result<Self, String> {
         let secrets = entry
             .bundle
             .secrets
             .as_ref()
             .ok_or("the active config has no cluster secrets")?;
-        let request = LeafRequest {
+        let request = LeafCertificateSpec {
             common_name: "rollout".to_owned(),
             organizations: vec!["machined:admin".to_owned()],
-            usage: Usage::Client,
+            usage: TlsUsage::Client,
             dns: [].into(),
             ips: [].into(),
-            lifetime: Lifetime::MACHINE_API,
+            lifetime: CertificateLifetime::MACHINE_API,
         };
-        let issued =
-            certs::authority(secrets, AuthorityKind::Machine)?.issue(&request, SystemTime::now());
-        let issued = issued.map_err(|e| crate::error::chain(&e))?;
-        let own = MachineIdentity {
+        let issued = certs::load_ca(secrets, CaKind::Machine)?.issue(&request, SystemTime::now());
+        let issued = issued.map_err(|e| crate::error::format_error_chain(&e))?;
+        let identity = MachineIdentity {
             certificate: issued.certificate_pem,
             key: issued.key,
         };
         Ok(Self {
             entry: Arc::clone(entry),
-            own: Arc::new(own),
+            identity: Arc::new(identity),
         })
     }
 
     /// Connects to a machine. A node's certificate must match its name, because the node reports
     /// its own address. Machines with role `etcd` are verified by their configured address.
-    async fn connect(&self, (name, role, address): At<'_>) -> Result<Channel, String> {
-        let address = address.ok_or("the machine's Node has no InternalIP address")?.to_string();
+    async fn connect(&self, (name, role, address): MachineTarget<'_>) -> Result<Channel, String> {
+        let address = address
+            .ok_or("the machine's Node has no InternalIP address")?
+            .to_string();
         let secrets = self
             .entry
             .bundle
             .secrets
             .as_ref()
             .ok_or("the active config has no cluster secrets")?;
-        let name = if role.has_node() { name } else { &address };
-        let link =
-            signer::connect_to(name, &address, machined_proto::PORT, secrets, &self.own).await;
-        link.map(|link| link.channel).map_err(|e| format!("{e:#}"))
+        let name = if role.is_kubernetes_node() {
+            name
+        } else {
+            &address
+        };
+        let connection = signer::connect_with_server_name(
+            name,
+            &address,
+            machined_proto::PORT,
+            secrets,
+            &self.identity,
+        )
+        .await;
+        connection
+            .map(|connection| connection.channel)
+            .map_err(|e| format!("{e:#}"))
     }
 
-    async fn client(&self, at: At<'_>) -> Result<MachineServiceClient<Channel>, String> {
-        Ok(MachineServiceClient::new(self.connect(at).await?)
+    async fn client(
+        &self,
+        target: MachineTarget<'_>,
+    ) -> Result<MachineServiceClient<Channel>, String> {
+        Ok(MachineServiceClient::new(self.connect(target).await?)
             .max_decoding_message_size(machined_proto::MESSAGE_LIMIT))
     }
 
     /// Returns the name and address of each configured machine with role `etcd`. The name comes
     /// from `known`, else from the machine itself, else it is the address.
-    pub async fn of_etcd(&self, known: &[Machine]) -> Vec<(String, IpAddr)> {
+    pub async fn list_etcd_machines(&self, known: &[MachineProgress]) -> Vec<(String, IpAddr)> {
         let named = async |address: IpAddr| {
             let known = known.iter().find(|one| {
                 one.role == Role::Etcd
                     && one.address == Some(address)
                     && one.name != address.to_string()
             });
-            let asked = async {
+            let call = async {
                 let mut client = self.client(("", Role::Etcd, Some(address))).await?;
-                Ok(clipped(
+                Ok(truncate_to_line(
                     &client
                         .version(v1::VersionRequest {})
                         .await
-                        .map_err(told)?
+                        .map_err(status_message)?
                         .into_inner()
                         .hostname,
                     253,
@@ -132,7 +150,7 @@ impl Machines {
             };
             let name = match known {
                 Some(known) => known.name.clone(),
-                None => within(ASKED, asked)
+                None => with_timeout(QUERY_TIMEOUT, call)
                     .await
                     .unwrap_or_else(|_| address.to_string()),
             };
@@ -143,15 +161,21 @@ impl Machines {
     }
 
     /// Queries a machine's status. Includes its minor versions if `with_minors` is set.
-    pub async fn report(&self, machine: &Machine, raises: bool) -> Result<Report, String> {
-        within(ASKED, async {
-            let mut client = self.client(at(machine)).await?;
-            let mut report = ask(&mut client, at(machine)).await?;
-            if raises {
-                report.minors = minors::ask(&mut client).await?;
+    pub async fn query_status(
+        &self,
+        machine: &MachineProgress,
+        with_minors: bool,
+    ) -> Result<MachineStatusReport, String> {
+        with_timeout(QUERY_TIMEOUT, async {
+            let mut client = self.client(target_of(machine)).await?;
+            let mut report = fetch_report(&mut client, target_of(machine)).await?;
+            if with_minors {
+                report.minors = minors::query_minors(&mut client).await?;
             }
-            if matches!(machine.state, State::Upgrading { .. }) && report.order.is_none() {
-                report.called_off = called_off(&mut client).await;
+            if matches!(machine.state, MachineUpgradeState::Upgrading { .. })
+                && report.operation.is_none()
+            {
+                report.cancel_reason = last_cancel_reason(&mut client).await;
             }
             Ok(report)
         })
@@ -160,27 +184,27 @@ impl Machines {
 
     /// Queries a machine's status and runs its preflight checks for a release and for the goal's
     /// minor version upgrades.
-    pub async fn judge(
+    pub async fn run_preflight_checks(
         &self,
-        at: At<'_>,
-        release: Option<(&v1::UpgradeWish, Version)>,
-        goal: &Goal,
-    ) -> Asked {
-        within(ORDERED, async {
-            let mut client = self.client(at).await?;
-            let mut report = ask(&mut client, at).await?;
-            report.minors = minors::ask(&mut client).await?;
+        target: MachineTarget<'_>,
+        release: Option<(&v1::UpgradeWish, OsVersion)>,
+        goal: &TargetMinorVersions,
+    ) -> PreflightReply {
+        with_timeout(OPERATION_TIMEOUT, async {
+            let mut client = self.client(target).await?;
+            let mut report = fetch_report(&mut client, target).await?;
+            report.minors = minors::query_minors(&mut client).await?;
             let mut refused = match release {
-                Some((head, version)) => {
-                    against(&mut client, head, report.running == version).await?
+                Some((metadata, version)) => {
+                    release_preflight(&mut client, metadata, report.running == version).await?
                 }
                 None => Vec::new(),
             };
             for raise in goal
-                .ends()
-                .filter(|raise| report.minors.is_some() && raise.part.is_of(at.1))
+                .final_upgrades()
+                .filter(|raise| report.minors.is_some() && raise.part.runs_on_role(target.1))
             {
-                refused.extend(minors::against(&mut client, raise).await?);
+                refused.extend(minors::minor_preflight(&mut client, raise).await?);
             }
             Ok((report, refused))
         })
@@ -188,10 +212,18 @@ impl Machines {
     }
 
     /// Whether a machine's agent reports this feature.
-    pub async fn supports(&self, at: At<'_>, feature: &str) -> Result<bool, String> {
-        within(ASKED, async {
-            let version = self.client(at).await?.version(v1::VersionRequest {}).await;
-            let features = version.map_err(told)?.into_inner().features;
+    pub async fn supports_feature(
+        &self,
+        target: MachineTarget<'_>,
+        feature: &str,
+    ) -> Result<bool, String> {
+        with_timeout(QUERY_TIMEOUT, async {
+            let version = self
+                .client(target)
+                .await?
+                .version(v1::VersionRequest {})
+                .await;
+            let features = version.map_err(status_message)?.into_inner().features;
             Ok(features.iter().any(|reported| reported == feature))
         })
         .await
@@ -199,49 +231,63 @@ impl Machines {
 
     /// Stages the release in a machine's inactive slot. If the cached release turns out to be
     /// damaged, it is removed so that it is fetched again.
-    pub async fn prepare(
+    pub async fn stage_release(
         &self,
-        machine: &Machine,
-        kept: &Kept,
-        release: Release,
+        machine: &MachineProgress,
+        cache: &ReleaseCache,
+        release: CachedRelease,
         generation: u64,
-    ) -> Answer {
+    ) -> RequestOutcome {
         let prepared = async {
-            let begun = async {
-                self.client(at(machine))
+            let started = async {
+                self.client(target_of(machine))
                     .await?
-                    .prepare_upgrade(release.stream())
+                    .prepare_upgrade(release.into_upload_stream())
                     .await
-                    .map_err(told)
+                    .map_err(status_message)
             };
-            let mut answers = within(ORDERED, begun).await?.into_inner();
+            let mut responses = with_timeout(OPERATION_TIMEOUT, started).await?.into_inner();
             loop {
-                return match within(PREPARING, async { Ok(answers.message().await) }).await? {
-                    Ok(Some(answer)) if !answer.refused.is_empty() => {
-                        Ok(Answer::Refused(answer.refused.join("; ")))
+                return match with_timeout(STAGING_IDLE_TIMEOUT, async {
+                    Ok(responses.message().await)
+                })
+                .await?
+                {
+                    Ok(Some(response)) if !response.refused.is_empty() => {
+                        Ok(RequestOutcome::Refused(response.refused.join("; ")))
                     }
-                    Ok(Some(answer)) if answer.percent >= 100 => Ok(Answer::Prepared(generation)),
+                    Ok(Some(response)) if response.percent >= 100 => {
+                        Ok(RequestOutcome::Prepared(generation))
+                    }
                     Ok(Some(_)) => continue,
                     Ok(None) => Err("the response stream ended before staging finished".to_owned()),
                     Err(status) if status.code() == Code::FailedPrecondition => {
-                        Ok(Answer::Refused(told(status)))
+                        Ok(RequestOutcome::Refused(status_message(status)))
                     }
                     Err(status) => {
                         if status.code() == Code::InvalidArgument {
-                            kept.forget_if_damaged().await;
+                            cache.remove_if_damaged().await;
                         }
-                        Err(told(status))
+                        Err(status_message(status))
                     }
                 };
             }
         };
-        within(PREPARED, prepared)
+        with_timeout(PREPARE_TIMEOUT, prepared)
             .await
-            .unwrap_or_else(|why| Answer::NotNow(format!("cannot stage the release on the machine: {why}")))
+            .unwrap_or_else(|why| {
+                RequestOutcome::TransientFailure(format!(
+                    "cannot stage the release on the machine: {why}"
+                ))
+            })
     }
 
     /// Requests that a machine drain and reboot into the rollout's version.
-    pub async fn upgrade(&self, machine: &Machine, rollout: &Rollout) -> Answer {
+    pub async fn request_upgrade(
+        &self,
+        machine: &MachineProgress,
+        rollout: &Rollout,
+    ) -> RequestOutcome {
         let request = v1::UpgradeRequest {
             version: rollout.version.to_string(),
             drain_seconds: rollout.options.drain_seconds,
@@ -251,95 +297,106 @@ impl Machines {
             strict_drain: true,
             rollback: false,
         };
-        let ordered = async {
-            self.client(at(machine))
+        let call = async {
+            self.client(target_of(machine))
                 .await?
                 .upgrade(request)
                 .await
-                .map_err(told)
+                .map_err(status_message)
         };
-        match within(ORDERED, ordered).await {
-            Ok(_) => Answer::Accepted,
-            Err(why) => Answer::NotNow(format!("the machine did not accept the upgrade request: {why}")),
+        match with_timeout(OPERATION_TIMEOUT, call).await {
+            Ok(_) => RequestOutcome::Accepted,
+            Err(why) => RequestOutcome::TransientFailure(format!(
+                "the machine did not accept the upgrade request: {why}"
+            )),
         }
     }
 
     /// Cancels an operation on a machine. Fails if it is too late to cancel.
-    pub async fn call_off(&self, machine: &Machine, order: String) -> Result<(), String> {
-        let asked = async {
-            self.client(at(machine))
+    pub async fn cancel_operation(
+        &self,
+        machine: &MachineProgress,
+        operation: String,
+    ) -> Result<(), String> {
+        let call = async {
+            self.client(target_of(machine))
                 .await?
-                .cancel_order(v1::CancelOrderRequest { order })
+                .cancel_order(v1::CancelOrderRequest { order: operation })
                 .await
-                .map_err(told)
+                .map_err(status_message)
         };
-        within(ORDERED, asked).await.map(drop)
+        with_timeout(OPERATION_TIMEOUT, call).await.map(drop)
     }
 
     /// Downloads the release whose manifest has the digest `wanted` from another control plane
     /// machine into the cache.
-    pub async fn fetch(
+    pub async fn fetch_release(
         &self,
-        from: &Machine,
+        from: &MachineProgress,
         wanted: &str,
-        changing: &Changing,
+        cache_writer: &ReleaseCacheWriter,
     ) -> Result<(), String> {
-        let begun = async {
+        let started = async {
             let request = v1::GetReleaseRequest {
                 digest: wanted.to_owned(),
             };
-            let mut client = RolloutServiceClient::new(self.connect(at(from)).await?);
+            let mut client = RolloutServiceClient::new(self.connect(target_of(from)).await?);
             let mut parts = client
                 .get_release(request)
                 .await
-                .map_err(told)?
+                .map_err(status_message)?
                 .into_inner();
             match parts
                 .message()
                 .await
-                .map_err(told)?
+                .map_err(status_message)?
                 .and_then(|first| first.part)
             {
-                Some(Part::Wish(head)) if digest(&head.manifest) == wanted => Ok((head, parts)),
-                _ => Err("the control plane machine sent a different release than the one requested".to_owned()),
+                Some(Part::Wish(metadata)) if digest(&metadata.manifest) == wanted => {
+                    Ok((metadata, parts))
+                }
+                _ => Err(
+                    "the control plane machine sent a different release than the one requested"
+                        .to_owned(),
+                ),
             }
         };
-        let (head, parts) = within(ASKED, begun).await?;
-        changing
+        let (metadata, parts) = with_timeout(QUERY_TIMEOUT, started).await?;
+        cache_writer
             .receive(
-                &head,
-                parts.map(|part| part.map(crate::upgrade::release::blob)),
+                &metadata,
+                parts.map(|part| part.map(crate::upgrade::release::release_chunk)),
                 drop,
             )
             .await
-            .map_err(told)
+            .map_err(status_message)
     }
 }
 
 /// Returns a machine's preflight failures for a release. A machine that already runs the release is
 /// checked too, because it verifies the signature first.
-async fn against(
+async fn release_preflight(
     client: &mut MachineServiceClient<Channel>,
-    head: &v1::UpgradeWish,
-    runs: bool,
+    metadata: &v1::UpgradeWish,
+    is_running: bool,
 ) -> Result<Vec<String>, String> {
-    let wish = v1::UpgradeWish {
+    let request = v1::UpgradeWish {
         dry_run: true,
-        ..head.clone()
+        ..metadata.clone()
     };
-    let wish = v1::PrepareUpgradeRequest {
-        part: Some(Part::Wish(wish)),
+    let request = v1::PrepareUpgradeRequest {
+        part: Some(Part::Wish(request)),
     };
     match client
-        .prepare_upgrade(futures_util::stream::iter([wish]))
+        .prepare_upgrade(futures_util::stream::iter([request]))
         .await
     {
-        Ok(_) if runs => Ok(Vec::new()),
-        Ok(answers) => Ok(answers
+        Ok(_) if is_running => Ok(Vec::new()),
+        Ok(responses) => Ok(responses
             .into_inner()
             .message()
             .await
-            .map_err(told)?
+            .map_err(status_message)?
             .unwrap_or_default()
             .refused),
         Err(status)
@@ -348,21 +405,21 @@ async fn against(
                 Code::FailedPrecondition | Code::InvalidArgument
             ) =>
         {
-            Ok(vec![told(status)])
+            Ok(vec![status_message(status)])
         }
-        Err(status) => Err(told(status)),
+        Err(status) => Err(status_message(status)),
     }
 }
 
-async fn within<T>(
+async fn with_timeout<T>(
     time: Duration,
     work: impl Future<Output = Result<T, String>>,
 ) -> Result<T, String> {
-    let done = tokio::time::timeout(time, Box::pin(work)).await;
-    done.unwrap_or_else(|_| Err(format!("no response within {} s", time.as_secs())))
+    let result = tokio::time::timeout(time, Box::pin(work)).await;
+    result.unwrap_or_else(|_| Err(format!("no response within {} s", time.as_secs())))
 }
 
-fn told(status: Status) -> String {
+fn status_message(status: Status) -> String {
     match status.source() {
         // A status with a source is a local transport error, not a response from the machine.
         Some(_) => "the connection to the machine was lost".to_owned(),
@@ -370,20 +427,20 @@ fn told(status: Status) -> String {
     }
 }
 
-async fn ask(
+async fn fetch_report(
     client: &mut MachineServiceClient<Channel>,
-    (name, role, _): At<'_>,
-) -> Result<Report, String> {
+    (name, role, _): MachineTarget<'_>,
+) -> Result<MachineStatusReport, String> {
     let boot = client
         .version(v1::VersionRequest {})
         .await
-        .map_err(told)?
+        .map_err(status_message)?
         .into_inner()
         .boot_id;
     let status = client
         .status(v1::StatusRequest {})
         .await
-        .map_err(told)?
+        .map_err(status_message)?
         .into_inner();
     if status.hostname != name || status.role != role.as_str() {
         return Err(format!(
@@ -391,50 +448,56 @@ async fn ask(
             status.role, status.hostname
         ));
     }
-    report(&boot, status)
+    report_from_status(&boot, status)
 }
 
-fn report(boot: &str, status: v1::StatusResponse) -> Result<Report, String> {
+fn report_from_status(
+    boot: &str,
+    status: v1::StatusResponse,
+) -> Result<MachineStatusReport, String> {
     let system = status
         .system
         .ok_or("the machine's OS cannot be upgraded in place")?;
-    let stage = |stage: Stage| status.stages.iter().find(|one| one.name == stage.word());
+    let stage = |stage: Stage| status.stages.iter().find(|one| one.name == stage.as_str());
     let unsettled = |one: &&v1::Stage| one.verdict != StageVerdict::Settled;
-    let mut lacks = NEEDED.into_iter().filter_map(stage).find(unsettled);
+    let mut unsettled_stage = STAGES_REQUIRED_FOR_HEALTH
+        .into_iter()
+        .filter_map(stage)
+        .find(unsettled);
     // A held stage has no reason of its own, so report the stage that holds it.
-    if lacks.is_some_and(|one| one.verdict == StageVerdict::Held) {
-        lacks = status.stages.iter().find(unsettled);
+    if unsettled_stage.is_some_and(|one| one.verdict == StageVerdict::Held) {
+        unsettled_stage = status.stages.iter().find(unsettled);
     }
-    Ok(Report {
-        boot: clipped(boot, 64),
+    Ok(MachineStatusReport {
+        boot_id: truncate_to_line(boot, 64),
         generation: status.generation,
         running: system.running.parse()?,
-        other: system.other.parse().ok(),
+        inactive_version: system.other.parse().ok(),
         trial: match (UpgradeState::parse(&system.state), system.tried.parse()) {
-            (Some(UpgradeState::Trying), _) => Trial::Trying(system.message),
+            (Some(UpgradeState::Trying), _) => TrialBootState::InProgress(system.message),
             (Some(UpgradeState::RolledBack), Ok(version)) => {
-                Trial::WentBack(version, system.message)
+                TrialBootState::RolledBack(version, system.message)
             }
-            _ => Trial::Over,
+            _ => TrialBootState::Finished,
         },
-        order: status.order.map(|order| Open {
-            upgrade: order.verb == "upgrade",
+        operation: status.order.map(|operation| OperationInProgress {
+            is_upgrade: operation.verb == "upgrade",
             progress: stage(Stage::Order)
-                .map(|stage| stage.message.replace(&format!(" ({})", order.id), ""))
+                .map(|stage| stage.message.replace(&format!(" ({})", operation.id), ""))
                 .unwrap_or_default(),
-            id: order.id,
+            id: operation.id,
         }),
-        called_off: None,
+        cancel_reason: None,
         minors: None,
-        lacks: if status.looked_at == status.generation {
-            lacks.map(|stage| format!("{}: {}", stage.name, stage.message))
+        not_ready: if status.looked_at == status.generation {
+            unsettled_stage.map(|stage| format!("{}: {}", stage.name, stage.message))
         } else {
             Some("the machine's agent has not reconciled its config yet".to_owned())
         },
     })
 }
 
-async fn called_off(client: &mut MachineServiceClient<Channel>) -> Option<String> {
+async fn last_cancel_reason(client: &mut MachineServiceClient<Channel>) -> Option<String> {
     let mut events = client
         .events(v1::EventsRequest::default())
         .await
@@ -453,7 +516,7 @@ async fn called_off(client: &mut MachineServiceClient<Channel>) -> Option<String
 mod tests {
     use super::*;
 
-    fn lacks(stages: &[(&str, &str)], looked_at: u64) -> Option<String> {
+    fn unhealthy_reason(stages: &[(&str, &str)], looked_at: u64) -> Option<String> {
         let stage = |(name, verdict): &(&str, &str)| v1::Stage {
             name: (*name).to_owned(),
             verdict: (*verdict).to_owned(),
@@ -470,23 +533,27 @@ mod tests {
             }),
             ..Default::default()
         };
-        report("boot", status).unwrap().lacks
+        report_from_status("boot", status).unwrap().not_ready
     }
 
     #[test]
-    fn a_machine_lacks_what_the_others_count_on() {
+    fn machine_is_unhealthy_for_rollout_until_required_stages_settle() {
         assert_eq!(
-            lacks(&[("ready", "settled"), ("backup", "failed")], 2),
+            unhealthy_reason(&[("ready", "settled"), ("backup", "failed")], 2),
             None
         );
         assert_eq!(
-            lacks(&[("ready", "settled"), ("turn", "blocked")], 2).unwrap(),
+            unhealthy_reason(&[("ready", "settled"), ("turn", "blocked")], 2).unwrap(),
             "turn: why"
         );
         assert_eq!(
-            lacks(&[("host", "failed"), ("etcd", "held")], 2).unwrap(),
+            unhealthy_reason(&[("host", "failed"), ("etcd", "held")], 2).unwrap(),
             "host: why"
         );
-        assert!(lacks(&[], 0).unwrap().contains("has not reconciled its config"));
+        assert!(
+            unhealthy_reason(&[], 0)
+                .unwrap()
+                .contains("has not reconciled its config")
+        );
     }
 }

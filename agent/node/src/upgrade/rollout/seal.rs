@@ -10,10 +10,10 @@ use serde::Deserialize;
 use serde_json::json;
 use zeroize::Zeroizing;
 
-use crate::kube::{Error, KubeClient};
+use crate::kube::{KubeClient, KubeError};
 
-const SECRETS: &str = "/api/v1/namespaces/kube-system/secrets";
-const NAME: &str = "machined-rollout-key";
+const SECRETS_PATH: &str = "/api/v1/namespaces/kube-system/secrets";
+const SECRET_NAME: &str = "machined-rollout-key";
 
 #[derive(Deserialize)]
 struct KeySecret {
@@ -26,9 +26,9 @@ struct KeyData {
 }
 
 /// Returns the base64 HMAC of a rollout record's text. The first call in a cluster creates the key.
-pub(super) async fn seal(client: &KubeClient, text: &str) -> Result<String, Error> {
+pub(super) async fn compute_seal(client: &KubeClient, text: &str) -> Result<String, KubeError> {
     let key = match read_key(client).await {
-        Err(Error::Refused { code: 404, .. }) => {
+        Err(KubeError::Refused { code: 404, .. }) => {
             create_key(client).await?;
             read_key(client).await?
         }
@@ -38,34 +38,38 @@ pub(super) async fn seal(client: &KubeClient, text: &str) -> Result<String, Erro
 }
 
 /// Whether `seal` is the valid HMAC of the rollout record `text`.
-pub(super) async fn verify(client: &KubeClient, text: &str, seal: &str) -> Result<bool, Error> {
+pub(super) async fn verify_seal(
+    client: &KubeClient,
+    text: &str,
+    seal: &str,
+) -> Result<bool, KubeError> {
     let Ok(tag) = BASE64.decode(seal.as_bytes()) else {
         return Ok(false);
     };
     match read_key(client).await {
-        Err(Error::Refused { code: 404, .. }) => Ok(false),
+        Err(KubeError::Refused { code: 404, .. }) => Ok(false),
         key => Ok(hmac::verify(&key?, text.as_bytes(), &tag).is_ok()),
     }
 }
 
-async fn read_key(client: &KubeClient) -> Result<hmac::Key, Error> {
-    let secret: KeySecret = client.get(&format!("{SECRETS}/{NAME}")).await?;
+async fn read_key(client: &KubeClient) -> Result<hmac::Key, KubeError> {
+    let secret: KeySecret = client.get(&format!("{SECRETS_PATH}/{SECRET_NAME}")).await?;
     let encoded = secret.data.key.expose().as_bytes();
     Ok(hmac::Key::new(hmac::HMAC_SHA256, encoded))
 }
 
-async fn create_key(client: &KubeClient) -> Result<(), Error> {
+async fn create_key(client: &KubeClient) -> Result<(), KubeError> {
     let key = Zeroizing::new(rand::random::<[u8; 32]>());
     let secret = json!({
         "apiVersion": "v1",
         "kind": "Secret",
-        "metadata": { "name": NAME },
+        "metadata": { "name": SECRET_NAME },
         "immutable": true,
         "data": { "key": BASE64.encode(&*key) },
     });
-    match client.post(SECRETS, &secret).await {
+    match client.post(SECRETS_PATH, &secret).await {
         // Another control plane machine has just created the key.
-        Err(Error::Refused { code: 409, .. }) => Ok(()),
+        Err(KubeError::Refused { code: 409, .. }) => Ok(()),
         created => created,
     }
 }

@@ -7,70 +7,72 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use machine_config::MachineConfig;
 use machine_plan::observed::Probe;
-use machine_plan::render::{API_PORT, ETCD_CLIENT_PORT};
-use machine_plan::trial::{API_SERVER, ETCD, HealthSample, KUBELET, MACHINE_API, Works};
+use machine_plan::render::{API_SERVER_PORT, ETCD_CLIENT_PORT};
+use machine_plan::trial::{
+    API_SERVER_CHECK, ETCD_CHECK, HealthSample, HealthSnapshot, KUBELET_CHECK, MACHINE_API_CHECK,
+};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpStream, ToSocketAddrs};
 use tokio::time::timeout;
 
 use crate::host::systemd::Systemd;
-use crate::kube::Kube;
-use crate::ledger::{Entry, Ledger};
+use crate::kube::KubeApi;
+use crate::ledger::{ConfigEntry, Ledger};
 use crate::network::reachability;
 use crate::{etcd, facts};
 
-pub(super) const AGENT: &str = "machined.service";
+pub(super) const AGENT_UNIT: &str = "machined.service";
 
 /// The units that must be active after an upgrade if they were active before.
-const UNITS: [&str; 4] = [
+const CHECKED_UNITS: [&str; 4] = [
     "containerd.service",
     "etcd.service",
     "kubelet.service",
-    AGENT,
+    AGENT_UNIT,
 ];
 
 /// The agent sets kubelet's `healthzPort`, and a config cannot change it.
 const KUBELET_HEALTH_PORT: u16 = 10248;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Checks the machine's health once. Without a ledger, the control plane counts as unhealthy.
-pub async fn sample(ledger: Option<&Ledger>) -> HealthSample {
+pub async fn sample_health(ledger: Option<&Ledger>) -> HealthSample {
     let entry = ledger.and_then(Ledger::current);
-    let neighbours = async {
+    let reachable = async {
         match ledger {
-            Some(ledger) => reachability::witnesses(ledger).await,
-            None => reachability::gateways().await,
+            Some(ledger) => reachability::probe_peers(ledger).await,
+            None => reachability::probe_gateways().await,
         }
     };
     let local = |port| SocketAddr::from((Ipv4Addr::LOCALHOST, port));
     let systemd = Systemd::default();
     let (heard, units, etcd_listens, api_listens, machine_api, kubelet, control_plane) = tokio::join!(
-        Box::pin(neighbours),
-        Box::pin(systemd.units(&UNITS)),
+        Box::pin(reachable),
+        Box::pin(systemd.unit_states(&CHECKED_UNITS)),
         accepts_connections(local(ETCD_CLIENT_PORT)),
-        accepts_connections(local(API_PORT)),
+        accepts_connections(local(API_SERVER_PORT)),
         serves_connections(local(machined_proto::PORT)),
         etcd::http_check(local(KUBELET_HEALTH_PORT), "/healthz"),
-        Box::pin(control_plane(entry.as_deref())),
+        Box::pin(control_plane_health(entry.as_deref())),
     );
     let units = || {
-        UNITS
+        CHECKED_UNITS
             .iter()
             .zip(&units)
             .filter_map(|(name, unit)| Some((*name, unit.seen()?)))
     };
     HealthSample {
-        works: Works {
+        snapshot: HealthSnapshot {
             heard,
-            units: names(units().map(|(name, unit)| (name, unit.active_state == "active"))),
-            serves: names([(ETCD, etcd_listens), (API_SERVER, api_listens)]),
-            healthy: Some(names([
-                (MACHINE_API, machine_api),
-                (KUBELET, kubelet.seen().is_some()),
-                (ETCD, control_plane.etcd_healthy),
-                (API_SERVER, control_plane.api_server_ready),
+            units: passed_checks(units().map(|(name, unit)| (name, unit.active_state == "active"))),
+            serves: passed_checks([(ETCD_CHECK, etcd_listens), (API_SERVER_CHECK, api_listens)]),
+            healthy: Some(passed_checks([
+                (MACHINE_API_CHECK, machine_api),
+                (KUBELET_CHECK, kubelet.seen().is_some()),
+                (ETCD_CHECK, control_plane.etcd_healthy),
+                (API_SERVER_CHECK, control_plane.api_server_ready),
             ])),
         },
         restarts: units()
@@ -80,7 +82,7 @@ pub async fn sample(ledger: Option<&Ledger>) -> HealthSample {
     }
 }
 
-fn names<'a>(checks: impl IntoIterator<Item = (&'a str, bool)>) -> BTreeSet<String> {
+fn passed_checks<'a>(checks: impl IntoIterator<Item = (&'a str, bool)>) -> BTreeSet<String> {
     let passed = checks.into_iter().filter(|(_, passed)| *passed);
     passed.map(|(name, _)| name.to_owned()).collect()
 }
@@ -92,23 +94,27 @@ struct ControlPlaneHealth {
     api_server_ready: bool,
 }
 
-async fn control_plane(entry: Option<&Entry>) -> ControlPlaneHealth {
+async fn control_plane_health(entry: Option<&ConfigEntry>) -> ControlPlaneHealth {
     let Some(entry) = entry else {
         return ControlPlaneHealth::default();
     };
     let config = &entry.bundle.config;
     let mut health = ControlPlaneHealth::default();
     if config.has_etcd_member() {
-        let member = etcd::ask(etcd::loopback(facts::look(config).node_ip)).await;
+        let member =
+            etcd::check_health(etcd::health_address(facts::observe_host(config).node_ip)).await;
         health.etcd_healthy = member.seen().is_some();
         // A member that listens and is unhealthy may be waiting for the others.
         health.etcd_lacks_quorum = matches!(member, Probe::Unreadable(_));
-    } else if config.etcd_is_elsewhere() {
+    } else if config.uses_remote_etcd() {
         health.etcd_lacks_quorum = !remote_majority_listens(config).await;
     }
     if config.role().is_control_plane() {
-        let (kube, access) = (Kube::default(), crate::kube::access::access(entry));
-        let ready = timeout(ANSWER_TIMEOUT, kube.ready(&access)).await;
+        let (kube, access) = (
+            KubeApi::default(),
+            crate::kube::access::cluster_access(entry),
+        );
+        let ready = timeout(RESPONSE_TIMEOUT, kube.probe_readiness(&access)).await;
         health.api_server_ready = ready.is_ok_and(|ready| ready.seen().is_some());
     }
     health
@@ -119,8 +125,8 @@ async fn remote_majority_listens(config: &MachineConfig) -> bool {
     let machines = machines.map(|ip| SocketAddr::new(*ip, ETCD_CLIENT_PORT).to_string());
     let external = config.external_etcd().unwrap_or_default().iter();
     let members = machines.chain(external.map(ToString::to_string));
-    let answers = join_all(members.map(accepts_connections)).await;
-    2 * answers.iter().filter(|listens| **listens).count() > answers.len()
+    let results = join_all(members.map(accepts_connections)).await;
+    2 * results.iter().filter(|listens| **listens).count() > results.len()
 }
 
 async fn accepts_connections(address: impl ToSocketAddrs) -> bool {
@@ -140,7 +146,7 @@ async fn serves_connections(address: SocketAddr) -> bool {
         let _ = stream.read(&mut [0]).await;
         std::io::Result::Ok(())
     };
-    matches!(timeout(ANSWER_TIMEOUT, exchange).await, Ok(Ok(())))
+    matches!(timeout(RESPONSE_TIMEOUT, exchange).await, Ok(Ok(())))
 }
 
 #[cfg(test)]

@@ -27,12 +27,12 @@ fn facts(subnets: &[&str], control_planes: &[&str]) -> HostFacts {
             .iter()
             .map(|ip| ip.parse().unwrap())
             .collect(),
-        ..HostFacts::at(node_ip)
+        ..HostFacts::with_node_ip(node_ip)
     }
 }
 
 fn rules(config: &MachineConfig, facts: &HostFacts) -> String {
-    firewall(config, facts).content.expose().to_owned()
+    firewall_rules(config, facts).content.expose().to_owned()
 }
 
 fn nodes(machine: &str, facts: &HostFacts) -> String {
@@ -41,21 +41,21 @@ fn nodes(machine: &str, facts: &HostFacts) -> String {
 }
 
 #[test]
-fn nodes_are_where_the_document_the_card_and_the_cluster_say() {
+fn node_subnets_come_from_config_interfaces_and_control_plane_addresses() {
     let own = facts(
         &["10.0.2.15/24", "fd00:2::15/64"],
         &["10.0.2.16", "10.9.0.1"],
     );
     assert_eq!(nodes("", &own), "10.0.2.0/24,10.9.0.1/32,fd00:2::/64");
-    let told = "  nodeAddress: {subnets: [10.0.0.0/16, 10.1.0.0/16]}\n";
-    assert_eq!(nodes(told, &own), "10.0.0.0/15,10.9.0.1/32,fd00:2::/64");
+    let setting = "  nodeAddress: {subnets: [10.0.0.0/16, 10.1.0.0/16]}\n";
+    assert_eq!(nodes(setting, &own), "10.0.0.0/15,10.9.0.1/32,fd00:2::/64");
     // A subnet that matches every address does not identify nodes, so it is ignored.
     let anywhere = "  nodeAddress: {subnets: [0.0.0.0/0]}\n";
     assert_eq!(nodes(anywhere, &facts(&[], &[])), "");
 }
 
 #[test]
-fn a_machine_of_role_etcd_lets_in_members_and_machines_and_nobody_to_kubernetes() {
+fn etcd_role_opens_etcd_and_machine_api_but_no_kubernetes_ports() {
     let cluster = "  etcd: {members: [10.0.2.15, 10.9.0.22]}\n";
     let rules = rules(&config("etcd", "", cluster), &facts(&["10.0.2.15/24"], &[]));
     assert!(rules.contains("{ 10.0.2.0/24, 10.9.0.22/32 }"), "{rules}");
@@ -64,8 +64,11 @@ fn a_machine_of_role_etcd_lets_in_members_and_machines_and_nobody_to_kubernetes(
         "{rules}"
     );
     assert!(rules.contains("tcp dport 50000 accept"), "{rules}");
-    for of_kubernetes in ["6443", "10250", "th dport", "pods", "masquerade", "4789"] {
-        assert!(!rules.contains(of_kubernetes), "{of_kubernetes} in {rules}");
+    for kubernetes_rule in ["6443", "10250", "th dport", "pods", "masquerade", "4789"] {
+        assert!(
+            !rules.contains(kubernetes_rule),
+            "{kubernetes_rule} in {rules}"
+        );
     }
     // A worker does not run etcd, so it ignores the addresses of the etcd members.
     let worker = config("worker", "", cluster);
@@ -73,14 +76,14 @@ fn a_machine_of_role_etcd_lets_in_members_and_machines_and_nobody_to_kubernetes(
 }
 
 #[test]
-fn without_a_node_in_sight_etcd_is_nobodys() {
+fn etcd_ports_are_closed_when_no_node_subnet_is_known() {
     let rules = rules(&config("controlplane", "", ""), &facts(&[], &[]));
     assert!(!rules.contains("@nodes"), "{rules}");
     assert!(rules.contains("tcp dport 2379-2380 drop"), "{rules}");
 }
 
 #[test]
-fn a_range_of_ports_is_read_as_the_api_server_does() {
+fn node_port_range_is_parsed_like_kube_apiserver_parses_it() {
     for (text, expected) in [
         ("30000-32767", Some(30_000..=32_767)),
         ("30000+100", Some(30_000..=30_100)),
@@ -90,18 +93,18 @@ fn a_range_of_ports_is_read_as_the_api_server_does() {
         ("9-8", None),
         ("all", None),
     ] {
-        assert_eq!(port_range(text), expected, "{text}");
+        assert_eq!(parse_port_range(text), expected, "{text}");
     }
-    let told = "  apiServer: {extraArgs: [{name: service-node-port-range, value: 80-90}]}\n";
-    let rules = rules(&config("worker", "", told), &facts(&[], &[]));
+    let setting = "  apiServer: {extraArgs: [{name: service-node-port-range, value: 80-90}]}\n";
+    let rules = rules(&config("worker", "", setting), &facts(&[], &[]));
     assert!(rules.contains("th dport 80-90 accept"), "{rules}");
 }
 
 #[test]
-fn turned_off_it_only_leaves_pods_their_way_out() {
+fn disabled_firewall_keeps_only_pod_masquerading() {
     let off = "  network: {firewall: {enabled: false}}\n";
-    let here = facts(&["10.0.2.15/24"], &[]);
-    let rules_of = |cluster: &str| rules(&config("controlplane", off, cluster), &here);
+    let host = facts(&["10.0.2.15/24"], &[]);
+    let rules_of = |cluster: &str| rules(&config("controlplane", off, cluster), &host);
     let bridge = rules_of("");
     assert!(
         !bridge.contains("input") && bridge.contains("masquerade"),
@@ -112,36 +115,36 @@ fn turned_off_it_only_leaves_pods_their_way_out() {
 }
 
 #[test]
-fn another_pod_network_is_let_through_between_nodes_and_sees_to_addresses_itself() {
-    let here = facts(&["10.0.2.15/24"], &[]);
+fn third_party_cni_gets_overlay_ports_and_no_masquerading() {
+    let host = facts(&["10.0.2.15/24"], &[]);
     let none = rules(
         &config("worker", "", "  networkAddon: {type: none}\n"),
-        &here,
+        &host,
     );
     assert!(
         none.contains("ip saddr @nodes4 udp dport { 4789,"),
         "{none}"
     );
     assert!(!none.contains("masquerade"), "{none}");
-    let bridge = rules(&config("worker", "", ""), &here);
+    let bridge = rules(&config("worker", "", ""), &host);
     assert!(!bridge.contains("4789"), "{bridge}");
 }
 
 #[test]
-fn who_speaks_of_the_virtual_ip_is_a_control_plane_on_this_link() {
+fn vrrp_is_accepted_only_from_control_planes_on_the_local_link() {
     let virtual_ip = "  virtualIP: {address: 10.0.2.100}\n";
-    let here = facts(&["10.0.2.15/24"], &["10.0.2.15", "10.0.2.16"]);
-    let rules = rules(&config("controlplane", "", virtual_ip), &here);
+    let host = facts(&["10.0.2.15/24"], &["10.0.2.15", "10.0.2.16"]);
+    let rules = rules(&config("controlplane", "", virtual_ip), &host);
     let at = |text: &str| {
         rules
             .find(text)
             .unwrap_or_else(|| panic!("no {text} in {rules}"))
     };
-    let heard = at("meta l4proto 112 ip saddr 10.0.2.16 ip ttl 255 accept");
-    let others = at("meta l4proto 112 drop");
+    let accept_peer = at("meta l4proto 112 ip saddr 10.0.2.16 ip ttl 255 accept");
+    let drop_others = at("meta l4proto 112 drop");
     // The VRRP rules come first: conntrack would treat a forged packet as a reply to this machine's
     // own advertisements.
-    assert!(heard < others && others < at("ct state established"));
+    assert!(accept_peer < drop_others && drop_others < at("ct state established"));
     assert_eq!(rules.matches("l4proto 112").count(), 2, "{rules}");
 }
 
@@ -161,7 +164,7 @@ proptest! {
     /// For any config, the rule that accepts the machine API comes before every rule that can drop
     /// packets.
     #[test]
-    fn the_machine_api_stays_reachable(
+    fn machine_api_port_is_accepted_first_for_any_config(
         entries in vec(entry(), 0..4),
         controlplane in any::<bool>(),
         virtual_ip in any::<bool>(),
@@ -210,8 +213,8 @@ proptest! {
 }
 
 #[test]
-fn a_service_at_kubelets_port_opens_kubelet_to_nobody() {
-    let ports = |first, last| without(first..=last, &KUBELET_PORTS);
+fn node_port_range_never_exposes_kubelet_ports() {
+    let ports = |first, last| format_range_excluding(first..=last, &KUBELET_PORTS);
     assert_eq!(ports(30000, 32767), "30000-32767");
     assert_eq!(
         ports(10000, 32767),

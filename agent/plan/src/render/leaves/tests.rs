@@ -4,7 +4,7 @@
 use machine_config::{CaPair, ClusterSecrets, EncryptionKeys};
 use machine_pki::Secret;
 
-use super::super::authorities::{BOOTSTRAP_KUBECONFIG, authorities};
+use super::super::ca::{BOOTSTRAP_KUBECONFIG, ca_files};
 use super::*;
 
 fn config(role: &str, version: &str) -> MachineConfig {
@@ -25,22 +25,22 @@ fn config_with(role: &str, version: &str, kubelet: &str) -> MachineConfig {
 }
 
 fn facts() -> HostFacts {
-    HostFacts::at("192.0.2.10".parse().unwrap())
+    HostFacts::with_node_ip("192.0.2.10".parse().unwrap())
 }
 
-fn find(version: &str, name: &str) -> Option<Leaf> {
-    leaves(&config("controlplane", version), &facts())
+fn find(version: &str, name: &str) -> Option<LeafSpec> {
+    leaf_specs(&config("controlplane", version), &facts())
         .into_iter()
         .find(|leaf| leaf.name == name)
 }
 
 #[test]
-fn a_worker_signs_nothing() {
-    assert_eq!(leaves(&config("worker", "v1.33.0"), &facts()), []);
+fn worker_issues_no_leaf_certificates() {
+    assert_eq!(leaf_specs(&config("worker", "v1.33.0"), &facts()), []);
 }
 
 #[test]
-fn a_worker_gets_one_certificate_and_a_token() {
+fn worker_gets_only_the_ca_certificate_and_a_bootstrap_token() {
     let pair = |key: Option<Secret>| CaPair {
         certificate: "CERTIFICATE".to_owned(),
         key,
@@ -60,14 +60,14 @@ fn a_worker_gets_one_certificate_and_a_token() {
         bootstrap_token: Some(Secret::new("abcdef.0123456789abcdef".to_owned())),
         encryption: EncryptionKeys::default(),
     };
-    let files = authorities(&config("worker", "v1.33.0"), &secrets);
-    let seen: Vec<_> = files
+    let files = ca_files(&config("worker", "v1.33.0"), &secrets);
+    let written: Vec<_> = files
         .iter()
         .map(|f| (f.path.as_str(), f.mode, f.content.is_secret()))
         .collect();
     let ca = "/etc/kubernetes/pki/ca.crt";
     assert_eq!(
-        seen,
+        written,
         [(ca, 0o644, false), (BOOTSTRAP_KUBECONFIG, 0o600, true)]
     );
     assert!(
@@ -90,7 +90,7 @@ fn a_worker_gets_one_certificate_and_a_token() {
 }
 
 #[test]
-fn the_all_powerful_kubeconfig_has_a_name_of_its_own_from_1_29() {
+fn system_masters_kubeconfig_is_super_admin_conf_from_1_29() {
     for (version, admin) in [("v1.28.0", "admin"), ("v1.29.0", "super-admin")] {
         let path = cluster_admin_kubeconfig(version.parse().unwrap());
         assert_eq!(path, format!("/etc/kubernetes/{admin}.conf"));
@@ -103,11 +103,11 @@ fn the_all_powerful_kubeconfig_has_a_name_of_its_own_from_1_29() {
 }
 
 #[test]
-fn the_kubelet_asks_its_own_api_server_from_1_33() {
+fn control_plane_kubelet_uses_the_local_api_server_from_1_33() {
     let server = |version| {
         find(version, "kubelet.conf")
             .unwrap()
-            .server()
+            .kubeconfig_server()
             .unwrap()
             .to_owned()
     };
@@ -116,9 +116,9 @@ fn the_kubelet_asks_its_own_api_server_from_1_33() {
 }
 
 #[test]
-fn the_kubelet_asks_the_load_balancer_where_there_is_one() {
+fn kubelet_uses_the_node_load_balancer_when_enabled() {
     let loopback: IpAddr = "127.0.0.1".parse().unwrap();
-    for (words, balanced) in [
+    for (setting, balanced) in [
         ("virtualIP: { address: 192.0.2.100 }", true),
         ("nodeLoadBalancer: true", true),
         ("nodeLoadBalancer: false", false),
@@ -127,26 +127,26 @@ fn the_kubelet_asks_the_load_balancer_where_there_is_one() {
             "apiVersion: machined/v1\nkind: MachineConfig\n\
              machine:\n  role: controlplane\n  hostname: n1\n\
              cluster:\n  name: demo\n  id: 3f0c1d2e4b5a69788796a5b4c3d2e1f0\n  \
-             controlPlaneEndpoint: 192.0.2.100:6443\n  kubernetesVersion: v1.33.0\n  {words}\n"
+             controlPlaneEndpoint: 192.0.2.100:6443\n  kubernetesVersion: v1.33.0\n  {setting}\n"
         );
         let config = machine_config::read(text.as_bytes()).unwrap().config;
-        let leaves = leaves(&config, &facts());
+        let leaves = leaf_specs(&config, &facts());
         let leaf = |name| leaves.iter().find(|leaf| leaf.name == name).unwrap();
-        let server = leaf("kubelet.conf").server();
+        let server = leaf("kubelet.conf").kubeconfig_server();
         assert_eq!(
             server == Some("https://127.0.0.1:7445"),
             balanced,
-            "{words}"
+            "{setting}"
         );
-        let named = leaf("apiserver").request.ips.contains(&loopback);
-        assert_eq!(named, balanced, "{words}");
+        let has_loopback_san = leaf("apiserver").request.ips.contains(&loopback);
+        assert_eq!(has_loopback_san, balanced, "{setting}");
     }
 }
 
 #[test]
-fn names_are_unique_and_places_are_kubeadms() {
+fn certificate_names_are_unique_and_paths_follow_kubeadm() {
     for minor in KubernetesVersion::OLDEST_MINOR..=KubernetesVersion::NEWEST_MINOR {
-        let leaves = leaves(&config("controlplane", &format!("v1.{minor}.0")), &facts());
+        let leaves = leaf_specs(&config("controlplane", &format!("v1.{minor}.0")), &facts());
         let names: BTreeSet<_> = leaves.iter().map(|leaf| leaf.name).collect();
         assert_eq!(names.len(), leaves.len());
         assert!(
@@ -156,11 +156,11 @@ fn names_are_unique_and_places_are_kubeadms() {
         );
         for leaf in leaves
             .into_iter()
-            .filter(|leaf| leaf.name != KUBELET_SERVER)
+            .filter(|leaf| leaf.name != KUBELET_SERVING_LEAF)
         {
             let path = match leaf.place {
-                Place::Pair { certificate, .. } => certificate,
-                Place::Kubeconfig { path, .. } => path,
+                LeafLocation::Pair { certificate, .. } => certificate,
+                LeafLocation::Kubeconfig { path, .. } => path,
             };
             assert!(path.starts_with("/etc/kubernetes/") && path.contains(leaf.name));
         }
@@ -168,26 +168,28 @@ fn names_are_unique_and_places_are_kubeadms() {
 }
 
 #[test]
-fn a_control_planes_kubelet_serves_with_the_clusters_word_unless_it_asks_for_it() {
-    let served = |role: &str, kubelet: &str| {
+fn control_plane_issues_kubelet_serving_cert_unless_tls_bootstrap_is_on() {
+    let serving_leaf = |role: &str, kubelet: &str| {
         let config = config_with(role, "v1.37.0", kubelet);
-        let leaves = leaves(&config, &facts());
-        leaves.into_iter().find(|leaf| leaf.name == KUBELET_SERVER)
+        let leaves = leaf_specs(&config, &facts());
+        leaves
+            .into_iter()
+            .find(|leaf| leaf.name == KUBELET_SERVING_LEAF)
     };
-    let leaf = served("controlplane", "{}").unwrap();
-    let Place::Pair { certificate, .. } = &leaf.place else {
+    let leaf = serving_leaf("controlplane", "{}").unwrap();
+    let LeafLocation::Pair { certificate, .. } = &leaf.place else {
         panic!("{:?}", leaf.place)
     };
     assert_eq!(certificate, "/var/lib/kubelet/pki/kubelet.crt");
-    assert_eq!(leaf.request.usage, Usage::Server);
+    assert_eq!(leaf.request.usage, TlsUsage::Server);
     assert!(leaf.request.dns.contains("n1") && leaf.request.ips.contains(&facts().node_ip));
-    let asks = "{extraConfig: {serverTLSBootstrap: true}}";
-    assert_eq!(served("controlplane", asks), None);
-    assert_eq!(served("worker", "{}"), None, "a worker has no CA key");
+    let tls_bootstrap = "{extraConfig: {serverTLSBootstrap: true}}";
+    assert_eq!(serving_leaf("controlplane", tls_bootstrap), None);
+    assert_eq!(serving_leaf("worker", "{}"), None, "a worker has no CA key");
 }
 
 #[test]
-fn the_machine_api_answers_to_every_name_for_a_day() {
+fn machine_api_certificate_covers_all_sans_and_lasts_a_day() {
     let addresses = [
         "192.0.2.10".parse().unwrap(),
         "2001:db8::10".parse().unwrap(),
@@ -195,7 +197,7 @@ fn the_machine_api_answers_to_every_name_for_a_day() {
     let leaf = machine_api_leaf(&config("worker", "v1.33.0"), &addresses);
     assert_eq!(leaf.common_name, "n1");
     assert_eq!(leaf.organizations, ["machined:node"]);
-    assert_eq!(leaf.lifetime, Lifetime::MACHINE_API);
+    assert_eq!(leaf.lifetime, CertificateLifetime::MACHINE_API);
     assert_eq!(
         leaf.dns,
         ["api.example.test", "n1"].map(str::to_owned).into()

@@ -8,22 +8,22 @@ use machine_config::{ClusterSecrets, MachineConfig};
 use serde_json::{Value, json};
 
 use super::token::BootstrapToken;
-use super::{PUBLIC, config_map};
+use super::{PUBLIC_NAMESPACE, config_map};
 use crate::render::to_yaml;
 
 /// Returns the `cluster-info` ConfigMap, which anyone may read and which the controller manager
 /// signs with each bootstrap token.
 pub(super) fn cluster_info(config: &MachineConfig, secrets: &ClusterSecrets) -> Value {
-    let authority = secrets.kubernetes_ca.as_ref();
-    let authority = authority.map_or("", |ca| ca.certificate.as_str());
-    let authority = BASE64.encode(authority.as_bytes());
+    let ca_data = secrets.kubernetes_ca.as_ref();
+    let ca_data = ca_data.map_or("", |ca| ca.certificate.as_str());
+    let ca_data = BASE64.encode(ca_data.as_bytes());
     let kubeconfig = json!({
         "apiVersion": "v1",
         "kind": "Config",
         "clusters": [{
             "name": "",
             "cluster": {
-                "certificate-authority-data": authority,
+                "certificate-authority-data": ca_data,
                 "server": config.control_plane_endpoint().url(),
             },
         }],
@@ -33,7 +33,7 @@ pub(super) fn cluster_info(config: &MachineConfig, secrets: &ClusterSecrets) -> 
         "users": [],
     });
     config_map(
-        PUBLIC,
+        PUBLIC_NAMESPACE,
         "cluster-info",
         json!({ "kubeconfig": to_yaml(&kubeconfig) }),
     )
@@ -41,8 +41,8 @@ pub(super) fn cluster_info(config: &MachineConfig, secrets: &ClusterSecrets) -> 
 
 /// Returns the Secret for the bootstrap token in the cluster's secrets, or `None` if there is no
 /// token or no expiry time.
-pub(super) fn token(secrets: &ClusterSecrets, expires: Option<SystemTime>) -> Option<Value> {
+pub(super) fn token_secret(secrets: &ClusterSecrets, expires: Option<SystemTime>) -> Option<Value> {
     let token = secrets.bootstrap_token.clone()?;
     let token = BootstrapToken::new(token, Some(expires?), String::new(), &[], Vec::new());
-    token.ok().map(|token| token.object())
+    token.ok().map(|token| token.to_secret_object())
 }

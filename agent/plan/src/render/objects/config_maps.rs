@@ -1,68 +1,74 @@
 //! The ConfigMaps that kubeadm stores in the cluster, which nodes need in order to join with
 //! `kubeadm join`.
 
-use machine_config::{Arg, Component, ComponentSource, HostVolume, MachineConfig};
+use machine_config::{Arg, ComponentSettings, ComponentSource, HostVolume, MachineConfig};
 use serde_json::{Map, Value, json};
 
-use super::rbac::{group, reader};
-use super::{JOINING_NODES, NODES, SYSTEM, config_map};
-use crate::render::kubelet::cluster_configuration;
+use super::rbac::{group_subject, reader_role_and_binding};
+use super::{JOINING_NODES_GROUP, NODES_GROUP, SYSTEM_NAMESPACE, config_map};
+use crate::render::kubelet::shared_kubelet_config;
 use crate::render::static_pods::needs_dual_stack_gate;
-use crate::render::{ETCD_DATA, PKI, etcd_endpoints, gates, join, to_yaml};
+use crate::render::{ETCD_DATA_DIR, PKI_DIR, gates, join, remote_etcd_endpoints, to_yaml};
 
 /// Returns the `kubeadm-config` ConfigMap and its RBAC objects, so that an unmodified `kubeadm
 /// join` can read the cluster's settings.
-pub(super) fn kubeadm(config: &MachineConfig) -> Vec<Value> {
+pub(super) fn kubeadm_config_objects(config: &MachineConfig) -> Vec<Value> {
     let text = to_yaml(&cluster_configuration_for_kubeadm(config));
     let mut objects = vec![config_map(
-        SYSTEM,
+        SYSTEM_NAMESPACE,
         "kubeadm-config",
         json!({ "ClusterConfiguration": text }),
     )];
-    objects.extend(reader(
-        SYSTEM,
+    objects.extend(reader_role_and_binding(
+        SYSTEM_NAMESPACE,
         "kubeadm:nodes-kubeadm-config",
         "configmaps",
         "kubeadm-config",
-        &[group(JOINING_NODES), group(NODES)],
+        &[
+            group_subject(JOINING_NODES_GROUP),
+            group_subject(NODES_GROUP),
+        ],
     ));
     objects
 }
 
 /// Returns the kubelet ConfigMap and its RBAC objects, for nodes that join with kubeadm.
-pub(super) fn kubelet(config: &MachineConfig) -> Vec<Value> {
+pub(super) fn kubelet_config_objects(config: &MachineConfig) -> Vec<Value> {
     let version = *config.kubernetes_version();
-    let suffix = if gates::KUBELET_CONFIG_MAP_BY_MINOR.holds(version) {
+    let suffix = if gates::KUBELET_CONFIG_MAP_BY_MINOR.applies_to(version) {
         format!("-{}.{}", version.major(), version.minor())
     } else {
         String::new()
     };
     // `resolvConf` is omitted because it differs per machine. kubeadm adds it if systemd-resolved
     // is running, and a path that does not exist would prevent every pod from starting.
-    let configuration = cluster_configuration(config, version);
+    let configuration = shared_kubelet_config(config, version);
     let name = format!("kubelet-config{suffix}");
     let role = format!("kubeadm:kubelet-config{suffix}");
     let mut objects = vec![config_map(
-        SYSTEM,
+        SYSTEM_NAMESPACE,
         &name,
         json!({ "kubelet": to_yaml(&configuration) }),
     )];
-    objects.extend(reader(
-        SYSTEM,
+    objects.extend(reader_role_and_binding(
+        SYSTEM_NAMESPACE,
         &role,
         "configmaps",
         &name,
-        &[group(NODES), group(JOINING_NODES)],
+        &[
+            group_subject(NODES_GROUP),
+            group_subject(JOINING_NODES_GROUP),
+        ],
     ));
     objects
 }
 
 fn cluster_configuration_for_kubeadm(config: &MachineConfig) -> Value {
     let version = *config.kubernetes_version();
-    let as_list = gates::KUBEADM_V1BETA4.holds(version);
+    let as_list = gates::KUBEADM_V1BETA4.applies_to(version);
     let api_version = if as_list {
         "v1beta4"
-    } else if gates::KUBEADM_V1BETA3.holds(version) {
+    } else if gates::KUBEADM_V1BETA3.applies_to(version) {
         "v1beta3"
     } else {
         "v1beta2"
@@ -80,16 +86,16 @@ fn cluster_configuration_for_kubeadm(config: &MachineConfig) -> Value {
     if !as_list {
         api_server["timeoutForControlPlane"] = "4m0s".into();
     }
-    let etcd = match etcd_endpoints(config) {
+    let etcd = match remote_etcd_endpoints(config) {
         Some(endpoints) => json!({ "external": {
             "endpoints": endpoints,
-            "caFile": format!("{PKI}/etcd/ca.crt"),
-            "certFile": format!("{PKI}/apiserver-etcd-client.crt"),
-            "keyFile": format!("{PKI}/apiserver-etcd-client.key"),
+            "caFile": format!("{PKI_DIR}/etcd/ca.crt"),
+            "certFile": format!("{PKI_DIR}/apiserver-etcd-client.crt"),
+            "keyFile": format!("{PKI_DIR}/apiserver-etcd-client.key"),
         } }),
         None => {
             let mut member = component(config.etcd(), as_list);
-            member["dataDir"] = ETCD_DATA.into();
+            member["dataDir"] = ETCD_DATA_DIR.into();
             json!({ "local": member })
         }
     };
@@ -98,7 +104,7 @@ fn cluster_configuration_for_kubeadm(config: &MachineConfig) -> Value {
         "apiVersion": format!("kubeadm.k8s.io/{api_version}"),
         "kind": "ClusterConfiguration",
         "apiServer": api_server,
-        "certificatesDir": PKI,
+        "certificatesDir": PKI_DIR,
         "clusterName": config.cluster_name(),
         "controlPlaneEndpoint": config.control_plane_endpoint().to_string(),
         "controllerManager": component(config.controller_manager(), as_list),
@@ -107,7 +113,7 @@ fn cluster_configuration_for_kubeadm(config: &MachineConfig) -> Value {
         "networking": networking(config),
         "scheduler": component(config.scheduler(), as_list),
     });
-    if gates::KUBEADM_V1BETA2.holds(version) {
+    if gates::KUBEADM_V1BETA2.applies_to(version) {
         configuration["dns"] = json!({ "type": "CoreDNS" });
     }
     if let ComponentSource::Registry(prefix) = config.component_source() {
@@ -131,22 +137,22 @@ fn networking(config: &MachineConfig) -> Value {
     networking
 }
 
-fn component(wish: &Component, as_list: bool) -> Value {
+fn component(settings: &ComponentSettings, as_list: bool) -> Value {
     let mut component = json!({});
-    if !wish.extra_args.is_empty() {
+    if !settings.extra_args.is_empty() {
         component["extraArgs"] = if as_list {
-            wish.extra_args.iter().map(argument).collect()
+            settings.extra_args.iter().map(argument).collect()
         } else {
             // A map cannot repeat a name, so the last value wins, as it would in most programs.
-            let pairs = wish.extra_args.iter();
+            let pairs = settings.extra_args.iter();
             let map: Map<String, Value> = pairs
                 .map(|arg| (arg.name.clone(), arg.value.as_str().into()))
                 .collect();
             map.into()
         };
     }
-    if !wish.extra_volumes.is_empty() {
-        component["extraVolumes"] = wish.extra_volumes.iter().map(volume).collect();
+    if !settings.extra_volumes.is_empty() {
+        component["extraVolumes"] = settings.extra_volumes.iter().map(volume).collect();
     }
     component
 }

@@ -4,24 +4,26 @@
 use machine_config::{ComponentSource, MachineConfig};
 use serde_json::{Value, json};
 
-use super::rbac::{account, cluster_binding, cluster_role};
-use super::{IF_CHANGED, KEEP, SYSTEM, config_map, service_account};
-use crate::render::dns::FORWARD_FOLDER;
-use crate::render::kubelet::dns_address;
-use crate::render::marks::role_keys;
+use super::rbac::{cluster_binding, cluster_role, service_account_subject};
+use super::{
+    IF_CHANGED_ANNOTATION, IF_CHANGED_KEEP, SYSTEM_NAMESPACE, config_map, service_account,
+};
+use crate::render::dns::DNS_FORWARD_DIR;
+use crate::render::kubelet::cluster_dns_address;
+use crate::render::marks::role_toleration_keys;
 use crate::render::{gates, images};
 
 const NAME: &str = "coredns";
 const ROLE: &str = "system:coredns";
 
-pub(super) fn coredns(config: &MachineConfig) -> Vec<Value> {
+pub(super) fn coredns_objects(config: &MachineConfig) -> Vec<Value> {
     let version = *config.kubernetes_version();
     let mut rules = vec![json!({
         "apiGroups": [""],
         "resources": ["endpoints", "services", "pods", "namespaces"],
         "verbs": ["list", "watch"],
     })];
-    if gates::COREDNS_ENDPOINT_SLICES.holds(version) {
+    if gates::COREDNS_ENDPOINT_SLICES.applies_to(version) {
         rules.push(json!({
             "apiGroups": ["discovery.k8s.io"],
             "resources": ["endpointslices"],
@@ -33,7 +35,7 @@ pub(super) fn coredns(config: &MachineConfig) -> Vec<Value> {
     vec![
         service_account(NAME),
         cluster_role(ROLE, rules.into()),
-        cluster_binding(ROLE, ROLE, &[account(NAME)]),
+        cluster_binding(ROLE, ROLE, &[service_account_subject(NAME)]),
         corefile(config),
         match config.component_source() {
             ComponentSource::Embedded => daemon_set(config),
@@ -45,8 +47,8 @@ pub(super) fn coredns(config: &MachineConfig) -> Vec<Value> {
 
 /// Returns every CoreDNS object that any config could create, including both the DaemonSet and the
 /// Deployment.
-pub(super) fn in_any_form(config: &MachineConfig) -> Vec<Value> {
-    let mut objects = coredns(config);
+pub(super) fn all_possible_objects(config: &MachineConfig) -> Vec<Value> {
+    let mut objects = coredns_objects(config);
     let other = match config.component_source() {
         ComponentSource::Embedded => "Deployment",
         ComponentSource::Registry(_) => "DaemonSet",
@@ -60,12 +62,12 @@ pub(super) fn in_any_form(config: &MachineConfig) -> Vec<Value> {
 fn corefile(config: &MachineConfig) -> Value {
     let domain = config.dns_domain();
     let upstream = match config.component_source() {
-        ComponentSource::Embedded => format!("import {FORWARD_FOLDER}/*.conf"),
+        ComponentSource::Embedded => format!("import {DNS_FORWARD_DIR}/*.conf"),
         ComponentSource::Registry(_) => {
             "forward . /etc/resolv.conf {\n       max_concurrent 1000\n    }".to_owned()
         }
     };
-    let cache = if gates::COREDNS_CACHES_OTHERS_ONLY.holds(*config.kubernetes_version()) {
+    let cache = if gates::COREDNS_SKIPS_CLUSTER_CACHE.applies_to(*config.kubernetes_version()) {
         format!(
             "cache 30 {{\n       disable success {domain}\n       disable denial {domain}\n    }}"
         )
@@ -93,8 +95,8 @@ fn corefile(config: &MachineConfig) -> Value {
 }}
 "
     );
-    let mut object = config_map(SYSTEM, NAME, json!({ "Corefile": text }));
-    object["metadata"]["annotations"] = json!({ IF_CHANGED: KEEP });
+    let mut object = config_map(SYSTEM_NAMESPACE, NAME, json!({ "Corefile": text }));
+    object["metadata"]["annotations"] = json!({ IF_CHANGED_ANNOTATION: IF_CHANGED_KEEP });
     object
 }
 
@@ -103,7 +105,7 @@ fn corefile(config: &MachineConfig) -> Value {
 /// before the first workload.
 fn daemon_set(config: &MachineConfig) -> Value {
     let version = *config.kubernetes_version();
-    let program = images::on_any_node(config, NAME, version);
+    let program = images::binary_for_any_node(config, NAME, version);
     let mut container = container(program.image);
     container["command"] = json!([program.path]);
     container["imagePullPolicy"] = program.pull_policy.into();
@@ -119,7 +121,7 @@ fn daemon_set(config: &MachineConfig) -> Value {
         ("usr", "/usr", "Directory"),
         ("ca-certs", "/etc/ssl/certs", "Directory"),
         // The directory may be missing, because a worker's config may not enable DNS yet.
-        ("forward", FORWARD_FOLDER, "DirectoryOrCreate"),
+        ("forward", DNS_FORWARD_DIR, "DirectoryOrCreate"),
     ] {
         let source = json!({ "path": path, "type": kind });
         push(
@@ -129,7 +131,7 @@ fn daemon_set(config: &MachineConfig) -> Value {
         let mount = json!({ "name": name, "mountPath": path, "readOnly": true });
         push(&mut pod["containers"][0]["volumeMounts"], mount);
     }
-    let strategy = if gates::DAEMON_SET_SURGE.holds(version) {
+    let strategy = if gates::DAEMON_SET_SURGE.applies_to(version) {
         json!({ "maxSurge": 1, "maxUnavailable": 0 })
     } else {
         json!({ "maxUnavailable": 1 })
@@ -141,10 +143,10 @@ fn daemon_set(config: &MachineConfig) -> Value {
 fn deployment(config: &MachineConfig, prefix: &str) -> Value {
     let version = *config.kubernetes_version();
     let mut tolerations = vec![json!({ "key": "CriticalAddonsOnly", "operator": "Exists" })];
-    for key in role_keys(version) {
+    for key in role_toleration_keys(version) {
         tolerations.push(json!({ "key": key, "effect": "NoSchedule" }));
     }
-    let mut container = container(images::coredns(prefix, version));
+    let mut container = container(images::coredns_image(prefix, version));
     container["resources"] = json!({
         "limits": { "memory": "170Mi" },
         "requests": { "cpu": "100m", "memory": "70Mi" },
@@ -152,7 +154,7 @@ fn deployment(config: &MachineConfig, prefix: &str) -> Value {
     let mut pod = pod(container);
     pod["priorityClassName"] = "system-cluster-critical".into();
     pod["tolerations"] = tolerations.into();
-    if gates::COREDNS_ANTI_AFFINITY.holds(version) {
+    if gates::COREDNS_ANTI_AFFINITY.applies_to(version) {
         let expression = json!({ "key": "k8s-app", "operator": "In", "values": ["kube-dns"] });
         pod["affinity"] = json!({ "podAntiAffinity": {
             "preferredDuringSchedulingIgnoredDuringExecution": [{
@@ -179,7 +181,7 @@ fn workload(kind: &str, mut spec: Value, pod: Value) -> Value {
     json!({
         "apiVersion": "apps/v1",
         "kind": kind,
-        "metadata": { "name": NAME, "namespace": SYSTEM, "labels": labels },
+        "metadata": { "name": NAME, "namespace": SYSTEM_NAMESPACE, "labels": labels },
         "spec": spec,
     })
 }
@@ -239,7 +241,7 @@ fn service(config: &MachineConfig) -> Value {
         "kind": "Service",
         "metadata": {
             "name": "kube-dns",
-            "namespace": SYSTEM,
+            "namespace": SYSTEM_NAMESPACE,
             "labels": {
                 "k8s-app": "kube-dns",
                 "kubernetes.io/cluster-service": "true",
@@ -248,13 +250,13 @@ fn service(config: &MachineConfig) -> Value {
             // Keep a Service that someone else created earlier, because pods already use its
             // address.
             "annotations": {
-                IF_CHANGED: KEEP,
+                IF_CHANGED_ANNOTATION: IF_CHANGED_KEEP,
                 "prometheus.io/port": "9153",
                 "prometheus.io/scrape": "true",
             },
         },
         "spec": {
-            "clusterIP": dns_address(config).map(|ip| ip.to_string()),
+            "clusterIP": cluster_dns_address(config).map(|ip| ip.to_string()),
             "ports": [
                 { "name": "dns", "port": 53, "protocol": "UDP", "targetPort": 53 },
                 { "name": "dns-tcp", "port": 53, "protocol": "TCP", "targetPort": 53 },
@@ -265,7 +267,7 @@ fn service(config: &MachineConfig) -> Value {
     });
     // Pods use the CoreDNS on their own node, and other nodes only while that is not ready.
     if *config.component_source() == ComponentSource::Embedded
-        && gates::PREFER_SAME_NODE.holds(*config.kubernetes_version())
+        && gates::PREFER_SAME_NODE.applies_to(*config.kubernetes_version())
     {
         service["spec"]["trafficDistribution"] = "PreferSameNode".into();
     }

@@ -1,10 +1,10 @@
 //! Renders the Kubernetes objects that the cluster needs, in the order in which they are applied.
 
 mod bootstrap;
+mod cluster_owned;
 mod config_maps;
 mod coredns;
-mod kept;
-mod left_out;
+mod dropped;
 mod proxy;
 mod rbac;
 mod time;
@@ -20,11 +20,15 @@ use serde_json::{Value, json};
 use crate::action::object_name;
 use crate::yaml;
 
-pub use kept::{Applied, Fate, Kept, fate, kept, object_key};
-pub use left_out::{Earlier, LeftOut, left_out};
+pub use cluster_owned::{
+    AppliedDigests, ApplyDecision, ClusterOwnedObject, cluster_owned_objects, decide_apply,
+    object_key,
+};
+pub use dropped::{DroppedObject, EarlierConfig, dropped_objects};
 pub(crate) use time::rfc3339;
 pub use token::{
-    BootstrapToken, TOKEN_TYPE, TOKEN_USAGES, TokenFault, is_token_id, join_command, token_object,
+    BootstrapToken, InvalidTokenError, TOKEN_SECRET_TYPE, TOKEN_USAGES, is_token_id, join_command,
+    token_secret_name,
 };
 
 /// kubeadm's default lifetime of a bootstrap token. Callers add it to the current time to get the
@@ -32,18 +36,18 @@ pub use token::{
 pub const TOKEN_LIFETIME: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// The group that a bootstrap token gives to a joining node.
-const JOINING_NODES: &str = "system:bootstrappers:kubeadm:default-node-token";
+const JOINING_NODES_GROUP: &str = "system:bootstrappers:kubeadm:default-node-token";
 /// The group of nodes that have joined.
-const NODES: &str = "system:nodes";
-const SYSTEM: &str = "kube-system";
-const PUBLIC: &str = "kube-public";
+const NODES_GROUP: &str = "system:nodes";
+const SYSTEM_NAMESPACE: &str = "kube-system";
+const PUBLIC_NAMESPACE: &str = "kube-public";
 
 /// The annotation that controls what happens to an object that someone else has changed. Without
 /// it, an apply overwrites their changes.
-pub const IF_CHANGED: &str = "machined/if-changed";
+pub const IF_CHANGED_ANNOTATION: &str = "machined/if-changed";
 /// The value of [`IF_CHANGED_ANNOTATION`] that preserves other people's changes: the agent neither
 /// overwrites nor deletes a changed object.
-pub const KEEP: &str = "keep";
+pub const IF_CHANGED_KEEP: &str = "keep";
 
 /// Returns every object that kubeadm creates for this Kubernetes version. RBAC comes first, so that
 /// permissions exist before they are needed, followed by configuration and add-ons.
@@ -58,16 +62,16 @@ pub fn cluster_objects(
     secrets: &ClusterSecrets,
     token_expires: Option<SystemTime>,
 ) -> Vec<Value> {
-    let mut objects = rbac::access(config);
+    let mut objects = rbac::base_rbac_objects(config);
     objects.push(bootstrap::cluster_info(config, secrets));
-    objects.extend(bootstrap::token(secrets, token_expires));
-    objects.extend(config_maps::kubeadm(config));
-    objects.extend(config_maps::kubelet(config));
+    objects.extend(bootstrap::token_secret(secrets, token_expires));
+    objects.extend(config_maps::kubeadm_config_objects(config));
+    objects.extend(config_maps::kubelet_config_objects(config));
     if config.proxy().enabled {
-        objects.extend(proxy::proxy(config));
+        objects.extend(proxy::kube_proxy_objects(config));
     }
     if config.has_dns() {
-        objects.extend(coredns::coredns(config));
+        objects.extend(coredns::coredns_objects(config));
     }
     objects
 }
@@ -78,14 +82,14 @@ pub fn cluster_objects(
 #[must_use]
 pub fn unwanted_objects(config: &MachineConfig, wanted: &[Value]) -> Vec<Value> {
     let wanted: BTreeSet<String> = wanted.iter().map(object_name).collect();
-    let mut unwanted = proxy::proxy(config);
-    unwanted.extend(coredns::in_any_form(config));
+    let mut unwanted = proxy::kube_proxy_objects(config);
+    unwanted.extend(coredns::all_possible_objects(config));
     unwanted.retain(|object| !wanted.contains(&object_name(object)));
     unwanted.reverse();
-    unwanted.iter().map(identity).collect()
+    unwanted.iter().map(object_identity).collect()
 }
 
-fn identity(object: &Value) -> Value {
+fn object_identity(object: &Value) -> Value {
     let metadata = &object["metadata"];
     json!({
         "apiVersion": object["apiVersion"],
@@ -98,14 +102,14 @@ fn identity(object: &Value) -> Value {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ManifestError {
     /// The manifest's location in the config, such as `cluster.extraManifests[2]`.
-    pub place: String,
+    pub config_path: String,
     /// The problem with the manifest.
     pub cause: String,
 }
 
 impl std::fmt::Display for ManifestError {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{} {}", self.place, self.cause)
+        write!(f, "{} {}", self.config_path, self.cause)
     }
 }
 
@@ -119,8 +123,8 @@ impl std::error::Error for ManifestError {}
 pub fn user_objects(config: &MachineConfig) -> Result<Vec<Value>, ManifestError> {
     let mut objects = Vec::new();
     let addon = config.network_addon().manifests();
-    read_all("cluster.networkAddon.manifests", addon, &mut objects)?;
-    read_all(
+    parse_manifests("cluster.networkAddon.manifests", addon, &mut objects)?;
+    parse_manifests(
         "cluster.extraManifests",
         config.extra_manifests(),
         &mut objects,
@@ -131,36 +135,36 @@ pub fn user_objects(config: &MachineConfig) -> Result<Vec<Value>, ManifestError>
 /// Returns the config location, such as `cluster.extraManifests[2]`, of the user's manifest that
 /// defines the object with this kind and name.
 #[must_use]
-pub fn place_of(config: &MachineConfig, name: &str) -> Option<String> {
+pub fn find_manifest_path(config: &MachineConfig, name: &str) -> Option<String> {
     let addon = config.network_addon().manifests();
     let lists = [
         ("cluster.networkAddon.manifests", addon),
         ("cluster.extraManifests", config.extra_manifests()),
     ];
     lists.into_iter().find_map(|(list, manifests)| {
-        let has = |text: &String| {
-            let objects = yaml::read(text).unwrap_or_default();
+        let defines_object = |text: &String| {
+            let objects = yaml::parse_documents(text).unwrap_or_default();
             objects.iter().any(|object| object_name(object) == name)
         };
-        let number = manifests.iter().position(has)?;
-        Some(format!("{list}[{number}]"))
+        let index = manifests.iter().position(defines_object)?;
+        Some(format!("{list}[{index}]"))
     })
 }
 
-fn read_all(
+fn parse_manifests(
     list: &str,
     manifests: &[String],
     objects: &mut Vec<Value>,
 ) -> Result<(), ManifestError> {
-    for (number, text) in manifests.iter().enumerate() {
-        let fault = |cause: &str| ManifestError {
-            place: format!("{list}[{number}]"),
+    for (index, text) in manifests.iter().enumerate() {
+        let error = |cause: &str| ManifestError {
+            config_path: format!("{list}[{index}]"),
             cause: cause.to_owned(),
         };
-        let documents = yaml::read(text).map_err(|_| fault("is not valid YAML"))?;
+        let documents = yaml::parse_documents(text).map_err(|_| error("is not valid YAML"))?;
         for document in documents.into_iter().filter(|document| !document.is_null()) {
-            if Identity::deserialize(&document).is_err() {
-                return Err(fault(
+            if RequiredFields::deserialize(&document).is_err() {
+                return Err(error(
                     "is not a Kubernetes object with apiVersion, kind and metadata.name",
                 ));
             }
@@ -173,15 +177,15 @@ fn read_all(
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
 #[expect(dead_code, reason = "only their presence matters")]
-struct Identity {
+struct RequiredFields {
     api_version: String,
     kind: String,
-    metadata: Name,
+    metadata: RequiredMetadata,
 }
 
 #[derive(Deserialize)]
 #[expect(dead_code, reason = "only its presence matters")]
-struct Name {
+struct RequiredMetadata {
     name: String,
 }
 
@@ -200,6 +204,6 @@ fn service_account(name: &str) -> Value {
     json!({
         "apiVersion": "v1",
         "kind": "ServiceAccount",
-        "metadata": { "name": name, "namespace": SYSTEM, "labels": { "k8s-app": name } },
+        "metadata": { "name": name, "namespace": SYSTEM_NAMESPACE, "labels": { "k8s-app": name } },
     })
 }

@@ -3,32 +3,34 @@
 use machine_config::{ComponentSource, MachineConfig};
 use serde_json::{Value, json};
 
-use super::rbac::{account, cluster_binding, group, reader};
-use super::{JOINING_NODES, SYSTEM, config_map, service_account};
+use super::rbac::{
+    cluster_binding, group_subject, reader_role_and_binding, service_account_subject,
+};
+use super::{JOINING_NODES_GROUP, SYSTEM_NAMESPACE, config_map, service_account};
 use crate::digest::digest;
-use crate::render::images::{self, Program};
-use crate::render::kubelet::merge;
+use crate::render::images::{self, ContainerBinary};
+use crate::render::kubelet::merge_patch;
 use crate::render::static_pods::needs_dual_stack_gate;
 use crate::render::{api_url, join, to_yaml};
 
 const NAME: &str = "kube-proxy";
-const DIRECTORY: &str = "/var/lib/kube-proxy";
+const CONFIG_DIR: &str = "/var/lib/kube-proxy";
 
-pub(super) fn proxy(config: &MachineConfig) -> Vec<Value> {
+pub(super) fn kube_proxy_objects(config: &MachineConfig) -> Vec<Value> {
     let mut objects = vec![
         service_account(NAME),
         cluster_binding(
             "kubeadm:node-proxier",
             "system:node-proxier",
-            &[account(NAME)],
+            &[service_account_subject(NAME)],
         ),
     ];
-    objects.extend(reader(
-        SYSTEM,
+    objects.extend(reader_role_and_binding(
+        SYSTEM_NAMESPACE,
         NAME,
         "configmaps",
         NAME,
-        &[group(JOINING_NODES)],
+        &[group_subject(JOINING_NODES_GROUP)],
     ));
     let configuration = configuration(config);
     let mut pods = daemon_set(config);
@@ -51,7 +53,7 @@ fn configuration(config: &MachineConfig) -> Value {
         "apiVersion": "kubeproxy.config.k8s.io/v1alpha1",
         "kind": "KubeProxyConfiguration",
         "bindAddress": if is_v4 { "0.0.0.0" } else { "::" },
-        "clientConnection": { "kubeconfig": format!("{DIRECTORY}/kubeconfig.conf") },
+        "clientConnection": { "kubeconfig": format!("{CONFIG_DIR}/kubeconfig.conf") },
         "clusterCIDR": join(config.pod_subnets()),
         // kubeadm omits the mode until 1.37, which selects iptables.
         "mode": config.proxy().mode.as_str(),
@@ -59,7 +61,7 @@ fn configuration(config: &MachineConfig) -> Value {
     if needs_dual_stack_gate(config) {
         proxy["featureGates"] = json!({ "IPv6DualStack": true });
     }
-    merge(&mut proxy, &config.proxy().extra_config.clone().into());
+    merge_patch(&mut proxy, &config.proxy().extra_config.clone().into());
     let account = "/var/run/secrets/kubernetes.io/serviceaccount";
     // Only machined nodes can run the bundled kube-proxy, and they may have a node-local load
     // balancer. The registry image may also run on kubeadm nodes, so it uses the cluster endpoint.
@@ -85,18 +87,18 @@ fn configuration(config: &MachineConfig) -> Value {
         "users": [{ "name": "default", "user": { "tokenFile": format!("{account}/token") } }],
     });
     let data = json!({ "config.conf": to_yaml(&proxy), "kubeconfig.conf": to_yaml(&kubeconfig) });
-    let mut object = config_map(SYSTEM, NAME, data);
+    let mut object = config_map(SYSTEM_NAMESPACE, NAME, data);
     object["metadata"]["labels"] = json!({ "app": NAME });
     object
 }
 
 fn daemon_set(config: &MachineConfig) -> Value {
-    let mut program = images::on_any_node(config, NAME, *config.kubernetes_version());
+    let mut program = images::binary_for_any_node(config, NAME, *config.kubernetes_version());
     if !program.from_host {
         program.path = format!("/usr/local/bin/{NAME}");
     }
     let mut mounts = vec![
-        json!({ "name": NAME, "mountPath": DIRECTORY }),
+        json!({ "name": NAME, "mountPath": CONFIG_DIR }),
         json!({ "name": "xtables-lock", "mountPath": "/run/xtables.lock" }),
     ];
     let mut volumes = vec![
@@ -110,7 +112,7 @@ fn daemon_set(config: &MachineConfig) -> Value {
     json!({
         "apiVersion": "apps/v1",
         "kind": "DaemonSet",
-        "metadata": { "name": NAME, "namespace": SYSTEM, "labels": labels },
+        "metadata": { "name": NAME, "namespace": SYSTEM_NAMESPACE, "labels": labels },
         "spec": {
             "selector": { "matchLabels": labels },
             "updateStrategy": { "type": "RollingUpdate" },
@@ -131,7 +133,7 @@ fn daemon_set(config: &MachineConfig) -> Value {
                         "imagePullPolicy": program.pull_policy,
                         "command": [
                             program.path,
-                            format!("--config={DIRECTORY}/config.conf"),
+                            format!("--config={CONFIG_DIR}/config.conf"),
                             "--hostname-override=$(NODE_NAME)",
                         ],
                         "env": [{
@@ -150,7 +152,7 @@ fn daemon_set(config: &MachineConfig) -> Value {
 
 /// Returns the name, path and type of the host directory that kube-proxy mounts for kernel modules.
 /// The host's `/usr` contains both the bundled binary and the modules.
-fn host_directory(program: &Program) -> (&'static str, &'static str, Option<&'static str>) {
+fn host_directory(program: &ContainerBinary) -> (&'static str, &'static str, Option<&'static str>) {
     if program.from_host {
         ("usr", "/usr", Some("Directory"))
     } else {

@@ -3,20 +3,24 @@
 use machine_config::MachineConfig;
 use serde_json::{Value, json};
 
-use super::{JOINING_NODES, NODES, PUBLIC, SYSTEM};
+use super::{JOINING_NODES_GROUP, NODES_GROUP, PUBLIC_NAMESPACE, SYSTEM_NAMESPACE};
 use crate::render::gates;
 
-const RBAC: &str = "rbac.authorization.k8s.io";
+const RBAC_GROUP: &str = "rbac.authorization.k8s.io";
 const RBAC_V1: &str = "rbac.authorization.k8s.io/v1";
 
 /// Returns the roles and bindings that are not rendered together with a specific ConfigMap or
 /// add-on.
-pub(super) fn access(config: &MachineConfig) -> Vec<Value> {
+pub(super) fn base_rbac_objects(config: &MachineConfig) -> Vec<Value> {
     let version = *config.kubernetes_version();
     let mut objects = Vec::new();
-    if gates::CLUSTER_ADMINS_GROUP.holds(version) {
+    if gates::CLUSTER_ADMINS_GROUP.applies_to(version) {
         let name = "kubeadm:cluster-admins";
-        objects.push(cluster_binding(name, "cluster-admin", &[group(name)]));
+        objects.push(cluster_binding(
+            name,
+            "cluster-admin",
+            &[group_subject(name)],
+        ));
     }
     // kubeadm creates this binding from 1.37, and in late patches of earlier versions. Without it,
     // every kubelet returns 403 to an API server whose client certificate has no group. It is
@@ -24,9 +28,9 @@ pub(super) fn access(config: &MachineConfig) -> Vec<Value> {
     objects.push(cluster_binding(
         "kubeadm:apiserver-kubelet-client",
         "system:kubelet-api-admin",
-        &[user("kube-apiserver-kubelet-client")],
+        &[user_subject("kube-apiserver-kubelet-client")],
     ));
-    let joining = [group(JOINING_NODES)];
+    let joining = [group_subject(JOINING_NODES_GROUP)];
     objects.push(cluster_binding(
         "kubeadm:kubelet-bootstrap",
         "system:node-bootstrapper",
@@ -40,7 +44,7 @@ pub(super) fn access(config: &MachineConfig) -> Vec<Value> {
     objects.push(cluster_binding(
         "kubeadm:node-autoapprove-certificate-rotation",
         "system:certificates.k8s.io:certificatesigningrequests:selfnodeclient",
-        &[group(NODES)],
+        &[group_subject(NODES_GROUP)],
     ));
     objects.push(json!({
         "apiVersion": RBAC_V1,
@@ -53,7 +57,7 @@ pub(super) fn access(config: &MachineConfig) -> Vec<Value> {
         "kubeadm:get-nodes",
         &joining,
     ));
-    if gates::NODES_SEE_THEMSELVES_ONLY.holds(version) {
+    if gates::NODES_SEE_THEMSELVES_ONLY.applies_to(version) {
         // A worker's agent reads the other nodes to check that one can take its pods before it goes
         // down, to discover control planes, and to set the routes of the built-in network.
         let name = "machined:read-nodes";
@@ -67,27 +71,27 @@ pub(super) fn access(config: &MachineConfig) -> Vec<Value> {
                 "verbs": ["get", "list", "watch"],
             }],
         }));
-        objects.push(cluster_binding(name, name, &[group(NODES)]));
+        objects.push(cluster_binding(name, name, &[group_subject(NODES_GROUP)]));
     }
-    objects.extend(reader(
-        SYSTEM,
+    objects.extend(reader_role_and_binding(
+        SYSTEM_NAMESPACE,
         "kubeadm:kubeadm-certs",
         "secrets",
         "kubeadm-certs",
         &joining,
     ));
-    objects.extend(reader(
-        PUBLIC,
+    objects.extend(reader_role_and_binding(
+        PUBLIC_NAMESPACE,
         "kubeadm:bootstrap-signer-clusterinfo",
         "configmaps",
         "cluster-info",
-        &[user("system:anonymous")],
+        &[user_subject("system:anonymous")],
     ));
     objects
 }
 
 /// Returns a Role that allows `get` on one object, and a RoleBinding for `subjects`.
-pub(super) fn reader(
+pub(super) fn reader_role_and_binding(
     namespace: &str,
     name: &str,
     resources: &str,
@@ -111,7 +115,7 @@ pub(super) fn reader(
             "apiVersion": RBAC_V1,
             "kind": "RoleBinding",
             "metadata": metadata,
-            "roleRef": { "apiGroup": RBAC, "kind": "Role", "name": name },
+            "roleRef": { "apiGroup": RBAC_GROUP, "kind": "Role", "name": name },
             "subjects": subjects,
         }),
     ]
@@ -122,7 +126,7 @@ pub(super) fn cluster_binding(name: &str, role: &str, subjects: &[Value]) -> Val
         "apiVersion": RBAC_V1,
         "kind": "ClusterRoleBinding",
         "metadata": { "name": name },
-        "roleRef": { "apiGroup": RBAC, "kind": "ClusterRole", "name": role },
+        "roleRef": { "apiGroup": RBAC_GROUP, "kind": "ClusterRole", "name": role },
         "subjects": subjects,
     })
 }
@@ -136,15 +140,15 @@ pub(super) fn cluster_role(name: &str, rules: Value) -> Value {
     })
 }
 
-pub(super) fn group(name: &str) -> Value {
-    json!({ "apiGroup": RBAC, "kind": "Group", "name": name })
+pub(super) fn group_subject(name: &str) -> Value {
+    json!({ "apiGroup": RBAC_GROUP, "kind": "Group", "name": name })
 }
 
-fn user(name: &str) -> Value {
-    json!({ "apiGroup": RBAC, "kind": "User", "name": name })
+fn user_subject(name: &str) -> Value {
+    json!({ "apiGroup": RBAC_GROUP, "kind": "User", "name": name })
 }
 
 /// Returns an RBAC subject for a ServiceAccount in `kube-system`.
-pub(super) fn account(name: &str) -> Value {
-    json!({ "kind": "ServiceAccount", "name": name, "namespace": SYSTEM })
+pub(super) fn service_account_subject(name: &str) -> Value {
+    json!({ "kind": "ServiceAccount", "name": name, "namespace": SYSTEM_NAMESPACE })
 }

@@ -8,7 +8,7 @@ pub(crate) fn rfc3339(moment: SystemTime) -> String {
     let seconds = moment
         .duration_since(UNIX_EPOCH)
         .map_or(0, |since| since.as_secs());
-    let (year, month, day) = civil(seconds / 86_400);
+    let (year, month, day) = date_from_days(seconds / 86_400);
     let (hour, minute, second) = (seconds / 3600 % 24, seconds / 60 % 60, seconds % 60);
     format!("{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}Z")
 }
@@ -17,11 +17,14 @@ pub(crate) fn rfc3339(moment: SystemTime) -> String {
 ///
 /// The algorithm starts each year in March, so that the leap day comes last, and counts in 400-year
 /// eras, which all have the same number of days.
-fn civil(days: u64) -> (u64, u64, u64) {
-    const ERA: u64 = 146_097;
+fn date_from_days(days: u64) -> (u64, u64, u64) {
+    const DAYS_PER_ERA: u64 = 146_097;
     let from_march_0000 = days + 719_468;
-    let (era, day_of_era) = (from_march_0000 / ERA, from_march_0000 % ERA);
-    let leap_days = day_of_era / 1460 + day_of_era / (ERA - 1) - day_of_era / 36_524;
+    let (era, day_of_era) = (
+        from_march_0000 / DAYS_PER_ERA,
+        from_march_0000 % DAYS_PER_ERA,
+    );
+    let leap_days = day_of_era / 1460 + day_of_era / (DAYS_PER_ERA - 1) - day_of_era / 36_524;
     let year_of_era = (day_of_era - leap_days) / 365;
     let day_of_year = day_of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
     let march_month = (5 * day_of_year + 2) / 153;
@@ -42,7 +45,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn knows_leap_days_and_centuries() {
+    fn rfc3339_handles_leap_days_and_century_years() {
         for (seconds, expected) in [
             (0, "1970-01-01T00:00:00Z"),
             (951_782_399, "2000-02-28T23:59:59Z"),

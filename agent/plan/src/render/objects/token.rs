@@ -9,21 +9,21 @@ use machine_pki::Secret;
 use serde_json::{Map, Value, json};
 
 use super::time::rfc3339;
-use super::{JOINING_NODES, SYSTEM};
+use super::{JOINING_NODES_GROUP, SYSTEM_NAMESPACE};
 
 /// The valid usages of a bootstrap token. `authentication` lets a joining node request its
 /// certificate, and `signing` lets the node verify the cluster's identity.
 pub const TOKEN_USAGES: [&str; 2] = ["authentication", "signing"];
 
 /// The Secret type of bootstrap tokens.
-pub const TOKEN_TYPE: &str = "bootstrap.kubernetes.io/token";
+pub const TOKEN_SECRET_TYPE: &str = "bootstrap.kubernetes.io/token";
 
 /// The required prefix of every group that a bootstrap token grants.
-const GROUPS: &str = "system:bootstrappers:";
+const GROUP_PREFIX: &str = "system:bootstrappers:";
 /// The maximum length of a group name after the prefix that the API server accepts.
-const GROUP_REST: usize = 256;
+const MAX_GROUP_SUFFIX_LEN: usize = 256;
 /// The maximum length of a token's one-line description, in characters.
-const DESCRIPTION: usize = 256;
+const MAX_DESCRIPTION_LEN: usize = 256;
 
 /// A validated bootstrap token that the API server will accept.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -38,45 +38,45 @@ pub struct BootstrapToken {
 /// The reason why a bootstrap token is invalid. Messages never repeat the input, because it may be
 /// a secret in the wrong field.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum TokenFault {
+pub enum InvalidTokenError {
     /// The token does not have the format `[a-z0-9]{6}.[a-z0-9]{16}`.
-    Shape,
+    InvalidFormat,
     /// A usage is not one of [`TOKEN_USAGES`].
-    Usage,
+    UnknownUsage,
     /// The group at this zero-based index is not valid for a bootstrap token.
-    Group(usize),
+    InvalidGroup(usize),
     /// The token has groups but lacks the `authentication` usage.
-    IdleGroups,
+    GroupsWithoutAuth,
     /// The description is too long or has more than one line.
-    Description,
+    InvalidDescription,
 }
 
-impl fmt::Display for TokenFault {
+impl fmt::Display for InvalidTokenError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Shape => f.write_str(
+            Self::InvalidFormat => f.write_str(
                 "invalid bootstrap token: expected 6 and 16 characters of a-z and 0-9, separated by a dot; omit the token to generate one",
             ),
-            Self::Usage => write!(f, "the valid token usages are {}", TOKEN_USAGES.join(" and ")),
-            Self::Group(place) => write!(
+            Self::UnknownUsage => write!(f, "the valid token usages are {}", TOKEN_USAGES.join(" and ")),
+            Self::InvalidGroup(index) => write!(
                 f,
-                "token group {} must be {GROUPS} followed by at most {GROUP_REST} characters of a-z, 0-9, : and -, not ending in : or -",
-                place + 1
+                "token group {} must be {GROUP_PREFIX} followed by at most {MAX_GROUP_SUFFIX_LEN} characters of a-z, 0-9, : and -, not ending in : or -",
+                index + 1
             ),
-            Self::IdleGroups => f.write_str(
+            Self::GroupsWithoutAuth => f.write_str(
                 "token groups require the authentication usage: add that usage, or omit the groups",
             ),
-            Self::Description => {
+            Self::InvalidDescription => {
                 write!(
                     f,
-                    "the token description must be one line of at most {DESCRIPTION} characters"
+                    "the token description must be one line of at most {MAX_DESCRIPTION_LEN} characters"
                 )
             }
         }
     }
 }
 
-impl std::error::Error for TokenFault {}
+impl std::error::Error for InvalidTokenError {}
 
 impl BootstrapToken {
     /// Validates a bootstrap token. Empty `usages` select both usages, and empty `groups` select
@@ -91,29 +91,29 @@ impl BootstrapToken {
         description: String,
         usages: &[String],
         groups: Vec<String>,
-    ) -> Result<Self, TokenFault> {
+    ) -> Result<Self, InvalidTokenError> {
         if !is_token(token.expose()) {
-            return Err(TokenFault::Shape);
+            return Err(InvalidTokenError::InvalidFormat);
         }
         if !usages
             .iter()
             .all(|word| TOKEN_USAGES.contains(&word.as_str()))
         {
-            return Err(TokenFault::Usage);
+            return Err(InvalidTokenError::UnknownUsage);
         }
         let wanted = |usage: &&str| usages.is_empty() || usages.iter().any(|word| word == usage);
         let usages: Vec<_> = TOKEN_USAGES.into_iter().filter(|u| wanted(u)).collect();
-        if let Some(place) = groups.iter().position(|group| !is_group(group)) {
-            return Err(TokenFault::Group(place));
+        if let Some(index) = groups.iter().position(|group| !is_valid_group(group)) {
+            return Err(InvalidTokenError::InvalidGroup(index));
         }
         let groups = match (usages.contains(&"authentication"), groups.is_empty()) {
-            (true, true) => vec![JOINING_NODES.to_owned()],
-            (false, false) => return Err(TokenFault::IdleGroups),
+            (true, true) => vec![JOINING_NODES_GROUP.to_owned()],
+            (false, false) => return Err(InvalidTokenError::GroupsWithoutAuth),
             _ => groups,
         };
         let one_line = !description.chars().any(char::is_control);
-        if !one_line || description.chars().count() > DESCRIPTION {
-            return Err(TokenFault::Description);
+        if !one_line || description.chars().count() > MAX_DESCRIPTION_LEN {
+            return Err(InvalidTokenError::InvalidDescription);
         }
         Ok(Self {
             token,
@@ -156,7 +156,7 @@ impl BootstrapToken {
 
     /// Returns the token's Kubernetes Secret, in the form that kubeadm writes.
     #[must_use]
-    pub fn object(&self) -> Value {
+    pub fn to_secret_object(&self) -> Value {
         let (id, secret) = self.parts();
         let (expires, groups) = (self.expires.map(rfc3339), self.groups.join(","));
         let mut data = Map::new();
@@ -176,8 +176,8 @@ impl BootstrapToken {
         json!({
             "apiVersion": "v1",
             "kind": "Secret",
-            "metadata": { "name": token_object(id), "namespace": SYSTEM },
-            "type": TOKEN_TYPE,
+            "metadata": { "name": token_secret_name(id), "namespace": SYSTEM_NAMESPACE },
+            "type": TOKEN_SECRET_TYPE,
             "data": data,
         })
     }
@@ -201,36 +201,36 @@ pub fn join_command(endpoint: &str, token: &Secret, ca_hashes: &[String]) -> Sec
 
 /// Returns the name of the Secret that stores the token with this ID.
 #[must_use]
-pub fn token_object(id: &str) -> String {
+pub fn token_secret_name(id: &str) -> String {
     format!("bootstrap-token-{id}")
 }
 
 /// Whether `text` has the format of a bootstrap token ID.
 #[must_use]
 pub fn is_token_id(text: &str) -> bool {
-    is_word(text, 6)
+    is_token_part(text, 6)
 }
 
 fn is_token(text: &str) -> bool {
     let parts = text.split_once('.');
-    parts.is_some_and(|(id, secret)| is_token_id(id) && is_word(secret, 16))
+    parts.is_some_and(|(id, secret)| is_token_id(id) && is_token_part(secret, 16))
 }
 
-fn is_word(text: &str, length: usize) -> bool {
-    text.len() == length && text.bytes().all(is_letter)
+fn is_token_part(text: &str, length: usize) -> bool {
+    text.len() == length && text.bytes().all(is_token_char)
 }
 
-fn is_letter(byte: u8) -> bool {
+fn is_token_char(byte: u8) -> bool {
     byte.is_ascii_lowercase() || byte.is_ascii_digit()
 }
 
-fn is_group(text: &str) -> bool {
-    text.strip_prefix(GROUPS).is_some_and(|rest| {
-        rest.len() <= GROUP_REST
+fn is_valid_group(text: &str) -> bool {
+    text.strip_prefix(GROUP_PREFIX).is_some_and(|rest| {
+        rest.len() <= MAX_GROUP_SUFFIX_LEN
             && rest
                 .bytes()
-                .all(|byte| is_letter(byte) || b":-".contains(&byte))
-            && rest.bytes().next_back().is_some_and(is_letter)
+                .all(|byte| is_token_char(byte) || b":-".contains(&byte))
+            && rest.bytes().next_back().is_some_and(is_token_char)
     })
 }
 

@@ -3,11 +3,11 @@
 use super::Gate;
 use super::predicate::Predicate;
 
-const LONGEST: usize = 500;
+const MAX_GATE_BYTES: usize = 500;
 
-pub(super) fn gate(text: &str) -> Result<Gate, String> {
-    if text.len() > LONGEST {
-        return Err(format!("the gate is longer than {LONGEST} bytes"));
+pub(super) fn parse_gate(text: &str) -> Result<Gate, String> {
+    if text.len() > MAX_GATE_BYTES {
+        return Err(format!("the gate is longer than {MAX_GATE_BYTES} bytes"));
     }
     // Older agents remove all quotes before they split the text, and gates that they stored must
     // still parse.
@@ -19,7 +19,7 @@ pub(super) fn gate(text: &str) -> Result<Gate, String> {
             &plain,
         )
     };
-    let Some(words) = words(text).filter(|words| *words != plain) else {
+    let Some(words) = split_words(text).filter(|words| *words != plain) else {
         return as_plain();
     };
     match from_words(text.trim().to_owned(), &words) {
@@ -33,7 +33,7 @@ pub(super) fn gate(text: &str) -> Result<Gate, String> {
 
 /// Splits the text at whitespace outside quotes, and removes all quotes. Returns `None` if a quote
 /// is not closed.
-fn words(text: &str) -> Option<Vec<String>> {
+fn split_words(text: &str) -> Option<Vec<String>> {
     let (mut words, mut word, mut quote) = (Vec::new(), String::new(), None);
     for c in text.chars().chain([' ']) {
         match (quote, c) {
@@ -51,7 +51,7 @@ fn words(text: &str) -> Option<Vec<String>> {
 
 /// The arguments of a gate, before they are validated.
 #[derive(Default)]
-struct Parts<'a> {
+struct GateArgs<'a> {
     names: Vec<&'a str>,
     namespace: Option<&'a str>,
     selector: Option<&'a str>,
@@ -61,8 +61,8 @@ struct Parts<'a> {
     none: bool,
 }
 
-fn parts(words: &[String]) -> Result<Parts<'_>, String> {
-    let (mut parts, mut words) = (Parts::default(), words.iter().map(String::as_str));
+fn parse_args(words: &[String]) -> Result<GateArgs<'_>, String> {
+    let (mut parts, mut words) = (GateArgs::default(), words.iter().map(String::as_str));
     while let Some(word) = words.next() {
         let (flag, given) = match word.split_once('=') {
             Some((flag, value)) if word.starts_with('-') => (flag, Some(value)),
@@ -73,7 +73,7 @@ fn parts(words: &[String]) -> Result<Parts<'_>, String> {
                 .or_else(|| words.next())
                 .ok_or_else(|| format!("{flag} requires a value"))
         };
-        let (place, value) = match flag {
+        let (slot, value) = match flag {
             "-n" | "--namespace" => (&mut parts.namespace, value()?),
             "-l" | "--selector" => (&mut parts.selector, value()?),
             "--field-selector" => (&mut parts.field_selector, value()?),
@@ -95,19 +95,26 @@ fn parts(words: &[String]) -> Result<Parts<'_>, String> {
                 continue;
             }
         };
-        if place.replace(value).is_some() {
-            return Err(format!("{word:?} repeats a part of the gate that may be given only once"));
+        if slot.replace(value).is_some() {
+            return Err(format!(
+                "{word:?} repeats a part of the gate that may be given only once"
+            ));
         }
     }
     Ok(parts)
 }
 
 fn from_words(text: String, words: &[String]) -> Result<Gate, String> {
-    let parts = parts(words)?;
+    let parts = parse_args(words)?;
     let (kind, name) = match parts.names[..] {
         [kind] => (kind, None),
         [kind, name] => (kind, Some(name)),
-        _ => return Err("a gate needs exactly one resource type, optionally followed by an object name".to_owned()),
+        _ => {
+            return Err(
+                "a gate needs exactly one resource type, optionally followed by an object name"
+                    .to_owned(),
+            );
+        }
     };
     let valid = |word: &&str| {
         word.starts_with(char::is_alphanumeric)

@@ -10,11 +10,11 @@ use serde_json::Value;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct FieldPath {
     text: String,
-    steps: Vec<Step>,
+    segments: Vec<PathSegment>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-enum Step {
+enum PathSegment {
     Key(String),
     /// A list index. A negative index counts from the end.
     Index(isize),
@@ -34,10 +34,13 @@ impl FieldPath {
             .trim_start_matches('$')
             .trim_start_matches('.');
         let text = format!(".{bare}");
-        let steps = steps(&text).ok_or_else(|| {
+        let steps = parse_segments(&text).ok_or_else(|| {
             format!("{text:?} is not a valid field path: a path consists of keys, indexes such as [0], and filters such as [?(@.type==\"Ready\")]")
         })?;
-        Ok(Self { text, steps })
+        Ok(Self {
+            text,
+            segments: steps,
+        })
     }
 
     /// Whether the path uses indexes, filters or escapes, which older agents cannot parse.
@@ -48,7 +51,7 @@ impl FieldPath {
     /// Returns all values that the path selects.
     pub(super) fn select<'a>(&self, object: &'a Value) -> Vec<&'a Value> {
         let mut values = vec![object];
-        for step in &self.steps {
+        for step in &self.segments {
             values = values
                 .into_iter()
                 .flat_map(|value| step.select(value))
@@ -59,7 +62,7 @@ impl FieldPath {
     }
 }
 
-impl Step {
+impl PathSegment {
     fn select<'a>(&self, value: &'a Value) -> Vec<&'a Value> {
         let items = value.as_array().map_or(&[][..], Vec::as_slice);
         match self {
@@ -80,7 +83,7 @@ impl Step {
                 value,
             } => {
                 let matches = |item: &&Value| {
-                    let found = path.select(item).into_iter().find_map(scalar);
+                    let found = path.select(item).into_iter().find_map(scalar_text);
                     found.is_some_and(|found| (found == *value) == *equals)
                 };
                 items.iter().filter(matches).collect()
@@ -90,7 +93,7 @@ impl Step {
 }
 
 /// Returns a string, number or boolean as text.
-pub(super) fn scalar(value: &Value) -> Option<String> {
+pub(super) fn scalar_text(value: &Value) -> Option<String> {
     match value {
         Value::String(text) => Some(text.clone()),
         Value::Bool(_) | Value::Number(_) => Some(value.to_string()),
@@ -98,16 +101,16 @@ pub(super) fn scalar(value: &Value) -> Option<String> {
     }
 }
 
-fn steps(mut rest: &str) -> Option<Vec<Step>> {
+fn parse_segments(mut rest: &str) -> Option<Vec<PathSegment>> {
     let mut steps = Vec::new();
     while !rest.is_empty() {
         if let Some(bracket) = rest.strip_prefix('[') {
             let (inside, after) = bracket.split_once(']')?;
-            steps.push(subscript(inside)?);
+            steps.push(parse_subscript(inside)?);
             rest = after;
         } else {
-            let (key, after) = key(rest.strip_prefix('.')?)?;
-            steps.push(Step::Key(key));
+            let (key, after) = parse_key(rest.strip_prefix('.')?)?;
+            steps.push(PathSegment::Key(key));
             rest = after;
         }
     }
@@ -115,7 +118,7 @@ fn steps(mut rest: &str) -> Option<Vec<Step>> {
 }
 
 /// Reads a key, in which `\.` stands for a dot, and returns it with the rest of the text.
-fn key(text: &str) -> Option<(String, &str)> {
+fn parse_key(text: &str) -> Option<(String, &str)> {
     let (mut key, mut rest) = (String::new(), text);
     loop {
         let plain = |c: char| c.is_ascii_alphanumeric() || "-_/".contains(c);
@@ -128,25 +131,25 @@ fn key(text: &str) -> Option<(String, &str)> {
     }
 }
 
-fn subscript(inside: &str) -> Option<Step> {
+fn parse_subscript(inside: &str) -> Option<PathSegment> {
     if let Some(filter) = inside.strip_prefix("?(@") {
         let filter = filter.strip_suffix(')')?;
         let equal = filter.split_once("==").map(|sides| (sides, true));
         let ((path, value), equals) =
             equal.or(filter.split_once("!=").map(|sides| (sides, false)))?;
         let (path, value) = (FieldPath::parse(path).ok()?, value.trim().to_owned());
-        return Some(Step::Filter {
+        return Some(PathSegment::Filter {
             path,
             equals,
             value,
         });
     }
     match (inside, inside.parse()) {
-        ("*", _) => Some(Step::All),
-        (_, Ok(index)) => Some(Step::Index(index)),
-        _ => key(inside)
+        ("*", _) => Some(PathSegment::All),
+        (_, Ok(index)) => Some(PathSegment::Index(index)),
+        _ => parse_key(inside)
             .filter(|(_, rest)| rest.is_empty())
-            .map(|(key, _)| Step::Key(key)),
+            .map(|(key, _)| PathSegment::Key(key)),
     }
 }
 

@@ -2,10 +2,10 @@
 
 use serde_json::Value;
 
-use super::path::{FieldPath, scalar};
+use super::path::{FieldPath, scalar_text};
 
 /// The maximum number of characters of a field's value that a gate's status shows.
-const QUOTED: usize = 60;
+const MAX_VALUE_CHARS: usize = 60;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Predicate {
@@ -24,7 +24,7 @@ enum Subject {
 }
 
 /// The result of testing one object against a gate's predicate.
-pub(super) struct Found {
+pub(super) struct TestResult {
     pub(super) passes: bool,
     /// A description of the tested field and its value, for status messages.
     pub(super) text: String,
@@ -51,7 +51,9 @@ impl Predicate {
             .map_or((left, true), |left| (left, false));
         let path = FieldPath::parse(left)?;
         if (condition.is_some() && path.is_extended()) || (values.is_none() && !equals) {
-            return Err(format!("{text:?} is neither a condition test nor a field test"));
+            return Err(format!(
+                "{text:?} is neither a condition test nor a field test"
+            ));
         }
         Ok(Self {
             subject: condition.map_or(Subject::Field(path), |_| {
@@ -68,7 +70,7 @@ impl Predicate {
 
     /// Returns an error message if the value after `!=` looks like an expression or a pattern. No
     /// object has such a value, so every object would pass.
-    pub(super) fn mistake(&self) -> Option<String> {
+    pub(super) fn likely_mistake(&self) -> Option<String> {
         let values = self.values.as_deref().filter(|_| !self.equals)?;
         let hint = if ["||", "&&", "==", "!="]
             .iter()
@@ -93,31 +95,32 @@ impl Predicate {
     }
 
     /// Tests an object. The error text is meant to be appended to the object's name.
-    pub(super) fn test(&self, object: &Value) -> Result<Found, String> {
+    pub(super) fn test(&self, object: &Value) -> Result<TestResult, String> {
         let (subject, found) = match &self.subject {
             Subject::Field(path) => (path.to_string(), path.select(object)),
             Subject::Condition(kind) => (
                 format!("condition {kind}"),
-                Vec::from_iter(condition(object, kind)?),
+                Vec::from_iter(condition_status(object, kind)?),
             ),
         };
         let (value, accepted) = match (found.as_slice(), &self.values) {
             ([], _) => return Err(format!(" has no {subject}")),
             (_, None) => {
-                return Ok(Found {
+                return Ok(TestResult {
                     passes: true,
                     text: format!("{subject} is set"),
                 });
             }
-            ([value], Some(accepted)) => (scalar(value), accepted),
+            ([value], Some(accepted)) => (scalar_text(value), accepted),
             (_, Some(accepted)) => (None, accepted),
         };
-        let value = value.ok_or_else(|| format!(": {subject} is not a single string, number or boolean"))?;
+        let value = value
+            .ok_or_else(|| format!(": {subject} is not a single string, number or boolean"))?;
         // Also compare with the unsplit text, in case the value itself contains a comma.
         let mut accepted = accepted.split(',').chain([accepted.as_str()]);
         let listed = accepted.any(|one| one.trim().eq_ignore_ascii_case(&value));
-        let shown: String = value.chars().take(QUOTED).collect();
-        Ok(Found {
+        let shown: String = value.chars().take(MAX_VALUE_CHARS).collect();
+        Ok(TestResult {
             passes: listed == self.equals,
             text: format!("{subject} is {shown:?}"),
         })
@@ -135,7 +138,7 @@ fn split_at_equals_sign(text: &str) -> Option<(&str, &str)> {
 
 /// Returns the status of the object's condition of type `kind`. Like `kubectl wait`, rejects a
 /// status that refers to an earlier generation of the object.
-fn condition<'a>(object: &'a Value, kind: &str) -> Result<Option<&'a Value>, String> {
+fn condition_status<'a>(object: &'a Value, kind: &str) -> Result<Option<&'a Value>, String> {
     let status = &object["status"];
     let mut conditions = status["conditions"].as_array().into_iter().flatten();
     let has_type = |one: &&Value| {

@@ -5,7 +5,7 @@ use serde_json::json;
 use super::*;
 
 #[test]
-fn it_is_read_as_kubectl_reads_it() {
+fn short_form_and_kubectl_wait_form_parse_to_the_same_gate() {
     let short: Gate =
         "CephCluster.ceph.rook.io/main -n rook -l a=b,c!=d .status.ceph.health=HEALTH_OK"
             .parse()
@@ -26,7 +26,7 @@ fn it_is_read_as_kubectl_reads_it() {
 }
 
 #[test]
-fn what_is_missing_opens_no_gate() {
+fn gate_stays_closed_if_a_field_or_condition_is_missing_or_wrong() {
     let volume = json!({
         "metadata": { "name": "pvc-1" },
         "status": { "robustness": "degraded", "copies": 2, "conditions": [{ "type": "Scheduled", "status": "True" }] },
@@ -69,8 +69,8 @@ fn what_is_missing_opens_no_gate() {
 }
 
 #[test]
-fn what_is_wrong_with_a_gate_is_named() {
-    for (text, why) in [
+fn gate_parse_errors_name_the_problem() {
+    for (text, expected) in [
         ("", "one resource"),
         ("volumes", "no condition or field test"),
         ("volumes .a=b .c=d", "may be given only once"),
@@ -85,8 +85,8 @@ fn what_is_wrong_with_a_gate_is_named() {
         ("volumes/ .a=b", "not a valid Kubernetes name"),
         ("Secrets/key .data.key=x", "Secrets"),
     ] {
-        let told = text.parse::<Gate>().unwrap_err();
-        assert!(told.contains(why), "{text}: {told}");
+        let error = text.parse::<Gate>().unwrap_err();
+        assert!(error.contains(expected), "{text}: {error}");
     }
 }
 
@@ -98,7 +98,7 @@ fn state(gate: &str, objects: &[Value]) -> GateState {
         "a stored gate must parse back to the same gate"
     );
     for object in objects {
-        gate.count(object, &mut tally);
+        gate.tally_object(object, &mut tally);
     }
     gate.state(tally)
 }
@@ -112,7 +112,7 @@ fn with_status(status: Value) -> Value {
 }
 
 #[test]
-fn a_quoted_value_is_one_value() {
+fn quoted_gate_value_may_contain_spaces_and_commas() {
     let phase = |phase| [with_status(json!({ "phase": phase }))];
     for gate in [
         "cluster/pg -n db --for=jsonpath='{.status.phase}'='Cluster in healthy state'",
@@ -166,7 +166,7 @@ fn kubectls_jsonpath_forms_are_evaluated() {
 }
 
 #[test]
-fn a_condition_of_an_earlier_generation_does_not_count() {
+fn condition_with_stale_observed_generation_keeps_the_gate_closed() {
     let ready =
         |observed: u8| json!([{"type": "Ready", "status": "True", "observedGeneration": observed}]);
     let stale_status =
@@ -200,7 +200,7 @@ fn a_filter_selects_objects_and_a_typo_in_it_keeps_the_gate_closed() {
 }
 
 #[test]
-fn only_a_none_gate_is_open_without_objects() {
+fn only_none_and_delete_gates_are_open_without_matching_objects() {
     let pod = |phase| [with_status(json!({ "phase": phase }))];
     let gate = "pods -l job=backup --none .status.phase=Running";
     assert!(is_open(gate, &[]) && is_open(gate, &pod("Succeeded")));
@@ -215,7 +215,7 @@ fn only_a_none_gate_is_open_without_objects() {
 }
 
 #[test]
-fn a_negation_that_can_never_match_is_a_mistake_but_stays_readable() {
+fn always_true_negation_is_flagged_but_still_parses() {
     for (test, hint) in [
         (
             r#"status.state!="attached"||status.robustness=="healthy""#,
@@ -226,16 +226,19 @@ fn a_negation_that_can_never_match_is_a_mistake_but_stays_readable() {
         (".status.robustness!=~degraded", "patterns"),
     ] {
         let gate: Gate = format!("volumes.longhorn.io {test}").parse().unwrap();
-        assert!(gate.mistake().unwrap().contains(hint), "{test}");
+        assert!(gate.likely_mistake().unwrap().contains(hint), "{test}");
     }
     assert_eq!(
-        "v .a!=degraded,faulted".parse::<Gate>().unwrap().mistake(),
+        "v .a!=degraded,faulted"
+            .parse::<Gate>()
+            .unwrap()
+            .likely_mistake(),
         None
     );
 }
 
 #[test]
-fn only_syntax_that_older_agents_cannot_read_is_extended() {
+fn only_syntax_unknown_to_older_agents_is_marked_extended() {
     for (text, extended) in [
         ("volumes -n a -l b=c .status.x!=d,e", false),
         ("volumes --for=jsonpath='{.status.x}'=\"d\"", false),

@@ -5,34 +5,36 @@ use std::time::Duration;
 
 use machine_config::Role;
 
-use super::super::{Answer, Open, Report, Trial};
-use crate::judge::{Evidence, Terms, Verdict};
-use crate::minors::{Minors, Part, Raise, Runs};
-use crate::release::Version;
+use super::super::{MachineStatusReport, OperationInProgress, RequestOutcome, TrialBootState};
+use crate::minor_versions::{
+    ComponentMinors, MinorUpgrade, MinorVersionStatus, VersionedComponent,
+};
+use crate::release::OsVersion;
+use crate::trial_rules::{TrialEvidence, TrialResult, TrialTimeouts};
 
 /// A failure that a test injects into a simulated machine.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Sickness {
+pub(super) enum InjectedFailure {
     /// The new version fails its health checks.
-    FallsBack,
+    RollsBack,
     /// The machine does not come back after its reboot.
-    StaysDark,
+    NeverBoots,
     /// The new version passes its health checks, but the node never becomes Ready.
     NeverReady,
     /// A PodDisruptionBudget blocks the drain indefinitely.
-    Budget,
+    DrainBlocked,
     /// The new version rejects the machine's config.
-    Config,
+    ConfigRejected,
     /// The API server never becomes ready with a new minor version.
-    ApiServer,
+    ApiServerNeverReady,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Life {
+pub(super) enum SimulatedState {
     Off {
         until: u64,
     },
-    Trying {
+    TrialBoot {
         since: u64,
     },
     /// The machine is running, and its node is Ready from time `from`.
@@ -45,89 +47,102 @@ pub(super) enum Life {
 }
 
 #[derive(Debug, Clone)]
-pub(super) struct Simulated {
+pub(super) struct SimulatedMachine {
     pub name: String,
     pub role: Role,
-    pub sick: Option<Sickness>,
-    pub life: Life,
-    pub report: Report,
+    pub failure: Option<InjectedFailure>,
+    pub state: SimulatedState,
+    pub report: MachineStatusReport,
     /// How many seconds a reboot takes. The other steps take a fraction of this time.
-    pub pace: u64,
+    pub reboot_seconds: u64,
     /// Whether the next boot is a trial boot of the new version.
-    pub tries: bool,
+    pub trial_boot_pending: bool,
     /// Whether the machine counts as unavailable: its upgrade was requested, it is not healthy
     /// again, and the operator has not resumed the rollout past it.
-    pub taken: bool,
+    pub unavailable: bool,
     pub restarts: u32,
     /// The minor version upgrade in progress and the time at which the component responds. A
     /// kubelet responds after the next boot instead.
-    pub raising: Option<(Raise, u64)>,
+    pub minor_upgrade: Option<(MinorUpgrade, u64)>,
 }
 
-pub(super) fn old() -> Version {
+pub(super) fn old_version() -> OsVersion {
     "1.1.0".parse().unwrap()
 }
 
-pub(super) fn new() -> Version {
+pub(super) fn new_version() -> OsVersion {
     "1.2.0".parse().unwrap()
 }
 
-const fn at(minor: u16) -> Runs {
-    Runs {
+const fn running_minor(minor: u16) -> ComponentMinors {
+    ComponentMinors {
         desired: minor,
-        answers: Some(minor),
+        reported: Some(minor),
     }
 }
 
-impl Simulated {
-    pub fn new(name: String, role: Role, pace: u64) -> Self {
-        let parts = Part::ALL.into_iter().filter(|part| part.is_of(role));
-        let runs = |part| (part, if part == Part::Etcd { at(6) } else { at(35) });
-        let report = Report {
-            boot: "0".to_owned(),
-            running: old(),
-            minors: Some(Minors {
-                parts: parts.map(runs).collect(),
-                ..Minors::default()
+impl SimulatedMachine {
+    pub fn new(name: String, role: Role, reboot_seconds: u64) -> Self {
+        let parts = VersionedComponent::ALL
+            .into_iter()
+            .filter(|part| part.runs_on_role(role));
+        let runs = |part| {
+            (
+                part,
+                if part == VersionedComponent::Etcd {
+                    running_minor(6)
+                } else {
+                    running_minor(35)
+                },
+            )
+        };
+        let report = MachineStatusReport {
+            boot_id: "0".to_owned(),
+            running: old_version(),
+            minors: Some(MinorVersionStatus {
+                components: parts.map(runs).collect(),
+                ..MinorVersionStatus::default()
             }),
-            ..Report::default()
+            ..MachineStatusReport::default()
         };
         Self {
             name,
             role,
-            sick: None,
-            life: Life::Up { from: 0 },
+            failure: None,
+            state: SimulatedState::Up { from: 0 },
             report,
-            pace,
-            tries: false,
-            taken: false,
+            reboot_seconds,
+            trial_boot_pending: false,
+            unavailable: false,
             restarts: 0,
-            raising: None,
+            minor_upgrade: None,
         }
     }
 
     pub fn is_on(&self) -> bool {
-        !matches!(self.life, Life::Off { .. })
+        !matches!(self.state, SimulatedState::Off { .. })
     }
 
-    pub fn is_well(&self, now: u64) -> bool {
-        matches!(self.life, Life::Up { from } if from <= now)
+    pub fn is_healthy(&self, now: u64) -> bool {
+        matches!(self.state, SimulatedState::Up { from } if from <= now)
     }
 
-    pub fn ask(&self, now: u64) -> Result<Report, String> {
+    pub fn query_status(&self, now: u64) -> Result<MachineStatusReport, String> {
         let mut report = self.report.clone();
-        match self.life {
-            Life::Off { .. } => return Err("no route to host".to_owned()),
-            Life::Trying { .. } => report.trial = Trial::Trying(String::new()),
-            Life::Up { from } => {
-                report.lacks = (from > now).then(|| "the node is not Ready".to_owned())
+        match self.state {
+            SimulatedState::Off { .. } => return Err("no route to host".to_owned()),
+            SimulatedState::TrialBoot { .. } => {
+                report.trial = TrialBootState::InProgress(String::new())
             }
-            Life::Draining { .. } => {
+            SimulatedState::Up { from } => {
+                report.not_ready = (from > now).then(|| "the node is not Ready".to_owned())
+            }
+            SimulatedState::Draining { .. } => {
                 let progress =
                     "drain, 1 pod left; the disruption budget web needs 2 healthy pods".to_owned();
-                report.order = Some(Open {
+                report.operation = Some(OperationInProgress {
                     id: "upgrade-1".to_owned(),
-                    upgrade: true,
+                    is_upgrade: true,
                     progress,
                 });
             }
@@ -135,157 +150,189 @@ impl Simulated {
         Ok(report)
     }
 
-    pub fn prepare(&mut self, generation: u64) -> Answer {
-        match self.life {
-            _ if self.sick == Some(Sickness::Config) => {
-                Answer::Refused("version 1.2.0 does not accept this machine's config".to_owned())
+    pub fn prepare(&mut self, generation: u64) -> RequestOutcome {
+        match self.state {
+            _ if self.failure == Some(InjectedFailure::ConfigRejected) => RequestOutcome::Refused(
+                "version 1.2.0 does not accept this machine's config".to_owned(),
+            ),
+            SimulatedState::Up { .. } if self.report.running != new_version() => {
+                self.report.inactive_version = Some(new_version());
+                RequestOutcome::Prepared(generation)
             }
-            Life::Up { .. } if self.report.running != new() => {
-                self.report.other = Some(new());
-                Answer::Prepared(generation)
-            }
-            Life::Up { .. } => Answer::Prepared(generation),
-            _ => Answer::NotNow("the connection to the machine was lost".to_owned()),
+            SimulatedState::Up { .. } => RequestOutcome::Prepared(generation),
+            _ => RequestOutcome::TransientFailure(
+                "the connection to the machine was lost".to_owned(),
+            ),
         }
     }
 
-    pub fn upgrade(&mut self, now: u64) -> Answer {
-        if !matches!(self.life, Life::Up { .. }) || self.report.other != Some(new()) {
-            return Answer::NotNow("the machine is not ready to upgrade".to_owned());
+    pub fn upgrade(&mut self, now: u64) -> RequestOutcome {
+        if !matches!(self.state, SimulatedState::Up { .. })
+            || self.report.inactive_version != Some(new_version())
+        {
+            return RequestOutcome::TransientFailure(
+                "the machine is not ready to upgrade".to_owned(),
+            );
         }
-        let takes = if self.sick == Some(Sickness::Budget) {
+        let drain_seconds = if self.failure == Some(InjectedFailure::DrainBlocked) {
             660
         } else {
-            self.pace / 3
+            self.reboot_seconds / 3
         };
-        (self.life, self.taken) = (Life::Draining { until: now + takes }, true);
-        Answer::Accepted
+        (self.state, self.unavailable) = (
+            SimulatedState::Draining {
+                until: now + drain_seconds,
+            },
+            true,
+        );
+        RequestOutcome::Accepted
     }
 
-    pub fn minor(&self, part: Part) -> Option<u16> {
-        Some(self.report.minors.as_ref()?.parts.get(&part)?.desired)
+    pub fn minor(&self, part: VersionedComponent) -> Option<u16> {
+        Some(self.report.minors.as_ref()?.components.get(&part)?.desired)
     }
 
-    fn runs(&mut self, part: Part, runs: Runs) {
+    fn set_minors(&mut self, part: VersionedComponent, runs: ComponentMinors) {
         self.report
             .minors
             .as_mut()
             .unwrap()
-            .parts
+            .components
             .insert(part, runs);
     }
 
-    pub fn raise(&mut self, raise: Raise, now: u64) -> Answer {
-        if !self.is_well(now) {
-            return Answer::NotNow("the machine is not healthy".to_owned());
+    pub fn upgrade_minor(&mut self, upgrade: MinorUpgrade, now: u64) -> RequestOutcome {
+        if !self.is_healthy(now) {
+            return RequestOutcome::TransientFailure("the machine is not healthy".to_owned());
         }
-        let until = now + self.pace / 3;
-        (self.raising, self.taken) = (Some((raise, until)), true);
-        self.report.minors.as_mut().unwrap().went_back = None;
-        if raise.part == Part::Kubelet {
-            self.life = Life::Draining { until };
+        let until = now + self.reboot_seconds / 3;
+        (self.minor_upgrade, self.unavailable) = (Some((upgrade, until)), true);
+        self.report.minors.as_mut().unwrap().rollback_reason = None;
+        if upgrade.part == VersionedComponent::Kubelet {
+            self.state = SimulatedState::Draining { until };
         } else {
-            self.life = Life::Up { from: until };
-            self.runs(
-                raise.part,
-                Runs {
-                    desired: raise.minor,
-                    answers: None,
+            self.state = SimulatedState::Up { from: until };
+            self.set_minors(
+                upgrade.part,
+                ComponentMinors {
+                    desired: upgrade.minor,
+                    reported: None,
                 },
             );
         }
-        Answer::Accepted
+        RequestOutcome::Accepted
     }
 
-    fn end_raise(&mut self, raise: Raise) {
-        let fails = self.sick == Some(Sickness::ApiServer) && raise.part == Part::ApiServer;
-        self.runs(raise.part, at(raise.minor - u16::from(fails)));
-        self.report.minors.as_mut().unwrap().went_back =
+    fn finish_minor_upgrade(&mut self, upgrade: MinorUpgrade) {
+        let fails = self.failure == Some(InjectedFailure::ApiServerNeverReady)
+            && upgrade.part == VersionedComponent::ApiServer;
+        self.set_minors(
+            upgrade.part,
+            running_minor(upgrade.minor - u16::from(fails)),
+        );
+        self.report.minors.as_mut().unwrap().rollback_reason =
             fails.then(|| "the API server is not listening".to_owned());
-        self.raising = None;
+        self.minor_upgrade = None;
     }
 
-    pub fn call_off(&mut self, now: u64, why: &str) {
-        if matches!(self.life, Life::Draining { .. }) {
-            (self.life, self.report.called_off) = (Life::Up { from: now }, Some(why.to_owned()));
+    pub fn cancel_drain(&mut self, now: u64, reason: &str) {
+        if matches!(self.state, SimulatedState::Draining { .. }) {
+            (self.state, self.report.cancel_reason) =
+                (SimulatedState::Up { from: now }, Some(reason.to_owned()));
         }
     }
 
     pub fn cut_power(&mut self, until: u64) {
-        self.tries |= matches!(self.life, Life::Trying { .. });
-        self.life = match self.life {
-            Life::Off { until: anyway } => Life::Off {
-                until: until.max(anyway),
+        self.trial_boot_pending |= matches!(self.state, SimulatedState::TrialBoot { .. });
+        self.state = match self.state {
+            SimulatedState::Off { until: off_until } => SimulatedState::Off {
+                until: until.max(off_until),
             },
-            _ => Life::Off { until },
+            _ => SimulatedState::Off { until },
         };
     }
 
     /// Advances the machine to time `now`. `peer_responds` is whether a control plane that
     /// responded before the upgrade still responds.
-    pub fn live(&mut self, now: u64, hears: bool) {
-        if let Some((raise, _)) = self
-            .raising
-            .filter(|(raise, until)| raise.part != Part::Kubelet && *until <= now && self.is_on())
-        {
-            self.end_raise(raise);
+    pub fn advance(&mut self, now: u64, peer_responds: bool) {
+        if let Some((upgrade, _)) = self.minor_upgrade.filter(|(upgrade, until)| {
+            upgrade.part != VersionedComponent::Kubelet && *until <= now && self.is_on()
+        }) {
+            self.finish_minor_upgrade(upgrade);
         }
-        match self.life {
-            Life::Draining { until } if until <= now && self.sick == Some(Sickness::Budget) => {
-                self.call_off(now, "the disruption budget web needs 2 healthy pods");
+        match self.state {
+            SimulatedState::Draining { until }
+                if until <= now && self.failure == Some(InjectedFailure::DrainBlocked) =>
+            {
+                self.cancel_drain(now, "the disruption budget web needs 2 healthy pods");
             }
-            Life::Draining { until } if until <= now => {
-                let until = if self.sick == Some(Sickness::StaysDark) {
+            SimulatedState::Draining { until } if until <= now => {
+                let until = if self.failure == Some(InjectedFailure::NeverBoots) {
                     u64::MAX
                 } else {
-                    now + self.pace
+                    now + self.reboot_seconds
                 };
-                (self.life, self.tries) = (Life::Off { until }, self.raising.is_none());
+                (self.state, self.trial_boot_pending) =
+                    (SimulatedState::Off { until }, self.minor_upgrade.is_none());
                 self.restarts += 1;
             }
-            Life::Off { until } if until <= now => self.boot(now),
-            Life::Trying { since } => self.prove(now, now - since, hears),
-            _ => self.taken &= !self.is_well(now),
+            SimulatedState::Off { until } if until <= now => self.boot(now),
+            SimulatedState::TrialBoot { since } => {
+                self.run_health_checks(now, now - since, peer_responds)
+            }
+            _ => self.unavailable &= !self.is_healthy(now),
         }
     }
 
     fn boot(&mut self, now: u64) {
-        (self.report.boot, self.report.called_off) = (now.to_string(), None);
-        self.life = self.up(now);
-        if let Some((raise, _)) = self.raising {
-            self.end_raise(raise);
+        (self.report.boot_id, self.report.cancel_reason) = (now.to_string(), None);
+        self.state = self.state_after_boot(now);
+        if let Some((upgrade, _)) = self.minor_upgrade {
+            self.finish_minor_upgrade(upgrade);
         }
-        if std::mem::take(&mut self.tries) {
-            (self.report.running, self.report.other) = (new(), Some(old()));
-            self.life = Life::Trying { since: now };
-        }
-    }
-
-    fn up(&self, now: u64) -> Life {
-        let never = self.sick == Some(Sickness::NeverReady) && self.report.running == new();
-        Life::Up {
-            from: if never { u64::MAX } else { now + self.pace / 4 },
+        if std::mem::take(&mut self.trial_boot_pending) {
+            (self.report.running, self.report.inactive_version) =
+                (new_version(), Some(old_version()));
+            self.state = SimulatedState::TrialBoot { since: now };
         }
     }
 
-    fn prove(&mut self, now: u64, passed: u64, hears: bool) {
+    fn state_after_boot(&self, now: u64) -> SimulatedState {
+        let never = self.failure == Some(InjectedFailure::NeverReady)
+            && self.report.running == new_version();
+        SimulatedState::Up {
+            from: if never {
+                u64::MAX
+            } else {
+                now + self.reboot_seconds / 4
+            },
+        }
+    }
+
+    fn run_health_checks(&mut self, now: u64, elapsed: u64, peer_responds: bool) {
         let evidence = match () {
-            () if self.sick == Some(Sickness::FallsBack) || passed < 20 => {
-                Evidence::Fails("kubelet.service is not running".to_owned())
+            () if self.failure == Some(InjectedFailure::RollsBack) || elapsed < 20 => {
+                TrialEvidence::Failing("kubelet.service is not running".to_owned())
             }
-            () if !hears => Evidence::Silence("no other control plane is responding".to_owned()),
-            () => Evidence::Works,
+            () if !peer_responds => {
+                TrialEvidence::NoResponse("no other control plane is responding".to_owned())
+            }
+            () => TrialEvidence::Passing,
         };
-        match Terms::SYSTEM.judge(&evidence, Duration::from_secs(passed)) {
+        match TrialTimeouts::OS_VERSION.evaluate(&evidence, Duration::from_secs(elapsed)) {
             None => {}
-            Some(Verdict::Well) => (self.life, self.report.trial) = (self.up(now), Trial::Over),
-            Some(Verdict::Sick(why) | Verdict::CannotTell(why)) => {
-                (self.report.running, self.report.other) = (old(), Some(new()));
-                (self.life, self.report.trial) = (
-                    Life::Off {
-                        until: now + self.pace,
+            Some(TrialResult::Healthy) => {
+                (self.state, self.report.trial) =
+                    (self.state_after_boot(now), TrialBootState::Finished)
+            }
+            Some(TrialResult::Unhealthy(reason) | TrialResult::Inconclusive(reason)) => {
+                (self.report.running, self.report.inactive_version) =
+                    (old_version(), Some(new_version()));
+                (self.state, self.report.trial) = (
+                    SimulatedState::Off {
+                        until: now + self.reboot_seconds,
                     },
-                    Trial::WentBack(new(), why),
+                    TrialBootState::RolledBack(new_version(), reason),
                 );
             }
         }

@@ -10,62 +10,63 @@ use std::time::Duration;
 use machine_config::Role;
 
 use super::super::*;
-use super::machine::{Simulated, new};
-use crate::minors::{Part, Raise};
+use super::machine::{SimulatedMachine, new_version};
+use crate::minor_versions::{MinorUpgrade, VersionedComponent};
 
 /// Seconds between two reconcile passes.
-pub(super) const LOOK: u64 = 5;
+pub(super) const PASS_SECONDS: u64 = 5;
 
 /// 2026-12-21T00:00:00Z, a Monday.
-const BEGINS: i64 = 1_797_811_200;
+const START_TIME: i64 = 1_797_811_200;
 
 /// The in-memory state of a control plane's agent.
 #[derive(Default)]
 struct Agent {
-    follower: Follower,
-    answers: BTreeMap<String, Answer>,
+    follower: LeaderMonitor,
+    answers: BTreeMap<String, RequestOutcome>,
     /// The finish time and config generation of each machine that is being prepared.
     preparing: BTreeMap<String, (u64, u64)>,
-    wrote: Option<u64>,
-    looks: usize,
+    last_write: Option<u64>,
+    passes: usize,
 }
 
 pub(super) struct World {
     pub now: u64,
-    pub machines: Vec<Simulated>,
+    pub machines: Vec<SimulatedMachine>,
     pub record: Rollout,
     revision: u64,
     agents: BTreeMap<String, Agent>,
     pub gates: Result<(), String>,
     /// An agent crashes at one in this many steps, on average. Zero disables crashes.
-    pub kills: u64,
+    pub crash_one_in: u64,
     /// The machine name and time of each upgrade request.
-    pub ordered: Vec<(String, u64)>,
-    pub most_away: usize,
+    pub upgrade_requests: Vec<(String, u64)>,
+    pub peak_unavailable: usize,
     seed: u64,
 }
 
-pub(super) fn order(options: Options) -> Order {
-    Order {
-        version: new(),
+pub(super) fn rollout_request(options: RolloutSettings) -> RolloutRequest {
+    RolloutRequest {
+        version: new_version(),
         digest: "0a".repeat(32),
-        goal: Goal::default(),
-        by: "ann".to_owned(),
-        ordered_ms: 0,
+        target_minors: TargetMinorVersions::default(),
+        requested_by: "ann".to_owned(),
+        requested_ms: 0,
         options,
         except: Vec::new(),
         retry: false,
     }
 }
 
-pub(super) fn cluster(etcd: u64, control_planes: u64, workers: u64) -> Vec<Simulated> {
+pub(super) fn cluster(etcd: u64, control_planes: u64, workers: u64) -> Vec<SimulatedMachine> {
     let roles = [
         ("w", Role::Worker, workers),
         ("cp", Role::ControlPlane, control_planes),
         ("e", Role::Etcd, etcd),
     ];
     let of = |(name, role, count)| {
-        (1..=count).map(move |n: u64| Simulated::new(format!("{name}{n}"), role, 40 + n * 37 % 200))
+        (1..=count)
+            .map(move |n: u64| SimulatedMachine::new(format!("{name}{n}"), role, 40 + n * 37 % 200))
     };
     let mut all: Vec<_> = roles.into_iter().flat_map(of).collect();
     for one in all
@@ -76,45 +77,56 @@ pub(super) fn cluster(etcd: u64, control_planes: u64, workers: u64) -> Vec<Simul
             .minors
             .as_mut()
             .unwrap()
-            .parts
-            .remove(&Part::Etcd);
+            .components
+            .remove(&VersionedComponent::Etcd);
     }
     all
 }
 
-fn listing(machines: &[Simulated]) -> Listing {
-    let listed = |one: &Simulated| Listed {
+fn listing(machines: &[SimulatedMachine]) -> ClusterListing {
+    let listed = |one: &SimulatedMachine| ListedMachine {
         name: one.name.clone(),
         role: one.role,
         address: None,
     };
-    Listing {
+    ClusterListing {
         machines: machines.iter().map(listed).collect(),
-        others: Vec::new(),
+        unmanaged_nodes: Vec::new(),
     }
 }
 
-pub(super) fn begin(
-    machines: &[Simulated],
-    order: Order,
+pub(super) fn start_rollout(
+    machines: &[SimulatedMachine],
+    request: RolloutRequest,
     before: Option<&Rollout>,
 ) -> Result<Rollout, Vec<String>> {
-    let asked = machines.iter().map(|one| {
+    let reports_by_name = machines.iter().map(|one| {
         (
             one.name.clone(),
-            one.ask(u64::MAX - 1).map(|report| (report, Vec::new())),
+            one.query_status(u64::MAX - 1)
+                .map(|report| (report, Vec::new())),
         )
     });
-    Rollout::begin(order, "cp1", before, &listing(machines), &asked.collect())
+    Rollout::start(
+        request,
+        "cp1",
+        before,
+        &listing(machines),
+        &reports_by_name.collect(),
+    )
 }
 
 impl World {
-    pub fn new(machines: Vec<Simulated>, options: Options, seed: u64) -> Self {
-        Self::ordered(machines, order(options), seed)
+    pub fn new(machines: Vec<SimulatedMachine>, options: RolloutSettings, seed: u64) -> Self {
+        Self::with_request(machines, rollout_request(options), seed)
     }
 
-    pub fn ordered(machines: Vec<Simulated>, order: Order, seed: u64) -> Self {
-        let record = begin(&machines, order, None).unwrap();
+    pub fn with_request(
+        machines: Vec<SimulatedMachine>,
+        request: RolloutRequest,
+        seed: u64,
+    ) -> Self {
+        let record = start_rollout(&machines, request, None).unwrap();
         let agents = BTreeMap::new();
         Self {
             now: 0,
@@ -123,15 +135,15 @@ impl World {
             revision: 1,
             agents,
             gates: Ok(()),
-            kills: 0,
-            ordered: Vec::new(),
-            most_away: 0,
+            crash_one_in: 0,
+            upgrade_requests: Vec::new(),
+            peak_unavailable: 0,
             seed,
         }
     }
 
     /// Returns a deterministic pseudo-random number below `end`.
-    pub fn draw(&mut self, end: u64) -> u64 {
+    pub fn random_below(&mut self, end: u64) -> u64 {
         self.seed = self
             .seed
             .wrapping_mul(6_364_136_223_846_793_005)
@@ -139,12 +151,12 @@ impl World {
         (self.seed >> 33) % end
     }
 
-    pub fn any(&mut self) -> &mut Simulated {
-        let index = usize::try_from(self.draw(self.machines.len() as u64)).unwrap();
+    pub fn random_machine(&mut self) -> &mut SimulatedMachine {
+        let index = usize::try_from(self.random_below(self.machines.len() as u64)).unwrap();
         &mut self.machines[index]
     }
 
-    pub fn machine(&mut self, name: &str) -> &mut Simulated {
+    pub fn machine(&mut self, name: &str) -> &mut SimulatedMachine {
         self.machines
             .iter_mut()
             .find(|one| one.name == name)
@@ -158,81 +170,84 @@ impl World {
             .find(|one| one.name == name)
             .unwrap()
             .state
-            .word()
+            .as_str()
     }
 
-    pub fn names(&self) -> Vec<&str> {
-        self.ordered.iter().map(|(name, _)| name.as_str()).collect()
+    pub fn requested_machines(&self) -> Vec<&str> {
+        self.upgrade_requests
+            .iter()
+            .map(|(name, _)| name.as_str())
+            .collect()
     }
 
-    pub fn steer(&mut self, steer: Steer) -> Result<(), String> {
+    pub fn control(&mut self, command: RolloutControlCommand) -> Result<(), String> {
         let failed: Vec<_> = self
             .record
             .machines
             .iter()
-            .filter(|one| one.state == State::Failed)
+            .filter(|one| one.state == MachineUpgradeState::Failed)
             .map(|one| one.name.clone())
             .collect();
-        self.record = self.record.clone().steered(steer, "ann")?;
+        self.record = self.record.clone().apply_command(command, "ann")?;
         self.revision += 1;
         for name in failed
             .iter()
-            .filter(|_| matches!(steer, Steer::Resume { .. }))
+            .filter(|_| matches!(command, RolloutControlCommand::Resume { .. }))
         {
-            self.machine(name).taken = false;
+            self.machine(name).unavailable = false;
         }
         Ok(())
     }
 
     /// Runs the simulation until `condition` is true. Panics after ten simulated days.
-    pub fn until(&mut self, holds: impl Fn(&Self) -> bool) {
+    pub fn run_until(&mut self, condition: impl Fn(&Self) -> bool) {
         let end = self.now + 10 * 86_400;
-        while !holds(self) {
+        while !condition(self) {
             assert!(self.now < end, "the rollout is stuck: {:#?}", self.record);
             self.tick();
         }
     }
 
-    pub fn until_it_is(&mut self, phase: Phase) {
-        self.until(|world| world.record.phase == phase);
+    pub fn run_until_phase(&mut self, phase: RolloutPhase) {
+        self.run_until(|world| world.record.phase == phase);
     }
 
-    pub fn pass(&mut self, seconds: u64) {
+    pub fn run_for(&mut self, seconds: u64) {
         let end = self.now + seconds;
-        self.until(|world| world.now >= end);
+        self.run_until(|world| world.now >= end);
     }
 
     pub fn tick(&mut self) {
-        self.now += LOOK;
-        let serves = |one: &&Simulated| one.role == Role::ControlPlane;
+        self.now += PASS_SECONDS;
+        let is_cp = |one: &&SimulatedMachine| one.role == Role::ControlPlane;
         let on: Vec<_> = self
             .machines
             .iter()
-            .filter(serves)
+            .filter(is_cp)
             .filter(|one| one.is_on())
             .map(|one| one.name.clone())
             .collect();
-        let alone = self.machines.iter().filter(serves).count() == 1;
+        let alone = self.machines.iter().filter(is_cp).count() == 1;
         for one in &mut self.machines {
-            let hears = on.iter().any(|name| *name != one.name || alone);
-            one.live(self.now, hears);
+            let peer_responds = on.iter().any(|name| *name != one.name || alone);
+            one.advance(self.now, peer_responds);
         }
         self.agents.retain(|name, _| on.contains(name));
         // All agents read the record before any of them writes, so only the first write succeeds.
         let read = (self.record.clone(), self.revision);
-        for name in on.into_iter().filter(|_| read.0.is_open()) {
+        for name in on.into_iter().filter(|_| read.0.needs_leader()) {
             let mut agent = self.agents.remove(&name).unwrap_or_default();
-            if !self.has_quorum() || self.look(&name, &mut agent, &read).is_some() {
+            if !self.has_quorum() || self.reconcile(&name, &mut agent, &read).is_some() {
                 self.agents.insert(name, agent);
             }
         }
     }
 
     fn has_quorum(&self) -> bool {
-        let apart = self.machines.iter().any(|one| one.role == Role::Etcd);
+        let dedicated_etcd = self.machines.iter().any(|one| one.role == Role::Etcd);
         let members = self.machines.iter().filter(|one| {
             one.role
-                == if apart {
+                == if dedicated_etcd {
                     Role::Etcd
                 } else {
                     Role::ControlPlane
@@ -242,11 +257,11 @@ impl World {
     }
 
     fn survives(&mut self) -> Option<()> {
-        (self.kills == 0 || self.draw(self.kills) > 0).then_some(())
+        (self.crash_one_in == 0 || self.random_below(self.crash_one_in) > 0).then_some(())
     }
 
     /// Runs one reconcile pass of an agent. Returns `None` if the agent crashed during the pass.
-    fn look(
+    fn reconcile(
         &mut self,
         name: &str,
         agent: &mut Agent,
@@ -254,14 +269,14 @@ impl World {
     ) -> Option<()> {
         let now = self.now;
         if record.leader != name {
-            let takes = agent
+            let should_take_over = agent
                 .follower
-                .takes_over(&revision.to_string(), Duration::from_secs(now));
+                .should_take_over(&revision.to_string(), Duration::from_secs(now));
             *agent = Agent {
                 follower: agent.follower.clone(),
                 ..Agent::default()
             };
-            if takes && *revision == self.revision {
+            if should_take_over && *revision == self.revision {
                 (self.record.leader, self.revision) = (name.to_owned(), revision + 1);
             }
             return Some(());
@@ -274,65 +289,71 @@ impl World {
                 .answers
                 .insert(machine.clone(), self.machine(&machine).prepare(generation));
         }
-        let asked = record.to_ask(agent.looks);
-        let asked = asked.iter().map(|one| {
-            let there = self.machines.iter().find(|there| there.name == one.name);
+        let reports_by_name = record.machines_to_query(agent.passes);
+        let reports_by_name = reports_by_name.iter().map(|one| {
+            let simulated = self
+                .machines
+                .iter()
+                .find(|simulated| simulated.name == one.name);
             (
                 one.name.clone(),
-                there.map_or_else(|| Err("gone".to_owned()), |there| there.ask(now)),
+                simulated.map_or_else(
+                    || Err("gone".to_owned()),
+                    |simulated| simulated.query_status(now),
+                ),
             )
         });
-        let mut seen = Seen {
-            now: BEGINS.saturating_add_unsigned(now),
-            passed: Duration::from_secs(now - agent.wrote.unwrap_or(now)),
+        let mut observation = RolloutObservation {
+            now: START_TIME.saturating_add_unsigned(now),
+            elapsed: Duration::from_secs(now - agent.last_write.unwrap_or(now)),
             listing: agent
-                .looks
+                .passes
                 .is_multiple_of(12)
                 .then(|| listing(&self.machines)),
-            answers: agent.answers.clone(),
-            reports: asked.collect(),
+            outcomes: agent.answers.clone(),
+            reports: reports_by_name.collect(),
             preparing: agent.preparing.keys().cloned().collect(),
-            ..Seen::default()
+            ..RolloutObservation::default()
         };
-        let mut next = step(record, &seen);
-        if next.asks_gates {
-            seen.gates = Some(self.gates.clone());
-            next = step(record, &seen);
+        let mut next = plan_rollout(record, &observation);
+        if next.needs_gate_check {
+            observation.gates = Some(self.gates.clone());
+            next = plan_rollout(record, &observation);
         }
         self.survives()?;
         if *revision != self.revision {
             return Some(());
         }
         (self.record, self.revision) = (next.rollout, revision + 1);
-        (agent.wrote, agent.looks) = (Some(now), agent.looks + 1);
+        (agent.last_write, agent.passes) = (Some(now), agent.passes + 1);
         agent.answers.clear();
         for effect in next.effects {
             self.survives()?;
             match effect {
-                Effect::Prepare {
+                RolloutEffect::Prepare {
                     machine,
                     generation,
                 } => drop(agent.preparing.insert(machine, (now + 30, generation))),
-                Effect::CallOff { machine, .. } => self
+                RolloutEffect::Cancel { machine, .. } => self
                     .machine(&machine)
-                    .call_off(now, "the rollout is aborted"),
-                Effect::Upgrade { machine } => {
-                    self.may_begin(&machine);
+                    .cancel_drain(now, "the rollout is aborted"),
+                RolloutEffect::Upgrade { machine } => {
+                    self.assert_upgrade_is_safe(&machine);
                     let known = self
                         .record
                         .machines
                         .iter()
                         .find(|one| one.name == machine)
                         .unwrap();
-                    let answer = match self.record.raise_of(known) {
-                        Some(raise) => {
-                            self.may_raise(raise);
-                            self.machine(&machine).raise(raise, now)
+                    let answer = match self.record.current_minor_upgrade(known) {
+                        Some(minor_upgrade) => {
+                            self.assert_minor_upgrade_is_safe(minor_upgrade);
+                            self.machine(&machine).upgrade_minor(minor_upgrade, now)
                         }
                         None => self.machine(&machine).upgrade(now),
                     };
                     agent.answers.insert(machine.clone(), answer);
-                    self.ordered.push((machine, now));
+                    self.upgrade_requests.push((machine, now));
                 }
             }
         }
@@ -341,30 +362,32 @@ impl World {
 
     /// Asserts that a minor version upgrade respects the version skew policy, and that no control
     /// plane or etcd machine can still roll back.
-    fn may_raise(&self, raise: Raise) {
+    fn assert_minor_upgrade_is_safe(&self, minor_upgrade: MinorUpgrade) {
         for one in self.machines.iter().filter(|one| one.role != Role::Worker) {
             assert_eq!(
                 (one.report.running, &one.report.trial),
-                (new(), &Trial::Over),
-                "upgrade to {raise} started before {} passed its health checks",
+                (new_version(), &TrialBootState::Finished),
+                "upgrade to {minor_upgrade} started before {} passed its health checks",
                 one.name
             );
-            let (part, behind) = match raise.part {
-                Part::Etcd => (Part::Etcd, 1),
-                Part::ApiServer => (Part::Controllers, 1),
-                Part::Controllers | Part::Kubelet => (Part::ApiServer, 0),
+            let (part, behind) = match minor_upgrade.part {
+                VersionedComponent::Etcd => (VersionedComponent::Etcd, 1),
+                VersionedComponent::ApiServer => (VersionedComponent::Controllers, 1),
+                VersionedComponent::Controllers | VersionedComponent::Kubelet => {
+                    (VersionedComponent::ApiServer, 0)
+                }
             };
             let own = one.minor(part);
             assert!(
-                own.is_none_or(|own| own + behind >= raise.minor),
-                "upgrade to {raise} started while {} runs {part:?} {own:?}",
+                own.is_none_or(|own| own + behind >= minor_upgrade.minor),
+                "upgrade to {minor_upgrade} started while {} runs {part:?} {own:?}",
                 one.name
             );
         }
     }
 
     /// Asserts the invariants that must hold whenever a machine's upgrade starts.
-    fn may_begin(&mut self, name: &str) {
+    fn assert_upgrade_is_safe(&mut self, name: &str) {
         let role = self.machine(name).role;
         let (now, options) = (self.now, &self.record.options);
         let others = || self.machines.iter().filter(|one| one.name != name);
@@ -373,32 +396,37 @@ impl World {
             .iter()
             .filter(|one| one.role == Role::Worker)
             .count();
-        let bound = if role == Role::Worker {
-            options.max_unavailable.of(workers)
+        let limit = if role == Role::Worker {
+            options.max_unavailable.for_worker_count(workers)
         } else {
             1
         };
-        let away: Vec<_> = others()
-            .filter(|one| one.taken)
+        let down: Vec<_> = others()
+            .filter(|one| one.unavailable)
             .map(|one| &one.name)
             .collect();
-        assert!(away.len() < bound, "upgrade of {name} started while {away:?} are unavailable");
-        self.most_away = self.most_away.max(away.len() + 1);
+        assert!(
+            down.len() < limit,
+            "upgrade of {name} started while {down:?} are unavailable"
+        );
+        self.peak_unavailable = self.peak_unavailable.max(down.len() + 1);
         for other in others().filter(|one| one.role != Role::Worker) {
             assert!(
-                other.is_well(now),
+                other.is_healthy(now),
                 "upgrade of {name} started while {} is unhealthy",
                 other.name
             );
             let before =
                 role == Role::Worker || (role, other.role) == (Role::ControlPlane, Role::Etcd);
             assert!(
-                !before || other.report.running >= new(),
+                !before || other.report.running >= new_version(),
                 "upgrade of {name} started before {} was upgraded",
                 other.name
             );
         }
-        for other in others().filter(|one| one.is_on() && one.report.left(new()).is_some()) {
+        for other in others()
+            .filter(|one| one.is_on() && one.report.rollback_reason(new_version()).is_some())
+        {
             let known = self
                 .record
                 .machines
@@ -406,7 +434,7 @@ impl World {
                 .find(|one| one.name == other.name)
                 .unwrap();
             assert!(
-                known.retried || known.state == State::Skipped,
+                known.retried || known.state == MachineUpgradeState::Skipped,
                 "upgrade of {name} started although {} rolled back",
                 other.name
             );
@@ -415,9 +443,9 @@ impl World {
             options.gates.is_empty() || self.gates.is_ok(),
             "upgrade of {name} started while a gate is closed"
         );
-        let now = BEGINS.saturating_add_unsigned(now);
+        let now = START_TIME.saturating_add_unsigned(now);
         assert!(
-            options.hours.is_empty() || options.hours.iter().any(|hours| hours.has(now)),
+            options.hours.is_empty() || options.hours.iter().any(|hours| hours.is_open_at(now)),
             "upgrade of {name} started outside the maintenance window"
         );
     }

@@ -4,34 +4,34 @@ use super::super::tests::{DOCUMENT, NOW, desired_of, fresh, settle};
 use super::super::{Stage, plan};
 use super::DNS_WAIT;
 use crate::action::Action;
-use crate::desired::Desired;
-use crate::files::Content;
+use crate::desired::DesiredState;
+use crate::files::FileContent;
 use crate::observed::Probe;
 use crate::render::DNS_NOT_READY;
 use crate::verdict::Verdict;
 
-const SCHEDULES: &str = "cluster:\n  allowSchedulingOnControlPlanes: true\n";
+const SCHEDULABLE: &str = "cluster:\n  allowSchedulingOnControlPlanes: true\n";
 
-fn with(words: &str) -> Desired {
-    desired_of(&DOCUMENT.replacen("cluster:\n", words, 1))
+fn desired_with(settings: &str) -> DesiredState {
+    desired_of(&DOCUMENT.replacen("cluster:\n", settings, 1))
 }
 
-fn registers_with_it(desired: &Desired) -> bool {
+fn registers_with_dns_taint(desired: &DesiredState) -> bool {
     let flags = desired.files().find(|f| f.path.ends_with("flags.env"));
-    let Some(Content::Plain(flags)) = flags.map(|file| &file.content) else {
+    let Some(FileContent::Plain(flags)) = flags.map(|file| &file.content) else {
         panic!("expected a plain-text kubelet flags file");
     };
     flags.contains(&format!("{DNS_NOT_READY}:NoSchedule"))
 }
 
 #[test]
-fn the_first_workloads_wait_for_names() {
-    let desired = with(SCHEDULES);
-    assert!(registers_with_it(&desired));
+fn first_workloads_wait_until_coredns_responds() {
+    let desired = desired_with(SCHEDULABLE);
+    assert!(registers_with_dns_taint(&desired));
     let mut observed = fresh(&desired);
     observed.orders.bootstrap_ordered = true;
-    assert!(settle(&desired, &mut observed, 0).settled());
-    let look = |dns: Probe<()>, waited: i64| {
+    assert!(settle(&desired, &mut observed, 0).is_settled());
+    let cluster_verdict = |dns: Probe<()>, waited: i64| {
         let mut observed = observed.clone();
         let Probe::Seen(node) = &mut observed.kube.node else {
             panic!("expected a registered node");
@@ -46,26 +46,31 @@ fn the_first_workloads_wait_for_names() {
     };
     let name = desired.hostname.clone();
     let key = DNS_NOT_READY.to_owned();
-    let admits = Verdict::act(vec![Action::UntaintNode { name, key }]);
+    let untaint = Verdict::from_actions(vec![Action::UntaintNode { name, key }]);
     assert_eq!(
-        look(Probe::Absent, 5),
-        Verdict::wait("waiting for CoreDNS to respond on this node before workloads are scheduled")
+        cluster_verdict(Probe::Absent, 5),
+        Verdict::waiting(
+            "waiting for CoreDNS to respond on this node before workloads are scheduled"
+        )
     );
-    assert_eq!(look(Probe::Seen(()), 5), admits);
+    assert_eq!(cluster_verdict(Probe::Seen(()), 5), untaint);
     // The taint is also removed if CoreDNS never responds or the clock has moved backward.
     for waited in [DNS_WAIT.as_secs().cast_signed(), -1] {
-        assert_eq!(look(Probe::Absent, waited), admits, "{waited}");
+        assert_eq!(cluster_verdict(Probe::Absent, waited), untaint, "{waited}");
     }
 }
 
 #[test]
-fn nobody_waits_for_names_that_others_bring() {
-    for words in [
+fn dns_taint_is_set_only_when_bundled_coredns_can_run_on_the_node() {
+    for settings in [
         "cluster:\n",
-        &format!("{SCHEDULES}  dns: {{enabled: false}}\n"),
-        &format!("{SCHEDULES}  networkAddon: {{type: none}}\n"),
-        &format!("{SCHEDULES}  image: registry.example/k8s\n"),
+        &format!("{SCHEDULABLE}  dns: {{enabled: false}}\n"),
+        &format!("{SCHEDULABLE}  networkAddon: {{type: none}}\n"),
+        &format!("{SCHEDULABLE}  image: registry.example/k8s\n"),
     ] {
-        assert!(!registers_with_it(&with(words)), "{words}");
+        assert!(
+            !registers_with_dns_taint(&desired_with(settings)),
+            "{settings}"
+        );
     }
 }

@@ -5,12 +5,12 @@ use std::net::IpAddr;
 use std::time::UNIX_EPOCH;
 
 use crate::action::Action;
-use crate::desired::{Desired, LOAD_BALANCER, VIRTUAL_IP};
+use crate::desired::{DesiredState, LOAD_BALANCER_UNIT, VIRTUAL_IP_UNIT};
 use crate::facts::HostFacts;
-use crate::files::Content;
-use crate::membership::{Member, MemberId, Membership};
-use crate::observed::{FileSeen, Observed, PeerSeen, Probe, UnitSeen};
-use crate::stages::{Stage, verdict};
+use crate::files::FileContent;
+use crate::membership::{EtcdMember, MemberId, Membership};
+use crate::observed::{ObservedFile, ObservedPeerNode, ObservedState, ObservedUnit, Probe};
+use crate::stages::{Stage, plan_single_stage};
 use crate::verdict::Verdict;
 
 const DOCUMENT: &str =
@@ -20,46 +20,46 @@ fn ip(text: &str) -> IpAddr {
     text.parse().unwrap()
 }
 
-fn desired(virtual_ip: bool, control_planes: &[&str]) -> Desired {
+fn desired(virtual_ip: bool, control_planes: &[&str]) -> DesiredState {
     desired_as(virtual_ip, control_planes, None)
 }
 
 /// Like `desired`, for an etcd voter (`Some(true)`), a learner (`Some(false)`) or a machine that
 /// has not joined etcd.
-fn desired_as(virtual_ip: bool, control_planes: &[&str], voter: Option<bool>) -> Desired {
-    let words = "cluster:\n  virtualIP:\n    address: 10.0.2.100\n    routerID: 7\n";
+fn desired_as(virtual_ip: bool, control_planes: &[&str], voter: Option<bool>) -> DesiredState {
+    let settings = "cluster:\n  virtualIP:\n    address: 10.0.2.100\n    routerID: 7\n";
     let mut document = DOCUMENT.to_owned();
     if virtual_ip {
-        document = document.replacen("cluster:\n", words, 1);
+        document = document.replacen("cluster:\n", settings, 1);
     }
     let bundle = machine_config::read(document.as_bytes()).unwrap();
     let facts = HostFacts {
         interface: Some("eth1".to_owned()),
         control_planes: control_planes.iter().map(|text| ip(text)).collect(),
-        ..HostFacts::at(ip("10.0.2.15"))
+        ..HostFacts::with_node_ip(ip("10.0.2.15"))
     };
     let secrets = bundle.secrets.unwrap();
-    let joined = voter.map(|voter| Membership::of(&[], MemberId(7), "own", voter));
+    let joined = voter.map(|voter| Membership::from_member_list(&[], MemberId(7), "own", voter));
     let expires = Some(UNIX_EPOCH);
-    Desired::new(&bundle.config, &secrets, &facts, expires, joined.as_ref())
+    DesiredState::new(&bundle.config, &secrets, &facts, expires, joined.as_ref())
 }
 
 /// Returns a state in which all desired units run with their current inputs and files.
-fn running(desired: &Desired) -> Observed {
-    let mut observed = Observed::default();
+fn running(desired: &DesiredState) -> ObservedState {
+    let mut observed = ObservedState::default();
     observed.host.node_ip = Probe::Seen(ip("10.0.2.15"));
     for unit in desired.units() {
-        let seen = UnitSeen {
+        let seen = ObservedUnit {
             active_state: "active".to_owned(),
             inputs: Some(unit.inputs.clone()),
-            ..UnitSeen::default()
+            ..ObservedUnit::default()
         };
         observed
             .host
             .units
             .insert(unit.name.to_owned(), Probe::Seen(seen));
         for file in &unit.files {
-            let seen = FileSeen {
+            let seen = ObservedFile {
                 digest: file.digest(),
                 mode: file.mode,
             };
@@ -72,32 +72,32 @@ fn running(desired: &Desired) -> Observed {
     observed
 }
 
-fn judged(desired: &Desired, observed: &Observed) -> Verdict {
-    verdict(Stage::Endpoint, desired, observed, 0).unwrap()
+fn endpoint_verdict(desired: &DesiredState, observed: &ObservedState) -> Verdict {
+    plan_single_stage(Stage::Endpoint, desired, observed, 0).unwrap()
 }
 
-fn words(verdict: &Verdict) -> Vec<String> {
+fn action_descriptions(verdict: &Verdict) -> Vec<String> {
     match verdict {
         Verdict::Act { actions } => actions.iter().map(ToString::to_string).collect(),
         other => panic!("{other:?}"),
     }
 }
 
-fn peer(name: &str, address: &str, control_plane: bool) -> PeerSeen {
-    PeerSeen {
+fn peer(name: &str, address: &str, control_plane: bool) -> ObservedPeerNode {
+    ObservedPeerNode {
         name: name.to_owned(),
         control_plane,
         addresses: vec![ip("fd00::9"), ip(address)],
         pod_cidrs: Vec::new(),
-        ..PeerSeen::default()
+        ..ObservedPeerNode::default()
     }
 }
 
 #[test]
-fn control_planes_are_remembered_as_the_cluster_lists_them() {
+fn control_plane_addresses_are_stored_from_nodes_and_etcd_members() {
     let desired = desired(true, &["10.0.2.15"]);
     let mut observed = running(&desired);
-    assert_eq!(judged(&desired, &observed), Verdict::Settled);
+    assert_eq!(endpoint_verdict(&desired, &observed), Verdict::Settled);
     observed.kube.peers = Probe::Seen(
         [
             peer("w1", "10.0.2.30", false),
@@ -106,11 +106,11 @@ fn control_planes_are_remembered_as_the_cluster_lists_them() {
         ]
         .into(),
     );
-    let told = words(&judged(&desired, &observed));
+    let planned = action_descriptions(&endpoint_verdict(&desired, &observed));
     let all = "store the addresses of control planes 10.0.2.15, 10.0.2.16, 10.0.2.17";
-    assert_eq!(told, [all]);
+    assert_eq!(planned, [all]);
     // An etcd member counts as a control plane before its node registers.
-    let joining = Member {
+    let joining = EtcdMember {
         id: MemberId(7),
         name: String::new(),
         peer_urls: vec!["https://10.0.2.18:2380".to_owned()],
@@ -119,26 +119,29 @@ fn control_planes_are_remembered_as_the_cluster_lists_them() {
         applied: Probe::Absent,
     };
     observed.etcd.members = Probe::Seen(vec![joining]);
-    let told = words(&judged(&desired, &observed));
-    assert_eq!(told, [format!("{all}, 10.0.2.18")]);
+    let planned = action_descriptions(&endpoint_verdict(&desired, &observed));
+    assert_eq!(planned, [format!("{all}, 10.0.2.18")]);
     // If the nodes cannot be listed, the stored addresses are kept and only etcd members are added.
-    for silent in [Probe::Absent, Probe::Unreadable("away".to_owned())] {
-        observed.kube.peers = silent;
-        let told = words(&judged(&desired, &observed));
-        assert_eq!(told, ["store the addresses of control planes 10.0.2.15, 10.0.2.18"]);
+    for unavailable in [Probe::Absent, Probe::Unreadable("away".to_owned())] {
+        observed.kube.peers = unavailable;
+        let planned = action_descriptions(&endpoint_verdict(&desired, &observed));
+        assert_eq!(
+            planned,
+            ["store the addresses of control planes 10.0.2.15, 10.0.2.18"]
+        );
         let mut no_members = observed.clone();
         no_members.etcd.members = Probe::Absent;
-        assert_eq!(judged(&desired, &no_members), Verdict::Settled);
+        assert_eq!(endpoint_verdict(&desired, &no_members), Verdict::Settled);
     }
 }
 
 #[test]
-fn who_joins_asks_the_others_first() {
+fn joining_control_plane_prefers_other_api_servers_in_its_load_balancer() {
     let others = ["10.0.2.15", "10.0.2.16"];
     let servers = |joined: Option<bool>, known: &[&str]| {
         let desired = desired_as(true, known, joined);
         let unit = desired.load_balancer.unwrap();
-        let Content::Plain(text) = &unit.files[0].content else {
+        let FileContent::Plain(text) = &unit.files[0].content else {
             panic!("expected a plain-text HAProxy config")
         };
         let (ready, any) = text.split_once("\nbackend any\n").unwrap();
@@ -154,27 +157,27 @@ fn who_joins_asks_the_others_first() {
         "cp-10-0-2-16 10.0.2.16:6443 backup",
         "last 10.0.2.15:6443 no-check backup",
     ];
-    let joins = [
+    let joining = [
         "self 10.0.2.15:6443 backup",
         "cp-10-0-2-16 10.0.2.16:6443",
         "last 10.0.2.16:6443 no-check backup",
     ];
     assert_eq!(servers(Some(true), &others), first);
     for learner in [None, Some(false)] {
-        assert_eq!(servers(learner, &others), joins);
+        assert_eq!(servers(learner, &others), joining);
     }
     // The first control plane knows no other API server.
     assert_eq!(servers(None, &others[..1]), [first[0], first[2]]);
 }
 
 #[test]
-fn what_runs_is_reloaded_and_never_restarted() {
+fn running_haproxy_and_keepalived_are_reloaded_not_restarted() {
     let before = desired(true, &["10.0.2.15"]);
     let after = desired(true, &["10.0.2.15", "10.0.2.16"]);
     let mut observed = running(&before);
-    let told = words(&judged(&after, &observed));
+    let planned = action_descriptions(&endpoint_verdict(&after, &observed));
     let write = "write /etc/haproxy/haproxy.cfg";
-    assert_eq!(told, [write, &format!("reload {LOAD_BALANCER}")]);
+    assert_eq!(planned, [write, &format!("reload {LOAD_BALANCER_UNIT}")]);
 
     // The units are updated one at a time: keepalived follows the load balancer.
     let units = running(&after);
@@ -183,27 +186,27 @@ fn what_runs_is_reloaded_and_never_restarted() {
         .host
         .files
         .insert(balanced.clone(), units.host.files[&balanced].clone());
-    let unit = LOAD_BALANCER.to_owned();
+    let unit = LOAD_BALANCER_UNIT.to_owned();
     observed
         .host
         .units
         .insert(unit.clone(), units.host.units[&unit].clone());
-    let told = words(&judged(&after, &observed));
+    let planned = action_descriptions(&endpoint_verdict(&after, &observed));
     let write = "write /etc/keepalived/keepalived.conf";
-    assert_eq!(told, [write, &format!("reload {VIRTUAL_IP}")]);
+    assert_eq!(planned, [write, &format!("reload {VIRTUAL_IP_UNIT}")]);
 
     // After a reboot the unit is not running, so it cannot be reloaded.
     let mut booted = running(&after);
     booted
         .host
         .units
-        .insert(unit, Probe::Seen(UnitSeen::default()));
-    let told = words(&judged(&after, &booted));
-    assert_eq!(told, [format!("restart {LOAD_BALANCER}")]);
+        .insert(unit, Probe::Seen(ObservedUnit::default()));
+    let planned = action_descriptions(&endpoint_verdict(&after, &booted));
+    assert_eq!(planned, [format!("restart {LOAD_BALANCER_UNIT}")]);
 }
 
 #[test]
-fn a_virtual_ip_that_is_not_wanted_any_more_is_let_go_before_its_files_are() {
+fn disabled_virtual_ip_is_stopped_before_its_files_are_removed() {
     let (before, after) = (
         desired(true, &["10.0.2.15"]),
         desired(false, &["10.0.2.15"]),
@@ -211,26 +214,30 @@ fn a_virtual_ip_that_is_not_wanted_any_more_is_let_go_before_its_files_are() {
     let mut observed = running(&before);
     let plain = running(&after);
     observed.host.units.extend(plain.host.units);
-    let told = words(&judged(&after, &observed));
-    assert_eq!(told[0], format!("stop {VIRTUAL_IP}"));
-    assert!(told[1..].iter().all(|word| word.starts_with("remove ")));
+    let planned = action_descriptions(&endpoint_verdict(&after, &observed));
+    assert_eq!(planned[0], format!("stop {VIRTUAL_IP_UNIT}"));
+    assert!(
+        planned[1..]
+            .iter()
+            .all(|description| description.starts_with("remove "))
+    );
 
     observed.host.node_ip = Probe::Absent;
-    let verdict = judged(&after, &observed);
+    let verdict = endpoint_verdict(&after, &observed);
     assert!(matches!(verdict, Verdict::Blocked { .. }), "{verdict:?}");
 }
 
 #[test]
-fn only_the_last_words_of_a_plan_touch_what_clients_use() {
+fn missing_keepalived_config_is_rewritten_before_the_reload() {
     let desired = desired(true, &["10.0.2.15"]);
     let mut observed = running(&desired);
     observed.host.node_ip = Probe::Seen(ip("10.0.2.15"));
-    let mut listed_elsewhere = observed.clone();
-    listed_elsewhere
+    let mut without_config = observed.clone();
+    without_config
         .host
         .files
         .remove("/etc/keepalived/keepalived.conf");
-    let Verdict::Act { actions } = judged(&desired, &listed_elsewhere) else {
+    let Verdict::Act { actions } = endpoint_verdict(&desired, &without_config) else {
         panic!("expected the missing file to be written");
     };
     assert!(matches!(actions[0], Action::WriteFile { .. }));

@@ -4,28 +4,28 @@
 use std::time::Duration;
 
 use super::*;
-use crate::desired::Desired;
+use crate::desired::DesiredState;
 use crate::facts::HostFacts;
 use crate::membership::MemberId;
-use crate::observed::Observed;
-use crate::stages::etcd_bootstrap::OLD;
-use crate::stages::etcd_order::LISTENS;
-use crate::stages::{Stage, verdict};
+use crate::observed::ObservedState;
+use crate::stages::etcd_bootstrap::STALE_BOOTSTRAP_AGE;
+use crate::stages::etcd_operation::PEER_STARTUP_WAIT;
+use crate::stages::{Stage, plan_single_stage};
 
 const DOCUMENT: &str =
     include_str!("../../../../config/tests/documents/accepted/controlplane-with-secrets.yaml");
-const OWN: &str = "https://192.0.2.9:2380";
+const OWN_PEER_URL: &str = "https://192.0.2.9:2380";
 
-fn desired(joined: Option<&Membership>) -> Desired {
+fn desired(joined: Option<&Membership>) -> DesiredState {
     desired_at("192.0.2.9", joined)
 }
 
-pub(in crate::stages) fn desired_at(address: &str, joined: Option<&Membership>) -> Desired {
+pub(in crate::stages) fn desired_at(address: &str, joined: Option<&Membership>) -> DesiredState {
     let document = DOCUMENT.replace("hostname: w1", "hostname: own");
     let bundle = machine_config::read(document.as_bytes()).unwrap();
     let address = address.parse().unwrap();
-    let facts = HostFacts::at(address);
-    Desired::new(
+    let facts = HostFacts::with_node_ip(address);
+    DesiredState::new(
         &bundle.config,
         &bundle.secrets.unwrap(),
         &facts,
@@ -37,18 +37,18 @@ pub(in crate::stages) fn desired_at(address: &str, joined: Option<&Membership>) 
 /// Parses rows of the form "id name host state". `state` is the member's applied Raft index, or `-`
 /// if it does not respond; the prefix `l` marks a learner. The name `_` is a member that has not
 /// started yet.
-pub(in crate::stages) fn members(rows: &[&str]) -> Vec<Member> {
+pub(in crate::stages) fn members(rows: &[&str]) -> Vec<EtcdMember> {
     let member = |row: &&str| {
-        let words: Vec<_> = row.split(' ').collect();
-        let state = words[3].trim_start_matches('l');
-        Member {
-            id: words[0].parse().unwrap(),
-            name: words[1].trim_matches('_').to_owned(),
-            peer_urls: vec![match words[2] {
-                "own" => OWN.to_owned(),
+        let fields: Vec<_> = row.split(' ').collect();
+        let state = fields[3].trim_start_matches('l');
+        EtcdMember {
+            id: fields[0].parse().unwrap(),
+            name: fields[1].trim_matches('_').to_owned(),
+            peer_urls: vec![match fields[2] {
+                "own" => OWN_PEER_URL.to_owned(),
                 host => format!("https://{host}:2380"),
             }],
-            learner: words[3].starts_with('l'),
+            learner: fields[3].starts_with('l'),
             leader: false,
             applied: match state.parse() {
                 Ok(index) => Probe::Seen(index),
@@ -60,7 +60,7 @@ pub(in crate::stages) fn members(rows: &[&str]) -> Vec<Member> {
 }
 
 /// Formats a verdict as its list of actions, or as "reason / next step" if it is blocked.
-pub(in crate::stages) fn said(verdict: &Verdict) -> String {
+pub(in crate::stages) fn describe_verdict(verdict: &Verdict) -> String {
     match verdict {
         Verdict::Act { actions } => actions
             .iter()
@@ -77,7 +77,7 @@ pub(in crate::stages) fn said(verdict: &Verdict) -> String {
 }
 
 #[test]
-fn a_machine_without_data_finds_its_place() {
+fn machine_without_etcd_data_joins_only_when_safe() {
     for (rows, expected) in [
         (&["a cp1 a 100"][..], "add etcd member own as a learner"),
         // Members join one at a time.
@@ -147,21 +147,23 @@ fn a_machine_without_data_finds_its_place() {
             "add etcd member own as a learner",
         ),
     ] {
-        let mut observed = Observed::default();
+        let mut observed = ObservedState::default();
         observed.etcd.members = Probe::Seen(members(rows));
-        let verdict = verdict(Stage::Etcd, &desired(None), &observed, 0).unwrap();
-        let said = said(&verdict);
-        assert!(said.starts_with(expected), "{rows:?}: {said}");
+        let verdict = plan_single_stage(Stage::Etcd, &desired(None), &observed, 0).unwrap();
+        let summary = describe_verdict(&verdict);
+        assert!(summary.starts_with(expected), "{rows:?}: {summary}");
     }
 }
 
 #[test]
-fn an_old_order_to_bootstrap_begins_no_second_cluster() {
+fn stale_bootstrap_request_does_not_create_a_second_cluster() {
     let desired = desired(None);
     let manifest = desired.etcd.start.as_ref().unwrap();
-    let mut observed = Observed::default();
+    let mut observed = ObservedState::default();
     observed.orders.bootstrap_ordered = true;
-    let plan = |observed: &Observed| said(&verdict(Stage::Etcd, &desired, observed, 0).unwrap());
+    let plan = |observed: &ObservedState| {
+        describe_verdict(&plan_single_stage(Stage::Etcd, &desired, observed, 0).unwrap())
+    };
     assert_eq!(plan(&observed), format!("write {}", manifest.path));
     // The request is old, so another machine may have bootstrapped the cluster since and may still
     // be booting.
@@ -170,32 +172,32 @@ fn an_old_order_to_bootstrap_begins_no_second_cluster() {
         observed.orders.bootstrap_since = 1000;
         observed.orders.bootstrap_earlier = true;
         observed.host.up = up;
-        said(
-            &verdict(
+        describe_verdict(
+            &plan_single_stage(
                 Stage::Etcd,
                 &desired,
                 &observed,
-                1000 + OLD.as_secs().cast_signed(),
+                1000 + STALE_BOOTSTRAP_AGE.as_secs().cast_signed(),
             )
             .unwrap(),
         )
     };
     assert!(
-        late(LISTENS - Duration::from_secs(1))
+        late(PEER_STARTUP_WAIT - Duration::from_secs(1))
             .starts_with("this machine has just booted with an old bootstrap request")
     );
-    assert_eq!(late(LISTENS), format!("write {}", manifest.path));
+    assert_eq!(late(PEER_STARTUP_WAIT), format!("write {}", manifest.path));
     observed.etcd.begun_elsewhere = Some("cp2".to_owned());
     let blocked = plan(&observed);
     let expected = "this machine has a pending bootstrap request, but cp2 has already bootstrapped the cluster / machinectl etcd join -n own";
     assert!(blocked.starts_with(expected), "{blocked}");
     // The manifest was already written, but etcd has no data yet.
-    let seen = crate::observed::FileSeen {
+    let observed_file = crate::observed::ObservedFile {
         digest: manifest.digest(),
         mode: manifest.mode,
     };
-    let there = (manifest.path.clone(), Probe::Seen(seen));
-    observed.host.files = [there].into();
+    let present = (manifest.path.clone(), Probe::Seen(observed_file));
+    observed.host.files = [present].into();
     assert_eq!(plan(&observed), format!("remove {}", manifest.path));
     // The bootstrap request was cancelled at the last moment.
     observed.orders.bootstrap_ordered = false;
@@ -206,43 +208,44 @@ fn an_old_order_to_bootstrap_begins_no_second_cluster() {
 }
 
 #[test]
-fn alarms_of_who_is_gone_are_taken_back() {
-    let mut observed = Observed::default();
+fn alarms_of_removed_members_are_disarmed() {
+    let mut observed = ObservedState::default();
     observed.etcd.members = Probe::Seen(members(&["a cp1 a 100", "b own own 100"]));
     observed.etcd.alarms_left = vec![(MemberId(7), "NOSPACE".to_owned())];
-    let verdict = verdict(Stage::Members, &desired(None), &observed, 0).unwrap();
+    let verdict = plan_single_stage(Stage::Members, &desired(None), &observed, 0).unwrap();
     let expected = "disarm etcd alarm NOSPACE of 7: the member that raised the alarm has left etcd";
-    assert_eq!(said(&verdict), expected);
+    assert_eq!(describe_verdict(&verdict), expected);
 }
 
 #[test]
-fn a_member_begins_as_it_was_added_and_is_promoted_once_it_has_caught_up() {
+fn new_member_starts_as_learner_and_is_promoted_once_caught_up() {
     let added = members(&["a cp1 a 100", "b _ own l-"]);
-    let joined = Membership::of(&added, MemberId(0xb), "own", false).added_in("now");
+    let joined =
+        Membership::from_member_list(&added, MemberId(0xb), "own", false).added_in_boot("now");
     let desired = desired(Some(&joined));
     let manifest = desired.etcd.start.clone().unwrap();
-    let told = format!("--initial-cluster=cp1=https://a:2380,own={OWN}");
-    assert!(manifest.content.expose().contains(&told));
+    let initial_cluster = format!("--initial-cluster=cp1=https://a:2380,own={OWN_PEER_URL}");
+    assert!(manifest.content.expose().contains(&initial_cluster));
     assert!(
         manifest
             .content
             .expose()
             .contains("--initial-cluster-state=existing")
     );
-    let seen = crate::observed::FileSeen {
+    let observed_file = crate::observed::ObservedFile {
         digest: manifest.digest(),
         mode: manifest.mode,
     };
-    let there = Probe::Seen(seen);
+    let present = Probe::Seen(observed_file);
     for boot in ["before", ""] {
-        let mut observed = Observed::default();
+        let mut observed = ObservedState::default();
         observed.host.boot = boot.to_owned();
         observed.etcd.membership = Probe::Seen(joined.clone());
         observed.etcd.members = Probe::Seen(added.clone());
-        let said = said(&verdict(Stage::Etcd, &desired, &observed, 0).unwrap());
-        let expected =
-            "remove etcd member https://192.0.2.9:2380 (b): the etcd member was added in an earlier boot and has no data";
-        assert_eq!(said, expected);
+        let summary =
+            describe_verdict(&plan_single_stage(Stage::Etcd, &desired, &observed, 0).unwrap());
+        let expected = "remove etcd member https://192.0.2.9:2380 (b): the etcd member was added in an earlier boot and has no data";
+        assert_eq!(summary, expected);
     }
     for (data, written, rows, expected) in [
         (
@@ -310,40 +313,40 @@ fn a_member_begins_as_it_was_added_and_is_promoted_once_it_has_caught_up() {
         ),
     ] {
         let file = if written {
-            there.clone()
+            present.clone()
         } else {
             Probe::Absent
         };
-        let mut observed = Observed::default();
+        let mut observed = ObservedState::default();
         observed.etcd.data = if data { Probe::Seen(()) } else { Probe::Absent };
         observed.host.boot = "now".to_owned();
         observed.etcd.membership = Probe::Seen(joined.clone());
         observed.etcd.members = Probe::Seen(members(rows));
         observed.host.files = [(manifest.path.clone(), file)].into();
-        let verdict = verdict(Stage::Etcd, &desired, &observed, 0).unwrap();
+        let verdict = plan_single_stage(Stage::Etcd, &desired, &observed, 0).unwrap();
         if let Verdict::Act { actions } = &verdict
             && let [Action::KeepMembership { membership }] = actions.as_slice()
         {
             let boot = (!membership.voter).then(|| "now".to_owned());
             assert_eq!(membership.boot, boot, "{rows:?}");
         }
-        let said = said(&verdict);
-        assert!(said.starts_with(expected), "{rows:?}: {said}");
+        let summary = describe_verdict(&verdict);
+        assert!(summary.starts_with(expected), "{rows:?}: {summary}");
     }
 }
 
 #[test]
-fn once_it_has_begun_it_is_told_nothing_that_could_begin_again() {
+fn member_with_data_never_restarts_with_bootstrap_arguments() {
     let desired = desired(None);
-    let [first, begun] = desired.etcd.begun.as_slice() else {
+    let [first, restart_manifest] = desired.etcd.begun.as_slice() else {
         panic!("{:?}", desired.etcd.begun)
     };
     assert_eq!(Some(first), desired.etcd.start.as_ref());
-    let text = begun.content.expose();
+    let text = restart_manifest.content.expose();
     assert!(text.contains("--initial-cluster-state=existing"));
-    assert!(text.contains(&format!("--initial-cluster=own={OWN}\n")));
-    let seen = |digest: String| {
-        Probe::Seen(crate::observed::FileSeen {
+    assert!(text.contains(&format!("--initial-cluster=own={OWN_PEER_URL}\n")));
+    let observed_file = |digest: String| {
+        Probe::Seen(crate::observed::ObservedFile {
             digest,
             mode: first.mode,
         })
@@ -352,11 +355,11 @@ fn once_it_has_begun_it_is_told_nothing_that_could_begin_again() {
     for (file, rows, expected) in [
         // In the boot in which the machine bootstrapped etcd, the manifest is left unchanged.
         (
-            seen(first.digest()),
+            observed_file(first.digest()),
             &three[..1],
             "record etcd member a as a voter",
         ),
-        (seen(first.digest()), &[], "Settled"),
+        (observed_file(first.digest()), &[], "Settled"),
         // Every later boot writes the manifest for an existing cluster.
         (
             Probe::Absent,
@@ -370,59 +373,64 @@ fn once_it_has_begun_it_is_told_nothing_that_could_begin_again() {
         ),
         // The arguments have changed.
         (
-            seen("other".to_owned()),
+            observed_file("other".to_owned()),
             &three[..1],
             "write /etc/kubernetes/manifests/etcd.yaml",
         ),
         // With two voters any restart loses quorum, so the restart requires only that both respond
         // and that this machine holds the maintenance lock.
         (
-            seen("other".to_owned()),
+            observed_file("other".to_owned()),
             &["a own own 100", "b cp2 b 100"],
             "acquire the maintenance lock, to restart etcd",
         ),
         (
-            seen("other".to_owned()),
+            observed_file("other".to_owned()),
             &["a own own 100", "b cp2 b -"],
             "record etcd member a as a voter",
         ),
         // The restart waits while quorum depends on this member. The membership is stored in the
         // meantime.
         (
-            seen("other".to_owned()),
+            observed_file("other".to_owned()),
             &three,
             "record etcd member a as a voter",
         ),
     ] {
-        let mut observed = Observed::default();
+        let mut observed = ObservedState::default();
         observed.etcd.data = Probe::Seen(());
         observed.etcd.members = match rows {
             [] => Probe::Unreadable("etcd is not serving requests yet".to_owned()),
             rows => Probe::Seen(members(rows)),
         };
         observed.host.files = [(first.path.clone(), file)].into();
-        let verdict = verdict(Stage::Etcd, &desired, &observed, 0).unwrap();
-        let said = said(&verdict);
-        assert!(said.starts_with(expected), "{rows:?}: {said}");
+        let verdict = plan_single_stage(Stage::Etcd, &desired, &observed, 0).unwrap();
+        let summary = describe_verdict(&verdict);
+        assert!(summary.starts_with(expected), "{rows:?}: {summary}");
         if let Verdict::Act { actions } = &verdict
             && let [Action::WriteFile { file }] = actions.as_slice()
         {
-            assert_eq!(file, begun);
+            assert_eq!(file, restart_manifest);
         }
     }
-    let joined = Membership::of(&members(&three), MemberId(0xa), "own", true);
-    let mut observed = Observed::default();
+    let joined = Membership::from_member_list(&members(&three), MemberId(0xa), "own", true);
+    let mut observed = ObservedState::default();
     observed.etcd.data = Probe::Seen(());
     observed.etcd.membership = Probe::Seen(joined);
     observed.etcd.members = Probe::Seen(members(&three));
-    observed.host.files = [(first.path.clone(), seen("other".to_owned()))].into();
-    let verdict = verdict(Stage::Etcd, &desired, &observed, 0).unwrap();
-    let refused = "cannot restart etcd with its new settings yet: without own, only 1 of 3 etcd voters";
-    assert!(said(&verdict).contains(refused), "{}", said(&verdict));
+    observed.host.files = [(first.path.clone(), observed_file("other".to_owned()))].into();
+    let verdict = plan_single_stage(Stage::Etcd, &desired, &observed, 0).unwrap();
+    let refused =
+        "cannot restart etcd with its new settings yet: without own, only 1 of 3 etcd voters";
+    assert!(
+        describe_verdict(&verdict).contains(refused),
+        "{}",
+        describe_verdict(&verdict)
+    );
 }
 
 #[test]
-fn another_machines_learner_is_helped_by_whoever_has_a_vote() {
+fn any_voter_promotes_another_machines_learner() {
     for (rows, expected) in [
         (&["a own own 100"][..], "Settled"),
         (
@@ -436,45 +444,45 @@ fn another_machines_learner_is_helped_by_whoever_has_a_vote() {
         // The etcd stage, which runs earlier, promotes this machine's own learner.
         (&["a cp1 a 100", "b own own l95"], "Settled"),
     ] {
-        let mut observed = Observed::default();
+        let mut observed = ObservedState::default();
         observed.etcd.members = Probe::Seen(members(rows));
-        let verdict = verdict(Stage::Members, &desired(None), &observed, 0).unwrap();
-        let said = said(&verdict);
-        assert!(said.starts_with(expected), "{rows:?}: {said}");
+        let verdict = plan_single_stage(Stage::Members, &desired(None), &observed, 0).unwrap();
+        let summary = describe_verdict(&verdict);
+        assert!(summary.starts_with(expected), "{rows:?}: {summary}");
     }
 }
 
 #[test]
-fn a_member_that_was_added_twice_is_known_by_its_name_and_address() {
+fn learner_added_twice_is_identified_by_name_and_peer_url() {
     let added = members(&["a cp1 a 100", "b _ own l-"]);
-    let remembered = |voter| Membership::of(&added, MemberId(0xb), "own", voter);
-    let says = |joined: Membership, rows: &[&str]| {
+    let stored = |voter| Membership::from_member_list(&added, MemberId(0xb), "own", voter);
+    let planned = |joined: Membership, rows: &[&str]| {
         let desired = desired(Some(&joined));
         let manifest = desired.etcd.start.as_ref().unwrap();
-        let there = crate::observed::FileSeen {
+        let present = crate::observed::ObservedFile {
             digest: manifest.digest(),
             mode: manifest.mode,
         };
-        let mut observed = Observed::default();
-        observed.host.files = [(manifest.path.clone(), Probe::Seen(there))].into();
+        let mut observed = ObservedState::default();
+        observed.host.files = [(manifest.path.clone(), Probe::Seen(present))].into();
         observed.etcd.data = Probe::Seen(());
         observed.etcd.membership = Probe::Seen(joined);
         observed.etcd.members = Probe::Seen(members(rows));
-        said(&verdict(Stage::Etcd, &desired, &observed, 0).unwrap())
+        describe_verdict(&plan_single_stage(Stage::Etcd, &desired, &observed, 0).unwrap())
     };
     for (state, expected) in [("90", "as a voter"), ("l90", "as a learner")] {
         let rows = ["a cp1 a 100".to_owned(), format!("c own own {state}")];
         let rows = rows.each_ref().map(String::as_str);
-        let remember = format!("record etcd member c {expected}");
-        assert_eq!(says(remembered(false), &rows), remember);
+        let record = format!("record etcd member c {expected}");
+        assert_eq!(planned(stored(false), &rows), record);
         // A machine recorded as a voter was removed, so its data does not belong to the new member.
         let gone = "this machine's etcd member b has been removed from the cluster";
-        assert!(says(remembered(true), &rows).starts_with(gone));
+        assert!(planned(stored(true), &rows).starts_with(gone));
     }
     // The listed member has not started, or has another name or address.
     for other in ["c _ own l-", "c cp2 own 90", "c own b 90"] {
         let gone = "this machine's etcd member b has been removed from the cluster";
-        let said = says(remembered(false), &["a cp1 a 100", other]);
-        assert!(said.starts_with(gone), "{other}: {said}");
+        let summary = planned(stored(false), &["a cp1 a 100", other]);
+        assert!(summary.starts_with(gone), "{other}: {summary}");
     }
 }

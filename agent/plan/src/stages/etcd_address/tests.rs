@@ -1,31 +1,32 @@
 //! Tests how an etcd member's peer URL follows a change of the machine's address.
 
-use super::super::etcd::tests::{desired_at, members, said};
-use crate::maintenance_lock::{LockSeen, MaintenanceLock, Purpose};
+use super::super::etcd::tests::{describe_verdict, desired_at, members};
+use crate::maintenance_lock::{LockPurpose, MaintenanceLock, ObservedLock};
 use crate::membership::{MemberId, Membership};
-use crate::observed::{FileSeen, Observed, Probe};
-use crate::stages::{Stage, verdict};
+use crate::observed::{ObservedFile, ObservedState, Probe};
+use crate::stages::{Stage, plan_single_stage};
 
-const HERE: &str = "192.0.2.9";
-const WAITS: &str = "cannot restart etcd with its new settings yet: without own";
-const CP_HAS: &str = "cannot restart etcd with its new settings yet: cp holds the maintenance lock";
+const NODE_IP: &str = "192.0.2.9";
+const QUORUM_AT_RISK: &str = "cannot restart etcd with its new settings yet: without own";
+const LOCK_HELD_BY_CP: &str =
+    "cannot restart etcd with its new settings yet: cp holds the maintenance lock";
 
 /// The state of etcd's manifest on disk.
 #[derive(Debug, Clone, Copy)]
-enum File {
+enum ManifestOnDisk {
     None,
-    Right,
+    UpToDate,
     Changed,
 }
-use File::{Changed, None as No, Right};
+use ManifestOnDisk::{Changed, None as No, UpToDate};
 
-fn maintenance_lock(member: u64) -> LockSeen {
-    LockSeen {
+fn maintenance_lock(member: u64) -> ObservedLock {
+    ObservedLock {
         maintenance_lock: MaintenanceLock {
             version: MaintenanceLock::VERSION,
             holder: "cp".to_owned(),
             member: MemberId(member),
-            purpose: Purpose::RestartEtcd,
+            purpose: LockPurpose::RestartEtcd,
             boot: "now".to_owned(),
             since: 0,
             order: None,
@@ -36,24 +37,30 @@ fn maintenance_lock(member: u64) -> LockSeen {
 
 /// Describes the etcd stage's verdict for a member that has data. `voter` is the stored voting
 /// status, or `None` if no membership is stored.
-fn told(address: &str, voter: Option<bool>, file: File, rows: &[&str]) -> String {
+fn describe_plan(
+    address: &str,
+    voter: Option<bool>,
+    file: ManifestOnDisk,
+    rows: &[&str],
+) -> String {
     let listed = members(rows);
-    let joined = voter.map(|voter| Membership::of(&listed, MemberId(0xa), "own", voter));
+    let joined =
+        voter.map(|voter| Membership::from_member_list(&listed, MemberId(0xa), "own", voter));
     let desired = desired_at(address, joined.as_ref());
-    let right = desired.etcd.begun.last().unwrap();
+    let manifest = desired.etcd.begun.last().unwrap();
     let digest = match file {
-        Right => right.digest(),
+        UpToDate => manifest.digest(),
         _ => "other".to_owned(),
     };
-    let seen = Probe::Seen(FileSeen {
+    let observed_file = Probe::Seen(ObservedFile {
         digest,
-        mode: right.mode,
+        mode: manifest.mode,
     });
-    let seen = match file {
+    let observed_file = match file {
         No => Probe::Absent,
-        _ => seen,
+        _ => observed_file,
     };
-    let mut observed = Observed::default();
+    let mut observed = ObservedState::default();
     observed.etcd.data = Probe::Seen(());
     observed.host.boot = "now".to_owned();
     observed.etcd.membership = joined.map_or(Probe::Absent, Probe::Seen);
@@ -63,30 +70,34 @@ fn told(address: &str, voter: Option<bool>, file: File, rows: &[&str]) -> String
     observed.host.addresses = ["192.0.2.5", "192.0.2.9"]
         .map(|ip| ip.parse().unwrap())
         .into();
-    observed.host.files = [(right.path.clone(), seen)].into();
-    said(&verdict(Stage::Etcd, &desired, &observed, 0).unwrap())
+    observed.host.files = [(manifest.path.clone(), observed_file)].into();
+    describe_verdict(&plan_single_stage(Stage::Etcd, &desired, &observed, 0).unwrap())
 }
 
 #[test]
-fn the_others_are_told_where_a_voter_is_before_it_is_restarted_there() {
+fn voter_peer_url_is_updated_before_etcd_restarts_at_the_new_address() {
     let listed = "set the peer URL of etcd member own (a) to https://192.0.2.9:2380";
-    let kept = "renew the maintenance lock, to restart etcd, set the peer URL of etcd member own (a) to https://192.0.2.9:2380";
+    let update_under_lock = "renew the maintenance lock, to restart etcd, set the peer URL of etcd member own (a) to https://192.0.2.9:2380";
     let refused = "cannot restart etcd with its new settings yet: without own, only";
     for (file, rows, expected) in [
         (
             Changed,
             &["a own 192.0.2.5 100", "b cp2 b 100", "c cp3 c 100"][..],
-            kept,
+            update_under_lock,
         ),
         // The old address is already gone, and the member does not respond.
         (
             Changed,
             &["a own 192.0.2.5 -", "b cp2 b 100", "c cp3 c 100"],
-            kept,
+            update_under_lock,
         ),
         (Changed, &["a own 192.0.2.5 100"], listed),
         // With two voters any restart loses quorum, so it is allowed while both respond.
-        (Changed, &["a own 192.0.2.5 100", "b cp2 b 100"], kept),
+        (
+            Changed,
+            &["a own 192.0.2.5 100", "b cp2 b 100"],
+            update_under_lock,
+        ),
         (Changed, &["a own 192.0.2.5 100", "b cp2 b -"], refused),
         (
             Changed,
@@ -101,7 +112,7 @@ fn the_others_are_told_where_a_voter_is_before_it_is_restarted_there() {
             listed,
         ),
         (
-            Right,
+            UpToDate,
             &["a own 192.0.2.5 100", "b cp2 b 100", "c cp3 c -"],
             listed,
         ),
@@ -112,7 +123,7 @@ fn the_others_are_told_where_a_voter_is_before_it_is_restarted_there() {
             "renew the maintenance lock, to restart etcd, write /etc/kubernetes/manifests/etcd.yaml",
         ),
         (
-            Right,
+            UpToDate,
             &["a own own 100", "b cp2 b 100", "c cp3 c 100"],
             "Settled",
         ),
@@ -124,119 +135,178 @@ fn the_others_are_told_where_a_voter_is_before_it_is_restarted_there() {
              permanently gone: machinectl etcd remove b",
         ),
     ] {
-        let said = told(HERE, Some(true), file, rows);
-        assert!(said.starts_with(expected), "{file:?} {rows:?}: {said}");
+        let summary = describe_plan(NODE_IP, Some(true), file, rows);
+        assert!(
+            summary.starts_with(expected),
+            "{file:?} {rows:?}: {summary}"
+        );
     }
     // The first member has not stored its member ID yet.
-    assert_eq!(told(HERE, None, Changed, &["a own 192.0.2.5 100"]), listed);
+    assert_eq!(
+        describe_plan(NODE_IP, None, Changed, &["a own 192.0.2.5 100"]),
+        listed
+    );
 }
 
 #[test]
-fn one_that_the_others_do_not_find_waits_for_nobody() {
+fn member_unreachable_by_peers_changes_address_without_waiting_for_lock() {
     let rows = |own: &str, third: &str| members(&[own, "b cp2 b 100", third]);
-    let (silent, answers) = ("c cp3 c -", "c cp3 c 100");
-    for (own, third, astray, address, expected) in [
+    let (unreachable, responding) = ("c cp3 c -", "c cp3 c 100");
+    for (own, third, at_old_address, address, expected) in [
         // The member is still reachable at its old address, so the other members depend on it.
-        ("a own 192.0.2.5 100", silent, true, "192.0.2.5", WAITS),
-        ("a own 192.0.2.5 100", answers, true, "192.0.2.5", CP_HAS),
+        (
+            "a own 192.0.2.5 100",
+            unreachable,
+            true,
+            "192.0.2.5",
+            QUORUM_AT_RISK,
+        ),
+        (
+            "a own 192.0.2.5 100",
+            responding,
+            true,
+            "192.0.2.5",
+            LOCK_HELD_BY_CP,
+        ),
         // The machine no longer has the old address, or the member list already has the new
         // address.
         (
             "a own 192.0.2.5 100",
-            silent,
+            unreachable,
             true,
             "192.0.2.9",
             "write /etc",
         ),
         (
             "a own 192.0.2.5 100",
-            answers,
+            responding,
             true,
             "192.0.2.9",
             "set the peer URL of etcd member own (a)",
         ),
-        ("a own own 100", silent, true, "192.0.2.9", "write /etc"),
-        ("a own own 100", answers, true, "192.0.2.9", "write /etc"),
+        (
+            "a own own 100",
+            unreachable,
+            true,
+            "192.0.2.9",
+            "write /etc",
+        ),
+        ("a own own 100", responding, true, "192.0.2.9", "write /etc"),
         // The member does not respond, perhaps because it could not start at its old address. The
         // lock holder may be waiting for it, so it restarts without the lock if quorum does not
         // depend on it.
         (
             "a own 192.0.2.5 -",
-            answers,
+            responding,
             false,
             "192.0.2.9",
             "set the peer URL of etcd member own (a)",
         ),
-        ("a own own -", answers, false, "192.0.2.9", "write /etc"),
-        ("a own own -", silent, false, "192.0.2.9", WAITS),
+        ("a own own -", responding, false, "192.0.2.9", "write /etc"),
+        (
+            "a own own -",
+            unreachable,
+            false,
+            "192.0.2.9",
+            QUORUM_AT_RISK,
+        ),
         // The member already listens at its new address: the peer URL is updated, and other changes
         // wait.
         (
             "a own 192.0.2.5 100",
-            silent,
+            unreachable,
             false,
             "192.0.2.9",
             "set the peer URL of etcd member own (a)",
         ),
         // The change is not an address change.
-        ("a own own 100", silent, false, "192.0.2.9", WAITS),
+        (
+            "a own own 100",
+            unreachable,
+            false,
+            "192.0.2.9",
+            QUORUM_AT_RISK,
+        ),
     ] {
         let listed = rows(own, third);
-        let joined = Membership::of(&listed, MemberId(0xa), "own", true);
-        let desired = desired_at(HERE, Some(&joined));
-        let right = desired.etcd.begun.last().unwrap();
-        let seen = FileSeen {
+        let joined = Membership::from_member_list(&listed, MemberId(0xa), "own", true);
+        let desired = desired_at(NODE_IP, Some(&joined));
+        let manifest = desired.etcd.begun.last().unwrap();
+        let observed_file = ObservedFile {
             digest: "other".to_owned(),
-            mode: right.mode,
+            mode: manifest.mode,
         };
-        let mut observed = Observed::default();
+        let mut observed = ObservedState::default();
         observed.etcd.data = Probe::Seen(());
         observed.etcd.membership = Probe::Seen(joined);
         observed.etcd.members = Probe::Seen(listed);
         observed.etcd.maintenance_lock = Probe::Seen(maintenance_lock(0xc));
-        observed.host.files = [(right.path.clone(), Probe::Seen(seen))].into();
+        observed.host.files = [(manifest.path.clone(), Probe::Seen(observed_file))].into();
         observed.host.addresses = vec![address.parse().unwrap()];
-        observed.etcd.member_at_old_address = astray;
-        let said = said(&verdict(Stage::Etcd, &desired, &observed, 0).unwrap());
+        observed.etcd.member_at_old_address = at_old_address;
+        let summary =
+            describe_verdict(&plan_single_stage(Stage::Etcd, &desired, &observed, 0).unwrap());
         assert!(
-            said.starts_with(expected),
-            "{own} {third} {astray} {address}: {said}"
+            summary.starts_with(expected),
+            "{own} {third} {at_old_address} {address}: {summary}"
         );
     }
 }
 
 #[test]
-fn who_is_where_a_machine_was_says_nothing_of_its_data() {
+fn foreign_member_at_own_old_address_does_not_mark_data_as_stale() {
     let mut listed = members(&["a own old -", "b cp2 b 100", "c cp3 c 100"]);
-    let joined = Membership::of(&listed, MemberId(0xa), "own", true);
+    let joined = Membership::from_member_list(&listed, MemberId(0xa), "own", true);
     listed[0].applied = Probe::Absent;
-    let desired = desired_at(HERE, Some(&joined));
-    let mut observed = Observed::default();
+    let desired = desired_at(NODE_IP, Some(&joined));
+    let mut observed = ObservedState::default();
     observed.etcd.data = Probe::Seen(());
     observed.etcd.membership = Probe::Seen(joined);
     observed.etcd.members = Probe::Seen(listed.clone());
-    let now = |observed: &Observed| said(&verdict(Stage::Etcd, &desired, observed, 0).unwrap());
-    assert!(now(&observed).starts_with("set the peer URL of etcd member own (a)"));
+    let planned = |observed: &ObservedState| {
+        describe_verdict(&plan_single_stage(Stage::Etcd, &desired, observed, 0).unwrap())
+    };
+    assert!(planned(&observed).starts_with("set the peer URL of etcd member own (a)"));
     // A foreign cluster at another member's address does mean that this machine's data is stale.
     (listed[0].applied, listed[1].applied) = (Probe::Seen(1), Probe::Absent);
     observed.etcd.members = Probe::Seen(listed);
-    assert!(now(&observed).starts_with("the address of etcd member cp2 now responds for a different cluster"));
+    assert!(
+        planned(&observed)
+            .starts_with("the address of etcd member cp2 now responds for a different cluster")
+    );
 }
 
 #[test]
 fn clone_of_a_running_control_plane_does_not_take_its_member() {
-    let verdict = |own| told(HERE, Some(true), No, &[own, "b cp2 b 100", "c cp3 c 100"]);
-    let said = verdict("a own 192.0.2.77 100");
-    assert!(said.contains("is already running at 192.0.2.77"), "{said}");
-    let said = verdict("a own 192.0.2.77 -");
-    assert!(said.starts_with("set the peer URL of etcd member own (a)"), "{said}");
+    let verdict = |own| {
+        describe_plan(
+            NODE_IP,
+            Some(true),
+            No,
+            &[own, "b cp2 b 100", "c cp3 c 100"],
+        )
+    };
+    let summary = verdict("a own 192.0.2.77 100");
+    assert!(
+        summary.contains("is already running at 192.0.2.77"),
+        "{summary}"
+    );
+    let summary = verdict("a own 192.0.2.77 -");
+    assert!(
+        summary.starts_with("set the peer URL of etcd member own (a)"),
+        "{summary}"
+    );
 }
 
 #[test]
-fn a_learner_is_never_listed_elsewhere() {
+fn learner_peer_url_is_never_updated() {
     let others = ["b cp2 b 100", "c cp3 c 100"];
     for (file, own, expected) in [
-        (Changed, "a own old l50", "waiting for this machine's etcd learner to be promoted before its address is updated"),
+        (
+            Changed,
+            "a own old l50",
+            "waiting for this machine's etcd learner to be promoted before its address is updated",
+        ),
         (Changed, "a own old l95", "promote etcd member own (a)"),
         (
             No,
@@ -244,32 +314,33 @@ fn a_learner_is_never_listed_elsewhere() {
             "this machine's address changed while its etcd member was still a learner / machinectl etcd leave --discard -n own",
         ),
     ] {
-        let said = told(HERE, Some(false), file, &[own, others[0], others[1]]);
-        assert!(said.starts_with(expected), "{own}: {said}");
+        let summary = describe_plan(NODE_IP, Some(false), file, &[own, others[0], others[1]]);
+        assert!(summary.starts_with(expected), "{own}: {summary}");
     }
     // A learner that has not started is removed, so that it can be added again.
     let listed = members(&["a _ old l-", "b cp2 b 100"]);
-    let joined = Membership::of(&listed, MemberId(0xa), "own", false).added_in("now");
-    let desired = desired_at(HERE, Some(&joined));
-    let mut observed = Observed::default();
+    let joined =
+        Membership::from_member_list(&listed, MemberId(0xa), "own", false).added_in_boot("now");
+    let desired = desired_at(NODE_IP, Some(&joined));
+    let mut observed = ObservedState::default();
     observed.host.boot = "now".to_owned();
     observed.etcd.membership = Probe::Seen(joined);
     observed.etcd.members = Probe::Seen(listed);
     assert_eq!(
-        said(&verdict(Stage::Etcd, &desired, &observed, 0).unwrap()),
+        describe_verdict(&plan_single_stage(Stage::Etcd, &desired, &observed, 0).unwrap()),
         "remove etcd member https://old:2380 (a): this machine's address has changed since the etcd member was added"
     );
 }
 
 #[test]
-fn a_machine_whose_address_is_away_has_not_changed_its_mind() {
+fn peer_url_is_kept_while_the_machine_has_no_ip_address() {
     let rows = ["a own old 100", "b cp2 b 100", "c cp3 c 100"];
-    let said = told("0.0.0.0", Some(true), Changed, &rows);
+    let summary = describe_plan("0.0.0.0", Some(true), Changed, &rows);
     assert!(
-        said.starts_with("this machine has no IP address yet"),
-        "{said}"
+        summary.starts_with("this machine has no IP address yet"),
+        "{summary}"
     );
     // After a reboot etcd starts anyway, and its peer URL is not changed.
-    let said = told("0.0.0.0", Some(true), No, &rows);
-    assert!(said.starts_with("write /etc/kubernetes"), "{said}");
+    let summary = describe_plan("0.0.0.0", Some(true), No, &rows);
+    assert!(summary.starts_with("write /etc/kubernetes"), "{summary}");
 }

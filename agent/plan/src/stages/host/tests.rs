@@ -1,17 +1,17 @@
 //! Tests the host stage's handling of virtual network interfaces.
 
 use super::super::tests::{desired_with, fresh, settle};
-use super::super::{Stage, verdict};
-use crate::desired::Desired;
-use crate::observed::Observed;
+use super::super::{Stage, plan_single_stage};
+use crate::desired::DesiredState;
+use crate::observed::ObservedState;
 use crate::verdict::Verdict;
 
 #[test]
-fn an_interface_that_was_made_goes_before_the_file_that_makes_it() {
+fn bond_is_deleted_before_its_netdev_file_is_changed_or_removed() {
     let network = |mode: &str| {
-        let cards = "[{name: eth1}, {name: eth2}]";
+        let nics = "[{name: eth1}, {name: eth2}]";
         let bond =
-            format!("{{name: bond0, dhcp: true, bond: {{mode: {mode}, interfaces: {cards}}}}}");
+            format!("{{name: bond0, dhcp: true, bond: {{mode: {mode}, interfaces: {nics}}}}}");
         desired_with(&format!("  network:\n    interfaces: [{bond}]\n"))
     };
     let (bonded, other, none) = (
@@ -21,25 +21,29 @@ fn an_interface_that_was_made_goes_before_the_file_that_makes_it() {
     );
     let mut observed = fresh(&bonded);
     observed.orders.bootstrap_ordered = true;
-    let planned = |desired: &Desired, observed: &Observed| {
-        let Some(Verdict::Act { actions }) = verdict(Stage::Host, desired, observed, 0) else {
+    let planned = |desired: &DesiredState, observed: &ObservedState| {
+        let Some(Verdict::Act { actions }) = plan_single_stage(Stage::Host, desired, observed, 0)
+        else {
             return Vec::new();
         };
         actions.iter().map(ToString::to_string).collect::<Vec<_>>()
     };
-    let gone = "remove interface bond0".to_owned();
+    let remove_bond = "remove interface bond0".to_owned();
     assert!(
-        !planned(&bonded, &observed).contains(&gone),
+        !planned(&bonded, &observed).contains(&remove_bond),
         "a bond that was never created must not be removed"
     );
-    assert!(settle(&bonded, &mut observed, 0).settled());
+    assert!(settle(&bonded, &mut observed, 0).is_settled());
     let device = "/etc/systemd/network/10-machined-bond0.netdev";
     for (next, file) in [
         (&other, format!("write {device}")),
         (&none, format!("remove {device}")),
     ] {
         let planned = planned(next, &observed);
-        let at = |one: &String| planned.iter().position(|action| action == one);
-        assert!(at(&gone).is_some() && at(&gone) < at(&file), "{planned:?}");
+        let at = |wanted: &String| planned.iter().position(|action| action == wanted);
+        assert!(
+            at(&remove_bond).is_some() && at(&remove_bond) < at(&file),
+            "{planned:?}"
+        );
     }
 }

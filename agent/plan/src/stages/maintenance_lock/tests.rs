@@ -2,28 +2,28 @@
 //! down at a time.
 
 use super::*;
-use crate::desired::Desired;
+use crate::desired::DesiredState;
+use crate::etcd_operation::{EtcdOperation, EtcdOperationKind};
 use crate::facts::HostFacts;
 use crate::files::RenderedFile;
-use crate::maintenance_lock::LockSeen;
-use crate::membership::{Member, MemberId, Membership};
-use crate::observed::{FileSeen, NodeSeen, Observed, Probe, UnitSeen};
-use crate::order::{EtcdOrder, EtcdVerb};
-use crate::stages::{Stage, verdict};
+use crate::maintenance_lock::ObservedLock;
+use crate::membership::{EtcdMember, MemberId, Membership};
+use crate::observed::{ObservedFile, ObservedNode, ObservedState, ObservedUnit, Probe};
+use crate::stages::{Stage, plan_single_stage};
 
 const DOCUMENT: &str =
     include_str!("../../../../config/tests/documents/accepted/controlplane-with-secrets.yaml");
 const NOW: i64 = 1_795_219_260;
 
-pub(in crate::stages) fn desired() -> Desired {
+pub(in crate::stages) fn desired() -> DesiredState {
     let document = DOCUMENT.replace("hostname: w1", "hostname: own");
     let bundle = machine_config::read(document.as_bytes()).unwrap();
-    let facts = HostFacts::at("192.0.2.9".parse().unwrap());
-    Desired::new(&bundle.config, &bundle.secrets.unwrap(), &facts, None, None)
+    let facts = HostFacts::with_node_ip("192.0.2.9".parse().unwrap());
+    DesiredState::new(&bundle.config, &bundle.secrets.unwrap(), &facts, None, None)
 }
 
-fn members(count: u64) -> Vec<Member> {
-    let member = |id| Member {
+fn members(count: u64) -> Vec<EtcdMember> {
+    let member = |id| EtcdMember {
         id: MemberId(id),
         name: match id {
             1 => "own".to_owned(),
@@ -40,8 +40,8 @@ fn members(count: u64) -> Vec<Member> {
     (1..=count).map(member).collect()
 }
 
-fn seen(member: u64, purpose: Purpose, ago: i64) -> LockSeen {
-    LockSeen {
+fn observed_lock(member: u64, purpose: LockPurpose, ago: i64) -> ObservedLock {
+    ObservedLock {
         maintenance_lock: MaintenanceLock {
             version: MaintenanceLock::VERSION,
             holder: format!("cp{member}"),
@@ -57,46 +57,51 @@ fn seen(member: u64, purpose: Purpose, ago: i64) -> LockSeen {
 
 pub(in crate::stages) fn maintenance_lock(
     member: u64,
-    purpose: Purpose,
+    purpose: LockPurpose,
     ago: i64,
-) -> Probe<LockSeen> {
-    Probe::Seen(seen(member, purpose, ago))
+) -> Probe<ObservedLock> {
+    Probe::Seen(observed_lock(member, purpose, ago))
 }
 
 /// Returns the state of a healthy, up-to-date control plane in a cluster of `count` etcd members.
-pub(in crate::stages) fn well(desired: &Desired, count: u64) -> Observed {
+pub(in crate::stages) fn healthy_state(desired: &DesiredState, count: u64) -> ObservedState {
     let files = desired.etcd.begun.last().into_iter();
     let files = files.chain(&desired.api_server).chain(&desired.controllers);
-    let there = |file: &RenderedFile| {
-        let seen = FileSeen {
+    let present = |file: &RenderedFile| {
+        let state = ObservedFile {
             digest: file.digest(),
             mode: file.mode,
         };
-        (file.path.clone(), Probe::Seen(seen))
+        (file.path.clone(), Probe::Seen(state))
     };
     let all = members(count);
-    let mut observed = Observed::default();
+    let mut observed = ObservedState::default();
     observed.host.boot = "now".to_owned();
-    observed.host.files = files.map(there).collect();
+    observed.host.files = files.map(present).collect();
     observed.etcd.data = Probe::Seen(());
-    observed.etcd.membership = Probe::Seen(Membership::of(&all, MemberId(1), "own", true));
+    observed.etcd.membership =
+        Probe::Seen(Membership::from_member_list(&all, MemberId(1), "own", true));
     observed.etcd.members = Probe::Seen(all);
     observed.kube.api_server = Probe::Seen(());
     observed
 }
 
 /// Makes the file on disk differ from the desired file.
-pub(in crate::stages) fn changed(observed: &mut Observed, file: Option<&RenderedFile>) {
-    let seen = FileSeen {
+pub(in crate::stages) fn mark_outdated(observed: &mut ObservedState, file: Option<&RenderedFile>) {
+    let state = ObservedFile {
         digest: "other".to_owned(),
         mode: 0o600,
     };
     let path = file.unwrap().path.clone();
-    observed.host.files.insert(path, Probe::Seen(seen));
+    observed.host.files.insert(path, Probe::Seen(state));
 }
 
-pub(in crate::stages) fn said(stage: Stage, desired: &Desired, observed: &Observed) -> String {
-    match verdict(stage, desired, observed, NOW).unwrap() {
+pub(in crate::stages) fn describe_stage(
+    stage: Stage,
+    desired: &DesiredState,
+    observed: &ObservedState,
+) -> String {
+    match plan_single_stage(stage, desired, observed, NOW).unwrap() {
         Verdict::Act { actions } => {
             let actions: Vec<_> = actions.iter().map(ToString::to_string).collect();
             actions.join(", ")
@@ -111,19 +116,19 @@ pub(in crate::stages) fn said(stage: Stage, desired: &Desired, observed: &Observ
 }
 
 #[test]
-fn what_takes_a_machine_away_has_its_turn_first() {
+fn disruptive_actions_acquire_the_maintenance_lock_first() {
     let desired = desired();
-    let mut etcd = well(&desired, 3);
-    changed(&mut etcd, desired.etcd.start.as_ref());
-    let mut api = well(&desired, 3);
-    changed(&mut api, desired.api_server.as_ref());
-    let mut leave = well(&desired, 3);
-    leave.orders.etcd = Probe::Seen(EtcdOrder {
-        version: EtcdOrder::VERSION,
+    let mut etcd = healthy_state(&desired, 3);
+    mark_outdated(&mut etcd, desired.etcd.start.as_ref());
+    let mut api = healthy_state(&desired, 3);
+    mark_outdated(&mut api, desired.api_server.as_ref());
+    let mut leave = healthy_state(&desired, 3);
+    leave.orders.etcd = Probe::Seen(EtcdOperation {
+        version: EtcdOperation::VERSION,
         id: "leave-7".to_owned(),
         by: "alice".to_owned(),
         ordered_ms: 7,
-        verb: EtcdVerb::Leave,
+        verb: EtcdOperationKind::Leave,
         boot: String::new(),
         force: false,
         done: false,
@@ -151,23 +156,28 @@ fn what_takes_a_machine_away_has_its_turn_first() {
             "cannot leave etcd yet",
         ),
     ] {
-        let says = |maintenance_lock, going_down| {
+        let planned = |maintenance_lock, going_down| {
             let mut observed = observed.clone();
             observed.etcd.maintenance_lock = maintenance_lock;
             observed.orders.going_down = going_down;
-            said(stage, &desired, &observed)
+            describe_stage(stage, &desired, &observed)
         };
         assert_eq!(
-            says(Probe::Absent, false),
+            planned(Probe::Absent, false),
             format!("acquire the maintenance lock, {purpose}")
         );
         // An old lock held by this machine is reused and renewed.
-        let own = says(maintenance_lock(1, Purpose::Reboot, 500), false);
-        assert_eq!(own, format!("renew the maintenance lock, {purpose}, {what}"));
-        let gone = says(maintenance_lock(9, Purpose::Reboot, 500), false);
-        let expected = format!("acquire the maintenance lock, {purpose}: its previous holder cp9 is no longer an etcd member");
-        assert_eq!(gone, expected);
-        let held = says(maintenance_lock(2, Purpose::Reboot, 60), false);
+        let own = planned(maintenance_lock(1, LockPurpose::Reboot, 500), false);
+        assert_eq!(
+            own,
+            format!("renew the maintenance lock, {purpose}, {what}")
+        );
+        let stale_holder = planned(maintenance_lock(9, LockPurpose::Reboot, 500), false);
+        let expected = format!(
+            "acquire the maintenance lock, {purpose}: its previous holder cp9 is no longer an etcd member"
+        );
+        assert_eq!(stale_holder, expected);
+        let held = planned(maintenance_lock(2, LockPurpose::Reboot, 60), false);
         let expected = format!(
             "{waits}: cp2 holds the maintenance lock, to reboot, since 2026-11-21T00:00:00Z: only \
              one control plane may be down at a time / machinectl status -n cp2 shows what the \
@@ -175,14 +185,14 @@ fn what_takes_a_machine_away_has_its_turn_first() {
              etcd remove cp2"
         );
         assert_eq!(held, expected);
-        let unknown = says(Probe::Unreadable("junk".to_owned()), false);
+        let unknown = planned(Probe::Unreadable("junk".to_owned()), false);
         assert_eq!(
             unknown,
             format!("{waits}: cannot read the maintenance lock: junk / ")
         );
-        for its in [Probe::Absent, maintenance_lock(1, Purpose::Reboot, 5)] {
+        for lock in [Probe::Absent, maintenance_lock(1, LockPurpose::Reboot, 5)] {
             assert_eq!(
-                says(its, true),
+                planned(lock, true),
                 format!("{waits}: this machine is about to reboot or shut down / ")
             );
         }
@@ -190,13 +200,13 @@ fn what_takes_a_machine_away_has_its_turn_first() {
 }
 
 #[test]
-fn a_turn_is_taken_over_only_as_it_was_seen_and_kept_from_now_on() {
+fn lock_takeover_compares_the_observed_lock_and_resets_its_timestamp() {
     let desired = desired();
-    let mut observed = well(&desired, 3);
-    changed(&mut observed, desired.etcd.start.as_ref());
-    for (member, purpose) in [(1, Purpose::RestartEtcd), (9, Purpose::Reboot)] {
+    let mut observed = healthy_state(&desired, 3);
+    mark_outdated(&mut observed, desired.etcd.start.as_ref());
+    for (member, purpose) in [(1, LockPurpose::RestartEtcd), (9, LockPurpose::Reboot)] {
         observed.etcd.maintenance_lock = maintenance_lock(member, purpose, 500);
-        let verdict = verdict(Stage::Etcd, &desired, &observed, NOW).unwrap();
+        let verdict = plan_single_stage(Stage::Etcd, &desired, &observed, NOW).unwrap();
         let Verdict::Act { actions } = verdict else {
             panic!("{verdict:?}")
         };
@@ -204,7 +214,7 @@ fn a_turn_is_taken_over_only_as_it_was_seen_and_kept_from_now_on() {
             maintenance_lock: MaintenanceLock {
                 holder: "own".to_owned(),
                 boot: "now".to_owned(),
-                ..seen(1, Purpose::RestartEtcd, 0).maintenance_lock
+                ..observed_lock(1, LockPurpose::RestartEtcd, 0).maintenance_lock
             },
             over: observed.etcd.maintenance_lock.seen().cloned(),
         };
@@ -213,7 +223,7 @@ fn a_turn_is_taken_over_only_as_it_was_seen_and_kept_from_now_on() {
 }
 
 #[test]
-fn nobody_waits_who_takes_nothing_from_anybody() {
+fn changes_that_disrupt_no_other_machine_do_not_wait_for_the_lock() {
     let desired = desired();
     for (stage, file) in [
         (Stage::Etcd, &desired.etcd.start),
@@ -221,208 +231,231 @@ fn nobody_waits_who_takes_nothing_from_anybody() {
     ] {
         let path = &file.as_ref().unwrap().path;
         let writes = format!("write {path}");
-        let others = maintenance_lock(2, Purpose::Reboot, 500);
+        let others = maintenance_lock(2, LockPurpose::Reboot, 500);
         // The machine is the only control plane.
-        let mut alone = well(&desired, 1);
-        changed(&mut alone, file.as_ref());
-        assert_eq!(said(stage, &desired, &alone), writes);
+        let mut alone = healthy_state(&desired, 1);
+        mark_outdated(&mut alone, file.as_ref());
+        assert_eq!(describe_stage(stage, &desired, &alone), writes);
         // The component has not been started in this boot.
-        let mut first = well(&desired, 3);
+        let mut first = healthy_state(&desired, 3);
         first.host.files.insert(path.clone(), Probe::Absent);
         first.etcd.maintenance_lock = others.clone();
-        assert_eq!(said(stage, &desired, &first), writes);
+        assert_eq!(describe_stage(stage, &desired, &first), writes);
         // etcd is not responding, and this change may be what repairs it.
-        let mut silent = well(&desired, 3);
-        changed(&mut silent, file.as_ref());
-        silent.etcd.members = Probe::Unreadable("silent".to_owned());
-        silent.etcd.maintenance_lock = Probe::Unreadable("silent".to_owned());
-        assert_eq!(said(stage, &desired, &silent), writes);
+        let mut unreachable = healthy_state(&desired, 3);
+        mark_outdated(&mut unreachable, file.as_ref());
+        unreachable.etcd.members = Probe::Unreadable("silent".to_owned());
+        unreachable.etcd.maintenance_lock = Probe::Unreadable("silent".to_owned());
+        assert_eq!(describe_stage(stage, &desired, &unreachable), writes);
         // A single pass without a response does not prove that etcd is down.
-        silent.etcd.quorum_recently_lost = true;
+        unreachable.etcd.quorum_recently_lost = true;
         let mut shared = desired.clone();
         shared.control_planes = ["192.0.2.9", "192.0.2.10"]
             .map(|ip| ip.parse().unwrap())
             .into();
-        let waits = said(stage, &shared, &silent);
+        let waits = describe_stage(stage, &shared, &unreachable);
         assert!(waits.contains("less than a minute ago"), "{waits}");
         // No other control plane depends on this machine.
-        assert_eq!(said(stage, &desired, &silent), writes);
+        assert_eq!(describe_stage(stage, &desired, &unreachable), writes);
     }
     // A stopped API server needs no lock, but an API server that is merely not ready may still be
     // serving clients.
-    let mut down = well(&desired, 3);
-    changed(&mut down, desired.api_server.as_ref());
-    down.etcd.maintenance_lock = maintenance_lock(2, Purpose::Reboot, 500);
+    let mut down = healthy_state(&desired, 3);
+    mark_outdated(&mut down, desired.api_server.as_ref());
+    down.etcd.maintenance_lock = maintenance_lock(2, LockPurpose::Reboot, 500);
     down.kube.api_server = Probe::Unreadable("slow".to_owned());
-    assert!(said(Stage::ControlPlane, &desired, &down).contains("cp2 holds the maintenance lock"));
+    assert!(
+        describe_stage(Stage::ControlPlane, &desired, &down)
+            .contains("cp2 holds the maintenance lock")
+    );
     down.kube.api_server = Probe::Absent;
-    assert!(said(Stage::ControlPlane, &desired, &down).starts_with("write"));
+    assert!(describe_stage(Stage::ControlPlane, &desired, &down).starts_with("write"));
 }
 
 #[test]
-fn who_was_heard_a_moment_ago_is_not_gone() {
-    let mut observed = well(&desired(), 3);
-    assert!(observed.heard_lately(MemberId(1)));
-    assert!(!observed.heard_lately(MemberId(9)), "member 9 is not in the cluster");
+fn voter_that_responded_recently_counts_as_available() {
+    let mut observed = healthy_state(&desired(), 3);
+    assert!(observed.was_voter_recently_active(MemberId(1)));
+    assert!(
+        !observed.was_voter_recently_active(MemberId(9)),
+        "member 9 is not in the cluster"
+    );
     observed.etcd.members = Probe::Unreadable("silent".to_owned());
-    assert!(!observed.heard_lately(MemberId(1)));
+    assert!(!observed.was_voter_recently_active(MemberId(1)));
     observed.etcd.quorum_recently_lost = true;
-    assert!(observed.heard_lately(MemberId(1)));
+    assert!(observed.was_voter_recently_active(MemberId(1)));
     // Losing the only member affects no other machine.
-    assert!(!well(&desired(), 1).heard_lately(MemberId(1)));
+    assert!(!healthy_state(&desired(), 1).was_voter_recently_active(MemberId(1)));
     // A learner and a member that is down do not count, although the other members list them.
     for change in [
-        |member: &mut Member| member.learner = true,
-        |member: &mut Member| member.applied = Probe::Absent,
+        |member: &mut EtcdMember| member.learner = true,
+        |member: &mut EtcdMember| member.applied = Probe::Absent,
     ] {
-        let mut listed = well(&desired(), 3);
+        let mut listed = healthy_state(&desired(), 3);
         if let Probe::Seen(members) = &mut listed.etcd.members {
             change(&mut members[0]);
         }
-        assert!(!listed.heard_lately(MemberId(1)));
+        assert!(!listed.was_voter_recently_active(MemberId(1)));
     }
 }
 
 #[test]
-fn a_turn_ends_once_the_others_can_count_on_the_machine_again() {
+fn lock_is_released_when_etcd_and_api_server_are_healthy() {
     let desired = desired();
-    let ended = "release the maintenance lock";
-    let unwell = "this machine is still holding the maintenance lock: the local etcd member or API server is not yet healthy and up to date / ";
-    let unheard =
-        "this machine is still holding the maintenance lock: the kubelet may not have picked up the changed manifest yet / ";
-    type Change = fn(&Desired, &mut Observed);
-    let deaf = "this machine is still holding the maintenance lock: the kubelet is not running, so it has not picked up the changed manifest / ";
-    let rows: [(Probe<LockSeen>, Change, &str); 19] = [
+    let released = "release the maintenance lock";
+    let unhealthy = "this machine is still holding the maintenance lock: the local etcd member or API server is not yet healthy and up to date / ";
+    let not_picked_up = "this machine is still holding the maintenance lock: the kubelet may not have picked up the changed manifest yet / ";
+    type Change = fn(&DesiredState, &mut ObservedState);
+    let kubelet_down = "this machine is still holding the maintenance lock: the kubelet is not running, so it has not picked up the changed manifest / ";
+    let rows: [(Probe<ObservedLock>, Change, &str); 19] = [
         (Probe::Absent, |_, _| {}, "Settled"),
         (
-            maintenance_lock(2, Purpose::Reboot, 500),
+            maintenance_lock(2, LockPurpose::Reboot, 500),
             |_, _| {},
             "Settled",
         ),
         (
-            maintenance_lock(9, Purpose::Reboot, 500),
+            maintenance_lock(9, LockPurpose::Reboot, 500),
             |_, _| {},
             "Settled",
         ),
         // The operation never started, finished with a reboot, or was cancelled.
-        (maintenance_lock(1, Purpose::Reboot, 0), |_, _| {}, ended),
-        (maintenance_lock(1, Purpose::Shutdown, 0), |_, _| {}, ended),
-        (maintenance_lock(1, Purpose::Leave, 0), |_, _| {}, ended),
         (
-            maintenance_lock(1, Purpose::Reboot, 0),
-            |_, seen| seen.orders.going_down = true,
+            maintenance_lock(1, LockPurpose::Reboot, 0),
+            |_, _| {},
+            released,
+        ),
+        (
+            maintenance_lock(1, LockPurpose::Shutdown, 0),
+            |_, _| {},
+            released,
+        ),
+        (
+            maintenance_lock(1, LockPurpose::Leave, 0),
+            |_, _| {},
+            released,
+        ),
+        (
+            maintenance_lock(1, LockPurpose::Reboot, 0),
+            |_, state| state.orders.going_down = true,
             "this machine is still holding the maintenance lock: the machine is about to reboot or shut down / ",
         ),
         (
-            maintenance_lock(1, Purpose::Reboot, 0),
-            |_, seen| seen.host.on_trial = true,
+            maintenance_lock(1, LockPurpose::Reboot, 0),
+            |_, state| state.host.on_trial = true,
             "this machine is still holding the maintenance lock: the machine's trial boot has not passed its health checks yet / ",
         ),
         // For the first minute, the responding process may still be the old one. A clock that moved
         // backward ends this wait.
         (
-            maintenance_lock(1, Purpose::RestartEtcd, 59),
+            maintenance_lock(1, LockPurpose::RestartEtcd, 59),
             |_, _| {},
-            unheard,
+            not_picked_up,
         ),
         (
-            maintenance_lock(1, Purpose::RestartApiServer, 60),
+            maintenance_lock(1, LockPurpose::RestartApiServer, 60),
             |_, _| {},
-            ended,
+            released,
         ),
         (
-            maintenance_lock(1, Purpose::RestartEtcd, -1),
+            maintenance_lock(1, LockPurpose::RestartEtcd, -1),
             |_, _| {},
-            ended,
+            released,
         ),
         (
-            maintenance_lock(1, Purpose::Reboot, 500),
-            |_, seen| seen.kube.api_server = Probe::Unreadable("slow".to_owned()),
-            unwell,
+            maintenance_lock(1, LockPurpose::Reboot, 500),
+            |_, state| state.kube.api_server = Probe::Unreadable("slow".to_owned()),
+            unhealthy,
         ),
         (
-            maintenance_lock(1, Purpose::Reboot, 500),
-            |desired, seen| changed(seen, desired.api_server.as_ref()),
-            unwell,
+            maintenance_lock(1, LockPurpose::Reboot, 500),
+            |desired, state| mark_outdated(state, desired.api_server.as_ref()),
+            unhealthy,
         ),
         (
-            maintenance_lock(1, Purpose::Reboot, 500),
-            |desired, seen| changed(seen, desired.etcd.start.as_ref()),
-            unwell,
+            maintenance_lock(1, LockPurpose::Reboot, 500),
+            |desired, state| mark_outdated(state, desired.etcd.start.as_ref()),
+            unhealthy,
         ),
         // The old processes still respond because the kubelet exits with the new config.
         (
-            maintenance_lock(1, Purpose::RestartEtcd, 500),
-            |_, seen| {
-                let silent = NodeSeen {
+            maintenance_lock(1, LockPurpose::RestartEtcd, 500),
+            |_, state| {
+                let unreachable = ObservedNode {
                     silent: true,
-                    ..NodeSeen::default()
+                    ..ObservedNode::default()
                 };
-                seen.kube.node = Probe::Seen(silent);
+                state.kube.node = Probe::Seen(unreachable);
             },
-            deaf,
+            kubelet_down,
         ),
         (
-            maintenance_lock(1, Purpose::RestartApiServer, 500),
-            |_, seen| {
-                let between = UnitSeen {
+            maintenance_lock(1, LockPurpose::RestartApiServer, 500),
+            |_, state| {
+                let restarting = ObservedUnit {
                     active_state: "activating".to_owned(),
-                    ..UnitSeen::default()
+                    ..ObservedUnit::default()
                 };
                 let unit = "kubelet.service".to_owned();
-                seen.host.units.insert(unit, Probe::Seen(between));
+                state.host.units.insert(unit, Probe::Seen(restarting));
             },
-            deaf,
+            kubelet_down,
         ),
         (
-            maintenance_lock(1, Purpose::Reboot, 500),
-            |_, seen| seen.kube.node = Probe::Seen(NodeSeen::default()),
-            ended,
+            maintenance_lock(1, LockPurpose::Reboot, 500),
+            |_, state| state.kube.node = Probe::Seen(ObservedNode::default()),
+            released,
         ),
         // The restart has not started, and the unreachable member may need the lock to come back.
         (
-            maintenance_lock(1, Purpose::RestartEtcd, 60),
-            |desired, seen| {
-                changed(seen, desired.etcd.start.as_ref());
-                if let Probe::Seen(members) = &mut seen.etcd.members {
+            maintenance_lock(1, LockPurpose::RestartEtcd, 60),
+            |desired, state| {
+                mark_outdated(state, desired.etcd.start.as_ref());
+                if let Probe::Seen(members) = &mut state.etcd.members {
                     members[2].applied = Probe::Unreadable("silent".to_owned());
                 }
             },
-            ended,
+            released,
         ),
         (
-            maintenance_lock(1, Purpose::Reboot, 500),
-            |_, seen| {
-                if let Probe::Seen(members) = &mut seen.etcd.members {
+            maintenance_lock(1, LockPurpose::Reboot, 500),
+            |_, state| {
+                if let Probe::Seen(members) = &mut state.etcd.members {
                     members[0].applied = Probe::Unreadable("silent".to_owned());
                 }
             },
-            unwell,
+            unhealthy,
         ),
     ];
     for (maintenance_lock, change, expected) in rows {
-        let mut observed = well(&desired, 3);
+        let mut observed = healthy_state(&desired, 3);
         observed.etcd.maintenance_lock = maintenance_lock;
         change(&desired, &mut observed);
-        let said = said(Stage::MaintenanceLock, &desired, &observed);
-        assert_eq!(said, expected, "{:?}", observed.etcd.maintenance_lock);
+        let summary = describe_stage(Stage::MaintenanceLock, &desired, &observed);
+        assert_eq!(summary, expected, "{:?}", observed.etcd.maintenance_lock);
     }
     // The last remaining member releases a lock that it acquired when there were two members.
-    let mut last = well(&desired, 1);
-    last.etcd.maintenance_lock = maintenance_lock(1, Purpose::Reboot, 500);
-    assert_eq!(said(Stage::MaintenanceLock, &desired, &last), ended);
+    let mut last = healthy_state(&desired, 1);
+    last.etcd.maintenance_lock = maintenance_lock(1, LockPurpose::Reboot, 500);
+    assert_eq!(
+        describe_stage(Stage::MaintenanceLock, &desired, &last),
+        released
+    );
     last.etcd.members = Probe::Unreadable("silent".to_owned());
-    assert_eq!(said(Stage::MaintenanceLock, &desired, &last), "Settled");
+    assert_eq!(
+        describe_stage(Stage::MaintenanceLock, &desired, &last),
+        "Settled"
+    );
 }
 
 #[test]
-fn who_is_gone_is_named_to_whoever_waits_for_it() {
+fn blocked_etcd_restart_suggests_removing_the_unreachable_member() {
     let desired = desired();
-    let mut observed = well(&desired, 3);
-    changed(&mut observed, desired.etcd.start.as_ref());
+    let mut observed = healthy_state(&desired, 3);
+    mark_outdated(&mut observed, desired.etcd.start.as_ref());
     if let Probe::Seen(members) = &mut observed.etcd.members {
         members[2].applied = Probe::Unreadable("silent".to_owned());
     }
-    let said = said(Stage::Etcd, &desired, &observed);
-    assert!(said.contains("machinectl etcd remove cp3"), "{said}");
+    let summary = describe_stage(Stage::Etcd, &desired, &observed);
+    assert!(summary.contains("machinectl etcd remove cp3"), "{summary}");
 }

@@ -4,67 +4,70 @@
 use machine_config::KubernetesVersion;
 
 use super::*;
-use crate::judge::Evidence;
-use crate::minors::{Pins, api_server_evidence};
+use crate::minor_versions::{PinnedVersions, api_server_evidence};
+use crate::trial_rules::TrialEvidence;
 
-fn on(role: &str, has: &str) -> Desired {
+fn desired_state(role: &str, version: &str) -> DesiredState {
     let bundle = machine_config::read(DOCUMENT.as_bytes()).unwrap();
     let config = format!(
         "apiVersion: machined/v1\nkind: MachineConfig\nmachine: {{role: {role}, hostname: m}}\n\
-         cluster: {{name: demo, id: 0123456789abcdef, controlPlaneEndpoint: '192.0.2.10:6443', kubernetesVersion: {has}}}\n"
+         cluster: {{name: demo, id: 0123456789abcdef, controlPlaneEndpoint: '192.0.2.10:6443', kubernetesVersion: {version}}}\n"
     );
     let config = machine_config::read(config.as_bytes()).unwrap().config;
-    let config = Pins::default().run(config, &has.parse::<KubernetesVersion>().unwrap().into());
-    Desired::new(
+    let config = PinnedVersions::default().resolve_versions(
+        config,
+        &version.parse::<KubernetesVersion>().unwrap().into(),
+    );
+    DesiredState::new(
         &config,
         &bundle.secrets.unwrap(),
-        &HostFacts::at("10.0.2.15".parse().unwrap()),
+        &HostFacts::with_node_ip("10.0.2.15".parse().unwrap()),
         None,
         None,
     )
 }
 
-fn is_started(stage: Stage, desired: &Desired, cluster: Option<u16>) -> bool {
+fn would_start(stage: Stage, desired: &DesiredState, cluster_minor: Option<u16>) -> bool {
     let mut observed = fresh(desired);
     (observed.kube.endpoint, observed.kube.kubelet_certificate) =
         (Probe::Seen(()), Probe::Seen(()));
-    observed.kube.cluster_minor = cluster;
+    observed.kube.cluster_minor = cluster_minor;
     matches!(
-        verdict(stage, desired, &observed, NOW),
+        plan_single_stage(stage, desired, &observed, NOW),
         Some(Verdict::Act { .. })
     )
 }
 
 #[test]
-fn a_worker_starts_no_kubelet_that_the_cluster_has_left_behind() {
-    let desired = on("worker", "v1.33.0");
+fn worker_does_not_start_kubelet_four_minor_versions_behind_cluster() {
+    let desired = desired_state("worker", "v1.33.0");
     let started = [None, Some(33), Some(36), Some(37)]
-        .map(|cluster| is_started(Stage::Kubelet, &desired, cluster));
+        .map(|cluster| would_start(Stage::Kubelet, &desired, cluster));
     assert_eq!(started, [true, true, true, false]);
 }
 
 #[test]
-fn a_new_worker_starts_no_kubelet_that_is_newer_than_the_cluster() {
-    let desired = on("worker", "v1.37.0");
-    assert!(!is_started(Stage::Kubelet, &desired, Some(36)));
+fn new_worker_does_not_start_kubelet_newer_than_cluster() {
+    let desired = desired_state("worker", "v1.37.0");
+    assert!(!would_start(Stage::Kubelet, &desired, Some(36)));
     let mut joined = fresh(&desired);
     joined.kube.kubelet_certificate = Probe::Seen(());
     (joined.kube.cluster_minor, joined.kube.has_stored_minors) = (Some(36), true);
-    let planned = verdict(Stage::Kubelet, &desired, &joined, NOW);
+    let planned = plan_single_stage(Stage::Kubelet, &desired, &joined, NOW);
     assert!(matches!(planned, Some(Verdict::Act { .. })), "{planned:?}");
 }
 
 #[test]
-fn a_control_plane_joins_with_the_clusters_minor_or_the_next() {
-    let desired = on("controlplane", "v1.36.0");
+fn control_plane_joins_only_with_same_or_next_minor_version() {
+    let desired = desired_state("controlplane", "v1.36.0");
     let started = [None, Some(34), Some(35), Some(36), Some(37)]
-        .map(|cluster| is_started(Stage::ControlPlane, &desired, cluster));
+        .map(|cluster| would_start(Stage::ControlPlane, &desired, cluster));
     assert_eq!(started, [true, false, true, true, false]);
 }
 
 #[test]
-fn a_new_api_server_is_blamed_only_with_its_manifest_and_an_etcd() {
-    let desired = on("controlplane", "v1.36.0");
+fn new_api_server_counts_as_failed_only_if_manifest_is_written_and_etcd_is_up() {
+    let desired = desired_state("controlplane", "v1.36.0");
     let evidence = |written: bool, etcd: bool, ready: Option<u16>| {
         let mut observed = fresh(&desired);
         observed.etcd.members = if etcd {
@@ -77,22 +80,31 @@ fn a_new_api_server_is_blamed_only_with_its_manifest_and_an_etcd() {
         let manifest = if written {
             Verdict::Settled
         } else {
-            Verdict::wait("lock")
+            Verdict::waiting("lock")
         };
         api_server_evidence(
             &desired,
             &observed,
-            &Plan {
+            &ReconcilePlan {
                 stages: vec![(Stage::ControlPlane, manifest)],
             },
         )
     };
-    assert_eq!(evidence(true, true, Some(36)), Evidence::Works);
-    assert!(matches!(evidence(true, true, Some(35)), Evidence::Fails(_)));
-    assert!(matches!(evidence(true, true, None), Evidence::Fails(_)));
+    assert_eq!(evidence(true, true, Some(36)), TrialEvidence::Passing);
+    assert!(matches!(
+        evidence(true, true, Some(35)),
+        TrialEvidence::Failing(_)
+    ));
+    assert!(matches!(
+        evidence(true, true, None),
+        TrialEvidence::Failing(_)
+    ));
     assert!(matches!(
         evidence(false, true, Some(35)),
-        Evidence::Silence(_)
+        TrialEvidence::NoResponse(_)
     ));
-    assert!(matches!(evidence(true, false, None), Evidence::Silence(_)));
+    assert!(matches!(
+        evidence(true, false, None),
+        TrialEvidence::NoResponse(_)
+    ));
 }

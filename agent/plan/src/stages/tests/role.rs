@@ -5,53 +5,55 @@ use machine_config::Role;
 
 use super::{NOW, settle};
 use crate::action::Action;
-use crate::desired::Desired;
+use crate::desired::DesiredState;
 use crate::facts::HostFacts;
-use crate::membership::{Member, MemberId};
-use crate::observed::{Observed, Probe};
+use crate::membership::{EtcdMember, MemberId};
+use crate::observed::{ObservedState, Probe};
 use crate::stages::*;
 use crate::verdict::Verdict;
 
-const MACHINE: &str = include_str!("../../../../config/tests/documents/accepted/etcd-machine.yaml");
-const APART: &str = include_str!("../../../../config/tests/documents/accepted/etcd-members.yaml");
-const OWN: &str = "https://10.0.2.21:2380";
+const ETCD_MACHINE: &str =
+    include_str!("../../../../config/tests/documents/accepted/etcd-machine.yaml");
+const CONTROL_PLANE_WITHOUT_ETCD: &str =
+    include_str!("../../../../config/tests/documents/accepted/etcd-members.yaml");
+const OWN_PEER_URL: &str = "https://10.0.2.21:2380";
 
-fn desired(document: &str, control_planes: &[&str]) -> Desired {
+fn desired(document: &str, control_planes: &[&str]) -> DesiredState {
     let bundle = machine_config::read(document.as_bytes()).unwrap();
     let address = |ip: &&str| ip.parse().unwrap();
     let facts = HostFacts {
         control_planes: control_planes.iter().map(address).collect(),
-        ..HostFacts::at("10.0.2.21".parse().unwrap())
+        ..HostFacts::with_node_ip("10.0.2.21".parse().unwrap())
     };
     let secrets = bundle.secrets.unwrap();
-    Desired::new(&bundle.config, &secrets, &facts, None, None)
+    DesiredState::new(&bundle.config, &secrets, &facts, None, None)
 }
 
-fn fresh(desired: &Desired) -> Observed {
+fn fresh(desired: &DesiredState) -> ObservedState {
     let mut observed = tests::fresh(desired);
     observed.host.node_ip = Probe::Seen("10.0.2.21".parse().unwrap());
     observed
 }
 
 #[test]
-fn who_shares_etcd_knows_it_whatever_its_role_is() {
-    assert!(desired(MACHINE, &[]).has_company());
-    let alone = MACHINE.replace(", 10.0.2.22, \"fd00::23\"]", "]");
-    assert!(!desired(&alone, &[]).has_company());
+fn etcd_machine_has_peers_only_if_config_lists_other_members() {
+    assert!(desired(ETCD_MACHINE, &[]).has_etcd_peers());
+    let alone = ETCD_MACHINE.replace(", 10.0.2.22, \"fd00::23\"]", "]");
+    assert!(!desired(&alone, &[]).has_etcd_peers());
 }
 
-fn settled(desired: &Desired, observed: &mut Observed) -> Plan {
+fn settled(desired: &DesiredState, observed: &mut ObservedState) -> ReconcilePlan {
     settle(desired, observed, 0)
 }
 
-fn member(answers: bool) -> Member {
-    Member {
+fn member(responds: bool) -> EtcdMember {
+    EtcdMember {
         id: MemberId(7),
         name: "etcd1".to_owned(),
-        peer_urls: vec![OWN.to_owned()],
+        peer_urls: vec![OWN_PEER_URL.to_owned()],
         learner: false,
-        leader: answers,
-        applied: if answers {
+        leader: responds,
+        applied: if responds {
             Probe::Seen(9)
         } else {
             Probe::Unreadable("silent".to_owned())
@@ -59,7 +61,7 @@ fn member(answers: bool) -> Member {
     }
 }
 
-fn blocked(plan: &Plan, stage: Stage) -> (String, String) {
+fn blocked(plan: &ReconcilePlan, stage: Stage) -> (String, String) {
     match plan.verdict(stage) {
         Some(Verdict::Blocked {
             reason, next_step, ..
@@ -69,8 +71,8 @@ fn blocked(plan: &Plan, stage: Stage) -> (String, String) {
 }
 
 #[test]
-fn it_runs_etcd_and_nothing_of_kubernetes() {
-    let desired = desired(MACHINE, &[]);
+fn etcd_machine_runs_etcd_and_no_kubernetes_components() {
+    let desired = desired(ETCD_MACHINE, &[]);
     assert_eq!(desired.role, Role::Etcd);
     let leaves: Vec<_> = desired.leaves.iter().map(|leaf| leaf.name).collect();
     assert_eq!(
@@ -78,16 +80,20 @@ fn it_runs_etcd_and_nothing_of_kubernetes() {
         ["etcd/server", "etcd/peer", "etcd/healthcheck-client"]
     );
     let keys = desired.files().filter(|file| file.content.is_secret());
-    assert_eq!(keys.count(), 0, "no CA private key may be written to a file");
+    assert_eq!(
+        keys.count(),
+        0,
+        "no CA private key may be written to a file"
+    );
     let etcd = desired.etcd.start.as_ref().unwrap();
-    assert!(etcd.path == crate::render::ETCD_ARGUMENTS && desired.etcd.is_unit);
+    assert!(etcd.path == crate::render::ETCD_ENV_FILE && desired.etcd.is_unit);
     assert!(
         etcd.content
             .expose()
             .contains("--quota-backend-bytes=4294967296")
     );
     let paths: Vec<_> = desired.files().map(|file| file.path.as_str()).collect();
-    for of_kubernetes in [
+    for kubernetes_path in [
         "/manifests/",
         "kubelet",
         "containerd",
@@ -96,23 +102,23 @@ fn it_runs_etcd_and_nothing_of_kubernetes() {
         ".conf.d",
     ] {
         assert!(
-            !paths.iter().any(|path| path.contains(of_kubernetes)),
+            !paths.iter().any(|path| path.contains(kubernetes_path)),
             "{paths:?}"
         );
     }
     let units: Vec<_> = desired.unit_names().collect();
-    assert!(units.contains(&crate::desired::ETCD));
+    assert!(units.contains(&crate::desired::ETCD_UNIT));
     assert!(!units.contains(&"kubelet.service") && !units.contains(&"containerd.service"));
     assert!(desired.api_server.is_none() && desired.controllers.is_empty());
-    assert!(desired.objects.wanted.is_empty() && desired.cni(&[]).is_none());
+    assert!(desired.objects.wanted.is_empty() && desired.cni_config(&[]).is_none());
 }
 
 #[test]
-fn it_begins_by_order_alone_and_is_done_when_its_member_serves() {
-    let desired = desired(MACHINE, &[]);
+fn etcd_bootstrap_needs_a_request_and_finishes_when_member_serves() {
+    let desired = desired(ETCD_MACHINE, &[]);
     let mut observed = fresh(&desired);
-    let waits = settled(&desired, &mut observed);
-    let (reason, next) = blocked(&waits, Stage::Etcd);
+    let waiting_plan = settled(&desired, &mut observed);
+    let (reason, next) = blocked(&waiting_plan, Stage::Etcd);
     assert!(
         reason.contains("waiting for the bootstrap order"),
         "{reason}"
@@ -132,16 +138,20 @@ fn it_begins_by_order_alone_and_is_done_when_its_member_serves() {
         Stage::MaintenanceLock,
     ];
     for stage in others {
-        assert_eq!(waits.verdict(stage), Some(&Verdict::Settled), "{stage:?}");
+        assert_eq!(
+            waiting_plan.verdict(stage),
+            Some(&Verdict::Settled),
+            "{stage:?}"
+        );
     }
     // An unreachable member may belong to an existing cluster, so the machine reports the error and
     // does not bootstrap.
     observed.etcd.members = Probe::Unreadable("10.0.2.22: no route".to_owned());
     let (reason, _) = blocked(&plan(&desired, &observed, NOW), Stage::Etcd);
     assert!(reason.contains("10.0.2.22: no route"), "{reason}");
-    let mut listed_elsewhere = observed.clone();
-    listed_elsewhere.orders.bootstrap_done = true;
-    let (reason, _) = blocked(&plan(&desired, &listed_elsewhere, NOW), Stage::Etcd);
+    let mut former_member = observed.clone();
+    former_member.orders.bootstrap_done = true;
+    let (reason, _) = blocked(&plan(&desired, &former_member, NOW), Stage::Etcd);
     assert!(
         reason.contains("will not bootstrap a second cluster"),
         "{reason}"
@@ -153,7 +163,7 @@ fn it_begins_by_order_alone_and_is_done_when_its_member_serves() {
     let unit = observed
         .host
         .units
-        .get(crate::desired::ETCD)
+        .get(crate::desired::ETCD_UNIT)
         .and_then(Probe::seen);
     assert_eq!(unit.map(|unit| unit.active_state.as_str()), Some("active"));
     let (reason, _) = blocked(&started, Stage::Cluster);
@@ -167,22 +177,25 @@ fn it_begins_by_order_alone_and_is_done_when_its_member_serves() {
     );
     observed.etcd.members = Probe::Seen(vec![member(true)]);
     let end = settled(&desired, &mut observed);
-    assert!(end.settled() && observed.orders.bootstrap_done, "{end:?}");
+    assert!(
+        end.is_settled() && observed.orders.bootstrap_done,
+        "{end:?}"
+    );
     assert!(
         observed
             .etcd
             .membership
             .seen()
-            .is_some_and(|kept| kept.voter)
+            .is_some_and(|membership| membership.voter)
     );
 }
 
 #[test]
-fn it_joins_where_its_document_says_that_others_are() {
-    let desired = desired(MACHINE, &[]);
+fn etcd_machine_joins_the_members_listed_in_its_config() {
+    let desired = desired(ETCD_MACHINE, &[]);
     let mut observed = fresh(&desired);
     settled(&desired, &mut observed);
-    let other = Member {
+    let other = EtcdMember {
         id: MemberId(8),
         name: "etcd2".to_owned(),
         peer_urls: vec!["https://10.0.2.22:2380".to_owned()],
@@ -195,11 +208,11 @@ fn it_joins_where_its_document_says_that_others_are() {
     };
     let join = Action::JoinEtcd {
         name: "etcd1".to_owned(),
-        peer_url: OWN.to_owned(),
+        peer_url: OWN_PEER_URL.to_owned(),
     };
     assert_eq!(actions, &[join]);
     // The machine was a member and has lost its disk, so its old member is removed first.
-    let third = Member {
+    let third = EtcdMember {
         id: MemberId(9),
         name: "etcd3".to_owned(),
         peer_urls: vec!["https://10.0.2.23:2380".to_owned()],
@@ -220,29 +233,33 @@ fn it_joins_where_its_document_says_that_others_are() {
 }
 
 #[test]
-fn a_control_plane_asks_members_on_machines_of_their_own() {
-    let apart = desired(APART, &[]);
+fn control_plane_uses_dedicated_etcd_machines_and_waits_for_them() {
+    let apart = desired(CONTROL_PLANE_WITHOUT_ETCD, &[]);
     assert!(apart.etcd.start.is_none() && apart.etcd.begun.is_empty() && !apart.etcd.is_unit);
-    let of_etcd = apart
+    let etcd_certificates = apart
         .leaves
         .iter()
         .filter(|leaf| leaf.name.contains("etcd"));
-    let of_etcd: Vec<_> = of_etcd.map(|leaf| leaf.name).collect();
-    assert_eq!(of_etcd, ["apiserver-etcd-client"]);
+    let etcd_certificates: Vec<_> = etcd_certificates.map(|leaf| leaf.name).collect();
+    assert_eq!(etcd_certificates, ["apiserver-etcd-client"]);
     let api_server = apart.api_server.as_ref().unwrap();
     let servers =
         "--etcd-servers=https://10.0.2.21:2379,https://10.0.2.22:2379,https://[fd00::23]:2379";
     assert!(api_server.content.expose().contains(servers));
 
-    let etcd = |desired: &Desired, observed: &Observed| {
-        verdict(Stage::Etcd, desired, observed, 0).unwrap()
+    let etcd = |desired: &DesiredState, observed: &ObservedState| {
+        plan_single_stage(Stage::Etcd, desired, observed, 0).unwrap()
     };
-    let nothing = Observed::default();
+    let nothing = ObservedState::default();
     let Verdict::Blocked { next_step, .. } = etcd(&apart, &nothing) else {
         panic!("starting the API server would create a cluster without a bootstrap request")
     };
-    assert!(next_step.unwrap().starts_with("if this is a new cluster, run machinectl bootstrap"));
-    let mut ordered = Observed::default();
+    assert!(
+        next_step
+            .unwrap()
+            .starts_with("if this is a new cluster, run machinectl bootstrap")
+    );
+    let mut ordered = ObservedState::default();
     ordered.orders.bootstrap_ordered = true;
     let Verdict::Blocked {
         reason, next_step, ..
@@ -250,32 +267,40 @@ fn a_control_plane_asks_members_on_machines_of_their_own() {
     else {
         panic!("the API server would crash repeatedly without etcd")
     };
-    let told = "no etcd member is listening at 10.0.2.21, 10.0.2.22, fd00::23";
-    assert!(reason.starts_with(told) && next_step.is_none(), "{reason}");
+    let expected = "no etcd member is listening at 10.0.2.21, 10.0.2.22, fd00::23";
+    assert!(
+        reason.starts_with(expected) && next_step.is_none(),
+        "{reason}"
+    );
     let mut listens = ordered.clone();
     listens.etcd.listens = Probe::Seen(());
-    let mut answered = Observed::default();
+    let mut answered = ObservedState::default();
     answered.kube.endpoint = Probe::Seen(());
-    let there = Probe::Unreadable(String::new());
-    let mut begun = ordered.clone();
-    begun.host.files = [(api_server.path.clone(), there)].into();
-    for observed in [&listens, &answered, &begun] {
+    let manifest = Probe::Unreadable(String::new());
+    let mut started = ordered.clone();
+    started.host.files = [(api_server.path.clone(), manifest)].into();
+    for observed in [&listens, &answered, &started] {
         assert_eq!(etcd(&apart, observed), Verdict::Settled);
     }
     // After all machines lose power at once, no member responds. This must not block a control
     // plane that has run before.
-    let rebooted = desired(APART, &["10.0.2.31"]);
+    let rebooted = desired(CONTROL_PLANE_WITHOUT_ETCD, &["10.0.2.31"]);
     assert_eq!(etcd(&rebooted, &nothing), Verdict::Settled);
 }
 
 #[test]
-fn an_etcd_machine_is_not_settled_before_a_member_answers() {
-    let machine = desired(MACHINE, &[]);
-    let mut silent = Observed::default();
-    silent.etcd.members = Probe::Unreadable("no answer".to_owned());
-    let members = |desired: &Desired| verdict(Stage::Members, desired, &silent, 0).unwrap();
-    let waits = Verdict::wait("no etcd member is responding yet: no answer");
-    assert_eq!(members(&machine), waits);
+fn etcd_machine_is_not_settled_until_a_member_responds() {
+    let machine = desired(ETCD_MACHINE, &[]);
+    let mut unreachable = ObservedState::default();
+    unreachable.etcd.members = Probe::Unreadable("no answer".to_owned());
+    let members = |desired: &DesiredState| {
+        plan_single_stage(Stage::Members, desired, &unreachable, 0).unwrap()
+    };
+    let waiting_plan = Verdict::waiting("no etcd member is responding yet: no answer");
+    assert_eq!(members(&machine), waiting_plan);
     // On a control plane, the API server's health already shows that etcd is down.
-    assert_eq!(members(&desired(APART, &[])), Verdict::Settled);
+    assert_eq!(
+        members(&desired(CONTROL_PLANE_WITHOUT_ETCD, &[])),
+        Verdict::Settled
+    );
 }

@@ -2,7 +2,7 @@
 
 use super::{Difference, REPLACEABLE};
 
-pub(crate) const EVERY: &[Difference] = &[
+pub(crate) const ALL_VERSIONS: &[Difference] = &[
     Difference {
         reason: REPLACEABLE,
         files: &["ConfigMap/kube-system/kube-proxy"],

@@ -27,15 +27,19 @@ pub(crate) struct Row {
 
 impl Difference {
     pub(crate) fn rows(&self, version: &str) -> Vec<Row> {
-        assert!(self.reason.len() > 20, "the reason is too short to explain the difference: {}", self.reason);
+        assert!(
+            self.reason.len() > 20,
+            "the reason is too short to explain the difference: {}",
+            self.reason
+        );
         let mut rows = Vec::new();
         for file in self.files {
             let component = file.split(' ').next().unwrap();
             let fill = |text: &str| text.replace("{}", component).replace("{version}", version);
-            rows.extend(self.fields.iter().map(|(path, kubeadms, ours)| Row {
+            rows.extend(self.fields.iter().map(|(path, kubeadm, ours)| Row {
                 file,
                 path: fill(path),
-                values: [fill(kubeadms), fill(ours)],
+                values: [fill(kubeadm), fill(ours)],
             }));
         }
         rows
@@ -45,12 +49,12 @@ impl Difference {
 impl Row {
     /// Whether this row matches the file, the field path and both values (kubeadm's and ours).
     pub(crate) fn explains(&self, file: &str, path: &str, values: [Option<&str>; 2]) -> bool {
-        let is = |(row, value): (&String, Option<&str>)| match row.as_str() {
+        let matches = |(row, value): (&String, Option<&str>)| match row.as_str() {
             "*" => value.is_some(),
             "" => value.is_none(),
             row => value == Some(row),
         };
-        file == self.file && path == self.path && self.values.iter().zip(values).all(is)
+        file == self.file && path == self.path && self.values.iter().zip(values).all(matches)
     }
 }
 
@@ -84,7 +88,7 @@ const CIS: &str = "the CIS benchmark requires it, and it has no drawback";
 const IMAGE: &str = "the pod runs the OS image's own verified binary from the host's /usr";
 
 /// The cipher suites in the kubelet ConfigMap, whose name depends on the version.
-const KUBELETS_SUITES: &[(&str, &str, &str)] = &[
+const KUBELET_CIPHER_SUITES: &[(&str, &str, &str)] = &[
     ("data.kubelet.tlsCipherSuites[0]", "", "*"),
     ("data.kubelet.tlsCipherSuites[1]", "", "*"),
     ("data.kubelet.tlsCipherSuites[2]", "", "*"),
@@ -94,7 +98,7 @@ const KUBELETS_SUITES: &[(&str, &str, &str)] = &[
 ];
 
 /// Differences in every Kubernetes version.
-pub(crate) const EVERY: &[Difference] = &[
+pub(crate) const ALL_VERSIONS: &[Difference] = &[
     Difference {
         reason: CIS,
         files: &[

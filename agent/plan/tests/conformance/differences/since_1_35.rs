@@ -1,11 +1,10 @@
 //! Intended differences from kubeadm 1.35 and later.
 
-use super::{CIS, Difference, EVERY_ETCD, FLEXVOLUMES, KUBELETS_SUITES, REPLACEABLE, TAINTS};
+use super::{CIS, Difference, EVERY_ETCD, FLEXVOLUMES, KUBELET_CIPHER_SUITES, REPLACEABLE, TAINTS};
 
 const GRACE: &str =
     "pods stop gracefully when a machine shuts down, with control plane and network pods last";
-const CGROUPS: &str =
-    "sets the kubelet's default since 1.35 explicitly, so that older kubelets in the cluster behave the same";
+const CGROUPS: &str = "sets the kubelet's default since 1.35 explicitly, so that older kubelets in the cluster behave the same";
 
 const LEARNERS: &str =
     "an etcd learner is not ready, so the kubelet would kill it while it waits for promotion";
@@ -14,7 +13,7 @@ pub(crate) const SINCE_1_35: &[Difference] = &[
     Difference {
         reason: CIS,
         files: &["ConfigMap/kube-system/kubelet-config"],
-        fields: KUBELETS_SUITES,
+        fields: KUBELET_CIPHER_SUITES,
     },
     Difference {
         reason: LEARNERS,

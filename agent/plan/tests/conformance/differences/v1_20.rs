@@ -1,6 +1,6 @@
 //! Intended differences that apply only to kubeadm 1.20.
 
-use super::{CIS, Difference, EVERY_ETCD, FLEXVOLUMES, KUBELETS_SUITES, REPLACEABLE, TAINTS};
+use super::{CIS, Difference, EVERY_ETCD, FLEXVOLUMES, KUBELET_CIPHER_SUITES, REPLACEABLE, TAINTS};
 
 const ETCD_RUNS: &str = "flags and probes match the newer etcd in the OS image; they detect corruption and keep watch caches fresh";
 
@@ -8,7 +8,7 @@ pub(crate) const V1_20: &[Difference] = &[
     Difference {
         reason: CIS,
         files: &["ConfigMap/kube-system/kubelet-config-1.20"],
-        fields: KUBELETS_SUITES,
+        fields: KUBELET_CIPHER_SUITES,
     },
     Difference {
         reason: "the kubelet rejects the pod permanently if the API does not yet know the storage of a \

@@ -13,11 +13,11 @@ use machine_plan::files::RenderedFile;
 use nix::sched::{CloneFlags, unshare};
 use tempfile::TempDir;
 
-use super::{configs, program, support, takes};
+use super::{configs, program, run_successfully, support};
 
-const REGISTRIES: &str = "/etc/containerd/certs.d";
+const HOSTS_DIR: &str = "/etc/containerd/certs.d";
 /// The directory with the certificates and keys for registries.
-const CLIENTS: &str = "/etc/containerd/registries";
+const CERTIFICATES_DIR: &str = "/etc/containerd/registries";
 
 const MIRRORS: &str = "\
 apiVersion: machined/v1
@@ -52,8 +52,8 @@ fn write(folder: &Path, files: &[RenderedFile], edit: impl Fn(&str) -> String) -
         std::fs::create_dir_all(at.parent().unwrap()).unwrap();
         let mut text = edit(file.content.expose());
         for place in [
-            REGISTRIES,
-            CLIENTS,
+            HOSTS_DIR,
+            CERTIFICATES_DIR,
             "/var/lib/containerd",
             "/run/containerd",
         ] {
@@ -66,9 +66,9 @@ fn write(folder: &Path, files: &[RenderedFile], edit: impl Fn(&str) -> String) -
 
 /// containerd only logs a warning for an unknown key, so the setting would be lost unnoticed.
 #[test]
-fn containerd_knows_every_key_of_its_configuration() {
+fn containerd_recognizes_every_key_in_its_rendered_config() {
     let nodes = configs().into_iter();
-    for (name, config) in nodes.filter(|(_, config)| config.role().has_node()) {
+    for (name, config) in nodes.filter(|(_, config)| config.role().is_kubernetes_node()) {
         let scratch = tempfile::tempdir().unwrap();
         let files = support::files(&config);
         let written = write(scratch.path(), &files, str::to_owned);
@@ -77,17 +77,20 @@ fn containerd_knows_every_key_of_its_configuration() {
             .arg("--config")
             .arg(written)
             .args(["config", "dump"]);
-        let said = takes(&format!("{name}: containerd"), command);
-        assert!(!said.contains("Ignoring unknown"), "{name}: {said}");
+        let output = run_successfully(&format!("{name}: containerd"), command);
+        assert!(!output.contains("Ignoring unknown"), "{name}: {output}");
         let sandbox = &config.containerd().sandbox_image;
-        assert!(said.contains(&format!("sandbox = '{sandbox}'")), "{said}");
+        assert!(
+            output.contains(&format!("sandbox = '{sandbox}'")),
+            "{output}"
+        );
     }
 }
 
 /// Config validation uses this table, so it must match the settings of the shipped containerd.
 #[test]
-fn the_table_of_containerds_settings_is_its_own() {
-    fn below(way: &str, value: &toml::Value, found: &mut BTreeSet<String>) {
+fn known_settings_table_matches_containerd_default_config() {
+    fn collect_settings(way: &str, value: &toml::Value, found: &mut BTreeSet<String>) {
         let kind = match value {
             toml::Value::Table(fields) => {
                 for (name, value) in fields {
@@ -98,7 +101,7 @@ fn the_table_of_containerds_settings_is_its_own() {
                     if way.ends_with("/runtimes/*") && name == "options" {
                         found.insert(format!("{way}/options any"));
                     } else {
-                        below(&format!("{way}/{name}"), value, found)
+                        collect_settings(&format!("{way}/{name}"), value, found)
                     }
                 }
                 return;
@@ -117,7 +120,7 @@ fn the_table_of_containerds_settings_is_its_own() {
     let all: toml::Table = String::from_utf8(output.stdout).unwrap().parse().unwrap();
     let mut found = BTreeSet::new();
     for (name, value) in &all {
-        below(name, value, &mut found);
+        collect_settings(name, value, &mut found);
     }
     let path = "../config/src/rules/known/containerd.txt";
     let text: String = found.iter().map(|line| format!("{line}\n")).collect();
@@ -130,28 +133,29 @@ fn the_table_of_containerds_settings_is_its_own() {
 
 /// Starts a mock mirror that responds with 404 and reports the host and path of each request, such
 /// as `127.0.0.2:5000/cache/v2/…`.
-fn mirrors() -> std::sync::mpsc::Receiver<String> {
+fn start_mock_mirrors() -> std::sync::mpsc::Receiver<String> {
     let listener = TcpListener::bind("0.0.0.0:5000").unwrap();
-    let (tell, told) = channel();
+    let (sender, receiver) = channel();
     std::thread::spawn(move || {
         for stream in listener.incoming() {
             let mut stream = stream.unwrap();
-            let asked = BufReader::new(stream.try_clone().unwrap());
-            let lines = asked.lines().map_while(Result::ok);
+            let requests = BufReader::new(stream.try_clone().unwrap());
+            let lines = requests.lines().map_while(Result::ok);
             let head: Vec<String> = lines.take_while(|line| !line.is_empty()).collect();
             let path = head[0].split(' ').nth(1).unwrap();
             let host = head.iter().find_map(|line| line.strip_prefix("Host: "));
-            let _ = tell.send(format!("{}{path}", host.unwrap()));
-            let none = "HTTP/1.1 404 Not Found\r\nContent-Length: 0\r\nConnection: close\r\n\r\n";
-            let _ = stream.write_all(none.as_bytes());
+            let _ = sender.send(format!("{}{path}", host.unwrap()));
+            let not_found =
+                "HTTP/1.1 404 Not Found\r\nContent-Length: 0\r\nConnection: close\r\n\r\n";
+            let _ = stream.write_all(not_found.as_bytes());
         }
     });
-    told
+    receiver
 }
 
 /// Replaces the host of each endpoint in the file with a loopback address: 127.0.0.2, 127.0.0.3 and
 /// so on.
-fn at_home(text: &str) -> String {
+fn with_loopback_endpoints(text: &str) -> String {
     let mut next = 1;
     let lines = text.lines().map(|line| {
         let Some(endpoint) = line.strip_prefix("[host.\"") else {
@@ -166,7 +170,7 @@ fn at_home(text: &str) -> String {
 }
 
 /// Enters a new network namespace. Threads and processes started afterwards inherit it.
-pub(super) fn alone() {
+pub(super) fn enter_network_namespace() {
     unshare(CloneFlags::CLONE_NEWNET).expect("cannot create a network namespace: run as root");
     let up = Command::new("ip")
         .args(["link", "set", "lo", "up"])
@@ -207,8 +211,12 @@ impl Containerd {
 
     /// Pulls an image that no registry has, asserts that the pull fails, and returns the error
     /// output.
-    pub(super) fn misses(&self, image: &str, environment: &[(String, String)]) -> String {
-        let registries = self.scratch.path().join(REGISTRIES.trim_start_matches('/'));
+    pub(super) fn pull_missing_image(
+        &self,
+        image: &str,
+        environment: &[(String, String)],
+    ) -> String {
+        let registries = self.scratch.path().join(HOSTS_DIR.trim_start_matches('/'));
         let mut pull = program("ctr");
         pull.envs(environment.iter().cloned());
         pull.arg("--address")
@@ -229,20 +237,20 @@ impl Drop for Containerd {
 }
 
 #[test]
-fn containerd_starts_and_asks_the_mirrors_of_a_registry_in_their_order() {
-    alone();
-    let asked = mirrors();
+fn containerd_tries_registry_mirrors_in_the_configured_order() {
+    enter_network_namespace();
+    let requests = start_mock_mirrors();
     let version = std::env::var("KUBERNETES_VERSION").unwrap();
     let config = support::config(&MIRRORS.replace("VERSION", &version));
-    let containerd = Containerd::start(&support::files(&config), at_home);
+    let containerd = Containerd::start(&support::files(&config), with_loopback_endpoints);
     let mut seen = Vec::new();
     for image in [
         "docker.io/library/a:1",
         "registry.example:5000/b:1",
         "other.example/c:1",
     ] {
-        containerd.misses(image, &[]);
-        seen.extend(asked.try_iter());
+        containerd.pull_missing_image(image, &[]);
+        seen.extend(requests.try_iter());
     }
     assert_eq!(
         seen,

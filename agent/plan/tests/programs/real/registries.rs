@@ -10,15 +10,18 @@ use std::sync::Arc;
 use std::sync::mpsc::{Receiver, channel};
 use std::time::{Duration, SystemTime};
 
-use machine_config::{RegistryClient, User};
-use machine_pki::{Authority, AuthorityKind, Issued, LeafRequest, Secret, Usage, inspect_der};
-use machine_plan::desired::Desired;
+use machine_config::{RegistryCredentials, UserCredentials};
+use machine_pki::{
+    CaKind, CertificateAuthority, IssuedCertificate, LeafCertificateSpec, Secret, TlsUsage,
+    inspect_certificate_der,
+};
+use machine_plan::desired::DesiredState;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::WebPkiClientVerifier;
 use rustls::{RootCertStore, ServerConfig, ServerConnection, StreamOwned};
 
-use super::containerd::{Containerd, alone};
+use super::containerd::{Containerd, enter_network_namespace};
 use super::{find, support};
 
 /// A non-loopback network, because containerd skips certificate verification for loopback
@@ -27,8 +30,8 @@ const NETWORK: &str = "10.9.9.0/24";
 
 /// The addresses of a registry with its own configured CA, a registry whose CA the whole machine
 /// trusts, and a proxy.
-const OWN: &str = "10.9.9.5:5443";
-const TRUSTED: &str = "10.9.9.6:5443";
+const MTLS_REGISTRY: &str = "10.9.9.5:5443";
+const TRUSTED_REGISTRY: &str = "10.9.9.6:5443";
 const PROXY: &str = "127.0.0.7:3128";
 
 const CONFIG: &str = "\
@@ -49,8 +52,8 @@ cluster:
   kubernetesVersion: VERSION
 ";
 
-fn leaf(authority: &Authority, name: &str, usage: Usage) -> Issued {
-    let request = LeafRequest {
+fn leaf(ca: &CertificateAuthority, name: &str, usage: TlsUsage) -> IssuedCertificate {
+    let request = LeafCertificateSpec {
         common_name: name.to_owned(),
         organizations: Vec::new(),
         usage,
@@ -60,7 +63,7 @@ fn leaf(authority: &Authority, name: &str, usage: Usage) -> Issued {
             .into(),
         lifetime: Duration::from_secs(3600),
     };
-    authority.issue(&request, SystemTime::now()).unwrap()
+    ca.issue(&request, SystemTime::now()).unwrap()
 }
 
 fn first_line(stream: impl Read) -> String {
@@ -74,81 +77,82 @@ fn first_line(stream: impl Read) -> String {
 
 /// Starts a mock registry that responds with 404 and reports the client certificate's name and the
 /// request line. Only `MTLS_REGISTRY` requires a client certificate.
-fn registry(at: &'static str, authority: &Authority) -> Receiver<String> {
+fn registry(at: &'static str, ca: &CertificateAuthority) -> Receiver<String> {
     let mut roots = RootCertStore::empty();
-    let root = CertificateDer::from_pem_slice(authority.certificate_pem().as_bytes());
+    let root = CertificateDer::from_pem_slice(ca.certificate_pem().as_bytes());
     roots.add(root.unwrap()).unwrap();
     let clients = WebPkiClientVerifier::builder(roots.into());
     let clients = match at {
-        OWN => clients.build().unwrap(),
+        MTLS_REGISTRY => clients.build().unwrap(),
         _ => clients.allow_unauthenticated().build().unwrap(),
     };
-    let own = leaf(authority, "registry", Usage::Server);
+    let own = leaf(ca, "registry", TlsUsage::Server);
     let certificate = CertificateDer::from_pem_slice(own.certificate_pem.as_bytes()).unwrap();
     let key = PrivateKeyDer::from_pem_slice(own.key.expose().as_bytes()).unwrap();
     let config = ServerConfig::builder().with_client_cert_verifier(clients);
     let config = Arc::new(config.with_single_cert(vec![certificate], key).unwrap());
     let listener = TcpListener::bind(at).unwrap();
-    let (tell, told) = channel();
+    let (sender, received) = channel();
     std::thread::spawn(move || {
         for stream in listener.incoming() {
             let connection = ServerConnection::new(Arc::clone(&config)).unwrap();
             let mut stream = StreamOwned::new(connection, stream.unwrap());
-            let asked = first_line(&mut stream);
+            let request = first_line(&mut stream);
             let client = stream.conn.peer_certificates().and_then(<[_]>::first);
-            let client = client.map(|client| inspect_der(client).unwrap().common_name);
-            let _ = tell.send(format!("{}: {asked}", client.unwrap_or_default()));
-            let none = "HTTP/1.1 404 Not Found\r\nContent-Length: 0\r\nConnection: close\r\n\r\n";
-            let _ = stream.write_all(none.as_bytes());
+            let client = client.map(|client| inspect_certificate_der(client).unwrap().common_name);
+            let _ = sender.send(format!("{}: {request}", client.unwrap_or_default()));
+            let not_found =
+                "HTTP/1.1 404 Not Found\r\nContent-Length: 0\r\nConnection: close\r\n\r\n";
+            let _ = stream.write_all(not_found.as_bytes());
             stream.conn.send_close_notify();
             let _ = stream.flush();
         }
     });
-    told
+    received
 }
 
 /// Starts a mock proxy that responds with 502 and reports the request line and credentials.
 fn proxy() -> Receiver<String> {
     let listener = TcpListener::bind(PROXY).unwrap();
-    let (tell, told) = channel();
+    let (sender, received) = channel();
     std::thread::spawn(move || {
         for stream in listener.incoming() {
             let mut stream = stream.unwrap();
-            let _ = tell.send(first_line(&stream));
+            let _ = sender.send(first_line(&stream));
             let _ = stream.write_all(b"HTTP/1.1 502 Bad Gateway\r\nContent-Length: 0\r\n\r\n");
         }
     });
-    told
+    received
 }
 
 #[test]
-fn nodes_say_who_they_are_and_know_whom_they_ask() {
-    alone();
+fn image_pulls_use_configured_client_certificate_cas_and_proxy() {
+    enter_network_namespace();
     let mut route = Command::new("ip");
     route.args(["route", "add", "local", NETWORK, "dev", "lo"]);
     assert!(route.status().unwrap().success());
-    let authority = Authority::generate(AuthorityKind::Machine, SystemTime::now()).unwrap();
+    let ca = CertificateAuthority::generate(CaKind::Machine, SystemTime::now()).unwrap();
     let (own, trusted, proxy) = (
-        registry(OWN, &authority),
-        registry(TRUSTED, &authority),
+        registry(MTLS_REGISTRY, &ca),
+        registry(TRUSTED_REGISTRY, &ca),
         proxy(),
     );
     let mut secrets = support::secrets();
-    let client = leaf(&authority, "nodes", Usage::Client);
-    let client = RegistryClient {
+    let client = leaf(&ca, "nodes", TlsUsage::Client);
+    let client = RegistryCredentials {
         user: None,
         certificate: Some((client.certificate_pem, client.key)),
     };
-    secrets.registries.insert(OWN.to_owned(), client);
-    secrets.proxy = Some(User {
+    secrets.registries.insert(MTLS_REGISTRY.to_owned(), client);
+    secrets.proxy = Some(UserCredentials {
         username: "nodes".to_owned(),
         password: Secret::new("p@ss:w%rd/".to_owned()),
     });
     let text = CONFIG.replace("NETWORK", NETWORK);
     let text = text.replace("VERSION", &std::env::var("KUBERNETES_VERSION").unwrap());
-    let quoted = serde_json::to_string(authority.certificate_pem()).unwrap();
+    let quoted = serde_json::to_string(ca.certificate_pem()).unwrap();
     let config = support::config(&text.replace("AUTHORITY", &quoted));
-    let desired = Desired::new(&config, &secrets, &support::facts(&config), None, None);
+    let desired = DesiredState::new(&config, &secrets, &support::facts(&config), None, None);
     let files: Vec<_> = desired.files().cloned().collect();
     let containerd = Containerd::start(&files, str::to_owned);
 
@@ -158,30 +162,34 @@ fn nodes_say_who_they_are_and_know_whom_they_ask() {
     let mut environment: Vec<_> = variables
         .map(|(name, value)| (name.to_owned(), value.to_owned()))
         .collect();
-    let authorities = tempfile::tempdir().unwrap();
+    let ca_dir = tempfile::tempdir().unwrap();
     let file = find(&files, "/machined-trusted.pem").unwrap();
-    std::fs::write(authorities.path().join("trusted.pem"), file).unwrap();
+    std::fs::write(ca_dir.path().join("trusted.pem"), file).unwrap();
     let folder = |path: &Path| ("SSL_CERT_DIR".to_owned(), path.display().to_string());
 
-    let asked = "HEAD /v2/a/manifests/1 HTTP/1.1";
-    let said = containerd.misses(&format!("{OWN}/a:1"), &environment);
-    let told: Vec<_> = own.try_iter().collect();
+    let request = "HEAD /v2/a/manifests/1 HTTP/1.1";
+    let output = containerd.pull_missing_image(&format!("{MTLS_REGISTRY}/a:1"), &environment);
+    let received: Vec<_> = own.try_iter().collect();
     assert!(
-        told.contains(&format!("nodes: {asked}")),
-        "{told:?}: {said}"
+        received.contains(&format!("nodes: {request}")),
+        "{received:?}: {output}"
     );
-    let image = format!("{TRUSTED}/a:1");
-    let said = containerd.misses(&image, &environment);
+    let image = format!("{TRUSTED_REGISTRY}/a:1");
+    let output = containerd.pull_missing_image(&image, &environment);
     assert!(
-        said.contains("certificate"),
-        "the CA must not be trusted yet: {said}"
+        output.contains("certificate"),
+        "the CA must not be trusted yet: {output}"
     );
-    environment.push(folder(authorities.path()));
-    containerd.misses(&image, &environment);
-    assert!(trusted.try_iter().any(|told| told == format!(": {asked}")));
-    containerd.misses("registry.example/a:1", &environment);
+    environment.push(folder(ca_dir.path()));
+    containerd.pull_missing_image(&image, &environment);
+    assert!(
+        trusted
+            .try_iter()
+            .any(|received| received == format!(": {request}"))
+    );
+    containerd.pull_missing_image("registry.example/a:1", &environment);
     // "nodes:p@ss:w%rd/"
     let expected =
         "CONNECT registry.example:443 HTTP/1.1 Proxy-Authorization: Basic bm9kZXM6cEBzczp3JXJkLw==";
-    assert!(proxy.try_iter().any(|told| told == expected));
+    assert!(proxy.try_iter().any(|received| received == expected));
 }

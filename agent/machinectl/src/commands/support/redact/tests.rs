@@ -5,13 +5,13 @@ fn redacted(text: &str) -> String {
 }
 
 #[test]
-fn every_shape_compiles() {
-    assert_eq!(SHAPES.len(), 6);
-    assert!(NAMED.is_some() && ENCODED.is_some());
+fn every_redaction_regex_compiles() {
+    assert_eq!(SECRET_PATTERNS.len(), 6);
+    assert!(SECRET_KEY_VALUE.is_some() && BASE64_PEM.is_some());
 }
 
 #[test]
-fn what_looks_like_a_secret_goes_and_what_it_is_of_stays() {
+fn secret_values_are_redacted_and_their_context_is_kept() {
     let key = BASE64.encode(b"-----BEGIN EC PRIVATE KEY-----\nMHcCAQEEIB\n");
     for (text, expected) in [
         (
@@ -63,7 +63,7 @@ fn what_looks_like_a_secret_goes_and_what_it_is_of_stays() {
 }
 
 #[test]
-fn keys_go_however_they_are_broken_into_lines() {
+fn private_keys_are_redacted_in_pem_log_and_json_form() {
     let whole = "a\n-----BEGIN PRIVATE KEY-----\nMIGHAgEA\n-----END PRIVATE KEY-----\nb\n";
     let clean = redacted(whole);
     assert!(
@@ -96,7 +96,7 @@ fn keys_go_however_they_are_broken_into_lines() {
 }
 
 #[test]
-fn what_is_none_stays() {
+fn text_without_secrets_is_not_redacted() {
     let certificate =
         BASE64.encode(b"-----BEGIN CERTIFICATE-----\nMIIB\n-----END CERTIFICATE-----\n");
     for text in [
@@ -117,10 +117,10 @@ fn what_is_none_stays() {
 }
 
 #[test]
-fn what_is_known_goes_wherever_it_is() {
+fn known_key_material_is_redacted_anywhere_in_the_text() {
     let key = Secret::new(
         "-----BEGIN PRIVATE KEY-----\nMIGHAgEAMBMGByqG\n-----END PRIVATE KEY-----\n".into(),
     );
-    let clean = Redactor::knowing(&key).redact("odd MIGHAgEAMBMGByqG line");
+    let clean = Redactor::with_known_key(&key).redact("odd MIGHAgEAMBMGByqG line");
     assert_eq!(clean, "odd <redacted> line");
 }

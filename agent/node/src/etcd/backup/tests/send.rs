@@ -5,16 +5,16 @@ use std::path::Path;
 
 use machine_config::BackupStore;
 use machine_pki::Secret;
-use machine_plan::backup::{RunEnd, Store};
+use machine_plan::backup::{BackupRunResult, S3Target};
 use machine_plan::membership::MemberId;
 
-use super::{NOON, kept, put};
-use crate::etcd::backup::Backup;
-use crate::etcd::backup::folder::Folder;
-use crate::etcd::backup::job::Job;
+use super::{NOON, fake_backup, put};
+use crate::etcd::backup::BackupRunner;
+use crate::etcd::backup::folder::BackupDirectory;
+use crate::etcd::backup::job::BackupJob;
 use crate::testing::Scratch;
 
-fn job(keep: usize) -> Job {
+fn job(keep: usize) -> BackupJob {
     let place = BackupStore {
         endpoint: "https://s3.example".to_owned(),
         region: "us-east-1".to_owned(),
@@ -24,7 +24,7 @@ fn job(keep: usize) -> Job {
         keep,
         recipients: Vec::new(),
     };
-    Job {
+    BackupJob {
         programs: None,
         began: 0,
         member: MemberId(7),
@@ -34,7 +34,7 @@ fn job(keep: usize) -> Job {
         over: None,
         keep: 7,
         first_key: String::new(),
-        store: Some(Store {
+        store: Some(S3Target {
             place,
             access_key: "key".to_owned(),
             secret_key: Secret::new("secret".to_owned()),
@@ -44,54 +44,60 @@ fn job(keep: usize) -> Job {
     }
 }
 
-fn script(folder: &Path, text: &str) {
+fn mock_uploader(folder: &Path, text: &str) {
     let program = folder.join("machined-offsite");
     std::fs::write(&program, format!("#!/bin/sh\n{text}\n")).unwrap();
     std::fs::set_permissions(&program, PermissionsExt::from_mode(0o755)).unwrap();
 }
 
 #[tokio::test]
-async fn what_is_not_sent_is_said_and_what_is_sent_is_sent_once() {
+async fn upload_failures_are_reported_and_each_backup_is_uploaded_once() {
     let scratch = Scratch::new();
-    let backup = Backup {
-        folder: Folder::at(scratch.path().join("backups")),
-        programs: scratch.path().to_owned(),
-        ..Backup::default()
+    let backup = BackupRunner {
+        folder: BackupDirectory::at(scratch.path().join("backups")),
+        binary_dir: scratch.path().to_owned(),
+        ..BackupRunner::default()
     };
-    backup.folder.make().unwrap();
-    let copies = [0, 60, 120].map(|later| kept(NOON + later));
-    copies.iter().for_each(|copy| put(&backup.folder, copy));
+    backup.folder.create_if_missing().unwrap();
+    let backups = [0, 60, 120].map(|later| fake_backup(NOON + later));
+    backups.iter().for_each(|copy| put(&backup.folder, copy));
 
-    script(
+    mock_uploader(
         scratch.path(),
         "cat >/dev/null; echo 'no such bucket' >&2; exit 1",
     );
-    let unsent = backup.sent(&job(7)).await.unsent.unwrap();
+    let unsent = backup.run_upload(&job(7)).await.unsent.unwrap();
     assert!(unsent.why.contains("no such bucket"), "{}", unsent.why);
-    script(
+    mock_uploader(
         scratch.path(),
         "cat >/dev/null; echo '<Code>RequestTimeTooSkewed</Code>' >&2; exit 1",
     );
-    let unsent = backup.sent(&job(7)).await.unsent.unwrap();
+    let unsent = backup.run_upload(&job(7)).await.unsent.unwrap();
     assert!(unsent.next.contains("clock"), "{}", unsent.next);
 
     // Backups that the bucket's retention would delete at once are not uploaded. A failure to prune
     // older backups does not cause another upload.
-    let told = scratch.path().join("told");
-    let says = r#"echo '{"sent":4}'; echo '{"later":1}'; echo '{"unpruned":"AccessDenied"}'"#;
-    script(scratch.path(), &format!("cat >>{}; {says}", told.display()));
-    let end = backup.sent(&job(2)).await;
+    let requests = scratch.path().join("told");
+    let replies = r#"echo '{"sent":4}'; echo '{"later":1}'; echo '{"unpruned":"AccessDenied"}'"#;
+    mock_uploader(
+        scratch.path(),
+        &format!("cat >>{}; {replies}", requests.display()),
+    );
+    let end = backup.run_upload(&job(2)).await;
     let unpruned = end.unpruned.unwrap();
     assert!(end.unsent.is_none() && unpruned.why.contains("AccessDenied"));
-    assert_eq!(backup.sent(&job(2)).await, RunEnd::default());
-    let told = std::fs::read_to_string(told).unwrap();
-    let place = |copy: usize| told.find(&format!("\"name\":\"{}\"", copies[copy].name));
+    assert_eq!(backup.run_upload(&job(2)).await, BackupRunResult::default());
+    let requests = std::fs::read_to_string(requests).unwrap();
+    let place = |copy: usize| requests.find(&format!("\"name\":\"{}\"", backups[copy].name));
     assert!(
         place(2).unwrap() < place(1).unwrap(),
-        "the newest backup must be uploaded first: {told}"
+        "the newest backup must be uploaded first: {requests}"
     );
     assert_eq!(
-        (place(0), told.matches("\"secret_key\":\"secret\"").count()),
+        (
+            place(0),
+            requests.matches("\"secret_key\":\"secret\"").count()
+        ),
         (None, 2)
     );
 }

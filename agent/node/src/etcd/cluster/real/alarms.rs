@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use etcd_client::{AlarmAction, AlarmOptions, AlarmType};
-use machine_plan::etcd_health::{NOBODY, NOSPACE};
+use machine_plan::etcd_health::{CLUSTER_ALARM_ID, NOSPACE_ALARM};
 use machine_plan::membership::MemberId;
 use machine_plan::observed::Probe;
 
-use super::machines::{Machines, agent};
+use super::machines::{Machines, spawn_agent};
 use crate::etcd::cluster::EtcdClient;
 
 /// The database quota in bytes, small enough to fill quickly.
@@ -16,11 +16,11 @@ const QUOTA: u64 = 8 << 20;
 
 impl EtcdClient {
     /// Raises a NOSPACE alarm on behalf of this member.
-    pub(super) async fn raise(&self, at: IpAddr, id: MemberId) {
-        self.raised(at, id, AlarmType::Nospace).await;
+    pub(super) async fn raise_nospace_alarm(&self, at: IpAddr, id: MemberId) {
+        self.raise_alarm(at, id, AlarmType::Nospace).await;
     }
 
-    async fn raised(&self, at: IpAddr, id: MemberId, kind: AlarmType) {
+    async fn raise_alarm(&self, at: IpAddr, id: MemberId, kind: AlarmType) {
         let mut options = AlarmOptions::new();
         options.with_member(id.0);
         let mut client = self.connect(at).await.unwrap();
@@ -30,24 +30,29 @@ impl EtcdClient {
 }
 
 impl Machines {
-    fn takes(&self, value: &str) -> bool {
+    fn accepts_write(&self, value: &str) -> bool {
         self.etcdctl(0, &["put", "key", value]).trim() == "OK"
     }
 }
 
 #[tokio::test]
-async fn a_full_etcd_makes_room_and_a_differing_one_is_named() {
+async fn full_etcd_recovers_space_and_corruption_alarm_is_reported() {
     let quota =
         format!("  etcd: {{extraArgs: [{{name: quota-backend-bytes, value: '{QUOTA}'}}]}}\n");
-    let mut machines = Machines::with(&quota);
+    let mut machines = Machines::with_cluster_config(&quota);
     for index in [1, 2] {
-        machines.lose(index).await;
+        machines.power_off(index).await;
     }
-    machines.machines[0].ledger.order_bootstrap("test").unwrap();
-    let founded = async |this: &mut Machines| {
-        this.listed(0).len() == 1 && !this.machines[0].ledger.bootstrapping()
+    machines.machines[0]
+        .ledger
+        .request_bootstrap("test")
+        .unwrap();
+    let bootstrapped = async |this: &mut Machines| {
+        this.started_members(0).len() == 1 && !this.machines[0].ledger.is_bootstrapping()
     };
-    machines.until("a single-member cluster", founded).await;
+    machines
+        .until("a single-member cluster", bootstrapped)
+        .await;
     let machine = machines.machines[0].clone();
     // First recover manually, with the agent stopped.
     machines.agents[0].abort();
@@ -58,68 +63,85 @@ async fn a_full_etcd_makes_room_and_a_differing_one_is_named() {
     // Overwrites one key repeatedly. The old revisions fill the database, and defragmentation alone
     // cannot free them.
     let large = "x".repeat(100_000);
-    assert!((0..200).any(|_| !machines.takes(&large)), "etcd never reached its quota");
+    assert!(
+        (0..200).any(|_| !machines.accepts_write(&large)),
+        "etcd never reached its quota"
+    );
     assert!(cluster.is_alarmed(own).await);
-    let asked = cluster.ask(&at).await;
-    assert!(asked.members.seen().is_some_and(|all| all.len() == 1));
+    let report = cluster.query_cluster(&at).await;
+    assert!(report.members.seen().is_some_and(|all| all.len() == 1));
     assert_eq!(
-        (asked.maintenance_lock, asked.alarms_left),
+        (report.maintenance_lock, report.stale_alarms),
         (Probe::Absent, Vec::new())
     );
-    let mut etcd = cluster.look(&at).await;
+    let mut etcd = cluster.observe(&at).await;
     assert!(etcd.is_full());
     let member = etcd.members[0].member.clone();
-    let told = |etcd: &mut machine_plan::etcd_health::EtcdSeen| match &mut etcd.members[0].told {
-        Probe::Seen(told) => {
-            told.quota_bytes = QUOTA;
-            told.clone()
-        }
-        silent => panic!("{silent:?}"),
-    };
-    told(&mut etcd);
-    assert!(etcd.disarm_refused(member.id, NOSPACE).is_some());
+    let member_status =
+        |etcd: &mut machine_plan::etcd_health::ObservedEtcdCluster| match &mut etcd.members[0].told
+        {
+            Probe::Seen(member_status) => {
+                member_status.quota_bytes = QUOTA;
+                member_status.clone()
+            }
+            other => panic!("{other:?}"),
+        };
+    member_status(&mut etcd);
+    assert!(etcd.disarm_refusal(member.id, NOSPACE_ALARM).is_some());
     cluster.defragment(own).await.unwrap();
-    assert!(told(&mut cluster.look(&at).await).db_bytes > QUOTA / 2);
+    assert!(member_status(&mut cluster.observe(&at).await).db_bytes > QUOTA / 2);
 
     // Compacts twice, because an interrupted compaction is retried.
     for _ in 0..2 {
         assert!(cluster.compact(&at).await.unwrap() > 50);
     }
     cluster.defragment(own).await.unwrap();
-    let mut etcd = cluster.look(&at).await;
-    assert!(told(&mut etcd).db_bytes < QUOTA / 8);
-    assert_eq!(etcd.disarm_refused(member.id, NOSPACE), None);
-    cluster.disarm(&at, member.id, NOSPACE).await.unwrap();
-    assert!(machines.takes("small") && !cluster.look(&at).await.is_full());
+    let mut etcd = cluster.observe(&at).await;
+    assert!(member_status(&mut etcd).db_bytes < QUOTA / 8);
+    assert_eq!(etcd.disarm_refusal(member.id, NOSPACE_ALARM), None);
+    cluster.disarm(&at, member.id, NOSPACE_ALARM).await.unwrap();
+    assert!(machines.accepts_write("small") && !cluster.observe(&at).await.is_full());
 
     // Then let the agent recover automatically.
-    machines.agents[0] = agent(&machine);
-    assert!((0..200).any(|_| !machines.takes(&large)), "etcd never reached its quota");
-    let writes = async |this: &mut Machines| this.takes("after automatic recovery");
-    machines.until("the agent frees database space", writes).await;
-    assert!(told(&mut cluster.look(&at).await).db_bytes < QUOTA / 8);
+    machines.agents[0] = spawn_agent(&machine);
+    assert!(
+        (0..200).any(|_| !machines.accepts_write(&large)),
+        "etcd never reached its quota"
+    );
+    let writes = async |this: &mut Machines| this.accepts_write("after automatic recovery");
+    machines
+        .until("the agent frees database space", writes)
+        .await;
+    assert!(member_status(&mut cluster.observe(&at).await).db_bytes < QUOTA / 8);
 
     // The agent clears the alarm of a member that no longer exists.
-    cluster.raise(own, MemberId(7)).await;
-    let writes = async |this: &mut Machines| this.takes("more");
+    cluster.raise_nospace_alarm(own, MemberId(7)).await;
+    let writes = async |this: &mut Machines| this.accepts_write("more");
     machines.until("writes", writes).await;
 
     // With a CORRUPT alarm, writes fail but the members can still be listed.
-    cluster.raised(own, member.id, AlarmType::Corrupt).await;
+    cluster
+        .raise_alarm(own, member.id, AlarmType::Corrupt)
+        .await;
     assert!(cluster.is_alarmed(own).await);
-    let etcd = cluster.look(&at).await;
+    let etcd = cluster.observe(&at).await;
     assert_eq!(etcd.members[0].alarms, ["CORRUPT"]);
-    assert!(!machines.takes("small") && cluster.ask(&at).await.members.seen().is_some());
+    assert!(
+        !machines.accepts_write("small")
+            && cluster.query_cluster(&at).await.members.seen().is_some()
+    );
     cluster.disarm(&at, member.id, "CORRUPT").await.unwrap();
     assert!(!cluster.is_alarmed(own).await);
     // An alarm that names no single member is left for an operator to evaluate.
-    cluster.raised(own, NOBODY, AlarmType::Corrupt).await;
-    assert_eq!(cluster.ask(&at).await.alarms_left, []);
-    let etcd = cluster.look(&at).await;
+    cluster
+        .raise_alarm(own, CLUSTER_ALARM_ID, AlarmType::Corrupt)
+        .await;
+    assert_eq!(cluster.query_cluster(&at).await.stale_alarms, []);
+    let etcd = cluster.observe(&at).await;
     assert!(
         etcd.findings()[0]
             .cause
             .contains("cannot determine which member is wrong")
     );
-    assert!(etcd.disarm_refused(NOBODY, "CORRUPT").is_some());
+    assert!(etcd.disarm_refusal(CLUSTER_ALARM_ID, "CORRUPT").is_some());
 }

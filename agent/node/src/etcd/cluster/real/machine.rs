@@ -7,21 +7,21 @@ use std::path::Path;
 use std::process::Command;
 use std::sync::Mutex;
 
-use machine_config::Bundle;
+use machine_config::ConfigBundle;
 use machine_plan::action::Action;
-use machine_plan::desired::Desired;
+use machine_plan::desired::DesiredState;
+use machine_plan::etcd_operation::EtcdOperationKind;
 use machine_plan::facts::HostFacts;
 use machine_plan::files::RenderedFile;
-use machine_plan::membership::Member;
-use machine_plan::observed::{FileSeen, Observed, Probe, Restored};
-use machine_plan::order::EtcdVerb;
-use machine_plan::stages::{Stage, verdict};
+use machine_plan::membership::EtcdMember;
+use machine_plan::observed::{ObservedFile, ObservedState, Probe, RestoreProgress};
+use machine_plan::stages::{Stage, plan_single_stage};
 use machine_plan::verdict::Verdict;
 
-use crate::etcd::cluster::{EtcdClient, EtcdPeers, MembersReport, remembered};
-use crate::etcd::data::Data;
-use crate::ledger::{Ledger, OrderState};
-use crate::testing::control_plane::{Ports, arguments, below, etcd_program, place};
+use crate::etcd::cluster::{EtcdClient, EtcdPeers, MembersReport, stored_peer_addresses};
+use crate::etcd::data::EtcdDataDir;
+use crate::ledger::{BootstrapState, Ledger};
+use crate::testing::control_plane::{Ports, arguments, etcd_program, reroot, write_pki};
 use crate::testing::etcdutl::restore;
 use crate::testing::{Process, Scratch};
 use crate::{NodeError, files};
@@ -35,19 +35,19 @@ pub(super) struct EtcdMachine {
     /// The other machines' addresses. The Kubernetes API, which normally provides them, is not part
     /// of this test.
     pub(super) others: Mutex<BTreeSet<IpAddr>>,
-    pub(super) bundle: Bundle,
+    pub(super) bundle: ConfigBundle,
     pub(super) scratch: Scratch,
     pub(super) ledger: Ledger,
     pub(super) cluster: EtcdClient,
     pub(super) ports: Ports,
-    pub(super) data: Data,
+    pub(super) data: EtcdDataDir,
     /// The last error, or the last verdict that was neither settled nor an action.
-    pub(super) said: Mutex<String>,
+    pub(super) last_status: Mutex<String>,
 }
 
 impl EtcdMachine {
     pub(super) fn path(&self, path: &str) -> String {
-        below(self.scratch.path(), path)
+        reroot(self.scratch.path(), path)
     }
 
     pub(super) fn manifest(&self) -> String {
@@ -58,7 +58,7 @@ impl EtcdMachine {
         self.addresses.lock().unwrap().0
     }
 
-    fn former(&self) -> Option<IpAddr> {
+    fn previous_address(&self) -> Option<IpAddr> {
         self.addresses.lock().unwrap().1
     }
 
@@ -67,31 +67,31 @@ impl EtcdMachine {
     }
 
     /// Changes the configured address. The previous address remains assigned for now.
-    pub(super) fn moves_to(&self, address: IpAddr) {
+    pub(super) fn change_address(&self, address: IpAddr) {
         let before = self.address();
         *self.addresses.lock().unwrap() = (address, Some(before));
         // The certificates stage runs before the etcd stage.
-        place(self.scratch.path(), &self.desired(), &self.bundle);
+        write_pki(self.scratch.path(), &self.desired(), &self.bundle);
     }
 
     /// Simulates the Kubernetes API reporting another machine's new address.
-    pub(super) fn hears_of(&self, address: IpAddr) {
+    pub(super) fn add_peer_address(&self, address: IpAddr) {
         self.others.lock().unwrap().insert(address);
     }
 
     pub(super) fn facts(&self) -> HostFacts {
-        let mut facts = HostFacts::at(self.address());
-        facts.addresses.extend(self.former());
+        let mut facts = HostFacts::with_node_ip(self.address());
+        facts.addresses.extend(self.previous_address());
         HostFacts {
             resolv_conf_stub: false,
             ..facts
         }
     }
 
-    pub(super) fn desired(&self) -> Desired {
+    pub(super) fn desired(&self) -> DesiredState {
         let joined = self.ledger.membership().unwrap();
         let secrets = self.bundle.secrets.as_ref().unwrap();
-        Desired::new(
+        DesiredState::new(
             &self.bundle.config,
             secrets,
             &self.facts(),
@@ -100,17 +100,22 @@ impl EtcdMachine {
         )
     }
 
-    pub(super) fn begun(&self) -> bool {
-        files::has_log(Path::new(&self.path("/var/lib/etcd/member/wal"))) == Probe::Seen(())
+    pub(super) fn has_etcd_data(&self) -> bool {
+        files::has_wal_file(Path::new(&self.path("/var/lib/etcd/member/wal"))) == Probe::Seen(())
     }
 
-    pub(super) fn at(&self, desired: &Desired) -> BTreeSet<IpAddr> {
+    pub(super) fn endpoints(&self, desired: &DesiredState) -> BTreeSet<IpAddr> {
         let joined = self.ledger.membership().unwrap();
-        match EtcdPeers::of(self.begun(), self.ledger.bootstrapping(), joined.as_ref()) {
+        match EtcdPeers::choose(
+            self.has_etcd_data(),
+            self.ledger.is_bootstrapping(),
+            joined.as_ref(),
+        ) {
             EtcdPeers::Own => [self.address()].into(),
             EtcdPeers::Nobody => BTreeSet::new(),
             EtcdPeers::Others => {
-                let known = joined.map(|joined| remembered(&joined, &desired.etcd.peer_url));
+                let known =
+                    joined.map(|joined| stored_peer_addresses(&joined, &desired.etcd.peer_url));
                 known
                     .unwrap_or_default()
                     .union(&self.others())
@@ -120,61 +125,61 @@ impl EtcdMachine {
         }
     }
 
-    fn anywhere(&self) -> BTreeSet<IpAddr> {
+    fn all_endpoints(&self) -> BTreeSet<IpAddr> {
         let mut at = self.others();
         at.insert(self.address());
-        at.extend(self.former());
+        at.extend(self.previous_address());
         at
     }
 
     // Mirrors the agent: if the local member does not answer, the other members may report that it
     // was removed.
-    async fn asked(&self, desired: &Desired) -> MembersReport {
+    async fn query_members(&self, desired: &DesiredState) -> MembersReport {
         let joined = self.ledger.membership().unwrap();
-        let order = self.ledger.etcd_order().unwrap();
-        let leaving = order.is_some_and(|o| !o.done && o.verb == EtcdVerb::Leave);
-        let mut at = self.at(desired);
+        let operation = self.ledger.etcd_operation().unwrap();
+        let leaving = operation.is_some_and(|o| !o.done && o.verb == EtcdOperationKind::Leave);
+        let mut at = self.endpoints(desired);
         if leaving {
             at.extend(&self.others());
         }
-        let asked = self.cluster.ask(&at).await;
+        let report = self.cluster.query_cluster(&at).await;
         let own = joined.as_ref().is_some_and(|joined| joined.voter);
-        if asked.members.seen().is_some() || !own {
-            return asked;
+        if report.members.seen().is_some() || !own {
+            return report;
         }
         // The agent queries its loopback address, but the machines of this test share that address.
-        if let Some(former) = self.former() {
-            let asked = self.cluster.ask(&[former].into()).await;
-            if asked.members.seen().is_some() {
+        if let Some(former) = self.previous_address() {
+            let report = self.cluster.query_cluster(&[former].into()).await;
+            if report.members.seen().is_some() {
                 return MembersReport {
-                    astray: true,
-                    ..asked
+                    loopback_only: true,
+                    ..report
                 };
             }
         }
-        let elsewhere = self.cluster.ask(&self.others()).await;
-        let here = |m: &Member| {
+        let elsewhere = self.cluster.query_cluster(&self.others()).await;
+        let here = |m: &EtcdMember| {
             Some(m.id) == joined.as_ref().map(|j| j.id)
                 && m.peer_urls.contains(&desired.etcd.peer_url)
         };
-        let listed = |all: &Vec<Member>| all.iter().any(here);
+        let listed = |all: &Vec<EtcdMember>| all.iter().any(here);
         if elsewhere.members.seen().is_some_and(|all| !listed(all)) {
             elsewhere
         } else {
-            asked
+            report
         }
     }
 
-    pub(super) async fn observe(&self, desired: &Desired) -> Observed {
+    pub(super) async fn observe(&self, desired: &DesiredState) -> ObservedState {
         let path = desired.etcd.start.as_ref().unwrap().path.clone();
-        let order = self.ledger.bootstrap_order().unwrap().map(|o| o.state);
-        let etcd_order = self.ledger.etcd_order().unwrap();
-        let open = etcd_order.as_ref().filter(|order| !order.done);
+        let operation = self.ledger.bootstrap_operation().unwrap().map(|o| o.state);
+        let etcd_operation = self.ledger.etcd_operation().unwrap();
+        let open = etcd_operation.as_ref().filter(|operation| !operation.done);
         let membership = self.ledger.membership().unwrap();
         // Like the agent, query the members before checking for data.
-        let asked = self.asked(desired).await;
-        let mut observed = Observed::default();
-        observed.etcd.data = if self.begun() {
+        let report = self.query_members(desired).await;
+        let mut observed = ObservedState::default();
+        observed.etcd.data = if self.has_etcd_data() {
             Probe::Seen(())
         } else {
             Probe::Absent
@@ -182,25 +187,26 @@ impl EtcdMachine {
         observed.host.boot = crate::boot::boot_id();
         observed.host.up = crate::boot::uptime();
         observed.etcd.membership = membership.map_or(Probe::Absent, Probe::Seen);
-        observed.etcd.members = asked.members;
-        observed.etcd.maintenance_lock = asked.maintenance_lock;
-        observed.etcd.member_at_old_address = asked.astray;
-        observed.etcd.alarms_left = asked.alarms_left;
-        observed.etcd.alarms = asked.alarms;
-        observed.etcd.told = asked.told;
+        observed.etcd.members = report.members;
+        observed.etcd.maintenance_lock = report.maintenance_lock;
+        observed.etcd.member_at_old_address = report.loopback_only;
+        observed.etcd.alarms_left = report.stale_alarms;
+        observed.etcd.alarms = report.alarms;
+        observed.etcd.told = report.statuses;
         observed.host.addresses = self.facts().addresses;
-        observed.orders.restored =
-            open.map_or(Restored::Nothing, |order| self.data.restored(&order.id));
-        observed.orders.etcd_runs = open.map_or(Probe::Absent, |_| self.data.runs());
-        observed.orders.etcd = etcd_order.map_or(Probe::Absent, Probe::Seen);
-        observed.orders.bootstrap_ordered = order == Some(OrderState::Ordered);
-        observed.orders.bootstrap_done = order == Some(OrderState::Done);
-        observed.host.files = [(path, files::look(&self.manifest()))].into();
+        observed.orders.restored = open.map_or(RestoreProgress::Nothing, |operation| {
+            self.data.restore_progress(&operation.id)
+        });
+        observed.orders.etcd_runs = open.map_or(Probe::Absent, |_| self.data.probe_in_use());
+        observed.orders.etcd = etcd_operation.map_or(Probe::Absent, Probe::Seen);
+        observed.orders.bootstrap_ordered = operation == Some(BootstrapState::Ordered);
+        observed.orders.bootstrap_done = operation == Some(BootstrapState::Done);
+        observed.host.files = [(path, files::observe_file(&self.manifest()))].into();
         observed
     }
 
     /// Runs one reconcile pass of the etcd stages. Returns whether all of them were settled.
-    pub(super) async fn maintenance_lock(&self) -> bool {
+    pub(super) async fn reconcile_once(&self) -> bool {
         let desired = self.desired();
         let mut observed = self.observe(&desired).await;
         for stage in [
@@ -214,7 +220,7 @@ impl EtcdMachine {
                 observed.kube.api_server = Probe::Seen(());
                 let files = desired.api_server.iter();
                 let there = |file: &RenderedFile| {
-                    let seen = FileSeen {
+                    let seen = ObservedFile {
                         digest: file.digest(),
                         mode: file.mode,
                     };
@@ -223,43 +229,47 @@ impl EtcdMachine {
                 observed.host.files.extend(files.map(there));
             }
             let now = crate::time::now_ms() / 1000;
-            match verdict(stage, &desired, &observed, now).unwrap() {
+            match plan_single_stage(stage, &desired, &observed, now).unwrap() {
                 Verdict::Settled => {}
                 Verdict::Act { actions } => {
                     for action in actions {
                         if let Err(error) = self.execute(&desired, &action).await {
-                            let said = format!("{action}: {error}");
-                            eprintln!("{}: {said}", self.name);
-                            *self.said.lock().unwrap() = said;
+                            let status = format!("{action}: {error}");
+                            eprintln!("{}: {status}", self.name);
+                            *self.last_status.lock().unwrap() = status;
                             return false;
                         }
                     }
                     return false;
                 }
                 other => {
-                    let said = format!("{other:?}");
-                    eprintln!("{}: {said}", self.name);
-                    *self.said.lock().unwrap() = said;
+                    let status = format!("{other:?}");
+                    eprintln!("{}: {status}", self.name);
+                    *self.last_status.lock().unwrap() = status;
                     return false;
                 }
             }
         }
-        if self.begun() && self.ledger.bootstrapping() {
+        if self.has_etcd_data() && self.ledger.is_bootstrapping() {
             self.ledger.finish_bootstrap().unwrap();
         }
-        self.said.lock().unwrap().clear();
+        self.last_status.lock().unwrap().clear();
         true
     }
 
     pub(super) async fn execute(
         &self,
-        desired: &Desired,
+        desired: &DesiredState,
         action: &Action,
     ) -> Result<(), NodeError> {
-        let at = self.at(desired);
-        if let Action::RestoreEtcd { order, .. } | Action::PlaceEtcd { order } = action {
+        let at = self.endpoints(desired);
+        if let Action::RestoreEtcd {
+            order: operation, ..
+        }
+        | Action::PlaceEtcd { order: operation } = action
+        {
             self.cluster
-                .may_recover(&self.others(), order.as_str(), &self.ledger)
+                .check_recovery_is_safe(&self.others(), operation.as_str(), &self.ledger)
                 .await?;
         }
         match action {
@@ -275,13 +285,13 @@ impl EtcdMachine {
             }
             Action::PromoteMember { id, name } => self.cluster.promote(&at, *id, name).await,
             Action::UpdateMember { id, name, peer_url } => {
-                let at = self.anywhere();
-                self.cluster.update(&at, *id, name, peer_url).await
+                let at = self.all_endpoints();
+                self.cluster.update_peer_url(&at, *id, name, peer_url).await
             }
             Action::ForfeitLeadership { .. } => {
-                let forfeited = self
-                    .cluster
-                    .forfeit(self.address(), &desired.etcd.peer_url, true);
+                let forfeited =
+                    self.cluster
+                        .transfer_leadership(self.address(), &desired.etcd.peer_url, true);
                 forfeited.await.map(drop).map_err(|why| panic!("{why}"))
             }
             Action::RemoveMember { id, name, .. } => self.cluster.remove(&at, *id, name).await,
@@ -289,7 +299,7 @@ impl EtcdMachine {
                 maintenance_lock,
                 over,
             } => {
-                let at = self.anywhere();
+                let at = self.all_endpoints();
                 self.cluster
                     .acquire_lock(&at, maintenance_lock, over.as_ref())
                     .await
@@ -298,7 +308,7 @@ impl EtcdMachine {
             Action::DefragmentEtcd { ip, full, .. } => {
                 let url = &desired.etcd.peer_url;
                 let own = (self.address(), url.as_str());
-                let done = self.cluster.give_back(own, *ip, *full).await;
+                let done = self.cluster.reclaim_space(own, *ip, *full).await;
                 done.map_err(|why| panic!("{why}"))
             }
             Action::DisarmAlarm { id, alarm, .. } => {
@@ -308,25 +318,33 @@ impl EtcdMachine {
             Action::RemoveFile { path } => files::remove(&self.path(path)),
             Action::LeaveEtcd { id, name } => self.cluster.remove(&at, *id, name).await,
             Action::RestoreEtcd {
-                order,
+                order: operation,
                 from,
                 name,
                 peer_url,
             } => {
-                let told = self.data.prepare(
-                    order,
+                let restore_job = self.data.prepare_restore(
+                    operation,
                     from,
                     name.as_str(),
                     peer_url.as_str(),
                     &self.ledger,
                 )?;
-                restore(&told).await;
-                self.data.settle(order)
+                restore(&restore_job).await;
+                self.data.commit_restore(operation)
             }
-            Action::PlaceEtcd { order } => self.data.place(order, &self.ledger),
-            Action::SetEtcdAside { order } => self.data.set_aside(order, &self.ledger),
-            Action::FinishEtcdOrder { order } => Ok(self.data.finish(order, &self.ledger)?),
-            Action::KeepMembership { membership } => Ok(self.ledger.keep_membership(membership)?),
+            Action::PlaceEtcd { order: operation } => {
+                self.data.install_restored(operation, &self.ledger)
+            }
+            Action::SetEtcdAside { order: operation } => {
+                self.data.set_aside(operation, &self.ledger)
+            }
+            Action::FinishEtcdOrder { order: operation } => {
+                Ok(self.data.finish(operation, &self.ledger)?)
+            }
+            Action::KeepMembership { membership } => {
+                Ok(self.ledger.store_membership(membership)?)
+            }
             other => panic!("not an etcd action: {other}"),
         }
     }
@@ -335,13 +353,15 @@ impl EtcdMachine {
         let manifest = self.desired().etcd.start.unwrap();
         let written = std::fs::read_to_string(self.manifest()).unwrap();
         let manifest = RenderedFile {
-            content: machine_plan::files::Content::Secret(machine_pki::Secret::new(written)),
+            content: machine_plan::files::FileContent::Secret(machine_pki::Secret::new(written)),
             ..manifest
         };
-        let words = arguments(&manifest);
-        let words = words.iter().map(|word| self.ports.moved(&self.path(word)));
+        let args = arguments(&manifest);
+        let args = args
+            .iter()
+            .map(|word| self.ports.substitute(&self.path(word)));
         let log = self.scratch.path().join("etcd.log");
-        Process::start(Command::new(etcd_program()).args(words), log)
+        Process::start(Command::new(etcd_program()).args(args), log)
     }
 
     pub(super) fn wipe(&self) {

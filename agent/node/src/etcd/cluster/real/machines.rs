@@ -12,28 +12,28 @@ use machine_config::generate::{self, ClusterDescription, NodeDescription};
 use rustix::process::Signal;
 use tokio::task::JoinHandle;
 
-use crate::etcd::cluster::{EtcdClient, PKI};
-use crate::etcd::data::Data;
+use crate::etcd::cluster::{ETCD_PKI_DIR, EtcdClient};
+use crate::etcd::data::EtcdDataDir;
 use crate::ledger::Ledger;
-use crate::testing::control_plane::{Ports, below, etcd_tool, place};
+use crate::testing::control_plane::{Ports, etcd_tool, reroot, write_pki};
 use crate::testing::{Process, Scratch, kubernetes_version};
 
 pub(super) use super::machine::EtcdMachine;
 
 /// How long all members may take to join on a busy test host.
-pub(super) const TOGETHER: Duration = Duration::from_secs(180);
+pub(super) const CLUSTER_TIMEOUT: Duration = Duration::from_secs(180);
 
 /// Returns a second address for the machine with this index.
-pub(super) fn elsewhere(index: u8) -> IpAddr {
+pub(super) fn alternate_address(index: u8) -> IpAddr {
     let [_, _, high, low] = std::process::id().to_be_bytes();
     Ipv4Addr::new(127, 90 + index, high, low).into()
 }
 
-pub(super) fn agent(machine: &Arc<EtcdMachine>) -> JoinHandle<()> {
+pub(super) fn spawn_agent(machine: &Arc<EtcdMachine>) -> JoinHandle<()> {
     let machine = Arc::clone(machine);
     tokio::spawn(async move {
         loop {
-            let pause = if machine.maintenance_lock().await {
+            let pause = if machine.reconcile_once().await {
                 1000
             } else {
                 100
@@ -48,18 +48,18 @@ pub(super) struct Machines {
     pub(super) agents: Vec<JoinHandle<()>>,
     pub(super) etcds: Vec<Option<Process>>,
     /// The manifest from which each etcd process was started.
-    by: Vec<String>,
+    running_manifests: Vec<String>,
     /// Which machines are powered off.
-    pub(super) lost: [bool; 3],
+    pub(super) powered_off: [bool; 3],
 }
 
 impl Machines {
     pub(super) fn new() -> Self {
-        Self::with("")
+        Self::with_cluster_config("")
     }
 
     /// Creates the machines with extra lines in the `cluster` section of their config.
-    pub(super) fn with(more: &str) -> Self {
+    pub(super) fn with_cluster_config(extra: &str) -> Self {
         let [_, _, high, low] = std::process::id().to_be_bytes();
         let address = |index: u8| IpAddr::from(Ipv4Addr::new(127, 80 + index, high, low));
         let names = ["cp1", "cp2", "cp3"];
@@ -67,7 +67,7 @@ impl Machines {
             hostname: name.to_owned(),
             role: Role::ControlPlane,
         };
-        let secrets = generate::secrets(SystemTime::now()).unwrap();
+        let secrets = generate::new_secrets(SystemTime::now()).unwrap();
         let secrets = machine_config::read_secrets(secrets.expose().as_bytes()).unwrap();
         let description = ClusterDescription {
             name: "demo".to_owned(),
@@ -76,14 +76,15 @@ impl Machines {
             nodes: names.map(node).into(),
             ..ClusterDescription::default()
         };
-        let documents = generate::documents(&description, &secrets, SystemTime::now()).unwrap();
+        let documents =
+            generate::node_documents(&description, &secrets, SystemTime::now()).unwrap();
         let machine = |(index, document): (u8, &generate::NodeDocuments)| {
             let scratch = Scratch::new();
             let own = format!("kubernetesVersion: {}\n", kubernetes_version());
             let text = document
-                .stream()
+                .to_yaml_stream()
                 .expose()
-                .replace(&own, &format!("{own}{more}"));
+                .replace(&own, &format!("{own}{extra}"));
             let bundle = machine_config::read(text.as_bytes()).unwrap();
             let others = (0..3)
                 .filter(|other| *other != index)
@@ -94,22 +95,22 @@ impl Machines {
                 addresses: Mutex::new((address(index), None)),
                 others: Mutex::new(others),
                 ledger: Ledger::open(&scratch.path().join("ledger"), crate::boot::clock()).unwrap(),
-                cluster: EtcdClient::new(below(scratch.path(), PKI)),
+                cluster: EtcdClient::new(reroot(scratch.path(), ETCD_PKI_DIR)),
                 ports: Ports::free(),
-                data: Data::at(below(scratch.path(), "/var/lib/etcd")),
-                said: Mutex::default(),
+                data: EtcdDataDir::at(reroot(scratch.path(), "/var/lib/etcd")),
+                last_status: Mutex::default(),
                 bundle,
                 scratch,
             };
-            place(machine.scratch.path(), &machine.desired(), &machine.bundle);
+            write_pki(machine.scratch.path(), &machine.desired(), &machine.bundle);
             Arc::new(machine)
         };
         let machines: Vec<_> = (0..).zip(&documents).map(machine).collect();
         Self {
-            agents: machines.iter().map(agent).collect(),
+            agents: machines.iter().map(spawn_agent).collect(),
             etcds: machines.iter().map(|_| None).collect(),
-            by: machines.iter().map(|_| String::new()).collect(),
-            lost: [false; 3],
+            running_manifests: machines.iter().map(|_| String::new()).collect(),
+            powered_off: [false; 3],
             machines,
         }
     }
@@ -117,54 +118,54 @@ impl Machines {
     /// Starts, stops and restarts the etcd processes as kubelet would.
     pub(super) fn tick(&mut self) {
         for (index, (machine, etcd)) in self.machines.iter().zip(&mut self.etcds).enumerate() {
-            if self.lost[index] {
+            if self.powered_off[index] {
                 *etcd = None;
                 continue;
             }
             let wanted = std::fs::read_to_string(machine.manifest()).ok();
             if let Some(running) = etcd
-                && wanted.as_ref() != Some(&self.by[index])
-                && !running.ended()
+                && wanted.as_ref() != Some(&self.running_manifests[index])
+                && !running.has_exited()
             {
                 running.signal(Signal::TERM);
             }
-            let ended = etcd.as_mut().is_none_or(|etcd| etcd.ended());
+            let ended = etcd.as_mut().is_none_or(|etcd| etcd.has_exited());
             if let Some(wanted) = wanted.filter(|_| ended) {
                 *etcd = Some(machine.start());
-                self.by[index] = wanted;
+                self.running_manifests[index] = wanted;
             }
         }
     }
 
     pub(super) fn kill_agent(&mut self, index: usize) {
         self.agents[index].abort();
-        self.agents[index] = agent(&self.machines[index]);
+        self.agents[index] = spawn_agent(&self.machines[index]);
     }
 
     /// Cuts the machine's power.
-    pub(super) async fn lose(&mut self, index: usize) {
+    pub(super) async fn power_off(&mut self, index: usize) {
         self.agents[index].abort();
         let _ = (&mut self.agents[index]).await;
         drop(self.etcds[index].take());
-        self.lost[index] = true;
+        self.powered_off[index] = true;
     }
 
     /// Powers the machine on. Its manifest does not survive the power cut.
-    pub(super) fn find(&mut self, index: usize) {
+    pub(super) fn power_on(&mut self, index: usize) {
         let _ = std::fs::remove_file(self.machines[index].manifest());
-        self.lost[index] = false;
-        self.machines[index].said.lock().unwrap().clear();
-        self.agents[index] = agent(&self.machines[index]);
+        self.powered_off[index] = false;
+        self.machines[index].last_status.lock().unwrap().clear();
+        self.agents[index] = spawn_agent(&self.machines[index]);
     }
 
     pub(super) async fn until(&mut self, what: &str, mut done: impl AsyncFnMut(&mut Self) -> bool) {
-        let begun = Instant::now();
+        let started = Instant::now();
         while !done(self).await {
             self.tick();
             assert!(
-                begun.elapsed() < TOGETHER,
+                started.elapsed() < CLUSTER_TIMEOUT,
                 "{what}: timed out after {} s",
-                TOGETHER.as_secs()
+                CLUSTER_TIMEOUT.as_secs()
             );
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
@@ -178,7 +179,7 @@ impl Machines {
         if std::net::TcpStream::connect((machine.address(), 2379)).is_err() {
             return String::new();
         }
-        let pki = |name: &str| machine.path(&format!("{}/{name}", PKI));
+        let pki = |name: &str| machine.path(&format!("{}/{name}", ETCD_PKI_DIR));
         let ran = Command::new(etcd_tool("etcdctl"))
             .env("ETCDCTL_API", "3")
             .arg(format!("--endpoints=https://{}:2379", machine.address()))
@@ -193,7 +194,7 @@ impl Machines {
     }
 
     /// Returns the name, ID and learner flag of every started member.
-    pub(super) fn listed(&self, at: usize) -> Vec<(String, String, bool)> {
+    pub(super) fn started_members(&self, at: usize) -> Vec<(String, String, bool)> {
         let text = self.etcdctl(at, &["member", "list"]);
         let rows = text
             .lines()
@@ -205,20 +206,20 @@ impl Machines {
     }
 
     /// Returns the peer URLs of all members.
-    pub(super) fn urls(&self, at: usize) -> BTreeSet<String> {
+    pub(super) fn peer_urls(&self, at: usize) -> BTreeSet<String> {
         let text = self.etcdctl(at, &["member", "list"]);
         let urls = text.lines().filter_map(|line| line.split(", ").nth(3));
         urls.map(str::to_owned).collect()
     }
 
     pub(super) fn voters(&self, at: usize) -> usize {
-        let listed = self.listed(at);
+        let listed = self.started_members(at);
         listed.iter().filter(|(_, _, learner)| !learner).count()
     }
 
     pub(super) async fn until_three_voters(&mut self) {
         let all = async |this: &mut Self| {
-            let listed = this.listed(0);
+            let listed = this.started_members(0);
             listed.len() == 3 && listed.iter().all(|(_, _, learner)| !learner)
         };
         self.until("three voters", all).await;

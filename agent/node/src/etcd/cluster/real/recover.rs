@@ -5,9 +5,9 @@
 use std::collections::BTreeSet;
 
 use futures_util::StreamExt;
+use machine_plan::etcd_operation::{EtcdOperationKind, RecoverySource};
 use machine_plan::observed::Probe;
-use machine_plan::order::{EtcdVerb, RecoverySource};
-use machine_plan::recovery::Survey;
+use machine_plan::recovery::RecoveryPreflight;
 use rand::RngExt;
 use sha2::{Digest, Sha256};
 
@@ -22,7 +22,7 @@ impl Machines {
         );
     }
 
-    fn has(&self, at: usize, key: &str) -> bool {
+    fn has_key(&self, at: usize, key: &str) -> bool {
         self.etcdctl(at, &["get", "--print-value-only", key]).trim() == "there"
     }
 
@@ -43,102 +43,105 @@ impl Machines {
     }
 
     /// Returns whether the machine's last status contains `text`.
-    fn says(&self, at: usize, words: &str) -> bool {
-        self.machines[at].said.lock().unwrap().contains(words)
+    fn status_contains(&self, at: usize, text: &str) -> bool {
+        self.machines[at].last_status.lock().unwrap().contains(text)
     }
 
-    fn order(&self, at: usize, verb: EtcdVerb) {
+    fn request_operation(&self, at: usize, verb: EtcdOperationKind) {
         let ledger = &self.machines[at].ledger;
-        ledger.order_etcd((verb, false), "test").unwrap();
+        ledger
+            .request_etcd_operation((verb, false), "test")
+            .unwrap();
     }
 
-    fn is_done(&self, at: usize) -> bool {
-        let order = self.machines[at].ledger.etcd_order().unwrap();
+    fn operation_is_done(&self, at: usize) -> bool {
+        let order = self.machines[at].ledger.etcd_operation().unwrap();
         order.is_some_and(|order| order.done)
     }
 
     /// Recovers the first machine as a single-member cluster, killing its agent at random on the
     /// way.
-    async fn recovered(&mut self, source: RecoverySource) {
-        self.order(0, EtcdVerb::Recover(source));
-        let (mut random, mut left) = (rand::rng(), 25);
+    async fn recover_with_kills(&mut self, source: RecoverySource) {
+        self.request_operation(0, EtcdOperationKind::Recover(source));
+        let (mut random, mut kills_left) = (rand::rng(), 25);
         let alone = async |this: &mut Self| {
-            if left > 0 && random.random_bool(0.5) {
-                left -= 1;
+            if kills_left > 0 && random.random_bool(0.5) {
+                kills_left -= 1;
                 this.kill_agent(0);
             }
-            this.is_done(0) && this.listed(0).len() == 1
+            this.operation_is_done(0) && this.started_members(0).len() == 1
         };
         self.until("a new single-member cluster", alone).await;
     }
 
-    async fn survey(&self, at: usize) -> Survey {
+    async fn survey(&self, at: usize) -> RecoveryPreflight {
         let machine = &self.machines[at];
         let own = machine.ledger.membership().unwrap();
-        let mut asked: BTreeSet<_> = machine.others();
-        asked.insert(machine.address());
-        Survey {
+        let mut addresses: BTreeSet<_> = machine.others();
+        addresses.insert(machine.address());
+        RecoveryPreflight {
             name: machine.name.clone(),
             peer_url: machine.desired().etcd.peer_url,
-            own: own.map(|own| own.id),
-            etcd: machine.cluster.look(&asked).await,
+            own_id: own.map(|own| own.id),
+            etcd: machine.cluster.observe(&addresses).await,
             data: Probe::Seen(()),
-            aside: machine.data.aside(),
-            endpoint_answers: false,
-            api_elsewhere: false,
+            set_aside: machine.data.set_aside_ids(),
+            endpoint_responds: false,
+            has_remote_api_servers: false,
             bootstrapping: false,
-            authority: None,
+            ca_key_digest: None,
         }
     }
 }
 
 #[tokio::test]
-async fn a_lost_quorum_is_recovered_from_data_and_from_a_snapshot() {
+async fn lost_quorum_is_recovered_from_local_data_and_from_a_snapshot() {
     let mut machines = Machines::new();
-    machines.machines[0].ledger.order_bootstrap("test").unwrap();
+    machines.machines[0]
+        .ledger
+        .request_bootstrap("test")
+        .unwrap();
     machines.until_three_voters().await;
     machines.put(0, "before");
     let snapshot = machines.snapshot(0).await;
     machines.put(0, "after");
     let last = machines.revision(0);
-    let whole = machines.survey(0).await;
-    assert_eq!(whole.etcd.findings(), []);
+    let healthy = machines.survey(0).await;
+    assert_eq!(healthy.etcd.findings(), []);
     assert!(
-        whole
-            .refused(&RecoverySource::Data)
+        healthy
+            .safety_refusal(&RecoverySource::Data)
             .unwrap()
             .contains("etcd has a quorum and needs no recovery: 3 of 3 voters")
     );
 
     // The recovery was requested before a power cut, and the other members came back before this
     // machine.
-    machines.order(0, EtcdVerb::Recover(RecoverySource::Data));
+    machines.request_operation(0, EtcdOperationKind::Recover(RecoverySource::Data));
     let refused = async |this: &mut Machines| {
-        this.says(
+        this.status_contains(
             0,
             "is responding again, so recovery would create a second cluster",
         )
     };
-    machines
-        .until("the recovery is refused", refused)
-        .await;
-    assert!(machines.has(1, "after") && machines.listed(1).len() == 3);
-    machines.machines[0].ledger.forget_etcd_order().unwrap();
+    machines.until("the recovery is refused", refused).await;
+    assert!(machines.has_key(1, "after") && machines.started_members(1).len() == 3);
+    machines.machines[0].ledger.cancel_etcd_operation().unwrap();
     machines.until_three_voters().await;
     let last = machines.revision(0).max(last);
 
     // From here on the members appear to be lost permanently.
-    machines.lose(1).await;
+    machines.power_off(1).await;
     let two = machines.survey(0).await;
     assert!(
-        two.refused(&RecoverySource::Data)
+        two.safety_refusal(&RecoverySource::Data)
             .unwrap()
             .contains("2 of 3 voters respond")
     );
-    machines.lose(2).await;
+    machines.power_off(2).await;
     let alone = machines.survey(0).await;
     assert_eq!(
-        alone.refused(&RecoverySource::Data),
+        alone.safety_refusal(&RecoverySource::Data),
         None,
         "{:?}",
         alone.etcd
@@ -151,84 +154,102 @@ async fn a_lost_quorum_is_recovered_from_data_and_from_a_snapshot() {
         ([machine.address()].into(), machine.others())
     };
     let cluster = &machines.machines[0].cluster;
-    assert!(!cluster.answers(&own).await);
-    assert_eq!(cluster.begun(&own).await.as_deref(), Some("cp1"));
-    assert_eq!(cluster.begun(&others).await, None);
-    let said = format!("{:?}", alone.etcd.findings());
+    assert!(!cluster.has_quorum(&own).await);
+    assert_eq!(
+        cluster.find_running_member(&own).await.as_deref(),
+        Some("cp1")
+    );
+    assert_eq!(cluster.find_running_member(&others).await, None);
+    let findings = format!("{:?}", alone.etcd.findings());
     assert!(
-        said.contains("1 of 3 voters respond, and a quorum needs 2"),
-        "{said}"
+        findings.contains("1 of 3 voters respond, and a quorum needs 2"),
+        "{findings}"
     );
 
-    machines.recovered(RecoverySource::Data).await;
-    assert!(machines.has(0, "before") && machines.has(0, "after"));
-    assert!(machines.revision(0) >= last, "the revision must not go backwards for watchers");
+    machines.recover_with_kills(RecoverySource::Data).await;
+    assert!(machines.has_key(0, "before") && machines.has_key(0, "after"));
+    assert!(
+        machines.revision(0) >= last,
+        "the revision must not go backwards for watchers"
+    );
     machines.put(0, "mistaken");
 
     // Undoes the recovery by restoring the data that it set aside.
     let order = machines.machines[0]
         .ledger
-        .etcd_order()
+        .etcd_operation()
         .unwrap()
         .unwrap()
         .id;
     let back = RecoverySource::Aside { order };
     let survey = machines.survey(0).await;
     assert_eq!(
-        (survey.forbidden(&back), survey.refused(&back)),
+        (survey.hard_refusal(&back), survey.safety_refusal(&back)),
         (None, None)
     );
-    machines.recovered(back).await;
-    assert!(machines.has(0, "after") && !machines.has(0, "mistaken"));
+    machines.recover_with_kills(back).await;
+    assert!(machines.has_key(0, "after") && !machines.has_key(0, "mistaken"));
     machines.put(0, "new");
 
     // Together, the two returning members form a quorum of the old cluster.
     for index in [1, 2] {
-        machines.find(index);
+        machines.power_on(index);
     }
-    let told = async |this: &mut Machines| {
+    let both_report = async |this: &mut Machines| {
         [1, 2]
             .iter()
-            .all(|index| this.says(*index, "etcd leave --discard"))
+            .all(|index| this.status_contains(*index, "etcd leave --discard"))
     };
-    machines.until("both old members report that they must discard their data", told).await;
-    machines.order(1, EtcdVerb::Discard);
+    machines
+        .until(
+            "both old members report that they must discard their data",
+            both_report,
+        )
+        .await;
+    machines.request_operation(1, EtcdOperationKind::Discard);
     let joined = async |this: &mut Machines| this.voters(0) == 2;
     machines.until("the second machine rejoins", joined).await;
-    machines.order(2, EtcdVerb::Discard);
+    machines.request_operation(2, EtcdOperationKind::Discard);
     machines.until_three_voters().await;
     for index in 0..3 {
-        assert!(machines.has(index, "after") && machines.has(index, "new"));
+        assert!(machines.has_key(index, "after") && machines.has_key(index, "new"));
     }
 
-    leaves_and_joins(&mut machines).await;
+    check_leave_and_rejoin(&mut machines).await;
 
     // Only a snapshot file and one disk with old data are left.
     for index in 0..3 {
-        machines.lose(index).await;
+        machines.power_off(index).await;
     }
     machines.machines[0].wipe();
     machines.machines[2].wipe();
     let sha256 = data_encoding::HEXLOWER.encode(&Sha256::digest(&snapshot));
-    let file = machines.machines[0].ledger.etcd_snapshot(&sha256);
+    let file = machines.machines[0].ledger.etcd_snapshot_path(&sha256);
     crate::durable::replace(&file, &snapshot, 0o600).unwrap();
-    machines.find(0);
+    machines.power_on(0);
     machines
-        .recovered(RecoverySource::Snapshot { sha256 })
+        .recover_with_kills(RecoverySource::Snapshot { sha256 })
         .await;
-    assert!(machines.has(0, "before") && !machines.has(0, "after"));
-    assert!(!file.exists(), "the snapshot must be deleted because it contains every Secret");
+    assert!(machines.has_key(0, "before") && !machines.has_key(0, "after"));
+    assert!(
+        !file.exists(),
+        "the snapshot must be deleted because it contains every Secret"
+    );
     assert!(machines.revision(0) > last + 1_000_000);
-    machines.find(1);
-    machines.find(2);
-    let one =
-        async |this: &mut Machines| this.says(1, "etcd leave --discard") && this.voters(0) == 2;
+    machines.power_on(1);
+    machines.power_on(2);
+    let one = async |this: &mut Machines| {
+        this.status_contains(1, "etcd leave --discard") && this.voters(0) == 2
+    };
     machines
-        .until("the wiped machine joins and the other reports its stale data", one)
+        .until(
+            "the wiped machine joins and the other reports its stale data",
+            one,
+        )
         .await;
-    machines.order(1, EtcdVerb::Discard);
+    machines.request_operation(1, EtcdOperationKind::Discard);
     machines.until_three_voters().await;
-    assert!((0..3).all(|index| machines.has(index, "before")));
+    assert!((0..3).all(|index| machines.has_key(index, "before")));
     let survey = machines.survey(2).await;
     assert_eq!(survey.etcd.findings(), []);
     for seen in &survey.etcd.members {
@@ -240,14 +261,19 @@ async fn a_lost_quorum_is_recovered_from_data_and_from_a_snapshot() {
     }
 }
 
-async fn leaves_and_joins(machines: &mut Machines) {
-    machines.order(2, EtcdVerb::Leave);
+async fn check_leave_and_rejoin(machines: &mut Machines) {
+    machines.request_operation(2, EtcdOperationKind::Leave);
     let out = async |this: &mut Machines| {
-        this.voters(0) == 2 && this.is_done(2) && this.says(2, "left etcd at an operator's request")
+        this.voters(0) == 2
+            && this.operation_is_done(2)
+            && this.status_contains(2, "left etcd at an operator's request")
     };
     machines.until("the third member has left", out).await;
     let data = machines.machines[2].path("/var/lib/etcd/member");
-    assert!(!std::path::Path::new(&data).exists(), "the member's data must be set aside");
-    machines.machines[2].ledger.forget_etcd_order().unwrap();
+    assert!(
+        !std::path::Path::new(&data).exists(),
+        "the member's data must be set aside"
+    );
+    machines.machines[2].ledger.cancel_etcd_operation().unwrap();
     machines.until_three_voters().await;
 }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::double::Double;
-use super::private::Private;
+use super::private::PrivateSystemd;
 use crate::host::systemd::Systemd;
 
 /// How a test unit behaves when it is started.
@@ -14,13 +14,13 @@ pub(crate) enum Behaviour {
     /// Fails as soon as it is started.
     Fails,
     /// Fails as soon as it is started, and is restarted after a delay.
-    FailsAgain,
+    FailsAndRestarts,
     /// Stays active, but its exit status reports that only part of its work succeeded.
-    DoesPart,
+    PartiallySucceeds,
     /// Would run, but requires another unit.
     Needs(&'static str),
     /// Takes longer to start than the unit's job timeout allows.
-    IsGivenUp,
+    TimesOut,
     /// Stays in the activating state forever.
     NeverStarts,
 }
@@ -33,22 +33,22 @@ pub(crate) struct Bench {
 
 enum TestedManager {
     Scripted(Double),
-    Real(Private),
+    Real(PrivateSystemd),
 }
 
 impl Bench {
     pub(crate) async fn scripted() -> Self {
         let (double, connection) = Double::start().await;
         Self {
-            systemd: Systemd::on(connection).await.unwrap(),
+            systemd: Systemd::with_connection(connection).await.unwrap(),
             manager: TestedManager::Scripted(double),
         }
     }
 
     pub(crate) async fn real() -> Self {
-        let (private, connection) = Private::start().await;
+        let (private, connection) = PrivateSystemd::start().await;
         Self {
-            systemd: Systemd::on(connection).await.unwrap(),
+            systemd: Systemd::with_connection(connection).await.unwrap(),
             manager: TestedManager::Real(private),
         }
     }
@@ -62,13 +62,13 @@ impl Bench {
     }
 
     /// Sets a hook that runs whenever a unit is started. Only the mock supports this.
-    pub(crate) fn on_start(&self, what: fn(&str)) {
-        self.script().on_start(what);
+    pub(crate) fn on_start(&self, hook: fn(&str)) {
+        self.script().on_start(hook);
     }
 
     /// Returns the units that were started and the logind requests since the last call.
-    pub(crate) fn asked(&self) -> Vec<String> {
-        self.script().asked()
+    pub(crate) fn take_requests(&self) -> Vec<String> {
+        self.script().take_requests()
     }
 
     /// Writes unit files without reloading the manager.
@@ -82,7 +82,7 @@ impl Bench {
     }
 
     /// Writes a unit file verbatim. Only a real systemd supports this.
-    pub(crate) fn put(&self, name: &str, text: &str) {
+    pub(crate) fn write_unit_file(&self, name: &str, text: &str) {
         match &self.manager {
             TestedManager::Scripted(_) => panic!("the mock manager cannot read unit files"),
             TestedManager::Real(private) => private.put(name, text),
@@ -98,14 +98,14 @@ impl Bench {
     }
 
     /// Kills the manager abruptly.
-    pub(super) async fn die(&mut self) {
+    pub(super) async fn kill_manager(&mut self) {
         match &mut self.manager {
             TestedManager::Scripted(double) => double.die().await,
             TestedManager::Real(private) => private.die(),
         }
     }
 
-    pub(super) fn patience(&mut self, patience: Duration) {
-        self.systemd.patience = patience;
+    pub(super) fn set_job_timeout(&mut self, patience: Duration) {
+        self.systemd.job_timeout = patience;
     }
 }

@@ -18,11 +18,11 @@ struct Script {
     jobs: u32,
     reloads: usize,
     subscribed: bool,
-    early: bool,
-    down: bool,
+    end_jobs_before_reply: bool,
+    shutting_down: bool,
     on_start: Option<fn(&str)>,
     /// The units that were started and the requests that logind received.
-    asked: Vec<String>,
+    requests: Vec<String>,
 }
 
 struct Logind(SharedScript);
@@ -30,11 +30,11 @@ struct Logind(SharedScript);
 #[interface(name = "org.freedesktop.login1.Manager")]
 impl Logind {
     fn reboot(&self, _interactive: bool) {
-        self.0.lock().unwrap().asked.push("reboot".to_owned());
+        self.0.lock().unwrap().requests.push("reboot".to_owned());
     }
 
     fn power_off(&self, _interactive: bool) {
-        self.0.lock().unwrap().asked.push("power off".to_owned());
+        self.0.lock().unwrap().requests.push("power off".to_owned());
     }
 }
 
@@ -83,17 +83,17 @@ impl Script {
 
     /// Runs a unit's start job and returns every job that finishes with it, in order.
     fn run(&mut self, name: &str, job: (u32, OwnedObjectPath)) -> Vec<EndedJob> {
-        self.asked.push(name.to_owned());
-        if let Some(what) = self.on_start {
-            what(name);
+        self.requests.push(name.to_owned());
+        if let Some(hook) = self.on_start {
+            hook(name);
         }
         let unit = self.load(name).unwrap();
         let (active, sub, result, job_result) = match unit.behaviour {
             Behaviour::Works => ("active", "running", "success", "done"),
             Behaviour::Fails => ("failed", "failed", "exit-code", "failed"),
-            Behaviour::FailsAgain => ("activating", "auto-restart", "exit-code", "failed"),
-            Behaviour::DoesPart => ("active", "exited", "success", "done"),
-            Behaviour::IsGivenUp => ("inactive", "dead", "success", "timeout"),
+            Behaviour::FailsAndRestarts => ("activating", "auto-restart", "exit-code", "failed"),
+            Behaviour::PartiallySucceeds => ("active", "exited", "success", "done"),
+            Behaviour::TimesOut => ("inactive", "dead", "success", "timeout"),
             Behaviour::Needs(_) => ("inactive", "dead", "success", "dependency"),
             Behaviour::NeverStarts => ("activating", "start", "success", ""),
         };
@@ -154,20 +154,20 @@ impl Double {
     }
 
     pub(super) fn end_jobs_before_replying(&self) {
-        self.lock().early = true;
+        self.lock().end_jobs_before_reply = true;
     }
 
     /// Makes the manager report that the system is shutting down.
-    pub(super) fn go_down(&self) {
-        self.lock().down = true;
+    pub(super) fn begin_shutdown(&self) {
+        self.lock().shutting_down = true;
     }
 
-    pub(super) fn asked(&self) -> Vec<String> {
-        std::mem::take(&mut self.lock().asked)
+    pub(super) fn take_requests(&self) -> Vec<String> {
+        std::mem::take(&mut self.lock().requests)
     }
 
-    pub(super) fn on_start(&self, what: fn(&str)) {
-        self.lock().on_start = Some(what);
+    pub(super) fn on_start(&self, hook: fn(&str)) {
+        self.lock().on_start = Some(hook);
     }
 
     pub(super) fn reloads(&self) -> usize {
@@ -216,14 +216,14 @@ async fn changed(connection: &Connection, name: &str, active: &str) {
         .unwrap();
 }
 
-async fn tell(connection: Connection, ended: Vec<EndedJob>) {
+async fn emit_job_signals(connection: Connection, ended: Vec<EndedJob>) {
     let emitter = SignalEmitter::new(&connection, MANAGER).unwrap();
     for end in ended {
         changed(&connection, &end.unit, end.active).await;
         let (id, job) = end.job;
-        let told =
+        let emitted =
             ManagerDouble::job_removed(&emitter, id, job.into(), &end.unit, end.result).await;
-        told.unwrap();
+        emitted.unwrap();
     }
 }
 
@@ -271,13 +271,13 @@ impl ManagerDouble {
             let ended = run(&mut script, name, job.clone());
             // Like systemd, send signals only after a client has subscribed.
             let ended = if script.subscribed { ended } else { Vec::new() };
-            (job, ended, script.early)
+            (job, ended, script.end_jobs_before_reply)
         };
-        let telling = tell(connection.clone(), ended);
+        let signals = emit_job_signals(connection.clone(), ended);
         if early {
-            telling.await;
+            signals.await;
         } else {
-            tokio::spawn(telling);
+            tokio::spawn(signals);
         }
         Ok(job.1)
     }
@@ -291,7 +291,7 @@ impl ManagerDouble {
 
     #[zbus(property)]
     fn system_state(&self) -> String {
-        if self.0.lock().unwrap().down {
+        if self.0.lock().unwrap().shutting_down {
             "stopping".to_owned()
         } else {
             "running".to_owned()
@@ -446,7 +446,7 @@ impl ServiceDouble {
 
     #[zbus(property)]
     fn exec_main_status(&self) -> i32 {
-        let part = |unit: &Unit| unit.behaviour == Behaviour::DoesPart;
+        let part = |unit: &Unit| unit.behaviour == Behaviour::PartiallySucceeds;
         self.0.read(part).map_or(0, i32::from)
     }
 

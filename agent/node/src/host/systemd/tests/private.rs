@@ -42,20 +42,20 @@ mkdir -p /run/systemd/system
 exec "$SYSTEMD" --user --unit=first.target --log-target=console
 "#;
 
-const START: Duration = Duration::from_secs(60);
+const START_TIMEOUT: Duration = Duration::from_secs(60);
 
-pub(super) struct Private {
+pub(super) struct PrivateSystemd {
     process: Process,
     connection: Connection,
     groups: Vec<PathBuf>,
     scratch: Scratch,
 }
 
-impl Private {
+impl PrivateSystemd {
     pub(super) async fn start() -> (Self, Connection) {
         for program in [SYSTEMD, BUS] {
-            let there = Path::new(program).exists();
-            assert!(there, "{program} is missing: .ci/setup installs it");
+            let exists = Path::new(program).exists();
+            assert!(exists, "{program} is missing: .ci/setup installs it");
         }
         let scratch = Scratch::new();
         let folder = scratch.path().to_owned();
@@ -80,11 +80,11 @@ impl Private {
         );
         let log = folder.join("systemd.log");
         let what = format!("systemd, see {}", log.display());
-        within(START, &what, ready(&notified)).await;
+        within(START_TIMEOUT, &what, wait_for_ready(&notified)).await;
         let address = format!("unix:path={}", folder.join("bus").display());
         // The test controls systemd through its own connection, separate from the adapter's.
         let mine = connect(&address).await;
-        within(START, &what, served(&mine)).await;
+        within(START_TIMEOUT, &what, wait_for_bus_name(&mine)).await;
         let private = Self {
             process,
             connection: mine,
@@ -105,11 +105,11 @@ impl Private {
                 String::new(),
                 "Type=oneshot\nExecStart=/bin/false".to_owned(),
             ),
-            Behaviour::FailsAgain => (
+            Behaviour::FailsAndRestarts => (
                 String::new(),
                 "Type=notify\nRestart=always\nRestartSec=60\nExecStart=/bin/false".to_owned(),
             ),
-            Behaviour::DoesPart => (
+            Behaviour::PartiallySucceeds => (
                 String::new(),
                 "Type=oneshot\nRemainAfterExit=yes\nSuccessExitStatus=1\nExecStart=/bin/false"
                     .to_owned(),
@@ -117,7 +117,7 @@ impl Private {
             Behaviour::Needs(other) => {
                 (format!("Requires={other}\nAfter={other}"), sleep.to_owned())
             }
-            Behaviour::IsGivenUp => (
+            Behaviour::TimesOut => (
                 "JobRunningTimeoutSec=1".to_owned(),
                 format!("Type=oneshot\n{sleep}"),
             ),
@@ -141,18 +141,18 @@ impl Private {
     pub(super) fn die(&mut self) {
         self.process.kill();
         for group in &self.groups {
-            remove(group);
+            remove_cgroup(group);
         }
     }
 }
 
-impl Drop for Private {
+impl Drop for PrivateSystemd {
     fn drop(&mut self) {
         self.process.kill();
         // A killed process leaves its cgroup after a short delay.
-        let begun = Instant::now();
+        let started = Instant::now();
         for group in &self.groups {
-            while !remove(group) && begun.elapsed() < Duration::from_secs(10) {
+            while !remove_cgroup(group) && started.elapsed() < Duration::from_secs(10) {
                 std::thread::yield_now();
             }
         }
@@ -164,7 +164,7 @@ async fn connect(address: &str) -> Connection {
     builder.build().await.unwrap()
 }
 
-async fn ready(notified: &UnixDatagram) {
+async fn wait_for_ready(notified: &UnixDatagram) {
     let mut message = [0; 4096];
     loop {
         let length = notified.recv(&mut message).await.unwrap();
@@ -175,7 +175,7 @@ async fn ready(notified: &UnixDatagram) {
 }
 
 // systemd connects to the bus shortly after the bus has started.
-async fn served(connection: &Connection) {
+async fn wait_for_bus_name(connection: &Connection) {
     let bus = zbus::fdo::DBusProxy::new(connection).await.unwrap();
     let mut changes = bus.receive_name_owner_changed().await.unwrap();
     let name = || "org.freedesktop.systemd1".try_into().unwrap();
@@ -209,10 +209,10 @@ fn control_groups() -> Vec<PathBuf> {
 }
 
 /// Kills the remaining processes in a cgroup and removes the cgroup. Returns whether it is gone.
-fn remove(group: &Path) -> bool {
+fn remove_cgroup(group: &Path) -> bool {
     let below = std::fs::read_dir(group).into_iter().flatten().flatten();
     for entry in below.filter(|entry| entry.path().is_dir()) {
-        remove(&entry.path());
+        remove_cgroup(&entry.path());
     }
     let left = std::fs::read_to_string(group.join("cgroup.procs")).unwrap_or_default();
     for process in left.lines().filter_map(|id| id.parse().ok()) {

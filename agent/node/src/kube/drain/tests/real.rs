@@ -7,27 +7,33 @@ use std::time::Duration;
 
 use serde_json::json;
 
-use super::super::{DrainLimits, Draining, cordon, drain, node_path, uncordon};
+use super::super::{DrainLimits, DrainSession, cordon, drain, node_path, uncordon};
 use super::DEFAULT;
-use crate::kube::cordon::cordoned_here;
-use crate::kube::{Error, KubeClient, NODES, NodeObject, Patch, Pod};
-use crate::testing::control_plane::{ControlPlane, printed};
+use crate::kube::cordon::is_cordoned_by_agent;
+use crate::kube::{KubeClient, KubeError, NODES_PATH, NodeObject, PatchType, Pod};
+use crate::testing::control_plane::{ControlPlane, stdout_of};
 
 /// Creates a ready, schedulable node. The test removes the taint that every new node gets, because
 /// no controller manager runs.
 async fn node(client: &KubeClient, name: &str) {
     let node = json!({ "apiVersion": "v1", "kind": "Node", "metadata": { "name": name } });
-    client.post(NODES, &node).await.unwrap();
+    client.post(NODES_PATH, &node).await.unwrap();
     let path = node_path(name);
     let untainted = json!({ "spec": { "taints": null } });
-    client.patch(&path, Patch::Merge, &untainted).await.unwrap();
+    client
+        .patch(&path, PatchType::Merge, &untainted)
+        .await
+        .unwrap();
     let ready = json!({ "status": { "conditions": [{ "type": "Ready", "status": "True" }] } });
     let status = format!("{path}/status");
-    client.patch(&status, Patch::Merge, &ready).await.unwrap();
+    client
+        .patch(&status, PatchType::Merge, &ready)
+        .await
+        .unwrap();
 }
 
 #[tokio::test]
-async fn a_pod_is_evicted_and_its_budget_is_respected() {
+async fn drain_evicts_pods_and_respects_pod_disruption_budgets() {
     let cluster = ControlPlane::start().await;
     let client = cluster.kube.client(&cluster.access).unwrap();
     for name in ["cp1", "w1"] {
@@ -68,19 +74,19 @@ async fn a_pod_is_evicted_and_its_budget_is_respected() {
         two
     ]);
     let list = json!({ "apiVersion": "v1", "kind": "List", "items": items });
-    printed(cluster.kubectl(&["create", "-f", "-"], &list.to_string()));
+    stdout_of(cluster.kubectl(&["create", "-f", "-"], &list.to_string()));
     // A pod that is not running yet can be evicted regardless of its budget.
     for name in ["both", "free", "held"] {
         let path = format!("/api/v1/namespaces/default/pods/{name}/status");
         let runs = json!({ "status": { "phase": "Running" } });
-        client.patch(&path, Patch::Merge, &runs).await.unwrap();
+        client.patch(&path, PatchType::Merge, &runs).await.unwrap();
     }
 
-    let told = Mutex::new(Vec::new());
-    let tell = |message| told.lock().unwrap().push(message);
-    let mut once = Draining::new(DEFAULT);
-    once.pass(&Ok(client.clone()), "cp1", &|_| {}).await;
-    let why = once.seen.held.concat();
+    let reported = Mutex::new(Vec::new());
+    let report = |message| reported.lock().unwrap().push(message);
+    let mut once = DrainSession::new(DEFAULT);
+    once.run_pass(&Ok(client.clone()), "cp1", &|_| {}).await;
+    let why = once.status.held.concat();
     assert!(
         why.contains("default/held") && why.contains("disruption budget held"),
         "{why}"
@@ -89,46 +95,50 @@ async fn a_pod_is_evicted_and_its_budget_is_respected() {
         drain: Duration::from_secs(10),
         ..DrainLimits::BEFORE_KUBELET_RESTART
     };
-    drain(Ok(client.clone()), "cp1", limits, &tell).await;
-    let said: Vec<String> = told.into_inner().unwrap();
+    drain(Ok(client.clone()), "cp1", limits, &report).await;
+    let events: Vec<String> = reported.into_inner().unwrap();
     for (line, pod) in [(2, "both"), (3, "held")] {
         let refused = format!("cannot evict default/{pod}: ");
-        assert!(said[line].starts_with(&refused), "{said:?}");
+        assert!(events[line].starts_with(&refused), "{events:?}");
     }
-    let last = said.last().unwrap();
+    let last = events.last().unwrap();
     assert!(
         last.ends_with("pods still on the node: default/both, default/held"),
         "{last}"
     );
     let gone = client.get::<Pod>("/api/v1/namespaces/default/pods/free");
-    let Err(Error::Refused { code: 404, .. }) = gone.await else {
-        panic!("the evictable pod still exists: {said:?}")
+    let Err(KubeError::Refused { code: 404, .. }) = gone.await else {
+        panic!("the evictable pod still exists: {events:?}")
     };
     // The agent does not claim a cordon that a user has set.
     let by_hand = json!({ "spec": { "unschedulable": true } });
-    let patched = client.patch(&node_path("w1"), Patch::Merge, &by_hand).await;
+    let patched = client
+        .patch(&node_path("w1"), PatchType::Merge, &by_hand)
+        .await;
     patched.unwrap();
     cordon(&client, "w1", DEFAULT.on_api_error).await.unwrap();
-    let seen = async |name| {
+    let cordon_state = async |name| {
         let node = client.get::<NodeObject>(&node_path(name)).await.unwrap();
         (
             node.spec.unschedulable,
-            cordoned_here(&node.metadata.annotations),
+            is_cordoned_by_agent(&node.metadata.annotations),
         )
     };
     assert_eq!(
-        [seen("cp1").await, seen("w1").await],
+        [cordon_state("cp1").await, cordon_state("w1").await],
         [(true, true), (true, false)]
     );
     uncordon(Ok(client.clone()), "cp1").await.unwrap();
-    assert_eq!(seen("cp1").await, (false, false));
+    assert_eq!(cordon_state("cp1").await, (false, false));
 
     // A reset deletes the Node only if the machine has annotated it with the same operation ID.
-    let delete = async |order| crate::provision::reset::node::delete(&client, "w1", order).await;
+    let delete = async |operation| {
+        crate::provision::reset::node::delete_reset_node(&client, "w1", operation).await
+    };
     assert!(delete("reset-1").await.is_err());
     let mark = json!({ "metadata": { "annotations": { "machined/reset": "reset-1" } } });
     client
-        .patch(&node_path("w1"), Patch::Merge, &mark)
+        .patch(&node_path("w1"), PatchType::Merge, &mark)
         .await
         .unwrap();
     assert!(delete("reset-2").await.is_err());

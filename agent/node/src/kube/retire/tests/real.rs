@@ -3,12 +3,12 @@
 use machine_plan::observed::Probe;
 use serde_json::{Value, json};
 
-use super::super::{api_server_ends, give_leases_up};
-use crate::kube::leases::LEASES;
+use super::super::{release_controller_leases, wait_for_api_server_exit};
+use crate::kube::leases::LEASES_PATH;
 use crate::testing::control_plane::ControlPlane;
 
 #[tokio::test]
-async fn own_leases_are_given_up_and_nobody_elses() {
+async fn releases_own_leader_leases_and_leaves_those_of_other_machines() {
     let cluster = ControlPlane::start().await;
     let client = cluster.kube.client(&cluster.access).unwrap();
     let lease = |name: &str, holder: &str| {
@@ -21,14 +21,19 @@ async fn own_leases_are_given_up_and_nobody_elses() {
         ("kube-scheduler", "cp2_b"),
     ];
     for (name, holder) in all {
-        client.post(LEASES, &lease(name, holder)).await.unwrap();
+        client
+            .post(LEASES_PATH, &lease(name, holder))
+            .await
+            .unwrap();
     }
     // Runs twice, because releasing a lease that has no holder must succeed too.
     for _ in 0..2 {
-        give_leases_up(Ok(client.clone()), "cp1").await.unwrap();
+        release_controller_leases(Ok(client.clone()), "cp1")
+            .await
+            .unwrap();
         let spec = async |name: &str| {
             let lease = client
-                .get::<Value>(&format!("{LEASES}/{name}"))
+                .get::<Value>(&format!("{LEASES_PATH}/{name}"))
                 .await
                 .unwrap();
             lease["spec"].clone()
@@ -39,10 +44,10 @@ async fn own_leases_are_given_up_and_nobody_elses() {
         assert_eq!(spec("kube-scheduler").await["holderIdentity"], "cp2_b");
     }
     // The API server counts as stopped only after its process has exited.
-    let served = cluster.kube.ready(&cluster.access).await;
+    let served = cluster.kube.probe_readiness(&cluster.access).await;
     assert_ne!(served, Probe::Absent);
     drop(cluster.api_server);
-    api_server_ends(&cluster.kube, &cluster.access)
+    wait_for_api_server_exit(&cluster.kube, &cluster.access)
         .await
         .unwrap();
 }

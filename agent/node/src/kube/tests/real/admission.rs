@@ -6,11 +6,11 @@ use machine_plan::render::DNS_NOT_READY;
 use serde_json::json;
 
 use super::NODE;
-use crate::kube::Patch;
-use crate::testing::control_plane::{ControlPlane, printed};
+use crate::kube::PatchType;
+use crate::testing::control_plane::{ControlPlane, stdout_of};
 
 #[tokio::test]
-async fn workloads_come_once_coredns_answers_here() {
+async fn only_local_coredns_counts_as_ready_and_untaint_keeps_other_taints() {
     let cluster = ControlPlane::start().await;
     let (kube, access) = (&cluster.kube, &cluster.access);
     let client = kube.client(access).unwrap();
@@ -40,25 +40,25 @@ async fn workloads_come_once_coredns_answers_here() {
         pod("another", "kube-proxy", NODE),
     ]);
     let list = json!({ "apiVersion": "v1", "kind": "List", "items": items });
-    printed(cluster.kubectl(&["create", "-f", "-"], &list.to_string()));
-    let seen = async || match kube.node(access, NODE).await {
+    stdout_of(cluster.kubectl(&["create", "-f", "-"], &list.to_string()));
+    let observe = async || match kube.observe_node(access, NODE).await {
         Probe::Seen(node) => node,
         other => panic!("{other:?}"),
     };
     let ready = json!({ "status": { "conditions": [{ "type": "Ready", "status": "True" }] } });
-    for (name, answers) in [
+    for (name, expected) in [
         ("there", Probe::Absent),
         ("another", Probe::Absent),
         ("here", Probe::Seen(())),
     ] {
         let path = format!("/api/v1/namespaces/kube-system/pods/{name}/status");
-        client.patch(&path, Patch::Merge, &ready).await.unwrap();
-        assert_eq!(seen().await.dns, answers, "{name}");
+        client.patch(&path, PatchType::Merge, &ready).await.unwrap();
+        assert_eq!(observe().await.dns, expected, "{name}");
     }
 
     for _ in 0..2 {
         kube.untaint(access, NODE, DNS_NOT_READY).await.unwrap();
-        let taints = seen().await.taints;
+        let taints = observe().await.taints;
         assert!(
             taints.iter().all(|(key, ..)| key != DNS_NOT_READY),
             "{taints:?}"

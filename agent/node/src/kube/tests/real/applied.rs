@@ -3,15 +3,15 @@
 
 use std::collections::BTreeMap;
 
-use machine_plan::release::Version;
-use machine_plan::render::{Kept, LeftOut, object_key, unwanted_objects};
+use machine_plan::release::OsVersion;
+use machine_plan::render::{ClusterOwnedObject, DroppedObject, object_key, unwanted_objects};
 use serde_json::{Value, json};
 
-use crate::testing::control_plane::{ControlPlane, printed};
+use crate::testing::control_plane::{ControlPlane, stdout_of};
 
 const COREFILE: &str = r#"{"data":{"Corefile":". { forward . 192.0.2.1 }"}}"#;
 
-fn there(cluster: &ControlPlane, object: &str) -> bool {
+fn object_exists(cluster: &ControlPlane, object: &str) -> bool {
     let found = [
         "-n",
         "kube-system",
@@ -21,19 +21,19 @@ fn there(cluster: &ControlPlane, object: &str) -> bool {
         "-o",
         "name",
     ];
-    !printed(cluster.kubectl(&found, "")).is_empty()
+    !stdout_of(cluster.kubectl(&found, "")).is_empty()
 }
 
 #[tokio::test]
-async fn a_changed_corefile_stays_and_what_is_ours_goes() {
+async fn disabling_addons_deletes_owned_objects_and_keeps_an_edited_corefile() {
     let cluster = ControlPlane::start().await;
     let (kube, access) = (&cluster.kube, &cluster.access);
     let objects = &cluster.desired.objects.wanted;
     kube.apply(
         access,
         objects,
-        &cluster.desired.objects.kept,
-        Some(Version::default()),
+        &cluster.desired.objects.cluster_owned,
+        Some(OsVersion::default()),
     )
     .await
     .unwrap();
@@ -48,7 +48,7 @@ async fn a_changed_corefile_stays_and_what_is_ours_goes() {
         "-o",
         "jsonpath={.data.Corefile}",
     ];
-    assert!(printed(cluster.kubectl(&corefile, "")).contains("kubernetes cluster.local"));
+    assert!(stdout_of(cluster.kubectl(&corefile, "")).contains("kubernetes cluster.local"));
     let change = [
         "-n",
         "kube-system",
@@ -58,17 +58,17 @@ async fn a_changed_corefile_stays_and_what_is_ours_goes() {
         "-p",
         COREFILE,
     ];
-    printed(cluster.kubectl(&change, ""));
+    stdout_of(cluster.kubectl(&change, ""));
     kube.apply(
         access,
         objects,
-        &cluster.desired.objects.kept,
-        Some(Version::default()),
+        &cluster.desired.objects.cluster_owned,
+        Some(OsVersion::default()),
     )
     .await
     .unwrap();
     assert_eq!(
-        printed(cluster.kubectl(&corefile, "")),
+        stdout_of(cluster.kubectl(&corefile, "")),
         ". { forward . 192.0.2.1 }"
     );
 
@@ -84,29 +84,32 @@ async fn a_changed_corefile_stays_and_what_is_ours_goes() {
             },
         },
     });
-    printed(cluster.kubectl(&["create", "-f", "-"], &theirs.to_string()));
+    stdout_of(cluster.kubectl(&["create", "-f", "-"], &theirs.to_string()));
     // A user takes objects over, with client-side and with server-side apply.
     let account = json!({
         "apiVersion": "v1", "kind": "ServiceAccount",
         "metadata": { "name": "coredns", "namespace": "kube-system", "labels": { "a": "b" } },
     });
-    printed(cluster.kubectl(&["apply", "-f", "-"], &account.to_string()));
+    stdout_of(cluster.kubectl(&["apply", "-f", "-"], &account.to_string()));
     let role = json!({
         "apiVersion": "rbac.authorization.k8s.io/v1", "kind": "ClusterRole",
         "metadata": { "name": "system:coredns" }, "rules": [],
     });
     let by_server = ["apply", "--server-side", "--force-conflicts", "-f", "-"];
-    printed(cluster.kubectl(&by_server, &role.to_string()));
+    stdout_of(cluster.kubectl(&by_server, &role.to_string()));
 
     for _ in 0..2 {
-        kube.take_away(access, &unwanted).await.unwrap();
+        kube.delete_managed(access, &unwanted).await.unwrap();
         for object in [
             "daemonset/coredns",
             "service/kube-dns",
             "clusterrolebinding/system:coredns",
             "serviceaccount/kube-proxy",
         ] {
-            assert!(!there(&cluster, object), "{object} belongs to the agent and must be deleted");
+            assert!(
+                !object_exists(&cluster, object),
+                "{object} belongs to the agent and must be deleted"
+            );
         }
         for object in [
             "configmap/coredns",
@@ -114,7 +117,10 @@ async fn a_changed_corefile_stays_and_what_is_ours_goes() {
             "serviceaccount/coredns",
             "clusterrole/system:coredns",
         ] {
-            assert!(there(&cluster, object), "{object} belongs to a user and must be kept");
+            assert!(
+                object_exists(&cluster, object),
+                "{object} belongs to a user and must be kept"
+            );
         }
     }
 }
@@ -122,7 +128,7 @@ async fn a_changed_corefile_stays_and_what_is_ours_goes() {
 /// Each apply behaves as if after a reboot, because the record of applied objects is stored only in
 /// the cluster.
 #[tokio::test]
-async fn what_people_delete_or_change_stays_so() {
+async fn user_edits_and_deletions_of_addons_persist_until_the_config_changes() {
     let cluster = ControlPlane::start().await;
     let text = |says: &str| {
         json!({ "apiVersion": "v1", "kind": "ConfigMap", "data": { "says": says },
@@ -130,27 +136,33 @@ async fn what_people_delete_or_change_stays_so() {
     };
     let users = |object: &Value| {
         let (said, serves) = (object.to_string().len().to_string(), object_key(object));
-        (serves.clone(), Kept { said, serves })
+        (
+            serves.clone(),
+            ClusterOwnedObject {
+                config_digest: said,
+                workload_key: serves,
+            },
+        )
     };
     let (mut objects, mut kept) = (
         cluster.desired.objects.wanted.clone(),
-        cluster.desired.objects.kept.clone(),
+        cluster.desired.objects.cluster_owned.clone(),
     );
     objects.push(text("one"));
     kept.extend([users(&text("one"))]);
-    let apply = async |objects: &[Value], kept: &BTreeMap<String, Kept>| {
+    let apply = async |objects: &[Value], kept: &BTreeMap<String, ClusterOwnedObject>| {
         let applied = cluster
             .kube
-            .apply(&cluster.access, objects, kept, Some(Version::default()))
+            .apply(&cluster.access, objects, kept, Some(OsVersion::default()))
             .await;
         applied.unwrap();
     };
-    let kubectl = |words: &str| {
-        let words: Vec<_> = ["-n", "kube-system"]
+    let kubectl = |args: &str| {
+        let args: Vec<_> = ["-n", "kube-system"]
             .into_iter()
-            .chain(words.split(' '))
+            .chain(args.split(' '))
             .collect();
-        printed(cluster.kubectl(&words, ""))
+        stdout_of(cluster.kubectl(&args, ""))
     };
     let says = "get configmap users -o jsonpath={.data.says}";
     apply(&objects, &kept).await;
@@ -163,11 +175,16 @@ async fn what_people_delete_or_change_stays_so() {
         r#"patch daemonset coredns -p {"spec":{"template":{"spec":{"priorityClassName":null}}}}"#,
     );
     apply(&objects, &kept).await;
-    let gone = |object: &str| assert!(!there(&cluster, object), "{object} must stay deleted");
+    let gone = |object: &str| {
+        assert!(
+            !object_exists(&cluster, object),
+            "{object} must stay deleted"
+        )
+    };
     gone("daemonset/kube-proxy");
     gone("configmap/kube-proxy");
     // CoreDNS cannot run without its ConfigMap, so the ConfigMap is recreated.
-    assert!(there(&cluster, "configmap/coredns"));
+    assert!(object_exists(&cluster, "configmap/coredns"));
     assert_eq!(kubectl(says), "mine");
     let class = "get daemonset coredns -o jsonpath={.spec.template.spec.priorityClassName}";
     assert_eq!(kubectl(class), "");
@@ -212,34 +229,40 @@ async fn what_people_delete_or_change_stays_so() {
     objects[at] = text("another");
     kept.extend([users(&objects[at])]);
     for one in kept.values_mut() {
-        if one.serves.ends_with("/kube-proxy") {
-            one.said = "mode: ipvs".to_owned();
+        if one.workload_key.ends_with("/kube-proxy") {
+            one.config_digest = "mode: ipvs".to_owned();
         }
     }
     apply(&objects, &kept).await;
     assert_eq!(kubectl(says), "another");
-    assert!(there(&cluster, "daemonset/kube-proxy") && there(&cluster, "configmap/kube-proxy"));
+    assert!(
+        object_exists(&cluster, "daemonset/kube-proxy")
+            && object_exists(&cluster, "configmap/kube-proxy")
+    );
 
     // Disabling and enabling an add-on recreates it.
     let unwanted = unwanted_objects(&cluster.bundle.config, &[]);
-    let taken = cluster.kube.take_away(&cluster.access, &unwanted).await;
-    taken.unwrap();
+    let deleted = cluster
+        .kube
+        .delete_managed(&cluster.access, &unwanted)
+        .await;
+    deleted.unwrap();
     gone("daemonset/kube-proxy");
     apply(&objects, &kept).await;
-    assert!(there(&cluster, "daemonset/kube-proxy"));
+    assert!(object_exists(&cluster, "daemonset/kube-proxy"));
 
     // Deleting the record of applied objects restores everything that the config specifies.
     kubectl("delete daemonset/kube-proxy secret/machined-applied");
     apply(&objects, &kept).await;
-    assert!(there(&cluster, "daemonset/kube-proxy"));
+    assert!(object_exists(&cluster, "daemonset/kube-proxy"));
 }
 
 /// Covers a cluster that kubeadm created and that machined nodes join later.
 #[tokio::test]
-async fn an_addon_that_was_deleted_before_stays_so() {
+async fn addon_deleted_from_a_kubeadm_cluster_is_not_recreated() {
     let cluster = ControlPlane::start().await;
     let system =
-        |words: &[&str]| printed(cluster.kubectl(&[&["-n", "kube-system"], words].concat(), ""));
+        |args: &[&str]| stdout_of(cluster.kubectl(&[&["-n", "kube-system"], args].concat(), ""));
     for (binding, role) in [
         ("kubeadm:node-proxier", "system:node-proxier"),
         ("system:coredns", "system:coredns"),
@@ -251,22 +274,26 @@ async fn an_addon_that_was_deleted_before_stays_so() {
     for _ in 0..2 {
         let (objects, kept) = (
             &cluster.desired.objects.wanted,
-            &cluster.desired.objects.kept,
+            &cluster.desired.objects.cluster_owned,
         );
         cluster
             .kube
-            .apply(&cluster.access, objects, kept, Some(Version::default()))
+            .apply(&cluster.access, objects, kept, Some(OsVersion::default()))
             .await
             .unwrap();
         assert!(
-            !there(&cluster, "daemonset/kube-proxy") && !there(&cluster, "configmap/kube-proxy")
+            !object_exists(&cluster, "daemonset/kube-proxy")
+                && !object_exists(&cluster, "configmap/kube-proxy")
         );
-        assert!(there(&cluster, "daemonset/coredns") && there(&cluster, "configmap/coredns"));
+        assert!(
+            object_exists(&cluster, "daemonset/coredns")
+                && object_exists(&cluster, "configmap/coredns")
+        );
     }
 }
 
 #[tokio::test]
-async fn an_object_that_is_refused_costs_none_of_the_others() {
+async fn rejected_object_does_not_prevent_applying_the_others() {
     let cluster = ControlPlane::start().await;
     let named = |name: &str, data: &serde_json::Value| {
         json!({ "apiVersion": "v1", "kind": "ConfigMap", "data": data,
@@ -283,7 +310,7 @@ async fn an_object_that_is_refused_costs_none_of_the_others() {
             &cluster.access,
             &objects,
             &BTreeMap::new(),
-            Some(Version::default()),
+            Some(OsVersion::default()),
         )
         .await;
     let why = why.unwrap_err().to_string();
@@ -291,11 +318,11 @@ async fn an_object_that_is_refused_costs_none_of_the_others() {
         why.starts_with("cannot apply ConfigMap kube-system/Not-A-Name: "),
         "{why}"
     );
-    assert!(there(&cluster, "configmap/last"));
+    assert!(object_exists(&cluster, "configmap/last"));
 }
 
 #[tokio::test]
-async fn what_a_config_leaves_out_goes_unless_it_is_somebody_elses_by_now() {
+async fn objects_removed_from_the_config_are_deleted_unless_a_user_edited_them() {
     let cluster = ControlPlane::start().await;
     let (kube, access) = (&cluster.kube, &cluster.access);
     let object = |kind: &str, name: &str| {
@@ -308,7 +335,7 @@ async fn what_a_config_leaves_out_goes_unless_it_is_somebody_elses_by_now() {
         map
     });
     let all = [&objects[..], &[object("Namespace", "full")]].concat();
-    kube.apply(access, &all, &BTreeMap::new(), Some(Version::default()))
+    kube.apply(access, &all, &BTreeMap::new(), Some(OsVersion::default()))
         .await
         .unwrap();
     let edit = [
@@ -320,28 +347,33 @@ async fn what_a_config_leaves_out_goes_unless_it_is_somebody_elses_by_now() {
         "-p",
         r#"{"data":{"a":"c"}}"#,
     ];
-    printed(cluster.kubectl(&edit, ""));
-    let left_out = |since_ms| -> Vec<LeftOut> {
+    stdout_of(cluster.kubectl(&edit, ""));
+    let left_out = |since_ms| -> Vec<DroppedObject> {
         let mut all = all.clone();
         all.push(json!({ "apiVersion": "example.org/v1", "kind": "Nobodys", "metadata": { "name": "one" } }));
-        let one = |object| LeftOut { object, since_ms };
+        let one = |object| DroppedObject { object, since_ms };
         all.into_iter().map(one).collect()
     };
     // Another machine applied the objects after this machine's config dropped them.
-    kube.take_left_out(access, &left_out(1)).await.unwrap();
-    assert!(there(&cluster, "configmap/gone"));
+    kube.prune_removed_objects(access, &left_out(1))
+        .await
+        .unwrap();
+    assert!(object_exists(&cluster, "configmap/gone"));
     for _ in 0..2 {
-        kube.take_left_out(access, &left_out(i64::MAX))
+        kube.prune_removed_objects(access, &left_out(i64::MAX))
             .await
             .unwrap();
-        assert!(!there(&cluster, "configmap/gone"));
-        assert!(there(&cluster, "configmap/edited") && there(&cluster, "namespace/full"));
+        assert!(!object_exists(&cluster, "configmap/gone"));
+        assert!(
+            object_exists(&cluster, "configmap/edited")
+                && object_exists(&cluster, "namespace/full")
+        );
     }
 }
 
 /// A machine that still runs the previous release must not reapply its older objects.
 #[tokio::test]
-async fn what_a_later_release_has_applied_stays() {
+async fn older_release_does_not_overwrite_objects_applied_by_a_newer_one() {
     let cluster = ControlPlane::start().await;
     let role = |verb: &str| {
         json!({ "apiVersion": "rbac.authorization.k8s.io/v1", "kind": "ClusterRole", "metadata": { "name": "ours" },
@@ -351,9 +383,9 @@ async fn what_a_later_release_has_applied_stays() {
         let mut object = role(verb);
         object["metadata"]["name"] = "addon".into();
         let key = object_key(&object);
-        let kept = Kept {
-            said: said.to_owned(),
-            serves: key.clone(),
+        let kept = ClusterOwnedObject {
+            config_digest: said.to_owned(),
+            workload_key: key.clone(),
         };
         (object, BTreeMap::from([(key, kept)]))
     };
@@ -364,14 +396,14 @@ async fn what_a_later_release_has_applied_stays() {
         let applied = cluster.kube.apply(&cluster.access, &all, &kept, release);
         applied.await.unwrap();
         let verb = |name: &str| {
-            let words = [
+            let args = [
                 "get",
                 "clusterrole",
                 name,
                 "-o",
                 "jsonpath={.rules[0].verbs[0]}",
             ];
-            printed(cluster.kubectl(&words, ""))
+            stdout_of(cluster.kubectl(&args, ""))
         };
         (verb("ours"), verb("addon"))
     };

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use machine_plan::files::RenderedFile;
 
-use crate::testing::control_plane::{ControlPlane, printed};
+use crate::testing::control_plane::{ControlPlane, stdout_of};
 use crate::testing::within;
 
 const SETTINGS: &str = "  apiServer:
@@ -32,7 +32,7 @@ const SETTINGS: &str = "  apiServer:
 ";
 
 /// A kubeconfig with invalid credentials. kubectl would prompt for a username if there were none.
-const NOBODY: &str = "apiVersion: v1
+const ANONYMOUS_KUBECONFIG: &str = "apiVersion: v1
 kind: Config
 clusters: [{name: a, cluster: {certificate-authority: /etc/kubernetes/pki/ca.crt, server: \"https://a\"}}]
 users: [{name: a, user: {username: nobody, password: none}}]
@@ -44,24 +44,30 @@ const PRIVILEGED: &str = r#"{"apiVersion":"v1","kind":"Pod","metadata":{"name":"
     "spec":{"hostNetwork":true,"containers":[{"name":"c","image":"none"}]}}"#;
 
 #[tokio::test]
-async fn programs_take_the_files_of_a_config() {
-    let cluster = ControlPlane::start_saying(SETTINGS).await;
+async fn api_server_and_scheduler_use_config_files_embedded_in_the_config() {
+    let cluster = ControlPlane::start_with_settings(SETTINGS).await;
     // An unauthenticated client can read the health endpoint and nothing else.
-    let nobody = RenderedFile::public("/etc/kubernetes/nobody.conf", cluster.path(NOBODY));
-    cluster.write(&nobody);
-    let path = cluster.path(&nobody.path);
-    let ask = |what| cluster.with_config(&path, &["get", "--raw", what], "");
-    assert_eq!(printed(ask("/readyz")), "ok");
-    let said = String::from_utf8(ask("/version").stderr).unwrap();
+    let anonymous = RenderedFile::public(
+        "/etc/kubernetes/nobody.conf",
+        cluster.path(ANONYMOUS_KUBECONFIG),
+    );
+    cluster.write(&anonymous);
+    let path = cluster.path(&anonymous.path);
+    let get_raw = |what| cluster.with_config(&path, &["get", "--raw", what], "");
+    assert_eq!(stdout_of(get_raw("/readyz")), "ok");
+    let stderr = String::from_utf8(get_raw("/version").stderr).unwrap();
     assert!(
-        said.contains("logged in") || said.contains("Unauthorized"),
-        "{said}"
+        stderr.contains("logged in") || stderr.contains("Unauthorized"),
+        "{stderr}"
     );
 
-    printed(cluster.kubectl(&["create", "serviceaccount", "default"], ""));
+    stdout_of(cluster.kubectl(&["create", "serviceaccount", "default"], ""));
     let refused = cluster.kubectl(&["create", "-f", "-"], PRIVILEGED);
-    let said = String::from_utf8_lossy(&refused.stderr).into_owned();
-    assert!(said.contains("violates PodSecurity \"baseline"), "{said}");
+    let stderr = String::from_utf8_lossy(&refused.stderr).into_owned();
+    assert!(
+        stderr.contains("violates PodSecurity \"baseline"),
+        "{stderr}"
+    );
 
     let log = std::fs::read_to_string(cluster.path("/var/log/kubernetes/audit.log")).unwrap();
     assert!(
@@ -73,7 +79,7 @@ async fn programs_take_the_files_of_a_config() {
     let leads = async {
         let lease = ["-n", "kube-system", "get", "lease", "kube-scheduler"];
         while !cluster.kubectl(&lease, "").status.success() {
-            scheduler.must_run();
+            scheduler.assert_running();
             tokio::time::sleep(Duration::from_millis(200)).await;
         }
     };

@@ -2,19 +2,19 @@
 mod real {
     use std::os::unix::fs::FileExt;
 
-    use machine_plan::disks::{Holds, Part};
+    use machine_plan::disks::{DiskContents, DiskPartition};
 
     use super::super::*;
     use crate::testing::disk::{LoopDisk, run};
 
-    const OWN: &str =
+    const SYSTEM_DISK_TABLE: &str =
         "label: gpt\nsize=4MiB, name=esp\nsize=40MiB, name=etcd\nsize=40MiB, name=state\n";
-    const OTHER: &str = "label: gpt\nsize=20MiB, name=a\nsize=40MiB, name=b\n";
+    const DATA_DISK_TABLE: &str = "label: gpt\nsize=20MiB, name=a\nsize=40MiB, name=b\n";
 
     /// A marker and its offset, far from both ends of a partition.
     const SECRET: (&[u8], u64) = (b"a key of the cluster", 19 << 20);
 
-    fn used(table: &str) -> LoopDisk {
+    fn disk_with_secrets(table: &str) -> LoopDisk {
         let disk = LoopDisk::new(100 << 20, table);
         for part in disk.parts() {
             run("mkfs.ext4", &["-q", "-L", "used", &part]);
@@ -26,7 +26,7 @@ mod real {
         disk
     }
 
-    fn secrets(disk: &LoopDisk) -> usize {
+    fn count_secrets(disk: &LoopDisk) -> usize {
         disk.bytes()
             .chunks(1 << 20)
             .filter(|piece| piece.starts_with(SECRET.0))
@@ -40,70 +40,99 @@ mod real {
         )
     }
 
-    fn seen(disk: &LoopDisk) -> Disk {
-        let part = |path| Part {
+    fn observed_disk(disk: &LoopDisk) -> Disk {
+        let part = |path| DiskPartition {
             path,
             name: String::new(),
             formatted: true,
         };
         Disk {
             path: disk.path().display().to_string(),
-            parts: disk.parts().into_iter().map(part).collect(),
-            others: Vec::new(),
+            partitions: disk.parts().into_iter().map(part).collect(),
+            other_paths: Vec::new(),
             model: String::new(),
             serial: String::new(),
             wwn: String::new(),
             bytes: 0,
             usb: false,
             unusable: None,
-            holds: Holds::Nothing,
+            contents: DiskContents::Empty,
         }
     }
 
     #[tokio::test]
-    async fn whenever_the_power_goes_the_next_start_wipes_all_before_anything_is_mounted() {
+    async fn wipe_interrupted_at_any_step_is_completed_on_the_next_boot() {
         for (etcd, quick) in [(true, false), (false, false), (true, true)] {
-            let wipe = Wipe {
+            let wipe = WipeTargets {
                 etcd,
                 quick,
                 disks: Vec::new(),
             };
-            for cut in 0.. {
-                let (own, other) = (used(OWN), used(OTHER));
-                assert_eq!((secrets(&own), secrets(&other)), (2, 2));
-                call_state(own.path(), DOOMED).await.unwrap();
-                own.know();
-                let all = steps(own.path(), &wipe, &[seen(&other)]).await.unwrap();
-                for step in &all[..cut] {
-                    take(own.path(), step, quick, &mut NotWiped::default())
-                        .await
-                        .unwrap();
-                }
-                let whole = cut == all.len();
-                assert_eq!(
-                    state(own.path()).await.unwrap().name == STATE,
-                    whole,
-                    "after {cut} of {all:?}"
+            for completed_steps in 0.. {
+                let (system_disk, data_disk) = (
+                    disk_with_secrets(SYSTEM_DISK_TABLE),
+                    disk_with_secrets(DATA_DISK_TABLE),
                 );
-                for step in all.iter().filter(|_| !whole) {
-                    take(own.path(), step, quick, &mut NotWiped::default())
-                        .await
-                        .unwrap();
+                assert_eq!(
+                    (count_secrets(&system_disk), count_secrets(&data_disk)),
+                    (2, 2)
+                );
+                rename_state_partition(system_disk.path(), PENDING_WIPE_NAME)
+                    .await
+                    .unwrap();
+                system_disk.register_partitions();
+                let all = plan_steps(system_disk.path(), &wipe, &[observed_disk(&data_disk)])
+                    .await
+                    .unwrap();
+                for step in &all[..completed_steps] {
+                    run_step(
+                        system_disk.path(),
+                        step,
+                        quick,
+                        &mut SkippedDisks::default(),
+                    )
+                    .await
+                    .unwrap();
                 }
-                let labels: Vec<_> = own.parts().iter().map(|part| label(part)).collect();
+                let finished = completed_steps == all.len();
+                assert_eq!(
+                    find_state_partition(system_disk.path()).await.unwrap().name == STATE_NAME,
+                    finished,
+                    "after {completed_steps} of {all:?}"
+                );
+                for step in all.iter().filter(|_| !finished) {
+                    run_step(
+                        system_disk.path(),
+                        step,
+                        quick,
+                        &mut SkippedDisks::default(),
+                    )
+                    .await
+                    .unwrap();
+                }
+                let labels: Vec<_> = system_disk.parts().iter().map(|part| label(part)).collect();
                 assert_eq!(
                     labels,
                     ["used", if etcd { "etcd" } else { "used" }, "state"]
                 );
                 assert_eq!(
-                    run("wipefs", &["--no-act", &other.path().display().to_string()]),
+                    run(
+                        "wipefs",
+                        &["--no-act", &data_disk.path().display().to_string()]
+                    ),
                     ""
                 );
                 if !quick {
-                    assert_eq!((secrets(&own), secrets(&other)), (usize::from(!etcd), 0));
+                    assert_eq!(
+                        (count_secrets(&system_disk), count_secrets(&data_disk)),
+                        (usize::from(!etcd), 0)
+                    );
                 }
-                assert_eq!(state(own.path()).await.unwrap().name, STATE);
-                if whole {
+                assert_eq!(
+                    find_state_partition(system_disk.path()).await.unwrap().name,
+                    STATE_NAME
+                );
+                if finished {
                     break;
                 }
             }
@@ -112,19 +141,27 @@ mod real {
 
     #[tokio::test]
     async fn a_disk_that_cannot_be_wiped_is_reported_for_one_boot() {
-        let (own, run) = (used(OWN), tempfile::tempdir().unwrap());
-        let mut not_wiped = NotWiped::default();
-        for step in [Step::Other("/dev/gone".into()), Step::Finish] {
-            take(own.path(), &step, true, &mut not_wiped).await.unwrap();
+        let (system_disk, run) = (
+            disk_with_secrets(SYSTEM_DISK_TABLE),
+            tempfile::tempdir().unwrap(),
+        );
+        let mut not_wiped = SkippedDisks::default();
+        for step in [WipeStep::EraseExtra("/dev/gone".into()), WipeStep::Finish] {
+            run_step(system_disk.path(), &step, true, &mut not_wiped)
+                .await
+                .unwrap();
         }
-        let partition = state(own.path()).await.unwrap().node;
-        let found = crate::provision::install::state::mounted(
+        let partition = find_state_partition(system_disk.path()).await.unwrap().node;
+        let found = crate::provision::install::state::with_mounted_state(
             &partition,
             rustix::mount::MountFlags::empty(),
             |var| {
                 let stored = var.join("lib/machined-not-wiped");
                 let report = |boot| {
-                    crate::provision::reset::not_wiped::reported(&stored, &run.path().join(boot))
+                    crate::provision::reset::not_wiped::take_stored_condition(
+                        &stored,
+                        &run.path().join(boot),
+                    )
                 };
                 Ok(["first", "first", "second"].map(report))
             },
@@ -158,8 +195,11 @@ mod real {
     }
 
     #[tokio::test]
-    async fn what_is_mounted_is_not_wiped() {
-        let (disk, place) = (used(OTHER), tempfile::tempdir().unwrap());
+    async fn refuses_to_wipe_a_mounted_partition_or_its_disk() {
+        let (disk, place) = (
+            disk_with_secrets(DATA_DISK_TABLE),
+            tempfile::tempdir().unwrap(),
+        );
         let (part, place) = (&disk.parts()[1], place.path().to_str().unwrap());
         run("mount", &["-o", "ro", part, place]);
         let refused = [
@@ -168,6 +208,6 @@ mod real {
         ];
         run("umount", &[place]);
         assert!(refused.iter().all(Result::is_err), "{refused:?}");
-        assert_eq!(secrets(&disk), 2);
+        assert_eq!(count_secrets(&disk), 2);
     }
 }

@@ -2,77 +2,83 @@
 
 use std::time::Duration;
 
-use machine_plan::minors::{Has, Minors, Raise, Runs};
-use machine_plan::rollout::{Answer, Machine, Options};
+use machine_plan::minor_versions::{
+    BundledMinorVersions, ComponentMinors, MinorUpgrade, MinorVersionStatus,
+};
+use machine_plan::rollout::{MachineProgress, RequestOutcome, RolloutSettings};
 use machined_proto::v1;
 use machined_proto::v1::machine_service_client::MachineServiceClient;
 use tonic::Code;
 use tonic::transport::Channel;
 
-use super::{Machines, ORDERED, PREPARED, at, told, within};
+use super::{
+    OPERATION_TIMEOUT, PREPARE_TIMEOUT, RolloutClient, status_message, target_of, with_timeout,
+};
 
 /// How often to check whether the pre-upgrade etcd backup has finished.
-const AGAIN: Duration = Duration::from_secs(5);
+const BACKUP_POLL_INTERVAL: Duration = Duration::from_secs(5);
 
-fn request(raise: Raise, mode: v1::RaiseMode) -> v1::RaiseMinorRequest {
+fn upgrade_request(upgrade: MinorUpgrade, mode: v1::RaiseMode) -> v1::RaiseMinorRequest {
     v1::RaiseMinorRequest {
-        part: raise.part.word().to_owned(),
-        minor: raise.minor.into(),
+        part: upgrade.part.as_str().to_owned(),
+        minor: upgrade.minor.into(),
         mode: mode.into(),
         ..Default::default()
     }
 }
 
 /// Queries a machine's minor versions. Returns `None` if its agent does not implement the call.
-pub(super) async fn ask(
+pub(super) async fn query_minors(
     client: &mut MachineServiceClient<Channel>,
-) -> Result<Option<Minors>, String> {
-    let said = match client.get_minors(v1::GetMinorsRequest {}).await {
+) -> Result<Option<MinorVersionStatus>, String> {
+    let response = match client.get_minors(v1::GetMinorsRequest {}).await {
         Err(status) if status.code() == Code::Unimplemented => return Ok(None),
-        said => said.map_err(told)?.into_inner(),
+        response => response.map_err(status_message)?.into_inner(),
     };
     let minor = |minor: u32| u16::try_from(minor).ok().filter(|minor| *minor > 0);
     let all = |minors: Vec<u32>| minors.into_iter().filter_map(minor).collect();
     let part = |one: v1::PartMinor| {
         Some((
             one.part.parse().ok()?,
-            Runs {
+            ComponentMinors {
                 desired: minor(one.desired)?,
-                answers: minor(one.answers),
+                reported: minor(one.answers),
             },
         ))
     };
-    Ok(Some(Minors {
-        has: Has {
-            kubernetes: all(said.kubernetes),
-            etcd: all(said.etcd),
+    Ok(Some(MinorVersionStatus {
+        bundled: BundledMinorVersions {
+            kubernetes: all(response.kubernetes),
+            etcd: all(response.etcd),
         },
-        parts: said.parts.into_iter().filter_map(part).collect(),
-        went_back: Some(said.went_back).filter(|why| !why.is_empty()),
+        components: response.parts.into_iter().filter_map(part).collect(),
+        rollback_reason: Some(response.went_back).filter(|why| !why.is_empty()),
     }))
 }
 
-pub(super) async fn against(
+pub(super) async fn minor_preflight(
     client: &mut MachineServiceClient<Channel>,
-    raise: Raise,
+    upgrade: MinorUpgrade,
 ) -> Result<Vec<String>, String> {
-    let said = client.raise_minor(request(raise, v1::RaiseMode::Ask)).await;
-    Ok(said.map_err(told)?.into_inner().refused)
+    let response = client
+        .raise_minor(upgrade_request(upgrade, v1::RaiseMode::Ask))
+        .await;
+    Ok(response.map_err(status_message)?.into_inner().refused)
 }
 
-impl Machines {
-    async fn raise_minor(
+impl RolloutClient {
+    async fn call_raise_minor(
         &self,
-        machine: &Machine,
+        machine: &MachineProgress,
         request: v1::RaiseMinorRequest,
     ) -> Result<v1::RaiseMinorResponse, String> {
-        within(ORDERED, async {
+        with_timeout(OPERATION_TIMEOUT, async {
             Ok(self
-                .client(at(machine))
+                .client(target_of(machine))
                 .await?
                 .raise_minor(request)
                 .await
-                .map_err(told)?
+                .map_err(status_message)?
                 .into_inner())
         })
         .await
@@ -80,43 +86,61 @@ impl Machines {
 
     /// Runs a machine's preflight checks for a minor version upgrade, and waits for the etcd backup
     /// that precedes the upgrade.
-    pub async fn prepare_raise(&self, machine: &Machine, raise: Raise, generation: u64) -> Answer {
+    pub async fn prepare_minor_upgrade(
+        &self,
+        machine: &MachineProgress,
+        upgrade: MinorUpgrade,
+        generation: u64,
+    ) -> RequestOutcome {
         let prepared = async {
             loop {
-                let said = self
-                    .raise_minor(machine, request(raise, v1::RaiseMode::Prepare))
+                let response = self
+                    .call_raise_minor(machine, upgrade_request(upgrade, v1::RaiseMode::Prepare))
                     .await?;
-                if let Some(answer) = refused(&said).or(said
+                if let Some(answer) = refusal_of(&response).or(response
                     .waits
                     .is_empty()
-                    .then_some(Answer::Prepared(generation)))
+                    .then_some(RequestOutcome::Prepared(generation)))
                 {
                     return Ok(answer);
                 }
-                tokio::time::sleep(AGAIN).await;
+                tokio::time::sleep(BACKUP_POLL_INTERVAL).await;
             }
         };
-        within(PREPARED, prepared)
+        with_timeout(PREPARE_TIMEOUT, prepared)
             .await
-            .unwrap_or_else(|why| Answer::NotNow(format!("cannot prepare the machine for {raise}: {why}")))
+            .unwrap_or_else(|why| {
+                RequestOutcome::TransientFailure(format!(
+                    "cannot prepare the machine for {upgrade}: {why}"
+                ))
+            })
     }
 
     /// Requests that a machine upgrade one component to the next minor version.
-    pub async fn raise(&self, machine: &Machine, raise: Raise, options: &Options) -> Answer {
+    pub async fn request_minor_upgrade(
+        &self,
+        machine: &MachineProgress,
+        upgrade: MinorUpgrade,
+        options: &RolloutSettings,
+    ) -> RequestOutcome {
         let request = v1::RaiseMinorRequest {
             drain_seconds: options.drain_seconds,
             budget_seconds: options.budget_seconds,
             max_grace_seconds: options.max_grace_seconds,
-            ..request(raise, v1::RaiseMode::Raise)
+            ..upgrade_request(upgrade, v1::RaiseMode::Raise)
         };
-        match self.raise_minor(machine, request).await {
-            Ok(said) if said.waits.is_empty() => refused(&said).unwrap_or(Answer::Accepted),
-            Ok(said) => Answer::NotNow(said.waits),
-            Err(why) => Answer::NotNow(format!("the machine did not accept the minor version upgrade request: {why}")),
+        match self.call_raise_minor(machine, request).await {
+            Ok(response) if response.waits.is_empty() => {
+                refusal_of(&response).unwrap_or(RequestOutcome::Accepted)
+            }
+            Ok(response) => RequestOutcome::TransientFailure(response.waits),
+            Err(why) => RequestOutcome::TransientFailure(format!(
+                "the machine did not accept the minor version upgrade request: {why}"
+            )),
         }
     }
 }
 
-fn refused(said: &v1::RaiseMinorResponse) -> Option<Answer> {
-    (!said.refused.is_empty()).then(|| Answer::Refused(said.refused.join("; ")))
+fn refusal_of(response: &v1::RaiseMinorResponse) -> Option<RequestOutcome> {
+    (!response.refused.is_empty()).then(|| RequestOutcome::Refused(response.refused.join("; ")))
 }

@@ -4,25 +4,25 @@
 use std::collections::BTreeMap;
 
 use machine_config::Role;
-use machine_plan::rollout::{Options, Order, Rollout, Steer};
+use machine_plan::rollout::{Rollout, RolloutControlCommand, RolloutRequest, RolloutSettings};
 use serde_json::json;
 
 use super::super::cluster;
 use super::super::record::{self, RecordError};
-use crate::kube::{KubeClient, NODES, Patch};
+use crate::kube::{KubeClient, NODES_PATH, PatchType};
 use crate::testing::control_plane::ControlPlane;
 use crate::testing::until;
 
 #[tokio::test]
-async fn a_rollout_is_kept_by_the_api_server_and_asks_it_about_nodes_and_gates() {
+async fn rollout_lists_nodes_stores_its_record_and_checks_gates_via_api_server() {
     let control_plane = ControlPlane::start().await;
     let client = control_plane.kube.client(&control_plane.access).unwrap();
-    let rollout = listed(&client).await;
-    changes_only_as_it_was_read(&client, rollout).await;
-    gates_read_any_resource(&client).await;
+    let rollout = begin_rollout_from_node_list(&client).await;
+    assert_record_writes_detect_conflicts(&client, rollout).await;
+    assert_gates_read_any_resource(&client).await;
 }
 
-async fn listed(client: &KubeClient) -> Rollout {
+async fn begin_rollout_from_node_list(client: &KubeClient) -> Rollout {
     for (name, label, system) in [
         ("cp1", "control-plane", "machined OS"),
         ("w1", "worker", "machined OS"),
@@ -33,32 +33,32 @@ async fn listed(client: &KubeClient) -> Rollout {
             "metadata": { "name": name, "labels": { format!("node-role.kubernetes.io/{label}"): "" } },
             "status": { "nodeInfo": { "osImage": system, "kubeletVersion": "v1.36.1" }, "addresses": [{ "type": "InternalIP", "address": "192.0.2.1" }] },
         });
-        client.post(NODES, &node).await.unwrap();
+        client.post(NODES_PATH, &node).await.unwrap();
     }
     let list = async || {
-        cluster::list(client, vec![("e1".to_owned(), [192, 0, 2, 2].into())])
+        cluster::list_machines(client, vec![("e1".to_owned(), [192, 0, 2, 2].into())])
             .await
             .unwrap()
     };
     until("the API server's cache to have the nodes", async || {
-        !list().await.others.is_empty()
+        !list().await.unmanaged_nodes.is_empty()
     })
     .await;
-    let order = Order {
-        goal: Default::default(),
+    let request = RolloutRequest {
+        target_minors: Default::default(),
         version: "1.2.0".parse().unwrap(),
         digest: String::new(),
-        by: "ann".to_owned(),
-        ordered_ms: 0,
-        options: Options::default(),
+        requested_by: "ann".to_owned(),
+        requested_ms: 0,
+        options: RolloutSettings::default(),
         except: Vec::new(),
         retry: false,
     };
-    let rollout = Rollout::begin(order, "cp1", None, &list().await, &BTreeMap::new()).unwrap();
+    let rollout = Rollout::start(request, "cp1", None, &list().await, &BTreeMap::new()).unwrap();
     let machines: Vec<_> = rollout
         .machines
         .iter()
-        .map(|one| (one.name.as_str(), one.role))
+        .map(|machine| (machine.name.as_str(), machine.role))
         .collect();
     assert_eq!(
         machines,
@@ -72,8 +72,8 @@ async fn listed(client: &KubeClient) -> Rollout {
     rollout
 }
 
-async fn changes_only_as_it_was_read(client: &KubeClient, rollout: Rollout) {
-    let changed = async |revision| {
+async fn assert_record_writes_detect_conflicts(client: &KubeClient, rollout: Rollout) {
+    let conflicts = async |revision| {
         matches!(
             record::write(client, &rollout, revision).await,
             Err(RecordError::Changed)
@@ -81,41 +81,44 @@ async fn changes_only_as_it_was_read(client: &KubeClient, rollout: Rollout) {
     };
     assert!(record::read(client).await.unwrap().is_none());
     assert!(
-        changed(Some("1")).await,
+        conflicts(Some("1")).await,
         "an update must not recreate a deleted record"
     );
     record::write(client, &rollout, None).await.unwrap();
-    assert!(changed(None).await);
+    assert!(conflicts(None).await);
     let first = record::read(client).await.unwrap().unwrap();
-    let paused = first.rollout.steered(Steer::Pause, "ann").unwrap();
+    let paused = first
+        .rollout
+        .apply_command(RolloutControlCommand::Pause, "ann")
+        .unwrap();
     record::write(client, &paused, Some(&first.revision))
         .await
         .unwrap();
-    assert!(changed(Some(&first.revision)).await);
+    assert!(conflicts(Some(&first.revision)).await);
     assert_eq!(record::read(client).await.unwrap().unwrap().rollout, paused);
 
     let path = "/api/v1/namespaces/kube-system/configmaps/machined-rollout";
     assert!(record::read(client).await.unwrap().unwrap().sealed);
     // Change the record without updating its seal, as an older agent also does.
     let forged = json!({ "data": { "rollout.json": serde_json::to_string(&rollout).unwrap() } });
-    client.patch(path, Patch::Merge, &forged).await.unwrap();
+    client.patch(path, PatchType::Merge, &forged).await.unwrap();
     let forged = record::read(client).await.unwrap().unwrap();
     assert!(!forged.sealed);
     record::update(client, &paused, &forged).await.unwrap();
     assert!(!record::read(client).await.unwrap().unwrap().sealed);
 
     client
-        .patch(path, Patch::Merge, &json!({ "data": null }))
+        .patch(path, PatchType::Merge, &json!({ "data": null }))
         .await
         .unwrap();
-    let told = record::read(client).await.unwrap_err().to_string();
+    let message = record::read(client).await.unwrap_err().to_string();
     assert!(
-        told.contains("corrupt") && told.contains("kubectl -n kube-system delete"),
-        "{told}"
+        message.contains("corrupt") && message.contains("kubectl -n kube-system delete"),
+        "{message}"
     );
 }
 
-async fn gates_read_any_resource(client: &KubeClient) {
+async fn assert_gates_read_any_resource(client: &KubeClient) {
     let definition = json!({
         "apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition", "metadata": { "name": "volumes.storage.example" },
         "spec": {
@@ -131,13 +134,18 @@ async fn gates_read_any_resource(client: &KubeClient) {
         )
         .await
         .unwrap();
-    let closed = async |gate: &str| cluster::closed(client, &gate.parse().unwrap()).await;
-    let none = async || {
+    let closed =
+        async |gate: &str| cluster::gate_closed_reason(client, &gate.parse().unwrap()).await;
+    let finds_no_object = async || {
         closed("vol .a=b")
             .await
             .is_err_and(|why| why.contains("no matching object exists"))
     };
-    until("waiting for the CustomResourceDefinition to be served", none).await;
+    until(
+        "waiting for the CustomResourceDefinition to be served",
+        finds_no_object,
+    )
+    .await;
     // The degraded volumes are on the second page of the list.
     for number in 100..203 {
         let state = if number > 200 { "degraded" } else { "healthy" };
@@ -153,12 +161,12 @@ async fn gates_read_any_resource(client: &KubeClient) {
             .await
             .unwrap();
     }
-    let told = closed("volumes.storage.example .status.robustness=healthy")
+    let message = closed("volumes.storage.example .status.robustness=healthy")
         .await
         .unwrap()
         .unwrap();
     assert_eq!(
-        told,
+        message,
         "volumes/pvc-201: .status.robustness is \"degraded\", and 1 more of the 103 objects fail the gate's test"
     );
     for open in [

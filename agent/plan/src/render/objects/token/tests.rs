@@ -6,19 +6,25 @@ use super::*;
 
 const TOKEN: &str = "abcdef.0123456789abcdef";
 
-fn made(usages: &[&str], groups: &[&str]) -> Result<BootstrapToken, TokenFault> {
-    let words = |list: &[&str]| {
+fn new_token(usages: &[&str], groups: &[&str]) -> Result<BootstrapToken, InvalidTokenError> {
+    let to_strings = |list: &[&str]| {
         list.iter()
             .map(|word| (*word).to_owned())
             .collect::<Vec<_>>()
     };
     let token = Secret::new(TOKEN.to_owned());
-    BootstrapToken::new(token, None, String::new(), &words(usages), words(groups))
+    BootstrapToken::new(
+        token,
+        None,
+        String::new(),
+        &to_strings(usages),
+        to_strings(groups),
+    )
 }
 
 /// Returns the decoded data of the token's Secret, sorted by key.
 fn data(token: &BootstrapToken) -> Vec<(String, String)> {
-    let object = token.object();
+    let object = token.to_secret_object();
     let data = object["data"].as_object().unwrap();
     let text = |value: &Value| {
         let bytes = BASE64.decode(value.as_str().unwrap().as_bytes()).unwrap();
@@ -38,12 +44,15 @@ fn pairs(list: &[(&str, &str)]) -> Vec<(String, String)> {
 }
 
 #[test]
-fn one_without_wishes_is_for_nodes_that_join() {
-    let token = made(&[], &[]).unwrap();
+fn default_bootstrap_token_lets_nodes_join() {
+    let token = new_token(&[], &[]).unwrap();
     assert_eq!(token.id(), "abcdef");
-    assert_eq!(token.object()["metadata"]["name"], "bootstrap-token-abcdef");
+    assert_eq!(
+        token.to_secret_object()["metadata"]["name"],
+        "bootstrap-token-abcdef"
+    );
     let expected = pairs(&[
-        ("auth-extra-groups", JOINING_NODES),
+        ("auth-extra-groups", JOINING_NODES_GROUP),
         ("token-id", "abcdef"),
         ("token-secret", "0123456789abcdef"),
         ("usage-bootstrap-authentication", "true"),
@@ -53,7 +62,7 @@ fn one_without_wishes_is_for_nodes_that_join() {
 }
 
 #[test]
-fn wishes_are_in_the_secret_and_the_secret_is_in_no_text() {
+fn options_are_stored_in_the_secret_and_debug_output_hides_the_token() {
     let token = BootstrapToken::new(
         Secret::new(TOKEN.to_owned()),
         Some(UNIX_EPOCH + Duration::from_millis(1_795_219_200_900)),
@@ -74,7 +83,7 @@ fn wishes_are_in_the_secret_and_the_secret_is_in_no_text() {
 }
 
 #[test]
-fn what_the_api_server_would_not_take_is_refused_and_not_repeated() {
+fn invalid_tokens_and_options_are_rejected_without_echoing_the_token() {
     for bad in [
         "",
         "abcdef",
@@ -85,9 +94,12 @@ fn what_the_api_server_would_not_take_is_refused_and_not_repeated() {
     ] {
         let token = Secret::new(bad.to_owned());
         let refused = BootstrapToken::new(token, None, String::new(), &[], Vec::new());
-        assert_eq!(refused, Err(TokenFault::Shape), "{bad}");
+        assert_eq!(refused, Err(InvalidTokenError::InvalidFormat), "{bad}");
     }
-    assert_eq!(made(&["signing", TOKEN], &[]), Err(TokenFault::Usage));
+    assert_eq!(
+        new_token(&["signing", TOKEN], &[]),
+        Err(InvalidTokenError::UnknownUsage)
+    );
     for bad in [
         "system:masters",
         "system:bootstrappers:",
@@ -95,27 +107,27 @@ fn what_the_api_server_would_not_take_is_refused_and_not_repeated() {
         "system:bootstrappers:A",
         "system:bootstrappers:a,b",
     ] {
-        let refused = made(&[], &["system:bootstrappers:a", bad]);
-        assert_eq!(refused, Err(TokenFault::Group(1)), "{bad}");
+        let refused = new_token(&[], &["system:bootstrappers:a", bad]);
+        assert_eq!(refused, Err(InvalidTokenError::InvalidGroup(1)), "{bad}");
     }
-    assert!(made(&[], &[&format!("system:bootstrappers:{}", "a".repeat(256))]).is_ok());
-    assert!(made(&[], &[&format!("system:bootstrappers:{}", "a".repeat(257))]).is_err());
-    let idle = made(&["signing"], &["system:bootstrappers:a"]);
-    assert_eq!(idle, Err(TokenFault::IdleGroups));
+    assert!(new_token(&[], &[&format!("system:bootstrappers:{}", "a".repeat(256))]).is_ok());
+    assert!(new_token(&[], &[&format!("system:bootstrappers:{}", "a".repeat(257))]).is_err());
+    let unusable_groups = new_token(&["signing"], &["system:bootstrappers:a"]);
+    assert_eq!(unusable_groups, Err(InvalidTokenError::GroupsWithoutAuth));
     for bad in ["two\nlines".to_owned(), "x".repeat(257)] {
         let token = Secret::new(TOKEN.to_owned());
         let refused = BootstrapToken::new(token, None, bad, &[], Vec::new());
-        assert_eq!(refused, Err(TokenFault::Description));
+        assert_eq!(refused, Err(InvalidTokenError::InvalidDescription));
     }
     let all = [
-        TokenFault::Shape,
-        TokenFault::Usage,
-        TokenFault::Group(0),
-        TokenFault::IdleGroups,
-        TokenFault::Description,
+        InvalidTokenError::InvalidFormat,
+        InvalidTokenError::UnknownUsage,
+        InvalidTokenError::InvalidGroup(0),
+        InvalidTokenError::GroupsWithoutAuth,
+        InvalidTokenError::InvalidDescription,
     ];
     assert!(
         all.iter()
-            .all(|fault| !fault.to_string().contains("0123456789abcdef"))
+            .all(|error| !error.to_string().contains("0123456789abcdef"))
     );
 }

@@ -11,8 +11,8 @@ use tokio::time::sleep;
 
 use super::super::{DEFAULT, merge};
 use super::node;
-use crate::kube::drain::{DrainLimits, Draining};
-use crate::kube::{Error, KubeClient, Patch};
+use crate::kube::drain::{DrainLimits, DrainSession};
+use crate::kube::{KubeClient, KubeError, PatchType};
 use crate::testing::api_server::ApiServer;
 use crate::testing::control_plane::ControlPlane;
 
@@ -132,7 +132,7 @@ impl<'a> Case<'a> {
         let status = json!({"status": {"phase": "Running", "conditions": [{"type": "Ready", "status": "True"}]}});
         let path = self.path(&format!("pods/{name}/status"));
         self.client
-            .patch(&path, Patch::Merge, &status)
+            .patch(&path, PatchType::Merge, &status)
             .await
             .unwrap();
     }
@@ -146,7 +146,7 @@ impl<'a> Case<'a> {
         }});
         let path = format!("{}/{name}/status", self.budgets());
         self.client
-            .patch(&path, Patch::Merge, &status)
+            .patch(&path, PatchType::Merge, &status)
             .await
             .unwrap();
     }
@@ -172,7 +172,7 @@ impl<'a> Case<'a> {
             .get::<Value>(&self.path(&format!("pods/{pod}")))
             .await
         {
-            Err(Error::Refused { code: 404, .. }) => None,
+            Err(KubeError::Refused { code: 404, .. }) => None,
             pod => Some(pod.unwrap()["metadata"]["deletionTimestamp"].is_string()),
         }
     }
@@ -196,7 +196,7 @@ impl<'a> Case<'a> {
         }
         let now = json!({"gracePeriodSeconds": 0});
         self.client
-            .delete_if(&self.path("pods/db"), &now)
+            .delete_with_options(&self.path("pods/db"), &now)
             .await
             .unwrap();
         std::future::pending().await
@@ -228,7 +228,7 @@ impl<'a> Case<'a> {
 }
 
 async fn our_drain(case: &Case<'_>, budget: Duration, events: &Mutex<String>) -> bool {
-    let mut drain = Draining::new(DrainLimits {
+    let mut drain = DrainSession::new(DrainLimits {
         drain: DRAIN_TIMEOUT,
         budget,
         ..DEFAULT
@@ -236,10 +236,10 @@ async fn our_drain(case: &Case<'_>, budget: Duration, events: &Mutex<String>) ->
     let report = |event: String| events.lock().unwrap().push_str(&(event + "\n"));
     loop {
         drain
-            .pass(&Ok(case.client.clone()), &case.name, &report)
+            .run_pass(&Ok(case.client.clone()), &case.name, &report)
             .await;
-        if drain.seen.is_over() {
-            return drain.seen.held.is_empty();
+        if drain.status.is_over() {
+            return drain.status.held.is_empty();
         }
         sleep(POLL).await;
     }
@@ -267,8 +267,8 @@ async fn kubectl_drain(cluster: &ControlPlane, case: &Case<'_>, timeout: Duratio
 
 /// Denies evictions in the namespaces of its scenario with code 500, as Strimzi's Drain Cleaner does.
 async fn denying_webhook(client: &KubeClient) -> ApiServer {
-    let (server, client_config) = ApiServer::webhook(|asked| {
-        let review: Value = serde_json::from_slice(&asked.body).unwrap();
+    let (server, client_config) = ApiServer::webhook(|request| {
+        let review: Value = serde_json::from_slice(&request.body).unwrap();
         let status = json!({"code": 500, "message": "replicas are not in sync"});
         json!({
             "apiVersion": "admission.k8s.io/v1",
@@ -302,15 +302,15 @@ async fn the_machine_goes_down_only_if_kubectl_drain_succeeds() {
         let theirs = Case::create(client, scenario, "kubectl").await;
         let ours = Case::create(client, scenario, "ours").await;
         // A drain that has to succeed gets enough time for a busy host.
-        let patience = Duration::from_secs(if of_kubectl == Outcome::Failed {
+        let timeout = Duration::from_secs(if of_kubectl == Outcome::Failed {
             15
         } else {
             180
         });
         let events = Mutex::default();
         let outcomes = tokio::join!(
-            Box::pin(theirs.run(kubectl_drain(cluster, &theirs, patience))),
-            Box::pin(ours.run(our_drain(&ours, patience, &events))),
+            Box::pin(theirs.run(kubectl_drain(cluster, &theirs, timeout))),
+            Box::pin(ours.run(our_drain(&ours, timeout, &events))),
         );
         let events = events.into_inner().unwrap();
         assert_eq!(outcomes, (of_kubectl, of_ours), "{scenario:?}:\n{events}");

@@ -1,0 +1,316 @@
+//! Imports Talos's network documents: hostname, links, DHCP, virtual IP, DNS, time sync and
+//! firewall.
+
+use serde_json::{Value, json};
+
+use super::super::draft::field_path;
+use super::super::input::{InputSection, InputValue};
+use super::super::state::ImportState;
+use super::documents::{CollectedSettings, take_name};
+use super::link::{self, import_common_settings, positive_integer, string_list};
+use super::links::InterfaceDraft;
+use super::{expression, features, machine, names};
+
+pub(super) fn import_hostname_document(
+    section: &mut InputSection,
+    _: &mut CollectedSettings,
+    state: &mut ImportState,
+) {
+    names::import_hostname(section.take("hostname"), state);
+    // Generated hostnames are not supported. The import then fails and requests a hostname.
+    let _ = section.take("auto");
+}
+
+/// Takes the document's `name`, and returns its text together with the input value.
+fn take_name_with_origin(
+    section: &mut InputSection,
+    state: &mut ImportState,
+) -> Option<(String, InputValue)> {
+    let item = section.take("name")?;
+    Some((state.text(&item)?, item))
+}
+
+pub(super) fn import_link_alias(
+    section: &mut InputSection,
+    collected: &mut CollectedSettings,
+    state: &mut ImportState,
+) {
+    let name = take_name(section, state);
+    let selector = section.take("selector");
+    state.with_section(selector, |state, section| {
+        let item = section.take("match");
+        let text = item.as_ref().and_then(|item| state.text(item));
+        let (selection, rest) = expression::parse_link_selector(&text.unwrap_or_default());
+        // The error is reported where the alias is used, which may be in another file.
+        let selection = selection.map_err(|mut fault| {
+            if let Some(item) = &item {
+                fault.message += &format!(" (the selector is at {})", item.origin.location());
+            }
+            fault
+        });
+        if let Some(item) = item.filter(|_| selection.is_ok()) {
+            for term in rest {
+                let why =
+                    format!("the condition {term} is ignored: the MAC address identifies the NIC");
+                state.skip(&item.origin, &why, "check that the right NIC is selected");
+            }
+        }
+        collected.links.add_alias(name, selection);
+    });
+}
+
+/// Imports the common fields of an interface document. `work` imports the fields that are specific
+/// to its kind.
+fn import_interface_document(
+    section: &mut InputSection,
+    collected: &mut CollectedSettings,
+    state: &mut ImportState,
+    work: impl FnOnce(&mut InputSection, &mut InterfaceDraft, &mut ImportState),
+) {
+    if let Some((name, item)) = take_name_with_origin(section, state) {
+        let link = collected.links.get_or_insert(&name, &item.origin);
+        work(section, link, state);
+        import_common_settings(section, link, state);
+        let why = "an interface's MAC address cannot be overridden";
+        state.skip_unless_default(
+            section.take("hardwareAddr"),
+            &[],
+            why,
+            "remove this setting",
+        );
+    }
+}
+
+pub(super) fn import_link(
+    section: &mut InputSection,
+    collected: &mut CollectedSettings,
+    state: &mut ImportState,
+) {
+    import_interface_document(section, collected, state, |_, _, _| {});
+}
+
+pub(super) fn import_bond(
+    section: &mut InputSection,
+    collected: &mut CollectedSettings,
+    state: &mut ImportState,
+) {
+    import_interface_document(section, collected, state, link::import_bond_settings);
+}
+
+pub(super) fn import_bridge(
+    section: &mut InputSection,
+    collected: &mut CollectedSettings,
+    state: &mut ImportState,
+) {
+    import_interface_document(section, collected, state, link::import_bridge_settings);
+}
+
+pub(super) fn import_vlan(
+    section: &mut InputSection,
+    collected: &mut CollectedSettings,
+    state: &mut ImportState,
+) {
+    import_interface_document(section, collected, state, |section, link, state| {
+        let id = positive_integer(section.take("vlanID"), state).unwrap_or_default();
+        let parent = section.take("parent").and_then(|item| state.text(&item));
+        let vlan = json!({ "id": id, "link": parent.unwrap_or_default() });
+        link.fields.insert("vlan".to_owned(), vlan);
+        let why = "only 802.1Q VLANs are supported";
+        state.skip_unless_default(
+            section.take("vlanMode"),
+            &["802.1q"],
+            why,
+            "remove this setting",
+        );
+    });
+}
+
+pub(super) fn import_vrf(
+    section: &mut InputSection,
+    collected: &mut CollectedSettings,
+    state: &mut ImportState,
+) {
+    import_interface_document(section, collected, state, |section, link, state| {
+        let table = positive_integer(section.take("table"), state).unwrap_or_default();
+        let nics = string_list(section.take("links"), state).into_iter();
+        let nics: Vec<Value> = nics.map(|nic| json!({ "name": nic })).collect();
+        let vrf = json!({ "table": table, "interfaces": nics });
+        link.fields.insert("vrf".to_owned(), vrf);
+    });
+}
+
+pub(super) fn import_dhcp4(
+    section: &mut InputSection,
+    collected: &mut CollectedSettings,
+    state: &mut ImportState,
+) {
+    import_dhcp(section, collected, state);
+}
+
+pub(super) fn import_dhcp6(
+    section: &mut InputSection,
+    collected: &mut CollectedSettings,
+    state: &mut ImportState,
+) {
+    if let Some(item) = import_dhcp(section, collected, state) {
+        let message = "enabling DHCPv6 also enables DHCPv4 on this interface";
+        state.note(&item.origin, message, "no action is needed");
+    }
+}
+
+/// Enables DHCP on the named interface. Returns the document's `name` value if no earlier document
+/// enabled DHCP there.
+fn import_dhcp(
+    section: &mut InputSection,
+    collected: &mut CollectedSettings,
+    state: &mut ImportState,
+) -> Option<InputValue> {
+    let (name, item) = take_name_with_origin(section, state)?;
+    let metric = positive_integer(section.take("routeMetric"), state);
+    let why = "the hostname is never taken from DHCP";
+    state.skip_unless_default(
+        section.take("ignoreHostname"),
+        &["true"],
+        why,
+        "no action is needed",
+    );
+    for (name, default) in [("clientIdentifier", "mac"), ("duidRaw", "")] {
+        let why = "the machine generates its own DHCP client identifier";
+        let instead = "base the DHCP reservation on the identifier that the DHCP server receives";
+        state.skip_unless_default(section.take(name), &[default], why, instead);
+    }
+    let link = collected.links.get_or_insert(&name, &item.origin);
+    let first = !link.fields.contains_key("dhcp");
+    if first || metric.is_some() {
+        link::enable_dhcp(link, metric, true);
+    }
+    first.then_some(item)
+}
+
+pub(super) fn import_virtual_ip(
+    section: &mut InputSection,
+    collected: &mut CollectedSettings,
+    state: &mut ImportState,
+) {
+    // The virtual IP always uses the interface that has the node's address.
+    let _ = section.take("link");
+    if let Some((address, item)) = take_name_with_origin(section, state) {
+        collected.links.add_virtual_ip(address, item.origin);
+    }
+}
+
+pub(super) fn import_static_host(
+    section: &mut InputSection,
+    _: &mut CollectedSettings,
+    state: &mut ImportState,
+) {
+    if let Some((ip, item)) = take_name_with_origin(section, state) {
+        let names = string_list(section.take("hostnames"), state);
+        let to = field_path(&["machine", "network", "hosts"]);
+        let line = json!({ "ip": ip, "names": names });
+        state.draft.add_if_valid(to, line, item.origin);
+    }
+}
+
+pub(super) fn import_resolver(
+    section: &mut InputSection,
+    _: &mut CollectedSettings,
+    state: &mut ImportState,
+) {
+    let to = field_path(&["machine", "network"]);
+    for server in state.entries(section.take("nameservers")) {
+        state.with_section(Some(server), |state, section| {
+            if let Some(item) = section.take("address")
+                && let Some(text) = state.text(&item)
+            {
+                state
+                    .draft
+                    .add(to.key("nameservers"), text.into(), item.origin);
+            }
+            for name in ["protocol", "tlsServerName"] {
+                let why = "encrypted DNS is not supported";
+                state.skip_unless_default(
+                    section.take(name),
+                    &["Do53"],
+                    why,
+                    "remove this setting",
+                );
+            }
+        });
+    }
+    let domains = section.take("searchDomains");
+    state.with_section(domains, |state, section| {
+        state.copy_list(section.take("domains"), &to.key("searchDomains"));
+        // Machines never derive a search domain from the hostname.
+        let _ = section.take("disableDefault");
+    });
+    let own = section.take("hostDNS");
+    state.with_section(own, |state, section| {
+        features::skip_host_dns(section, state)
+    });
+}
+
+pub(super) fn import_time_sync(
+    section: &mut InputSection,
+    _: &mut CollectedSettings,
+    state: &mut ImportState,
+) {
+    machine::skip_disabled_time_sync(section.take("enabled"), "true", state);
+    machine::skip_boot_timeout(section.take("bootTimeout"), state);
+    let servers = section.take("ntp");
+    state.with_section(servers, |state, section| {
+        let to = field_path(&["machine", "network", "timeServers"]);
+        state.copy_list(section.take("servers"), &to);
+    });
+    let why = "PTP devices are not supported: the time comes from NTP servers";
+    state.skip_unless_default(section.take("ptp"), &[], why, "machine.network.timeServers");
+}
+
+pub(super) fn import_default_action(
+    section: &mut InputSection,
+    _: &mut CollectedSettings,
+    state: &mut ImportState,
+) {
+    let Some(item) = section.take("ingress") else {
+        return;
+    };
+    if state.text(&item).as_deref() == Some("accept") {
+        let path = field_path(&["machine", "network", "firewall", "enabled"]);
+        state.draft.set(path, false, item.origin);
+    }
+}
+
+/// Imports a `NetworkRuleConfig` as a firewall ingress rule. Required traffic between nodes is
+/// always allowed.
+pub(super) fn import_firewall_rule(
+    section: &mut InputSection,
+    _: &mut CollectedSettings,
+    state: &mut ImportState,
+) {
+    let Some((name, item)) = take_name_with_origin(section, state) else {
+        return;
+    };
+    let mut entry = json!({ "name": name });
+    let selector = section.take("portSelector");
+    state.with_section(selector, |state, section| {
+        if let Some(protocol) = section.take("protocol").and_then(|item| state.text(&item)) {
+            entry["protocol"] = protocol.into();
+        }
+        entry["ports"] = string_list(section.take("ports"), state).into();
+    });
+    let mut subnets = Vec::new();
+    for from in state.entries(section.take("ingress")) {
+        state.with_section(Some(from), |state, section| {
+            let subnet = section.take("subnet");
+            subnets.extend(subnet.and_then(|item| state.text(&item)));
+            let why = "firewall rules cannot exclude part of a subnet";
+            let instead = "list the remaining subnets instead";
+            state.skip_unless_default(section.take("except"), &[], why, instead);
+        });
+    }
+    if !subnets.is_empty() {
+        entry["subnets"] = subnets.into();
+    }
+    let to = field_path(&["machine", "network", "firewall", "ingress"]);
+    state.draft.add_if_valid(to, entry, item.origin);
+}

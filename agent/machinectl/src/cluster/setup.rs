@@ -1,0 +1,161 @@
+//! Writes a local cluster's state, secrets, configs and context, and reloads them to resume an
+//! interrupted `cluster create`.
+
+use std::fs::File;
+use std::path::Path;
+use std::time::SystemTime;
+
+use machine_config::{ClusterSecrets, generate};
+use machine_pki::Secret;
+
+use super::args::CreateClusterArgs;
+use super::plan;
+use super::probe::HostSpeed;
+use super::state::{self, LocalCluster};
+use crate::command;
+use crate::context::Context;
+use crate::documents;
+use crate::failure::Failure;
+use crate::files::{self, FileAccess};
+use crate::identity::{self, ClientCertSpec};
+use crate::session;
+
+const SECRETS_FILE: &str = "secrets.yaml";
+
+/// Everything that is needed to bring up a local cluster: its state, secrets, machine configs and
+/// client context.
+pub(super) struct ClusterSetup {
+    pub(super) state: LocalCluster,
+    pub(super) secrets: ClusterSecrets,
+    /// One config per machine, in the order of `state.machines`.
+    pub(super) configs: Vec<Secret>,
+    pub(super) context: Context,
+}
+
+/// Takes the lock that prevents two processes from creating the same local cluster. Waits briefly
+/// for the lock, then fails.
+pub(super) fn lock_cluster(name: &str) -> Result<File, Failure> {
+    let path = state::clusters_dir()?.join(format!(".{name}.lock"));
+    files::lock(&path).map_err(|failure| {
+        let message = format!(
+            "local cluster {name} is already being created: {}",
+            failure.message
+        );
+        Failure::failed(message)
+            .with_next_step("wait for the other machinectl cluster create to finish, or stop it")
+    })
+}
+
+/// Generates and writes a new cluster's secrets, machine configs and context. The state file is
+/// written first, so that `destroy` recognizes the directory.
+pub(super) fn generate_and_write(
+    state: LocalCluster,
+    args: &CreateClusterArgs,
+    version: &str,
+    speed: HostSpeed,
+    folder: &Path,
+) -> Result<ClusterSetup, Failure> {
+    let text = generate::new_secrets(SystemTime::now()).map_err(|error| {
+        Failure::failed(format!("cannot generate the cluster's secrets: {error}"))
+    })?;
+    let secrets = machine_config::read_secrets(text.expose().as_bytes()).map_err(|problems| {
+        Failure::failed(format!("cannot parse the generated secrets: {problems}"))
+    })?;
+    let configs = plan::generate_configs(&state, &secrets, (args, version), speed)?;
+    let mut contexts = session::load_contexts_for_update()?;
+    let context = identity::new_context(
+        &args.name,
+        plan::context_nodes(&state),
+        &secrets,
+        &ClientCertSpec::admin(),
+    )?;
+    contexts.add(context.clone(), false)?;
+    contexts.make_current(&args.name)?;
+
+    files::create_dirs(folder, FileAccess::Owner)?;
+    state.save(folder)?;
+    let path = folder.join(SECRETS_FILE);
+    files::write(&path, text.expose().as_bytes(), FileAccess::Owner)?;
+    for (machine, config) in state.machines.iter().zip(&configs) {
+        let path = folder.join(format!("{}.yaml", machine.name));
+        files::write(&path, config.expose().as_bytes(), FileAccess::Owner)?;
+    }
+    contexts.save()?;
+    Ok(ClusterSetup {
+        state,
+        secrets,
+        configs,
+        context,
+    })
+}
+
+/// Loads the setup of a cluster whose creation was interrupted. Returns `None` if the cluster does
+/// not exist, and fails if it was created completely.
+pub(super) fn load_interrupted(
+    folder: &Path,
+    args: &CreateClusterArgs,
+) -> Result<Option<ClusterSetup>, Failure> {
+    if folder.symlink_metadata().is_err() {
+        return Ok(None);
+    }
+    let destroy = command!("machinectl cluster destroy {}", args.name);
+    let kubeconfig = folder.join("kubeconfig");
+    if kubeconfig.symlink_metadata().is_ok() {
+        let message = format!("local cluster {} already exists", args.name);
+        let export = command!("export KUBECONFIG={}", kubeconfig.display());
+        return Err(Failure::usage(message)
+            .with_next_step(format!("{export}\n  or remove the cluster: {destroy}")));
+    }
+    let unusable = |failure: Failure| Failure {
+        message: format!(
+            "cannot resume the interrupted creation of local cluster {}: {}",
+            args.name, failure.message
+        ),
+        next: Some(format!("run {destroy}, then create the cluster again")),
+        ..failure
+    };
+    let state = LocalCluster::load(folder).map_err(unusable)?;
+    let names = state.machines.iter().map(|machine| machine.name.clone());
+    let same_size = state
+        .boots
+        .as_ref()
+        .is_none_or(|boots| boots.size == args.size);
+    if !names.eq(plan::machine_names(args)) || !same_size {
+        let failure = Failure::usage(
+            "the interrupted command specified a different number or size of machines",
+        );
+        let next = format!("repeat the original command to resume, or run {destroy}");
+        return Err(unusable(failure).with_next_step(next));
+    }
+    let secrets = documents::read_secrets(&folder.join(SECRETS_FILE)).map_err(unusable)?;
+    let config = |machine: &state::VirtualMachine| {
+        let path = folder.join(format!("{}.yaml", machine.name));
+        files::read_text(&path).map(Secret::new)
+    };
+    let configs: Result<Vec<_>, _> = state.machines.iter().map(config).collect();
+    Ok(Some(ClusterSetup {
+        configs: configs.map_err(unusable)?,
+        context: ensure_context(&state, &secrets)?,
+        secrets,
+        state,
+    }))
+}
+
+/// Returns the cluster's context, and recreates it if it is missing.
+fn ensure_context(state: &LocalCluster, secrets: &ClusterSecrets) -> Result<Context, Failure> {
+    let mut contexts = session::load_contexts_for_update()?;
+    let ours = |context: &&Context| context.ca.trim() == secrets.machine_ca.certificate.trim();
+    if let Some(context) = contexts.find(&state.name).filter(ours) {
+        return Ok(context.clone());
+    }
+    let context = identity::new_context(
+        &state.name,
+        plan::context_nodes(state),
+        secrets,
+        &ClientCertSpec::admin(),
+    )?;
+    contexts.add(context.clone(), false)?;
+    contexts.make_current(&state.name)?;
+    contexts.save()?;
+    Ok(context)
+}

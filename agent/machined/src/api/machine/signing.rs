@@ -1,0 +1,87 @@
+//! Handlers for the calls that issue certificates: `Kubeconfig` and `SignCertificate`.
+
+use std::time::{Instant, SystemTime};
+
+use machined_proto::v1;
+use tonic::{Code, Response, Status};
+
+use super::{MachineHandler, RpcResult};
+use crate::api::audit::AuditRecord;
+use crate::api::peer::Peer;
+use crate::api::{certificate, document, kubeconfig};
+
+impl MachineHandler {
+    pub(super) async fn handle_kubeconfig(
+        &self,
+        peer: Peer,
+        lifetime: u32,
+    ) -> RpcResult<v1::KubeconfigResponse> {
+        let current = self.parts.ledger.current();
+        let current =
+            current.ok_or_else(|| Status::failed_precondition("this machine has no config"))?;
+        let make =
+            move || kubeconfig::generate_kubeconfig(&current.bundle, lifetime, SystemTime::now());
+        let result = document::run_blocking(make).await?;
+        let seconds = kubeconfig::effective_lifetime(lifetime).as_secs();
+        let record =
+            AuditRecord::new(&peer, "Kubeconfig").with_object(format!("lifetime {seconds} s"));
+        let text = self.audit_result(record, result, |_| None).await?;
+        let kubeconfig = text.expose().as_bytes().to_vec();
+        Ok(Response::new(v1::KubeconfigResponse { kubeconfig }))
+    }
+
+    pub(super) async fn handle_sign_certificate(
+        &self,
+        peer: Peer,
+        request: v1::SignCertificateRequest,
+    ) -> RpcResult<v1::SignCertificateResponse> {
+        let current = self.parts.ledger.current();
+        let current =
+            current.ok_or_else(|| Status::failed_precondition("this machine has no config"))?;
+        let record =
+            AuditRecord::new(&peer, "SignCertificate").with_object(request.purpose().as_str_name());
+        let bootstrapping = self.parts.ledger.is_bootstrapping();
+        let name = peer.audit_name();
+        if !self.signing_limiter.try_take(&name, Instant::now()) {
+            let status = Status::resource_exhausted(
+                "the calling machine has requested too many certificates recently: retry in ten minutes",
+            );
+            self.parts
+                .audit
+                .log_denied(record.with_error(&status))
+                .await;
+            return Err(status);
+        }
+        let last = self.parts.board.last_pass();
+        let reserved = certificate::reserved_addresses(
+            &current.bundle.config,
+            &self.parts.ledger.control_planes(),
+            last.as_deref().map(|last| &last.observed),
+            &name,
+        );
+        let sign = move || {
+            let now = SystemTime::now();
+            certificate::sign_certificate(
+                &current.bundle,
+                &peer,
+                &request,
+                now,
+                bootstrapping,
+                &reserved,
+            )
+        };
+        let result = document::run_blocking(sign).await?;
+        // Do not count or audit a request that came too early. A joining machine retries every few
+        // seconds until the cluster is ready.
+        if let Err(not_ready) = &result
+            && not_ready.code() == Code::Unavailable
+        {
+            self.signing_limiter.refund(&name);
+            return Err(not_ready.clone());
+        }
+        let certificate_pem = self.audit_result(record, result, |_| None).await?;
+        Ok(Response::new(v1::SignCertificateResponse {
+            certificate_pem,
+        }))
+    }
+}

@@ -1,0 +1,146 @@
+//! Preflight checks for `machinectl bootstrap`, which prevent it from creating a second cluster.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use machine_config::MachineConfig;
+use machine_node::etcd::cluster::EtcdClient;
+use machine_node::files;
+use machine_node::kube::endpoint;
+use machine_plan::etcd_operation::EtcdOperationKind;
+use machine_plan::observed::Probe;
+
+use super::NodeControl;
+use super::etcd::STABILITY_RETRY;
+
+/// How long to wait for the machine to issue its etcd client certificates. This must be less than
+/// the client's 30 s timeout, or the client would take a late bootstrap for a refused one.
+const ETCD_CERTIFICATES_TIMEOUT: Duration = Duration::from_secs(20);
+
+impl NodeControl {
+    /// Checks that this machine can bootstrap the cluster: it has no etcd data or membership, and
+    /// no other machine has bootstrapped already.
+    pub(super) async fn check_bootstrap_allowed(&self) -> Result<(), String> {
+        if let Ok(Some(operation)) = self.ledger.etcd_operation()
+            && operation.done
+            && operation.verb == EtcdOperationKind::Leave
+        {
+            return Err(format!(
+                "this machine left etcd in operation {}, and cannot bootstrap until it is allowed to join again: run machinectl etcd join, then bootstrap",
+                operation.id
+            ));
+        }
+        // Repeating a bootstrap request does not create a second cluster.
+        if matches!(self.ledger.bootstrap_operation(), Ok(Some(_))) {
+            return Ok(());
+        }
+        if let Ok(Some(membership)) = self.ledger.membership() {
+            return Err(format!(
+                "this machine is already etcd member {} of a cluster: start another member, and this machine will rejoin",
+                membership.id
+            ));
+        }
+        let entry = self.ledger.current();
+        let config = entry.as_ref().map(|entry| &entry.bundle.config);
+        if config.is_some_and(MachineConfig::uses_remote_etcd) {
+            // The cluster uses an external etcd, so any local etcd data is irrelevant.
+            return self.check_no_cluster_exists().await;
+        }
+        let node = config.is_none_or(|config| config.role().is_kubernetes_node());
+        match files::has_etcd_member() {
+            Probe::Absent if !node => self.check_no_etcd_member_responds().await,
+            Probe::Absent => self.check_no_cluster_exists().await,
+            Probe::Seen(()) => Err("this machine already has etcd data: it belongs to a cluster, and a bootstrap would create a second cluster"
+                .to_owned()),
+            Probe::Unreadable(why) => Err(format!(
+                "cannot determine whether this machine has etcd data: {why}"
+            )),
+        }
+    }
+
+    // This machine's API server is not running yet, so any response at the endpoint comes from
+    // another machine.
+    async fn check_no_cluster_exists(&self) -> Result<(), String> {
+        let Some(entry) = self.ledger.current() else {
+            return Ok(());
+        };
+        let config = &entry.bundle.config;
+        let no_api_server = async {
+            match &entry.bundle.secrets {
+                Some(secrets) if endpoint::is_cluster_reachable(config, secrets).await => {
+                    Err(format!(
+                        "the cluster is already bootstrapped: its API server responds at {}, and a bootstrap on this machine would create a second cluster",
+                        config.control_plane_endpoint()
+                    ))
+                }
+                _ => Ok(()),
+            }
+        };
+        let named = self.check_no_etcd_on_control_planes(config);
+        let (serves, named, shared) = tokio::join!(
+            no_api_server,
+            named,
+            endpoint::check_virtual_ips_unused(config)
+        );
+        serves.and(named).and(shared)
+    }
+
+    /// Checks that none of the configured etcd members responds, with or without quorum. Used on
+    /// machines with role `etcd`, which have no API server to query.
+    async fn check_no_etcd_member_responds(&self) -> Result<(), String> {
+        wait_for_etcd_certificates().await?;
+        let seen = EtcdClient::default()
+            .observe(&self.other_member_addresses().await?)
+            .await;
+        reject_existing_member(
+            seen.members
+                .first()
+                .map(|first| first.member.display_name()),
+        )
+    }
+
+    /// Checks that etcd is not running on any other control plane listed in the config. A reachable
+    /// member blocks the bootstrap even if it has lost quorum; an unreachable control plane does
+    /// not.
+    async fn check_no_etcd_on_control_planes(&self, config: &MachineConfig) -> Result<(), String> {
+        let own = self.local_member_address().map(|(own, _)| own);
+        let named = config.control_planes().iter().copied();
+        let named: BTreeSet<_> = named.filter(|ip| Some(*ip) != own).collect();
+        // An external etcd has its own certificates and runs on its own machines.
+        if named.is_empty() || own.is_none() {
+            return Ok(());
+        }
+        wait_for_etcd_certificates().await?;
+        reject_existing_member(
+            EtcdClient::default()
+                .find_running_member(&named)
+                .await
+                .as_deref(),
+        )
+    }
+}
+
+/// Waits until this machine has etcd client certificates. Without them, every member would wrongly
+/// appear unreachable.
+async fn wait_for_etcd_certificates() -> Result<(), String> {
+    let issued = async {
+        while !EtcdClient::default().has_certificates() {
+            tokio::time::sleep(STABILITY_RETRY).await;
+        }
+    };
+    let issued = tokio::time::timeout(ETCD_CERTIFICATES_TIMEOUT, issued).await;
+    issued.map_err(|_| {
+        format!(
+            "this machine still has no client certificates to query other etcd members after {} s: see machinectl status",
+            ETCD_CERTIFICATES_TIMEOUT.as_secs()
+        )
+    })
+}
+
+fn reject_existing_member(member: Option<&str>) -> Result<(), String> {
+    member.map_or(Ok(()), |member| {
+        Err(format!(
+            "the cluster's etcd is already bootstrapped: {member} is a member, and a bootstrap on this machine would create a second cluster"
+        ))
+    })
+}

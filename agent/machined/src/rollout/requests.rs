@@ -1,0 +1,321 @@
+//! Handles user requests to start, pause, resume and abort a rollout. Error messages are shown to
+//! the user.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::{Stream, StreamExt, stream};
+use machine_node::kube::KubeClient;
+use machine_node::ledger::ConfigEntry;
+use machine_node::upgrade::rollout::record::{self, RecordError, StoredRollout};
+use machine_node::upgrade::rollout::{RolloutClient, cluster};
+use machine_plan::release::ReleaseManifest;
+use machine_plan::rollout::{
+    ClusterListing, EXTENDED_GATES_FEATURE, Rollout, RolloutControlCommand, RolloutRequest,
+    RolloutSettings,
+};
+use machined_proto::v1::UpgradeWish;
+use tonic::Status;
+
+use super::RolloutController;
+
+/// How many machines run their rollout preflight checks concurrently.
+const MAX_CONCURRENT_PREFLIGHTS: usize = 32;
+
+/// How many times to try writing the rollout record when the write conflicts with the leader's.
+const MAX_WRITE_ATTEMPTS: usize = 10;
+
+/// How long to wait for the transfer of another release into the cache to finish.
+const RELEASE_CACHE_LOCK_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The result of a request to start a rollout.
+pub enum RolloutStartOutcome {
+    /// The rollout was not started, because these preflight checks failed.
+    Refused(Vec<String>),
+    /// The rollout was started, or would be started if this were not a dry run.
+    New(Rollout),
+    /// A rollout of the same release was already in progress.
+    AlreadyOpen(Rollout),
+}
+
+fn to_status(error: RecordError) -> Status {
+    match error {
+        RecordError::Changed => Status::aborted(
+            "another rollout was started in the meantime: see machinectl rollout status",
+        ),
+        RecordError::Unreadable(_) => Status::failed_precondition(error.to_string()),
+        RecordError::Api(_) => Status::unavailable(error.to_string()),
+    }
+}
+
+impl RolloutController {
+    fn control_plane_client(&self) -> Result<(Arc<ConfigEntry>, KubeClient), Status> {
+        let entry = self
+            .ledger
+            .current()
+            .filter(|entry| entry.bundle.config.role().is_control_plane());
+        let entry = entry.ok_or_else(|| {
+            Status::failed_precondition(
+                "only control planes manage rollouts: send the request to a control plane",
+            )
+        })?;
+        let client = self.client(&entry).map_err(Status::unavailable)?;
+        Ok((entry, client))
+    }
+
+    async fn read_record(client: &KubeClient) -> Result<StoredRollout, Status> {
+        let stored = record::read(client).await.map_err(to_status)?;
+        stored.ok_or_else(|| {
+            Status::not_found(
+                "this cluster has never had a rollout: start one with machinectl rollout start",
+            )
+        })
+    }
+
+    /// Returns the cluster's most recent rollout.
+    pub async fn latest_rollout(&self) -> Result<Rollout, Status> {
+        Ok(self.for_display(Self::read_record(&self.control_plane_client()?.1).await?))
+    }
+
+    /// Describes the current state of each of the rollout's `--wait-for` gates.
+    pub async fn describe_gates(&self, rollout: &Rollout) -> Vec<String> {
+        let Ok((_, client)) = self.control_plane_client() else {
+            return Vec::new();
+        };
+        let gates = rollout.options.gates.iter();
+        futures_util::future::join_all(gates.map(|gate| cluster::describe_gate(&client, gate)))
+            .await
+    }
+
+    /// Pauses, resumes or aborts the rollout on behalf of user `by`. Returns the updated rollout.
+    pub async fn apply_command(
+        &self,
+        command: RolloutControlCommand,
+        by: &str,
+    ) -> Result<Rollout, Status> {
+        let (_, client) = self.control_plane_client()?;
+        for _ in 0..MAX_WRITE_ATTEMPTS {
+            let stored = Self::read_record(&client).await?;
+            let rollout = stored
+                .rollout
+                .clone()
+                .apply_command(command, by)
+                .map_err(Status::failed_precondition)?;
+            match record::update(&client, &rollout, &stored).await {
+                Err(RecordError::Changed) => {}
+                written => return written.map(|()| self.publish(rollout)).map_err(to_status),
+            }
+        }
+        Err(Status::unavailable(
+            "cannot update the rollout record, because it keeps being changed concurrently: try again",
+        ))
+    }
+
+    fn publish(&self, rollout: Rollout) -> Rollout {
+        self.board.set_rollout(Some(rollout.clone()));
+        self.wake.wake();
+        rollout
+    }
+
+    /// Starts a rollout: runs the preflight checks on every machine, caches the release if there is
+    /// one, and writes the rollout record. `on_progress` receives the current step and the
+    /// percentage of the release received.
+    pub async fn start(
+        &self,
+        request: RolloutRequest,
+        manifest: Option<&ReleaseManifest>,
+        head: &UpgradeWish,
+        blobs: impl Stream<Item = Result<Vec<u8>, Status>> + Unpin,
+        on_progress: impl Fn(&str, u32),
+    ) -> Result<RolloutStartOutcome, Status> {
+        let (entry, client) = self.control_plane_client()?;
+        let before = record::read(&client).await.map_err(to_status)?;
+        let last = before.as_ref().map(|stored| &stored.rollout);
+        let open = last.filter(|one| {
+            manifest.is_some() && one.digest == request.digest && !one.phase.has_ended()
+        });
+        let (started, mut refused) = match open.cloned() {
+            Some(open) if head.dry_run || self.release_cache.open(&open.digest).is_some() => {
+                return Ok(RolloutStartOutcome::AlreadyOpen(open));
+            }
+            Some(open) => (Some(RolloutStartOutcome::AlreadyOpen(open)), Vec::new()),
+            None => {
+                on_progress("running preflight checks", 0);
+                let (rollout, refused) = Box::pin(run_preflight_checks(
+                    &entry,
+                    &client,
+                    request,
+                    manifest.map(|_| head),
+                    last,
+                ))
+                .await?;
+                (rollout.map(RolloutStartOutcome::New), refused)
+            }
+        };
+        let cache_guard =
+            tokio::time::timeout(RELEASE_CACHE_LOCK_TIMEOUT, self.release_cache.lock()).await;
+        let cache_guard = cache_guard.map_err(|_| {
+            Status::unavailable(
+                "this control plane is already receiving a release: try again when it has finished",
+            )
+        })?;
+        let (hostname, space_problem) = (
+            entry.bundle.config.hostname(),
+            manifest.and_then(|manifest| cache_guard.space_shortage(manifest)),
+        );
+        refused.extend(space_problem.map(|why| {
+            format!("{hostname} cannot cache the release for the other machines: {why}")
+        }));
+        let Some(started) = started.filter(|_| refused.is_empty()) else {
+            return Ok(RolloutStartOutcome::Refused(refused));
+        };
+        if head.dry_run {
+            return Ok(started);
+        }
+        if manifest.is_some() {
+            cache_guard
+                .receive(head, blobs, |percent| on_progress("receiving", percent))
+                .await?;
+        }
+        self.wake.wake();
+        match started {
+            RolloutStartOutcome::New(rollout) => self.write_new(&client, rollout, before).await,
+            open => Ok(open),
+        }
+    }
+
+    async fn write_new(
+        &self,
+        client: &KubeClient,
+        rollout: Rollout,
+        mut before: Option<StoredRollout>,
+    ) -> Result<RolloutStartOutcome, Status> {
+        // The previous rollout's leader keeps writing its record if it is only waiting for machines
+        // that are off. Retry after such conflicts.
+        let started_ms = |stored: &Option<StoredRollout>| {
+            stored.as_ref().map(|stored| stored.rollout.ordered_ms)
+        };
+        for _ in 0..MAX_WRITE_ATTEMPTS {
+            match record::write(
+                client,
+                &rollout,
+                before.as_ref().map(|stored| stored.revision.as_str()),
+            )
+            .await
+            {
+                Err(RecordError::Changed) => {}
+                written => {
+                    return written
+                        .map(|()| RolloutStartOutcome::New(self.publish(rollout)))
+                        .map_err(to_status);
+                }
+            }
+            let now = record::read(client).await.map_err(to_status)?;
+            if let Some(why) = now
+                .as_ref()
+                .and_then(|now| now.rollout.replacement_blocker())
+            {
+                return Ok(RolloutStartOutcome::Refused(vec![why]));
+            }
+            if started_ms(&now) != started_ms(&before) {
+                break;
+            }
+            before = now;
+        }
+        Err(to_status(RecordError::Changed))
+    }
+}
+
+/// Any control plane may lead the rollout, and an older agent cannot read a record that contains an extended gate.
+async fn extended_gate_problems(
+    machines: &RolloutClient,
+    listing: &ClusterListing,
+    options: &RolloutSettings,
+) -> Vec<String> {
+    let Some(gate) = options.gates.iter().find(|gate| gate.is_extended()) else {
+        return Vec::new();
+    };
+    let mut problems = Vec::new();
+    if options.downgrade {
+        problems.push(
+            "the older OS version may not support that syntax, so it cannot be used with --downgrade"
+                .to_owned(),
+        );
+    }
+    for machine in listing
+        .machines
+        .iter()
+        .filter(|machine| machine.role.is_control_plane())
+    {
+        let name = &machine.name;
+        match machines
+            .supports_feature(
+                (name, machine.role, machine.address),
+                EXTENDED_GATES_FEATURE,
+            )
+            .await
+        {
+            Ok(true) => {}
+            Ok(false) => problems.push(format!(
+                "the agent on {name} does not support that syntax: upgrade the control planes first"
+            )),
+            Err(error) => problems.push(format!(
+                "cannot check whether the agent on {name} supports that syntax: {error}"
+            )),
+        }
+    }
+    let explain = |problem| format!("--wait-for '{gate}' uses newer syntax: {problem}");
+    problems.into_iter().map(explain).collect()
+}
+
+/// Runs the preflight checks for a new rollout. Returns the record that would be written, and the
+/// messages of the checks that failed.
+async fn run_preflight_checks(
+    entry: &Arc<ConfigEntry>,
+    client: &KubeClient,
+    request: RolloutRequest,
+    head: Option<&UpgradeWish>,
+    before: Option<&Rollout>,
+) -> Result<(Option<Rollout>, Vec<String>), Status> {
+    let machines = RolloutClient::new(entry).map_err(Status::failed_precondition)?;
+    let listing = cluster::list_machines(client, machines.list_etcd_machines(&[]).await)
+        .await
+        .map_err(Status::unavailable)?;
+    let release = head.map(|head| (head, request.version));
+    let reports = listing.machines.iter().map(async |one| {
+        (
+            one.name.clone(),
+            machines
+                .run_preflight_checks(
+                    (&one.name, one.role, one.address),
+                    release,
+                    &request.target_minors,
+                )
+                .await,
+        )
+    });
+    let reports = stream::iter(reports.collect::<Vec<_>>())
+        .buffer_unordered(MAX_CONCURRENT_PREFLIGHTS)
+        .collect()
+        .await;
+    let mut refused = extended_gate_problems(&machines, &listing, &request.options).await;
+    for gate in &request.options.gates {
+        refused.extend(
+            gate.likely_mistake()
+                .map(|why| format!("--wait-for '{gate}': {why}")),
+        );
+        refused.extend(cluster::gate_closed_reason(client, gate).await.err());
+    }
+    Ok(
+        match Rollout::start(
+            request,
+            entry.bundle.config.hostname().as_str(),
+            before,
+            &listing,
+            &reports,
+        ) {
+            Ok(rollout) => (Some(rollout), refused),
+            Err(more) => (None, [more, refused].concat()),
+        },
+    )
+}

@@ -1,0 +1,152 @@
+//! Connects to a single etcd member over mutual TLS, with a timeout on the connection and on every
+//! request.
+
+use std::collections::BTreeSet;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use etcd_client::Client;
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+use hyper_util::rt::TokioIo;
+use machine_pki::Secret;
+use machine_plan::render::ETCD_CLIENT_PORT;
+use rustls_pki_types::ServerName;
+use tokio::net::TcpStream;
+use tokio_rustls::TlsConnector;
+use tonic::transport::Endpoint;
+
+use super::EtcdClient;
+use crate::kube::{ClientIdentity, client_tls_config};
+
+/// The timeout for connecting to a member, and for each request.
+const MEMBER_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Part of etcd's error when its database has reached its quota.
+const ERR_NO_SPACE: &str = "database space exceeded";
+const NO_SPACE_HINT: &str = "run machinectl etcd defrag, then machinectl etcd alarms disarm";
+
+/// The error message of a failed etcd connection or request.
+pub(super) type RequestError = String;
+
+impl EtcdClient {
+    /// Opens a new connection to the member at `ip`. Error messages start with the address.
+    pub(super) async fn connect(&self, ip: IpAddr) -> Result<Box<Client>, RequestError> {
+        let connected = async {
+            let tls = self.tls_config()?;
+            let stream = async {
+                let tcp = TcpStream::connect(SocketAddr::new(ip, ETCD_CLIENT_PORT)).await?;
+                tcp.set_nodelay(true)?;
+                TlsConnector::from(tls)
+                    .connect(ServerName::from(ip), tcp)
+                    .await
+            };
+            let stream = stream.await.map_err(|e| e.to_string())?;
+            let once = Mutex::new(Some(TokioIo::new(stream)));
+            let connector = tower::service_fn(move |_: http::Uri| {
+                let stream = once.lock().ok().and_then(|mut once| once.take());
+                async move { stream.ok_or_else(|| std::io::Error::other("closed")) }
+            });
+            let channel = Endpoint::from_static("http://etcd")
+                .connect_with_connector(connector)
+                .await
+                .map_err(|e| crate::error::format_error_chain(&e))?;
+            let channel = etcd_client::Channel::Tonic(channel);
+            let client = Client::from_channel(channel, None).await;
+            client.map(Box::new).map_err(describe_error)
+        };
+        let result = tokio::time::timeout(MEMBER_TIMEOUT, Box::pin(connected)).await;
+        let result = result
+            .unwrap_or_else(|_| Err(format!("no response within {} s", MEMBER_TIMEOUT.as_secs())));
+        result.map_err(|why| format!("{ip}: {why}"))
+    }
+
+    /// Whether a voter at one of these addresses completes a linearizable read, which requires
+    /// quorum.
+    pub async fn has_quorum(&self, addresses: &BTreeSet<IpAddr>) -> bool {
+        !addresses.is_empty() && self.connect_to_voter(addresses).await.is_ok()
+    }
+
+    /// Returns the name or address of the first member of this etcd cluster that accepts a
+    /// connection, with or without quorum. The TLS handshake is enough, because only a member has a
+    /// valid certificate.
+    pub async fn find_running_member(&self, addresses: &BTreeSet<IpAddr>) -> Option<String> {
+        let reached = addresses.iter().map(|ip| async move {
+            let mut client = self.connect(*ip).await.ok()?;
+            let list = with_timeout(client.member_list()).await.ok();
+            let own = list.and_then(|list| {
+                let id = list.header()?.member_id();
+                let own = list.members().iter().find(|member| member.id() == id)?;
+                Some(own.name().to_owned())
+            });
+            Some(
+                own.filter(|name| !name.is_empty())
+                    .unwrap_or_else(|| ip.to_string()),
+            )
+        });
+        let mut reached: FuturesUnordered<_> = reached.collect();
+        while let Some(found) = reached.next().await {
+            if found.is_some() {
+                return found;
+            }
+        }
+        None
+    }
+
+    /// Whether the CA certificate and this client's certificate and key exist on disk.
+    pub fn has_certificates(&self) -> bool {
+        let exists = |name: &str| self.pki.join(name).exists();
+        let own = ["crt", "key"].map(|extension| format!("{}.{extension}", self.cert_name));
+        exists("ca.crt") && own.iter().all(|name| exists(name))
+    }
+
+    fn tls_config(&self) -> Result<Arc<rustls::ClientConfig>, RequestError> {
+        let read = |name: &str| {
+            let path = self.pki.join(name);
+            std::fs::read_to_string(&path)
+                .map_err(|e| format!("cannot read {}: {e}", path.display()))
+        };
+        let identity = ClientIdentity {
+            certificate: read(&format!("{}.crt", self.cert_name))?,
+            key: Secret::new(read(&format!("{}.key", self.cert_name))?),
+        };
+        let mut config = client_tls_config(&read("ca.crt")?, Some(&identity))?;
+        config.alpn_protocols = vec![b"h2".to_vec()];
+        Ok(Arc::new(config))
+    }
+}
+
+/// Runs an etcd request with [`MEMBER_TIMEOUT`].
+pub(super) async fn with_timeout<T>(
+    call: impl Future<Output = Result<T, etcd_client::Error>>,
+) -> Result<T, etcd_client::Error> {
+    let result = tokio::time::timeout(MEMBER_TIMEOUT, Box::pin(call)).await;
+    result.unwrap_or_else(|_| {
+        let why = format!("no response within {} s", MEMBER_TIMEOUT.as_secs());
+        Err(etcd_client::Error::Internal(why))
+    })
+}
+
+/// Converts an etcd client error to a message, and adds a hint if the database is full.
+pub(super) fn describe_error(error: etcd_client::Error) -> RequestError {
+    match error {
+        etcd_client::Error::GRpcStatus(status) if status.message().contains(ERR_NO_SPACE) => {
+            format!("{}: {NO_SPACE_HINT}", status.message())
+        }
+        etcd_client::Error::GRpcStatus(status) => status.message().to_owned(),
+        etcd_client::Error::Internal(why) => why,
+        other => other.to_string(),
+    }
+}
+
+/// Converts an etcd client error to a message that starts with the member's address.
+pub(super) fn describe_member_error(ip: IpAddr, error: etcd_client::Error) -> RequestError {
+    format!("{ip}: {}", describe_error(error))
+}
+
+/// Whether a promotion failed because the member is already a voter. This matches the end of the
+/// message, because the error for a learner that has not caught up starts with the same words.
+pub(super) fn is_already_voter_error(why: &str) -> bool {
+    why.ends_with("can only promote a learner member")
+}

@@ -1,0 +1,94 @@
+//! The [`Ledger`] methods for control plane addresses, etcd membership, etcd operations and extra
+//! settings.
+
+use std::net::IpAddr;
+use std::path::PathBuf;
+
+use machine_plan::etcd_operation::{EtcdOperation, EtcdOperationKind};
+use machine_plan::membership::Membership;
+
+use super::{ExtraSettingsHistory, Ledger, LedgerError, control_planes, etcd, extras, membership};
+
+impl Ledger {
+    /// Returns the stored control plane addresses. If the file is unreadable, the list is empty
+    /// until the cluster is queried again.
+    pub fn control_planes(&self) -> Vec<IpAddr> {
+        control_planes::read(&self.directory)
+    }
+
+    /// Stores the control plane addresses durably.
+    pub fn store_control_planes(&self, addresses: &[IpAddr]) -> Result<(), LedgerError> {
+        self.track_write_failure(control_planes::write(&self.directory, addresses))
+    }
+
+    /// Returns this machine's stored etcd membership, if any.
+    pub fn membership(&self) -> Result<Option<Membership>, LedgerError> {
+        membership::read(&self.directory)
+    }
+
+    /// Stores this machine's etcd membership durably.
+    pub fn store_membership(&self, membership: &Membership) -> Result<(), LedgerError> {
+        let _one_writer = self.lock();
+        self.track_write_failure(membership::write(&self.directory, membership))
+    }
+
+    /// Removes this machine's stored etcd membership.
+    pub fn remove_membership(&self) -> Result<(), LedgerError> {
+        let _one_writer = self.lock();
+        self.track_write_failure(membership::remove(&self.directory))
+    }
+
+    /// Records an etcd operation, given as its verb and whether it is forced. Repeating an open
+    /// operation returns the same ID.
+    pub fn request_etcd_operation(
+        &self,
+        request: (EtcdOperationKind, bool),
+        by: &str,
+    ) -> Result<String, LedgerError> {
+        let _one_writer = self.lock();
+        self.track_write_failure(etcd::request(
+            &self.directory,
+            request.0,
+            request.1,
+            by,
+            &(self.clock)(),
+        ))
+    }
+
+    /// Returns the most recent etcd operation, whether it is open or finished.
+    pub fn etcd_operation(&self) -> Result<Option<EtcdOperation>, LedgerError> {
+        etcd::read(&self.directory)
+    }
+
+    /// Marks the etcd operation with this ID as finished, so that it never runs again.
+    pub fn finish_etcd_operation(&self, id: &str) -> Result<(), LedgerError> {
+        let _one_writer = self.lock();
+        self.track_write_failure(etcd::finish(&self.directory, id))
+    }
+
+    /// Cancels the most recent etcd operation, so that this machine joins etcd again.
+    pub fn cancel_etcd_operation(&self) -> Result<(), LedgerError> {
+        let _one_writer = self.lock();
+        self.track_write_failure(etcd::cancel(&self.directory))
+    }
+
+    /// Returns the path at which the snapshot with this hexadecimal digest is kept until its
+    /// recovery has finished.
+    pub fn etcd_snapshot_path(&self, sha256: &str) -> PathBuf {
+        etcd::snapshot_path(&self.directory, sha256)
+    }
+
+    /// Returns which extra settings have worked for each component and which have not, or `None` if
+    /// this was never stored.
+    pub fn extra_settings_history(&self) -> Option<ExtraSettingsHistory> {
+        extras::read(&self.directory)
+    }
+
+    /// Stores the history of extra settings durably.
+    pub fn store_extra_settings_history(
+        &self,
+        extras: &ExtraSettingsHistory,
+    ) -> Result<(), LedgerError> {
+        self.track_write_failure(extras::write(&self.directory, extras))
+    }
+}

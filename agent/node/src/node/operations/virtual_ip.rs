@@ -1,0 +1,77 @@
+//! Releases the virtual IP before any service behind it stops.
+
+use std::net::IpAddr;
+use std::path::Path;
+use std::process::Stdio;
+use std::time::Duration;
+
+use machine_config::MachineConfig;
+use machine_plan::render::releasing_vip_set_name;
+use tokio::process::Command;
+
+use crate::files;
+use crate::network::interfaces;
+use crate::paths::LEAVING_MARKER;
+
+/// How long to wait for keepalived to release the virtual IP.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// How long new connections are dropped before the virtual IP moves, so that requests on
+/// short-lived connections can finish. Persistent connections break regardless. A dropped client is
+/// not refused: TCP retransmits after one second, and by then another machine has the address.
+const CONNECTION_DRAIN_TIME: Duration = Duration::from_millis(500);
+
+/// The nftables timeout after which new connections are accepted again, in case the virtual IP does
+/// not move.
+const BLOCK_EXPIRY: &str = "3s";
+
+/// The timeout for the `nft` command.
+const NFT_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Hands the virtual IP to another machine, while the local API server keeps running for the
+/// clients that used it.
+pub(super) async fn release(config: &MachineConfig) -> Result<(), String> {
+    let Some(virtual_ip) = config.virtual_ip() else {
+        return Ok(());
+    };
+    let held = || interfaces::holds_virtual_ip(config);
+    // Connections do not follow the address, so a request in flight would be lost. If new
+    // connections cannot be blocked, as on a machine without the firewall rules, the address is
+    // released anyway.
+    let mut blocked = held();
+    for address in config.virtual_ips().filter(|_| held()) {
+        blocked &= block_new_connections(address).await.is_ok();
+    }
+    if blocked {
+        tokio::time::sleep(CONNECTION_DRAIN_TIME).await;
+    }
+    files::set_note(Path::new(LEAVING_MARKER), "").map_err(|e| e.to_string())?;
+    let released = async {
+        while held() {
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    };
+    let released = tokio::time::timeout(RELEASE_TIMEOUT, released).await;
+    released.map_err(|_| {
+        format!(
+            "this machine still holds the virtual IP {}",
+            virtual_ip.address
+        )
+    })
+}
+
+/// Makes the firewall drop new connections to this address until the entry expires.
+async fn block_new_connections(address: IpAddr) -> Result<(), ()> {
+    let element = format!("{{ {address} timeout {BLOCK_EXPIRY} }}");
+    let set = releasing_vip_set_name(address.is_ipv4());
+    let args = ["add", "element", "inet", "machined", set, &element];
+    let mut nft = Command::new("/usr/sbin/nft");
+    nft.args(args).env_clear().kill_on_drop(true);
+    nft.stdin(Stdio::null()).stdout(Stdio::null());
+    let ended = nft.stderr(Stdio::null()).status();
+    match tokio::time::timeout(NFT_TIMEOUT, ended).await {
+        Ok(Ok(status)) if status.success() => Ok(()),
+        _ => Err(()),
+    }
+}

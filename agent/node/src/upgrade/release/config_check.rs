@@ -1,0 +1,293 @@
+//! Asks a new OS version whether it accepts this machine's config, before the machine reboots into
+//! it.
+//!
+//! The interface is the same in all releases: `machined accepts` reads the config on standard input
+//! and prints its result as JSON.
+
+use std::io::Read;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context, ensure};
+use machine_config::KubernetesVersion;
+use machine_plan::minor_versions::{OsImage, PinnedVersions};
+use machine_plan::release::ReleaseManifest;
+use rustix::mount::{MountFlags, UnmountFlags, mount, unmount};
+use serde::{Deserialize, Serialize};
+
+use super::slot::InactivePartition;
+use super::{StagingProgress, USR_PARTITION_PREFIX, inactive_version, report_progress};
+use crate::files;
+use crate::host::systemd::Systemd;
+use crate::host::{image, programs};
+use crate::ledger::{self, ConfigEntry, Generation, GenerationState, Ledger};
+use crate::paths;
+use crate::storage::disks::table;
+use crate::upgrade::boot_loader::esp;
+
+const CHECK_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// The temporary mount point of the other version's `/usr`.
+const MOUNT_POINT: &str = "/run/machined/other-usr";
+
+/// The path of the dynamic loader, relative to `/usr`.
+const DYNAMIC_LOADER: &str = "lib/x86_64-linux-gnu/ld-linux-x86-64.so.2";
+const LIBRARY_DIR: &str = "lib/x86_64-linux-gnu";
+
+const KUBERNETES_VERSION: &str = "lib/kubernetes/version";
+
+/// The agent cannot mount a partition, so this unit runs [`check_inactive_slot`].
+const CHECK_UNIT: &str = "machined-release@check.service";
+const CHECK_RESULT: &str = "/run/machined/release-check";
+
+/// The JSON output of `machined accepts`.
+#[derive(Debug, Default, Serialize, Deserialize)]
+struct ConfigCheckResult {
+    /// The config problems, each with its location. Empty if the version accepts the config.
+    refused: Vec<String>,
+}
+
+/// Checks that the newly written version accepts this machine's config. Its `/usr` is on the first
+/// of the partitions.
+pub async fn check_staged_release(
+    partitions: &[InactivePartition],
+    manifest: &ReleaseManifest,
+) -> anyhow::Result<()> {
+    report_progress(&StagingProgress {
+        step: "checking the config against the new version".to_owned(),
+        percent: 96,
+        ..StagingProgress::default()
+    });
+    let usr = &partitions
+        .first()
+        .context("the release has no /usr partition")?
+        .entry
+        .node;
+    let version = manifest.version;
+    let problems = run_config_check(usr, Some(&manifest.kubernetes)).await;
+    let problems = problems
+        .with_context(|| format!("version {version} cannot check this machine's config"))?;
+    ensure!(
+        problems.is_empty(),
+        "version {version} does not accept this machine's config:\n{}",
+        problems.join("\n")
+    );
+    Ok(())
+}
+
+/// Has the version in the inactive slot check the config, and saves the result for
+/// [`config_problems`].
+pub(super) async fn check_inactive_slot() -> anyhow::Result<()> {
+    let name = format!(
+        "{USR_PARTITION_PREFIX}{}",
+        inactive_version(image::os_version()).context("the inactive slot is empty")?
+    );
+    let partitions =
+        table::read_partitions(&esp::parent_disk(Path::new(esp::SYSTEM_ESP_DEVICE))?).await?;
+    let usr = partitions.iter().find(|partition| partition.name == name);
+    let usr = usr.with_context(|| format!("the system disk has no partition {name}"))?;
+    let refused = run_config_check(&usr.node, None).await?;
+    Ok(files::set_note(
+        Path::new(CHECK_RESULT),
+        &serde_json::to_string(&ConfigCheckResult { refused })?,
+    )?)
+}
+
+/// Returns the problems that the version in the inactive slot finds in this machine's config.
+pub async fn config_problems(systemd: &Systemd) -> anyhow::Result<Vec<String>> {
+    files::remove_note(Path::new(CHECK_RESULT))?;
+    systemd.start(CHECK_UNIT).await?;
+    let result: ConfigCheckResult = super::read_json(CHECK_RESULT.into())?;
+    Ok(result.refused)
+}
+
+/// Runs `machined accepts` from the `/usr` on a partition. `kubernetes` defaults to the version in that `/usr`.
+async fn run_config_check(usr: &Path, kubernetes: Option<&str>) -> anyhow::Result<Vec<String>> {
+    let configs = configs_to_check(&Ledger::open(
+        Path::new(paths::LEDGER_DIR),
+        crate::boot::clock(),
+    )?)?;
+    std::fs::create_dir_all(MOUNT_POINT)
+        .with_context(|| format!("cannot create directory {MOUNT_POINT}"))?;
+    let flags = MountFlags::RDONLY | MountFlags::NOSUID | MountFlags::NODEV;
+    mount(usr, MOUNT_POINT, c"erofs", flags, None)
+        .with_context(|| format!("cannot mount {}", usr.display()))?;
+    let at = |path: &str| format!("{MOUNT_POINT}/{path}");
+    let problems = async {
+        let kubernetes = match kubernetes {
+            Some(version) => version.to_owned(),
+            None => std::fs::read_to_string(at(KUBERNETES_VERSION))
+                .context("cannot read the Kubernetes version of the other slot")?,
+        };
+        let args = [
+            "--library-path",
+            &at(LIBRARY_DIR),
+            &at("bin/machined"),
+            "accepts",
+            kubernetes.trim(),
+        ];
+        let mut problems = Vec::new();
+        for config in &configs {
+            let output = programs::run(
+                &at(DYNAMIC_LOADER),
+                &args,
+                config.text.expose(),
+                CHECK_TIMEOUT,
+            )
+            .await?;
+            let result: ConfigCheckResult = serde_json::from_str(&output)
+                .context("cannot parse the output of machined accepts")?;
+            let number = config.generation.number;
+            problems.extend(
+                result
+                    .refused
+                    .iter()
+                    .map(|problem| format!("generation {number}: {problem}")),
+            );
+        }
+        anyhow::Ok(problems)
+    };
+    let problems = problems.await;
+    unmount(MOUNT_POINT, UnmountFlags::DETACH)
+        .with_context(|| format!("cannot unmount {MOUNT_POINT}"))?;
+    problems
+}
+
+/// Returns the active config and, if it differs, the config of the next boot: a staged config, or
+/// the last confirmed config during a try.
+fn configs_to_check(ledger: &Ledger) -> anyhow::Result<Vec<Arc<ConfigEntry>>> {
+    let current = ledger.current().context("this machine has no config")?;
+    let lasting = |(_, state): &(Generation, GenerationState)| {
+        matches!(state, GenerationState::Confirmed | GenerationState::Staged)
+    };
+    let generations = ledger.list().into_iter().filter(lasting);
+    let next_boot = generations.map(|(generation, _)| generation.number).max();
+    let other = next_boot.filter(|number| *number != current.generation.number);
+    let other = other.map(|number| ledger.get(number)).transpose()?;
+    Ok([current].into_iter().chain(other).collect())
+}
+
+/// Implements `machined accepts`: reads a config from standard input and prints the problems that
+/// this version finds in it.
+pub fn run_accepts_command() -> anyhow::Result<()> {
+    let mut text = Vec::new();
+    std::io::stdin()
+        .lock()
+        .take(2 * machined_proto::DOCUMENT_LIMIT as u64)
+        .read_to_end(&mut text)
+        .context("cannot read the config from standard input")?;
+    // This binary runs from its own `/usr`, mounted at an arbitrary path on a machine that runs
+    // another version.
+    let mut args = std::env::args();
+    let usr = args
+        .next()
+        .and_then(|program| image::read_image(Path::new(&program).ancestors().nth(2)?));
+    let named = args
+        .nth(1)
+        .and_then(|version| version.parse::<KubernetesVersion>().ok());
+    let mut own = usr
+        .or(named.map(OsImage::from))
+        .or_else(image::running_image);
+    if let Some((own, named)) = own.as_mut().zip(named) {
+        own.kubernetes = named;
+    }
+    let refused = find_problems(
+        &text,
+        own.as_ref(),
+        ledger::read_pins(Path::new(paths::LEDGER_DIR)),
+        image::running_image(),
+    );
+    println!("{}", serde_json::to_string(&ConfigCheckResult { refused })?);
+    Ok(())
+}
+
+/// Returns the config's problems for the image `own`. `pins` holds the machine's stored minor
+/// versions, and `running_image` is the image that it runs now.
+fn find_problems(
+    text: &[u8],
+    own: Option<&OsImage>,
+    pins: PinnedVersions,
+    running_image: Option<OsImage>,
+) -> Vec<String> {
+    let config = match machine_config::read_stored(text) {
+        Err(problems) => return problems.iter().map(ToString::to_string).collect(),
+        Ok(bundle) => bundle.config,
+    };
+    // An older agent stored no minor versions, so derive them from the running image.
+    let pins = match running_image.filter(|_| !pins.is_kubernetes_pinned()) {
+        Some(running_image) => pins.clone().pin_running_versions(
+            &pins.resolve_versions(config.clone(), &running_image),
+            true,
+            false,
+        ),
+        None => pins,
+    };
+    let misfit = own.and_then(|own| pins.version_mismatch(&config, own));
+    misfit
+        .map(|misfit| {
+            format!(
+                "{}; specify Kubernetes {} in the config",
+                misfit.reason, misfit.suggested_version
+            )
+        })
+        .into_iter()
+        .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn upgrade_checks_both_the_active_config_and_the_next_boots_config() {
+        use crate::ledger::{ActivationMode, ConfigSubmission};
+        let text = &crate::testing::cluster::cluster().control_plane;
+        let trying = ActivationMode::Try {
+            timeout_ms: 600_000,
+        };
+        for (mode, expected) in [
+            (ActivationMode::Auto, &[2][..]),
+            (ActivationMode::Staged, &[1, 2]),
+            (trying, &[2, 1]),
+        ] {
+            let folder = tempfile::tempdir().unwrap();
+            let ledger = Ledger::open(folder.path(), crate::boot::clock()).unwrap();
+            for mode in [ActivationMode::Auto, mode] {
+                let bundle = machine_config::read_stored(text.as_bytes()).unwrap();
+                let acceptance = ConfigSubmission::new(text.clone(), bundle, "admin".to_owned());
+                ledger
+                    .accept(ConfigSubmission { mode, ..acceptance })
+                    .unwrap();
+            }
+            let configs = configs_to_check(&ledger).unwrap();
+            let numbers: Vec<_> = configs
+                .iter()
+                .map(|config| config.generation.number)
+                .collect();
+            assert_eq!(numbers, expected);
+        }
+    }
+
+    #[test]
+    fn config_check_names_unknown_keys_and_incompatible_kubernetes_version() {
+        let good = &crate::testing::cluster::cluster().control_plane;
+        assert_eq!(
+            find_problems(good.as_bytes(), None, PinnedVersions::default(), None),
+            Vec::<String>::new()
+        );
+        let bad = good.replacen("machine:\n", "machine:\n  colour: green\n", 1);
+        let problems = find_problems(bad.as_bytes(), None, PinnedVersions::default(), None);
+        assert!(
+            problems.iter().any(|why| why.contains("colour")),
+            "{problems:?}"
+        );
+        let other = find_problems(
+            good.as_bytes(),
+            Some(&"v1.36.1".parse::<KubernetesVersion>().unwrap().into()),
+            PinnedVersions::default(),
+            None,
+        );
+        assert!(other.iter().any(|why| why.contains("v1.36.1")), "{other:?}");
+    }
+}

@@ -1,0 +1,340 @@
+//! Caches the release of the open rollout on each control plane machine, to serve the machines that
+//! do not have it yet.
+
+use std::io::Read;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use data_encoding::HEXLOWER;
+use futures_util::{Stream, StreamExt, stream};
+use machine_plan::digest::digest;
+use machine_plan::release::{ReleaseManifest, insufficient_space};
+use machined_proto::v1::prepare_upgrade_request::Part;
+use machined_proto::v1::{PrepareUpgradeRequest, UpgradeWish};
+use sha2::{Digest, Sha256};
+use tokio::fs::File;
+use tokio::io::AsyncReadExt;
+use tokio::sync::{Mutex, OwnedMutexGuard};
+use tonic::Status;
+
+use crate::durable;
+use crate::upgrade::release;
+
+const PARTS_DIR: &str = "parts";
+
+/// The release's metadata files. The manifest is written last and removed first, so its presence
+/// means that the release is complete.
+const METADATA_FILES: [&str; 4] = ["keys.pem", "keys.sig", "manifest.sig", "manifest.json"];
+
+/// The number of bytes sent per message.
+const CHUNK_SIZE: u64 = 256 << 10;
+
+/// A directory that caches one release.
+#[derive(Debug, Clone)]
+pub struct ReleaseCache {
+    dir: PathBuf,
+    write_lock: Arc<Mutex<()>>,
+}
+
+/// Exclusive write access to the release cache.
+#[derive(Debug)]
+pub struct ReleaseCacheWriter {
+    dir: PathBuf,
+    _guard: OwnedMutexGuard<()>,
+}
+
+/// A complete release in the cache.
+#[derive(Debug, Clone)]
+pub struct CachedRelease {
+    metadata: UpgradeWish,
+    parts: Vec<PathBuf>,
+}
+
+impl ReleaseCache {
+    /// Creates a cache in `dir`. The directory does not have to exist yet.
+    pub fn new(dir: &Path) -> Self {
+        Self {
+            dir: dir.to_owned(),
+            write_lock: Arc::default(),
+        }
+    }
+
+    /// Returns the cached release if its manifest has the digest `wanted`.
+    pub fn open(&self, wanted: &str) -> Option<CachedRelease> {
+        let [keys, keys_signatures, manifest_signatures, manifest] =
+            METADATA_FILES.map(|name| std::fs::read(self.dir.join(name)).ok());
+        let manifest = manifest.filter(|manifest| digest(manifest) == wanted)?;
+        let parts = ReleaseManifest::parse(&manifest).ok()?.parts;
+        Some(CachedRelease {
+            parts: parts
+                .iter()
+                .map(|part| self.dir.join(PARTS_DIR).join(&part.name))
+                .collect(),
+            metadata: UpgradeWish {
+                manifest,
+                manifest_signatures: manifest_signatures?,
+                keys: keys?,
+                keys_signatures: keys_signatures?,
+                dry_run: false,
+            },
+        })
+    }
+
+    /// Locks the cache for writing. Returns `None` if it is already locked.
+    pub fn try_lock(&self) -> Option<ReleaseCacheWriter> {
+        let guard = Arc::clone(&self.write_lock).try_lock_owned().ok()?;
+        Some(ReleaseCacheWriter {
+            dir: self.dir.clone(),
+            _guard: guard,
+        })
+    }
+
+    /// Waits until the cache is unlocked, then locks it for writing.
+    pub async fn lock(&self) -> ReleaseCacheWriter {
+        ReleaseCacheWriter {
+            dir: self.dir.clone(),
+            _guard: Arc::clone(&self.write_lock).lock_owned().await,
+        }
+    }
+
+    /// Verifies the cached release and removes it if it is damaged. A machine's report of a bad
+    /// part is not enough, because this may be the last copy.
+    pub(super) async fn remove_if_damaged(&self) {
+        let Some(writer) = self.try_lock() else {
+            return;
+        };
+        let checked = tokio::task::spawn_blocking(move || {
+            if writer.is_intact() {
+                Ok(())
+            } else {
+                writer.clear()
+            }
+        });
+        if let Ok(Err(error)) = checked.await {
+            tracing::warn!("cannot remove the damaged release: {error}");
+        }
+    }
+}
+
+impl ReleaseCacheWriter {
+    /// Returns an error message if the disk has too little space for the release. Twice its size is
+    /// needed, because this machine holds a second copy while it stages the release.
+    pub fn space_shortage(&self, manifest: &ReleaseManifest) -> Option<String> {
+        let stats = rustix::fs::statvfs(self.dir.parent()?).ok()?;
+        let parts = std::fs::read_dir(self.dir.join(PARTS_DIR))
+            .into_iter()
+            .flatten()
+            .flatten();
+        let replaced: u64 = parts
+            .filter_map(|part| Some(part.metadata().ok()?.len()))
+            .sum();
+        insufficient_space(
+            manifest.total_bytes().saturating_mul(2),
+            stats
+                .f_bavail
+                .saturating_mul(stats.f_frsize)
+                .saturating_add(replaced),
+        )
+    }
+
+    /// Receives a release and replaces the cached one. If the transfer fails, the cache is left
+    /// empty.
+    pub async fn receive(
+        &self,
+        metadata: &UpgradeWish,
+        blobs: impl Stream<Item = Result<Vec<u8>, Status>> + Unpin,
+        on_progress: impl Fn(u32),
+    ) -> Result<(), Status> {
+        let manifest =
+            ReleaseManifest::parse(&metadata.manifest).map_err(Status::failed_precondition)?;
+        if let Some(why) = self.space_shortage(&manifest) {
+            return Err(Status::failed_precondition(why));
+        }
+        let failed = |e: std::io::Error| Status::internal(format!("cannot store the release: {e}"));
+        self.clear().map_err(failed)?;
+        let stored = async {
+            release::receive_release(&self.dir.join(PARTS_DIR), &manifest, blobs, on_progress)
+                .await?;
+            let files = [
+                &metadata.keys,
+                &metadata.keys_signatures,
+                &metadata.manifest_signatures,
+                &metadata.manifest,
+            ];
+            let mut files = METADATA_FILES.iter().zip(files);
+            files
+                .try_for_each(|(name, bytes)| durable::replace(&self.dir.join(name), bytes, 0o600))
+                .map_err(failed)
+        };
+        stored.await.inspect_err(|_| drop(self.clear()))
+    }
+
+    fn is_intact(&self) -> bool {
+        let [.., manifest] = METADATA_FILES.map(|name| self.dir.join(name));
+        let manifest = std::fs::read(manifest)
+            .ok()
+            .and_then(|bytes| ReleaseManifest::parse(&bytes).ok());
+        let digest_of_part = |name: &str| {
+            let (mut file, mut sum) = (
+                std::fs::File::open(self.dir.join(PARTS_DIR).join(name)).ok()?,
+                Sha256::new(),
+            );
+            let mut chunk = vec![0; 1 << 16];
+            while let read @ 1.. = file.read(&mut chunk).ok()? {
+                sum.update(&chunk[..read]);
+            }
+            Some(HEXLOWER.encode(&sum.finalize()))
+        };
+        manifest.is_some_and(|manifest| {
+            manifest
+                .parts
+                .iter()
+                .all(|part| digest_of_part(&part.name).as_ref() == Some(&part.sha256))
+        })
+    }
+
+    /// Deletes the cached release.
+    pub fn clear(&self) -> std::io::Result<()> {
+        if !self.dir.exists() {
+            return Ok(());
+        }
+        let [.., manifest] = METADATA_FILES.map(|name| self.dir.join(name));
+        if manifest.exists() {
+            durable::remove(&manifest)?;
+            durable::sync(&self.dir)?;
+        }
+        durable::remove_all(&self.dir)
+    }
+}
+
+impl CachedRelease {
+    /// Streams the release as `PrepareUpgrade` messages. An unreadable part is skipped, and the
+    /// receiver reports the error.
+    pub fn into_upload_stream(self) -> impl Stream<Item = PrepareUpgradeRequest> + Send + 'static {
+        let chunks = |file: File| {
+            stream::unfold(file, |mut file| async {
+                let mut chunk = Vec::new();
+                (&mut file)
+                    .take(CHUNK_SIZE)
+                    .read_to_end(&mut chunk)
+                    .await
+                    .ok()?;
+                (!chunk.is_empty()).then_some((Part::Blob(chunk), file))
+            })
+        };
+        let files =
+            stream::iter(self.parts).filter_map(|path| async { File::open(path).await.ok() });
+        let parts = stream::iter([Part::Wish(self.metadata)]).chain(files.flat_map(chunks));
+        parts.map(|part| PrepareUpgradeRequest { part: Some(part) })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::durable::steps;
+    use crate::testing::{Scratch, manifest};
+
+    #[tokio::test]
+    async fn cache_serves_a_release_unchanged_and_only_while_it_is_intact() {
+        let scratch = Scratch::new();
+        let cache = ReleaseCache::new(&scratch.path().join("rollout"));
+        let (usr, kernel) = (vec![1; 300 << 10], vec![2; 7]);
+        let head = UpgradeWish {
+            manifest: manifest("1.2.0", &usr, &kernel),
+            manifest_signatures: b"signed".to_vec(),
+            keys: b"keys".to_vec(),
+            keys_signatures: b"vouched".to_vec(),
+            dry_run: false,
+        };
+        let (manifest_digest, writer) = (digest(&head.manifest), cache.try_lock().unwrap());
+        assert!(cache.try_lock().is_none());
+        writer
+            .receive(
+                &head,
+                stream::iter([Ok(usr.clone()), Ok(kernel.clone())]),
+                drop,
+            )
+            .await
+            .unwrap();
+        assert!(cache.open(&digest(b"another")).is_none());
+        let sent: Vec<_> = cache
+            .open(&manifest_digest)
+            .unwrap()
+            .into_upload_stream()
+            .map(|sent| sent.part.unwrap())
+            .collect()
+            .await;
+        let (first, rest) = usr.split_at(256 << 10);
+        assert!(
+            sent == [
+                Part::Wish(head.clone()),
+                Part::Blob(first.to_vec()),
+                Part::Blob(rest.to_vec()),
+                Part::Blob(kernel)
+            ]
+        );
+
+        let assert_not_served = |_| {
+            assert!(
+                cache.open(&manifest_digest).is_none(),
+                "the release must not be served while its parts are replaced"
+            )
+        };
+        writer
+            .receive(&head, stream::iter([Ok(usr.clone())]), assert_not_served)
+            .await
+            .unwrap_err();
+        assert!(!cache.dir.exists());
+
+        writer
+            .receive(&head, stream::iter([Ok(usr), Ok(vec![2; 7])]), drop)
+            .await
+            .unwrap();
+        drop(writer);
+        cache.remove_if_damaged().await;
+        assert!(cache.open(&manifest_digest).is_some());
+        durable::replace(
+            &scratch.path().join("rollout/parts/kernel.efi"),
+            &[3; 7],
+            0o600,
+        )
+        .unwrap();
+        cache.remove_if_damaged().await;
+        assert!(!cache.dir.exists());
+    }
+
+    #[tokio::test]
+    async fn interrupted_cache_update_leaves_a_complete_release_or_none() {
+        let scratch = Scratch::new();
+        let cache = ReleaseCache::new(&scratch.path().join("rollout"));
+        let writer = cache.try_lock().unwrap();
+        let head = |byte| UpgradeWish {
+            manifest: manifest("1.2.0", &[byte; 9], &[byte; 7]),
+            ..UpgradeWish::default()
+        };
+        let receive = async |byte| {
+            let blobs = stream::iter([Ok(vec![byte; 16])]);
+            writer.receive(&head(byte), blobs, drop).await
+        };
+        let has = |byte| cache.open(&digest(&head(byte).manifest)).is_some();
+        for count in 0.. {
+            receive(1).await.unwrap();
+            assert!(has(1) && writer.is_intact(), "after step {count}");
+            steps::record(count);
+            let interrupted = receive(2).await.is_err();
+            steps::recorded();
+            assert!(
+                !(has(1) || has(2)) || writer.is_intact(),
+                "after step {count}"
+            );
+            if !interrupted {
+                assert!(
+                    has(2) && count > 10,
+                    "the update must succeed and take more than ten disk steps"
+                );
+                break;
+            }
+        }
+    }
+}

@@ -1,0 +1,197 @@
+//! Describes actions for events and error messages.
+
+use std::fmt;
+
+use super::Action;
+use crate::etcd_operation::RecoverySource;
+use crate::maintenance_lock::is_lock_renewal;
+use crate::observed::PodStopLevel;
+use crate::serving::sanitize_for_display;
+
+impl Action {
+    /// Returns the target of the action, such as a path or "node NAME". It becomes the `object`
+    /// field of events.
+    pub fn object(&self) -> String {
+        match self {
+            Self::WriteFile { file } => file.path.clone(),
+            Self::RemoveFile { path } => path.clone(),
+            Self::SetHostname { name } => name.clone(),
+            Self::RemoveLink { name } => format!("interface {name}"),
+            Self::IssueLeaf { leaf, .. } => leaf.name.to_owned(),
+            Self::ReloadManager => "systemd".to_owned(),
+            Self::RestartUnit { unit, .. }
+            | Self::ReloadUnit { unit, .. }
+            | Self::StartUnit { unit, .. }
+            | Self::StopUnit { unit } => unit.clone(),
+            Self::KeepControlPlanes { addresses } => {
+                let addresses: Vec<_> = addresses.iter().map(ToString::to_string).collect();
+                format!("control planes {}", addresses.join(", "))
+            }
+            Self::ApplyObjects { objects, .. } => format!("{} objects", objects.len()),
+            Self::MarkNode { name, .. }
+            | Self::UntaintNode { name, .. }
+            | Self::AssignPodCidrs { name, .. }
+            | Self::DrainNode { name }
+            | Self::UncordonNode { name } => format!("node {name}"),
+            Self::SetRoutes { add, remove } => {
+                format!("routes to {} nodes' pods", add.len().max(remove.len()))
+            }
+            Self::ApproveServing { name, .. } | Self::TellServing { name, .. } => {
+                format!("certificate request {}", sanitize_for_display(name))
+            }
+            Self::JoinEtcd { name, .. } => format!("etcd member {name}"),
+            Self::KeepMembership { membership } => format!("etcd member {}", membership.id),
+            Self::PromoteMember { id, name } | Self::RemoveMember { id, name, .. } => {
+                format!("etcd member {name} ({id})")
+            }
+            Self::LeaveEtcd { id, name }
+            | Self::ForfeitLeadership { id, name, .. }
+            | Self::DefragmentEtcd { id, name, .. }
+            | Self::UpdateMember { id, name, .. } => {
+                format!("etcd member {name} ({id})")
+            }
+            // Clients filter events by this value, so it must not change.
+            Self::AcquireLock { .. } | Self::ReleaseLock { .. } => "the turn".to_owned(),
+            Self::BackUpEtcd { .. } => "a copy of etcd's data".to_owned(),
+            Self::DisarmAlarm { id, alarm, .. } => format!("alarm {alarm} of {id}"),
+            Self::RestoreEtcd { name, .. } => format!("etcd member {name}"),
+            Self::PlaceEtcd { .. } | Self::SetEtcdAside { .. } => "etcd's data".to_owned(),
+            Self::FinishEtcdOrder { order }
+            | Self::ReleaseVirtualIp { order }
+            | Self::EvictPods { order, .. }
+            | Self::StopPods { order, .. }
+            | Self::GoDown { order }
+            | Self::CallOff { order, .. } => order.clone(),
+            Self::FinishBootstrap => "bootstrap order".to_owned(),
+        }
+    }
+}
+
+impl fmt::Display for Action {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let object = self.object();
+        match self {
+            Self::WriteFile { .. } => write!(f, "write {object}"),
+            Self::RemoveFile { .. } => write!(f, "remove {object}"),
+            Self::SetHostname { .. } => write!(f, "set hostname {object}"),
+            Self::RemoveLink { .. } => write!(f, "remove {object}"),
+            Self::IssueLeaf { why, .. } => write!(f, "issue {object}: {why}"),
+            Self::ReloadManager => write!(f, "reload {object}"),
+            Self::RestartUnit { .. } => write!(f, "restart {object}"),
+            Self::ReloadUnit { .. } => write!(f, "reload {object}"),
+            Self::StartUnit { .. } => write!(f, "start {object}"),
+            Self::StopUnit { .. } => write!(f, "stop {object}"),
+            Self::KeepControlPlanes { .. } => write!(f, "store the addresses of {object}"),
+            Self::ApplyObjects { .. } => write!(f, "apply {object}"),
+            Self::MarkNode { .. } => {
+                write!(f, "update the labels, annotations and taints of {object}")
+            }
+            Self::UntaintNode { key, .. } => write!(f, "remove taint {key} from {object}"),
+            Self::AssignPodCidrs { .. } => write!(f, "assign pod subnets to {object}"),
+            Self::SetRoutes { .. } => write!(f, "set {object}"),
+            Self::DrainNode { .. } => write!(f, "drain {object}"),
+            Self::UncordonNode { .. } => write!(f, "uncordon {object}"),
+            Self::ApproveServing { node, .. } => {
+                write!(
+                    f,
+                    "approve {object} for the kubelet serving certificate of node {node}"
+                )
+            }
+            Self::TellServing { whom, why, .. } => {
+                write!(f, "skip approval of {object} from {whom}: {why}")
+            }
+            Self::JoinEtcd { .. } => write!(f, "add {object} as a learner"),
+            Self::KeepMembership { membership } => {
+                let role = if membership.voter {
+                    "a voter"
+                } else {
+                    "a learner"
+                };
+                write!(f, "record {object} as {role}")
+            }
+            Self::PromoteMember { .. } => write!(f, "promote {object}"),
+            Self::UpdateMember { peer_url, .. } => {
+                write!(f, "set the peer URL of {object} to {peer_url}")
+            }
+            Self::RemoveMember { why, .. } => write!(f, "remove {object}: {why}"),
+            Self::AcquireLock {
+                maintenance_lock,
+                over,
+            } if is_lock_renewal(maintenance_lock, over.as_ref()) => {
+                write!(
+                    f,
+                    "renew the maintenance lock, {}",
+                    maintenance_lock.describe_purpose()
+                )
+            }
+            Self::AcquireLock {
+                maintenance_lock,
+                over,
+            } => {
+                write!(
+                    f,
+                    "acquire the maintenance lock, {}",
+                    maintenance_lock.describe_purpose()
+                )?;
+                match over {
+                    Some(seen) => write!(
+                        f,
+                        ": its previous holder {} is no longer an etcd member",
+                        seen.maintenance_lock.holder
+                    ),
+                    None => Ok(()),
+                }
+            }
+            Self::ReleaseLock { .. } => write!(f, "release the maintenance lock"),
+            Self::BackUpEtcd { take: true, .. } => write!(f, "take an etcd backup"),
+            Self::BackUpEtcd { .. } => write!(f, "upload etcd backups"),
+            Self::DisarmAlarm { why, .. } => write!(f, "disarm etcd {object}: {why}"),
+            Self::DefragmentEtcd { full: true, .. } => {
+                write!(f, "compact and defragment {object} to free space")
+            }
+            Self::DefragmentEtcd { .. } => write!(f, "defragment {object}"),
+            Self::ForfeitLeadership { why, .. } => {
+                write!(f, "transfer leadership away from {object}: {why}")
+            }
+            Self::LeaveEtcd { .. } => write!(f, "remove {object} from the cluster, as requested"),
+            Self::RestoreEtcd { order, from, .. } => {
+                let from = match from {
+                    RecoverySource::Snapshot { .. } => "a snapshot",
+                    RecoverySource::Data => "its existing data directory",
+                    RecoverySource::Aside { .. } => "a data directory that was set aside",
+                };
+                write!(f, "restore {object} from {from} ({order})")
+            }
+            Self::PlaceEtcd { order } => {
+                write!(f, "replace {object} with the restored data ({order})")
+            }
+            Self::SetEtcdAside { order } => write!(f, "set {object} aside ({order})"),
+            Self::FinishEtcdOrder { .. } | Self::FinishBootstrap => write!(f, "finish {object}"),
+            Self::ReleaseVirtualIp { .. } => write!(f, "release the virtual IP ({object})"),
+            Self::EvictPods { left: None, .. } => write!(f, "drain ({object})"),
+            Self::EvictPods {
+                left: Some(left),
+                held,
+                volumes,
+                ..
+            } => {
+                write!(
+                    f,
+                    "drain ({object}), {left} pod{} left",
+                    if *left == 1 { "" } else { "s" }
+                )?;
+                if !volumes.is_empty() {
+                    write!(f, "; volumes still attached: {}", volumes.join(", "))?;
+                }
+                held.iter().try_for_each(|why| write!(f, "; {why}"))
+            }
+            Self::StopPods {
+                pods: PodStopLevel::ApiServer,
+                ..
+            } => write!(f, "stop the API server ({object})"),
+            Self::StopPods { .. } => write!(f, "stop controller manager and scheduler ({object})"),
+            Self::GoDown { .. } => write!(f, "reboot or power off the machine ({object})"),
+            Self::CallOff { why, .. } => write!(f, "cancel {object}: {why}"),
+        }
+    }
+}

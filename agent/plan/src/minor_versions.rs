@@ -1,0 +1,20 @@
+//! Determines which minor versions of Kubernetes and etcd a machine runs.
+//!
+//! An image may bundle several minor versions. Once a machine has been in a cluster, it keeps the
+//! minor versions that it ran, regardless of later images and configs, until a rollout upgrades
+//! them one component at a time (docs/decisions/0025).
+
+mod component;
+mod image;
+mod pins;
+mod pre_upgrade_backup;
+pub mod skew;
+#[cfg(test)]
+mod tests;
+mod trial;
+
+pub use component::{ComponentMinors, MinorUpgrade, MinorVersionStatus, VersionedComponent};
+pub use image::{BundledMinorVersions, OsImage, parse_minor_version};
+pub use pins::{PinnedVersions, VersionMismatch};
+pub use pre_upgrade_backup::{PreUpgradeBackup, pre_upgrade_backup_state};
+pub use trial::api_server_evidence;

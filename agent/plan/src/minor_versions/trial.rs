@@ -1,0 +1,38 @@
+//! The health check of an API server after a minor version upgrade.
+
+use super::VersionedComponent;
+use crate::desired::DesiredState;
+use crate::observed::{ObservedState, Probe};
+use crate::stages::Stage;
+use crate::trial_rules::TrialEvidence;
+use crate::verdict::{ReconcilePlan, Verdict};
+
+/// Checks the health of the upgraded API server. A failure counts against the new version only once
+/// its manifest is written, and only while etcd responds.
+pub fn api_server_evidence(
+    desired: &DesiredState,
+    observed: &ObservedState,
+    plan: &ReconcilePlan,
+) -> TrialEvidence {
+    let kube = &observed.kube;
+    let is_new = kube.api_server_minor.is_some()
+        && kube.api_server_minor == desired.minor_version(VersionedComponent::ApiServer);
+    let has_manifest = plan
+        .stages
+        .contains(&(Stage::ControlPlane, Verdict::Settled));
+    let external = desired.etcd.elsewhere && desired.etcd.machines.is_empty();
+    match &kube.api_server {
+        Probe::Seen(()) if is_new => TrialEvidence::Passing,
+        _ if !has_manifest => TrialEvidence::NoResponse(
+            "the API server restart is waiting for the maintenance lock".to_owned(),
+        ),
+        _ if !external && observed.etcd.members.seen().is_none() => {
+            TrialEvidence::NoResponse("etcd is not responding".to_owned())
+        }
+        Probe::Seen(()) => {
+            TrialEvidence::Failing("the previous API server version is still responding".to_owned())
+        }
+        Probe::Absent => TrialEvidence::Failing("the API server is not listening".to_owned()),
+        Probe::Unreadable(why) => TrialEvidence::Failing(why.clone()),
+    }
+}

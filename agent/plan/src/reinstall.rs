@@ -1,0 +1,241 @@
+//! Decides whether an installer image reinstalls the OS on a disk that already has a machine's
+//! state. A reinstall keeps that state.
+
+use crate::disks::{Disk, DiskContents};
+use crate::release::OsVersion;
+
+/// One step of reinstalling the OS on a disk while keeping the machine's data.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ReinstallStep {
+    /// Erases the first block of the boot partition. Until the block is restored, the firmware
+    /// boots the installer image instead.
+    DisableBoot,
+    /// Writes one OS slot and the rest of the boot partition.
+    CopyImage,
+    /// Sets the partition name of the written slot and clears the name of the other slot.
+    NameSlots,
+    /// Writes the first block of the boot partition, which makes the disk bootable again.
+    EnableBoot,
+}
+
+/// The steps of a reinstall, in order. An interrupted reinstall starts again from the first step.
+pub const REINSTALL_STEPS: [ReinstallStep; 4] = [
+    ReinstallStep::DisableBoot,
+    ReinstallStep::CopyImage,
+    ReinstallStep::NameSlots,
+    ReinstallStep::EnableBoot,
+];
+
+impl ReinstallStep {
+    /// Returns the progress text that the console shows during this step.
+    pub const fn progress_text(self) -> &'static str {
+        match self {
+            Self::DisableBoot => "do not remove the installer image",
+            Self::CopyImage => "copying",
+            Self::NameSlots => "naming partitions",
+            Self::EnableBoot => "writing the boot loader",
+        }
+    }
+}
+
+/// What a disk's state partition records about its two slots.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct SlotHistory {
+    /// The OS version that was running when the last trial boot ended.
+    pub kept: Option<OsVersion>,
+    /// The OS version that was last written to a slot, unless its trial boot is in progress.
+    pub staged: Option<OsVersion>,
+    /// The lowest OS version that the machine accepts.
+    pub minimum_version: OsVersion,
+}
+
+/// Returns the disk that contains an installed machine, if any. Fails if several disks do.
+pub fn find_installed_disk(disks: &[Disk]) -> Result<Option<&Disk>, String> {
+    let mut machines = disks.iter().filter(|disk| disk.contents.is_installation());
+    match (machines.next(), machines.next()) {
+        (Some(disk), Some(other)) => Err(format!(
+            "disks {} and {} both contain an installed machine: detach one of them",
+            disk.path, other.path
+        )),
+        (disk, _) => Ok(disk),
+    }
+}
+
+/// Whether an installer image of version `image_version` should reinstall the OS on this disk.
+/// Without `downgrade`, an image that was left in a machine never installs an earlier version.
+pub fn should_reinstall(
+    disk: &Disk,
+    history: SlotHistory,
+    image_version: OsVersion,
+    downgrade: bool,
+) -> Result<bool, String> {
+    let (path, boots) = (&disk.path, disk.contents == DiskContents::Installation);
+    match current_version(disk, history) {
+        Some(installed_version) if installed_version == image_version => Ok(!boots),
+        Some(installed_version) if installed_version > image_version && !downgrade && boots => {
+            Ok(false)
+        }
+        Some(installed_version) if installed_version > image_version && !downgrade => Err(format!(
+            "{path} has version {installed_version}, but this installer image has the older version {image_version}: \
+             use an image of {installed_version} or later, or create the image with --downgrade"
+        )),
+        _ if image_version < history.minimum_version => Err(format!(
+            "cannot install version {image_version} on {path}: the minimum allowed version is {}",
+            history.minimum_version
+        )),
+        _ => Ok(true),
+    }
+}
+
+/// Returns the OS version that the disk boots, ignoring a version that was only staged or that
+/// failed.
+fn current_version(disk: &Disk, history: SlotHistory) -> Option<OsVersion> {
+    // Slots from before versioned releases are named after a digest, and are skipped.
+    let names = disk.partitions.iter().map(|part| &part.name);
+    let slots = names.filter_map(|name| name.strip_prefix("usr-")?.parse::<OsVersion>().ok());
+    let rank = |slot: &OsVersion| {
+        let slot = Some(*slot);
+        (slot == history.kept, slot != history.staged, slot)
+    };
+    slots.max_by_key(rank)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::disks::DiskPartition;
+    use crate::disks::tests::disk;
+
+    #[test]
+    fn disk_is_reinstalled_only_once_and_never_downgraded() {
+        let installer = "1.2.0".parse().unwrap();
+        for (holds, name, expected) in [
+            (DiskContents::Installation, "usr-3fa9c2d1e0b7", Some(true)),
+            (DiskContents::Installation, "usr-1.1.0", Some(true)),
+            (DiskContents::Installation, "usr-1.2.0", Some(false)),
+            (DiskContents::Installation, "usr-1.10.0", Some(false)),
+            (DiskContents::DamagedInstallation, "usr-1.2.0", Some(true)),
+            (DiskContents::DamagedInstallation, "usr-1.3.0", None),
+            (DiskContents::UnfinishedInstall, "usr-1.1.0", Some(false)),
+        ] {
+            let mut disks = [disk("/dev/a", "1", 480, holds)];
+            disks[0].partitions = vec![DiskPartition {
+                path: String::new(),
+                name: name.to_owned(),
+                formatted: true,
+            }];
+            assert_eq!(
+                find_installed_disk(&disks)
+                    .unwrap()
+                    .map_or(Some(false), |disk| should_reinstall(
+                        disk,
+                        SlotHistory::default(),
+                        installer,
+                        false
+                    )
+                    .ok()),
+                expected,
+                "{disks:?}"
+            );
+        }
+        let two = [
+            DiskContents::Installation,
+            DiskContents::DamagedInstallation,
+        ]
+        .map(|holds| disk("/dev/a", "1", 480, holds));
+        assert!(find_installed_disk(&two).is_err());
+    }
+
+    #[test]
+    fn reinstall_version_check_ignores_staged_or_failed_versions() {
+        let version = |minor: u8| format!("1.{minor}.0").parse::<OsVersion>().unwrap();
+        // The disk has 1.1.0 and 1.2.0, and its minimum allowed version is 1.1.0.
+        for (holds, kept, staged, installer, downgrade, expected) in [
+            (
+                DiskContents::DamagedInstallation,
+                None,
+                Some(2),
+                1,
+                false,
+                Some(true),
+            ),
+            (
+                DiskContents::DamagedInstallation,
+                Some(1),
+                Some(2),
+                1,
+                false,
+                Some(true),
+            ),
+            (
+                DiskContents::Installation,
+                Some(1),
+                Some(2),
+                2,
+                false,
+                Some(true),
+            ),
+            (
+                DiskContents::Installation,
+                Some(1),
+                Some(2),
+                1,
+                true,
+                Some(false),
+            ),
+            (
+                DiskContents::DamagedInstallation,
+                None,
+                None,
+                1,
+                false,
+                None,
+            ),
+            (
+                DiskContents::DamagedInstallation,
+                Some(2),
+                Some(2),
+                1,
+                false,
+                None,
+            ),
+            (
+                DiskContents::Installation,
+                Some(2),
+                Some(2),
+                1,
+                false,
+                Some(false),
+            ),
+            (
+                DiskContents::Installation,
+                Some(2),
+                Some(2),
+                1,
+                true,
+                Some(true),
+            ),
+            (DiskContents::Installation, Some(2), Some(2), 0, true, None),
+        ] {
+            let mut disk = disk("/dev/a", "1", 480, holds);
+            let slot = |name: &str| DiskPartition {
+                path: String::new(),
+                name: name.to_owned(),
+                formatted: true,
+            };
+            disk.partitions = ["usr-1.1.0", "usr-1.2.0"].map(slot).into();
+            let history = SlotHistory {
+                kept: kept.map(version),
+                staged: staged.map(version),
+                minimum_version: version(1),
+            };
+            let found = should_reinstall(&disk, history, version(installer), downgrade);
+            assert_eq!(
+                found.ok(),
+                expected,
+                "{:?} {history:?} {installer}",
+                disk.contents
+            );
+        }
+    }
+}

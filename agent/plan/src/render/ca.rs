@@ -1,0 +1,103 @@
+//! Renders the CA certificates and keys that a machine stores, and a worker's bootstrap kubeconfig.
+
+use machine_config::{CaPair, ClusterSecrets, MachineConfig, Role};
+
+use super::kubeconfig::bootstrap_kubeconfig;
+use super::{PKI_DIR, api_url};
+use crate::files::RenderedFile;
+
+/// The path of the kubeconfig with which a worker's kubelet requests its first certificate.
+pub const BOOTSTRAP_KUBECONFIG: &str = "/etc/kubernetes/bootstrap-kubelet.conf";
+
+/// Renders the CA files for the machine's role.
+///
+/// - A control plane gets the certificate and key of every CA that Kubernetes and etcd use, and the
+///   service account key pair. With an external etcd, it gets that etcd's CA certificate and a
+///   client certificate and key, at kubeadm's paths.
+/// - A worker gets the Kubernetes CA certificate without the key, and a [`BOOTSTRAP_KUBECONFIG`] if
+///   there is a token. Its kubelet uses that file until it has its own certificate. It also reads
+///   the file after each boot to recreate `kubelet.conf`, which works even with an expired token.
+/// - A machine with the `etcd` role gets the etcd CA certificate.
+///
+/// The machine API's CA is not rendered to a file: the agent holds it.
+#[must_use]
+pub fn ca_files(config: &MachineConfig, secrets: &ClusterSecrets) -> Vec<RenderedFile> {
+    match config.role() {
+        Role::ControlPlane => control_plane_files(secrets),
+        Role::Worker => worker_files(config, secrets),
+        // The agent holds the key that signs this machine's etcd certificates, as it does for the
+        // machine API.
+        Role::Etcd => etcd_machine_files(secrets),
+    }
+}
+
+fn control_plane_files(secrets: &ClusterSecrets) -> Vec<RenderedFile> {
+    let mut files = Vec::new();
+    let pairs = [
+        ("ca", secrets.kubernetes_ca.as_ref()),
+        ("front-proxy-ca", secrets.front_proxy_ca.as_ref()),
+        ("etcd/ca", secrets.etcd_ca.as_ref()),
+    ];
+    for (name, pair) in pairs {
+        let Some(pair) = pair else { continue };
+        files.push(ca_certificate_file(name, pair));
+        if let Some(key) = &pair.key {
+            files.push(RenderedFile::secret(
+                format!("{PKI_DIR}/{name}.key"),
+                key.clone(),
+            ));
+        }
+    }
+    if let Some(client) = &secrets.external_etcd {
+        files.push(RenderedFile::public(
+            format!("{PKI_DIR}/etcd/ca.crt"),
+            client.ca.as_str(),
+        ));
+        let path = |extension: &str| format!("{PKI_DIR}/apiserver-etcd-client.{extension}");
+        files.push(RenderedFile::public(
+            path("crt"),
+            client.certificate.as_str(),
+        ));
+        files.push(RenderedFile::secret(path("key"), client.key.clone()));
+    }
+    if let Some(account) = &secrets.service_account {
+        if let Some(key) = &account.key {
+            files.push(RenderedFile::secret(
+                format!("{PKI_DIR}/sa.key"),
+                key.clone(),
+            ));
+        }
+        files.push(RenderedFile::private(
+            format!("{PKI_DIR}/sa.pub"),
+            account.public.as_str(),
+        ));
+    }
+    files
+}
+
+fn worker_files(config: &MachineConfig, secrets: &ClusterSecrets) -> Vec<RenderedFile> {
+    let Some(ca) = &secrets.kubernetes_ca else {
+        return Vec::new();
+    };
+    let mut files = vec![ca_certificate_file("ca", ca)];
+    if let Some(token) = &secrets.bootstrap_token {
+        let text = bootstrap_kubeconfig(
+            config.cluster_name(),
+            &api_url(config),
+            &ca.certificate,
+            token,
+        );
+        files.push(RenderedFile::secret(BOOTSTRAP_KUBECONFIG, text));
+    }
+    files
+}
+
+fn etcd_machine_files(secrets: &ClusterSecrets) -> Vec<RenderedFile> {
+    let ca = secrets.etcd_ca.iter();
+    ca.map(|pair| ca_certificate_file("etcd/ca", pair))
+        .collect()
+}
+
+fn ca_certificate_file(name: &str, pair: &CaPair) -> RenderedFile {
+    RenderedFile::public(format!("{PKI_DIR}/{name}.crt"), pair.certificate.as_str())
+}

@@ -1,0 +1,109 @@
+//! Finds the objects that an earlier config of this machine contained and the active config does
+//! not, so that they can be deleted from the cluster.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use machine_config::MachineConfig;
+use serde_json::Value;
+
+use super::{object_identity, user_objects};
+use crate::action::object_name;
+
+/// The kinds that are never deleted automatically, because that would also delete other objects or
+/// data.
+const MANUAL_DELETE_KINDS: [&str; 4] = [
+    "Namespace",
+    "CustomResourceDefinition",
+    "PersistentVolume",
+    "PersistentVolumeClaim",
+];
+
+/// A config that was previously active on this machine.
+#[derive(Debug, Clone, Copy)]
+pub struct EarlierConfig<'a> {
+    pub config: &'a MachineConfig,
+    /// When the next config replaced this config, in Unix milliseconds.
+    pub until_ms: i64,
+}
+
+/// An object that an earlier config contained and the active config does not.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct DroppedObject {
+    /// The object's identity: its kind and name, without its content.
+    pub object: Value,
+    /// When this machine's config dropped the object, in Unix milliseconds. If the object was
+    /// applied after that, another machine's config still wants it.
+    pub since_ms: i64,
+}
+
+impl DroppedObject {
+    /// Whether the object must be deleted manually, because deleting it would also delete other
+    /// objects or data.
+    #[must_use]
+    pub fn needs_manual_delete(&self) -> bool {
+        MANUAL_DELETE_KINDS
+            .iter()
+            .any(|kind| self.object["kind"] == *kind)
+    }
+}
+
+/// Returns the objects that only `earlier` configs contained, in deletion order. `wanted` holds all
+/// objects of the active config.
+#[must_use]
+pub fn dropped_objects(earlier: &[EarlierConfig<'_>], wanted: &[Value]) -> Vec<DroppedObject> {
+    let wanted: BTreeSet<String> = wanted.iter().map(object_name).collect();
+    let mut since = BTreeMap::new();
+    let mut all = Vec::new();
+    for EarlierConfig { config, until_ms } in earlier {
+        for object in user_objects(config).unwrap_or_default() {
+            let name = object_name(&object);
+            if wanted.contains(&name) {
+                continue;
+            }
+            if since.insert(name, *until_ms).is_none() {
+                all.push(object_identity(&object));
+            }
+        }
+    }
+    all.reverse();
+    let to_dropped = |object: Value| DroppedObject {
+        since_ms: since[&object_name(&object)],
+        object,
+    };
+    all.into_iter().map(to_dropped).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const CONFIG: &str = include_str!("../../../../config/tests/documents/accepted/least.yaml");
+
+    fn config(names: &[&str]) -> MachineConfig {
+        let one = |name: &&str| {
+            format!("  - '{{apiVersion: v1, kind: ConfigMap, metadata: {{name: {name}}}}}'\n")
+        };
+        let manifests: String = names.iter().map(one).collect();
+        let manifests = format!("cluster:\n  extraManifests:\n{manifests}");
+        let text = CONFIG.replacen("cluster:\n", &manifests, 1);
+        machine_config::read(text.as_bytes()).unwrap().config
+    }
+
+    #[test]
+    fn removed_manifest_is_dated_by_the_last_config_that_contained_it() {
+        let configs = [config(&["a", "b"]), config(&["b", "c"]), config(&["a"])];
+        let earlier: Vec<_> = configs
+            .iter()
+            .zip([10, 20, 30])
+            .map(|(config, until_ms)| EarlierConfig { config, until_ms })
+            .collect();
+        let now = user_objects(&config(&["c"])).unwrap();
+        let left = dropped_objects(&earlier, &now);
+        let left: Vec<_> = left
+            .iter()
+            .map(|one| (object_name(&one.object), one.since_ms))
+            .collect();
+        let one = |name: &str, since| (format!("ConfigMap {name}"), since);
+        assert_eq!(left, [one("b", 20), one("a", 30)]);
+    }
+}

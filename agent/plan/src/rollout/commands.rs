@@ -1,0 +1,130 @@
+//! Applies the pause, resume and abort commands to a rollout, and suggests the operator's next
+//! command.
+
+use super::record::{MachineUpgradeState, Rollout, RolloutPhase, summarize_names};
+use crate::minor_versions::VersionedComponent;
+
+/// An operator's command to an existing rollout.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum RolloutControlCommand {
+    /// Starts no more machines, but keeps tracking the machines that are already upgrading.
+    Pause,
+    /// Continues a paused or stopped rollout.
+    Resume {
+        /// Whether to retry the failed machines instead of skipping them.
+        retry: bool,
+    },
+    /// Ends the rollout and cancels the upgrades of machines that have not rebooted yet.
+    Abort,
+}
+
+impl Rollout {
+    /// Returns the rollout after applying the command. Repeating a command changes nothing.
+    pub fn apply_command(
+        mut self,
+        command: RolloutControlCommand,
+        by: &str,
+    ) -> Result<Self, String> {
+        (self.phase, self.message) = match (command, self.phase) {
+            (RolloutControlCommand::Abort, RolloutPhase::Aborted)
+            | (RolloutControlCommand::Pause, RolloutPhase::Paused | RolloutPhase::Stopped) => {
+                return Ok(self);
+            }
+            (_, RolloutPhase::Aborted | RolloutPhase::Done) => {
+                return Err(format!(
+                    "the rollout of {} is already {}: start a new one with machinectl rollout start",
+                    self.version,
+                    self.phase.as_str()
+                ));
+            }
+            (RolloutControlCommand::Abort, _) => {
+                (RolloutPhase::Aborted, format!("requested by {by}"))
+            }
+            (RolloutControlCommand::Pause, _) => {
+                (RolloutPhase::Paused, format!("requested by {by}"))
+            }
+            (RolloutControlCommand::Resume { retry }, phase) => {
+                self.retry_or_skip_failed(retry)?;
+                if phase.continues_automatically() {
+                    return Ok(self);
+                }
+                (RolloutPhase::Running, format!("resumed by {by}"))
+            }
+        };
+        Ok(self)
+    }
+
+    fn retry_or_skip_failed(&mut self, retry: bool) -> Result<(), String> {
+        let failed_critical = self
+            .machines
+            .iter()
+            .filter(|entry| entry.state == MachineUpgradeState::Failed && !entry.is_worker());
+        let failed_critical = summarize_names(failed_critical.map(|entry| entry.name.as_str()));
+        if !retry && !failed_critical.is_empty() {
+            return Err(format!(
+                "the rollout cannot skip a failed control plane or etcd machine ({failed_critical}): retry it with machinectl rollout resume --retry"
+            ));
+        }
+        for entry in self
+            .machines
+            .iter_mut()
+            .filter(|entry| entry.state == MachineUpgradeState::Failed)
+        {
+            if retry {
+                entry.enter_state(MachineUpgradeState::Pending, "");
+                entry.retried = true;
+            } else {
+                entry.state = MachineUpgradeState::Skipped;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns a hint about what the operator can do in the current phase, or an empty string.
+    pub fn operator_hint(&self) -> String {
+        let failed = |worker| {
+            self.machines.iter().any(|entry| {
+                entry.state == MachineUpgradeState::Failed && entry.is_worker() == worker
+            })
+        };
+        let kubernetes = self
+            .steps
+            .last()
+            .filter(|last| last.part == VersionedComponent::Kubelet);
+        match (self.phase, kubernetes) {
+            (RolloutPhase::Done, Some(last)) => {
+                return format!(
+                    "set cluster.kubernetesVersion to {} in your configs, because new machines start with the version given there",
+                    last.part.format_version(last.minor)
+                );
+            }
+            (RolloutPhase::Done, None) if are_version_flags(&self.offers) => {
+                return format!(
+                    "this release includes newer minor versions; upgrade to them with: machinectl rollout start {}",
+                    self.offers
+                );
+            }
+            _ => {}
+        }
+        match self.phase {
+            RolloutPhase::Stopped if failed(false) => "retry the failed machine with machinectl rollout resume --retry, or end the rollout with machinectl rollout abort",
+            RolloutPhase::Stopped if failed(true) => {
+                "skip the failed workers with machinectl rollout resume, retry them by adding --retry, or end the rollout with machinectl rollout abort"
+            }
+            RolloutPhase::Stopped => "the failed machines are now healthy on the new version; continue with: machinectl rollout resume",
+            RolloutPhase::Paused => "machinectl rollout resume",
+            RolloutPhase::Waiting => "if a machine is permanently gone, remove it with: kubectl delete node",
+            _ => "",
+        }
+        .to_owned()
+    }
+}
+
+/// Whether the text contains only `--etcd` and `--kubernetes` flags with versions. The text comes
+/// from the stored record and goes into a command that operators paste into a shell.
+fn are_version_flags(text: &str) -> bool {
+    let is_version = |word: &str| word.bytes().all(|byte| b"v.0123456789".contains(&byte));
+    let mut words = text.split(' ');
+    !text.is_empty()
+        && words.all(|word| ["--etcd", "--kubernetes"].contains(&word) || is_version(word))
+}

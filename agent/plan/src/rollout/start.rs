@@ -1,0 +1,250 @@
+//! Runs the preflight checks for a new rollout and creates its record. All failed checks are
+//! reported together.
+
+use std::collections::BTreeMap;
+
+use super::minor_steps::ReportedMinors;
+use super::record::{
+    MAX_MACHINES, MachineUpgradeState, Rollout, RolloutPhase, summarize_names, truncate_note,
+};
+use super::{ClusterListing, MachineStatusReport, RolloutSettings, TargetMinorVersions};
+use crate::minor_versions::VersionedComponent;
+use crate::release::OsVersion;
+
+/// The maximum number of preflight failures that are accepted from one machine. Real machines
+/// report fewer.
+const MAX_REASONS_PER_MACHINE: usize = 16;
+
+/// An operator's request to start a rollout.
+#[derive(Debug, Clone)]
+pub struct RolloutRequest {
+    /// The OS version of the release. Without a release, the version of the control plane that
+    /// receives the request.
+    pub version: OsVersion,
+    /// The digest of the release manifest. Empty if the request has no release.
+    pub digest: String,
+    /// The etcd and Kubernetes minor versions to upgrade to after the OS upgrade.
+    pub target_minors: TargetMinorVersions,
+    /// The identity of the client that requested the rollout.
+    pub requested_by: String,
+    /// The time of the request, in Unix milliseconds.
+    pub requested_ms: i64,
+    pub options: RolloutSettings,
+    /// The names of the workers that the rollout skips.
+    pub except: Vec<String>,
+    /// Whether to upgrade machines that have already rolled back from this version.
+    pub retry: bool,
+}
+
+/// A machine's status report and its failed preflight checks for the release, or the error if the
+/// machine did not respond.
+pub type PreflightReply = Result<(MachineStatusReport, Vec<String>), String>;
+
+impl Rollout {
+    /// Returns why a new rollout cannot replace this one yet, or `None` if it can.
+    pub fn replacement_blocker(&self) -> Option<String> {
+        let unavailable =
+            summarize_names(self.unavailable_machines().map(|entry| entry.name.as_str()));
+        match self.phase {
+            RolloutPhase::Waiting | RolloutPhase::Aborted | RolloutPhase::Done
+                if unavailable.is_empty() =>
+            {
+                None
+            }
+            RolloutPhase::Aborted => Some(format!(
+                "the rollout of {} was aborted, but is still waiting for these machines to finish upgrading: {unavailable}",
+                self.version
+            )),
+            phase => Some(format!(
+                "the rollout of {} is {}: wait for it to finish, or end it with machinectl rollout abort",
+                self.version,
+                phase.as_str()
+            )),
+        }
+    }
+
+    /// Creates the record of a new rollout, led by the control plane that received the request.
+    /// Fails with the list of all failed preflight checks.
+    pub fn start(
+        request: RolloutRequest,
+        leader: &str,
+        previous: Option<&Self>,
+        listing: &ClusterListing,
+        replies: &BTreeMap<String, PreflightReply>,
+    ) -> Result<Self, Vec<String>> {
+        let mut refused = request.options.problems();
+        refused.extend(previous.and_then(Self::replacement_blocker));
+        if listing.machines.len() > MAX_MACHINES {
+            refused.push(format!(
+                "the cluster has {} machines, but a rollout supports at most {MAX_MACHINES}",
+                listing.machines.len()
+            ));
+        }
+        let reported = replies
+            .iter()
+            .filter(|(name, _)| !request.except.contains(name));
+        let reported = reported
+            .filter_map(|(name, replies)| {
+                Some((name.as_str(), replies.as_ref().ok()?.0.minors.as_ref()?))
+            })
+            .collect();
+        let (steps, refusals) = request.target_minors.plan_steps(&reported);
+        refused.extend(refusals);
+        refused.extend(check_two_etcd_members(listing, &reported));
+        let mut rollout = Self {
+            format: if steps.is_empty() && !request.digest.is_empty() {
+                1
+            } else {
+                2
+            },
+            steps,
+            opened: 0,
+            offers: request.target_minors.further_upgrade_flags(&reported),
+            version: request.version,
+            digest: request.digest,
+            by: request.requested_by,
+            ordered_ms: request.requested_ms,
+            options: request.options,
+            phase: RolloutPhase::Running,
+            message: String::new(),
+            leader: leader.to_owned(),
+            looked_ms: request.requested_ms,
+            machines: Vec::new(),
+            others: Vec::new(),
+            proved: Vec::new(),
+            fell_back: previous
+                .map(|previous| previous.fell_back.clone())
+                .unwrap_or_default(),
+        };
+        rollout.sync_machines(listing);
+        if !rollout.machines.iter().any(|entry| entry.name == leader) {
+            refused.push(format!(
+                "{leader} is not a node of the cluster yet: send the rollout request to another control plane"
+            ));
+        }
+        for name in &request.except {
+            match rollout
+                .machines
+                .iter_mut()
+                .find(|entry| entry.name == *name && entry.is_worker())
+            {
+                Some(entry) => entry.enter_state(
+                    MachineUpgradeState::Skipped,
+                    "excluded from the rollout with --except",
+                ),
+                None => refused.push(format!(
+                    "--except accepts only workers of this cluster, and {:?} is not one of them",
+                    truncate_note(name)
+                )),
+            }
+        }
+
+        refused.extend(rollout.record_preflight(replies, request.retry));
+        if refused.is_empty() {
+            rollout.advance_steps();
+            Ok(rollout)
+        } else {
+            Err(refused)
+        }
+    }
+
+    /// Records the machines' preflight replies and returns all reasons to refuse the rollout.
+    fn record_preflight(
+        &mut self,
+        replies: &BTreeMap<String, PreflightReply>,
+        retry: bool,
+    ) -> Vec<String> {
+        let (version, has_release) = (self.version, self.has_release());
+        let fell_back = |why: &str| {
+            format!(
+                "an earlier upgrade to version {version} was rolled back: {why}; pass --retry to try it again"
+            )
+        };
+        // Group the machines by reason, because hundreds of machines often report the same one.
+        let mut refusals: BTreeMap<String, Vec<String>> = BTreeMap::new();
+        if let Some(entry) = self
+            .fell_back
+            .iter()
+            .find(|entry| entry.version == version && !retry && has_release)
+        {
+            refusals.insert(fell_back(&entry.why), vec![entry.machine.clone()]);
+        }
+        for entry in &mut self.machines {
+            entry.retried = retry;
+            let mut reasons = Vec::new();
+            match replies.get(&entry.name).filter(|_| entry.state != MachineUpgradeState::Skipped) {
+                None => {}
+                Some(Err(why)) if entry.is_worker() => {
+                    entry.absent = true;
+                    entry.set_note(&format!("the machine is not responding: {why}"));
+                }
+                Some(Err(why)) => reasons.push(format!(
+                    "the machine is not responding, and no upgrade can start while a control plane or etcd machine is down: {why}"
+                )),
+                Some(Ok((report, reported))) => {
+                    entry.running = Some(report.running);
+                    reasons.extend(reported.iter().take(MAX_REASONS_PER_MACHINE).map(|why| truncate_note(why)));
+                    reasons.extend(
+                        report
+                            .rollback_reason(version)
+                            .filter(|_| !retry)
+                            .map(|why| fell_back(&truncate_note(why))),
+                    );
+                    if report.running != version && !has_release {
+                        reasons.push(format!("the machine runs version {}, but the rollout leader {} runs {version}: specify the release that all machines should run", report.running, self.leader));
+                    } else if report.running > version && !self.options.downgrade {
+                        reasons.push(format!(
+                            "the machine runs version {}, which is newer than {version}: pass --downgrade to downgrade it",
+                            report.running
+                        ));
+                    }
+                    if report.running == version && report.unhealthy_reason().is_none() {
+                        entry.state = MachineUpgradeState::Done;
+                    }
+                }
+            }
+            for why in reasons {
+                let names = refusals.entry(why).or_default();
+                names.extend((!names.contains(&entry.name)).then(|| entry.name.clone()));
+            }
+        }
+        self.fell_back.retain(|entry| entry.version != version);
+        refusals
+            .iter()
+            .map(|(why, names)| {
+                format!(
+                    "{}: {why}",
+                    summarize_names(names.iter().map(String::as_str))
+                )
+            })
+            .collect()
+    }
+}
+
+/// Refuses the rollout if etcd has exactly two members, because neither can restart without losing
+/// quorum. The check applies only if every machine that could be a member has replied.
+fn check_two_etcd_members(
+    listing: &ClusterListing,
+    reported: &ReportedMinors<'_>,
+) -> Option<String> {
+    let mut members = Vec::new();
+    for entry in listing
+        .machines
+        .iter()
+        .filter(|entry| VersionedComponent::Etcd.runs_on_role(entry.role))
+    {
+        members.extend(
+            reported
+                .get(entry.name.as_str())?
+                .components
+                .contains_key(&VersionedComponent::Etcd)
+                .then_some(entry.name.as_str()),
+        );
+    }
+    (members.len() == 2).then(|| {
+        format!(
+            "etcd has only two members, {}, and loses quorum if either restarts: add a third member",
+            members.join(" and ")
+        )
+    })
+}

@@ -1,0 +1,180 @@
+//! The `order` stage, which takes the machine out of service for a reboot, shutdown, upgrade or
+//! reset. It releases the virtual IP, drains the pods, stops the controllers, stops the API server,
+//! and then stops the rest.
+//!
+//! systemd would stop all of these at once. The API server would then run without etcd while it
+//! waits for load balancers to stop using it.
+
+use std::time::Duration;
+
+use super::context::StageContext;
+use super::pods::GOING_DOWN_MESSAGE;
+use super::{etcd_address, maintenance_lock};
+use crate::action::Action;
+use crate::files::RenderedFile;
+use crate::machine_operation::MachineOperation;
+use crate::maintenance_lock::{DowntimeRefusal, check_downtime_allowed, effective_purpose};
+use crate::membership::removal_refusal;
+use crate::observed::{Drain, PendingOperation, PodStopLevel, Probe};
+use crate::verdict::Verdict;
+
+/// How long a forced operation is left to the API call that requested it, so that the response is
+/// sent before the machine goes down.
+const FORCED_RESPONSE_GRACE: Duration = Duration::from_secs(5);
+
+/// How long a safety check may block an operation before the operation is cancelled. This is longer
+/// than an etcd election, and shorter than the minute after which an unresponsive etcd is ignored.
+const SAFETY_CHECK_TIMEOUT: Duration = Duration::from_secs(45);
+
+/// How long one step may keep failing or waiting before the operation is cancelled.
+const STEP_TIMEOUT: Duration = Duration::from_secs(900);
+
+pub(super) fn plan(ctx: &StageContext<'_>) -> Verdict {
+    let Some(open) = &ctx.observed.orders.machine else {
+        return Verdict::Settled;
+    };
+    let order = open.order.id.clone();
+    let steps = match open.order.force {
+        _ if open.committed => return Verdict::waiting(GOING_DOWN_MESSAGE),
+        true if open.idle < FORCED_RESPONSE_GRACE => return Verdict::waiting(GOING_DOWN_MESSAGE),
+        true => return Verdict::from_actions(vec![Action::GoDown { order }]),
+        false => next_actions(ctx, open),
+    };
+    match steps.map_or_else(|instead| instead, Verdict::from_actions) {
+        Verdict::Blocked { reason, .. } if open.idle >= STEP_TIMEOUT => {
+            cancel_operation(open, reason)
+        }
+        _ if open.idle >= STEP_TIMEOUT => {
+            cancel_operation(open, "the operation's next step keeps failing".to_owned())
+        }
+        verdict => verdict,
+    }
+}
+
+fn next_actions(ctx: &StageContext<'_>, open: &PendingOperation) -> Result<Vec<Action>, Verdict> {
+    let (desired, order) = (ctx.desired, || open.order.id.clone());
+    let evict = |last: Option<&Drain>| Action::EvictPods {
+        order: order(),
+        left: last.map(|drain| drain.left.len()),
+        held: last.map(|drain| drain.held.clone()).unwrap_or_default(),
+        volumes: last.map(|drain| drain.volumes.clone()).unwrap_or_default(),
+    };
+    let Some(drain) = &open.drain else {
+        let mut actions = check_safe_to_disrupt(ctx, open)?;
+        // Release the virtual IP only if another control plane can take it. Otherwise keep it as
+        // long as the local API server runs.
+        if desired.control_planes.len() > 1 && desired.virtual_ip.is_some() {
+            actions.push(Action::ReleaseVirtualIp { order: order() });
+        }
+        actions.push(evict(None));
+        return Ok(actions);
+    };
+    if !open.is_drained() {
+        return Ok(vec![evict(Some(drain))]);
+    }
+    if open.order.budget_seconds > 0 && !drain.held.is_empty() {
+        return Err(cancel_operation(open, drain.held.join("; ")));
+    }
+    // Check again, because other machines may have gone down since the last step.
+    let mut actions = check_safe_to_disrupt(ctx, open)?;
+    let stop = |pods, files: &[RenderedFile]| Action::StopPods {
+        order: order(),
+        pods,
+        manifests: files.iter().map(|file| file.path.clone()).collect(),
+    };
+    if desired.api_server.is_some() && ctx.observed.orders.retire < PodStopLevel::ApiServer {
+        actions.push(stop(PodStopLevel::Controllers, &desired.controllers));
+        actions.push(stop(PodStopLevel::ApiServer, desired.api_server.as_slice()));
+    } else {
+        actions.extend(leave_etcd_action(ctx, &open.order));
+        actions.push(Action::GoDown { order: order() });
+    }
+    Ok(actions)
+}
+
+/// Runs the etcd safety checks before a disruptive step, and returns the lock actions that must
+/// precede the step. If the step may not run yet, the error is the verdict to return instead.
+fn check_safe_to_disrupt(
+    ctx: &StageContext<'_>,
+    open: &PendingOperation,
+) -> Result<Vec<Action>, Verdict> {
+    let (etcd, order) = (&ctx.observed.etcd, &open.order);
+    let was_member = etcd.data != Probe::Absent || etcd.membership != Probe::Absent;
+    // The cluster may be bootstrapped here at any moment, and other machines may then join it.
+    if order.verb.leaves_cluster() && !was_member && ctx.observed.orders.bootstrap_ordered {
+        return Err(cancel_operation(
+            open,
+            "this machine has a pending bootstrap request".to_owned(),
+        ));
+    }
+    if order.verb.leaves_cluster()
+        && ctx.desired.etcd.start.is_some()
+        && was_member
+        && etcd.members.seen().is_none()
+    {
+        let name = &ctx.desired.hostname;
+        return Err(Verdict::needs_operator(
+            "cannot leave etcd: no voting member is responding",
+            format!(
+                "cancel the reset with machinectl cancel -n {name}; if the cluster no longer exists: machinectl reset --force -n {name}"
+            ),
+        ));
+    }
+    let (mut lock_purpose, mut refused) = (order.verb.lock_purpose(), None);
+    if let Some((members, own)) = maintenance_lock::members_and_local(ctx) {
+        lock_purpose = effective_purpose(lock_purpose, own.id, etcd.maintenance_lock.seen());
+        refused = match order.verb.leaves_cluster() {
+            // A member that matches only by name may belong to another machine.
+            true if etcd.data != Probe::Absent && leave_etcd_action(ctx, order).is_none() => {
+                Some(format!(
+                    "cannot confirm that etcd member {} belongs to this machine: the member has a different address",
+                    own.display_name()
+                ))
+            }
+            true => removal_refusal(members, own.id),
+            // The local member is already down.
+            false if etcd.data == Probe::Absent && !own.is_responding() => return Ok(Vec::new()),
+            false => check_downtime_allowed(own.id, members, &etcd.maintenance_lock)
+                .err()
+                .map(DowntimeRefusal::into_message),
+        };
+    }
+    let lock_actions = match refused {
+        Some(why) => Err(Verdict::waiting(why)),
+        None => maintenance_lock::require_lock(
+            ctx,
+            lock_purpose,
+            Some(&order.id),
+            "cannot take the machine out of service",
+        ),
+    };
+    lock_actions.map_err(|verdict| match verdict {
+        Verdict::Blocked { reason, .. } if open.idle >= SAFETY_CHECK_TIMEOUT => {
+            cancel_operation(open, reason)
+        }
+        verdict => verdict,
+    })
+}
+
+/// Returns the action that removes this machine's etcd member, if the operation requires that and
+/// the member is still listed.
+fn leave_etcd_action(ctx: &StageContext<'_>, order: &MachineOperation) -> Option<Action> {
+    let members = ctx
+        .observed
+        .etcd
+        .members
+        .seen()
+        .filter(|_| order.verb.leaves_cluster())?;
+    etcd_address::find_local_member(ctx, members).map(|own| Action::LeaveEtcd {
+        id: own.id,
+        name: own.display_name().to_owned(),
+    })
+}
+
+fn cancel_operation(open: &PendingOperation, why: String) -> Verdict {
+    let order = open.order.id.clone();
+    Verdict::from_actions(vec![Action::CallOff { order, why }])
+}
+
+#[cfg(test)]
+mod tests;
