@@ -2,6 +2,7 @@
 //!
 //! `proto/machine/v1` is the source. The test in `tests/generated.rs` generates `src/gen`, which is
 //! committed so that builds do not need a protobuf compiler.
+#![warn(missing_docs)]
 
 /// The generated messages, clients and servers of the `machine.v1` gRPC API.
 #[allow(missing_docs, clippy::all, clippy::unwrap_used, unreachable_pub)]

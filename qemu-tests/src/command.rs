@@ -233,8 +233,8 @@ fn disable_slow_features(config: &Path) -> anyhow::Result<()> {
     crate::put(config, &text)
 }
 
-/// Generates the enrollment bundle (trust anchor) that the named machine is given before boot.
-pub fn gen_enrollment(home: &Path, folder: &Path, name: &str) -> anyhow::Result<Vec<u8>> {
+/// Generates the enrolment bundle (trust anchor) that the named machine is given before boot.
+pub fn gen_enrolment(home: &Path, folder: &Path, name: &str) -> anyhow::Result<Vec<u8>> {
     let secrets = folder.join("secrets.yaml").display().to_string();
     let out = home.join(format!("{name}.enrolment"));
     let path = out.display().to_string();

@@ -25,7 +25,7 @@ mod vm;
 mod web;
 
 pub use command::{
-    CleanupCommand, CommandOutput, apply, gen_config, gen_config_to_boot, gen_enrollment, kubectl,
+    CleanupCommand, CommandOutput, apply, gen_config, gen_config_to_boot, gen_enrolment, kubectl,
     machinectl, machinectl_fails, run, run_quietly,
 };
 pub use deadline::{Deadline, slowdown_factor};

@@ -5,8 +5,7 @@ use std::path::{Path, PathBuf};
 use crate::command::binary;
 use crate::snapshot::{self, Key};
 use crate::{
-    Image, Machine, Spec, TestDir, emulated, gen_config_to_boot, gen_enrollment, kubectl,
-    machinectl,
+    Image, Machine, Spec, TestDir, emulated, gen_config_to_boot, gen_enrolment, kubectl, machinectl,
 };
 
 /// Generates the cluster's configs. Returns their directory and the VM spec, which includes the
@@ -33,7 +32,7 @@ fn generate_documents(home: &Path) -> anyhow::Result<()> {
                  --node-subnets 10.0.2.0/24 --allow-scheduling-on-control-planes";
     let words: Vec<_> = words.split_whitespace().collect();
     let demo = gen_config_to_boot(home, "demo", &words)?;
-    gen_enrollment(home, &demo, "cp1").map(drop)
+    gen_enrolment(home, &demo, "cp1").map(drop)
 }
 
 fn documents_and_spec(home: &Path) -> anyhow::Result<(PathBuf, Spec)> {

@@ -48,7 +48,7 @@ impl Server {
             std::fs::copy(VARIABLES, &variables)
                 .context("cannot copy the UEFI variables: is Debian's ovmf package installed?")?;
             if let Some(certificate) = &self.secure_boot_certificate {
-                enroll_certificate(certificate, &variables)?;
+                enrol_certificate(certificate, &variables)?;
             }
         }
         let flash = |unit: u8, rest: String| {
@@ -108,8 +108,8 @@ impl Server {
     }
 }
 
-/// Enrolls the certificate as the firmware's only Secure Boot key (PK, KEK and db).
-fn enroll_certificate(certificate: &Path, variables: &Path) -> anyhow::Result<()> {
+/// Enrols the certificate as the firmware's only Secure Boot key (PK, KEK and db).
+fn enrol_certificate(certificate: &Path, variables: &Path) -> anyhow::Result<()> {
     let mut command = Command::new("virt-fw-vars");
     command.args(["--loglevel", "warning", "--secure-boot"]);
     for option in ["--set-pk", "--add-kek", "--add-db"] {

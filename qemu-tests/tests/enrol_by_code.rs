@@ -1,11 +1,11 @@
-//! Tests enrollment of a machine without a trust anchor. The only way in is the code on its
+//! Tests enrolment of a machine without a trust anchor. The only way in is the code on its
 //! console, which is bound to the connection.
 
 use anyhow::{Context, ensure};
 use qemu_tests::{Image, Machine, Spec, TestDir, gen_config, machinectl, machinectl_fails};
 
 #[test]
-fn enrollment_needs_the_console_code_and_the_code_works_once() -> anyhow::Result<()> {
+fn enrolment_needs_the_console_code_and_the_code_works_once() -> anyhow::Result<()> {
     let (image, test_dir) = (Image::from_env()?, TestDir::new("enrol-by-code")?);
     let home = test_dir.path();
     let args = ["--name", "demo", "--endpoint", "10.0.2.15:6443"];

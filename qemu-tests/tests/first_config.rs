@@ -28,7 +28,7 @@ fn first_config_is_read_from_a_systemd_credential_or_nocloud_seed() -> anyhow::R
     )?;
     machine.cut_power();
 
-    // A machine with an enrollment bundle ignores the config on a seed.
+    // A machine with an enrolment bundle ignores the config on a seed.
     let cdrom = home.join("seed.iso");
     create_seed_iso(&cdrom, &config)?;
     let with_bundle = Spec {

@@ -6,7 +6,7 @@ use std::path::Path;
 
 use anyhow::{Context, ensure};
 use qemu_tests::{
-    Deadline, Image, Machine, Spec, TestDir, empty_disk, gen_config, gen_enrollment, machinectl,
+    Deadline, Image, Machine, Spec, TestDir, empty_disk, gen_config, gen_enrolment, machinectl,
     machinectl_fails, put,
 };
 
@@ -28,7 +28,7 @@ fn etcd_machine_survives_power_cut_and_disk_loss_and_restores_a_snapshot() -> an
     let args: Vec<_> = args.split_whitespace().collect();
     let demo = gen_config(home, "demo", &args)?;
     let config = demo.join("e1.yaml").display().to_string();
-    let bundle = gen_enrollment(home, &demo, "e1")?;
+    let bundle = gen_enrolment(home, &demo, "e1")?;
     let spec = |disk: &str| {
         let data = home.join(format!("{disk}-data.qcow2"));
         empty_disk(&data)?;

@@ -3,7 +3,7 @@
 
 use anyhow::ensure;
 use qemu_tests::{
-    Image, Machine, Server, Spec, TestDir, empty_disk, gen_config, gen_enrollment, machinectl,
+    Image, Machine, Server, Spec, TestDir, empty_disk, gen_config, gen_enrolment, machinectl,
     machinectl_fails, put,
 };
 
@@ -40,7 +40,7 @@ fn reset_wipes_the_machine_despite_a_power_cut_so_it_can_be_reused() -> anyhow::
         name: "e1".to_owned(),
         credentials: vec![(
             "machined.enrolment".into(),
-            gen_enrollment(home, &old, "e1")?,
+            gen_enrolment(home, &old, "e1")?,
         )],
         server: Some(Server {
             data: Some(data),

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use anyhow::ensure;
 use qemu_tests::{
     Deadline, Image, Lan, Machine, REGISTRY, Registry, Spec, TestDir, apply, gen_config_to_boot,
-    gen_enrollment, kubectl, machinectl, peer_script, put, run, wait_until_settled,
+    gen_enrolment, kubectl, machinectl, peer_script, put, run, wait_until_settled,
 };
 
 /// An image prefix that is reachable only through the mirror.
@@ -27,7 +27,7 @@ fn kubeadm_worker_joins_a_cluster_that_pulls_from_a_registry_mirror() -> anyhow:
 
     let mut cp1 = spec("cp1");
     let demo = generate_configs(home, &registry, &cp1)?;
-    let bundle = gen_enrollment(home, &demo, "cp1")?;
+    let bundle = gen_enrolment(home, &demo, "cp1")?;
     cp1.credentials = vec![("machined.enrolment".to_owned(), bundle)];
     let control_plane = Machine::boot(&image, &test_dir, &cp1)?;
     control_plane.console("machined: maintenance", 120)?;

@@ -9,7 +9,7 @@ use std::path::Path;
 
 use anyhow::{Context, ensure};
 use qemu_tests::{
-    Deadline, Image, Lan, Machine, Spec, TestDir, apply, gen_config_to_boot, gen_enrollment,
+    Deadline, Image, Lan, Machine, Spec, TestDir, apply, gen_config_to_boot, gen_enrolment,
     kubectl, machinectl, put,
 };
 
@@ -28,7 +28,7 @@ fn worker_joins_is_drained_for_a_reboot_and_leaves_on_reset() -> anyhow::Result<
             name: name.to_owned(),
             credentials: vec![(
                 "machined.enrolment".into(),
-                gen_enrollment(home, &demo, name)?,
+                gen_enrolment(home, &demo, name)?,
             )],
             lan: Some(lan.clone()),
             ..Spec::default()

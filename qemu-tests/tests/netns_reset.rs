@@ -1,4 +1,4 @@
-//! Tests that an operation survives an agent restart and can be canceled, and that resetting a
+//! Tests that an operation survives an agent restart and can be cancelled, and that resetting a
 //! control plane removes its etcd member and its Node. The disk wipe is mocked here;
 //! `long_reset.rs` tests the real one.
 

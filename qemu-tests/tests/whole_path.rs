@@ -190,7 +190,7 @@ fn check_untrusted_clients_are_rejected(home: &Path, node: &str) -> anyhow::Resu
         "the error does not mention the certificate: {}",
         refused.stderr
     );
-    // An enrollment code does not work on a machine that authenticates with certificates.
+    // An enrolment code does not work on a machine that authenticates with certificates.
     let code = "AAAAA-AAAAA-AAAAA-AAAAA";
     machinectl_fails(
         &other,

@@ -12,6 +12,7 @@
 mod bundle;
 pub mod checks;
 mod consistency;
+#[warn(missing_docs)]
 mod document;
 mod encoding;
 mod extras;

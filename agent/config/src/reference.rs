@@ -76,19 +76,20 @@ fn fields(schema: &Value) -> impl Iterator<Item = (&String, &Value)> {
 const INTRODUCTION: &str = "\
 # Config reference
 
-<!-- Made from the document types in agent/config/src/document.rs; a test compares it.
-     To rewrite it: UPDATE=1 cargo nextest run -p machine-config -->
+<!-- Generated from the types in agent/config/src/document.rs, and checked by a test.
+     To regenerate: UPDATE=1 cargo nextest run -p machine-config -->
 
-A machine is given a YAML stream with one `MachineConfig` and, at first, one `ClusterSecrets`,
-separated by `---`. What holds everywhere:
+A machine's config is a YAML stream with one `MachineConfig` document. The first config also has one
+`ClusterSecrets` document, separated by `---`. These rules apply to every field:
 
-- At most 1 MiB of UTF-8, nested at most 64 levels deep. No anchors, aliases, tags, merge keys and
-  directives.
-- Unknown and repeated keys are errors. Fields that are not needed are left out, not set to `null`.
-- Text is taken as it is written, also when it looks like a number: `1.20` stays `1.20`. Switches
-  are `true` and `false`, also `True` as templates write it; numbers are decimal digits.
-- `true` or `false` may stand for fields that have `enabled`, and a list of `name=value` for a map to text.
-- Every problem is reported at once, as `line:column field: problem (hint)`.
+- A config is at most 1 MiB of UTF-8, nested at most 64 levels deep. Anchors, aliases, tags, merge keys
+  and directives are not supported.
+- Unknown and duplicate keys are errors. Omit a field that you do not need; do not set it to `null`.
+- A string is read exactly as written, even if it looks like a number: `1.20` stays `1.20`. Booleans
+  are `true` and `false`; `True`, as templates write it, is accepted too. Numbers are decimal.
+- A section that has an `enabled` field can be written as `true` or `false`. A map of strings can be
+  written as a list of `name=value`.
+- All problems are reported together, as `line:column field: problem (hint)`.
 - Lists and maps have at most 1000 entries.
 
 `machinectl gen schema` prints the JSON Schema of both kinds, for editors.

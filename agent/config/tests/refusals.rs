@@ -27,16 +27,16 @@ fn find_row(setting: &str) -> Option<(usize, &'static str)> {
 }
 
 const INTRODUCTION: &str = "\
-# What a refused setting costs, and one that is taken out again
+# Rejected and removed settings
 
-<!-- Made from agent/config/tests/refusals/rows.rs; a test compares it.
-     To rewrite it: UPDATE=1 cargo nextest run -p machine-config -->
+<!-- Generated from agent/config/tests/refusals/rows.rs and checked by a test.
+     To regenerate: UPDATE=1 cargo nextest run -p machine-config -->
 
-A config is judged before it is accepted. What is left is for the program that a setting is for to say: this is what
-its refusal costs then, and after the next boot. The machine API answers in all of these cases. The last column is what becomes
-of a setting that a later config no longer names.
+A config is validated before it is accepted, but some values can be checked only by the component that uses them. This table
+shows what happens if that component rejects a setting, immediately and after the next boot. The machine API stays available in
+all of these cases. The last column shows what happens when a setting is removed from the config.
 
-| settings | program | refused: at once | refused: after a boot | taken out of the config |
+| Settings | Component | If rejected: immediately | If rejected: after a reboot | If removed from the config |
 |---|---|---|---|---|
 ";
 

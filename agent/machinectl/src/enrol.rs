@@ -1,5 +1,5 @@
 //! Sends a machine its first config. Both sides authenticate before any of the config is sent,
-//! either with certificates from the machine CA or with the enrollment code on the machine's
+//! either with certificates from the machine CA or with the enrolment code on the machine's
 //! console.
 
 use jiff::Timestamp;
@@ -10,17 +10,17 @@ use crate::client::{self, ApiConnection, ClientTimeouts};
 use crate::failure::{Failure, FailureKind};
 use crate::target::Target;
 
-/// Parses an enrollment code. Its checksum catches typos before the machine is contacted, which
+/// Parses an enrolment code. Its checksum catches typos before the machine is contacted, which
 /// matters because a machine allows only a few attempts.
 pub fn parse_code(text: &str) -> Result<EnrolmentCode, Failure> {
     EnrolmentCode::parse(text).map_err(|error| {
-        Failure::usage(format!("invalid enrollment code: {error}")).with_next_step(
+        Failure::usage(format!("invalid enrolment code: {error}")).with_next_step(
             "type the code exactly as the machine's console shows it: XXXXX-XXXXX-XXXXX-XXXXX",
         )
     })
 }
 
-/// Sends a machine its first config, authenticating with the enrollment code from its console.
+/// Sends a machine its first config, authenticating with the enrolment code from its console.
 /// Returns the config generation.
 pub async fn enrol_with_code(
     target: &Target,
@@ -33,7 +33,7 @@ pub async fn enrol_with_code(
     send_config(&link, document, dry_run).await
 }
 
-/// Opens a connection on which both sides have proved that they know the enrollment code. All later
+/// Opens a connection on which both sides have proved that they know the enrolment code. All later
 /// calls must use this connection.
 ///
 /// Both proofs are bound to the connection's TLS exporter. A man in the middle has two connections
@@ -62,7 +62,7 @@ pub async fn connect_with_code(
     let answer = answer.map_err(|failure| explain_rejected_code(target, failure))?;
     if !code.verify(ProofSender::Machine, link.tls_exporter(), &answer.proof) {
         return Err(Failure::not_permitted(format!(
-            "{target} could not prove that it knows the enrollment code; the config was not sent"
+            "{target} could not prove that it knows the enrolment code; the config was not sent"
         ))
         .with_next_step(
             "this is not the machine whose console showed the code, or a man in the middle is \
@@ -72,7 +72,7 @@ pub async fn connect_with_code(
     Ok(link)
 }
 
-/// Sends the first config to a machine that received an enrollment bundle before boot. Both sides'
+/// Sends the first config to a machine that received an enrolment bundle before boot. Both sides'
 /// certificates were verified when `link` was opened.
 pub async fn enrol_with_certificate(
     link: &ApiConnection,
@@ -97,7 +97,7 @@ async fn send_config(link: &ApiConnection, document: &[u8], dry_run: bool) -> Re
 fn explain_rejected_code(target: &Target, failure: Failure) -> Failure {
     match failure.kind {
         FailureKind::NotPermitted => Failure::not_permitted(format!(
-            "{target} rejected the enrollment code; the config was not sent\n  {}",
+            "{target} rejected the enrolment code; the config was not sent\n  {}",
             failure.message
         ))
         .with_next_step(

@@ -142,7 +142,7 @@ fn tls_error(target: &Target, error: &rustls::Error) -> Failure {
             ))
             .with_next_step(
                 "either the machine belongs to another cluster (check --context and the address), \
-                 or it is in maintenance mode and shows an enrollment code on its console: \
+                 or it is in maintenance mode and shows an enrolment code on its console: \
                  apply-config --code CODE",
             )
         }

@@ -1,5 +1,5 @@
 //! Issues certificates from the machine CA on the workstation: client certificates for contexts,
-//! and enrollment bundles for new machines.
+//! and enrolment bundles for new machines.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -114,7 +114,7 @@ pub fn new_context(
     })
 }
 
-/// Issues the enrollment bundle that is shared by all machines that boot from one installer image.
+/// Issues the enrolment bundle that is shared by all machines that boot from one installer image.
 pub fn installer_enrolment_bundle(
     secrets: &ClusterSecrets,
     lifetime: Duration,
@@ -123,7 +123,7 @@ pub fn installer_enrolment_bundle(
 }
 
 /// Issues the PEM bundle that a machine authenticates with on first boot: its certificate, the
-/// machine CA and its private key. The bundle is short-lived and meant for one enrollment, so a
+/// machine CA and its private key. The bundle is short-lived and meant for one enrolment, so a
 /// later leak is harmless.
 pub fn enrolment_bundle(
     secrets: &ClusterSecrets,
@@ -142,7 +142,7 @@ pub fn enrolment_bundle(
     };
     let issued = ca.issue(&request, SystemTime::now()).map_err(|error| {
         Failure::failed(format!(
-            "cannot issue the enrollment bundle for {name}: {error}"
+            "cannot issue the enrolment bundle for {name}: {error}"
         ))
     })?;
     let mut bundle = String::new();

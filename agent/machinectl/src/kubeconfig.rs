@@ -54,7 +54,7 @@ pub fn merge(
     fetched: &str,
     options: MergeOptions<'_>,
 ) -> Result<MergedKubeconfig, Failure> {
-    let mut file = parse(existing, "it")?;
+    let mut file = parse(existing, "the existing file")?;
     let mut new = parse(fetched, "the kubeconfig from the machine")?;
     let context = new
         .get("current-context")

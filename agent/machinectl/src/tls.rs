@@ -1,5 +1,5 @@
 //! Builds TLS client configs: one that verifies machines against the cluster's machine CA, and one
-//! that skips verification for enrollment with a code.
+//! that skips verification for enrolment with a code.
 
 use std::sync::Arc;
 
@@ -15,7 +15,7 @@ use crate::context::Context;
 use crate::failure::Failure;
 use crate::identity::UNCONFIGURED_MACHINE_NAME;
 
-/// The TLS exporter label that binds an enrollment code proof to one connection.
+/// The TLS exporter label that binds an enrolment code proof to one connection.
 pub const EXPORTER_LABEL: &[u8] = b"EXPORTER-machined-enrolment";
 
 /// Which names are accepted in a machine's server certificate.
@@ -67,7 +67,7 @@ pub fn mutual_tls_config(context: &Context, names: AcceptedNames) -> Result<Clie
 }
 
 /// Builds a TLS 1.3 config that accepts any server certificate. The caller must then authenticate
-/// the machine with the enrollment code.
+/// the machine with the enrolment code.
 pub fn unverified_tls_config() -> Result<ClientConfig, Failure> {
     let provider = Arc::new(aws_lc_rs::default_provider());
     let algorithms = provider.signature_verification_algorithms;

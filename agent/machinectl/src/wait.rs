@@ -109,7 +109,7 @@ async fn poll_until_goal(
                 *last = Some(status);
             }
             // Keep waiting while the machine's API is restarting or not up yet. Certificate errors
-            // may be temporary too, because the machine replaces its certificate after enrollment.
+            // may be temporary too, because the machine replaces its certificate after enrolment.
             Err(failure) => {
                 if failure.kind == FailureKind::Usage {
                     return Err(failure);

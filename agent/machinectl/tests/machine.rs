@@ -52,7 +52,7 @@ impl Workstation {
         out
     }
 
-    /// Enrolls cp1 with an enrollment code, and returns the exit code, standard output and standard
+    /// Enrols cp1 with an enrolment code, and returns the exit code, standard output and standard
     /// error.
     fn enrol(&self, port: u16, code: &str) -> (i32, String, String) {
         let node = format!("cp1=127.0.0.1:{port}");
@@ -101,7 +101,7 @@ fn config_is_not_sent_if_the_machine_rejects_the_code() {
     let (exit, _, err) = workstation.enrol(port, &random_code());
     assert_eq!(exit, 5, "{err}");
     assert!(
-        err.contains("rejected the enrollment code; the config was not sent"),
+        err.contains("rejected the enrolment code; the config was not sent"),
         "{err}"
     );
     assert_eq!(received_config_count(&state), 0);
@@ -114,7 +114,7 @@ fn config_is_not_sent_to_an_impostor_that_echoes_the_proof() {
     let (exit, _, err) = workstation.enrol(port, &random_code());
     assert_eq!(exit, 5, "{err}");
     assert!(
-        err.contains("could not prove that it knows the enrollment code"),
+        err.contains("could not prove that it knows the enrolment code"),
         "{err}"
     );
     assert_eq!(

@@ -488,7 +488,7 @@ fn reset_requires_passing_checks_on_all_machines_and_user_confirmation() {
 }
 
 #[test]
-fn canceled_reset_leaves_remaining_machines_untouched() {
+fn cancelled_reset_leaves_remaining_machines_untouched() {
     let workstation = Workstation::new(&[FakeBehavior::DrainBlocked, FakeBehavior::Healthy]);
     let (exit, _, err) = workstation.run(&["reset", "--yes", "--wipe", "state"]);
     assert!(

@@ -27,7 +27,7 @@ use crate::status::StatusBoard;
 /// How often the config sources are checked. A drive may appear late or be plugged in.
 const SOURCE_POLL_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Runs maintenance mode until the machine has a config or `stop` is canceled.
+/// Runs maintenance mode until the machine has a config or `stop` is cancelled.
 pub async fn run(
     socket: Arc<TcpListener>,
     ledger: Arc<Ledger>,

@@ -320,7 +320,7 @@ impl Reconciler {
             if let Err(e) = self.node.execute(entry, action).await {
                 // A user cancelled the operation after it was planned. The loop has already been
                 // woken.
-                if let NodeError::Canceled = e {
+                if let NodeError::Cancelled = e {
                     break;
                 }
                 let failure = e.to_string();

@@ -88,7 +88,7 @@ macro_rules! scripted {
         /// The name of each scenario's test, with the effect that it covers.
         const SCRIPTED: &[(&str, &str)] = &[$((stringify!($name), scenes::$name().kind),)+];
 
-        mod scripted {
+        mod recovers_from_crash_during {
             $(#[test]
             fn $name() {
                 super::try_scripted(super::scenes::$name());

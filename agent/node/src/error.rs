@@ -67,9 +67,9 @@ pub enum NodeError {
     /// The kernel did not remove a network interface.
     #[error("cannot remove the interface {name}: {why}")]
     Link { name: String, why: String },
-    /// The action was planned for an operation that has since been canceled.
-    #[error("the operation was canceled")]
-    Canceled,
+    /// The action was planned for an operation that has since been cancelled.
+    #[error("the operation was cancelled")]
+    Cancelled,
     /// A machine operation, such as a reboot or a reset, could not be completed.
     #[error("{0}")]
     Operation(String),

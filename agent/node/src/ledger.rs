@@ -179,7 +179,7 @@ impl Ledger {
         directory: &Path,
         clock: impl Fn() -> ClockReading + Send + Sync + 'static,
     ) -> Result<Self, LedgerError> {
-        durable::make_directories(directory).map_err(io_error("make", directory))?;
+        durable::make_directories(directory).map_err(io_error("create", directory))?;
         etcd::remove_orphaned_snapshots(directory);
         let (entries, mut unreadable, newest) = entry::read_all(directory)?;
         let (pins, problem) = image::read(directory);
@@ -447,7 +447,7 @@ fn read_json<T: serde::de::DeserializeOwned>(
     let path = directory.join(file);
     match std::fs::read(&path) {
         Ok(bytes) => serde_json::from_slice(&bytes)
-            .map_err(|e| io_error("understand", &path)(e.into()))
+            .map_err(|e| io_error("parse", &path)(e.into()))
             .map(Some),
         Err(e) if e.kind() == std::io::ErrorKind::NotFound => Ok(None),
         Err(e) => Err(io_error("read", &path)(e)),
@@ -467,7 +467,7 @@ fn read_versioned_json<T: serde::de::DeserializeOwned>(
             let why = format!(
                 "the file has format version {other}, but this agent supports only version {supported}"
             );
-            Err(io_error("understand", &directory.join(file))(
+            Err(io_error("parse", &directory.join(file))(
                 std::io::Error::other(why),
             ))
         }

@@ -3,7 +3,6 @@
 
 #![allow(
     clippy::unwrap_used,
-    missing_docs,
     reason = "test-only code, in which a panic is the way to report a failure"
 )]
 

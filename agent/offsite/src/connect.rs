@@ -40,7 +40,7 @@ pub struct StorageConnector {
 // `Debug` is not derived, because the proxy's URL may contain a password.
 impl std::fmt::Debug for StorageConnector {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("Outside")
+        f.write_str("StorageConnector")
     }
 }
 

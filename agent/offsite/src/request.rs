@@ -46,7 +46,7 @@ pub struct S3HttpClient {
 // `Debug` is not derived, because the credential contains a secret key.
 impl std::fmt::Debug for S3HttpClient {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("Client")
+        f.write_str("S3HttpClient")
     }
 }
 

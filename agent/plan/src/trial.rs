@@ -55,7 +55,7 @@ impl HealthSnapshot {
             // Server failures are ignored while peers are unreachable, because etcd then has no
             // quorum and the API server has no etcd.
             ([], network, _) => network,
-            ([unit], ..) => TrialEvidence::Failing(format!("systemd unit {unit} is not running")),
+            ([unit], ..) => TrialEvidence::Failing(format!("{unit} is not running")),
             (several, ..) => TrialEvidence::Failing(format!(
                 "these systemd units are not running: {}",
                 several.join(", ")

@@ -24,7 +24,7 @@
 //! - etcd operations: bootstrap, removal of dead members, forced removal of live members, leave and
 //!   discard.
 //! - Reboot, shutdown, upgrade, rollback and reset, as records that are executed step by step and
-//!   may be forced or canceled.
+//!   may be forced or cancelled.
 //! - A reinstall that keeps data, a config change, an address change with or without keeping the
 //!   old address, and an operator who follows the next step in `status`.
 //!

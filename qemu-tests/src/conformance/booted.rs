@@ -10,7 +10,7 @@ use super::run::{Target, run};
 use super::suite::{Suite, Test};
 use crate::{
     Image, Lan, Machine, REGISTRY, Registry, Spec, TestDir, emulated, gen_config_to_boot,
-    gen_enrollment, kubectl, machinectl, put, ready_kubeconfig, wait_until_settled,
+    gen_enrolment, kubectl, machinectl, put, ready_kubeconfig, wait_until_settled,
 };
 
 /// Boots a control plane and a worker, and runs the tests on them. `test_name` names the working
@@ -33,7 +33,7 @@ pub fn on_booted(
     let documents = gen_config_to_boot(home, "demo", &words)?;
     let lan = Lan::new()?;
     let boot = |name: &str, address: &str| {
-        let anchor = gen_enrollment(home, &documents, name)?;
+        let anchor = gen_enrolment(home, &documents, name)?;
         let spec = Spec {
             name: name.to_owned(),
             credentials: vec![("machined.enrolment".to_owned(), anchor)],

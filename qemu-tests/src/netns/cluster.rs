@@ -11,7 +11,7 @@ use anyhow::{Context, ensure};
 use super::net::{ENDPOINT, Net};
 use super::node::{Node, ShutdownKind};
 use super::programs::{Balancer, NodeBinaries};
-use crate::command::{gen_config, gen_enrollment, run_quietly};
+use crate::command::{gen_config, gen_enrolment, run_quietly};
 use crate::deadline::Deadline;
 use crate::put;
 use crate::vm::TestDir;
@@ -136,7 +136,7 @@ impl Cluster {
         let documents = gen_config(home, "demo", &[&args, words].concat())?;
         let mut nodes = Vec::new();
         for (index, name) in names.iter().enumerate() {
-            let bundle = gen_enrollment(home, &documents, name)?;
+            let bundle = gen_enrolment(home, &documents, name)?;
             nodes.push(Node::new(home, name, &address(index), &bundle)?);
         }
         Ok(Self {

@@ -94,11 +94,11 @@ async fn members(session: &Session, output: OutputArgs) -> Result<(), Failure> {
         let header = [
             "NAME",
             "ID",
-            "VOTE",
-            "LEADS",
+            "VOTER",
+            "LEADER",
             "APPLIED",
             "PEER URLS",
-            "SILENT",
+            "ERROR",
         ];
         let rows = members.iter().map(|member| {
             vec![

@@ -1,4 +1,4 @@
-//! The `gen` subcommands, which generate cluster secrets, machine configs, enrollment bundles, the
+//! The `gen` subcommands, which generate cluster secrets, machine configs, enrolment bundles, the
 //! config schema and Prometheus files.
 
 pub(super) mod checks;

@@ -66,7 +66,7 @@ pub(super) async fn run(common: &GlobalArgs, args: InstallArgs) -> Result<(), Fa
     fleet::report_failures(outcomes)
 }
 
-/// Installs each machine using the address and enrollment code found in its console log.
+/// Installs each machine using the address and enrolment code found in its console log.
 async fn install_from_consoles(
     common: &GlobalArgs,
     args: &InstallArgs,
@@ -79,7 +79,7 @@ async fn install_from_consoles(
             "--consoles and -n cannot be combined: both specify the machines' addresses",
         )
         .with_next_step(
-            "use either --consoles, or -n with the machine's enrollment code in --code",
+            "use either --consoles, or -n with the machine's enrolment code in --code",
         ));
     }
     let session = Session::open(common).ok();
@@ -111,7 +111,7 @@ async fn install_with_code(
     disk: &Option<DiskSelector>,
     code: &str,
 ) -> Result<MachineOutcome<InstallOutcome>, Failure> {
-    // An enrollment code needs no client certificate, so a context is optional.
+    // An enrolment code needs no client certificate, so a context is optional.
     let session = Session::open(common);
     let known = session
         .as_ref()
@@ -119,7 +119,7 @@ async fn install_with_code(
     let target = target::resolve_single_target(&common.node, known, "install --code CODE")?;
     if documents.len() > 1 {
         return Err(Failure::usage(
-            "an enrollment code is valid for one machine, so --code accepts only one config file",
+            "an enrolment code is valid for one machine, so --code accepts only one config file",
         ));
     }
     let document = documents.pop();
@@ -308,7 +308,7 @@ fn print_outcomes(
                 })
             });
             format_table(
-                &["NODE", "DISK", "MODEL", "SERIAL", "SIZE", "HOLDS", ""],
+                &["NODE", "DISK", "MODEL", "SERIAL", "SIZE", "CONTENTS", ""],
                 rows,
             )
         },

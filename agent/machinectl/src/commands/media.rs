@@ -1,4 +1,4 @@
-//! The `media` command, which copies an installer image and embeds machine configs, enrollment
+//! The `media` command, which copies an installer image and embeds machine configs, enrolment
 //! credentials and reinstall options in the copy.
 
 use std::fs::File;

@@ -36,7 +36,7 @@ pub(super) async fn reboot(common: &GlobalArgs, args: RebootArgs) -> Result<(), 
         let requests = fleet::run_concurrently(targets, |target| async move {
             request_reboot(session, &target, args.power).await.map(drop)
         });
-        return report_outcomes(requests.await, "reboots");
+        return report_outcomes(requests.await, "rebooting");
     }
     // Whether the machine being rebooted has started to go down.
     let went_down = Cell::new(false);
@@ -78,7 +78,7 @@ async fn wait_for_reboot(
 ) -> Result<Duration, Failure> {
     let started = Instant::now();
     let mut progress = Progress::new(target.label());
-    progress.update("reboot", "ordered");
+    progress.update("reboot", "requested");
     wait::until_rebooted_and_ready(session, target, before, timeout, &mut progress).await?;
     Ok(started.elapsed())
 }
@@ -166,7 +166,7 @@ pub(super) async fn cancel(common: &GlobalArgs, order: String) -> Result<(), Fai
         .await
         .map(drop)
     });
-    report_outcomes(outcomes.await, "operation canceled")
+    report_outcomes(outcomes.await, "operation cancelled")
 }
 
 fn report_outcomes(outcomes: Vec<MachineOutcome<()>>, success_text: &str) -> Result<(), Failure> {

@@ -66,7 +66,7 @@ pub(super) async fn run(common: &GlobalArgs, args: ResetArgs) -> Result<(), Fail
         };
         let answer = ensure_accepted(&target, send_reset(session, &target, request, false).await?)?;
         let mut progress = Progress::new(target.label());
-        progress.update("order", &answer.order);
+        progress.update("operation", &answer.order);
         wait::until_down_for_reset(session, &target, &answer.order, timeout, &mut progress).await?;
         if !answer.node.is_empty() {
             progress.update("node", &delete_node(session, all, &target, answer).await);

@@ -319,7 +319,7 @@ async fn start(
     } else if !args.dry_run {
         crate::tell!(
             "rollout started: the cluster has received the {} and continues if you disconnect. Follow it with: machinectl rollout status",
-            release.map_or("order", |_| "release")
+            release.map_or("request", |_| "release")
         );
     }
     Ok((rollout, last.gates))
@@ -333,7 +333,7 @@ async fn send_start_request(
     release: Option<&ReleaseFile>,
 ) -> Result<StartRolloutResponse, Failure> {
     let (verb, mut progress) = ("rollout start", Progress::new(link.target().label()));
-    let label = release.map_or("order", |_| "release");
+    let label = release.map_or("request", |_| "release");
     let blobs = release.map(ReleaseFile::stream).transpose()?;
     let blobs = futures_util::StreamExt::flatten(tokio_stream::iter(blobs)).filter_map(|sent| {
         match sent.part? {

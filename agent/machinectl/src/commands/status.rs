@@ -40,7 +40,7 @@ fn format_status_table(outcomes: &[MachineOutcome<StatusResponse>]) -> String {
     if fleet::successes(outcomes).next().is_none() {
         return String::new();
     }
-    let header = ["NODE", "ROLE", "GENERATION", "IN EFFECT", "READY", "NOTE"];
+    let header = ["NODE", "ROLE", "GENERATION", "APPLIED", "READY", "NOTE"];
     let rows = fleet::successes(outcomes).map(|(node, status)| {
         let trying = status
             .system

@@ -80,7 +80,7 @@ pub async fn until_rebooted(
                 time::format_duration(timeout)
             );
             return Err(Failure::unreachable(message).with_next_step(
-                "check whether the operation was canceled, and why, with: machinectl events",
+                "check whether the operation was cancelled, and why, with: machinectl events",
             ));
         }
         Err(_) => {

@@ -20,7 +20,7 @@ use tokio_rustls::server::TlsStream;
 use tonic::transport::server::Connected;
 use tonic::{Request, Response, Status};
 
-/// The fake machine's enrollment state, which decides how it authenticates clients.
+/// The fake machine's enrolment state, which decides how it authenticates clients.
 #[derive(Clone)]
 #[allow(dead_code, reason = "each test file uses only part of this module")]
 pub enum FakeMode {
@@ -28,9 +28,9 @@ pub enum FakeMode {
     Configured,
     /// Waits for its first config, and accepts clients of the given CA.
     Credential,
-    /// Waits for its first config, and accepts this enrollment code.
+    /// Waits for its first config, and accepts this enrolment code.
     Code(String),
-    /// Impersonates a machine with an enrollment code by echoing the client's proof.
+    /// Impersonates a machine with an enrolment code by echoing the client's proof.
     EchoesProof,
 }
 

@@ -37,7 +37,7 @@ pub trait ServiceControl: Send + Sync {
 /// Reboots and shuts down the machine, and runs the checks that come first.
 pub trait PowerControl: Send + Sync {
     /// Takes the maintenance lock if this machine may go down. The machine holds the lock until it
-    /// is healthy again or the operation is canceled. Fails if etcd would lose quorum, giving the
+    /// is healthy again or the operation is cancelled. Fails if etcd would lose quorum, giving the
     /// member counts, or if another machine holds the lock.
     fn acquire_maintenance_lock(&self, purpose: LockPurpose) -> BoxFuture<'_, Result<(), String>>;
     /// Returns the maintenance lock and its holder, or `None` if the lock is free.

@@ -50,11 +50,11 @@ pub enum MaintenanceOutcome {
         /// The generation number of the stored config.
         generation: u64,
     },
-    /// The `stop` token was canceled before a config arrived.
+    /// The `stop` token was cancelled before a config arrived.
     Stopped,
 }
 
-/// Serves the enrolment API until a config is accepted or `stop` is canceled.
+/// Serves the enrolment API until a config is accepted or `stop` is cancelled.
 pub async fn serve_enrolment(
     listener: Arc<TcpListener>,
     anchor: TrustAnchor,

@@ -44,8 +44,8 @@ const MAX_HANDSHAKES_PER_SOURCE: usize = 8;
 /// The delay after `accept` fails, for example because there are no free file descriptors.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// Accepts connections until `stop` is canceled, and sends each to `ready` after its TLS handshake.
-/// Canceling `kill` closes the connections.
+/// Accepts connections until `stop` is cancelled, and sends each to `ready` after its TLS handshake.
+/// Cancelling `kill` closes the connections.
 pub(super) async fn accept_connections(
     listener: Arc<TcpListener>,
     tls: Arc<ServerTls>,
@@ -260,7 +260,7 @@ struct TrackedConnection {
 struct ConnectionSlot {
     limit: Arc<ConnectionLimiter>,
     id: u64,
-    /// Canceled when the slot is given to another client.
+    /// Cancelled when the slot is given to another client.
     evicted: CancellationToken,
 }
 

@@ -307,7 +307,8 @@ impl NodeControl {
         match taken {
             Ok(true) => Ok(()),
             Ok(false) => Err(DowntimeRefusal::LockUnreadable(
-                "cannot take the maintenance lock: other machines keep taking it first".to_owned(),
+                "cannot acquire the maintenance lock: other machines keep taking it first"
+                    .to_owned(),
             )),
             // The write may have succeeded despite the error. If so, the next attempt finds the
             // lock.

@@ -33,7 +33,7 @@ impl NodeControl {
 impl BootstrapTokenControl for NodeControl {
     fn create_token(&self, id: String, secret: Value) -> BoxFuture<'_, Result<(), TokenError>> {
         async move {
-            let client = self.token_client("make", &format!("token {id}"))?;
+            let client = self.token_client("create", &format!("token {id}"))?;
             tokens::create(&client, &id, &secret).await
         }
         .boxed()

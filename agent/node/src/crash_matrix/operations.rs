@@ -1,5 +1,5 @@
 //! Tests a crash after every disk step of a machine operation, from writing its record to calling
-//! logind, and of canceling it.
+//! logind, and of cancelling it.
 
 use std::path::Path;
 
@@ -148,7 +148,7 @@ fn test_crash_at_every_step(kind: MachineOperationKind, expected: &'static [&'st
         for count in 0..=taken.len() {
             let (must, when) = (
                 (count == taken.len()).then_some(false),
-                format!("canceled, after step {count} of {taken:?}"),
+                format!("cancelled, after step {count} of {taken:?}"),
             );
             assert_all_or_nothing(
                 &requests_after_restart(&bench, &disk::after_kill(&before, &taken[..count])).await,
@@ -203,7 +203,7 @@ fn reset_resumes_after_kill_or_power_cut() {
 }
 
 #[test]
-fn upgrade_is_canceled_without_reboot_if_next_boot_cannot_be_prepared() {
+fn upgrade_is_cancelled_without_reboot_if_next_boot_cannot_be_prepared() {
     machine::run_isolated(Bench::scripted, async move |bench| {
         bench.write(&[(UNITS[0], Behaviour::Fails), (UNITS[1], Behaviour::Works)]);
         drop(cluster::enrolled(Path::new(STATE), &machine::document()));

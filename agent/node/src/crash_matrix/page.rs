@@ -202,7 +202,7 @@ pub(super) const RELOADS: &[Test] = &[test(
     "agent/node/src/host/systemd/tests/scenarios.rs",
     "changed_unit_files_take_effect_after_one_daemon_reload",
 )];
-pub(super) const OBJECTS: &[Test] = &[real("objects")];
+pub(super) const OBJECTS: &[Test] = &[real("apply_objects_survives_a_crash_at_any_step")];
 pub(super) const NODES: &[Test] = &[real("node_updates_are_idempotent_after_a_crash")];
 pub(super) const MEMBERS: &[Test] = &[test(
     "agent/node/src/etcd/cluster/real/matrix.rs",
@@ -225,39 +225,49 @@ pub(super) const fn real(name: &'static str) -> Test {
 const INTRODUCTION: &str = "\
 # Crash matrix
 
-<!-- Made from the rows in agent/node/src/crash_matrix.rs; a test compares it.
-     To rewrite it: UPDATE=1 cargo nextest run -p machine-node -->
+<!-- Generated from the rows in agent/node/src/crash_matrix.rs, and checked by a test.
+     To regenerate: UPDATE=1 cargo nextest run -p machine-node -->
 
-Every effect that the agent can have, ended at any moment: its process killed, or the power cut, before
-it, in the middle of it, and after it when nothing has been said of it yet. What has to hold: the next
-run of the agent looks, plans, acts, and the end is what it would have been; before it, the same effect
-is planned again; what was acknowledged as lasting is not done a second time after a power cut.
+This page lists every effect (a change that the agent can make) and shows how the agent recovers from a
+crash. There are six cases: the agent is killed or the power is cut, either before the effect, during it,
+or after it but before the result is reported.
 
-*green*: the tests named in the last column have ended the effect there and compared the end: all files
-and their modes below `/etc`, `/run` and `/var/lib`, the hostname, our routes, the units' states, and
-what the stage says. Left out is a note in `/run/machined` that was being written: nothing reads it, and
-it goes with the boot. Other words are rules, below.
+The following must hold:
+
+- The next run of the agent observes, plans and acts, and reaches the same final state as without the crash.
+- After a crash before the effect, the same effect is planned again.
+- An effect that was acknowledged as durable is not repeated after a power cut.
+
+A cell marked *green* is tested: the tests in the last column crash the effect at that point and compare
+the final state. That state is all files and their modes below `/etc`, `/run` and `/var/lib`, the hostname,
+the agent's routes, the unit states and the stage's verdict. The comparison ignores a partly written record
+in `/run/machined`, because nothing reads it and it disappears at the next reboot. Any other label means
+that the case is argued instead of tested; see [Rules](#rules).
 ";
 
 const METHOD: &str = "
-## How it is tried
+## Test method
 
-- The real planner comes to the effect by itself, from a real look; the real adapter carries it out, in
-  a mount, network and hostname namespace of its own. systemd is a script that is held to systemd's own
-  behaviour by the same scenarios on both; the rows of units are tried on systemd itself as well. What
-  other machines would say is played. The rows of etcd and of the API are tried on real etcd and on a
-  real API server.
-- *Killed*: the effect is really carried out up to each of its steps on the disk, one after the other,
-  and nothing after it. Steps are those of `agent/node/src/durable.rs`, through which the agent does
-  all that it does to files; that none is missing is checked against the folders themselves.
-- *Power cut*: from the same steps, all that the disk may have then. Each name that was made, renamed or
-  removed is there or not, each for itself, unless its folder was synced later; bytes are there, half
-  there or missing, unless their file was synced later. `/run` is empty, units are stopped, routes and
-  the hostname are gone; `/etc` is tried both as lasting and as empty, which it is on a machine of ours.
+- The real planner plans the effect from a real observation. The real adapter executes it in separate
+  mount, network and hostname namespaces. systemd is replaced by a scripted mock, which is checked against
+  real systemd by running the same scenarios on both. Effects on units are also tested against real
+  systemd. Responses from other machines are mocked. Effects on etcd and the Kubernetes API are tested
+  against a real etcd and a real API server.
+- *Killed*: the effect is executed up to each of its disk steps in turn, and stopped there. The steps are
+  those of `agent/node/src/durable.rs`, through which the agent makes all file changes. The tests compare
+  the actual directories to check that no step is missing.
+- *Power cut*: the tests compute every state that the disk can be in after the same steps. Each created,
+  renamed or removed directory entry is independently kept or lost, unless its directory was synced
+  afterwards. File contents are complete, half written or missing, unless the file was synced afterwards.
+  `/run` is empty, units are stopped, and routes and the hostname are gone. `/etc` is tested both as
+  persistent and as empty; on a real machine it is empty.
 
-What this does not show: a disk that says it has synced and has not; bytes that change later by
-themselves; a file system that does half of a rename, or loses a name although its folder was synced.
-Two crashes in a row are tried only by chance, in the tests that kill at random.
+## What is not tested
+
+- A disk that acknowledges a sync without performing it.
+- Data that is corrupted later.
+- A file system that performs half of a rename, or loses an entry although its directory was synced.
+- Two crashes in a row, except by chance in the tests that kill the agent at random.
 ";
 
 const BOOTS_AFTER_POWER_CUT: Test = test(
@@ -415,7 +425,7 @@ fn format_test_names(tests: &[Test]) -> String {
         let file = test.file.trim_end_matches(".rs");
         let tested = file.trim_end_matches("/tests");
         let which = match tested.rsplit_once('/').unwrap().1 {
-            "scenes" => "scripted",
+            "scenes" => "recovers_from_crash_during",
             which => which,
         };
         format!("`{which}::{}`", test.name)

@@ -65,7 +65,7 @@ struct TokenSecret {
 
 /// Creates a bootstrap token. Succeeds if an identical token already exists.
 pub async fn create(client: &KubeClient, id: &str, secret: &Value) -> Result<(), TokenError> {
-    let fail = |error: KubeError| cluster_error("make", format!("token {id}"), &error);
+    let fail = |error: KubeError| cluster_error("create", format!("token {id}"), &error);
     match client.post(SECRETS_PATH, secret).await {
         // This call may have created the token itself, because a request is resent if its response
         // is lost.

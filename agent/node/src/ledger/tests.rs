@@ -258,7 +258,7 @@ fn partly_written_file_from_a_power_cut_is_ignored() {
 }
 
 #[test]
-fn bootstrap_request_can_be_canceled_until_it_is_done() {
+fn bootstrap_request_can_be_cancelled_until_it_is_done() {
     let scratch = crate::testing::Scratch::new();
     let ledger = crate::testing::cluster::ledger(scratch.path());
     // Runs twice, because a request whose response was lost is retried.

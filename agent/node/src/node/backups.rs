@@ -105,7 +105,7 @@ impl Node {
             proxy_for,
         );
         let text = job.to_json().map_err(|error| NodeError::Etcd {
-            operation: "begin",
+            operation: "start",
             object: "an etcd backup".to_owned(),
             why: format!("{error:#}"),
         })?;
@@ -113,7 +113,7 @@ impl Node {
         folder
             .create_if_missing()
             .map_err(|source| NodeError::File {
-                operation: "make",
+                operation: "create",
                 path: folder.to_string(),
                 source,
             })?;

@@ -337,7 +337,7 @@ impl Node {
                     why,
                 })
             }
-            Action::LeaveEtcd { .. } if !self.is_leaving_etcd() => Err(NodeError::Canceled),
+            Action::LeaveEtcd { .. } if !self.is_leaving_etcd() => Err(NodeError::Cancelled),
             Action::LeaveEtcd { id, name } => {
                 // Ignore a failure: the other members elect a new leader anyway.
                 let _ = self.etcd.transfer_leadership(own, &peer_url, true).await;

@@ -204,7 +204,7 @@ impl OperationStore {
         })
     }
 
-    /// Runs `step` on the open operation, or fails as canceled if `id` is no longer open.
+    /// Runs `step` on the open operation, or fails as cancelled if `id` is no longer open.
     fn step<T>(
         &self,
         id: &str,
@@ -214,7 +214,7 @@ impl OperationStore {
         let open = open
             .as_mut()
             .filter(|open| open.operation.id == id)
-            .ok_or(NodeError::Canceled)?;
+            .ok_or(NodeError::Cancelled)?;
         open.last_step_at = Instant::now();
         Ok(step(open))
     }

@@ -217,7 +217,7 @@ async fn run_blocking<T: Send + 'static>(
     work: impl FnOnce() -> anyhow::Result<T> + Send + 'static,
 ) -> anyhow::Result<T> {
     let done = tokio::task::spawn_blocking(work).await;
-    done.context("the install task panicked or was canceled")?
+    done.context("the install task panicked or was cancelled")?
 }
 
 async fn restart(emit_event: &EventSink) {

@@ -358,7 +358,7 @@ async fn cancel_boot_request() -> anyhow::Result<()> {
     };
     remove_pending_entry(esp.path(), os_version())?;
     let ordered = TrialRecord::load().filter(|record| record.boot == crate::boot::boot_id());
-    ordered.map_or(Ok(()), |record| record.canceled().save())
+    ordered.map_or(Ok(()), |record| record.cancelled().save())
 }
 
 /// Removes every OS version except the running one, and the config's kernel arguments. A reset
@@ -419,7 +419,7 @@ mod tests {
     }
 
     #[test]
-    fn canceled_upgrade_is_neither_on_trial_nor_reported_as_failed() {
+    fn cancelled_upgrade_is_neither_on_trial_nor_reported_as_failed() {
         let version = |text: &str| text.parse::<OsVersion>().unwrap();
         let requested = TrialRecord {
             to: Some(version("1.2.0")),
@@ -435,13 +435,13 @@ mod tests {
             .version_on_trial()
         };
         assert_eq!(trying(&requested), requested.to);
-        let canceled = requested.canceled();
+        let cancelled = requested.cancelled();
         assert_eq!(
-            (trying(&canceled), canceled.min_version()),
+            (trying(&cancelled), cancelled.min_version()),
             (None, version("1.0.0"))
         );
         assert_eq!(
-            canceled
+            cancelled
                 .with_inferred_outcome(version("1.1.0"), false)
                 .outcome,
             None

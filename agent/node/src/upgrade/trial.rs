@@ -141,10 +141,10 @@ impl TrialRecord {
         record
     }
 
-    /// Returns the record to store when an upgrade is canceled before the reboot. It keeps only the
+    /// Returns the record to store when an upgrade is cancelled before the reboot. It keeps only the
     /// minimum allowed version.
     #[must_use]
-    pub fn canceled(&self) -> Self {
+    pub fn cancelled(&self) -> Self {
         Self {
             version: Self::VERSION,
             floor: self.min_version(),

@@ -21,7 +21,6 @@ pub struct BootPreflight {
 
 /// Why the machine cannot boot a version now.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[allow(missing_docs, reason = "the messages describe the variants")]
 pub enum BootRefusal {
     #[error(
         "this machine boots its kernel from a hypervisor, PXE or an installer image, so the agent cannot choose the version to boot"

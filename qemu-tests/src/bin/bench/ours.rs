@@ -12,7 +12,7 @@ use crate::vitals;
 /// The results of one round.
 pub struct MachinedRound {
     /// Seconds of guest time until the node is Ready. Timing starts before the config is sent, so
-    /// it includes enrollment.
+    /// it includes enrolment.
     pub ready: f64,
     /// Seconds from the same start until the machine is settled, which includes applying the
     /// cluster's and kube-proxy's objects.

@@ -64,7 +64,7 @@ async fn list(session: &Session, output: OutputArgs) -> Result<(), Failure> {
     let value = json!({ "backups": all.iter().map(|(node, backup)| backup_to_json(node, backup)).collect::<Vec<_>>() });
     output::print_result(output.format, &value, || {
         let header = [
-            "NAME", "MACHINE", "TAKEN", "REVISION", "SIZE", "PROVEN", "SENT",
+            "NAME", "MACHINE", "TAKEN", "REVISION", "SIZE", "VERIFIED", "UPLOADED",
         ];
         let sent = |ms: i64| match ms {
             0 => "no".to_owned(),

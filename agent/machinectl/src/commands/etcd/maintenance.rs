@@ -27,8 +27,8 @@ pub(super) async fn status(session: &Session, output: OutputArgs) -> Result<(), 
     let response = fetch_status(session, "etcd status").await?;
     output::print_result(output.format, &status_to_json(&response), || {
         let header = [
-            "NAME", "VERSION", "DB", "IN USE", "VOTE", "LEADS", "TERM", "INDEX", "APPLIED",
-            "ALARMS", "WRONG",
+            "NAME", "VERSION", "DB", "IN USE", "VOTER", "LEADER", "TERM", "INDEX", "APPLIED",
+            "ALARMS", "PROBLEMS",
         ];
         let mut text = format_table(&header, response.members.iter().map(row));
         if !response.unread.is_empty() {

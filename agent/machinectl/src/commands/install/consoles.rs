@@ -1,4 +1,4 @@
-//! Reads each machine's address and enrollment code from its serial console log, as saved by a
+//! Reads each machine's address and enrolment code from its serial console log, as saved by a
 //! console server or BMC. This allows installing many network-booted machines at once, which cannot
 //! be given secrets in advance.
 
@@ -13,14 +13,14 @@ use crate::failure::Failure;
 use crate::files;
 use crate::target::Target;
 
-/// The console text that precedes a machine's address. `CODE_PREFIX` precedes its enrollment code.
+/// The console text that precedes a machine's address. `CODE_PREFIX` precedes its enrolment code.
 const ADDRESS_PREFIX: &str = "machined: maintenance, waiting for a config at ";
 const CODE_PREFIX: &str = "machined: enrolment code ";
 
 /// How many bytes are read from the end of a console log.
 const MAX_TAIL_BYTES: u64 = 4 << 20;
 
-/// Returns the address and enrollment code that the named machine last printed to its console log
+/// Returns the address and enrolment code that the named machine last printed to its console log
 /// in `folder`.
 pub(super) fn find_waiting_machine(
     folder: &Path,
@@ -37,10 +37,10 @@ pub(super) fn find_waiting_machine(
     let text = String::from_utf8_lossy(&bytes);
     let (address, code) = last_address_and_code(&text).ok_or_else(|| {
         Failure::failed(format!(
-            "{}: the console log shows no machine waiting for a config with an enrollment code",
+            "{}: the console log shows no machine waiting for a config with an enrolment code",
             path.display()
         ))
-        .with_next_step("boot the machine from the installer image, and try again when its console shows an enrollment code")
+        .with_next_step("boot the machine from the installer image, and try again when its console shows an enrolment code")
     })?;
     let target: Target = format!("{name}={address}")
         .parse()
@@ -83,7 +83,7 @@ fn log_path(folder: &Path, name: &str) -> Result<PathBuf, Failure> {
     })
 }
 
-/// Returns the first address in the last "waiting for a config" line, and the last enrollment code
+/// Returns the first address in the last "waiting for a config" line, and the last enrolment code
 /// after that line. Returns `None` if either is missing.
 fn last_address_and_code(text: &str) -> Option<(&str, &str)> {
     let (at, _) = text.match_indices(ADDRESS_PREFIX).last()?;

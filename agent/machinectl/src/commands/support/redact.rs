@@ -31,7 +31,7 @@ static SECRET_PATTERNS: LazyLock<Vec<(Regex, &str)>> = LazyLock::new(|| {
         (r"\beyJ[\w-]{8,}\.[\w-]+(?:\.[\w-]*)?", "<redacted>"),
         // A bootstrap token. The first part is its public ID.
         (r"\b([a-z0-9]{6})\.[a-z0-9]{16}\b", "${1}.<redacted>"),
-        // The enrollment code shown on a machine's console.
+        // The enrolment code shown on a machine's console.
         (r"\b[0-9A-Z]{5}(?:-[0-9A-Z]{5}){3}\b", "<redacted>"),
     ];
     let compiled = shapes.into_iter();

@@ -18,17 +18,17 @@ pub(super) struct ArchiveSummary<'a> {
 }
 
 const FILE_GUIDE: &str = "\
-machines/NAME/status.yaml         stages and conditions, as machinectl status shows them
-machines/NAME/events.txt          what its agent did
-machines/NAME/plan*.yaml          what its agent is about to do, what should be, what was seen
-machines/NAME/services.yaml       its units
-machines/NAME/logs/               their logs, as far as they logged, and all of the boot before
-machines/NAME/dmesg.txt           the kernel's log
-machines/NAME/config*             its configs, newest number last, and who sent them
-machines/NAME/etcd.yaml           etcd's members, as this machine sees them
-machines/NAME/metrics*.txt        its numbers, and etcd's
-machines/NAME/version.yaml        what it runs
-cluster/                          what kubectl says: nodes, pods of kube-system, events, the control plane's logs
+machines/NAME/status.yaml         stages and conditions, as shown by machinectl status
+machines/NAME/events.txt          the agent's event log
+machines/NAME/plan*.yaml          the agent's plan, the desired state and the observed state
+machines/NAME/services.yaml       the state of the systemd units
+machines/NAME/logs/               the log of each unit that has one, and the end of the previous boot's log
+machines/NAME/dmesg.txt           the kernel log
+machines/NAME/config*             recent configs (the highest number is the newest) and who applied them
+machines/NAME/etcd.yaml           the etcd members, as seen from this machine
+machines/NAME/metrics*.txt        machine and etcd metrics
+machines/NAME/version.yaml        the running versions
+cluster/                          kubectl output: nodes, kube-system pods, events and control plane logs
 ";
 
 impl ArchiveSummary<'_> {
@@ -57,14 +57,14 @@ impl ArchiveSummary<'_> {
     fn machine_table(&self) -> String {
         let header = [
             "NODE",
-            "ANSWERS",
+            "REACHABLE",
             "ROLE",
             "MACHINED",
             "KUBERNETES",
             "GENERATION",
-            "IN EFFECT",
+            "APPLIED",
             "READY",
-            "WRONG",
+            "PROBLEMS",
         ];
         let reachable = fleet::successes(self.machines).map(|(node, report)| {
             let (status, version) = (&report.status, &report.version);

@@ -45,7 +45,7 @@ fn connection_state_line(dashboard: &Dashboard, theme: Theme) -> Line<'static> {
         .and_then(|machine| machine.unreachable.as_ref())
     {
         Some((_, why)) => Line::styled(why.clone(), theme.bad()),
-        None => Line::styled("asked", theme.dim()),
+        None => Line::styled("loading", theme.dim()),
     }
 }
 
@@ -53,7 +53,7 @@ fn placeholder_line(dashboard: &Dashboard, none: &'static str, theme: Theme) -> 
     match (&dashboard.stream_error, dashboard.subscription()) {
         (Some(why), _) => Line::styled(why.replace('\n', " "), theme.bad()),
         (None, Some(_)) if dashboard.stream_started => Line::styled("no entries yet", theme.dim()),
-        (None, Some(_)) => Line::styled("asked", theme.dim()),
+        (None, Some(_)) => Line::styled("loading", theme.dim()),
         (None, None) => Line::styled(none, theme.dim()),
     }
 }
@@ -110,7 +110,7 @@ fn stage_lines(status: &StatusResponse, theme: Theme) -> Vec<Line<'static>> {
 fn etcd_member_lines(etcd: &EtcdStatusResponse, theme: Theme) -> Vec<Line<'static>> {
     let header = format!(
         "{:24}{:8}{:>10}  {:8}{}",
-        "MEMBER", "VERSION", "DB", "", "WRONG"
+        "MEMBER", "VERSION", "DB", "", "PROBLEMS"
     );
     let mut lines = vec![Line::styled(header, theme.dim())];
     let mut members: Vec<_> = etcd.members.iter().collect();
@@ -118,8 +118,8 @@ fn etcd_member_lines(etcd: &EtcdStatusResponse, theme: Theme) -> Vec<Line<'stati
     for status in members {
         let member = status.member.clone().unwrap_or_default();
         let role = match (member.leader, member.learner) {
-            (true, _) => "leads",
-            (_, true) => "learns",
+            (true, _) => "leader",
+            (_, true) => "learner",
             _ => "",
         };
         let problems = status

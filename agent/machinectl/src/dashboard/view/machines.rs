@@ -34,7 +34,7 @@ pub(super) fn draw(
         Constraint::Length(5),
         Constraint::Min(0),
     ];
-    let header = Row::new(["NODE", "ROLE", "GEN", "IN EFFECT", "READY", "NOTE"]);
+    let header = Row::new(["NODE", "ROLE", "GEN", "APPLIED", "READY", "NOTE"]);
     let rows = dashboard.machines.iter().map(|m| row(m, theme, now));
     let table = Table::new(rows, widths)
         .header(header.style(theme.dim()))
@@ -48,7 +48,7 @@ fn row(machine: &DashboardMachine, theme: Theme, now: Instant) -> Row<'static> {
     let Some(status) = &machine.status else {
         let (note, style) = match &machine.unreachable {
             Some((since, _)) => (unreachable_note(now, *since), theme.bad()),
-            None => ("asked".to_owned(), theme.dim()),
+            None => ("connecting".to_owned(), theme.dim()),
         };
         let empty = || Cell::from("-");
         return Row::new([name, empty(), empty(), empty(), empty(), note.into()]).style(style);

@@ -90,7 +90,7 @@ pub(in crate::api) async fn check_leave(
     }
 }
 
-/// Checks that the open etcd operation may be canceled. A leave whose member is already removed
+/// Checks that the open etcd operation may be cancelled. A leave whose member is already removed
 /// must finish, because nothing else would set the member's stale data aside.
 pub(in crate::api) async fn check_can_cancel(
     control: &dyn NodeControl,

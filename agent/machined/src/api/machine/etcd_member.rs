@@ -136,8 +136,8 @@ impl MachineHandler {
             etcd::operations::check_can_cancel(&*self.parts.control, &ledger).await?;
             let cleared = document::run_blocking(move || ledger.cancel_etcd_operation()).await?;
             cleared.map_err(|e| convert::ledger_error_status(&e))?;
-            let canceled = self.parts.control.cancel_bootstrap().await;
-            canceled.map_err(Status::unavailable)
+            let cancelled = self.parts.control.cancel_bootstrap().await;
+            cancelled.map_err(Status::unavailable)
         };
         let result = cleared.await;
         let record = AuditRecord::new(&peer, "EtcdJoin");

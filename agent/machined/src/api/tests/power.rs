@@ -3,7 +3,7 @@
 use super::*;
 
 #[tokio::test]
-async fn reboot_is_recorded_shown_in_status_and_can_be_canceled() {
+async fn reboot_is_recorded_shown_in_status_and_can_be_cancelled() {
     let served = start_api().await;
     let mut client = client(&served, "machined:operator").await;
     let request = v1::RebootRequest {

@@ -107,5 +107,5 @@ pub(super) fn parse_lock(stored: &[KeyValue]) -> Probe<ObservedLock> {
 }
 
 fn acquire_error(why: String) -> NodeError {
-    etcd_error("take", "the maintenance lock".to_owned(), why)
+    etcd_error("acquire", "the maintenance lock".to_owned(), why)
 }

@@ -41,7 +41,10 @@ async fn creating_a_token_is_idempotent_but_a_different_secret_conflicts() {
         &token("abcdeg.0123456789abcdef").to_secret_object(),
     )
     .await;
-    assert_eq!(why.unwrap_err().to_string(), "cannot make token abcdeg: no");
+    assert_eq!(
+        why.unwrap_err().to_string(),
+        "cannot create token abcdeg: no"
+    );
 }
 
 #[tokio::test]

@@ -200,7 +200,7 @@ impl Node {
         };
         self.abort_operation(
             &self.uncommitted_operation(id)?.ok_or_else(too_late)?,
-            "canceled",
+            "cancelled",
             why,
         )
         .await
