@@ -5,7 +5,7 @@ use std::sync::Arc;
 use futures_util::StreamExt;
 use futures_util::stream::BoxStream;
 use machine_plan::etcd_health::{
-    CLUSTER_ALARM_ID, DEFRAG_THRESHOLD_PERCENT, ObservedEtcdCluster, ObservedMember,
+    CLUSTER_ALARM_ID, DEFRAG_THRESHOLD_PERCENT, NOSPACE_ALARM, ObservedEtcdCluster, ObservedMember,
 };
 use machine_plan::membership::{EtcdMember, MemberId, downtime_refusal};
 use machine_plan::observed::Probe;
@@ -228,10 +228,13 @@ async fn db_size_if_healthy(
 // Returns the first health problem. A NOSPACE alarm does not count, because defragmentation is its
 // remedy.
 fn health_problem(etcd: &ObservedEtcdCluster) -> Option<String> {
-    let mut findings = etcd.findings().into_iter();
-    findings
-        .find(|finding| !finding.cause.ends_with("NOSPACE"))
-        .map(|finding| finding.cause)
+    let mut etcd = etcd.clone();
+    for member in &mut etcd.members {
+        member.alarms.retain(|alarm| alarm != NOSPACE_ALARM);
+    }
+    etcd.alarms_left.retain(|(_, alarm)| alarm != NOSPACE_ALARM);
+    let first = etcd.findings().into_iter().next();
+    first.map(|finding| finding.cause)
 }
 
 fn select_members(

@@ -133,6 +133,18 @@ async fn defrag_runs_one_member_at_a_time_leader_last_and_only_if_safe() {
 }
 
 #[tokio::test]
+async fn defrag_is_allowed_during_a_nospace_alarm_but_not_a_corrupt_alarm() {
+    let server = start_api().await;
+    for (alarm, allowed) in [("NOSPACE", true), ("CORRUPT", false)] {
+        let mut etcd = observed_etcd(&[Some(10), Some(10), Some(10)], true);
+        etcd.members[1].alarms = vec![alarm.to_owned()];
+        *server.control.observed_etcd.lock().unwrap() = Some(etcd);
+        let result = defragment(&server, &[], false).await;
+        assert_eq!(result.is_ok(), allowed, "{alarm}: {result:?}");
+    }
+}
+
+#[tokio::test]
 async fn alarm_can_be_disarmed_only_after_its_cause_is_resolved_or_with_force() {
     let server = start_api().await;
     let mut client = admin(&server).await;
