@@ -1,5 +1,7 @@
 //! Plans a rollout, which upgrades a whole cluster to one version.
 //!
+//! A rollout is a list of [`RolloutStep`]s, which every machine goes through in order.
+//!
 //! The rollout record stores each machine's progress. One control plane, the leader, queries the
 //! machines, calls [`plan_rollout`], and writes the record unless someone else has changed it. Only
 //! after that write does the leader send requests to the machines (docs/decisions/0024).
@@ -11,6 +13,7 @@ mod leader;
 mod minor_steps;
 mod observation;
 mod options;
+mod plan;
 mod progress;
 mod record;
 mod start;
@@ -29,7 +32,8 @@ pub use observation::{
     RolloutObservation, STAGES_REQUIRED_FOR_HEALTH, TrialBootState,
 };
 pub use options::{MaxUnavailable, RolloutSettings};
+pub use plan::{RolloutEffect, RolloutPlan, plan_rollout};
 pub use record::{MachineProgress, MachineUpgradeState, RollbackRecord, Rollout, RolloutPhase};
 pub use start::{PreflightReply, RolloutRequest};
-pub use step::{RolloutEffect, RolloutPlan, plan_rollout};
+pub use step::RolloutStep;
 pub use trust::{RecordTrust, RecordTrustCheck, SEALED_ROLLOUTS_FEATURE};

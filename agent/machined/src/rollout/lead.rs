@@ -10,10 +10,9 @@ use machine_node::kube::KubeClient;
 use machine_node::time::now_ms;
 use machine_node::upgrade::rollout::record::{self, RecordError};
 use machine_node::upgrade::rollout::{CachedRelease, ReleaseCache, RolloutClient, cluster};
-use machine_plan::minor_versions::MinorUpgrade;
 use machine_plan::rollout::{
     ClusterListing, MachineProgress, RequestOutcome, Rollout, RolloutEffect, RolloutObservation,
-    RolloutPlan, plan_rollout,
+    RolloutPlan, RolloutStep, plan_rollout,
 };
 use tokio::time::timeout;
 use tokio_util::task::AbortOnDropHandle;
@@ -157,13 +156,14 @@ impl LeaderTerm {
             else {
                 continue;
             };
-            let minor_upgrade = rollout.current_minor_upgrade(machine);
-            let order = match (effect, minor_upgrade) {
-                (RolloutEffect::Prepare { generation, .. }, _) => {
+            let step = rollout.current_step(machine);
+            let request = match effect {
+                RolloutEffect::Prepare { generation, .. } => {
                     let task = prepare_machine(
                         machines.clone(),
                         machine.clone(),
-                        (minor_upgrade, release.clone()),
+                        step,
+                        release.clone(),
                         *generation,
                     );
                     self.preparing.insert(
@@ -172,25 +172,15 @@ impl LeaderTerm {
                     );
                     continue;
                 }
-                (RolloutEffect::Upgrade { .. }, Some(minor_upgrade)) => machines
-                    .request_minor_upgrade(machine, minor_upgrade, &rollout.options)
+                RolloutEffect::Upgrade { .. } => start_action(machines, machine, step, rollout)
                     .map(Some)
                     .boxed(),
-                (RolloutEffect::Upgrade { .. }, None) => {
-                    machines.request_upgrade(machine, rollout).map(Some).boxed()
-                }
-                (
-                    RolloutEffect::Cancel {
-                        operation_id: order,
-                        ..
-                    },
-                    _,
-                ) => machines
-                    .cancel_operation(machine, order.clone())
+                RolloutEffect::Cancel { operation_id, .. } => machines
+                    .cancel_operation(machine, operation_id.clone())
                     .map(|done| done.err().map(RequestOutcome::TransientFailure))
                     .boxed(),
             };
-            requests.push(order.map(|answer| Some((machine.name.clone(), answer?))));
+            requests.push(request.map(|answer| Some((machine.name.clone(), answer?))));
         }
         self.answers
             .extend(join_all(requests).await.into_iter().flatten());
@@ -219,31 +209,50 @@ impl LeaderTerm {
     }
 }
 
+/// Runs the step's preflight checks on a machine, and prepares the machine for the step's action.
 async fn prepare_machine(
     machines: RolloutClient,
     machine: MachineProgress,
-    what: (Option<MinorUpgrade>, Option<(ReleaseCache, CachedRelease)>),
+    step: RolloutStep,
+    release: Option<(ReleaseCache, CachedRelease)>,
     generation: u64,
 ) -> RequestOutcome {
-    let answer = match what {
-        (Some(minor_upgrade), _) => {
+    let answer = match (step, release) {
+        (RolloutStep::OsUpgrade(_), Some((cache, release))) => {
             machines
-                .prepare_minor_upgrade(&machine, minor_upgrade, generation)
+                .stage_release(&machine, &cache, release, generation)
                 .await
         }
-        (None, Some((release_cache, release))) => {
-            machines
-                .stage_release(&machine, &release_cache, release, generation)
-                .await
-        }
-        (None, None) => RequestOutcome::TransientFailure(
+        (RolloutStep::OsUpgrade(_), None) => RequestOutcome::TransientFailure(
             "the rollout leader does not have the release".to_owned(),
         ),
+        (RolloutStep::MinorUpgrade(upgrade), _) => {
+            machines
+                .prepare_minor_upgrade(&machine, upgrade, generation)
+                .await
+        }
     };
     if matches!(answer, RequestOutcome::TransientFailure(_)) {
         tokio::time::sleep(STAGING_RETRY_DELAY).await;
     }
     answer
+}
+
+/// Asks a prepared machine to carry out the step.
+async fn start_action(
+    machines: &RolloutClient,
+    machine: &MachineProgress,
+    step: RolloutStep,
+    rollout: &Rollout,
+) -> RequestOutcome {
+    match step {
+        RolloutStep::OsUpgrade(_) => machines.request_upgrade(machine, rollout).await,
+        RolloutStep::MinorUpgrade(upgrade) => {
+            machines
+                .request_minor_upgrade(machine, upgrade, &rollout.options)
+                .await
+        }
+    }
 }
 
 /// Emits an event for each change in a machine's state, the current step or the rollout's phase,

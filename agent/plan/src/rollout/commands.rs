@@ -1,6 +1,7 @@
 //! Applies the pause, resume and abort commands to a rollout, and suggests the operator's next
 //! command.
 
+use super::RolloutStep;
 use super::record::{MachineUpgradeState, Rollout, RolloutPhase, summarize_names};
 use crate::minor_versions::VersionedComponent;
 
@@ -87,10 +88,12 @@ impl Rollout {
                 entry.state == MachineUpgradeState::Failed && entry.is_worker() == worker
             })
         };
-        let kubernetes = self
-            .steps
-            .last()
-            .filter(|last| last.part == VersionedComponent::Kubelet);
+        let kubernetes = self.steps.last().and_then(|last| match last {
+            RolloutStep::MinorUpgrade(upgrade) if upgrade.part == VersionedComponent::Kubelet => {
+                Some(upgrade)
+            }
+            _ => None,
+        });
         match (self.phase, kubernetes) {
             (RolloutPhase::Done, Some(last)) => {
                 return format!(

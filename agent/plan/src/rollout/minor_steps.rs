@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use super::record::{MachineProgress, MachineUpgradeState, Rollout, summarize_names};
+use super::record::summarize_names;
 use crate::minor_versions::{
     BundledMinorVersions, MinorUpgrade, MinorVersionStatus, VersionedComponent,
 };
@@ -148,64 +148,5 @@ impl TargetMinorVersions {
             .filter_map(offer)
             .collect::<Vec<_>>()
             .join(" ")
-    }
-}
-
-impl Rollout {
-    /// Whether the rollout installs an OS release. If not, it only upgrades minor versions.
-    pub fn has_release(&self) -> bool {
-        !self.digest.is_empty()
-    }
-
-    /// Returns the minor version upgrade that the machine is working on, or `None` if it is still
-    /// at the OS upgrade.
-    pub fn current_minor_upgrade(&self, machine: &MachineProgress) -> Option<MinorUpgrade> {
-        self.steps.get(machine.step.checked_sub(1)?).copied()
-    }
-
-    /// Returns a description of every step and the index of the current step. The list is empty if
-    /// the rollout only installs an OS release.
-    pub fn describe_steps(&self) -> (Vec<String>, usize) {
-        let release = (self.has_release() && !self.steps.is_empty())
-            .then(|| format!("version {}", self.version));
-        let all = release
-            .into_iter()
-            .chain(self.steps.iter().map(ToString::to_string));
-        (
-            all.collect(),
-            self.opened.saturating_sub(usize::from(!self.has_release())),
-        )
-    }
-
-    /// Moves each finished machine to its next step, and opens the cluster's next step when no
-    /// machine has work left. Unavailable workers do not delay the next step.
-    pub(super) fn advance_steps(&mut self) {
-        loop {
-            for entry in self
-                .machines
-                .iter_mut()
-                .filter(|entry| entry.state == MachineUpgradeState::Done)
-            {
-                let mut open = self
-                    .steps
-                    .iter()
-                    .zip(1..)
-                    .take(self.opened)
-                    .skip(entry.step);
-                if let Some((_, step)) = open.find(|(raise, _)| raise.part.runs_on_role(entry.role))
-                {
-                    entry.step = step;
-                    entry.enter_state(MachineUpgradeState::Pending, "");
-                }
-            }
-            if self.opened >= self.steps.len()
-                || self.next_machine().is_some()
-                || self.unavailable_machines().next().is_some()
-            {
-                return;
-            }
-            self.opened += 1;
-            self.proved.clear();
-        }
     }
 }

@@ -4,8 +4,9 @@ use std::time::Duration;
 
 use super::observation::{MachineStatusReport, RequestOutcome};
 use super::record::{MachineProgress, MachineUpgradeState, UsedBudget};
-use super::{RolloutEffect, RolloutSettings};
-use crate::minor_versions::{MinorUpgrade, VersionedComponent};
+use super::step::StepStatus;
+use super::{RolloutEffect, RolloutSettings, RolloutStep};
+use crate::minor_versions::MinorUpgrade;
 use crate::release::OsVersion;
 
 /// How many attempts to prepare a machine may fail before the rollout marks the machine as failed.
@@ -16,8 +17,8 @@ pub(super) struct ProgressContext<'a> {
     pub version: OsVersion,
     /// Whether the rollout has an OS release to stage, rather than only minor version upgrades.
     pub has_release: bool,
-    /// The minor version upgrade that this machine is working on. `None` during the OS upgrade.
-    pub minor_upgrade: Option<MinorUpgrade>,
+    /// The step that this machine is working on.
+    pub step: RolloutStep,
     pub options: &'a RolloutSettings,
     pub elapsed_ms: u64,
     pub aborted: bool,
@@ -116,24 +117,53 @@ pub(super) fn on_report(
 ) -> Option<ProgressEvent> {
     let was_absent = std::mem::take(&mut machine.absent);
     machine.running = Some(report.running);
-    if report.running == context.version {
-        return match context.minor_upgrade {
-            Some(raise) => track_minor_upgrade(machine, report, was_absent, raise, context),
-            None => track_health_after_upgrade(machine, report, context),
-        };
-    }
-    if context.minor_upgrade.is_some()
-        && !matches!(
-            machine.state,
-            MachineUpgradeState::Failed | MachineUpgradeState::Skipped
-        )
-    {
+    let finished = matches!(
+        machine.state,
+        MachineUpgradeState::Failed | MachineUpgradeState::Skipped
+    );
+    // Every later step depends on the OS upgrade.
+    let past_os_upgrade = context.step != RolloutStep::OsUpgrade(context.version);
+    if past_os_upgrade && report.running != context.version {
+        if finished {
+            return None;
+        }
         machine.step = 0;
-        return Some(ProgressEvent::Failed(format!(
-            "the machine has unexpectedly returned to version {}",
-            report.running
-        )));
+        return Some(unexpected_version(report));
     }
+    match context.step.status(report) {
+        StepStatus::Applied => track_health_after_upgrade(machine, report, context),
+        StepStatus::Starting(why) => {
+            let report = MachineStatusReport {
+                not_ready: Some(why),
+                ..report.clone()
+            };
+            track_health_after_upgrade(machine, &report, context)
+        }
+        StepStatus::Unsupported(why) => (!finished).then_some(ProgressEvent::Failed(why)),
+        StepStatus::NotApplied => match context.step {
+            RolloutStep::OsUpgrade(_) => track_os_upgrade(machine, report, was_absent, context),
+            RolloutStep::MinorUpgrade(upgrade) => {
+                track_minor_upgrade(machine, report, was_absent, upgrade, context)
+            }
+        },
+    }
+}
+
+fn unexpected_version(report: &MachineStatusReport) -> ProgressEvent {
+    ProgressEvent::Failed(format!(
+        "the machine has unexpectedly returned to version {}",
+        report.running
+    ))
+}
+
+/// Tracks a machine that does not run the rollout's OS version: it has not upgraded yet, or has
+/// rolled back.
+fn track_os_upgrade(
+    machine: &mut MachineProgress,
+    report: &MachineStatusReport,
+    was_absent: bool,
+    context: &ProgressContext<'_>,
+) -> Option<ProgressEvent> {
     if !context.has_release && machine.state.is_queued() {
         machine.enter_state(
             MachineUpgradeState::Skipped,
@@ -181,53 +211,23 @@ pub(super) fn on_report(
             track_upgrading(machine, generation, accepted, report, context)
         }
         MachineUpgradeState::Proving { .. } | MachineUpgradeState::Done => {
-            rolled_back.or_else(|| {
-                Some(ProgressEvent::Failed(format!(
-                    "the machine has unexpectedly returned to version {}",
-                    report.running
-                )))
-            })
+            rolled_back.or_else(|| Some(unexpected_version(report)))
         }
         MachineUpgradeState::Failed | MachineUpgradeState::Skipped => None,
     }
 }
 
-/// Tracks a minor version upgrade on a machine that already runs the target OS version. The upgrade
-/// is complete when the component itself reports the new minor version.
+/// Tracks a machine that does not run the step's minor version: it has not upgraded yet, or has
+/// rolled back.
 fn track_minor_upgrade(
     machine: &mut MachineProgress,
     report: &MachineStatusReport,
     was_absent: bool,
-    raise: MinorUpgrade,
+    upgrade: MinorUpgrade,
     context: &ProgressContext<'_>,
 ) -> Option<ProgressEvent> {
-    let finished = matches!(
-        machine.state,
-        MachineUpgradeState::Failed | MachineUpgradeState::Skipped
-    );
-    let Some(minors) = &report.minors else {
-        return (!finished).then(|| {
-            ProgressEvent::Failed(format!(
-                "the agent of version {} does not support minor version upgrades",
-                report.running
-            ))
-        });
-    };
-    let Some(component) = minors.components.get(&raise.part) else {
-        return track_health_after_upgrade(machine, report, context);
-    };
-    if component.desired >= raise.minor {
-        let not_ready = (component.reported < Some(raise.minor))
-            .then(|| format!("{raise} is not responding yet after its upgrade"));
-        return track_health_after_upgrade(
-            machine,
-            &MachineStatusReport {
-                not_ready: not_ready.or_else(|| report.not_ready.clone()),
-                ..report.clone()
-            },
-            context,
-        );
-    }
+    let minors = report.minors.as_ref()?;
+    let component = minors.components.get(&upgrade.part)?;
     match (machine.state.clone(), &minors.rollback_reason) {
         (MachineUpgradeState::Failed | MachineUpgradeState::Skipped, _) => None,
         (MachineUpgradeState::Pending, _) => track_pending(machine, report, was_absent),
@@ -262,7 +262,7 @@ fn track_minor_upgrade(
                 .unwrap_or("see machinectl events for the reason");
             Some(ProgressEvent::Failed(format!(
                 "the minor version upgrade was rolled back to {}: {why}",
-                raise.part.format_version(component.desired)
+                upgrade.part.format_version(component.desired)
             )))
         }
     }
@@ -287,12 +287,9 @@ fn track_prepared(
     report: &MachineStatusReport,
     context: &ProgressContext<'_>,
 ) -> Option<ProgressEvent> {
-    if context.minor_upgrade.is_none() && report.inactive_version != Some(context.version) {
+    if let Some(why) = context.step.lost_preparation(report) {
         machine.state = MachineUpgradeState::Pending;
-        return count_failed_prepare(
-            machine,
-            "the staged release is no longer in the machine's inactive slot",
-        );
+        return count_failed_prepare(machine, why);
     }
     if report.generation != generation {
         machine.enter_state(
@@ -316,18 +313,16 @@ fn track_upgrading(
     report: &MachineStatusReport,
     context: &ProgressContext<'_>,
 ) -> Option<ProgressEvent> {
-    let upgrade = report.operation.as_ref().filter(|order| {
-        order.is_upgrade
-            || context
-                .minor_upgrade
-                .is_some_and(|raise| raise.part == VersionedComponent::Kubelet)
-    });
+    let action = report
+        .operation
+        .as_ref()
+        .filter(|operation| context.step.is_action(operation));
     machine.state = MachineUpgradeState::Upgrading {
         generation,
         boot: report.boot_id.clone(),
-        accepted: accepted || upgrade.is_some(),
+        accepted: accepted || action.is_some(),
     };
-    if let Some(order) = upgrade {
+    if let Some(operation) = action {
         let options = context.options;
         let limit = options.longest_drain() + Duration::from_secs(options.timeout_seconds.into());
         machine.spent.draining_ms += context.elapsed_ms;
@@ -341,7 +336,7 @@ fn track_upgrading(
             context.cancel_pending.then(|| {
                 ProgressEvent::SendRequest(RolloutEffect::Cancel {
                     machine: machine.name.clone(),
-                    operation_id: order.id.clone(),
+                    operation_id: operation.id.clone(),
                 })
             })
         };
@@ -351,27 +346,23 @@ fn track_upgrading(
             .cancel_reason
             .as_deref()
             .unwrap_or("see machinectl events for the reason");
-        let order = if context.minor_upgrade.is_some() {
-            "reboot"
-        } else {
-            "upgrade"
-        };
+        let operation = context.step.action_name();
         return Some(ProgressEvent::Failed(format!(
-            "the machine's {order} was cancelled: {why}"
+            "the machine's {operation} was cancelled: {why}"
         )));
     }
     if let Some(why) = report.unhealthy_reason() {
         return count_unhealthy_time(machine, &why, context);
     }
     // The request was lost, refused or dropped by a power failure. Repeat all checks before sending
-    // it again.
+    // it again; only a release that is still staged need not be sent twice.
     let note = match machine.note.as_str() {
         "" => "the machine has not accepted the upgrade request".to_owned(),
         note => note.to_owned(),
     };
     let event = count_unhealthy_time(machine, &note, context);
-    if context.minor_upgrade.is_none()
-        && report.inactive_version == Some(context.version)
+    if context.step.needs_release()
+        && context.step.lost_preparation(report).is_none()
         && report.generation == generation
     {
         machine.state = MachineUpgradeState::Prepared { generation };

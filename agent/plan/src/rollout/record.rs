@@ -6,9 +6,8 @@ use std::net::IpAddr;
 use machine_config::Role;
 use serde::{Deserialize, Serialize};
 
-use super::RolloutSettings;
 use super::observation::{ClusterListing, ListedMachine};
-use crate::minor_versions::MinorUpgrade;
+use super::{RolloutSettings, RolloutStep};
 use crate::release::OsVersion;
 
 /// The newest record format that this agent reads. A record gets a higher format if an older agent
@@ -56,9 +55,9 @@ pub struct Rollout {
     pub(super) proved: Vec<Role>,
     /// The versions from which a machine rolled back, in this rollout or an earlier one.
     pub fell_back: Vec<RollbackRecord>,
-    /// The etcd and Kubernetes minor version upgrades to perform, in order, after the OS upgrade.
+    /// The steps that follow the OS upgrade, in order.
     #[serde(default)]
-    pub steps: Vec<MinorUpgrade>,
+    pub steps: Vec<RolloutStep>,
     /// The number of entries in `steps` that have started.
     #[serde(default)]
     pub(super) opened: usize,

@@ -7,7 +7,9 @@ use super::minor_steps::ReportedMinors;
 use super::record::{
     MAX_MACHINES, MachineUpgradeState, Rollout, RolloutPhase, summarize_names, truncate_note,
 };
-use super::{ClusterListing, MachineStatusReport, RolloutSettings, TargetMinorVersions};
+use super::{
+    ClusterListing, MachineStatusReport, RolloutSettings, RolloutStep, TargetMinorVersions,
+};
 use crate::minor_versions::VersionedComponent;
 use crate::release::OsVersion;
 
@@ -91,12 +93,12 @@ impl Rollout {
         let (steps, refusals) = request.target_minors.plan_steps(&reported);
         refused.extend(refusals);
         refused.extend(check_two_etcd_members(listing, &reported));
+        let steps: Vec<_> = steps.into_iter().map(RolloutStep::MinorUpgrade).collect();
+        // Format 1 cannot describe a rollout without a release.
+        let lowest_format = if request.digest.is_empty() { 2 } else { 1 };
+        let formats = steps.iter().map(|step| step.record_format());
         let mut rollout = Self {
-            format: if steps.is_empty() && !request.digest.is_empty() {
-                1
-            } else {
-                2
-            },
+            format: formats.fold(lowest_format, u32::max),
             steps,
             opened: 0,
             offers: request.target_minors.further_upgrade_flags(&reported),

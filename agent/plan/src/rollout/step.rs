@@ -1,354 +1,207 @@
-//! Plans one reconcile pass of a rollout: updates each machine's progress and chooses the machines
-//! to prepare and upgrade next.
+//! The kinds of step that a rollout consists of, and the order in which machines take them.
+//!
+//! Each kind has a preflight check, an action and a done condition. The done condition is
+//! [`RolloutStep::status`]. The other two are requests to the machine, which the leader sends for
+//! [`Prepare`](super::RolloutEffect::Prepare) and [`Upgrade`](super::RolloutEffect::Upgrade).
+//! Ordering, limits, gates, timeouts and health checks are the same for every kind.
 
-use std::time::Duration;
+use std::fmt;
 
-use super::observation::RolloutObservation;
-use super::progress::{self, ProgressContext, ProgressEvent};
-use super::record::{
-    MachineProgress, MachineUpgradeState, RollbackRecord, Rollout, RolloutPhase, summarize_names,
-    truncate_note,
-};
+use machine_config::Role;
+use serde::{Deserialize, Serialize};
 
-/// The maximum number of machines on which the release is staged at the same time.
-const MAX_CONCURRENT_PREPARES: usize = 4;
+use super::observation::{MachineStatusReport, OperationInProgress};
+use super::record::{MachineProgress, MachineUpgradeState, Rollout};
+use crate::minor_versions::{MinorUpgrade, VersionedComponent};
+use crate::release::OsVersion;
 
-/// The most time that one pass counts against timeouts. A longer gap means that the cluster was
-/// down and no leader could observe it.
-const MAX_ELAPSED_PER_PASS: Duration = Duration::from_secs(30);
-
-/// The maximum number of rolled-back versions that the rollout record keeps.
-const MAX_ROLLBACK_RECORDS: usize = 16;
-
-/// A request that the rollout's leader sends to a machine. Any request may be lost or delivered
-/// twice.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum RolloutEffect {
-    /// Stages the release in the machine's inactive slot. For a minor version upgrade, runs the
-    /// preflight checks and backs up etcd instead.
-    Prepare {
-        /// The name of the machine to prepare.
-        machine: String,
-        /// The generation of the machine's active config.
-        generation: u64,
-    },
-    /// Asks the machine to reboot into the staged release, or to perform its minor version upgrade.
-    Upgrade {
-        /// The name of the machine to upgrade.
-        machine: String,
-    },
-    /// Cancels an upgrade operation that the machine has not completed.
-    Cancel {
-        /// The name of the machine that runs the operation.
-        machine: String,
-        /// The ID of the operation to cancel.
-        operation_id: String,
-    },
+/// One change that a rollout makes to every machine before it starts the next change.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(untagged)]
+pub enum RolloutStep {
+    /// Reboots into an OS release. This is always the first step, and the record stores it as its
+    /// `version` and `digest` instead of in its list of steps.
+    #[serde(skip)]
+    OsUpgrade(OsVersion),
+    /// Moves etcd or a Kubernetes component to a newer minor version that the OS bundles.
+    MinorUpgrade(MinorUpgrade),
 }
 
-impl RolloutEffect {
-    /// Returns the name of the machine that the request is sent to.
-    pub fn machine(&self) -> &str {
-        let (Self::Prepare { machine, .. }
-        | Self::Upgrade { machine }
-        | Self::Cancel { machine, .. }) = self;
-        machine
-    }
+/// Whether a step has taken effect on a machine, according to the machine's status report.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum StepStatus {
+    NotApplied,
+    /// The machine has made the change, but is not ready for the given reason.
+    Starting(String),
+    Applied,
+    /// The machine cannot take the step, for the given reason.
+    Unsupported(String),
 }
 
-/// The result of planning one reconcile pass of a rollout.
-#[derive(Debug, Clone)]
-pub struct RolloutPlan {
-    /// The updated rollout record, which must be stored before any effect is carried out.
-    pub rollout: Rollout,
-    /// The requests to send to machines after the record has been stored.
-    pub effects: Vec<RolloutEffect>,
-    /// Whether a machine is ready to start, so the caller must check the gates and plan again.
-    pub needs_gate_check: bool,
-}
-
-/// Plans one reconcile pass of a rollout. The function is pure and total: the same record and
-/// observation always give the same plan.
-pub fn plan_rollout(previous: &Rollout, observed: &RolloutObservation) -> RolloutPlan {
-    let mut step = RolloutPlan {
-        rollout: previous.clone(),
-        effects: Vec::new(),
-        needs_gate_check: false,
-    };
-    if let Some(listing) = &observed.listing {
-        step.rollout.sync_machines(listing);
-    }
-    step.track_machines(observed);
-    if step.rollout.phase.continues_automatically() {
-        step.rollout.advance_steps();
-        step.prepare_machines(observed);
-        let (phase, mut message) = step.start_upgrades(observed);
-        if observed.clock_unconfirmed && !previous.options.hours.is_empty() {
-            let leader = &previous.leader;
-            message += &format!(
-                " (warning: --hours uses the clock of {leader}, which no time server has confirmed)"
-            );
+impl RolloutStep {
+    /// Returns the lowest record format whose readers understand this kind of step. A new kind
+    /// takes the next free number, so that older agents can still lead rollouts that lack it.
+    pub(super) const fn record_format(self) -> u32 {
+        match self {
+            Self::OsUpgrade(_) => 1,
+            Self::MinorUpgrade(_) => 2,
         }
-        (step.rollout.phase, step.rollout.message) = (phase, truncate_note(&message));
     }
-    step
-}
 
-impl RolloutPlan {
-    fn track_machines(&mut self, observed: &RolloutObservation) {
-        let rollout = &mut self.rollout;
-        // Include a machine that has just become reachable again, because it may start in this same
-        // pass.
-        let can_start = |entry: &MachineProgress| {
-            entry.can_start()
-                || (entry.state.is_queued()
-                    && matches!(observed.reports.get(&entry.name), Some(Ok(report)) if report.unhealthy_reason().is_none()))
-        };
-        let more_to_come =
-            rollout.phase.continues_automatically() && rollout.machines.iter().any(can_start);
-        for index in 0..rollout.machines.len() {
-            let (has_release, raise) = (
-                rollout.has_release(),
-                rollout.current_minor_upgrade(&rollout.machines[index]),
-            );
-            let machine = &mut rollout.machines[index];
-            let context = ProgressContext {
-                version: rollout.version,
-                has_release,
-                minor_upgrade: raise,
-                options: &rollout.options,
-                elapsed_ms: u64::try_from(observed.elapsed.min(MAX_ELAPSED_PER_PASS).as_millis())
-                    .unwrap_or(0),
-                aborted: rollout.phase == RolloutPhase::Aborted,
-                cancel_pending: rollout.phase == RolloutPhase::Aborted
-                    || (rollout.phase == RolloutPhase::Stopped
-                        && rollout
-                            .fell_back
-                            .iter()
-                            .any(|entry| entry.version == rollout.version)),
-                more_to_come,
-                first_of_role: !rollout.proved.contains(&machine.role),
-            };
-            let outcome_event = observed
-                .outcomes
-                .get(&machine.name)
-                .and_then(|outcome| progress::on_outcome(machine, outcome));
-            let event = outcome_event.or_else(|| match observed.reports.get(&machine.name)? {
-                Ok(report) => progress::on_report(machine, report, &context),
-                Err(why) => progress::on_unreachable(machine, why, &context),
-            });
-            let why = match event {
-                None => continue,
-                Some(ProgressEvent::SendRequest(effect)) => {
-                    self.effects.push(effect);
-                    continue;
-                }
-                Some(ProgressEvent::Upgraded) => {
-                    rollout
-                        .proved
-                        .extend(context.first_of_role.then_some(machine.role));
-                    continue;
-                }
-                Some(ProgressEvent::Failed(why)) => why,
-                Some(ProgressEvent::RolledBack(why)) => {
-                    let all = &mut rollout.fell_back;
-                    all.retain(|entry| entry.version != rollout.version);
-                    all.insert(
-                        0,
-                        RollbackRecord {
-                            version: rollout.version,
-                            machine: machine.name.clone(),
-                            why: truncate_note(&why),
-                        },
-                    );
-                    all.truncate(MAX_ROLLBACK_RECORDS);
-                    format!(
-                        "the machine rolled back to version {}: {why}",
-                        machine.running.unwrap_or_default()
-                    )
-                }
-            };
-            machine.enter_state(MachineUpgradeState::Failed, &why);
-            if !matches!(rollout.phase, RolloutPhase::Stopped | RolloutPhase::Aborted) {
-                (rollout.phase, rollout.message) = (
-                    RolloutPhase::Stopped,
-                    format!("{}: {}", machine.name, machine.note),
-                );
+    fn applies_to(self, role: Role) -> bool {
+        match self {
+            Self::OsUpgrade(_) => true,
+            Self::MinorUpgrade(upgrade) => upgrade.part.runs_on_role(role),
+        }
+    }
+
+    /// Whether the leader needs the release file to prepare a machine for this step.
+    pub(super) const fn needs_release(self) -> bool {
+        match self {
+            Self::OsUpgrade(_) => true,
+            Self::MinorUpgrade(_) => false,
+        }
+    }
+
+    /// Returns why a prepared machine must be prepared again for this step, if it must.
+    pub(super) fn lost_preparation(self, report: &MachineStatusReport) -> Option<&'static str> {
+        match self {
+            Self::OsUpgrade(version) => (report.inactive_version != Some(version))
+                .then_some("the staged release is no longer in the machine's inactive slot"),
+            Self::MinorUpgrade(_) => None,
+        }
+    }
+
+    /// Whether the operation that a machine is running counts as this step's action.
+    pub(super) fn is_action(self, operation: &OperationInProgress) -> bool {
+        match self {
+            Self::OsUpgrade(_) => operation.is_upgrade,
+            // kubelet changes its minor version with a drain and a reboot.
+            Self::MinorUpgrade(upgrade) => {
+                operation.is_upgrade || upgrade.part == VersionedComponent::Kubelet
             }
         }
     }
 
-    fn prepare_machines(&mut self, observed: &RolloutObservation) {
-        let pending = self.rollout.machines.iter().filter(|entry| {
-            entry.can_start()
-                && entry.state == MachineUpgradeState::Pending
-                && !observed.preparing.contains(&entry.name)
-        });
-        let pending = pending.filter(|entry| entry.step > 0 || observed.release_error.is_none());
-        let effects = pending.filter_map(|entry| {
-            let generation = observed.reports.get(&entry.name)?.as_ref().ok()?.generation;
-            Some(RolloutEffect::Prepare {
-                machine: entry.name.clone(),
-                generation,
-            })
-        });
-        self.effects
-            .extend(effects.take(MAX_CONCURRENT_PREPARES.saturating_sub(observed.preparing.len())));
-    }
-
-    /// Starts the upgrade of every machine that may start, and returns the rollout's new phase and
-    /// message.
-    fn start_upgrades(&mut self, observed: &RolloutObservation) -> (RolloutPhase, String) {
-        let status = match machines_ready_to_start(&self.rollout, observed) {
-            Err(status) => status,
-            Ok(next) => match &observed.gates {
-                None if !self.rollout.options.gates.is_empty() => {
-                    self.needs_gate_check = true;
-                    (
-                        RolloutPhase::Held,
-                        "the rollout's gates have not been checked yet".to_owned(),
-                    )
-                }
-                Some(Err(why)) => (RolloutPhase::Held, why.clone()),
-                _ => {
-                    next.into_iter()
-                        .for_each(|index| self.request_upgrade(index, observed));
-                    (RolloutPhase::Running, String::new())
-                }
-            },
-        };
-        let unavailable: Vec<_> = self.rollout.unavailable_machines().collect();
-        match unavailable[..] {
-            [] => status,
-            [entry] if !entry.note.is_empty() => (
-                RolloutPhase::Running,
-                format!("{}: {}", entry.name, entry.note),
-            ),
-            _ => (
-                RolloutPhase::Running,
-                format!(
-                    "upgrading machines: {}",
-                    summarize_names(unavailable.iter().map(|entry| entry.name.as_str()))
-                ),
-            ),
+    /// Returns the name of the operation that this step's action starts, for messages.
+    pub(super) const fn action_name(self) -> &'static str {
+        match self {
+            Self::OsUpgrade(_) => "upgrade",
+            Self::MinorUpgrade(_) => "reboot",
         }
     }
 
-    fn request_upgrade(&mut self, index: usize, observed: &RolloutObservation) {
-        let machine = &mut self.rollout.machines[index];
-        if let (MachineUpgradeState::Prepared { generation }, Some(Ok(report))) =
-            (&machine.state, observed.reports.get(&machine.name))
-        {
-            machine.state = MachineUpgradeState::Upgrading {
-                generation: *generation,
-                boot: report.boot_id.clone(),
-                accepted: false,
-            };
-            self.effects.push(RolloutEffect::Upgrade {
-                machine: machine.name.clone(),
-            });
+    /// Evaluates the step's done condition against a machine's status report.
+    pub(super) fn status(self, report: &MachineStatusReport) -> StepStatus {
+        match self {
+            Self::OsUpgrade(version) if report.running == version => StepStatus::Applied,
+            Self::OsUpgrade(_) => StepStatus::NotApplied,
+            Self::MinorUpgrade(upgrade) => minor_upgrade_status(upgrade, report),
         }
     }
 }
 
-/// Returns the indexes of the machines that may start if the gates are open. If none may start, the
-/// error is the rollout's phase and message.
-fn machines_ready_to_start(
-    rollout: &Rollout,
-    observed: &RolloutObservation,
-) -> Result<Vec<usize>, (RolloutPhase, String)> {
-    let machines = &rollout.machines;
-    let names_where = |which: fn(&MachineProgress) -> bool| {
-        summarize_names(
-            machines
-                .iter()
-                .filter(|entry| which(entry))
-                .map(|entry| entry.name.as_str()),
-        )
+/// A minor version upgrade is complete when the component itself reports the new minor version.
+fn minor_upgrade_status(upgrade: MinorUpgrade, report: &MachineStatusReport) -> StepStatus {
+    let Some(minors) = &report.minors else {
+        return StepStatus::Unsupported(format!(
+            "the agent of version {} does not support minor version upgrades",
+            report.running
+        ));
     };
-    let Some(next) = rollout.next_machine() else {
-        return Err(
-            match (
-                names_where(|entry| entry.state.is_queued()),
-                names_where(|entry| entry.state == MachineUpgradeState::Skipped),
-            ) {
-                (absent, _) if !absent.is_empty() => (
-                    RolloutPhase::Waiting,
-                    format!(
-                        "waiting for these workers to be reachable and healthy before upgrading them: {absent}"
-                    ),
-                ),
-                (_, skipped) if !skipped.is_empty() => {
-                    (RolloutPhase::Done, format!("skipped machines: {skipped}"))
-                }
-                _ => (RolloutPhase::Done, String::new()),
-            },
-        );
-    };
-    let unhealthy_reason = |entry: &MachineProgress| match observed.reports.get(&entry.name) {
-        Some(Ok(report)) => report.unhealthy_reason(),
-        Some(Err(why)) => Some(format!("the machine is not responding: {why}")),
-        None => Some("the machine's status has not been queried yet".to_owned()),
-    };
-    let critical = machines.iter().filter(|entry| !entry.is_worker());
-    if let Some((entry, why)) = critical
-        .clone()
-        .find_map(|entry| Some((entry, unhealthy_reason(entry)?)))
-    {
-        return Err((RolloutPhase::Held, format!("{}: {why}", entry.name)));
+    match minors.components.get(&upgrade.part) {
+        Some(component) if component.desired < upgrade.minor => StepStatus::NotApplied,
+        Some(component) if component.reported < Some(upgrade.minor) => {
+            StepStatus::Starting(format!("{upgrade} is not responding yet after its upgrade"))
+        }
+        _ => StepStatus::Applied,
+    }
+}
+
+impl fmt::Display for RolloutStep {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::OsUpgrade(version) => write!(f, "version {version}"),
+            Self::MinorUpgrade(upgrade) => upgrade.fmt(f),
+        }
+    }
+}
+
+impl Rollout {
+    /// Whether the rollout installs an OS release. If not, it only upgrades minor versions.
+    pub fn has_release(&self) -> bool {
+        !self.digest.is_empty()
     }
 
-    // Control plane and etcd machines upgrade one at a time, and before any worker.
-    let alone = !next.is_worker() || critical.clone().any(|entry| entry.state.is_unavailable());
-    let free_slots = if alone { 1 } else { rollout.worker_limit() }
-        .saturating_sub(rollout.unavailable_machines().count());
-    let ready = |(_, entry): &(usize, &MachineProgress)| {
-        matches!(entry.state, MachineUpgradeState::Prepared { .. })
-            && unhealthy_reason(entry).is_none()
-            && (next.is_worker() || entry.name == next.name)
-    };
-    let ready: Vec<_> = machines
-        .iter()
-        .enumerate()
-        .filter(ready)
-        .map(|(index, _)| index)
-        .take(free_slots)
-        .collect();
-    // Prepare all available machines before the first reboot, so that a machine that rejects the
-    // release is found early.
-    let started = !rollout.proved.is_empty() || rollout.unavailable_machines().next().is_some();
-    let pending =
-        names_where(|entry| entry.can_start() && entry.state == MachineUpgradeState::Pending);
-    if ready.is_empty() || !(started || pending.is_empty()) {
-        return Err(match &observed.release_error {
-            _ if pending.is_empty() => (
-                RolloutPhase::Running,
-                format!("machine {} will be upgraded next", next.name),
-            ),
-            _ if next.step > 0 => (
-                RolloutPhase::Running,
-                format!("preparing {pending} for the minor version upgrade"),
-            ),
-            Some(why) => (
-                RolloutPhase::Held,
-                format!(
-                    "the rollout leader {} does not have the release: {why}",
-                    rollout.leader
-                ),
-            ),
-            None => (
-                RolloutPhase::Running,
-                format!("staging the release on {pending}"),
-            ),
-        });
+    /// Returns the step that the machine is working on, or has completed last.
+    pub fn current_step(&self, machine: &MachineProgress) -> RolloutStep {
+        let later_step = machine.step.checked_sub(1).and_then(|i| self.steps.get(i));
+        later_step
+            .copied()
+            .unwrap_or(RolloutStep::OsUpgrade(self.version))
     }
-    let hours = &rollout.options.hours;
-    if !hours.is_empty() && !hours.iter().any(|hours| hours.is_open_at(observed.now)) {
-        let hours: Vec<_> = hours.iter().map(ToString::to_string).collect();
-        return Err((
-            RolloutPhase::OutsideHours,
-            format!("waiting for a maintenance window: {}", hours.join(", or ")),
-        ));
+
+    /// Returns a description of every step and the index of the current step. The list is empty if
+    /// the rollout only installs an OS release.
+    pub fn describe_steps(&self) -> (Vec<String>, usize) {
+        let release = (self.has_release() && !self.steps.is_empty())
+            .then(|| RolloutStep::OsUpgrade(self.version).to_string());
+        let all = release
+            .into_iter()
+            .chain(self.steps.iter().map(ToString::to_string));
+        (
+            all.collect(),
+            self.opened.saturating_sub(usize::from(!self.has_release())),
+        )
     }
-    Ok(ready)
+
+    /// Moves each finished machine to its next step, and opens the cluster's next step when no
+    /// machine has work left. Unavailable workers do not delay the next step.
+    pub(super) fn advance_steps(&mut self) {
+        loop {
+            for entry in self
+                .machines
+                .iter_mut()
+                .filter(|entry| entry.state == MachineUpgradeState::Done)
+            {
+                let mut open = self
+                    .steps
+                    .iter()
+                    .zip(1..)
+                    .take(self.opened)
+                    .skip(entry.step);
+                if let Some((_, step)) = open.find(|(step, _)| step.applies_to(entry.role)) {
+                    entry.step = step;
+                    entry.enter_state(MachineUpgradeState::Pending, "");
+                }
+            }
+            if self.opened >= self.steps.len()
+                || self.next_machine().is_some()
+                || self.unavailable_machines().next().is_some()
+            {
+                return;
+            }
+            self.opened += 1;
+            self.proved.clear();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn minor_upgrade_step_is_stored_as_in_record_format_2() {
+        let upgrade = MinorUpgrade {
+            part: VersionedComponent::Etcd,
+            minor: 7,
+        };
+        let (step, stored) = (
+            RolloutStep::MinorUpgrade(upgrade),
+            r#"{"part":"etcd","minor":7}"#,
+        );
+        assert_eq!(serde_json::to_string(&step).unwrap(), stored);
+        assert_eq!(serde_json::from_str::<RolloutStep>(stored).unwrap(), step);
+    }
 }

@@ -201,9 +201,7 @@ fn rollout_record_format_2_stays_readable() {
         (5, 2)
     );
     assert_eq!(
-        read.current_minor_upgrade(&read.machines[0])
-            .unwrap()
-            .to_string(),
+        read.current_step(&read.machines[0]).to_string(),
         "kube-apiserver v1.36"
     );
 }

@@ -345,12 +345,12 @@ impl World {
                         .iter()
                         .find(|one| one.name == machine)
                         .unwrap();
-                    let answer = match self.record.current_minor_upgrade(known) {
-                        Some(minor_upgrade) => {
+                    let answer = match self.record.current_step(known) {
+                        RolloutStep::MinorUpgrade(minor_upgrade) => {
                             self.assert_minor_upgrade_is_safe(minor_upgrade);
                             self.machine(&machine).upgrade_minor(minor_upgrade, now)
                         }
-                        None => self.machine(&machine).upgrade(now),
+                        RolloutStep::OsUpgrade(_) => self.machine(&machine).upgrade(now),
                     };
                     agent.answers.insert(machine.clone(), answer);
                     self.upgrade_requests.push((machine, now));
