@@ -78,7 +78,7 @@ groups:
     labels: {severity: critical}
     annotations:
       summary: "Unreachable etcd members: {{ $value }}. Another failure may cause the loss of quorum."
-      runbook: "Run machinectl etcd members. If a machine is permanently gone, run machinectl etcd remove."
+      runbook: "Run machinectl etcd members. If a machine is permanently gone, run machinectl etcd remove-member."
   - alert: EtcdDatabaseFills
     expr: etcd_mvcc_db_total_size_in_bytes / etcd_server_quota_backend_bytes > 0.8
     for: 10m

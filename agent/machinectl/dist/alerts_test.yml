@@ -114,7 +114,7 @@ tests:
     - exp_labels: {severity: critical, machine: cp2, votes: "yes", answers: "no"}
       exp_annotations:
         summary: "Unreachable etcd members: 1. Another failure may cause the loss of quorum."
-        runbook: "Run machinectl etcd members. If a machine is permanently gone, run machinectl etcd remove."
+        runbook: "Run machinectl etcd members. If a machine is permanently gone, run machinectl etcd remove-member."
   - eval_time: 11m
     alertname: EtcdDatabaseFills
     exp_alerts:

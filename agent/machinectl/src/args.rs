@@ -211,6 +211,7 @@ pub enum Command {
     /// Show a machine's events.
     Events(EventsArgs),
     /// List or restart a machine's services.
+    #[command(name = "service", alias = "services")]
     Services(ServicesArgs),
     /// Show the logs of a service.
     Logs(LogsArgs),
@@ -266,7 +267,7 @@ pub enum Command {
     /// Cancel a reboot, shutdown, upgrade, rollback or reset before the machine goes down.
     Cancel {
         /// ID of the operation, as `status` shows it. Defaults to the operation in progress.
-        #[arg(value_name = "ORDER")]
+        #[arg(value_name = "OPERATION")]
         order: Option<String>,
     },
     /// Manage contexts. A context holds a cluster's addresses and your client certificate.
@@ -276,6 +277,7 @@ pub enum Command {
     #[command(subcommand)]
     Cluster(crate::cluster::args::ClusterCommand),
     /// Print a shell completion script.
+    #[command(name = "completion", alias = "completions")]
     Completions {
         /// Shell to generate the script for.
         shell: clap_complete::Shell,
@@ -372,14 +374,14 @@ pub enum PlanView {
 #[derive(Debug, Args)]
 pub struct PlanArgs {
     /// Part of the last reconcile pass to show.
-    #[arg(long, value_name = "WHAT", default_value = "plan")]
+    #[arg(long, value_name = "VIEW", default_value = "plan")]
     pub what: PlanView,
     /// Output format. `table` prints only the pending actions of a plan, and YAML for the other parts.
     #[command(flatten)]
     pub output: OutputArgs,
 }
 
-/// Arguments of `machinectl services`.
+/// Arguments of `machinectl service`.
 #[derive(Debug, Args)]
 #[command(args_conflicts_with_subcommands = true)]
 pub struct ServicesArgs {
@@ -391,7 +393,7 @@ pub struct ServicesArgs {
     pub output: OutputArgs,
 }
 
-/// Subcommands of `machinectl services`.
+/// Subcommands of `machinectl service`.
 #[derive(Debug, Subcommand)]
 pub enum ServicesCommand {
     /// Restart a service.

@@ -8,7 +8,7 @@ use machine_config::Endpoint;
 use crate::failure::Failure;
 use crate::output::shell_quote;
 
-const NO_SHELL_HINT: &str = "machines have no shell or SSH: inspect them with machinectl status, logs and services, or run your own tools with kubectl debug node/NAME";
+const NO_SHELL_HINT: &str = "machines have no shell or SSH: inspect them with machinectl status, logs and service, or run your own tools with kubectl debug node/NAME";
 
 #[rustfmt::skip]
 const COMMAND_HINTS: &[(&[&str], &str)] = &[
@@ -26,9 +26,9 @@ const COMMAND_HINTS: &[(&[&str], &str)] = &[
     (&["node", "nodes", "machines"], "machinectl status lists the context's machines; use kubectl for their Kubernetes nodes"),
     (&["wipe", "erase"], "machinectl reset"),
     (&["abort"], "machinectl cancel"),
-    (&["restart"], "machinectl services restart UNIT, or machinectl reboot"),
+    (&["restart"], "machinectl service restart UNIT, or machinectl reboot"),
     (&["undo"], "machinectl config rollback restores an earlier config, and machinectl rollback restores the previous OS version"),
-    (&["service", "systemctl"], "machinectl services"),
+    (&["systemctl"], "machinectl service"),
     (&["journalctl", "log"], "machinectl logs UNIT"),
     (&["time", "date"], "machinectl status reports a machine whose clock is wrong"),
     (&["top", "watch"], "machinectl dashboard"),

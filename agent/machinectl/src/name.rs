@@ -33,6 +33,8 @@ const CONTEXT_COMMANDS: &[&str] = &[
     "reset",
     "rollback",
     "rollout",
+    "service",
+    // Older agents suggest the command under its earlier name.
     "services",
     "shutdown",
     "status",

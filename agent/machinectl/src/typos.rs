@@ -169,8 +169,8 @@ mod tests {
             ),
             ("machinectl cp1 status", "machinectl status -n cp1"),
             (
-                "machinectl services kubelet restart",
-                "machinectl services restart kubelet",
+                "machinectl service kubelet restart",
+                "machinectl service restart kubelet",
             ),
             (
                 "machinectl kubelet logs cp1",

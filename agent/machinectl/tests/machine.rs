@@ -505,7 +505,7 @@ fn etcd_maintenance_backup_and_recovery_commands_work() {
     );
     let (exit, out, err) = run(&["health"]);
     assert!(
-        exit == 1 && out.contains("etcd remove cp2") && out.contains("advice: two"),
+        exit == 1 && out.contains("etcd remove-member cp2") && out.contains("advice: two"),
         "{out}"
     );
     assert!(err.contains("1 etcd health check failed"), "{err}");

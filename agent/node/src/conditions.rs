@@ -188,7 +188,7 @@ impl ConditionKind {
                 "all other settings are in effect; correct the rejected setting in the config's machine section, and apply the config"
             }
             Self::VolumeMissing => {
-                "correct machine.volumes or fix the disk; then run machinectl services restart machined-volumes"
+                "correct machine.volumes or fix the disk; then run machinectl service restart machined-volumes"
             }
             Self::SettingsRefused => {
                 "correct the component's extra settings and apply the config to try them again"

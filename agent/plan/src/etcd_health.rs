@@ -152,7 +152,7 @@ impl ObservedEtcdCluster {
                 add_finding(
                     format!("etcd member {name} is not responding: {why}"),
                     format!(
-                        "start the member's machine; if it is permanently gone, run: machinectl etcd remove {name_or_id}"
+                        "start the member's machine; if it is permanently gone, run: machinectl etcd remove-member {name_or_id}"
                     ),
                 );
             }
@@ -183,15 +183,15 @@ impl ObservedEtcdCluster {
                     ),
                     "run machinectl etcd snapshot for each member (with -n; transfer leadership \
                      away from the leader first) and compare the snapshots; remove the member \
-                     with the wrong data (machinectl etcd remove --force, then leave --discard), \
-                     then run machinectl etcd alarms disarm --force"
+                     with the wrong data (machinectl etcd remove-member --force, then leave --discard), \
+                     then run machinectl etcd alarm disarm --force"
                         .to_owned(),
                 );
                 continue;
             }
             add_finding(
                 format!("the {alarm} alarm of removed etcd member {id} is still active"),
-                "machinectl etcd alarms disarm".to_owned(),
+                "machinectl etcd alarm disarm".to_owned(),
             );
         }
         findings
@@ -267,10 +267,10 @@ impl ObservedEtcdCluster {
 // acquired. The corrupt member must therefore be removed from another machine.
 fn alarm_remedy(alarm: &str, name: &str) -> String {
     match alarm {
-        NOSPACE_ALARM => "machinectl etcd defrag, then machinectl etcd alarms disarm".to_owned(),
+        NOSPACE_ALARM => "machinectl etcd defrag, then machinectl etcd alarm disarm".to_owned(),
         "CORRUPT" => format!(
             "this member's data differs from the leader's. If the leader's data is correct, run: \
-             machinectl etcd remove {name} --force, then machinectl etcd leave --discard -n \
+             machinectl etcd remove-member {name} --force, then machinectl etcd leave --discard -n \
              {name}"
         ),
         _ => format!("machinectl status -n {name}"),

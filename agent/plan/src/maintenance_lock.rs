@@ -141,7 +141,7 @@ impl MaintenanceLock {
     pub fn next_step(&self) -> String {
         let name = &self.holder;
         format!(
-            "machinectl status -n {name} shows what the lock holder is waiting for; if that machine is permanently gone, run: machinectl etcd remove {name}"
+            "machinectl status -n {name} shows what the lock holder is waiting for; if that machine is permanently gone, run: machinectl etcd remove-member {name}"
         )
     }
 }

@@ -28,6 +28,7 @@ pub enum EtcdCommand {
         output: OutputArgs,
     },
     /// List or disarm etcd alarms.
+    #[command(name = "alarm", alias = "alarms")]
     Alarms(AlarmsArgs),
     /// Defragment the members one at a time, the leader last.
     Defrag {
@@ -36,6 +37,7 @@ pub enum EtcdCommand {
         force: bool,
     },
     /// Remove a member whose machine is gone. Fails if the remaining members would lose quorum.
+    #[command(name = "remove-member", alias = "remove")]
     Remove {
         /// Member name or ID.
         #[arg(value_name = "MEMBER")]
@@ -65,7 +67,7 @@ pub enum EtcdCommand {
     Recover(RecoverArgs),
 }
 
-/// The action that `machinectl etcd alarms` performs.
+/// The action that `machinectl etcd alarm` performs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 pub enum AlarmsAction {
     /// List the alarms.
@@ -75,7 +77,7 @@ pub enum AlarmsAction {
     Disarm,
 }
 
-/// Arguments of `machinectl etcd alarms`.
+/// Arguments of `machinectl etcd alarm`.
 #[derive(Debug, Args)]
 pub struct AlarmsArgs {
     /// Whether to list or disarm the alarms.
@@ -147,7 +149,7 @@ pub struct RecoverArgs {
     #[arg(
         long = "from-backup",
         visible_alias = "from-aside",
-        value_name = "ORDER",
+        value_name = "OPERATION",
         conflicts_with = "from_data"
     )]
     pub from_backup: Option<String>,

@@ -40,7 +40,7 @@ const EXAMPLES: &[CommandExamples] = &[
     ("media", &[
         "machinectl media --image medium.iso --secrets demo/secrets.yaml -o demo.iso",
         "machinectl media --image medium.iso --machine demo/cp1.yaml -o cp1.iso",
-        "machinectl media --image medium.iso --renew -o renew.iso",
+        "machinectl media --image medium.iso --reinstall -o reinstall.iso",
     ]),
     ("confirm", &["machinectl confirm -n cp1"]),
     ("config", &["machinectl config get -n cp1", "machinectl config diff -n cp1 -f cp1.yaml"]),
@@ -52,8 +52,8 @@ const EXAMPLES: &[CommandExamples] = &[
     ("status", &["machinectl status", "machinectl status -n cp1 --wait --timeout 15m"]),
     ("plan", &["machinectl plan -n cp1", "machinectl plan -n cp1 --what observed"]),
     ("events", &["machinectl events -n cp1 --follow", "machinectl events -n cp1 --kind audit"]),
-    ("services", &["machinectl services -n cp1", "machinectl services restart kubelet -n cp1"]),
-    ("services restart", &["machinectl services restart kubelet -n cp1"]),
+    ("service", &["machinectl service -n cp1", "machinectl service restart kubelet -n cp1"]),
+    ("service restart", &["machinectl service restart kubelet -n cp1"]),
     ("logs", &["machinectl logs kubelet -n cp1 --tail 50", "machinectl logs machined -n cp1 --since 10m --follow"]),
     ("dmesg", &["machinectl dmesg -n cp1"]),
     ("kubeconfig", &["machinectl kubeconfig -n cp1", "machinectl kubeconfig -n cp1 --lifetime 8h -o admin.kubeconfig"]),
@@ -64,9 +64,9 @@ const EXAMPLES: &[CommandExamples] = &[
     ("etcd members", &["machinectl etcd members"]),
     ("etcd status", &["machinectl etcd status"]),
     ("etcd health", &["machinectl etcd health"]),
-    ("etcd alarms", &["machinectl etcd alarms", "machinectl etcd alarms disarm"]),
+    ("etcd alarm", &["machinectl etcd alarm", "machinectl etcd alarm disarm"]),
     ("etcd defrag", &["machinectl etcd defrag"]),
-    ("etcd remove", &["machinectl etcd remove cp2"]),
+    ("etcd remove-member", &["machinectl etcd remove-member cp2"]),
     ("etcd forfeit-leadership", &["machinectl etcd forfeit-leadership -n cp1"]),
     ("etcd snapshot", &["machinectl etcd snapshot etcd.db -n cp1"]),
     ("etcd backups", &["machinectl etcd backups"]),
@@ -113,7 +113,7 @@ const EXAMPLES: &[CommandExamples] = &[
     ("cluster start", &["machinectl cluster start local", "machinectl cluster start local cp1 --wipe"]),
     ("cluster list", &["machinectl cluster list"]),
     ("cluster destroy", &["machinectl cluster destroy", "machinectl cluster destroy three"]),
-    ("completions", &["machinectl completions bash > ~/.local/share/bash-completion/completions/machinectl"]),
+    ("completion", &["machinectl completion bash > ~/.local/share/bash-completion/completions/machinectl"]),
     ("man", &["machinectl man ~/.local/share/man/man1"]),
     ("version", &["machinectl version", "machinectl version -n cp1"]),
 ];
@@ -214,6 +214,26 @@ mod tests {
             );
         }
         assert!(subcommand_of("machinectl config got -n cp1").is_err());
+    }
+
+    #[test]
+    fn earlier_command_and_flag_names_still_parse() {
+        for (line, command) in [
+            (
+                "machinectl services restart kubelet -n cp1",
+                "service restart",
+            ),
+            ("machinectl completions bash", "completion"),
+            ("machinectl etcd alarms", "etcd alarm"),
+            ("machinectl etcd remove cp2", "etcd remove-member"),
+            (
+                "machinectl rollout start --kubernetes v1.37 --hours 22:00-06:00",
+                "rollout start",
+            ),
+            ("machinectl media --image a.iso --renew -o b.iso", "media"),
+        ] {
+            assert_eq!(subcommand_of(line).as_deref(), Ok(command));
+        }
     }
 
     #[test]

@@ -66,9 +66,9 @@ pub struct MediaArgs {
     #[arg(long = "machine", value_name = "FILE[=MACHINE]")]
     pub machines: Vec<String>,
     /// Reinstall the OS, without confirmation, on machines that have an earlier version on their disk. Their config and data are kept.
-    #[arg(long)]
+    #[arg(long = "reinstall", alias = "renew")]
     pub renew: bool,
-    /// With --renew, also replace a later version. Remove the installer afterwards, or it undoes the next upgrade.
+    /// With --reinstall, also replace a later version. Remove the installer afterwards, or it undoes the next upgrade.
     #[arg(long, requires = "renew")]
     pub downgrade: bool,
     /// Allow secrets in a PXE or HTTP boot image. A boot server gives the image to any client, so use this only if every client on that

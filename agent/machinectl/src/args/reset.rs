@@ -23,7 +23,7 @@ pub struct ResetArgs {
     /// Data to wipe. The OS stays installed.
     #[arg(
         long,
-        value_name = "WHAT",
+        value_name = "SCOPE",
         value_delimiter = ',',
         default_value = "state,etcd"
     )]

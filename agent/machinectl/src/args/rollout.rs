@@ -85,7 +85,7 @@ pub struct StartRolloutArgs {
     pub wait_for: Vec<Gate>,
     /// Maintenance window in which a machine's upgrade may start, such as 'Mon-Fri 22:00-06:00 +01:00'. Times without an offset are UTC.
     /// May be repeated.
-    #[arg(long, value_name = "HOURS")]
+    #[arg(long = "maintenance-window", alias = "hours", value_name = "WINDOW")]
     pub hours: Vec<MaintenanceWindow>,
     /// Minimum time that each pod gets to stop after its eviction.
     #[arg(long, value_name = "DURATION", default_value = "1m", value_parser = parse_timeout)]

@@ -1,4 +1,4 @@
-//! The `completions` and `man` commands, which generate shell completion scripts and manual pages.
+//! The `completion` and `man` commands, which generate shell completion scripts and manual pages.
 
 use std::path::Path;
 

@@ -138,7 +138,7 @@ fn member_name(member: &EtcdMember) -> String {
 }
 
 async fn remove(session: &Session, wanted: &str, force: bool) -> Result<(), Failure> {
-    let verb = "etcd remove";
+    let verb = "etcd remove-member";
     let (link, members) = fetch_members(session, verb).await?;
     let is = |member: &&EtcdMember| member.name == wanted || format!("{:x}", member.id) == wanted;
     let found: Vec<_> = members.iter().filter(is).collect();

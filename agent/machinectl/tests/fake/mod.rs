@@ -605,7 +605,7 @@ impl MachineService for FakeMachine {
         };
         let finding = EtcdFinding {
             cause: "cp2 does not answer".into(),
-            next_step: "machinectl etcd remove cp2".into(),
+            next_step: "machinectl etcd remove-member cp2".into(),
         };
         answer(EtcdStatusResponse {
             members: vec![member("cp1", ""), member("cp2", "no answer")],

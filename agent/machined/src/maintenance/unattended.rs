@@ -101,7 +101,7 @@ async fn attempt(
     {
         anyhow::bail!(
             "{disk}\nto repair the disk and keep its data, boot an image built with machinectl \
-             media --renew; to overwrite it, run machinectl install with its serial"
+             media --reinstall; to overwrite it, run machinectl install with its serial"
         );
     }
     if previous_disks.as_ref() != Some(&disks) {

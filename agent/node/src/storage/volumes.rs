@@ -95,7 +95,7 @@ async fn ensure_mounted(wanted: &DataVolume, deadline: Instant) -> anyhow::Resul
         ensure!(
             !entries.any(|name| name == "member"),
             "this machine's etcd member has its data on the system disk\nnext: machinectl etcd \
-             leave on this machine, then machinectl services restart machined-volumes, then \
+             leave on this machine, then machinectl service restart machined-volumes, then \
              machinectl etcd join"
         );
     } else {

@@ -100,7 +100,7 @@ fn lock_message_names_the_holder_its_purpose_and_the_next_step() {
     assert!(
         maintenance_lock
             .next_step()
-            .ends_with("machinectl etcd remove cp2")
+            .ends_with("machinectl etcd remove-member cp2")
     );
 }
 

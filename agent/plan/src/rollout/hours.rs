@@ -1,4 +1,4 @@
-//! Parses and evaluates maintenance windows (`--hours`): the times of the week at which a rollout
+//! Parses and evaluates maintenance windows (`--maintenance-window`): the times of the week at which a rollout
 //! may start upgrading a machine.
 
 use std::fmt;
@@ -64,7 +64,7 @@ impl MaintenanceWindow {
             format_time((self.begins + self.lasts) % MINUTES_PER_DAY),
         );
         Some(format!(
-            "--hours '{self}' means {start} to {ends} every day. For days of the week, write '{from}-{to}'"
+            "--maintenance-window '{self}' means {start} to {ends} every day. For days of the week, write '{from}-{to}'"
         ))
     }
 }

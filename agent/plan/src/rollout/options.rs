@@ -119,7 +119,7 @@ impl RolloutSettings {
             format!("{name} is {seconds}s, but must be {allowed}")
         });
         let lists = [
-            ("--hours", self.hours.len()),
+            ("--maintenance-window", self.hours.len()),
             ("--wait-for", self.gates.len()),
         ];
         let lists = lists.into_iter().filter(|(_, count)| *count > MAX_LIST_LEN);

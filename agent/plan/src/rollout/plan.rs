@@ -86,7 +86,7 @@ pub fn plan_rollout(previous: &Rollout, observed: &RolloutObservation) -> Rollou
         if observed.clock_unconfirmed && !previous.options.hours.is_empty() {
             let leader = &previous.leader;
             message += &format!(
-                " (warning: --hours uses the clock of {leader}, which no time server has confirmed)"
+                " (warning: --maintenance-window uses the clock of {leader}, which no time server has confirmed)"
             );
         }
         (plan.rollout.phase, plan.rollout.message) = (phase, truncate_note(&message));

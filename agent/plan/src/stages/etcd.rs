@@ -127,7 +127,7 @@ fn plan_join(ctx: &StageContext<'_>) -> Verdict {
                     desired.etcd.peer_url
                 ),
                 format!(
-                    "if machine {name} is permanently gone: machinectl etcd remove {}",
+                    "if machine {name} is permanently gone: machinectl etcd remove-member {}",
                     local.id
                 ),
             ),
@@ -145,7 +145,7 @@ fn plan_join(ctx: &StageContext<'_>) -> Verdict {
             (
                 "is already an etcd member but is not responding",
                 format!(
-                    "if that etcd member was this machine: machinectl etcd remove {}",
+                    "if that etcd member was this machine: machinectl etcd remove-member {}",
                     same_name.id
                 ),
             )
@@ -166,7 +166,7 @@ fn plan_join(ctx: &StageContext<'_>) -> Verdict {
     match addition_refusal(members) {
         Some(why) => Verdict::needs_operator(
             format!("cannot join etcd until more members respond: {why}"),
-            "start the unreachable etcd members, or remove those that are permanently gone: machinectl etcd remove NAME",
+            "start the unreachable etcd members, or remove those that are permanently gone: machinectl etcd remove-member NAME",
         ),
         None => add_as_learner(ctx),
     }

@@ -89,7 +89,7 @@ pub(super) fn plan_address_change(
                 other.display_name()
             ),
             format!(
-                "give this machine a different address or, if etcd member {0} is permanently gone: machinectl etcd remove {1}",
+                "give this machine a different address or, if etcd member {0} is permanently gone: machinectl etcd remove-member {1}",
                 other.display_name(),
                 other.id
             ),

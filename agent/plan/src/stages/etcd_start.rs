@@ -86,7 +86,7 @@ pub(super) fn restart_blocked_verdict<'a>(
         Some(name) => Verdict::needs_operator(
             reason,
             format!(
-                "start etcd member {name} or, if it is permanently gone: machinectl etcd remove {name}"
+                "start etcd member {name} or, if it is permanently gone: machinectl etcd remove-member {name}"
             ),
         ),
         None => Verdict::waiting(reason),

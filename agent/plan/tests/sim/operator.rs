@@ -32,7 +32,7 @@ impl World {
         }
     }
 
-    /// Sends `machinectl etcd remove` to this machine.
+    /// Sends `machinectl etcd remove-member` to this machine.
     pub(crate) fn remove(&mut self, at: usize, id: MemberId, force: bool) {
         let mut others = 0..self.machines.len();
         let etcd_reachable =
@@ -267,7 +267,7 @@ impl World {
             return;
         };
         self.log(|| format!("    m{at} recommends: {next}"));
-        let removed = next.split("machinectl etcd remove ").nth(1);
+        let removed = next.split("machinectl etcd remove-member ").nth(1);
         match removed.map(str::parse::<MemberId>) {
             Some(Ok(id)) if !self.member_has_machine(id) => self.remove(at, id, false),
             Some(Ok(_)) => {}

@@ -1,4 +1,4 @@
-//! The etcd maintenance commands: `etcd status`, `etcd health`, `etcd alarms` and `etcd defrag`.
+//! The etcd maintenance commands: `etcd status`, `etcd health`, `etcd alarm` and `etcd defrag`.
 
 use machined_proto::v1::{
     EtcdAlarmsRequest, EtcdDefragmentRequest, EtcdMemberStatus, EtcdStatusRequest,
@@ -131,7 +131,7 @@ pub(super) async fn alarms(session: &Session, args: &AlarmsArgs) -> Result<(), F
         force: args.force,
     };
     let call = async move |mut machine: super::MachineClient| machine.etcd_alarms(request).await;
-    let (_, response) = call_any_member(session, "etcd alarms", call, |_| true).await?;
+    let (_, response) = call_any_member(session, "etcd alarm", call, |_| true).await?;
     let alarms = response.alarms;
     let value = alarms.iter().map(|alarm| {
         json!({

@@ -95,7 +95,7 @@ fn etcd(response: &Value) -> EtcdStatusResponse {
         }),
         findings: vec![EtcdFinding {
             cause: "cp3 is not responding".into(),
-            next_step: "start the machine, or run: machinectl etcd remove cp3".into(),
+            next_step: "start the machine, or run: machinectl etcd remove-member cp3".into(),
         }],
         ..EtcdStatusResponse::default()
     }

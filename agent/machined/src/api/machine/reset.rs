@@ -97,7 +97,7 @@ impl MachineHandler {
         }
         if config.has_etcd_member() {
             match (leaves, request.force) {
-                (true, true) => response.kept.push(format!("this machine's entry in the etcd member list; if the cluster stays in use, remove it with machinectl etcd remove {name}")),
+                (true, true) => response.kept.push(format!("this machine's entry in the etcd member list; if the cluster stays in use, remove it with machinectl etcd remove-member {name}")),
                 (true, false) => response.lost.push(format!("etcd member {name}")),
                 (false, _) => {}
             }

@@ -110,7 +110,7 @@ fn machine_without_etcd_data_joins_only_when_safe() {
         (
             &["a cp1 a 100", "b cp2 b 100", "c own c -"],
             "a machine with the same name, own at https://c:2380, is already an etcd member but \
-             is not responding / if that etcd member was this machine: machinectl etcd remove c",
+             is not responding / if that etcd member was this machine: machinectl etcd remove-member c",
         ),
         (
             &["a cp1 a 100", "b cp2 b 100", "c own c 100"],
@@ -119,7 +119,7 @@ fn machine_without_etcd_data_joins_only_when_safe() {
         (
             &["a cp1 a 100", "b cp2 b 100", "c cp3 own -"],
             "this machine's etcd peer address https://192.0.2.9:2380 is already used by etcd \
-             member cp3 / if machine cp3 is permanently gone: machinectl etcd remove c",
+             member cp3 / if machine cp3 is permanently gone: machinectl etcd remove-member c",
         ),
         (
             &["a cp1 a 100", "b cp2 b 100", "c own own 100"],

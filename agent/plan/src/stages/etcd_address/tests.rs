@@ -132,7 +132,7 @@ fn voter_peer_url_is_updated_before_etcd_restarts_at_the_new_address() {
             &["a own 192.0.2.5 100", "b cp2 own 100", "c cp3 c 100"],
             "this machine's etcd peer address https://192.0.2.9:2380 is already used by etcd \
              member cp2 / give this machine a different address or, if etcd member cp2 is \
-             permanently gone: machinectl etcd remove b",
+             permanently gone: machinectl etcd remove-member b",
         ),
     ] {
         let summary = describe_plan(NODE_IP, Some(true), file, rows);

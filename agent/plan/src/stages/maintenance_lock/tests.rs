@@ -457,5 +457,8 @@ fn blocked_etcd_restart_suggests_removing_the_unreachable_member() {
         members[2].applied = Probe::Unreadable("silent".to_owned());
     }
     let summary = describe_stage(Stage::Etcd, &desired, &observed);
-    assert!(summary.contains("machinectl etcd remove cp3"), "{summary}");
+    assert!(
+        summary.contains("machinectl etcd remove-member cp3"),
+        "{summary}"
+    );
 }
