@@ -1,9 +1,12 @@
-//! Checks that the committed code matches the protobuf files. `UPDATE=1` regenerates it.
+//! Checks that the committed code and the API reference match the protobuf files. `UPDATE=1` regenerates them.
 
 #![allow(
     clippy::disallowed_methods,
     reason = "the next run regenerates a partially written file"
 )]
+
+#[path = "generated/reference.rs"]
+mod reference;
 
 use std::path::Path;
 
@@ -33,4 +36,20 @@ fn committed_code_matches_the_protobuf_files() {
             committed.display()
         );
     }
+}
+
+#[test]
+fn api_reference_matches_the_protobuf_files() {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let descriptors = protox::compile(["machine/v1/machine.proto"], [root.join("proto")])
+        .expect("compile the protobuf files");
+    let page = reference::page(&descriptors.file[0]);
+    let path = root.join("../docs/api-reference.md");
+    if std::env::var_os("UPDATE").is_some() {
+        std::fs::write(&path, &page).expect("write the reference");
+    }
+    assert!(
+        std::fs::read_to_string(&path).unwrap_or_default() == page,
+        "docs/api-reference.md is out of date; run this test with UPDATE=1"
+    );
 }

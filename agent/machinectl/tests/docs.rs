@@ -2,6 +2,9 @@
 //! it cites exist. Also checks that commands in messages are shell-quoted.
 #![allow(clippy::unwrap_used, reason = "a failed test may panic")]
 
+#[path = "docs/cli_reference.rs"]
+mod cli_reference;
+
 use std::path::{Path, PathBuf};
 
 use clap::CommandFactory;
@@ -19,11 +22,17 @@ fn pages_in(folder: &str) -> Vec<PathBuf> {
     pages
 }
 
-/// Returns the pages that contain commands for users to run.
+/// Returns every page of the documentation.
 fn pages() -> Vec<PathBuf> {
-    let mut pages = pages_in("docs/operations");
-    pages.push(root().join("README.md"));
-    pages
+    let folders = [
+        "",
+        "docs",
+        "docs/architecture",
+        "docs/operations",
+        "docs/decisions",
+        "image",
+    ];
+    folders.into_iter().flat_map(pages_in).collect()
 }
 
 /// Returns the machinectl commands in a page's shell blocks and inline code.
@@ -177,15 +186,7 @@ fn broken(page: &Path, link: &str) -> Option<String> {
 #[test]
 fn links_between_doc_pages_resolve() {
     let mut wrong = Vec::new();
-    let folders = [
-        "",
-        "docs",
-        "docs/architecture",
-        "docs/operations",
-        "docs/decisions",
-        "image",
-    ];
-    for page in folders.into_iter().flat_map(pages_in) {
+    for page in pages() {
         let text = std::fs::read_to_string(&page).unwrap();
         let links = text.split("](").skip(1);
         wrong
