@@ -8,6 +8,8 @@
 
 mod common;
 mod fake;
+#[path = "machine/json_fields.rs"]
+mod json_fields;
 
 use std::path::Path;
 

@@ -400,8 +400,8 @@ mod tests {
         assert!(text.contains(waited), "{text}");
         assert!(text.ends_with("# EOF\n"));
         assert!(
-            !text.contains("messages must not be used as labels"),
-            "sentences are no labels"
+            !text.contains("1 MiB left"),
+            "messages must not be used as labels"
         );
     }
 
@@ -424,8 +424,45 @@ mod tests {
     }
 
     #[test]
+    fn every_metric_of_8e6b4cd4_keeps_its_name() {
+        let (source, _) = include_str!("metrics.rs")
+            .split_once("#[cfg(test)]")
+            .unwrap();
+        for name in [
+            "machined_build",
+            "machined_certificate_end_seconds",
+            "machined_condition_since_seconds",
+            "machined_etcd_backup_interval_seconds",
+            "machined_etcd_backup_taken_seconds",
+            "machined_etcd_members",
+            "machined_events",
+            "machined_file_system_free_bytes",
+            "machined_file_system_size_bytes",
+            "machined_generation",
+            "machined_look_outcomes",
+            "machined_looks",
+            "machined_node_ready",
+            "machined_order_open",
+            "machined_pressure_stalled_seconds",
+            "machined_pressure_waiting_seconds",
+            "machined_rollout",
+            "machined_rollout_machines",
+            "machined_settled",
+            "machined_stage",
+            "machined_static_pod_restarts",
+            "machined_unit_active",
+            "machined_unit_restarts",
+            "machined_virtual_ip",
+        ] {
+            assert!(source.contains(&format!("\"{name}\"")), "{name}");
+        }
+    }
+
+    #[test]
     fn every_metric_in_the_dashboard_alerts_and_docs_exists() {
-        let source = include_str!("metrics.rs");
+        let (source, _) = include_str!("metrics.rs")
+            .split_once("#[cfg(test)]")
+            .unwrap();
         for user in [
             include_str!("../../machinectl/dist/dashboard.json"),
             include_str!("../../machinectl/dist/alerts.yml"),

@@ -21,8 +21,12 @@ fn ledger(folder: &Path) -> Arc<Ledger> {
         let file = file.unwrap();
         std::fs::copy(file.path(), copy.join(file.file_name())).unwrap();
     }
-    // Open the ledger as a machine does when it boots this release with its old state.
-    let ledger = Ledger::open(&copy, crate::boot::clock()).unwrap();
+    open_ledger(&copy)
+}
+
+/// Opens a ledger as a machine does when it boots this release with its old state.
+fn open_ledger(folder: &Path) -> Arc<Ledger> {
+    let ledger = Ledger::open(folder, crate::boot::clock()).unwrap();
     Arc::new(
         ledger.with_image(
             kubernetes_version()
@@ -63,4 +67,44 @@ fn version_1_ledger_keeps_generations_bootstrap_state_and_etcd_membership() {
     assert!(membership.voter);
     let known: Vec<_> = ledger.control_planes();
     assert_eq!(known, [std::net::IpAddr::from([10, 0, 2, 15])]);
+}
+
+#[test]
+fn ledgers_of_9005063_and_8e6b4cd4_open_whole() {
+    for release in ["9005063", "8e6b4cd4"] {
+        let scratch = Scratch::new();
+        let archive = format!("../{release}/state-lib-machined.tar.zst");
+        real::unpack(&archive, scratch.path());
+        let folder = scratch.path().join("lib/machined/ledger");
+        let stored = |name: &str| -> serde_json::Value {
+            serde_json::from_slice(&std::fs::read(folder.join(name)).unwrap()).unwrap()
+        };
+        let ledger = open_ledger(&folder);
+        assert_eq!(ledger.unreadable_files(), Vec::<String>::new(), "{release}");
+        let generations = ledger.list().into_iter();
+        let states: Vec<_> = generations.map(|(g, s)| (g.number, s.as_str())).collect();
+        assert_eq!(states, [(1, "confirmed"), (2, "confirmed")], "{release}");
+        assert!(ledger.current().unwrap().bundle.secrets.is_some());
+        let bootstrap = ledger.bootstrap_operation().unwrap().unwrap();
+        assert_eq!(bootstrap.state, BootstrapState::Done, "{release}");
+
+        // A field that was renamed by mistake would be read as missing, and written under its new name.
+        let mut records = vec![
+            (
+                "etcd.membership",
+                serde_json::json!(ledger.membership().unwrap()),
+            ),
+            ("extras", serde_json::json!(ledger.extra_settings_history())),
+        ];
+        if release == "8e6b4cd4" {
+            records.push(("minors", serde_json::json!(ledger.pins())));
+        }
+        for (name, read) in records {
+            let stored = stored(name);
+            let fields = stored.as_object().unwrap().iter();
+            for (key, value) in fields.filter(|(key, _)| *key != "version") {
+                assert_eq!(read.get(key), Some(value), "{release}: {name}: {key}");
+            }
+        }
+    }
 }

@@ -23,7 +23,7 @@ const MEMBERS: [&str; 3] = ["127.35.16.1", "127.35.16.2", "127.35.16.3"];
 /// Long enough for a leader election on a busy machine.
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(60);
 
-fn unpack(archive: &str, folder: &Path) {
+pub(super) fn unpack(archive: &str, folder: &Path) {
     std::fs::create_dir_all(folder).unwrap();
     let archive = format!("{STORED}/{archive}");
     let mut tar = Command::new("tar");
