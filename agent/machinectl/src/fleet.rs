@@ -27,6 +27,18 @@ pub async fn run_concurrently<T, F>(
 where
     F: Future<Output = Result<T, Failure>>,
 {
+    run_at_most(MAX_CONCURRENT_MACHINES, targets, work).await
+}
+
+/// Like [`run_concurrently`], but with `limit` targets at a time.
+pub async fn run_at_most<T, F>(
+    limit: usize,
+    targets: Vec<Target>,
+    work: impl Fn(Target) -> F,
+) -> Vec<MachineOutcome<T>>
+where
+    F: Future<Output = Result<T, Failure>>,
+{
     let pending = targets.into_iter().map(|target| {
         let answer = work(target.clone());
         async move {
@@ -37,7 +49,7 @@ where
         }
     });
     futures_util::stream::iter(pending)
-        .buffered(MAX_CONCURRENT_MACHINES)
+        .buffered(limit.max(1))
         .collect()
         .await
 }

@@ -24,7 +24,8 @@ where
 {
     let several = targets.len() > 1;
     let (open, line) = (&open, &line);
-    let outcomes = fleet::run_concurrently(targets, |target| async move {
+    // A stream with --follow never ends, so no machine may wait for a free place.
+    let outcomes = fleet::run_at_most(targets.len(), targets, |target| async move {
         let link = session.connect(&target).await?;
         let mut stream = link.call(verb, open(link.machine_client())).await?;
         let node = several.then(|| target.label());

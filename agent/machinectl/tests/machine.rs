@@ -265,6 +265,38 @@ fn common_commands_work_against_a_configured_machine() {
 }
 
 #[test]
+fn follow_prints_the_log_of_every_machine_in_a_large_cluster() {
+    use std::io::BufRead;
+    let workstation = Workstation::new();
+    let count = machinectl::fleet::MAX_CONCURRENT_MACHINES + 1;
+    let nodes = (0..count).map(|index| {
+        let name = format!("w{index}");
+        let state = FakeState::default();
+        let (port, _) = start_as(&workstation.machine_ca, &name, FakeMode::Configured, state);
+        format!("{name}=127.0.0.1:{port}")
+    });
+    let mut child = std::process::Command::new(env!("CARGO_BIN_EXE_machinectl"))
+        .args([
+            "dmesg",
+            "--follow",
+            "-n",
+            &nodes.collect::<Vec<_>>().join(","),
+        ])
+        .env_clear()
+        .env("HOME", workstation.home.path())
+        .stdout(std::process::Stdio::piped())
+        .spawn()
+        .unwrap();
+    let output = std::io::BufReader::new(child.stdout.take().unwrap());
+    let (sender, receiver) = std::sync::mpsc::channel();
+    std::thread::spawn(move || sender.send(output.lines().take(count).count()));
+    let printed = receiver.recv_timeout(std::time::Duration::from_secs(60));
+    child.kill().unwrap();
+    child.wait().unwrap();
+    assert_eq!(printed, Ok(count));
+}
+
+#[test]
 fn etcd_members_remove_forfeit_and_snapshot_commands_work() {
     let workstation = Workstation::new();
     let (port, _) = start(&workstation.machine_ca, FakeMode::Configured);

@@ -698,8 +698,17 @@ impl MachineService for FakeMachine {
     }
     type DmesgStream = Stream<LogLine>;
     async fn dmesg(&self, request: Request<DmesgRequest>) -> Answer<Self::DmesgStream> {
-        let DmesgRequest { redact, .. } = request.into_inner();
-        stream(self.logged("the kernel begins".to_owned(), redact))
+        use tokio_stream::StreamExt;
+        let DmesgRequest { redact, follow, .. } = request.into_inner();
+        let lines = self.logged("the kernel begins".to_owned(), redact);
+        if !follow {
+            return stream(lines);
+        }
+        answer(Box::pin(
+            tokio_stream::iter(lines)
+                .map(Ok)
+                .chain(tokio_stream::pending()),
+        ))
     }
     async fn sign_certificate(
         &self,
