@@ -126,3 +126,16 @@ fn jwt_issuer_requires_an_https_url_audiences_and_claim_mappings() {
         );
     }
 }
+
+#[test]
+fn every_spelling_of_anonymous_auth_off_keeps_the_health_endpoints_open() {
+    let (start, _) = MACHINE.split_once("    files:").unwrap();
+    let api_server = |value: &str| {
+        let text = format!("{start}    extraArgs: [{{name: anonymous-auth, value: '{value}'}}]\n");
+        read(text.as_bytes()).unwrap().config.api_server().clone()
+    };
+    assert_ne!(api_server("false"), api_server("true"));
+    for value in ["0", "f", "F", "FALSE"] {
+        assert_eq!(api_server(value), api_server("false"), "{value}");
+    }
+}

@@ -202,7 +202,9 @@ fn anonymous_limited_version(
         .iter()
         .rev()
         .find(|arg| arg.name == args::ANONYMOUS_AUTH_FLAG);
-    let off = off.is_some_and(|arg| arg.value.eq_ignore_ascii_case("false"));
+    let off = off.is_some_and(|arg| {
+        arg.value.eq_ignore_ascii_case("false") || super::flag_tables::is_false(&arg.value)
+    });
     version.filter(|version| off && version.at_least(args::ANONYMOUS_PATHS_SINCE))
 }
 

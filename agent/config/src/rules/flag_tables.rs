@@ -141,7 +141,7 @@ fn is_invalid_port_range(value: &str) -> bool {
     first.zip(last).is_none_or(|(first, last)| first > last)
 }
 
-fn is_false(value: &str) -> bool {
+pub(super) fn is_false(value: &str) -> bool {
     matches!(value, "false" | "False" | "FALSE" | "f" | "F" | "0")
 }
 
