@@ -134,6 +134,14 @@ media: image
 man: setup
     cargo run --quiet -p machinectl -- man target/man
 
+# Builds the manual as a searchable site in target/site. Fails if a link is broken.
+[group('build')]
+docs: setup
+    @.ci/tool mkdocs mermaid >/dev/null
+    PYTHONDONTWRITEBYTECODE=1 mkdocs build
+    cp "{{ cache }}/tools/mermaid.min.js" target/site/assets/
+    @echo "To read it: python3 -m http.server --bind 127.0.0.1 --directory target/site"
+
 # Rewrites the generated files: protobuf code, golden files and reference pages.
 [group('build')]
 regenerate: nextest
