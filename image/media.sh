@@ -16,7 +16,7 @@ work=$(mktemp -d "$image/.media.XXXXXX")
 trap 'rm -rf "$work"' EXIT
 tree=$work/tree out=$work/media
 mkdir -p "$tree/medium" "$out"
-log "putting $(basename "$image") on a medium"
+log "building the installer images for $(basename "$image")"
 
 part "$image" 'esp"' "$tree/medium/esp"
 truncate -s +1M "$tree/medium/esp" # a file's last zeros belong to it
@@ -44,7 +44,7 @@ mmd -i "$work/esp" ::EFI ::EFI/BOOT ::loader ::loader/credentials
 mcopy -i "$work/esp" "$work/machined.cred" ::loader/credentials/
 mcopy -i "$work/esp" "$out/medium.efi" ::EFI/BOOT/BOOTX64.EFI
 mkdir "$work/iso"
-printf 'A machine with UEFI starts from this medium. It waits for its config then: machinectl install.\n' >"$work/iso/README.TXT"
+printf 'Boot a UEFI machine from this installer image, then run machinectl install.\n' >"$work/iso/README.TXT"
 touch -d @0 "$work/iso"{,/README.TXT}
 quietly xorriso -as mkisofs -V MACHINED -o "$out/medium.iso" -append_partition 2 C12A7328-F81F-11D2-BA4B-00A0C93EC93B "$work/esp" \
     -appended_part_as_gpt -e --interval:appended_partition_2:all:: -no-emul-boot "$work/iso"

@@ -8,7 +8,7 @@ set -euo pipefail
 here=$(dirname "$(readlink -f "$0")")
 . "$here/lib.sh"
 out=$1 version=${MACHINED_VERSION:-0.0.0}
-[ "$version" != 0.0.0 ] || die "a release has a version, greater than the last one's: MACHINED_VERSION=1.2.3"
+[ "$version" != 0.0.0 ] || die "a release needs a version higher than the previous release's, such as MACHINED_VERSION=1.2.3"
 floor=$(release_bound RELEASE_FLOOR "$version")
 from=$(release_bound RELEASE_FROM "$version")
 need_packages fdisk mtools jq openssl
@@ -18,7 +18,7 @@ keys=$("$here/release-keys.sh")
 mkdir -p "$(dirname "$out")"
 work=$(mktemp -d "$(dirname "$out")/.release.XXXXXX")
 trap 'rm -rf "$work"' EXIT
-log "putting $version into $out"
+log "writing release $version to $out"
 part "$image" usr- "$work/usr"
 part "$image" usr-verity- "$work/usr-verity"
 # The tree knows how many blocks it is for, and the last zeros belong to them.

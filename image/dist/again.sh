@@ -4,10 +4,10 @@
 set -euo pipefail
 here=$(dirname "$(readlink -f "$0")")
 . "$here/../lib.sh"
-[ -e "$1/BUILDINFO" ] || die "$1 has no release: just dist makes one"
+[ -e "$1/BUILDINFO" ] || die "$1 contains no release: build one with just dist"
 first=$(readlink -f "$1")
 commit=$(sed -n 's/^commit //p' "$first/BUILDINFO")
-[[ $commit =~ ^[0-9a-f]{40}$ ]] || die "$1 was made of no commit ($commit): commit, and make it anew"
+[[ $commit =~ ^[0-9a-f]{40}$ ]] || die "$1 was built from uncommitted changes ($commit): commit them and build again"
 RELEASE_KEYS=$("$here/../release-keys.sh")
 export RELEASE_KEYS
 
@@ -24,7 +24,7 @@ git -C "$work/clone" checkout --quiet --detach "$commit"
 XDG_CACHE_HOME=$work/cache CARGO_HOME=$work/cargo TZ=Pacific/Auckland "$work/clone/image/dist/dist.sh" "$work/dist" >/dev/null
 
 diff "$first/SHA256SUMS" "$work/dist/SHA256SUMS" ||
-    die "these differ. Both bills of materials tell whether Debian has changed in between; the second build stays in $work"
+    die "these files differ. Compare the two SBOMs to see whether Debian changed between the builds; the second build is in $work"
 cmp "$first/SHA256SUMS.sig" "$work/dist/SHA256SUMS.sig"
 rm -rf "$work"
 log "all $(wc -l <"$first/SHA256SUMS") files are the same"

@@ -23,7 +23,7 @@ convert() { # convert FORMAT OPTION...
     # A VMDK has its own name in it.
     (cd "$out" && LD_PRELOAD=$work/no_chance.so NO_CHANCE_SEED=$(head -c 16 "$image/roothash") \
         qemu-img convert -m 1 -f raw -O "$@" "$work/disk" "$name.$1")
-    qemu-img compare -q -f raw -F "$1" "$work/disk" "$out/$name.$1" || die "$name.$1 is not the disk that it was made of"
+    qemu-img compare -q -f raw -F "$1" "$work/disk" "$out/$name.$1" || die "$name.$1 differs from the raw disk that it was converted from"
 }
 convert qcow2 -c
 convert vhdx -o subformat=dynamic,block_size=1M

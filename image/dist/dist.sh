@@ -25,14 +25,14 @@ keys=$(image/release-keys.sh)
 openssl pkeyutl -verify -rawin -pubin -inkey "$keys/root.pem" -in "$keys/keys.pem" -sigfile "$keys/keys.sig" >/dev/null ||
     die "$keys: keys.sig is not root.pem's signature of keys.pem"
 [ "$(openssl pkey -in "$keys/release.key" -pubout)" = "$(openssl pkey -pubin -in "$keys/keys.pem")" ] ||
-    die "$keys: put the public half of release.key first in keys.pem, where openssl looks for it, and sign that anew"
+    die "$keys: put the public half of release.key first in keys.pem, where openssl looks for it, and sign keys.pem again"
 throwaway=
 [ -n "${RELEASE_KEYS:-}" ] || throwaway="This build is signed by a throwaway key. Set RELEASE_KEYS for a release that others install."
 [ -z "$throwaway" ] || log "$throwaway"
 
 mkdir -p "$(dirname "$folder")"
 exec 8>"$folder.lock"
-flock -n 8 || die "another run fills $folder"
+flock -n 8 || die "another build is writing to $folder"
 out=$folder.new
 rm -rf "$out"
 mkdir "$out"
@@ -48,7 +48,7 @@ cp "$(image/media.sh "$image")"/medium.{iso,efi} "$out/"
 "$here/disks.sh" "$image" "$out" "$name"
 "$here/archive.sh" "$image" "$out/$name-image.tar.gz"
 agent/machinectl/dist/package.sh target/release/machinectl "$out" >/dev/null
-log "listing what is inside"
+log "generating the SBOM"
 python3 -B "$here/sbom" "$image" "$out" "$version" "$cache_root/licenses"
 
 # section HEADING: what CHANGELOG.md has below it. Its links lead into the repository, which is not beside it here.

@@ -98,7 +98,7 @@ pub fn maintenance_banner(addresses: &[IpAddr], command: &str, code: Option<&str
         ),
         None => format!(
             "machined: maintenance, waiting for a config at {endpoints}\n\
-             machined: enrolment by the trust anchor given before boot"
+             machined: enrolment uses the bundle that was supplied at boot"
         ),
     }
 }

@@ -176,7 +176,7 @@ impl ConditionKind {
                  configs"
             }
             Self::AuditUnwritable => {
-                "make the audit log writable; until then, API calls that change the machine fail"
+                "make the audit log writable; until then, API calls that change the machine return an error, although the change is made"
             }
             Self::FirewallNotLoaded => {
                 "the previous firewall rules remain active; see machinectl logs machined-firewall.service"

@@ -32,9 +32,9 @@ pub fn check_role_and_cluster(
     old: &ConfigBundle,
     new: &ConfigBundle,
 ) -> Result<(), ConfigConflict> {
-    const WIPE_HINT: &str = "wipe the machine's state and enrol it again";
-    const LEAVE_AND_WIPE_HINT: &str =
-        "run machinectl etcd leave, then wipe the machine's state and enrol it again";
+    const WIPE_HINT: &str =
+        "wipe the machine with machinectl reset, then apply this config as its first";
+    const LEAVE_AND_WIPE_HINT: &str = "run machinectl etcd leave and machinectl reset, then apply this config as the machine's first";
     let (old, new) = (&old.config, &new.config);
     if old.role() != new.role() {
         let message = format!("the machine is a {}, not a {}", old.role(), new.role());

@@ -142,7 +142,7 @@ pub(crate) struct TaintSection {
 }
 
 /// The HTTP proxy for outgoing requests. The cluster's own subnets, names and machines bypass it automatically. The proxy's credentials
-/// are `proxy` in the `ClusterSecrets`, and only containerd gets them.
+/// are `proxy` in the `ClusterSecrets`, and only containerd and the upload of etcd backups get them.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 #[schemars(rename = "OutgoingProxy")]

@@ -90,7 +90,7 @@ pub struct PowerArgs {
     /// The timeouts for draining the node.
     #[command(flatten)]
     pub drain: DrainArgs,
-    /// Skip the drain, and take all machines down at once. etcd may lose quorum.
+    /// Skip the drain and the maintenance lock. etcd may lose quorum. `reboot` and `shutdown` then take all machines down at once.
     #[arg(long)]
     pub force: bool,
 }

@@ -130,7 +130,7 @@ pub(super) fn run(args: &MediaArgs) -> Result<(), Failure> {
     }
     if marker == DATA_AREA_MARKERS[1] {
         crate::tell!(
-            "if the machines use Secure Boot, sign the image now: sbsign --key KEY --cert CERTIFICATE {}",
+            "if the machines use Secure Boot, sign the image now: sbsign --key KEY --cert CERTIFICATE --output {0} {0}",
             args.output.display()
         );
     }

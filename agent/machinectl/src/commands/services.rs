@@ -60,14 +60,14 @@ pub(super) fn service_to_json(service: &Service) -> serde_json::Value {
 
 async fn restart(common: &GlobalArgs, name: &str) -> Result<(), Failure> {
     let session = &Session::open(common)?;
-    let targets = session.named_targets("services restart")?;
+    let targets = session.named_targets("service restart")?;
     let outcomes = fleet::run_concurrently(targets, |target| async move {
         let link = session.connect(&target).await?;
         let request = RestartServiceRequest {
             name: name.to_owned(),
         };
         link.call(
-            "services restart",
+            "service restart",
             link.machine_client().restart_service(request),
         )
         .await

@@ -104,7 +104,7 @@ pub(super) async fn run(common: &GlobalArgs, args: UpgradeArgs) -> Result<(), Fa
         let running = &queried.system.running;
         if is_older(version, running) {
             crate::tell!(
-                "{name}: warning: this downgrades from {running} to {version}; pass --downgrade to confirm"
+                "{name}: warning: this downgrades from {running} to {version}; pass --downgrade to hide this warning"
             );
         }
     }
@@ -177,7 +177,7 @@ async fn query_candidate(link: &ApiConnection) -> Result<UpgradeCandidate, Failu
             "{}: the installed OS does not support in-place upgrades",
             link.target()
         ))
-        .with_next_step("reinstall the machine with the new version from an installer image; see docs/operations/upgrade.md")
+        .with_next_step("reinstall the machine with the new version from an installer image; see docs/operations/reinstall.md")
     })?;
     Ok(UpgradeCandidate {
         role,

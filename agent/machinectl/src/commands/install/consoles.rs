@@ -123,7 +123,7 @@ mod tests {
         );
         assert_eq!(last_address_and_code(&banner("no address yet", "A")), None);
         let enrolled =
-            format!("{ADDRESS_PREFIX}192.0.2.7:50000\nmachined: enrolment by the trust anchor");
+            format!("{ADDRESS_PREFIX}192.0.2.7:50000\nmachined: enrolment uses the bundle");
         assert_eq!(last_address_and_code(&(twice + &enrolled)), None);
         assert_eq!(last_address_and_code("login:"), None);
     }
