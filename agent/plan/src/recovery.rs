@@ -100,7 +100,7 @@ impl RecoveryPreflight {
             return Some(format!(
                 "etcd has a quorum and needs no recovery: {responding} of {voter_count} voters respond, and a \
                  quorum needs {}. Remove members that are permanently gone with machinectl etcd \
-                 remove NAME; machines that lost their disk rejoin automatically{undo_hint}",
+                 remove-member NAME; machines that lost their disk rejoin automatically{undo_hint}",
                 quorum(voter_count)
             ));
         }

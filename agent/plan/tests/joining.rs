@@ -1,7 +1,7 @@
 //! Tests that a cluster has the objects and RBAC permissions that a stock `kubeadm join` of each
 //! version needs.
 //!
-//! The object names are those that kubeadm requests. `just adapters` also runs a real kubeadm 1.20.
+//! The object names are those that kubeadm requests. `just adapters` also runs the real kubeadm of the newest version.
 
 #![allow(clippy::unwrap_used, reason = "tests may panic")]
 

@@ -1,4 +1,4 @@
-//! Reads and writes boot entries on the EFI system partition (see `machine_plan::starts`).
+//! Reads and writes boot entries on the EFI system partition (see `machine_plan::boot_entries`).
 //!
 //! FAT has no atomic operations. An entry is therefore either written as a new file, or renamed in
 //! place to a name of the same length. A power failure during a rename can leave both names

@@ -17,9 +17,9 @@ pub const READYZ_ENV_FILE: &str = "/etc/keepalived/readyz.env";
 /// unit creates the directory.
 pub const UNREADY_FILE: &str = "/run/machined-readyz/unready";
 
-/// The number of missed VRRP advertisements after which the holder counts as down (RFC 9568,
-/// section 6.1). The readiness watcher waits equally long for an API server that does not respond.
-const MISSED_ADVERTISEMENTS: u32 = 10;
+/// How long the readiness watcher waits for an API server that does not respond, in VRRP
+/// advertisement intervals.
+const READYZ_TIMEOUT_INTERVALS: u32 = 10;
 
 /// The maximum TTL. Every router decrements the TTL, so a packet with this value was not forwarded.
 pub(super) const UNFORWARDED_TTL: u8 = 255;
@@ -38,7 +38,7 @@ pub fn keepalived_files(config: &MachineConfig, facts: &HostFacts) -> Option<Vec
             "READYZ_SERVER={}\nREADYZ_INTERVAL_MILLISECONDS={interval}\n\
              READYZ_PATIENCE_MILLISECONDS={}\n",
             std::net::SocketAddr::new(facts.node_ip, API_SERVER_PORT),
-            interval * MISSED_ADVERTISEMENTS,
+            interval * READYZ_TIMEOUT_INTERVALS,
         );
         vec![
             RenderedFile::public(CONFIG_PATH, text),

@@ -55,7 +55,7 @@ fn recover(ctx: &StageContext<'_>, operation: &EtcdOperation, source: &RecoveryS
             ),
             format!(
                 "cancel the recovery with machinectl etcd join -n {0}; if the other members are \
-                 permanently gone, skip the wait with machinectl etcd recover --force -n {0}",
+                 permanently gone, skip the wait: repeat machinectl etcd recover -n {0} with --force",
                 ctx.desired.hostname
             ),
         );

@@ -182,21 +182,21 @@ where
         Output = Result<(), mpsc::error::SendError<Result<v1::EtcdDefragmentResponse, Status>>>,
     >,
 {
-    let leftover_alarm = "the client has disconnected".to_owned();
+    let disconnected = "the client has disconnected".to_owned();
     // The leader may have changed since the members were listed.
     if let Some(next) = control.replace_leader(member.clone()).await?
         && send_progress(format!("transferred leadership to {next}"))
             .await
             .is_err()
     {
-        return Err(leftover_alarm);
+        return Err(disconnected);
     }
     let before = db_size_if_healthy(control, member, force).await?;
     if send_progress(format!("defragmenting; the database has {before} bytes"))
         .await
         .is_err()
     {
-        return Err(leftover_alarm);
+        return Err(disconnected);
     }
     control.defragment(member.clone()).await?;
     let after = db_size_if_healthy(control, member, force).await?;

@@ -1,5 +1,5 @@
 //! Reinstalls the OS from an installer image onto a disk that already has an installation, in the
-//! steps of [`machine_plan::renewal`]. The etcd partition, the state partition and all partition
+//! steps of [`machine_plan::reinstall`]. The etcd partition, the state partition and all partition
 //! offsets are preserved.
 
 use std::fs::File;
