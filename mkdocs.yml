@@ -32,3 +32,92 @@ markdown_extensions:
           format: !!python/name:pymdownx.superfences.fence_code_format
 extra_javascript:
   - assets/mermaid.min.js
+not_in_nav: |
+  /decisions/0*.md
+nav:
+  - Home: README.md
+  - Get started:
+      - operations/tutorial.md
+      - operations/concepts.md
+      - operations/production.md
+      - comparison.md
+      - operations/coming-from.md
+      - operations/import-kubeadm.md
+  - How-to guides:
+      - Install:
+          - operations/download.md
+          - operations/servers.md
+          - operations/hypervisors.md
+          - operations/media.md
+          - operations/install.md
+          - operations/unattended-config.md
+          - operations/air-gapped.md
+          - operations/secure-boot.md
+      - Configure:
+          - operations/configs.md
+          - operations/config-patches.md
+          - operations/component-settings.md
+          - operations/network.md
+          - operations/firewall.md
+          - operations/registries.md
+          - operations/disks.md
+          - operations/endpoint.md
+          - operations/addons.md
+      - Upgrade:
+          - operations/upgrade.md
+          - operations/rollback.md
+          - operations/rollout.md
+          - operations/rollout-gates.md
+          - operations/maintenance-windows.md
+          - operations/minors.md
+          - operations/drain.md
+          - operations/reinstall.md
+          - operations/older-builds.md
+      - Manage machines:
+          - operations/machines.md
+          - operations/reboot.md
+          - operations/add-worker.md
+          - operations/replace-control-plane.md
+          - operations/joining.md
+          - operations/reset.md
+      - etcd:
+          - operations/etcd.md
+          - operations/backups.md
+          - operations/disaster-recovery.md
+          - operations/etcd-topologies.md
+      - Security:
+          - operations/certificates.md
+          - operations/kubelet-serving.md
+          - operations/release-keys.md
+      - Monitor and troubleshoot:
+          - operations/troubleshooting.md
+          - operations/monitoring.md
+          - operations/support.md
+  - Reference:
+      - config-reference.md
+      - cli-reference.md
+      - api-reference.md
+      - operations/stages.md
+      - operations/conditions.md
+      - exit-codes.md
+      - refusals.md
+      - compatibility.md
+      - operations/conformance.md
+      - operations/cis.md
+      - bench.md
+      - glossary.md
+      - security.md
+  - Design:
+      - architecture.md
+      - architecture/upgrade.md
+      - architecture/etcd.md
+      - architecture/maintenance-lock.md
+      - architecture/endpoint.md
+      - architecture/kubelet-serving.md
+      - threat-model.md
+      - crash-matrix.md
+      - decisions/README.md
+  - Development:
+      - changing.md
+      - testing.md
+      - releasing.md

@@ -208,12 +208,36 @@ fn links_between_doc_pages_resolve() {
 }
 
 #[test]
-fn operations_index_links_to_every_page() {
-    let index = std::fs::read_to_string(root().join("docs/operations/README.md")).unwrap();
-    for page in pages_in("docs/operations") {
-        let name = page.file_name().unwrap().to_str().unwrap();
+fn index_and_site_navigation_list_every_page() {
+    let index = std::fs::read_to_string(root().join("docs/README.md")).unwrap();
+    let navigation = std::fs::read_to_string(root().join("mkdocs.yml")).unwrap();
+    for folder in ["", "operations/", "architecture/"] {
+        for page in pages_in(&format!("docs/{folder}")) {
+            let name = format!("{folder}{}", page.file_name().unwrap().display());
+            if name != "README.md" {
+                assert!(index.contains(&format!("]({name})")), "index: {name}");
+                assert!(
+                    navigation.contains(&format!(
+                        "- {name}
+"
+                    )),
+                    "site: {name}"
+                );
+            }
+        }
+    }
+}
+
+#[test]
+fn stage_reference_lists_every_stage() {
+    let page = std::fs::read_to_string(root().join("docs/operations/stages.md")).unwrap();
+    for stage in machine_plan::stages::Stage::ALL {
+        let name = stage.as_str();
         assert!(
-            name == "README.md" || index.contains(&format!("]({name})")),
+            page.contains(&format!(
+                "
+| `{name}` |"
+            )),
             "{name}"
         );
     }
