@@ -97,7 +97,7 @@ fn add_physical_nic(entry: &YamlNode, network: &mut NetworkSettings) -> Result<(
             _ => {
                 return Err(problem(
                     kind,
-                    "unknown subnet type",
+                    "unknown subnet type in network-config",
                     "use one of the subnet types static, static6, dhcp4, dhcp6 or ipv6_slaac",
                 ));
             }
@@ -139,7 +139,7 @@ fn selector(entry: &YamlNode) -> Result<InterfaceSelector, Problem> {
     if !(1..=15).contains(&name.len()) || !name.bytes().all(allowed) {
         return Err(problem(
             node,
-            "invalid interface name",
+            "invalid interface name in network-config",
             "select the NIC with mac_address",
         ));
     }
@@ -273,7 +273,7 @@ fn required<'a>(entry: &'a YamlNode, key: &str) -> Result<&'a YamlNode, Problem>
     optional(entry, key).ok_or_else(|| {
         problem(
             entry,
-            &format!("{key} is missing"),
+            &format!("the required key {key} is missing from network-config"),
             "add the missing key to this entry",
         )
     })

@@ -264,10 +264,10 @@ impl SchemaWalker<'_, '_> {
     }
 
     /// Reports a collection with more than `MAX_ENTRIES` entries and returns `false`. The limit
-    /// keeps rules cheap that compare every pair of entries.
+    /// exists because some rules compare every pair of entries.
     fn check_entry_count(&mut self, entries: usize, path: &DocumentPath) -> bool {
         if entries > MAX_ENTRIES {
-            let fault = ValueError::new(format!("too many entries: {entries}"));
+            let fault = ValueError::new(format!("the list or mapping has too many entries: {entries}"));
             let hint = format!("at most {MAX_ENTRIES} entries are allowed");
             let place = self.report.position_of(path);
             self.report.reject_subtree_at(place, path, fault.hint(hint));

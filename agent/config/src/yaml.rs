@@ -267,7 +267,7 @@ impl TreeBuilder<'_> {
                             true => self.problem(place, TEMPLATE_MESSAGE, TEMPLATE_HINT),
                             false => self.problem(
                                 place,
-                                "uses a list or mapping as a key",
+                                "uses a list or mapping as a key, which is not supported",
                                 "use a string as the key",
                             ),
                         }
@@ -292,7 +292,7 @@ impl TreeBuilder<'_> {
             self.problem(
                 place,
                 "has a YAML tag (!), which is not supported",
-                "put the value in quotes if it is a string",
+                "remove the YAML tag, or put the value in quotes if it is a string",
             );
         }
         tag

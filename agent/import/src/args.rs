@@ -144,7 +144,7 @@ fn read_shorthand_arg(entry: &InputValue) -> Result<Vec<InputArg>, ValueError> {
 
 fn value(item: &InputValue, state: &mut ImportState) -> Option<String> {
     if item.node.is_null() {
-        let fault = ValueError::new("the argument has no value");
+        let fault = ValueError::new("the command line argument has no value");
         state.reject(&item.origin, fault.hint("write \"\" for an empty value"));
         return None;
     }
@@ -161,7 +161,7 @@ pub(super) fn import_args(
     for InputArg { name, value, item } in args {
         let bare = normalized_list_value(&name, &value);
         if bare.is_some() {
-            let what = "is imported without the spaces around commas, because the component would treat a space as part of a name";
+            let what = "the argument is imported without the spaces around commas, because the component would treat a space as part of a name";
             state.note(&item.origin, what, "no action is needed");
         }
         let value = bare.unwrap_or(value);
@@ -211,7 +211,7 @@ pub(super) fn import_component(
             };
             state.skip(
                 &arg.item.origin,
-                "refers to a file that exists only on the original machine",
+                "the argument refers to a file that exists only on the original machine",
                 instead,
             );
             skipped.push((arg.name.clone(), arg.value.clone()));

@@ -265,7 +265,7 @@ pub(super) fn import_start_timeout(item: Option<InputValue>, state: &mut ImportS
             {
                 state.skip(
                     &before,
-                    "is overridden by the value in timeouts",
+                    "this API server startup timeout is overridden by the value in timeouts",
                     "remove this setting",
                 );
             }

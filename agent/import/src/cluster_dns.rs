@@ -56,7 +56,7 @@ fn check_dns_address(text: &str, origin: &ValueOrigin, state: &mut ImportState) 
     let mut other_dns_ips = ranges.iter().skip(1).filter_map(dns_service_ip);
     if other_dns_ips.any(|other| Some(other) == ip) {
         let why = format!(
-            "{text} is not imported: CoreDNS has an address only in the first service subnet"
+            "the clusterDNS address {text} is not imported: CoreDNS has an address only in the first service subnet"
         );
         state.skip(origin, &why, "no action is needed");
         return false;
@@ -66,7 +66,7 @@ fn check_dns_address(text: &str, origin: &ValueOrigin, state: &mut ImportState) 
     if !is_usable {
         let subnet_texts: Vec<_> = ranges.iter().map(ToString::to_string).collect();
         let why = format!(
-            "{text} is not in the service subnet {}, so pods could not resolve names",
+            "the clusterDNS address {text} is not in the service subnet {}, so pods could not resolve names",
             subnet_texts.join(",")
         );
         let instead = "no action is needed to use CoreDNS; for another DNS server, set clusterDNS in machine.kubelet.extraConfig";

@@ -64,7 +64,7 @@ fn data(source: &InputFile, node: YamlNode, state: &mut ImportState) -> Vec<(Str
                 "no action is needed",
             ),
             _ => (
-                "is not a kubeadm document",
+                "this ConfigMap key is not a kubeadm document",
                 "remove this key from the ConfigMap",
             ),
         };

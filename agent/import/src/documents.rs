@@ -49,7 +49,7 @@ pub(super) fn skip_reason(kind: &str) -> (&'static str, &'static str) {
             "no action is needed",
         ),
         _ => (
-            "configures a kubeadm command that machines do not use",
+            "the document configures a kubeadm command that machines do not use",
             "remove this document",
         ),
     }
@@ -265,7 +265,7 @@ fn classify_document(
     }
     if let Some(right) = corrected_api_version(read_as, &kind.0) {
         let why = format!(
-            "is kubeadm's API version, and kubeadm ignores a {} that uses it",
+            "this apiVersion is kubeadm's API version, and kubeadm ignores a {} that uses it",
             kind.0
         );
         return state.skip(&version.1, &why, format!("change apiVersion to {right}"));
@@ -304,7 +304,7 @@ fn corrected_api_version(version: &str, kind: &str) -> Option<&'static str> {
 
 /// Returns the error for an input document that is already in machined's format.
 pub(super) fn already_imported_error() -> ValueError {
-    let fault = ValueError::new("is already a machined config and needs no import");
+    let fault = ValueError::new("the document is already a machined config and needs no import");
     fault.hint("pass the file to machinectl validate or apply-config")
 }
 
@@ -331,7 +331,7 @@ fn check_kind(version: &str, kind: &str) -> Result<&'static str, (bool, ValueErr
     {
         let fault = ValueError::new(format!("unsupported apiVersion {}", quote(version)));
         let hint =
-            "v1beta1 to v1beta4 are supported; convert older files with kubeadm config migrate";
+            "kubeadm API versions v1beta1 to v1beta4 are supported; convert older files with kubeadm config migrate";
         return Err((true, fault.hint(hint)));
     }
     let Some((kind, wanted)) = found else {

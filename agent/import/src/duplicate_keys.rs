@@ -44,7 +44,7 @@ pub(super) fn keep_last_duplicate(
                     "merge the duplicate keys"
                 };
                 let why =
-                    format!("is repeated on line {last}, and kubeadm uses only that last value");
+                    format!("the key is repeated on line {last}, and kubeadm uses only that last value");
                 state.skip(&file_origin(file, "", path, key.place), &why, instead);
                 false
             });

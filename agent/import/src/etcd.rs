@@ -52,7 +52,7 @@ pub(super) fn import_etcd(section: &mut InputSection, state: &mut ImportState) {
         state.skip_unless_default(
             section.take("local"),
             &[],
-            "configures local etcd members, but etcd.external is also set",
+            "etcd.local configures local etcd members, but etcd.external is also set",
             "remove either etcd.local or etcd.external",
         );
     }
@@ -63,7 +63,7 @@ pub(super) fn import_etcd(section: &mut InputSection, state: &mut ImportState) {
             section.take("httpEndpoints"),
             &[],
             "machines connect to etcd only over TLS",
-            "use the endpoints that require a client certificate",
+            "use the etcd endpoints that require a client certificate",
         );
         for name in ["caFile", "certFile", "keyFile"] {
             state.skip_unless_default(

@@ -87,7 +87,7 @@ pub(super) fn drop_inline_file_args(
         let Some((.., kind)) = given.next() else {
             return true;
         };
-        let why = format!("refers to a file, but the {kind} document in the input is used instead");
+        let why = format!("the argument refers to a file, but the {kind} document in the input is used instead");
         state.skip(&arg.item.origin, &why, "no action is needed");
         false
     });
@@ -153,7 +153,7 @@ pub(super) fn drop_values_needing_file(
                 return true;
             }
             let why = format!(
-                "{} needs the file given by --{file}, which was not imported",
+                "the argument value {} needs the file given by --{file}, which was not imported",
                 reading.join(",")
             );
             state.skip(

@@ -107,7 +107,7 @@ fn joining(join_config: InputValue, worker: bool, state: &mut ImportState) -> In
             let server = discovery_endpoint(&join_config).map(str::to_owned);
             cluster::set_endpoint(server, join_config.origin.clone(), state);
         }
-        let why = "is for a control plane, but the imported machine is a worker";
+        let why = "the document is for a control plane, but the imported machine is a worker";
         state.skip(&join_config.origin, why, "no action is needed");
     }
     InitOrJoin {
@@ -161,14 +161,14 @@ fn skip_init_config(init_config: &InputValue, state: &mut ImportState) {
         state.draft.set(enabled, false, init_config.origin.clone());
     }
     let why =
-        "is for the cluster's first machine, but the imported machine joins an existing cluster";
+        "the document is for the cluster's first machine, but the imported machine joins an existing cluster";
     state.skip(&init_config.origin, why, "no action is needed");
 }
 
 fn skip_join_config(join_config: &InputValue, state: &mut ImportState) {
     state.skip(
         &join_config.origin,
-        "is for machines that join, but the imported machine is the cluster's first",
+        "the document is for machines that join, but the imported machine is the cluster's first",
         "import the file again for each joining machine, into the same directory and with --hostname",
     );
 }

@@ -118,7 +118,7 @@ fn import_field(field_name: &str, item: InputValue, to: &DocumentPath, state: &m
         let instead = "no action is needed: that file lists the same DNS servers";
         return state.skip(
             &item.origin,
-            "is replaced by the machine's /run/systemd/resolve/resolv.conf",
+            "kubelet's /etc/resolv.conf is replaced by the machine's /run/systemd/resolve/resolv.conf",
             instead,
         );
     }
@@ -141,7 +141,7 @@ fn import_field(field_name: &str, item: InputValue, to: &DocumentPath, state: &m
         {
             state.skip(
                 &item.origin,
-                "counts as unset for kubelet, so pods get the agent's default grace period at shutdown",
+                "this value counts as unset for kubelet, so pods get the agent's default grace period at shutdown",
                 format!("set {field_name} in machine.kubelet.extraConfig to use a different period"),
             );
         }
@@ -265,7 +265,7 @@ fn import_node_ip(arg: &InputArg, state: &mut ImportState) -> bool {
         if ip.is_unspecified() {
             state.skip(
                 origin,
-                "is an unspecified address; the machine detects its node address automatically",
+                "node-ip is an unspecified address; the machine detects its node address automatically",
                 "if the machine has several addresses, select one with machine.nodeAddress.subnets",
             );
         } else if index == 0 {
@@ -273,7 +273,7 @@ fn import_node_ip(arg: &InputArg, state: &mut ImportState) -> bool {
             state.draft.set(path, ip.to_string(), origin.clone());
         } else {
             let why = format!(
-                "{ip} is not imported: the node address of the second IP family is detected automatically"
+                "the node-ip {ip} is not imported: the node address of the second IP family is detected automatically"
             );
             state.skip(
                 origin,

@@ -58,11 +58,11 @@ pub(super) fn import_machine(
         && option != *role
     {
         let fault = ValueError::new(format!(
-            "is for a machine with the role {role}, but --role is {option}"
+            "the document is for a machine with the role {role}, but --role is {option}"
         ));
         state.reject(
             origin,
-            fault.hint("remove either the option or the document"),
+            fault.hint("remove either the --role option or the document"),
         );
     }
     let option = options
@@ -92,7 +92,7 @@ pub(super) fn import_machine(
             cluster::set_endpoint(text, origin, state);
         }
         if is_other_machine && let Some(origin) = state.draft.take(&node) {
-            let why = "is the address of the cluster's first machine, not of the imported machine";
+            let why = "this node IP is the address of the cluster's first machine, not of the imported machine";
             state.skip(
                 &origin,
                 why,
@@ -290,7 +290,7 @@ fn import_local_endpoint(item: Option<InputValue>, first: bool, state: &mut Impo
                 Some(node_ip) if node_ip == text => {}
                 Some(_) => state.skip(
                     &address.origin,
-                    "differs from kubelet's node-ip; the API server is always advertised at the node's address",
+                    "advertiseAddress differs from kubelet's node-ip; the API server is always advertised at the node's address",
                     "use the same address for advertiseAddress and node-ip",
                 ),
             }

@@ -50,7 +50,7 @@ impl ImportState {
         self.skipped.push(origin.finding(fault));
     }
 
-    /// Records that `item` is not imported because of `fault`. Empty values are ignored.
+    /// Records that `item` is not imported because of `error`. Empty values are ignored.
     pub(super) fn skip_invalid(&mut self, item: &InputValue, fault: ValueError) {
         if !item.is_empty() {
             self.skipped.push(item.origin.finding(fault));
@@ -116,7 +116,7 @@ impl ImportState {
         };
         if matches!(origin, ValueOrigin::File { .. }) {
             let what = format!(
-                "is imported as {minor}, because the machine's OS image determines the patch version"
+                "the Kubernetes version is imported as {minor}, because the machine's OS image determines the patch version"
             );
             self.note(&origin, &what, "no action is needed");
         }
@@ -246,7 +246,7 @@ impl ImportState {
 
     /// Records that an input value is skipped because a command line option overrides it.
     pub(super) fn skip_overridden(&mut self, origin: &ValueOrigin, flag: &str) {
-        let why = format!("is overridden by {flag}");
+        let why = format!("the value in the file is overridden by {flag}");
         self.skip(
             origin,
             &why,

@@ -39,7 +39,7 @@ pub(super) fn import_taints(item: Option<InputValue>, role: Option<Role>, state:
             target_taints.filter(|target_taints| !target_taints.contains(key))
         {
             let what = format!(
-                "is the default control plane taint, which the machine gets as {}",
+                "this taint is the default control plane taint, which the machine gets as {}",
                 target_taints.join(",")
             );
             state.note(&origin, &what, "no action is needed");
@@ -65,7 +65,7 @@ fn read_taints(
             state.skip_unless_default(
                 section.take("timeAdded"),
                 &[],
-                "is a timestamp that a running cluster sets, not configuration",
+                "a taint's timeAdded is a timestamp that a running cluster sets, not configuration",
                 "remove this field",
             );
         });

@@ -95,7 +95,7 @@ impl SchemaWalker<'_, '_> {
                     node,
                     path,
                     &expected,
-                    "write decimal digits, without quotes",
+                    "write the number in decimal digits, without quotes",
                 ),
             }
         }

@@ -25,7 +25,7 @@ impl FromStr for Hostname {
     fn from_str(text: &str) -> Result<Self, ValueError> {
         if text.len() > 63 {
             return Err(
-                ValueError::new(format!("is too long: {} characters", text.len()))
+                ValueError::new(format!("is too long for a hostname: {} characters", text.len()))
                     .hint("a hostname can have at most 63 characters"),
             );
         }
@@ -89,7 +89,7 @@ pub fn check_dns_label(text: &str) -> Result<(), ValueError> {
 /// Checks that `text` consists of dot-separated RFC 1123 labels and has at most 253 characters.
 pub(crate) fn check_dns_subdomain(text: &str) -> Result<(), ValueError> {
     if text.len() > 253 {
-        return Err(ValueError::new("is longer than 253 characters"));
+        return Err(ValueError::new("is longer than 253 characters, the limit for a DNS name"));
     }
     if !text.is_empty() && text.split('.').any(str::is_empty) {
         let fault =

@@ -5,7 +5,8 @@ use std::str::FromStr;
 
 use crate::problem::ValueError;
 
-/// A Kubernetes version that this build can run: any patch release of v1.20 to v1.37.
+/// A Kubernetes version that this build can generate configuration for: any patch release of v1.20
+/// to v1.37.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct KubernetesVersion {
     major: u16,
@@ -109,7 +110,7 @@ impl FromStr for KubernetesVersion {
         };
         if !text.starts_with('v') {
             return Err(
-                ValueError::new("the version must start with v").hint(format!("write v{numbers}"))
+                ValueError::new("the Kubernetes version must start with v").hint(format!("write v{numbers}"))
             );
         }
         let known = Self::OLDEST_MINOR..=Self::NEWEST_MINOR;

@@ -108,7 +108,7 @@ pub(super) fn import_endpoint(item: Option<InputValue>, state: &mut ImportState)
     let whole = format!("{host}:443");
     if bare && whole.parse::<Endpoint>().is_ok() {
         let what =
-            format!("is a URL without a port, so it is imported with the HTTPS default as {whole}");
+            format!("the control plane endpoint is a URL without a port, so it is imported with the HTTPS default as {whole}");
         state.note(
             &item.origin,
             &what,

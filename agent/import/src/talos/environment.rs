@@ -43,12 +43,12 @@ pub(super) fn import_env_vars(item: Option<InputValue>, state: &mut ImportState)
                 Ok(url) if *url == text => {}
                 Ok(_) => state.note(
                     &value.origin,
-                    "contains a username and password, which are stored under proxy in the ClusterSecrets instead of in the config",
+                    "the proxy URL contains a username and password, which are stored under proxy in the ClusterSecrets instead of in the config",
                     "no action is needed",
                 ),
                 Err(_) => state.skip(
                     &value.origin,
-                    "contains a proxy username and password that cannot be imported",
+                    "the URL contains a proxy username and password that cannot be imported",
                     "set proxy in the ClusterSecrets, which has one username and password for all requests",
                 ),
             }

@@ -37,7 +37,7 @@ pub(super) fn import_install(section: &mut InputSection, state: &mut ImportState
                 Some(text) => state.draft.set(to.key(config_field), text, item.origin),
                 None => state.skip(
                     &item.origin,
-                    "is a wildcard pattern or an unsupported disk ID, not an exact identifier",
+                    "this disk selector value is a wildcard pattern or an unsupported disk ID, not an exact identifier",
                     format!("set {config_field} to the value that machinectl install shows"),
                 ),
             }
@@ -151,7 +151,7 @@ pub(super) fn read_disk_selector(
             Some((disk, rest)) => {
                 for term in rest {
                     let why = format!("the condition {term} is ignored: the other conditions identify the disk");
-                    state.skip(&item.origin, &why, "check that they select the right disk");
+                    state.skip(&item.origin, &why, "check that the remaining conditions select the right disk");
                 }
                 found = Some((disk, item));
             }

@@ -59,7 +59,7 @@ pub(super) fn import_node_document(
     {
         state.note(
             &written.origin,
-            &format!("lacks the label {EXCLUDE_FROM_LB_LABEL}, but control planes always get it, so cloud load balancers and MetalLB exclude them"),
+            &format!("the Talos config lacks the label {EXCLUDE_FROM_LB_LABEL}, but control planes always get it, so cloud load balancers and MetalLB exclude them"),
             "for MetalLB, set ignoreExcludeLB in the Helm chart's values",
         );
     }
@@ -144,7 +144,7 @@ pub(super) fn import_authentication(
     state.draft.set_if_valid(to, head + &text, item.origin);
 }
 
-/// Reports authorizers as skipped, except for `YamlNode` and `RBAC`, which are enabled by default.
+/// Reports authorizers as skipped, except for `Node` and `RBAC`, which are enabled by default.
 pub(super) fn skip_authorizer(
     section: &mut InputSection,
     _: &mut CollectedSettings,

@@ -110,7 +110,7 @@ fn add_address(item: Option<InputValue>, all: &mut Vec<String>, state: &mut Impo
     if all.contains(&text) {
         state.skip(
             &item.origin,
-            "this address is listed twice",
+            "this address is listed twice for the interface",
             "remove one of the duplicates",
         )
     } else {
@@ -221,7 +221,7 @@ pub(super) fn read_device_selector(
     };
     for item in rest {
         let why = format!(
-            "is ignored, because {} already identifies the NIC",
+            "this selector condition is ignored, because {} already identifies the NIC",
             chosen.0
         );
         state.skip(&item.origin, &why, "check that the right NIC is selected");

@@ -291,7 +291,7 @@ impl InterfaceDrafts {
             selection.or_else(|| {
                 let (alias, _) = counted()?;
                 let fault = ValueError::new(format!(
-                    "uses the numbered alias {alias}, whose order depends on the NICs' MAC addresses"
+                    "the interface uses the numbered alias {alias}, whose order depends on the NICs' MAC addresses"
                 ));
                 Some(Err(fault.hint(
                     "use the NIC's own name, or an alias that matches mac(link.permanent_addr) ==",
@@ -380,7 +380,7 @@ impl InterfaceDrafts {
             if member && link.fields.len() > 1 {
                 state.skip(
                     &link.origin,
-                    "configures a NIC that is a member of a bond or bridge",
+                    "this interface entry configures a NIC that is a member of a bond or bridge",
                     "move the settings to the bond or bridge",
                 );
             }
@@ -407,10 +407,10 @@ fn vlan_parents<'l>(links: impl Iterator<Item = &'l InterfaceDraft>) -> Vec<Stri
     links.filter_map(parent).collect()
 }
 
-/// Returns the error for a VLAN whose parent is selected by driver. A VLAN needs exactly one parent
-/// NIC.
+/// Returns the error for a VLAN whose parent is selected by driver or by wildcard. A VLAN needs
+/// exactly one parent NIC.
 pub(super) fn ambiguous_vlan_parent() -> ValueError {
-    ValueError::new("the VLAN's parent NIC is selected by driver, which may match several NICs")
+    ValueError::new("the VLAN's parent NIC is selected by driver or by wildcard, which may match several NICs")
         .hint("select the parent NIC by interface or hardwareAddr")
 }
 
@@ -445,7 +445,7 @@ fn import_virtual_ips(mut all: Vec<(String, ValueOrigin)>, state: &mut ImportSta
         } else if text != first {
             state.skip(
                 &origin,
-                "is an additional virtual IP, but control planes hold only one per IP family",
+                "this address is an additional virtual IP, but control planes hold only one per IP family",
                 "expose Services with an in-cluster load balancer instead",
             );
         }

@@ -28,14 +28,14 @@ const EXTENSION_MODULES: [&str; 11] = [
 ];
 
 pub(super) const OLD_KEYS_MESSAGE: &str =
-    "contains secrets of the Talos cluster; the new cluster has its own keys";
+    "the document contains secrets of the Talos cluster; the new cluster has its own keys";
 
 /// Reports Talos keys and tokens as skipped. They all produce the same finding, so that it appears
 /// only once.
 pub(super) fn skip_keys(item: Option<InputValue>, state: &mut ImportState) {
     if item.is_some_and(|item| !item.is_empty()) {
         let all = ValueOrigin::Implicit("keys and tokens");
-        let why = "belong to the Talos cluster; the new cluster has its own keys and tokens";
+        let why = "these secrets belong to the Talos cluster; the new cluster has its own keys and tokens";
         state.skip(&all, why, "no action is needed");
     }
 }

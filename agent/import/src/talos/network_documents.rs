@@ -17,7 +17,8 @@ pub(super) fn import_hostname_document(
     state: &mut ImportState,
 ) {
     names::import_hostname(section.take("hostname"), state);
-    // Generated hostnames are not supported. The import then fails and requests a hostname.
+    // Generated hostnames are not supported. Without a hostname from another source, the import
+    // fails.
     let _ = section.take("auto");
 }
 

@@ -76,7 +76,7 @@ pub(super) fn import_mirror(host: &str, section: &mut InputSection, state: &mut 
             let flag = mirror.key("overridePath");
             state.draft.set(flag, true, origin.clone());
         } else if has_custom_path && overrides_path {
-            let what = "gets /v2 appended, because overridePath can only be set for all endpoints of a mirror";
+            let what = "this mirror URL gets /v2 appended, because overridePath can only be set for all endpoints of a mirror";
             state.note(
                 &origin,
                 what,
@@ -175,7 +175,7 @@ fn report_credentials(stored: bool, origin: &ValueOrigin, state: &mut ImportStat
         state.skip(
             origin,
             UNUSABLE_AUTH_MESSAGE,
-            "add the username and password to the ClusterSecrets",
+            "add the username and password to the ClusterSecrets, or a TLS client certificate with its matching key, under a valid registry host",
         )
     }
 }

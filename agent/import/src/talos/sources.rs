@@ -109,11 +109,11 @@ fn document_id(item: &InputValue, state: &mut ImportState) -> Option<DocumentId>
     }
     let fault = match version {
         Some(machine_config::syntax::API_VERSION) => already_imported_error(),
-        _ if is_json_patch(&item.node) => ValueError::new("is a JSON patch, which cannot be imported").hint(
+        _ if is_json_patch(&item.node) => ValueError::new("the document is a JSON patch, which cannot be imported").hint(
             "apply it first with talosctl machineconfig patch CONFIG --patch @FILE, or rewrite it as a strategic merge patch",
         ),
         _ => foreign_files::foreign_document_error(&item.node).unwrap_or_else(|| {
-            let fault = ValueError::new("is not a Talos machine config");
+            let fault = ValueError::new("the document is not a Talos machine config");
             fault.hint("pass a file that has machine: and cluster:")
         }),
     };

@@ -45,7 +45,7 @@ pub(super) fn import_swap(
         section.take("encryption"),
         &[],
         why,
-        "remove machine.swap if that is not acceptable",
+        "remove machine.swap if unencrypted swap is not acceptable",
     );
 }
 

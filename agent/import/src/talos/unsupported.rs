@@ -5,7 +5,7 @@ use super::super::input::InputValue;
 use super::super::state::ImportState;
 use super::machine::OLD_KEYS_MESSAGE;
 
-const UNSUPPORTED_LINK_MESSAGE: &str = "this interface type is not supported";
+const UNSUPPORTED_LINK_MESSAGE: &str = "this network interface type is not supported";
 const CREATE_FROM_POD_HINT: &str = "create the interface from a pod";
 const KUBELET_SETTING_MESSAGE: &str =
     "these resource settings are configured through kubelet instead";
