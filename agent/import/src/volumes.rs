@@ -143,7 +143,7 @@ fn convert_volume(
         let instead = if looks_like_ca_path(&host) {
             TRUSTED_CAS_HINT
         } else {
-            "use a directory under /var"
+            "use a directory under /var for this volume"
         };
         let why = "is under /usr, which belongs to the read-only OS image and cannot be written to or mounted";
         state.skip(origin, why, instead);
@@ -182,7 +182,7 @@ fn convert_volume(
         return Err(mount);
     };
     let what = format!("is imported with pathType {kind}, so {host} is created if it is missing");
-    state.note(origin, &what, "the component writes to this path");
+    state.note(origin, &what, "the control plane component writes to this path");
     for (name, value) in [
         ("hostPath", host.as_str()),
         ("mountPath", &mounted),

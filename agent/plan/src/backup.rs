@@ -77,7 +77,7 @@ impl BackupRecord {
         match read.version {
             Self::VERSION => Ok(read),
             other => Err(format!(
-                "the backup record has format version {other}, but this agent supports only version 1"
+                "the etcd backup record has format version {other}, but this agent supports only version 1"
             )),
         }
     }

@@ -33,15 +33,15 @@ pub fn check_role_and_cluster(
     new: &ConfigBundle,
 ) -> Result<(), ConfigConflict> {
     const WIPE_HINT: &str =
-        "wipe the machine with machinectl reset, then apply this config as its first";
-    const LEAVE_AND_WIPE_HINT: &str = "run machinectl etcd leave and machinectl reset, then apply this config as the machine's first";
+        "wipe the machine with machinectl reset, then apply this config as its first config";
+    const LEAVE_AND_WIPE_HINT: &str = "run machinectl etcd leave and machinectl reset, then apply this config as the machine's first config";
     let (old, new) = (&old.config, &new.config);
     if old.role() != new.role() {
-        let message = format!("the machine is a {}, not a {}", old.role(), new.role());
+        let message = format!("cannot change the machine's role from {} to {}", old.role(), new.role());
         return Err(conflict("machine.role", message, WIPE_HINT));
     }
     if old.cluster_id() != new.cluster_id() {
-        let message = format!("the machine belongs to cluster {}", old.cluster_id());
+        let message = format!("cannot change the cluster ID: the machine belongs to cluster {}", old.cluster_id());
         return Err(conflict("cluster.id", message, WIPE_HINT));
     }
     // Workers do not connect to etcd, so the change does not affect them.
@@ -51,7 +51,7 @@ pub fn check_role_and_cluster(
             Some(_) => "the cluster's data is stored on dedicated etcd machines",
             None => "the cluster's data is not stored on dedicated etcd machines",
         };
-        let message = format!("{message}, and cannot be migrated automatically");
+        let message = format!("cannot change the etcd topology: {message}, and cannot be migrated automatically");
         return Err(conflict("cluster.etcd.members", message, WIPE_HINT));
     }
     if old.external_etcd().is_some() != new.external_etcd().is_some() {
@@ -59,7 +59,7 @@ pub fn check_role_and_cluster(
             Some(_) => "the cluster's data is stored in an external etcd",
             None => "the cluster's data is stored in etcd on the control planes",
         };
-        let message = format!("{message}, and cannot be migrated automatically");
+        let message = format!("cannot switch between external and local etcd: {message}, and cannot be migrated automatically");
         return Err(conflict("cluster.etcd.external", message, WIPE_HINT));
     }
     let (previous, proposed) = (old.etcd_run_as(), new.etcd_run_as());
@@ -86,7 +86,7 @@ pub fn check_etcd_version(
     let (message, hint) = match old.has_etcd_member() {
         true if proposed < has => (
             format!(
-                "the new config would run etcd {proposed_text}, which cannot open the data of etcd {current_text}"
+                "cannot downgrade etcd: the new config would run etcd {proposed_text}, which cannot open the data of etcd {current_text}"
             ),
             "keep cluster.image, or set a kubernetesVersion that comes with a newer etcd",
         ),
@@ -122,7 +122,7 @@ pub fn check_kubernetes_version(
         && proposed.minor() > has.minor() + 1
     {
         let message =
-            format!("upgrading kube-apiserver from {has} to {proposed} would skip a minor version");
+            format!("upgrading kube-apiserver from {has} to {proposed} would skip a minor version, which is not allowed");
         let hint = format!(
             "machinectl rollout start --kubernetes {} upgrades the cluster one minor version at a time",
             proposed.to_minor_string()
@@ -142,13 +142,13 @@ pub fn check_kubernetes_version(
         Ok(())
     } else {
         let message = format!(
-            "this machine runs Kubernetes {proposed}: {}",
+            "the config is not valid because this machine runs Kubernetes {proposed}: {}",
             problems.join("; ")
         );
         Err(conflict(
             FIELD,
             message,
-            &format!("set the version to {}", proposed.to_minor_string()),
+            &format!("set cluster.kubernetesVersion to {}", proposed.to_minor_string()),
         ))
     }
 }
@@ -175,7 +175,7 @@ pub fn check_same_cas(old: &ConfigBundle, new: &ConfigBundle) -> Result<(), Conf
             && old != new
         {
             let message = format!(
-                "the {kind} CA differs from this cluster's CA: the secrets belong to another cluster"
+                "the new config is refused because the {kind} CA differs from this cluster's CA: the secrets belong to another cluster"
             );
             let hint = "omit the secrets to keep the current ones, or send this cluster's secrets";
             return Err(conflict("ClusterSecrets", message, hint));
@@ -198,7 +198,7 @@ pub fn check_key_changes(
     let hint = "omit the secrets to keep the current ones, or send this cluster's secrets";
     let (had, has) = (&old.encryption, &new.encryption);
     if !has.can_decrypt_writes_of(had) {
-        let message = "Kubernetes Secrets in etcd are encrypted with the current key, and would become unreadable";
+        let message = "cannot replace the encryption key: Kubernetes Secrets in etcd are encrypted with the current key, and would become unreadable";
         let hint = "omit the secrets to keep the current ones; to change the key, use machinectl rotate encryption-key";
         return Err(conflict("encryptionKey", message.into(), hint));
     }
@@ -206,7 +206,7 @@ pub fn check_key_changes(
     // control planes write, and can roll back safely.
     let is_new_key = !had.can_decrypt_writes_of(has);
     if is_new_key && has_other_control_planes {
-        let message = "this control plane would encrypt with the new key before the other control planes can decrypt with it";
+        let message = "cannot switch to the new encryption key yet: this control plane would encrypt with the new key before the other control planes can decrypt with it";
         let hint = "first give every control plane a config that has the key as nextEncryptionKey; machinectl rotate encryption-key --back creates such a config";
         return Err(conflict("encryptionKey", message.into(), hint));
     }
@@ -218,7 +218,7 @@ pub fn check_key_changes(
     if let (Some(old), Some(new)) = (&old.service_account, &new.service_account)
         && old.public.trim() != new.public.trim()
     {
-        let message = "existing service account tokens are signed with the current key, and would become invalid";
+        let message = "cannot replace the service account key: existing service account tokens are signed with the current key, and would become invalid";
         return Err(conflict("serviceAccount", message.into(), hint));
     }
     Ok(())

@@ -151,7 +151,7 @@ pub fn choose_install_disk<'a>(
             [] => {
                 return refusal(
                     format!(
-                        "there is no empty disk of at least {}",
+                        "cannot choose an install disk: there is no empty disk of at least {}",
                         DisplaySize(MIN_DISK_BYTES)
                     ),
                     SELECT_DISK_HINT,
@@ -159,7 +159,7 @@ pub fn choose_install_disk<'a>(
             }
             several => {
                 return refusal(
-                    format!("more than one disk is empty: {}", join_paths(several)),
+                    format!("cannot choose an install disk, because more than one disk is empty: {}", join_paths(several)),
                     SELECT_DISK_HINT,
                 );
             }
@@ -169,20 +169,20 @@ pub fn choose_install_disk<'a>(
     };
     if let Some(why) = disk.unusable {
         return refusal(
-            format!("disk {} cannot be used: {why}", disk.path),
+            format!("install disk {} cannot be used: {why}", disk.path),
             "choose another disk",
         );
     }
     if disk.bytes < MIN_DISK_BYTES {
         let why = format!(
-            "disk {} is smaller than the required {}",
+            "install disk {} is smaller than the required {}",
             disk.path,
             DisplaySize(MIN_DISK_BYTES)
         );
         return refusal(why, "choose another disk");
     }
     if !disk.contents.is_free() && !selector.has_unique_id() {
-        let why = format!("disk {} is not empty: {}", disk.path, disk.contents);
+        let why = format!("install disk {} is not empty: {}", disk.path, disk.contents);
         return refusal(
             why,
             "to erase all data on the disk, select it by its serial or wwn",

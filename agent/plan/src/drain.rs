@@ -180,7 +180,7 @@ impl Drainer {
                 OnApiError::Skip => {}
                 OnApiError::Retry => deadlines.push(*since + limits.drain),
                 OnApiError::Hold => {
-                    blockers.push(format!("cannot drain: {error}"));
+                    blockers.push(format!("cannot drain the node: {error}"));
                     deadlines.push(*since + limits.drain + limits.budget);
                 }
             }
@@ -214,7 +214,7 @@ impl Drainer {
     fn summary(&self, drain: &Drain) -> Option<String> {
         let error = self.api_error.as_ref().map(|(_, error)| error);
         if !drain.is_over() {
-            return error.map(|error| format!("API request failed, retrying: {error}"));
+            return error.map(|error| format!("a Kubernetes API request failed, retrying: {error}"));
         }
         let seconds = drain.lasted.as_secs();
         Some(match error {

@@ -152,7 +152,7 @@ impl ObservedEtcdCluster {
                 add_finding(
                     format!("etcd member {name} is not responding: {why}"),
                     format!(
-                        "start the member's machine; if it is permanently gone, run: machinectl etcd remove-member {name_or_id}"
+                        "start the etcd member's machine; if it is permanently gone, run: machinectl etcd remove-member {name_or_id}"
                     ),
                 );
             }
@@ -165,7 +165,7 @@ impl ObservedEtcdCluster {
             if observed.member.learner {
                 add_finding(
                     format!("etcd member {name} is still a learner"),
-                    format!("wait for the promotion: machinectl status --wait -n {name}"),
+                    format!("wait for the promotion to a voting member: machinectl status --wait -n {name}"),
                 );
             }
             for alarm in &observed.alarms {
@@ -216,7 +216,7 @@ impl ObservedEtcdCluster {
                 "a single etcd voter tolerates no failure; three voters tolerate one".to_owned(),
             ],
             2 => vec![
-                "two etcd voters tolerate no failure, because losing either stops both: add a third"
+                "two etcd voters tolerate no failure, because losing either stops both: add a third voter"
                     .to_owned(),
             ],
             even if even % 2 == 0 => vec![format!(
@@ -255,7 +255,7 @@ impl ObservedEtcdCluster {
                 status.quota()
             )),
             (NOSPACE_ALARM, Probe::Seen(_)) => None,
-            (NOSPACE_ALARM, _) => Some(format!("etcd member {name} is not responding")),
+            (NOSPACE_ALARM, _) => Some(format!("cannot check the database size, because etcd member {name} is not responding")),
             _ => Some(format!(
                 "etcd member {name} has raised the {alarm} alarm, and the agent cannot verify that its cause is resolved"
             )),

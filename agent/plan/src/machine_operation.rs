@@ -48,7 +48,7 @@ pub struct MachineOperation {
     /// How much longer the drain waits for PodDisruptionBudgets. With zero, they do not block the
     /// operation.
     pub budget_seconds: u32,
-    /// The longest pod grace period that the drain honours. Zero selects the default.
+    /// The longest pod grace period that the drain honors. Zero selects the default.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub max_grace_seconds: u32,
     /// Whether an unreachable API server keeps the machine up, as a refused eviction does.

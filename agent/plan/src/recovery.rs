@@ -46,7 +46,7 @@ impl RecoveryPreflight {
     pub fn hard_refusal(&self, from: &RecoverySource) -> Option<String> {
         if self.bootstrapping {
             return Some(
-                "this machine is bootstrapping a cluster: wait until the bootstrap has finished"
+                "cannot recover etcd while this machine is bootstrapping a cluster: wait until the bootstrap has finished"
                     .to_owned(),
             );
         }
@@ -59,7 +59,7 @@ impl RecoveryPreflight {
             )),
             (RecoverySource::Aside { order }, _) if !self.set_aside.contains(order) => {
                 Some(format!(
-                    "this machine has no etcd data that {order} set aside; available: {}",
+                    "this machine has no etcd data that operation {order} set aside; available: {}",
                     self.list_set_aside()
                 ))
             }
@@ -142,14 +142,14 @@ impl RecoveryPreflight {
             };
             let state = match &observed.told {
                 Probe::Seen(status) => format!(
-                    "responds: term {}, index {}, {} bytes",
+                    "responds: Raft term {}, index {}, {} bytes",
                     status.raft_term, status.raft_index, status.db_bytes
                 ),
                 Probe::Unreadable(why) => format!("is not responding: {why}"),
                 Probe::Absent => "belongs to another cluster".to_owned(),
             };
             lines.push(format!(
-                "member {}{own_marker} {state}",
+                "etcd member {}{own_marker} {state}",
                 observed.member.display_name()
             ));
         }
@@ -173,7 +173,7 @@ impl RecoveryPreflight {
                 "this machine's own data: writes that it had not received are lost, so recover on the machine whose etcd member has the most recent data"
             }
             RecoverySource::Aside { .. } => {
-                "the data that was set aside: anything written since then is lost"
+                "the etcd data that was set aside: anything written since then is lost"
             }
         };
         lines.push(format!("the new etcd cluster starts from {source}"));

@@ -54,7 +54,7 @@ pub fn find_installed_disk(disks: &[Disk]) -> Result<Option<&Disk>, String> {
     let mut machines = disks.iter().filter(|disk| disk.contents.is_installation());
     match (machines.next(), machines.next()) {
         (Some(disk), Some(other)) => Err(format!(
-            "disks {} and {} both contain an installed machine: detach one of them",
+            "cannot choose a disk because disks {} and {} both contain an installed machine: detach one of them",
             disk.path, other.path
         )),
         (disk, _) => Ok(disk),

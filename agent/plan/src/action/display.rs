@@ -75,7 +75,7 @@ impl fmt::Display for Action {
             Self::RemoveFile { .. } => write!(f, "remove {object}"),
             Self::SetHostname { .. } => write!(f, "set hostname {object}"),
             Self::RemoveLink { .. } => write!(f, "remove {object}"),
-            Self::IssueLeaf { why, .. } => write!(f, "issue {object}: {why}"),
+            Self::IssueLeaf { why, .. } => write!(f, "issue certificate {object}: {why}"),
             Self::ReloadManager => write!(f, "reload {object}"),
             Self::RestartUnit { .. } => write!(f, "restart {object}"),
             Self::ReloadUnit { .. } => write!(f, "reload {object}"),
@@ -109,7 +109,7 @@ impl fmt::Display for Action {
                 };
                 write!(f, "record {object} as {role}")
             }
-            Self::PromoteMember { .. } => write!(f, "promote {object}"),
+            Self::PromoteMember { .. } => write!(f, "promote {object} from learner to voter"),
             Self::UpdateMember { peer_url, .. } => {
                 write!(f, "set the peer URL of {object} to {peer_url}")
             }
@@ -136,7 +136,7 @@ impl fmt::Display for Action {
                 match over {
                     Some(seen) => write!(
                         f,
-                        ": its previous holder {} is no longer an etcd member",
+                        ": the lock's previous holder {} is no longer an etcd member",
                         seen.maintenance_lock.holder
                     ),
                     None => Ok(()),
@@ -151,14 +151,14 @@ impl fmt::Display for Action {
             }
             Self::DefragmentEtcd { .. } => write!(f, "defragment {object}"),
             Self::ForfeitLeadership { why, .. } => {
-                write!(f, "transfer leadership away from {object}: {why}")
+                write!(f, "transfer etcd leadership away from {object}: {why}")
             }
             Self::LeaveEtcd { .. } => write!(f, "remove {object} from the cluster, as requested"),
             Self::RestoreEtcd { order, from, .. } => {
                 let from = match from {
                     RecoverySource::Snapshot { .. } => "a snapshot",
-                    RecoverySource::Data => "its existing data directory",
-                    RecoverySource::Aside { .. } => "a data directory that was set aside",
+                    RecoverySource::Data => "the machine's existing etcd data directory",
+                    RecoverySource::Aside { .. } => "an etcd data directory that was set aside earlier",
                 };
                 write!(f, "restore {object} from {from} ({order})")
             }
@@ -168,7 +168,7 @@ impl fmt::Display for Action {
             Self::SetEtcdAside { order } => write!(f, "set {object} aside ({order})"),
             Self::FinishEtcdOrder { .. } | Self::FinishBootstrap => write!(f, "finish {object}"),
             Self::ReleaseVirtualIp { .. } => write!(f, "release the virtual IP ({object})"),
-            Self::EvictPods { left: None, .. } => write!(f, "drain ({object})"),
+            Self::EvictPods { left: None, .. } => write!(f, "drain the node ({object})"),
             Self::EvictPods {
                 left: Some(left),
                 held,
@@ -177,7 +177,7 @@ impl fmt::Display for Action {
             } => {
                 write!(
                     f,
-                    "drain ({object}), {left} pod{} left",
+                    "drain the node ({object}), {left} pod{} left",
                     if *left == 1 { "" } else { "s" }
                 )?;
                 if !volumes.is_empty() {

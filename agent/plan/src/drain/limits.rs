@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use crate::machine_operation::MachineOperation;
 
-/// The longest grace period that a drain honours by default. It is CloudNativePG's default grace period.
+/// The longest grace period that a drain honors by default. It is CloudNativePG's default grace
+/// period.
 pub const DEFAULT_MAX_GRACE: Duration = Duration::from_secs(1800);
 
 /// How long a drain waits for volumes to detach after the pods have stopped.
@@ -21,8 +22,7 @@ pub struct DrainLimits {
     pub drain: Duration,
     /// How much longer than `drain` refused evictions are retried. Zero makes `drain` a hard limit for everything.
     pub budget: Duration,
-    /// The longest pod grace period that the drain honours. Longer periods are capped at this
-    /// value.
+    /// The longest pod grace period that the drain honors. Longer periods are capped at this value.
     pub max_grace: Duration,
     /// What the drain does if the pods or the node cannot be read.
     pub on_api_error: OnApiError,

@@ -62,10 +62,10 @@ pub fn drain_warnings(pods: &[NodePod], max_grace: Duration) -> Vec<String> {
     );
     [
         lines(
-            "pods without a controller, which are not recreated",
+            "the drain evicts pods without a controller, which are not recreated",
             &|pod| pod.controller.is_none(),
         ),
-        lines("pods that lose their emptyDir data", &|pod| pod.empty_dir),
+        lines("the drain evicts pods that lose their emptyDir data", &|pod| pod.empty_dir),
         lines(&cut, &|pod| pod.grace > max_grace),
     ]
     .concat()

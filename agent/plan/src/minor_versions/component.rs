@@ -159,14 +159,14 @@ impl MinorUpgrade {
                 if api_server.is_some() =>
             {
                 Some(format!(
-                    "{self} would be newer than the machine's API server"
+                    "after the upgrade, {self} would be newer than the machine's API server, which is not allowed"
                 ))
             }
             (VersionedComponent::Etcd | VersionedComponent::ApiServer, _)
                 if self.minor > current + 1 =>
             {
                 Some(format!(
-                    "upgrading to {self} would skip {}",
+                    "upgrading to {self} would skip {}, and minor versions cannot be skipped",
                     self.part.format_version(current + 1)
                 ))
             }

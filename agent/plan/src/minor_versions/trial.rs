@@ -30,9 +30,9 @@ pub fn api_server_evidence(
             TrialEvidence::NoResponse("etcd is not responding".to_owned())
         }
         Probe::Seen(()) => {
-            TrialEvidence::Failing("the previous API server version is still responding".to_owned())
+            TrialEvidence::Failing("after the upgrade, the previous API server version is still responding".to_owned())
         }
-        Probe::Absent => TrialEvidence::Failing("the API server is not listening".to_owned()),
+        Probe::Absent => TrialEvidence::Failing("the upgraded API server is not listening".to_owned()),
         Probe::Unreadable(why) => TrialEvidence::Failing(why.clone()),
     }
 }

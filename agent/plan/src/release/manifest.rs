@@ -176,7 +176,7 @@ impl ReleaseManifest {
             };
             if part.sha256.len() != 64 || !hexadecimal(&part.sha256) || part.bytes == 0 {
                 return Err(format!(
-                    "part {} has an invalid SHA-256 digest or a size of zero",
+                    "release part {} has an invalid SHA-256 digest or a size of zero",
                     part.name
                 ));
             }
@@ -201,7 +201,7 @@ impl ReleaseManifest {
                         || !to.name.chars().all(is_safe_char)
                     {
                         return Err(format!(
-                            "part {} has an invalid partition type, ID or name",
+                            "release part {} has an invalid partition type, ID or name",
                             part.name
                         ));
                     }
@@ -214,7 +214,7 @@ impl ReleaseManifest {
                     });
                     if !path.starts_with(EFI_DIR) || !is_safe_path {
                         return Err(format!(
-                            "part {} has an invalid path on the EFI system partition",
+                            "release part {} has an invalid path on the EFI system partition",
                             part.name
                         ));
                     }
@@ -234,7 +234,7 @@ impl ReleaseManifest {
         if self.parts.iter().any(is_kernel_image) && one_line {
             Ok(())
         } else {
-            Err("the kernel image is not among the parts, or the kernel arguments contain control characters".to_owned())
+            Err("the kernel image is not among the release's parts, or the kernel arguments contain control characters".to_owned())
         }
     }
 

@@ -40,7 +40,7 @@ impl OsSlots {
         let failed = trial.filter(|trial| trial.to == inactive);
         if let Some(reason) = failed.and_then(|trial| trial.failure.as_ref()) {
             return Err(format!(
-                "version {inactive} failed on this machine: {reason}"
+                "the inactive slot's version {inactive} failed on this machine: {reason}"
             ));
         }
         let staged_last = self.last_staged == Some(inactive);
@@ -56,7 +56,7 @@ impl OsSlots {
             // Staging the running version left the slot that was active then untouched.
             None if self.last_staged == Some(running) => Ok(inactive),
             None => Err(format!(
-                "version {inactive} is only staged: it did not run before {running}"
+                "version {inactive} is only staged: it did not run before {running}, so it is not a rollback target"
             )),
         }
     }

@@ -25,7 +25,7 @@ impl FromStr for OsVersion {
 
     fn from_str(text: &str) -> Result<Self, String> {
         let invalid =
-            || format!("{text:?} is not a valid version: expected three numbers, such as 1.2.0");
+            || format!("{text:?} is not a valid OS version: expected three numbers, such as 1.2.0");
         let mut numbers = [0; 3];
         let mut parts = text.strip_prefix('v').unwrap_or(text).split('.');
         for number in &mut numbers {

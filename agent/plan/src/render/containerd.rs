@@ -12,7 +12,8 @@ use crate::facts::HostFacts;
 use crate::files::RenderedFile;
 
 const CONFIG_PATH: &str = "/etc/containerd/config.toml";
-/// The folder of the `hosts.toml` files. containerd reads them at each pull, so a change needs no restart.
+/// The directory of the `hosts.toml` files. containerd reads them at each pull, so a change needs
+/// no restart.
 pub(crate) const REGISTRY_HOSTS_DIR: &str = "/etc/containerd/certs.d";
 
 /// The first line of each `hosts.toml` that the agent writes. Add-ons such as Spegel write such files too, and those are never removed.
@@ -64,7 +65,8 @@ pub fn containerd_files(
     files
 }
 
-/// The folders that containerd searches for CNI plugins, in order. An add-on cannot replace a plugin of the built-in network.
+/// The directories that containerd searches for CNI plugins, in order. An add-on cannot replace a
+/// plugin of the built-in network.
 fn cni_bin_dirs(config: &MachineConfig) -> [&'static str; 2] {
     if config.network_addon().is_built_in() {
         [CNI_BIN_DIR, ADDON_CNI_BIN_DIR]
