@@ -13,7 +13,8 @@ const GENERATE_HINT: &str = "generate a MachineConfig with: machinectl gen confi
 
 /// The error for Cluster API resources, which embed kubeadm configs.
 const CLUSTER_API_MESSAGE: &str = "the document is a Cluster API resource";
-const CLUSTER_API_HINT: &str = "save its clusterConfiguration and initConfiguration as separate files, each with apiVersion and kind, and run machinectl import kubeadm";
+const CLUSTER_API_HINT: &str = "save its clusterConfiguration and initConfiguration as separate files, each with apiVersion and \
+ kind, and run machinectl import kubeadm to convert the Cluster API resource";
 
 const TALHELPER_MESSAGE: &str = "the document is a talhelper cluster config";
 const TALHELPER_HINT: &str =
@@ -30,27 +31,27 @@ const BY_API_VERSION: [(&str, &str, &str); 14] = [
     (
         "kubelet.config.k8s.io/",
         "the document is a kubelet configuration",
-        "put its fields in machine.kubelet.extraConfig",
+        "put the kubelet configuration's fields in machine.kubelet.extraConfig",
     ),
     (
         "kubeproxy.config.k8s.io/",
         "the document is a kube-proxy configuration",
-        "put its fields in cluster.proxy.extraConfig",
+        "put the kube-proxy configuration's fields in cluster.proxy.extraConfig",
     ),
     (
         "audit.k8s.io/",
         "the document is a Kubernetes audit policy",
-        "put its text in cluster.apiServer.auditPolicy, as a YAML block after |",
+        "put the audit policy's text in cluster.apiServer.auditPolicy, as a YAML block after |",
     ),
     (
         "kubescheduler.config.k8s.io/",
         "the document is a kube-scheduler configuration",
-        "put its text in cluster.scheduler.config, as a YAML block after |",
+        "put the scheduler configuration's text in cluster.scheduler.config, as a YAML block after |",
     ),
     (
         "apiserver.config.k8s.io/",
         "the document is a kube-apiserver configuration",
-        "put its text in the matching field of cluster.apiServer",
+        "put the kube-apiserver configuration's text in the matching field of cluster.apiServer",
     ),
     (
         "machinectl/",

@@ -33,7 +33,7 @@ const FIELD_HINTS: &[(&str, &str, &str)] = &[
     ("udev", "machine", "use machine.udevRules"),
     ("diskSelector", "machine.install", "use machine.install.disk with serial, wwn, model, size or path"),
     ("image", "machine.install", "the installer image determines the OS version; create one with machinectl media"),
-    ("image", "machine.kubelet", "kubelet is part of the OS image"),
+    ("image", "machine.kubelet", "kubelet is part of the OS image, so it has no image setting"),
     ("wipe", "machine.install", "to overwrite a disk that has data, select it by serial or wwn in machine.install.disk"),
     // Network settings.
     ("extraHostEntries", "machine.network", "use machine.network.hosts"),
@@ -47,10 +47,10 @@ const FIELD_HINTS: &[(&str, &str, &str)] = &[
     ("interface", "=machine.network.interfaces", "use the name field to select the interface"),
     ("deviceSelector", "machine.network", "select the NIC with name, hardwareAddress or driver"),
     ("match", "machine.network", "select the NIC with name, hardwareAddress or driver"),
-    ("macAddress", "machine.network", "use the hardwareAddress field"),
-    ("macaddress", "machine.network", "use the hardwareAddress field"),
+    ("macAddress", "machine.network", "use the hardwareAddress field to select a NIC by its MAC address"),
+    ("macaddress", "machine.network", "use the hardwareAddress field to select a NIC by its MAC address"),
     ("vip", "machine.network", "use cluster.virtualIP for the control plane's virtual IP"),
-    ("miimon", "machine.network", "bond links are always checked every 100 ms"),
+    ("miimon", "machine.network", "bond links are always checked every 100 ms, so miimon cannot be set"),
     // containerd and registry settings.
     ("auth", "machine.containerd", "registry credentials belong in registries in the ClusterSecrets"),
     ("username", "machine.containerd", "registry credentials belong in registries in the ClusterSecrets"),
@@ -77,7 +77,7 @@ const FIELD_HINTS: &[(&str, &str, &str)] = &[
     ("accessKey", "cluster.etcd.backup", "accessKey and secretKey belong in backupStore in the ClusterSecrets"),
     ("secretKey", "cluster.etcd.backup", "accessKey and secretKey belong in backupStore in the ClusterSecrets"),
     ("advertisedSubnets", "cluster.etcd", "etcd uses the node IP; select it with machine.nodeAddress.subnets"),
-    ("disabled", "cluster", "use enabled: false"),
+    ("disabled", "cluster", "use enabled: false to turn the feature off"),
 ];
 
 /// Enum values of other tools, each with its equivalent in our config.
@@ -98,7 +98,7 @@ const VALUE_EQUIVALENTS: &[(&str, &str)] = &[
     ("flannel", "none"),
 ];
 
-/// Returns the value in `known` that corresponds to another tool's value, such as `controlplane`
+/// Returns the value in `allowed` that corresponds to another tool's value, such as `controlplane`
 /// for `master`.
 pub(crate) fn equivalent_value<'w>(
     text: &str,

@@ -161,7 +161,7 @@ pub fn has_only_secrets(bytes: &[u8]) -> bool {
 pub fn checked_text(bytes: &[u8]) -> Result<&str, Problems> {
     if bytes.len() > MAX_CONFIG_SIZE {
         return Err(Problems::for_whole_input(
-            "the input is larger than the limit of 1 MiB",
+            "the input is larger than the limit of 1 MiB for a config",
             "check that this is the right file; configs are usually smaller than 32 KiB",
         ));
     }
@@ -209,7 +209,7 @@ fn deserialize_document<T: DeserializeOwned>(
 fn unexplained_failure() -> Problems {
     Problems::for_whole_input(
         "the config is invalid",
-        "validation gave no reason; please report this as a bug",
+        "config validation gave no reason; please report this as a bug",
     )
 }
 

@@ -68,13 +68,13 @@ pub(crate) fn redacted_secret_problems(node: &YamlNode, text: &str) -> Vec<Probl
         return vec![problem(
             node,
             &DocumentPath::root(),
-            "all secrets in this document are redacted",
+            "all secrets in this document are redacted, so they cannot be used",
             hint,
         )];
     }
-    let hint = "replace it with the real secret, or omit this document to keep the machine's current secrets";
+    let hint = "replace the <redacted> placeholder with the real secret, or omit this document to keep the machine's current secrets";
     let each = redacted_values.iter();
-    each.map(|(path, node)| problem(node, path, "the secret is redacted", hint))
+    each.map(|(path, node)| problem(node, path, "the secret is redacted, so it cannot be used", hint))
         .collect()
 }
 
@@ -85,7 +85,7 @@ pub(crate) fn report_redacted_values(node: &YamlNode, report: &mut ProblemReport
         let error = ValueError::new(format!(
             "contains {REDACTED}, the placeholder for a hidden secret"
         ));
-        report.reject_unless_stored(&path, error.hint("restore the original value"));
+        report.reject_unless_stored(&path, error.hint("restore the original value in place of the placeholder"));
     }
 }
 

@@ -161,7 +161,7 @@ fn parse_single_mapping(name: &str, text: &str) -> Result<YamlNode, GenerateErro
         {
             Some(place) => {
                 let error = ValueError::new("this Kubernetes and Talos patch directive is not supported")
-                    .hint("use null to remove a field; any value other than a mapping replaces the existing value");
+                    .hint("in a config patch, use null to remove a field; any value other than a mapping replaces the existing value");
                 Err(patch_error_at(name, place, PATCH_DIRECTIVE, error))
             }
             None => Ok(root),
@@ -190,7 +190,7 @@ fn find_directive(node: &YamlNode) -> Option<SourcePosition> {
 }
 
 fn not_a_mapping_error(name: &str) -> GenerateError {
-    let error = ValueError::new("the file must contain exactly one YAML mapping")
+    let error = ValueError::new("the file must contain exactly one YAML mapping with MachineConfig fields")
         .hint("write machine: or cluster:, with the fields to change below it");
     patch_error_at(name, SourcePosition { line: 1, column: 1 }, "", error)
 }

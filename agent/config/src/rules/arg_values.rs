@@ -145,7 +145,7 @@ fn check_admission_plugin(plugin: &str, version: KubernetesVersion) -> Result<()
             let error = ValueError::new(format!(
                 "the admission plugin {plugin} was removed in v1.{removed_in}"
             ));
-            Err(error.hint("remove the plugin from the list"))
+            Err(error.hint("remove the plugin from the list of admission plugins"))
         }
         None => {
             // Do not echo text that does not look like a plugin name: it could be anything, even a

@@ -197,7 +197,7 @@ fn check_flag_allowed(
     if program == ComponentKind::Etcd && minor >= 37 && name.starts_with("experimental-") {
         let message = format!("etcd 3.7 no longer supports --{name}");
         return Err(ValueError::new(message)
-            .hint("drop the experimental- prefix, or use the equivalent feature gate"));
+            .hint("drop the experimental- prefix from the etcd flag, or use the equivalent feature gate"));
     }
     check_not_managed(name, program, MANAGED_FLAGS)
 }
@@ -243,7 +243,7 @@ fn check_flag_value(
         return Err(ValueError::new("must not be longer than 16 KiB"));
     }
     if program == ComponentKind::Kubelet && needs_systemd_quoting(&arg.value) {
-        let hint = "remove these characters, or use machine.kubelet.extraConfig";
+        let hint = "remove these characters from the kubelet argument, or use machine.kubelet.extraConfig";
         return Err(
             ValueError::new("must not contain whitespace, quotes, backslashes or $").hint(hint),
         );

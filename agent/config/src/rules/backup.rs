@@ -120,7 +120,7 @@ fn validate_store(
     if !post_quantum.is_empty() && !classic.is_empty() {
         let error =
             ValueError::new("mixes post-quantum and classic keys, which age does not support");
-        let hint = "use only keys that start with age1pq1, or only keys that do not";
+        let hint = "use only keys that start with age1pq1 (post-quantum age keys), or only keys that do not";
         report.reject_value(&at.key("recipients"), error.hint(hint));
     }
     BackupStore {
@@ -148,7 +148,7 @@ fn check_endpoint(text: &str, encrypted: bool) -> Result<(), ValueError> {
     let (scheme, host) = text.split_once("://").unwrap_or_default();
     if host.contains('@') {
         let hint = "put the credentials in backupStore in the ClusterSecrets";
-        return Err(ValueError::new("the URL must not contain credentials").hint(hint));
+        return Err(ValueError::new("the S3 endpoint URL must not contain credentials").hint(hint));
     }
     if !matches!(scheme, "https" | "http") || check_registry_host(host).is_err() {
         return Err(ValueError::new("is not a valid S3 endpoint URL").hint(URL_HINT));

@@ -222,15 +222,15 @@ fn validate_network_addon(
                 let error = ValueError::new("the type is manifests, but no manifests are listed");
                 report.reject_value(
                     &at.key("type"),
-                    error.hint("add manifests:, or set type: none"),
+                    error.hint("add manifests:, or set type: none to install no pod network"),
                 );
             }
             NetworkAddon::Manifests(section.manifests)
         }
         other => {
             if !section.manifests.is_empty() && subtree_valid {
-                let error = ValueError::new("the manifests are ignored with this network type");
-                report.reject_value(&at.key("manifests"), error.hint("set type: manifests"));
+                let error = ValueError::new("manifests are allowed only if cluster.networkAddon.type is manifests");
+                report.reject_value(&at.key("manifests"), error.hint("set type: manifests, or remove the manifests"));
             }
             match other {
                 NetworkAddonKind::None => NetworkAddon::None,

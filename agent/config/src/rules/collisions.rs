@@ -30,7 +30,7 @@ pub(super) fn validate(
         ranges()
             .find(|(_, range)| range.contains(&ip))
             .map(|(name, range)| {
-                let mut error = ValueError::new(format!("{ip} is inside {name} {range}"));
+                let mut error = ValueError::new(format!("{ip} is inside {name} {range}, so its traffic would be routed into the cluster"));
                 error.conflicts_with_pod_subnet = name == "podSubnet";
                 error.hint(format!("change the address or cluster.networking.{name}"))
             })
@@ -39,7 +39,7 @@ pub(super) fn validate(
         let virtual_ip = cluster.virtual_ip.as_ref()?;
         (virtual_ip.address == ip).then(|| {
             ValueError::new(format!(
-                "{ip} is the virtual IP, which moves between machines"
+                "{ip} is the virtual IP, which moves between machines and cannot be a machine's own address"
             ))
             .hint("use the machine's own address; the virtual IP is added automatically to the control plane that holds it")
         })
@@ -92,7 +92,7 @@ pub(super) fn validate(
                 "has a different address family than podSubnet {first}"
             ))
             .with_pod_subnet_conflict();
-            report.reject_value(&at, error.hint("use IPv4 for both, or IPv6 for both"));
+            report.reject_value(&at, error.hint("use IPv4 for both nodeIP and podSubnet, or IPv6 for both"));
         }
     }
     let at = DocumentPath::root().key("cluster");
@@ -158,7 +158,7 @@ fn check_address_family(
         .with_pod_subnet_conflict();
         report.reject_value(
             &at,
-            error.hint("add an address of that family, or change cluster.networking"),
+            error.hint("add an address of that family (IPv4 or IPv6) to an interface, or change cluster.networking"),
         );
     }
 }

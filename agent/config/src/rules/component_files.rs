@@ -137,7 +137,7 @@ pub(super) fn validate_and_add(
         .position(uses_files_dir)
         .filter(|_| has_files)
     {
-        let error = ValueError::new("this path is reserved for the component's files");
+        let error = ValueError::new("this path is reserved for the component's files, so a volume cannot be mounted there");
         let at = at.key("extraVolumes").index(index).key("mountPath");
         report.reject_value(&at, error.hint("choose another path"));
     }

@@ -24,15 +24,15 @@ const MANAGED_FIELDS: &[(&[&str], &str)] = &[
     ),
     (
         &["imports"],
-        "put the imported file's settings directly in extraConfig",
+        "put the imported file's settings directly in machine.containerd.extraConfig",
     ),
     (
         &["disabled_plugins"],
-        "the agent disables the plugins that the machine does not support",
+        "the agent disables the containerd plugins that the machine does not support",
     ),
     (
         &["required_plugins"],
-        "the agent sets the plugins that the machine requires",
+        "the agent sets the containerd plugins that the machine requires",
     ),
     (
         &["plugins", GRPC_PLUGIN, "address"],
@@ -116,7 +116,7 @@ pub(super) fn validate_extra_config(
             );
             report.reject_subtree(
                 &path,
-                error.hint(format!("move the setting under the plugin {new_plugin}")),
+                error.hint(format!("move the setting under the containerd plugin {new_plugin}")),
             );
         }
     }
@@ -135,7 +135,7 @@ pub(super) fn validate_extra_config(
             let path = path.iter().fold(at.clone(), |path, field| path.key(field));
             report.reject_value(
                 &path,
-                ValueError::new("is not the name of a configured runtime")
+                ValueError::new("is not the name of a configured container runtime")
                     .hint("use runc, or a runtime that is defined in runtimes"),
             );
         }

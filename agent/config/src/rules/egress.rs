@@ -43,7 +43,7 @@ pub(super) fn check_release_key(text: &str) -> Result<(), ValueError> {
 pub(super) fn check_ca_bundle(text: &str) -> Result<(), ValueError> {
     if text.contains("PRIVATE KEY") {
         return Err(
-            ValueError::new("must not contain a private key").hint("include only the certificate")
+            ValueError::new("must not contain a private key").hint("include only the certificate, without its private key")
         );
     }
     let starts = text.match_indices("-----BEGIN CERTIFICATE-----");
@@ -119,7 +119,7 @@ pub(super) fn validate_proxy(
             );
         } else if !is_valid_no_proxy_entry(exception) {
             let error = ValueError::new(
-                "would never match: a subnet must be valid CIDR, and * is allowed only alone or before a domain",
+                "the proxy exception would never match: a subnet must be valid CIDR, and * is allowed only alone or before a domain",
             );
             report.reject_unless_stored(
                 &at.key("exceptions").index(index),
@@ -165,7 +165,7 @@ fn check_proxy_url(url: &str) -> Result<(), ValueError> {
         );
     };
     if rest.contains('@') {
-        return Err(ValueError::new("the URL must not contain credentials")
+        return Err(ValueError::new("the proxy URL must not contain credentials")
             .hint("put the credentials in proxy in the ClusterSecrets"));
     }
     check_registry_host(rest).map_err(|_| {

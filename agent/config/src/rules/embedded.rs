@@ -31,7 +31,7 @@ pub(super) fn validate(
         if arg.name == ADMISSION_PLUGINS_FLAG && plugins.any(|plugin| plugin == "AlwaysPullImages")
         {
             let error = ValueError::new(
-                "AlwaysPullImages prevents the embedded kube-proxy and CoreDNS from starting",
+                "the admission plugin AlwaysPullImages prevents the embedded kube-proxy and CoreDNS from starting",
             );
             report.reject_unless_stored(&at.index(index).key("value"), error.hint(hint));
         }
@@ -43,13 +43,13 @@ pub(super) fn validate(
     let config = &kubelet.extra_config;
     let error = match config.get(PULL_POLICY_FIELD).and_then(Value::as_str) {
         Some("AlwaysVerify") => {
-            ValueError::new("prevents all embedded control plane pods from starting").hint(hint)
+            ValueError::new("this image verification policy prevents all embedded control plane pods from starting").hint(hint)
         }
         Some("NeverVerifyAllowlistedImages")
             if !allows_embedded_image(config.get(ALLOWLIST_FIELD)) =>
         {
             let hint = format!("add {} to {ALLOWLIST_FIELD}", embedded_image_name());
-            ValueError::new("prevents all embedded control plane pods from starting").hint(hint)
+            ValueError::new("this image verification policy prevents all embedded control plane pods from starting").hint(hint)
         }
         _ => return,
     };

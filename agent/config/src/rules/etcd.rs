@@ -37,7 +37,7 @@ pub(super) fn validate_external(
     for (field, unused) in local_etcd_fields {
         if !unused {
             let error = ValueError::new(
-                "has no effect with an external etcd, because no machine runs etcd",
+                "is not allowed: it has no effect with an external etcd, because no machine runs etcd",
             );
             report.reject_key(
                 &at.key(field),
@@ -57,7 +57,7 @@ pub(super) fn validate_external(
         match parse_endpoint(text) {
             Ok(endpoint) if endpoints.contains(&endpoint) => {
                 let error =
-                    ValueError::new("the endpoint is listed twice").hint("remove the duplicate");
+                    ValueError::new("the etcd endpoint is listed twice").hint("remove the duplicate");
                 report.reject_value(&at.index(index), error);
             }
             Ok(endpoint) => endpoints.push(endpoint),
@@ -183,7 +183,7 @@ pub(super) fn validate_etcd_role(
     used.extend(machine.swap.as_ref().map(|_| machine_at.key("swap")));
     for at in used {
         let error = ValueError::new(
-            "has no effect, because a machine of role etcd does not run Kubernetes",
+            "is not allowed: it has no effect, because a machine of role etcd does not run Kubernetes",
         );
         report.reject_key(&at, error.hint("remove the field"));
     }
@@ -211,7 +211,7 @@ pub(super) fn validate_timeouts(args: &[Arg], at: &DocumentPath, report: &mut Pr
             "etcd would not start with this heartbeat interval and election timeout",
         );
         let hint =
-            "election-timeout must be at least 5 times heartbeat-interval, and at most 50000";
+            "election-timeout must be at least 5 times heartbeat-interval, and at most 50000 (milliseconds)";
         report.reject_value(&at.index(index).key("value"), error.hint(hint));
     }
 }
@@ -285,7 +285,7 @@ pub(super) fn validate_run_as(
     let dedicated = !section.members.is_empty();
     if dedicated && section.run_as == Some(EtcdRunAs::Pod) {
         let error =
-            ValueError::new("cannot be pod, because dedicated etcd machines have no kubelet");
+            ValueError::new("cannot be pod, because dedicated etcd machines have no kubelet to run etcd as a static pod");
         report.reject_value(&at.key("runAs"), error.hint("remove runAs"));
     }
     let run_as = if dedicated {
@@ -297,7 +297,7 @@ pub(super) fn validate_run_as(
         return run_as;
     }
     if !section.extra_volumes.is_empty() {
-        let error = ValueError::new("volumes have no effect if etcd runs as a systemd unit");
+        let error = ValueError::new("volumes have no effect if etcd runs as a systemd unit, and are not allowed");
         let hint = if dedicated {
             "remove extraVolumes"
         } else {
@@ -313,7 +313,7 @@ pub(super) fn validate_run_as(
             let hint = if dedicated {
                 "remove these characters from the value"
             } else {
-                "remove these characters from the value, or remove runAs: unit"
+                "remove these characters from the value, or remove runAs: unit so that etcd runs as a pod"
             };
             report.reject_value(&at, error.hint(hint));
         }

@@ -30,7 +30,7 @@ pub(super) enum FieldType {
 use FieldType::{Bool, BoolMap, Duration, Float, Int, List, Map, StringMap, Text};
 
 /// Checks a field's capitalization and the type of its value. An error in a map entry includes the
-/// entry's key. `program` is the component's name for messages.
+/// entry's key. `component` is the name to use in messages.
 pub(super) fn check_field(
     known: FieldTable,
     program: &str,

@@ -28,7 +28,7 @@ pub(super) fn validate(
         let entry = validate_rule(section, &at, report);
         if ingress.iter().any(|earlier| earlier.name == entry.name) {
             let error = ValueError::new("an earlier ingress rule has the same name");
-            report.reject_value(&at.key("name"), error.hint("give each rule a unique name"));
+            report.reject_value(&at.key("name"), error.hint("give each ingress rule a unique name"));
         }
         // Skip the overlap check for a rule whose errors are already reported.
         let find_overlap = || {
@@ -114,7 +114,7 @@ fn check_list_length(count: usize, at: &DocumentPath, report: &mut ProblemReport
         report.reject_value(
             at,
             error.hint(format!(
-                "the limit is {MAX_ENTRIES}; combine entries into ranges"
+                "the limit is {MAX_ENTRIES}; combine entries into ranges of ports or larger subnets"
             )),
         );
     }
@@ -157,10 +157,10 @@ fn overlap_error(earlier: &IngressRule, later: &IngressRule) -> Option<ValueErro
     })?;
     let traffic = format!("{} {}", earlier.protocol, format_port_range(&shared));
     let error = ValueError::new(format!(
-        "allows {traffic}, which the rule {} already allows",
+        "allows {traffic}, which the rule {} already allows; ingress rules must not overlap",
         earlier.name
     ));
-    Some(error.hint("list these ports in only one rule"))
+    Some(error.hint("list these ports in only one ingress rule"))
 }
 
 fn ports_overlap(a: &RangeInclusive<u16>, b: &RangeInclusive<u16>) -> bool {

@@ -165,15 +165,15 @@ pub(super) const FLAG_VALUE_RULES: &[FlagValueRule] = &[
         flag: "anonymous-auth",
         since: 20,
         is_rejected: is_false,
-        message: "kubelet's health probes are anonymous, so they would fail and kubelet would restart the API server",
-        hint: "remove the flag; from v1.32 on it is supported, and the health endpoints stay open",
+        message: "kubelet's health probes are anonymous, so they would fail and kubelet would restart the API server if anonymous-auth is false",
+        hint: "remove the flag; from v1.32 on anonymous-auth=false is supported, and the health endpoints stay open",
     },
     FlagValueRule {
         program: ApiServer,
         flag: "disable-admission-plugins",
         since: 20,
         is_rejected: has_node_restriction,
-        message: "NodeRestriction is always enabled, and the API server does not start if a plugin is also disabled",
+        message: "NodeRestriction is always enabled, and the API server does not start if an enabled admission plugin is also disabled",
         hint: "remove NodeRestriction from the list; without it, any node could modify other nodes",
     },
     FlagValueRule {
@@ -189,8 +189,8 @@ pub(super) const FLAG_VALUE_RULES: &[FlagValueRule] = &[
         flag: "authorization-mode",
         since: 20,
         is_rejected: lacks_node_or_rbac,
-        message: "the modes must include Node and RBAC, which nodes, probes and the cluster's own objects depend on",
-        hint: "use Node,RBAC and add any other modes to that list",
+        message: "the authorization modes must include Node and RBAC, which nodes, probes and the cluster's own objects depend on",
+        hint: "use Node,RBAC and add any other authorization modes to that list",
     },
     FlagValueRule {
         program: ControllerManager,
@@ -214,7 +214,7 @@ pub(super) const FLAG_VALUE_RULES: &[FlagValueRule] = &[
         since: 25,
         is_rejected: has_pod_security_policy,
         message: "PodSecurityPolicy no longer exists",
-        hint: "remove PodSecurityPolicy from the list",
+        hint: "remove PodSecurityPolicy from the list of disabled admission plugins",
     },
     FlagValueRule {
         program: ControllerManager,
@@ -222,7 +222,7 @@ pub(super) const FLAG_VALUE_RULES: &[FlagValueRule] = &[
         since: 32,
         is_rejected: |value| !matches!(value, "" | "external"),
         message: "in-tree cloud controllers no longer exist",
-        hint: "set the value to external, and run a separate cloud controller manager",
+        hint: "set cloud-provider to external, and run a separate cloud controller manager",
     },
     FlagValueRule {
         program: Kubelet,
@@ -230,7 +230,7 @@ pub(super) const FLAG_VALUE_RULES: &[FlagValueRule] = &[
         since: 31,
         is_rejected: |value| !matches!(value, "" | "external"),
         message: "in-tree cloud providers no longer exist",
-        hint: "set the value to external, and run a separate cloud controller manager",
+        hint: "set cloud-provider to external, and run a separate cloud controller manager",
     },
 ];
 
@@ -304,7 +304,7 @@ pub(super) const MANAGED_FLAGS: &[ManagedFlags] = &[
     ManagedFlags { programs: &[Kubelet], hint: "containerd is the only supported container runtime",
         flags: &["container-runtime", "container-runtime-endpoint", "image-service-endpoint", "network-plugin",
             "cgroup-driver"] },
-    ManagedFlags { programs: &[Kubelet], hint: "the agent relies on its own value to supervise kubelet",
+    ManagedFlags { programs: &[Kubelet], hint: "the agent relies on its own value of this flag to supervise kubelet",
         flags: &["root-dir", "pod-manifest-path", "manifest-url", "healthz-port", "healthz-bind-address",
             "rotate-certificates", "register-node"] },
     ManagedFlags { programs: &[Kubelet], hint: "use cluster.networking.dnsDomain",

@@ -53,15 +53,15 @@ const RESERVED_KERNEL_ARGS: [(&str, &str); 9] = [
     ("init=", "the OS image determines the init process"),
     ("rdinit=", "the OS image determines the init process"),
     ("initrd=", "the initrd is part of the kernel image"),
-    ("rd.", "the OS image's initrd has no settings"),
+    ("rd.", "the OS image's initrd has no settings that rd.* kernel arguments could change"),
     (
         "systemd.",
         "systemd units belong to the OS image; use the config's fields to control them",
     ),
-    ("machined.", "use the equivalent config fields"),
+    ("machined.", "use the equivalent config fields instead of machined.* kernel arguments"),
     (
         "--",
-        "arguments after -- would be passed to the init process",
+        "kernel arguments after -- would be passed to the init process",
     ),
 ];
 
@@ -137,7 +137,7 @@ pub(super) fn validate_iscsi(
     if let Some(Err(error)) = configured.as_deref().map(check_initiator_name) {
         report.reject_value(&at.key("initiatorName"), error);
     } else if configured.is_some() && !section.enabled {
-        let error = ValueError::new("has no effect unless iSCSI is enabled");
+        let error = ValueError::new("has no effect unless iSCSI is enabled, and is not allowed without it");
         report.reject_unless_stored(
             &at.key("initiatorName"),
             error.hint("add enabled: true, or remove initiatorName"),
@@ -168,7 +168,7 @@ fn check_initiator_name(name: &str) -> Result<(), ValueError> {
         |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || b"-.:".contains(&byte);
     if name.bytes().any(|byte| byte.is_ascii_uppercase()) {
         return Err(
-            ValueError::new("the initiator name must not contain upper-case letters")
+            ValueError::new("the iSCSI initiator name must not contain upper-case letters")
                 .hint("write the name in lower case; storage systems compare it case-sensitively"),
         );
     }

@@ -33,7 +33,7 @@ pub(super) fn validate_sysctls(
             .iter()
             .find(|(fixed, _)| *fixed == name.replace('/', "."));
         if let Some((_, wanted)) = fixed.filter(|(_, wanted)| value.trim() != *wanted) {
-            let error = ValueError::new("this value would break pod-to-pod networking");
+            let error = ValueError::new("this sysctl value would break pod-to-pod networking");
             report.reject_value(&at, error.hint(format!("the value must be {wanted}")));
         }
     }
@@ -61,7 +61,7 @@ fn check_sysctl_name(name: &str) -> Result<(), ValueError> {
         "abi", "crypto", "debug", "dev", "fs", "kernel", "net", "sunrpc", "user", "vm",
     ];
     if !ROOTS.contains(&parts[0]) {
-        let hint = format!("the name must start with one of {}", ROOTS.join(", "));
+        let hint = format!("the sysctl name must start with one of {}", ROOTS.join(", "));
         return Err(ValueError::new("is not a valid sysctl name").hint(hint));
     }
     Ok(())

@@ -186,7 +186,7 @@ fn with_suggestion<'c>(
 ) -> ValueError {
     match suggest::closest_match(name, all) {
         Some(suggestion) => error.hint(format!("did you mean {suggestion}?")),
-        None => error.hint("remove it from the config"),
+        None => error.hint("remove the flag or feature gate from the config"),
     }
 }
 

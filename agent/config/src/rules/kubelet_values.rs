@@ -102,14 +102,14 @@ fn pod_errors(config: &Map<String, Value>) -> Vec<KubeletFieldError> {
     if config.get(field).and_then(Value::as_i64) == Some(0) {
         let error =
             ValueError::new("must not be 0: no pods could run, including the control plane's");
-        errors.push((field, None, error.hint("use a limit such as 110")));
+        errors.push((field, None, error.hint("use a limit such as 110 pods")));
     }
     let field = "resolvConf";
     let exists = |path: &str| {
         path.is_empty() || RESOLV_CONF_PATHS.contains(&path) || path.starts_with("/var/")
     };
     if string_field(config, field).is_some_and(|path| !exists(path)) {
-        let error = ValueError::new("the file does not exist on machines, so pods would not start");
+        let error = ValueError::new("the resolv.conf file does not exist on machines, so pods would not start");
         let hint = "use /run/systemd/resolve/resolv.conf, or a file under /var";
         errors.push((field, None, error.hint(hint)));
     }
@@ -245,7 +245,7 @@ fn image_gc_threshold_error(config: &Map<String, Value>) -> Option<KubeletFieldE
         let error = ValueError::new(
             "the low image garbage collection threshold must be less than the high threshold",
         );
-        let hint = "the defaults are 80 for the low threshold and 85 for the high threshold";
+        let hint = "the defaults are 80 for the low threshold and 85 for the high threshold of image garbage collection";
         (field, None, error.hint(hint))
     })
 }

@@ -79,7 +79,7 @@ pub(super) fn check_node_label_allowed(key: &str, role: Role) -> Result<(), Valu
     match key {
         "kubernetes.io/hostname" => {
             return Err(
-                ValueError::new("kubelet sets this label, so the config cannot")
+                ValueError::new("kubelet sets this label, so the config cannot set it")
                     .hint("use machine.hostname"),
             );
         }
@@ -88,7 +88,7 @@ pub(super) fn check_node_label_allowed(key: &str, role: Role) -> Result<(), Valu
         | "beta.kubernetes.io/os"
         | "beta.kubernetes.io/arch" => {
             return Err(
-                ValueError::new("kubelet sets this label, so the config cannot")
+                ValueError::new("kubelet sets this label, so the config cannot set it")
                     .hint("remove the label"),
             );
         }
@@ -106,7 +106,7 @@ pub(super) fn check_node_label_allowed(key: &str, role: Role) -> Result<(), Valu
         return Err(ValueError::new(
             "a node may not set its own labels under kubernetes.io or k8s.io",
         )
-        .hint("use the prefix node.kubernetes.io/ or your own domain"));
+        .hint("use the prefix node.kubernetes.io/ or your own domain for the label"));
     }
     Ok(())
 }

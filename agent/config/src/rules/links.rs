@@ -142,10 +142,10 @@ pub(super) fn validate_virtual_interface(
             ),
         ] {
             if is_set {
-                let error = ValueError::new(format!("has no effect in bond mode {}", bond.mode));
+                let error = ValueError::new(format!("has no effect in bond mode {}, and is not allowed in that mode", bond.mode));
                 report.reject_value(
                     &at.key(key),
-                    error.hint("remove the field, or use mode 802.3ad"),
+                    error.hint("remove the field, or use bond mode 802.3ad"),
                 );
             }
         }
@@ -227,7 +227,7 @@ fn reject_undefined_virtual(name: Option<&str>, at: &DocumentPath, report: &mut 
         None => return,
     };
     let error =
-        ValueError::new("looks like a virtual interface, but the entry does not create one");
+        ValueError::new("the name looks like a virtual interface (a bond, bridge or VLAN), but the entry does not create one");
     report.reject_unless_stored(&at.key("name"), error.hint(hint));
 }
 
@@ -321,14 +321,14 @@ fn validate_vlan_parent(
     let parent_mtu = parent.and_then(|parent| parent.mtu).unwrap_or(DEFAULT_MTU);
     if matches!(link, InterfaceSelector::Name(name) if name.contains(['*', '?'])) {
         let error = ValueError::new("the VLAN's parent must not contain wildcards");
-        report.reject_value(&below, error.hint("name exactly one interface"));
+        report.reject_value(&below, error.hint("name exactly one interface as the VLAN's parent"));
     } else if parent.is_none() && report.is_subtree_valid(at) {
-        let error = ValueError::new("the VLAN's parent is not an entry in interfaces");
-        let hint = "add an entry with this name or hardwareAddress";
+        let error = ValueError::new("the VLAN's parent is not an entry in machine.network.interfaces");
+        let hint = "add an entry with this name or hardwareAddress to machine.network.interfaces";
         report.reject_value(&below, error.hint(hint));
     } else if vlan.mtu.is_some_and(|mtu| mtu > parent_mtu) {
         let error = ValueError::new(format!(
-            "exceeds the parent interface's MTU of {parent_mtu}"
+            "the VLAN's MTU exceeds the parent interface's MTU of {parent_mtu}"
         ));
         report.reject_value(
             &at.key("mtu"),
@@ -355,20 +355,20 @@ fn membership_error(
     };
     let own_entry = all.iter().find(same);
     if is_vrf {
-        let error = || ValueError::new("a member of the VRF has no entry in interfaces");
+        let error = || ValueError::new("a member of the VRF has no entry in machine.network.interfaces");
         return match own_entry {
             Some(_) => None,
-            None => Some(error().hint("add an entry for the member, with its addresses")),
+            None => Some(error().hint("add an entry for the member, with its addresses, to machine.network.interfaces")),
         };
     }
     let own_entry = own_entry?;
     if own_entry.virtual_link.is_none() {
-        let error = ValueError::new("a member NIC also has its own entry in interfaces");
-        return Some(error.hint("remove the NIC's entry, and move its settings to this entry"));
+        let error = ValueError::new("a member NIC also has its own entry in interfaces, which is not allowed in a bond or bridge");
+        return Some(error.hint("remove the NIC's entry, and move its settings to this entry for the bond or bridge"));
     }
     (own_entry.dhcp || !own_entry.addresses.is_empty()).then(|| {
-        ValueError::new("a member interface has its own addresses or uses DHCP")
-            .hint("configure addresses on the top-level interface only")
+        ValueError::new("a member interface has its own addresses or uses DHCP, which is not allowed in a bond or bridge")
+            .hint("configure addresses on the top-level interface only (the bond or bridge)")
     })
 }
 

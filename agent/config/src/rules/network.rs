@@ -43,9 +43,9 @@ pub(super) fn validate(
             .find_map(|e| shadowing_pattern(e, &interface.selector))
         {
             let error = ValueError::new(format!(
-                "is never used, because the earlier pattern {pattern} already matches this interface"
+                "the entry is never used, because the earlier pattern {pattern} already matches this interface"
             ));
-            report.reject_value(&at, error.hint(format!("move this entry above {pattern}")));
+            report.reject_value(&at, error.hint(format!("move this entry above {pattern} in machine.network.interfaces")));
         }
         for (index, address) in interface.addresses.iter().enumerate() {
             if !assigned.insert(address.addr()) {
@@ -113,7 +113,7 @@ fn validate_interface(
     let made = links::validate_virtual_interface(&section, at, report);
     let options = &section.dhcp_options;
     if !section.dhcp && (!options.ipv6 || options.route_metric.is_some()) {
-        let error = ValueError::new("has no effect unless dhcp is on");
+        let error = ValueError::new("has no effect unless dhcp is on, and is not allowed without it");
         report.reject_value(
             &at.key("dhcpOptions"),
             error.hint("add dhcp: true, or remove dhcpOptions"),
@@ -187,10 +187,10 @@ fn validate_routing_rule(
     };
     let (from, to) = (side("from", &section.from)?, side("to", &section.to)?);
     let error = match (&from, &to) {
-        (None, None) => ValueError::new("the routing rule would match every packet")
-            .hint("set from, to or both"),
+        (None, None) => ValueError::new("the routing rule would match every packet, which is not allowed")
+            .hint("set from, to or both in the routing rule"),
         (Some(from), Some(to)) if from.addr().is_ipv4() != to.addr().is_ipv4() => {
-            ValueError::new("from and to have different address families")
+            ValueError::new("the routing rule's from and to have different address families")
                 .hint("use IPv4 for both, or IPv6 for both")
         }
         _ => {
@@ -311,7 +311,7 @@ fn parse_interface_addresses(
         };
         let ip = net.addr();
         if is_unusable_address(ip) || ip.is_loopback() || net.prefix_len() == 0 {
-            return Err(ValueError::new("cannot be assigned to an interface").hint(HINT));
+            return Err(ValueError::new("the address cannot be assigned to an interface").hint(HINT));
         }
         // Point-to-point links of /31 and /32 (IPv6 /127, /128) have no network address.
         let host_bits = net.max_prefix_len() - net.prefix_len();
@@ -373,7 +373,7 @@ pub(super) fn parse_cidr(text: &str) -> Result<IpNet, ValueError> {
         Ok(net) if strict => net,
         Ok(_) => return Err(ValueError::new("is not a valid CIDR range").hint(HINT)),
         Err(_) if text.parse::<IpAddr>().is_ok() => {
-            return Err(ValueError::new("the range has no prefix length").hint(HINT));
+            return Err(ValueError::new("the CIDR range has no prefix length").hint(HINT));
         }
         Err(_) => return Err(ValueError::new("is not a valid CIDR range").hint(HINT)),
     };

@@ -71,7 +71,7 @@ pub(super) fn validate(
         let hint = format!("use one of {}", DETECT_LOCAL_MODES.join(", "));
         reject(
             at.key("detectLocalMode"),
-            "is not a mode that kube-proxy supports",
+            "is not a local traffic detection mode that kube-proxy supports",
             &hint,
         );
     }

@@ -72,7 +72,7 @@ pub(crate) fn validate(
             // servers.
             match seen.get(&facts.spki_sha256) {
                 Some(other) => {
-                    let error = ValueError::new(format!("this CA has the same key as {other}"));
+                    let error = ValueError::new(format!("this CA has the same key as {other}, but CAs must not share a key"));
                     report.reject_value(
                         &at.key("certificate"),
                         error.hint("use a separate key for each CA"),
@@ -346,6 +346,6 @@ fn check_token(token: &Secret) -> Result<(), ValueError> {
     match token.expose().split_once('.') {
         Some((id, secret)) if word(id, 6) && word(secret, 16) => Ok(()),
         _ => Err(ValueError::new("is not a valid bootstrap token")
-            .hint("a token is 6 characters, a dot and 16 characters, all of a-z and 0-9; machinectl gen secrets generates one")),
+            .hint("a bootstrap token is 6 characters, a dot and 16 characters, all of a-z and 0-9; machinectl gen secrets generates one")),
     }
 }

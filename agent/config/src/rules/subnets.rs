@@ -66,7 +66,7 @@ pub(super) fn validate(
             .with_pod_subnet_conflict();
         report.reject_value(
             &services_at,
-            error.hint("list the same address families in the same order"),
+            error.hint("list the same address families in the same order in podSubnet and serviceSubnet"),
         );
     }
     (pods, services)
@@ -79,7 +79,7 @@ fn parse_subnets(text: &str, at: &DocumentPath, report: &mut ProblemReport<'_>) 
         match parse_cidr(part.trim()) {
             Ok(range) if is_reserved_range(&range) => {
                 let error = ValueError::new(format!(
-                    "{range} is a loopback, link-local or multicast range"
+                    "{range} is a loopback, link-local or multicast range, which cannot be used for pods or services"
                 ));
                 report.reject_subtree(
                     at,
@@ -128,13 +128,13 @@ fn check_service_subnet_size(range: &IpNet) -> Result<(), ValueError> {
     let hint = format!("use a prefix length from /{min_prefix} to /{max_prefix}");
     if bits > 20 {
         return Err(ValueError::new(format!(
-            "the service subnet {range} has more than 20 host bits"
+            "the service subnet {range} has more than 20 host bits, which is the API server's limit"
         ))
         .hint(hint));
     }
     if bits < 4 {
         return Err(ValueError::new(format!(
-            "the service subnet {range} has fewer than 16 addresses"
+            "the service subnet {range} has fewer than 16 addresses, which is the minimum"
         ))
         .hint(hint));
     }
@@ -219,7 +219,7 @@ fn check_pod_subnet_size(
     }
     if node_prefix - range.prefix_len() > 16 {
         let error = ValueError::new(format!(
-            "the pod subnet {range} has more than 65536 node subnets of size /{node_prefix}"
+            "the pod subnet {range} has more than 65536 node subnets of size /{node_prefix}, which the controller manager does not support"
         ));
         return Err(error.hint(format!(
             "use a prefix length of /{} or longer",

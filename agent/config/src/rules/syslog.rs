@@ -39,7 +39,7 @@ pub(super) fn validate(
         }
         ("tls", Some(_)) | (_, None) => {}
         (_, Some(_)) => {
-            let error = ValueError::new(format!("a CA certificate has no effect with {protocol}"));
+            let error = ValueError::new(format!("a CA certificate has no effect with {protocol}, and is allowed only for a tls:// syslog server"));
             report.reject_value(
                 &at.key("ca"),
                 error.hint("use a tls:// server URL, or remove ca"),

@@ -31,7 +31,7 @@ pub(super) fn validate(
     let second = second.and_then(|text| {
         let parsed = self::parse_virtual_ip(text, None).and_then(|second| match address {
             Some(first) if first.is_ipv4() == second.is_ipv4() => {
-                let hint = "use one IPv4 address and one IPv6 address";
+                let hint = "use one IPv4 address and one IPv6 address as the virtual IPs";
                 Err(ValueError::new(
                     "must have a different address family than the first virtual IP",
                 )
@@ -52,7 +52,7 @@ pub(super) fn validate(
     let interval = section.advert_interval_milliseconds;
     if !ADVERT_INTERVALS_MS.contains(&interval) || !interval.is_multiple_of(10) {
         let error = ValueError::new("is not a valid VRRP advertisement interval");
-        let hint = "use a multiple of 10 from 10 to 40950";
+        let hint = "use a multiple of 10 from 10 to 40950 (milliseconds)";
         report.reject_value(&at.key("advertIntervalMilliseconds"), error.hint(hint));
     }
     Some(VirtualIp {
@@ -80,7 +80,7 @@ fn parse_virtual_ip(text: &str, endpoint: Option<&Endpoint>) -> Result<IpAddr, V
     }
     match endpoint.and_then(Endpoint::ip) {
         Some(other) if other != address => Err(ValueError::new(format!(
-            "must match the address in controlPlaneEndpoint, which is {other}"
+            "the virtual IP must match the address in controlPlaneEndpoint, which is {other}"
         ))
         .hint("use the same address in both fields, or a DNS name in controlPlaneEndpoint")),
         _ => Ok(address),

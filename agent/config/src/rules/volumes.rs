@@ -72,7 +72,7 @@ pub(super) fn validate(
         let host = std::path::Path::new(&section.host_path);
         if host.starts_with("/usr") && !exists_on_machine(host) {
             let error =
-                ValueError::new("the path does not exist on the machine, and /usr is read-only");
+                ValueError::new("the path does not exist on the machine, and /usr is read-only, so the volume cannot be mounted");
             let hint = if section.host_path.contains("cert") {
                 "to trust extra CA certificates, use machine.trustedCAs"
             } else {

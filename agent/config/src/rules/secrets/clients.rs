@@ -33,11 +33,11 @@ pub(super) fn validate_registries(
             (Some(username), Some(password)) => Some(UserCredentials { username, password }),
             (None, None) => None,
             (Some(_), None) => {
-                report.reject_value(&at, ValueError::new("has a username but no password"));
+                report.reject_value(&at, ValueError::new("the registry entry has a username but no password"));
                 None
             }
             (None, Some(_)) => {
-                let error = ValueError::new("has a password but no username");
+                let error = ValueError::new("the registry entry has a password but no username");
                 report.reject_value(
                     &at,
                     error.hint("add a username; with a token, many registries accept any name"),
@@ -54,7 +54,7 @@ pub(super) fn validate_registries(
             (None, None) => None,
             _ => {
                 let error =
-                    ValueError::new("needs both a valid client certificate and its private key");
+                    ValueError::new("the registry entry needs both a valid client certificate and its private key");
                 report.reject_value(
                     &at,
                     error.hint("write certificate and key in PEM, each as a YAML block after |"),

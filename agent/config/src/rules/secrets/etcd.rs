@@ -38,7 +38,7 @@ pub(super) fn validate_presence(
         (Some(true), (has_ca, has_client)) => {
             if has_ca {
                 let error = ValueError::new(
-                    "the etcd CA is unused, because the cluster has an external etcd",
+                    "is not allowed: the etcd CA is unused, because the cluster has an external etcd",
                 );
                 report.reject_key(
                     &ca_at,
@@ -55,7 +55,7 @@ pub(super) fn validate_presence(
             }
         }
         (Some(false), (_, true)) => {
-            let error = ValueError::new("has no effect unless cluster.etcd.external is set");
+            let error = ValueError::new("has no effect unless cluster.etcd.external is set, and is not allowed without it");
             report.reject_key(
                 &client_at,
                 error.hint("remove the field from this machine's secrets"),

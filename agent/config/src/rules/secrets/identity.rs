@@ -62,7 +62,7 @@ fn check_identity(
     }
     if ca_certificate.is_some_and(|ca| !is_issued_by(pem, ca)) {
         return Err(certificate_error(
-            "the certificate is not signed by machineCA".to_owned(),
+            "the worker's certificate is not signed by machineCA".to_owned(),
         ));
     }
     if !key_matches_certificate(pem, &section.key) {
