@@ -84,7 +84,7 @@ pub fn has_etcd_data(data: &Path) -> Probe<()> {
     };
     match has_wal_file(&data.join(ETCD_WAL_DIR)) {
         Probe::Absent if read_only() => Probe::Unreadable(format!(
-            "{} is empty and read-only: its disk may be missing",
+            "the etcd data directory {} is empty and read-only: its disk may be missing",
             data.display()
         )),
         found => found,

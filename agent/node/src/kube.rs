@@ -257,7 +257,7 @@ impl KubeApi {
                 "kubelet has not yet received its client certificate from the cluster".into(),
             );
         }
-        let text = std::fs::read_to_string(path).map_err(|e| format!("cannot read {path}: {e}"))?;
+        let text = std::fs::read_to_string(path).map_err(|e| format!("cannot read the kubeconfig {path}: {e}"))?;
         let text = Secret::new(text);
         let key = digest(
             [
@@ -275,7 +275,7 @@ impl KubeApi {
         let (host, port) = match access.server {
             Some(server) => (server.ip().to_string(), server.port()),
             None => connector::host_and_port(&read.server).ok_or_else(|| {
-                format!("{path}: the server URL is not of the form https://HOST:PORT")
+                format!("invalid kubeconfig {path}: the server URL is not of the form https://HOST:PORT")
             })?,
         };
         let connector =
@@ -304,7 +304,7 @@ fn summarize_readyz(response: &str) -> String {
     if names.is_empty() {
         crate::host::journal::truncate_to_line(response, 300)
     } else {
-        format!("failing readiness checks: {}", names.join(", "))
+        format!("the API server has failing readiness checks: {}", names.join(", "))
     }
 }
 

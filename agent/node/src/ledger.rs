@@ -66,7 +66,7 @@ pub enum LedgerError {
     },
     /// Another client stored a config since the caller read it.
     #[error(
-        "the newest config generation is {newest}, not {expected}: read the config again, then retry"
+        "the config was not stored, because the newest config generation is {newest}, not {expected}: read the config again, then retry"
     )]
     Stale {
         /// The generation that the caller expected to be the newest.
@@ -81,7 +81,7 @@ pub enum LedgerError {
     #[error("there is nothing to confirm: no config applied in try mode is pending")]
     NoTry,
     /// The generation that is waiting for confirmation is not the requested one.
-    #[error("the config waiting for confirmation is generation {pending}, not {requested}")]
+    #[error("cannot confirm the config: the config waiting for confirmation is generation {pending}, not {requested}")]
     OtherTry {
         /// The generation that is waiting for confirmation.
         pending: u64,

@@ -89,7 +89,7 @@ impl BackupRunner {
         let mut end = BackupRunResult::default();
         if let Err(error) = self.folder.remove_incomplete() {
             end.failed = Some(backup_failure(format!(
-                "cannot use the backup directory {}: {error}",
+                "cannot use the backup directory {} for etcd backups: {error}",
                 self.folder
             )));
             return end;
@@ -122,7 +122,7 @@ impl BackupRunner {
                 Ok(None) => return Ok(None),
                 // A full etcd database rejects writes, but that makes a backup more important, so
                 // continue.
-                Err(why) => tracing::warn!("cannot record the start of this backup in etcd: {why}"),
+                Err(why) => tracing::warn!("cannot record the start of this backup in etcd: {why}; taking the backup anyway"),
             }
         }
         let name = backup_name(taken, &job.machine);
@@ -197,7 +197,7 @@ impl BackupRunner {
         });
         done.map_err(|error| {
             backup_failure(format!(
-                "cannot store backup {name} in {}: {error}",
+                "cannot store backup {name} in {}, or remove older etcd backups there: {error}",
                 self.folder
             ))
         })?;

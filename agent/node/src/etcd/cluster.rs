@@ -186,7 +186,7 @@ impl EtcdClient {
         if let Some(failure) = ledger.check_write_failure() {
             let why = failure.message;
             return Err(fail(format!(
-                "its membership could not be stored in the ledger: {why}"
+                "this machine's etcd membership cannot be stored, because the ledger is not writable: {why}"
             )));
         }
         let Voter {
@@ -289,7 +289,7 @@ impl EtcdClient {
         match members.iter().find(|m| m.id == id) {
             None => Err(fail("the member is not in the cluster".to_owned())),
             Some(own) if own.peer_urls == [peer_url] => Ok(()),
-            Some(own) if own.learner => Err(fail("the member is still a learner".to_owned())),
+            Some(own) if own.learner => Err(fail("the member is still a learner, and only a voting etcd member's peer URL can be changed".to_owned())),
             Some(_) => {
                 let reported =
                     with_timeout(client.member_update(id.0, [peer_url.to_owned()])).await;
@@ -344,8 +344,8 @@ impl EtcdClient {
                 operation_id.to_owned(),
                 format!(
                     "{member} is responding again, so recovery would create a second cluster; \
-                     next: machinectl etcd join to cancel the recovery, or machinectl etcd \
-                     recover --force to continue"
+                     next: machinectl etcd join to cancel the recovery, or repeat the machinectl \
+                     etcd recover command with --force to continue"
                 ),
             )),
         }

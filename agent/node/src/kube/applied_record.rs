@@ -82,7 +82,8 @@ impl AppliedRecord {
     }
 }
 
-/// Decodes one entry of the record: the object key and two more values, separated by spaces.
+/// Decodes one entry of the record: the object key, the config digest and the object digest,
+/// separated by spaces.
 fn decode_entry(encoded: &str) -> Option<(String, AppliedDigests)> {
     let line = String::from_utf8(BASE64.decode(encoded.as_bytes()).ok()?).ok()?;
     let mut words = line.rsplitn(3, ' ');

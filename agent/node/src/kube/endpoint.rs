@@ -99,7 +99,7 @@ impl EndpointMonitor {
         // Report the first probe as pending, so that the next reconcile pass runs soon. Later
         // results are picked up by whichever pass comes next.
         let first_pending = (probe.last_probe.is_none() && probe.pending)
-            .then(|| (0, "the endpoint has not responded yet".to_owned()));
+            .then(|| (0, "the control plane endpoint has not responded yet".to_owned()));
         let failure = probe.failing_since.as_ref();
         let failure = failure.map(|(since, why)| (since.elapsed().as_secs(), why.clone()));
         let (seconds, why) = failure.or(first_pending)?;

@@ -100,7 +100,7 @@ fn remove_stale_state(folder: &Path, hardware: &[String]) -> anyhow::Result<bool
         match std::fs::remove_file(folder.join(name)) {
             Err(e) if e.kind() == ErrorKind::NotFound => {}
             removed => {
-                removed.with_context(|| format!("cannot remove kubelet's {name}"))?;
+                removed.with_context(|| format!("cannot remove kubelet's stale state file {name}"))?;
                 any = true;
             }
         }

@@ -78,12 +78,12 @@ impl Csr {
 fn parse_request(request: &str) -> Result<machine_pki::CsrFacts, String> {
     if request.len() > MAX_REQUEST_LEN {
         return Err(format!(
-            "the request is longer than {MAX_REQUEST_LEN} bytes"
+            "the request is longer than {MAX_REQUEST_LEN} bytes, which is too long for a kubelet's CSR"
         ));
     }
     let pem = BASE64.decode(request.as_bytes()).ok();
     let pem = pem.and_then(|pem| String::from_utf8(pem).ok());
-    let pem = pem.ok_or("the request is not base64-encoded text")?;
+    let pem = pem.ok_or("the CSR's spec.request is not base64-encoded text")?;
     machine_pki::inspect_csr(&pem).map_err(|e| e.to_string())
 }
 

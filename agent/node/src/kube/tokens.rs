@@ -38,7 +38,7 @@ pub enum TokenError {
     #[error("a different token with id {0} already exists: delete it first, or choose another id")]
     Exists(String),
     /// No token with this ID exists.
-    #[error("token {0} does not exist: list the tokens with machinectl token list")]
+    #[error("bootstrap token {0} does not exist: list the tokens with machinectl token list")]
     Unknown(String),
     /// The API server was unreachable or rejected the request.
     #[error("cannot {operation} {object}: {why}")]

@@ -157,14 +157,14 @@ impl ConfigEntry {
         let (header, body) = content
             .expose()
             .split_once('\n')
-            .ok_or("the file has no header line")?;
+            .ok_or("the config generation file has no header line")?;
         let digest = header
             .strip_prefix(HEADER)
             .ok_or("the file is not a version 1 ledger file")?;
         if digest != sha256_hex(body.as_bytes()) {
-            return Err("the file's checksum does not match its content".to_owned());
+            return Err("the config generation file's checksum does not match its content".to_owned());
         }
-        let (meta, text) = body.split_once('\n').ok_or("the file contains no config")?;
+        let (meta, text) = body.split_once('\n').ok_or("the config generation file contains no config")?;
         let generation: Generation = serde_json::from_str(meta).map_err(|e| e.to_string())?;
         let bundle = machine_config::read_stored(text.as_bytes()).map_err(|problems| {
             format!("the stored config is not valid for this version of the agent: {problems}")

@@ -34,7 +34,7 @@ pub async fn remove_interface(systemd: &Systemd, name: &str) -> Result<(), NodeE
     };
     let timeout_message = |_| {
         format!(
-            "systemd-networkd still lists the interface after {} s",
+            "systemd-networkd still lists the interface after {} s, although the kernel has deleted it",
             NETWORKD_TIMEOUT.as_secs()
         )
     };

@@ -408,8 +408,8 @@ impl Node {
                 peer_url,
             } => {
                 let (unit, variables) = RESTORE_UNIT;
-                // Stop a restore that an earlier run of the agent started, before its output
-                // directory is removed.
+                // If a restore that an earlier run of the agent started is still running, wait for
+                // it and use its result instead of removing its output directory.
                 if let Probe::Seen(observed) = self.systemd.unit_state(unit).await
                     && observed.active_state == "activating"
                 {

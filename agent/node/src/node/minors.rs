@@ -140,7 +140,7 @@ impl Node {
                 };
                 if !names.is_empty() {
                     blockers.push(format!(
-                        "Kubernetes v1.{minor} cannot read {resource}: delete {}{more}",
+                        "Kubernetes v1.{minor} cannot read {resource}: delete {}{more} before upgrading",
                         names.join(", ")
                     ));
                 }

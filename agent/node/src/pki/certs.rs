@@ -98,14 +98,14 @@ fn digest_of(parts: &[&str]) -> String {
 type KeyPairResult = Result<(String, Secret, Option<String>), String>;
 
 fn read_pair(certificate: &str, key: &str) -> KeyPairResult {
-    let read = |path: &str| std::fs::read_to_string(path).map_err(|e| format!("{path}: {e}"));
+    let read = |path: &str| std::fs::read_to_string(path).map_err(|e| format!("cannot read {path}: {e}"));
     Ok((read(certificate)?, Secret::new(read(key)?), None))
 }
 
 fn read_kubeconfig(path: &str) -> KeyPairResult {
-    let text = Secret::new(std::fs::read_to_string(path).map_err(|e| format!("{path}: {e}"))?);
+    let text = Secret::new(std::fs::read_to_string(path).map_err(|e| format!("cannot read kubeconfig {path}: {e}"))?);
     let config = yaml::parse_single_document(text.expose())
-        .map_err(|_| format!("{path} is not valid YAML"))?;
+        .map_err(|_| format!("kubeconfig {path} is not valid YAML"))?;
     let field = |pointer: &str| {
         let value = config.pointer(pointer).and_then(Value::as_str);
         value.ok_or_else(|| format!("kubeconfig {path} has no field {pointer}"))

@@ -72,7 +72,7 @@ pub(crate) async fn connect_with_server_name(
         .timeout(SIGNING_TIMEOUT)
         .connect_with_connector(connector)
         .await
-        .with_context(|| format!("HTTP/2 handshake with {at} failed"))?;
+        .with_context(|| format!("HTTP/2 handshake with the machine API at {at} failed"))?;
     Ok(MachineConnection {
         address: at,
         channel,

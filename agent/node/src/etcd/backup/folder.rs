@@ -215,6 +215,6 @@ fn read_metadata(path: &std::path::Path) -> std::io::Result<Option<BackupMetadat
             Ok(Some(metadata))
         }
         Ok(_) => Ok(None),
-        Err(error) => Err(Error::other(format!("{}: {error}", path.display()))),
+        Err(error) => Err(Error::other(format!("cannot parse the etcd backup metadata file {}: {error}", path.display()))),
     }
 }

@@ -127,9 +127,9 @@ impl HelperProcess {
     ) -> anyhow::Result<()> {
         let path = self.job_path();
         let text =
-            std::fs::read(&path).with_context(|| format!("cannot read {}", path.display()))?;
+            std::fs::read(&path).with_context(|| format!("cannot read the etcd backup job file {}", path.display()))?;
         let job: BackupJob = serde_json::from_slice(&text)
-            .with_context(|| format!("cannot parse {}", path.display()))?;
+            .with_context(|| format!("cannot parse the etcd backup job file {}", path.display()))?;
         let mut end = work(&job).await;
         end.at = now_ms() / 1000;
         end.took = crate::boot::uptime().as_secs().saturating_sub(job.began);
@@ -142,7 +142,7 @@ impl HelperProcess {
         };
         let path = Path::new(NOTES_DIR).join(self.result_file);
         durable::replace(&path, &serde_json::to_vec(&run)?, 0o600)
-            .with_context(|| format!("cannot write {}", path.display()))
+            .with_context(|| format!("cannot write the etcd backup result file {}", path.display()))
     }
 
     /// Returns the latest run of this boot and the latest result. While a run is in progress, the

@@ -27,7 +27,7 @@ pub(super) async fn download_snapshot(
     path: &Path,
 ) -> Result<DownloadedSnapshot, BackupFailure> {
     let write_failure =
-        |error: std::io::Error| backup_failure(format!("cannot write {}: {error}", path.display()));
+        |error: std::io::Error| backup_failure(format!("cannot write the etcd snapshot to {}: {error}", path.display()));
     let addresses = [job.address].into();
     let chunks = runner.etcd.snapshot(&addresses, Some(&job.peer_url)).await;
     let chunks =

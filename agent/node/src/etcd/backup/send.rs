@@ -70,7 +70,7 @@ impl BackupRunner {
         let mut unpruned = None;
         loop {
             let backups = self.folder.list();
-            let backups = backups.map_err(|error| failed("a backup", error.to_string()))?;
+            let backups = backups.map_err(|error| failed("an etcd backup", error.to_string()))?;
             let names: Vec<_> = backups.iter().map(|backup| backup.name.as_str()).collect();
             // Skip backups that the bucket's retention limit would delete immediately.
             let expired = match place.keep {
@@ -127,7 +127,7 @@ impl BackupRunner {
                 if tenths > shown {
                     shown = tenths;
                     let (done, all) = (bytes >> 20, backup.bytes >> 20);
-                    tracing::info!("backup {}: uploaded {done} of {all} MiB", backup.name);
+                    tracing::info!("etcd backup {}: uploaded {done} of {all} MiB", backup.name);
                 }
             }
             UploadProgress::Versions => tracing::info!(
@@ -198,7 +198,7 @@ async fn run_uploader(
         let last = errors.lines().rfind(|line| !line.trim().is_empty());
         bail!(
             "{}",
-            last.unwrap_or("the uploader failed without an error message")
+            last.unwrap_or("the S3 backup uploader failed without an error message")
         );
     }
     Ok(())

@@ -62,7 +62,7 @@ pub(super) async fn verify_snapshot(
         .context("cannot parse the output of etcdutl snapshot status")?;
 
     durable::make_directory(scratch, 0o700)
-        .with_context(|| format!("cannot create {}", scratch.display()))?;
+        .with_context(|| format!("cannot create {} for the test restore of the etcd snapshot", scratch.display()))?;
     let data = format!("--data-dir={}", scratch.join("data").display());
     let restore = [
         "snapshot",
@@ -85,7 +85,7 @@ pub(super) async fn verify_snapshot(
     // entry has no key, so etcd never returns it.
     ensure!(
         (0..=1).contains(&(status.total_key - keys)),
-        "the restored etcd has {keys} keys, but the snapshot's status reports {}",
+        "after a test restore, the restored etcd has {keys} keys, but the snapshot's status reports {}",
         status.total_key
     );
     Ok(RestoredSnapshotInfo {
@@ -97,7 +97,7 @@ pub(super) async fn verify_snapshot(
 
 fn start_temporary_etcd(program: &Path, scratch: &Path) -> anyhow::Result<Child> {
     let log = std::fs::File::create(scratch.join(LOG_FILE))
-        .context("cannot create the log file for the restored etcd")?;
+        .context("cannot create the log file for the temporary etcd that verifies the snapshot")?;
     let child = Command::new(program)
         .current_dir(scratch)
         .args([
@@ -133,15 +133,15 @@ async fn read_when_ready(
         };
         if let Some(status) = etcd
             .try_wait()
-            .context("cannot check whether the restored etcd is still running")?
+            .context("cannot check whether the temporary etcd that verifies the snapshot is still running")?
         {
             let log = std::fs::read_to_string(scratch.join(LOG_FILE)).unwrap_or_default();
             let last = log.lines().last().unwrap_or("nothing");
-            bail!("the restored etcd exited ({status}); last log line: {last}");
+            bail!("the temporary etcd that verifies the snapshot exited ({status}); last log line: {last}");
         }
         if Instant::now() >= deadline {
             bail!(
-                "the restored etcd did not respond within {} s: {why}",
+                "the temporary etcd that verifies the snapshot did not respond within {} s: {why}",
                 STARTUP_TIMEOUT.as_secs()
             );
         }

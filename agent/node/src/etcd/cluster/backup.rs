@@ -70,7 +70,7 @@ impl EtcdClient {
                 return Ok(());
             }
         }
-        Err("other machines keep changing the backup record".to_owned())
+        Err("other machines keep changing the backup record in etcd".to_owned())
     }
 }
 

@@ -109,7 +109,7 @@ impl EtcdClient {
     // connection, whatever address it is listed under.
     async fn member_status(&self, member: &EtcdMember, voter: &Voter) -> Probe<StatusResponse> {
         let request = async {
-            let listed = member_address(member).ok_or("the member's address is unknown");
+            let listed = member_address(member).ok_or("the etcd member's address is unknown");
             let (ip, mut client) = if member.id == voter.id {
                 (voter.ip, voter.client.clone())
             } else {
@@ -166,7 +166,7 @@ impl EtcdClient {
             Ok(Err(e)) if !e.to_string().contains(ERR_COMPACTED) => Err(describe_error(e)),
             Ok(_) => Ok(now),
             Err(_) => Err(format!(
-                "compaction did not finish within {} s",
+                "etcd compaction did not finish within {} s",
                 MAINTENANCE_TIMEOUT.as_secs()
             )),
         }

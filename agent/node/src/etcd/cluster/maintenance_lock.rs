@@ -28,7 +28,7 @@ impl EtcdClient {
     ) -> Result<(), NodeError> {
         match self.try_lock(addresses, maintenance_lock, expected).await {
             Ok(false) if is_lock_renewal(maintenance_lock, expected) => Err(acquire_error(
-                "this machine no longer holds the lock".to_owned(),
+                "this machine no longer holds the lock, so it cannot renew it".to_owned(),
             )),
             tried => tried.map(drop),
         }

@@ -55,7 +55,7 @@ pub(super) async fn release(config: &MachineConfig) -> Result<(), String> {
     let released = tokio::time::timeout(RELEASE_TIMEOUT, released).await;
     released.map_err(|_| {
         format!(
-            "this machine still holds the virtual IP {}",
+            "timed out waiting for keepalived to release the address: this machine still holds the virtual IP {}",
             virtual_ip.address
         )
     })
