@@ -154,7 +154,7 @@ impl ConditionKind {
             Self::UnitCrashLoop => "see machinectl logs UNIT; a config change restarts the unit",
             Self::PodCrashLoop => "see machinectl logs kubelet; a config change restarts the pod",
             Self::PortInUse => {
-                "stop the process that uses the port; the agent retries automatically"
+                "stop the process that uses the port of the machine API; the agent retries automatically"
             }
             Self::BusUnavailable => {
                 "wait for the agent to reconnect to systemd; if the problem persists, power-cycle the machine"

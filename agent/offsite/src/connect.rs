@@ -23,7 +23,8 @@ const SYSTEM_CA_DIR: &str = "/etc/ssl/certs";
 /// The time limit for opening a connection, including the proxy and TLS handshakes.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The maximum size of a proxy's response to `CONNECT_TIMEOUT`, which normally has only a few lines.
+/// The maximum size of a proxy's response to a `CONNECT` request, which normally has only a few
+/// lines.
 const MAX_PROXY_RESPONSE_BYTES: usize = 8192;
 
 /// A connection to the storage, which may use TLS and may go through a proxy.
@@ -154,14 +155,14 @@ impl StorageConnector {
                 stream
                     .read_u8()
                     .await
-                    .context("cannot read the proxy's response")?,
+                    .context("cannot read the proxy's response to the CONNECT request")?,
             );
         }
         let response = String::from_utf8_lossy(&response);
         let first = response.lines().next().unwrap_or_default();
         ensure!(
             first.split(' ').nth(1) == Some("200"),
-            "the proxy {proxy_host} refused the connection: {first}"
+            "the proxy {proxy_host} refused the connection to the S3 storage: {first}"
         );
         Ok(stream)
     }
@@ -169,7 +170,7 @@ impl StorageConnector {
 
 /// Returns a URL's host, without the brackets of an IPv6 address, and its port.
 fn host_and_port(uri: &Uri) -> anyhow::Result<(String, u16)> {
-    let host = uri.host().context("the URL has no host")?;
+    let host = uri.host().context("the URL of the S3 endpoint or the proxy has no host")?;
     let host = host.trim_start_matches('[').trim_end_matches(']');
     let default_port = match uri.scheme_str() {
         Some("https") => 443,

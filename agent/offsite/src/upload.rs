@@ -118,7 +118,7 @@ async fn verify_uploaded(bucket: &Bucket, object_path: &Path, length: u64) -> an
             let size = metadata.size;
             ensure!(
                 size == length,
-                "uploaded {length} bytes, but the object in the bucket has {size} bytes"
+                "the backup upload failed verification: uploaded {length} bytes, but the object in the bucket has {size} bytes"
             );
             Ok(true)
         }

@@ -77,13 +77,13 @@ pub fn inspect_csr(pem: &str) -> Result<CsrFacts, PkiError> {
     let known = facts.common_names.len() + facts.organizations.len();
     if subject.iter_attributes().count() != known {
         return Err(invalid_csr(
-            "the request's subject has attributes other than CN and O",
+            "the request's subject has attributes other than CN and O, which are not allowed",
         ));
     }
     match info.attributes() {
         [] => {}
         [attribute] => facts.add_alt_names(attribute)?,
-        _ => return Err(invalid_csr("the request has more than one attribute")),
+        _ => return Err(invalid_csr("the request has more than one attribute, but only an extension request is allowed")),
     }
     Ok(facts)
 }

@@ -158,7 +158,7 @@ pub fn preview_reset(
             || (preview.wipe.etcd && storage.etcd_disk.is_some()))
     {
         preview.refused.push(
-            "cannot identify the system disk; for the reason, run: machinectl logs machined"
+            "cannot identify the system disk, so the reset cannot wipe other disks safely; for the reason, run: machinectl logs machined"
                 .to_owned(),
         );
         return preview;
@@ -167,13 +167,13 @@ pub fn preview_reset(
         match all.iter().filter(|disk| has_id(disk, name)).collect::<Vec<_>>()[..] {
             [] => preview
                 .refused
-                .push(format!("no disk has the serial number or WWN {name:?}")),
+                .push(format!("cannot wipe the requested disk: no disk has the serial number or WWN {name:?}")),
             [disk] if Some(disk) == system_disk => preview.refused.push(format!(
                 "disk {name} is the system disk, and a reset keeps the OS on it: remove it from the disks to wipe"
             )),
             [_] => {}
             ref several => preview.refused.push(format!(
-                "several disks have the identifier {name}: select one by its WWN ({})",
+                "cannot tell which disk to wipe: several disks have the identifier {name}: select one by its WWN ({})",
                 several
                     .iter()
                     .map(|disk| disk.wwn.as_str())

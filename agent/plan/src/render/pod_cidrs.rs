@@ -4,7 +4,7 @@ use ipnet::IpNet;
 use machine_config::MachineConfig;
 
 /// The controller manager's default prefix length for a node's pod subnet
-/// (`--node-cidr-mask-size-ipv4` and `-ipv6`). Since dual stack, the defaults are 24 and 64.
+/// (`--node-cidr-mask-size-ipv4` and `-ipv6`).
 const IPV4_NODE_PREFIX_LEN: u8 = 24;
 const IPV6_NODE_PREFIX_LEN: u8 = 64;
 

@@ -8,7 +8,7 @@ use crate::minor_versions::VersionedComponent;
 /// An operator's command to an existing rollout.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RolloutControlCommand {
-    /// Starts no more machines, but keeps tracking the machines that are already upgrading.
+    /// Starts no more upgrades, but keeps tracking the machines that are already upgrading.
     Pause,
     /// Continues a paused or stopped rollout.
     Resume {

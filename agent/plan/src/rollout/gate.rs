@@ -1,4 +1,5 @@
-//! Gates: conditions on Kubernetes objects that have to hold before a rollout starts on the next machine.
+//! Gates: conditions on Kubernetes objects that must hold before a rollout upgrades the next
+//! machine.
 
 mod parse;
 mod path;

@@ -106,7 +106,7 @@ impl TargetMinorVersions {
         let wanted = step.part.format_version(step.minor);
         if let Some(release) = &self.release {
             return Some(format!(
-                "the release includes {}, but not {wanted}",
+                "the release includes {}, but not {wanted}, which the requested upgrade needs",
                 release.alternatives_if_missing(step)?
             ));
         }

@@ -71,7 +71,7 @@ pub struct ListedMachine {
     pub name: String,
     /// The machine's role according to the cluster, not according to the machine itself.
     pub role: Role,
-    /// The IP address of the machine's machine API, if known.
+    /// The IP address at which the machine's agent is reached, if known.
     pub address: Option<IpAddr>,
 }
 

@@ -151,7 +151,7 @@ pub(super) fn on_report(
 
 fn unexpected_version(report: &MachineStatusReport) -> ProgressEvent {
     ProgressEvent::Failed(format!(
-        "the machine has unexpectedly returned to version {}",
+        "the machine has unexpectedly returned to version {} after its OS upgrade",
         report.running
     ))
 }
@@ -424,7 +424,7 @@ fn count_unhealthy_time(
     machine.spent.well_ms = None;
     machine.set_note(why);
     (machine.spent.unwell_ms > millis(limit)).then(|| {
-        ProgressEvent::Failed(format!("timed out after {}: {why}", format_duration(limit)))
+        ProgressEvent::Failed(format!("the machine's upgrade timed out after {}: {why}", format_duration(limit)))
     })
 }
 

@@ -109,7 +109,7 @@ pub struct MachineProgress {
     pub name: String,
     /// The machine's role in the cluster, which determines when it is upgraded.
     pub role: Role,
-    /// The IP address of the machine's machine API, if known.
+    /// The IP address at which the machine's agent is reached, if known.
     pub address: Option<IpAddr>,
     /// The machine's progress in its current step of the rollout.
     pub state: MachineUpgradeState,
@@ -117,8 +117,8 @@ pub struct MachineProgress {
     pub running: Option<OsVersion>,
     /// A message that explains what the machine is waiting for or why it failed.
     pub note: String,
-    /// Whether the machine was unreachable at the last query or, if it is already prepared,
-    /// unhealthy.
+    /// Whether the machine could not start at the last query: it was unreachable, busy with an
+    /// operation or trial boot, or prepared but unhealthy.
     pub absent: bool,
     /// Whether the operator passed `--retry`, so that the machine's earlier rollback from this
     /// version is ignored.
@@ -136,12 +136,14 @@ pub struct MachineProgress {
 pub enum MachineUpgradeState {
     /// The machine has not been prepared for this step yet.
     Pending,
-    /// The release is staged in the machine's inactive slot.
+    /// The machine has passed the step's preflight checks. For an OS upgrade, the release is staged
+    /// in the inactive slot.
     Prepared {
         /// The config generation that was checked against the new version.
         generation: u64,
     },
-    /// The machine was asked to reboot into the new version, or is about to be asked.
+    /// The machine was asked to apply the step, such as by rebooting into the new version, or is
+    /// about to be asked.
     Upgrading {
         /// The config generation that was checked when the machine was prepared.
         generation: u64,

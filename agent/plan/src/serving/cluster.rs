@@ -115,7 +115,7 @@ impl<'a> KnownCluster<'a> {
         here || self.desired.configured_control_planes().contains(&ip)
     }
 
-    // Returns the request for this machine's API server certificate, which lists the endpoint, the
+    // Returns the spec of this machine's API server certificate, which lists the endpoint, the
     // virtual IP and the first service address.
     fn api_server_identities(&self) -> impl Iterator<Item = &machine_pki::LeafCertificateSpec> {
         let leaves = self.desired.leaves.iter();

@@ -100,7 +100,7 @@ fn finish_etcd_bootstrap(ctx: &StageContext<'_>) -> Verdict {
     if own.is_some_and(EtcdMember::is_responding) {
         Verdict::from_actions(vec![Action::FinishBootstrap])
     } else {
-        Verdict::waiting("etcd is not serving requests yet")
+        Verdict::waiting("the bootstrap is not finished because etcd is not serving requests yet")
     }
 }
 

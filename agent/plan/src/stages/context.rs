@@ -17,8 +17,8 @@ pub(crate) struct StageContext<'a> {
 }
 
 impl StageContext<'_> {
-    /// Returns the time since `then`, in Unix seconds. Returns zero if the clock was set back to
-    /// before `then`.
+    /// Returns the time elapsed since the Unix timestamp `then`. Returns zero if the clock was set
+    /// back to before `then`.
     pub(crate) fn elapsed_since(&self, then: i64) -> Duration {
         Duration::from_secs(u64::try_from(self.now - then).unwrap_or(0))
     }

@@ -41,7 +41,7 @@ fn plan_pod_routes(ctx: &StageContext<'_>) -> Verdict {
                 Verdict::waiting(format!("cannot read the kernel's routing table: {why}"))
             }
             (_, Probe::Unreadable(why)) => {
-                Verdict::waiting(format!("cannot list the cluster's nodes: {why}"))
+                Verdict::waiting(format!("cannot update the routes to other nodes' pods: cannot list the cluster's nodes: {why}"))
             }
             _ => Verdict::Settled,
         };

@@ -17,8 +17,8 @@ pub(super) fn restart_on_change(ctx: &StageContext<'_>, unit: &DesiredUnit) -> V
     supervise(ctx, unit, &unit.inputs)
 }
 
-/// Whether the unit is running or systemd is about to start it. Also returns `true` if the unit's
-/// state cannot be read.
+/// Whether the unit is starting, running or still stopping (`deactivating`). Also returns `true` if
+/// the unit's state cannot be read.
 pub(super) fn may_be_running(ctx: &StageContext<'_>, name: &str) -> bool {
     match ctx.observed.host.units.get(name) {
         Some(Probe::Seen(seen)) => matches!(
@@ -85,8 +85,8 @@ pub(super) fn supervise(ctx: &StageContext<'_>, unit: &DesiredUnit, inputs: &str
     }
     match (seen.active_state.as_str(), seen.sub_state.as_str()) {
         ("active", _) => Verdict::Settled,
-        // systemd is about to start the unit again. Starting it here would only shorten the restart
-        // delay.
+        // systemd is already starting, stopping or reloading the unit. Starting it here would only
+        // shorten the restart delay.
         ("activating" | "deactivating" | "reloading", sub) => Verdict::waiting(format!(
             "systemd unit {} is in state {sub}{}",
             unit.name,

@@ -71,7 +71,7 @@ fn parse_args(words: &[String]) -> Result<GateArgs<'_>, String> {
         let mut value = || {
             given
                 .or_else(|| words.next())
-                .ok_or_else(|| format!("{flag} requires a value"))
+                .ok_or_else(|| format!("the gate option {flag} requires a value"))
         };
         let (slot, value) = match flag {
             "-n" | "--namespace" => (&mut parts.namespace, value()?),
@@ -146,7 +146,7 @@ fn from_words(text: String, words: &[String]) -> Result<Gate, String> {
         Some("create") => (parts.none, None),
         Some(test) => (parts.none, Some(Predicate::parse(test)?)),
         None if parts.none => (true, None),
-        None => return Err("the gate has no condition or field test".to_owned()),
+        None => return Err("the gate has no condition or field test to wait for".to_owned()),
     };
     let filter = parts.filter.map(Predicate::parse).transpose()?;
     Ok(Gate {

@@ -44,7 +44,7 @@ impl Predicate {
             None => (rest, Some("")),
         };
         if values.is_some_and(|values| values.split(',').any(str::is_empty)) {
-            return Err(format!("the test {text:?} has no value to compare with"));
+            return Err(format!("the rollout gate expression {text:?} has no value to compare with"));
         }
         let (left, equals) = left
             .strip_suffix('!')
@@ -52,7 +52,7 @@ impl Predicate {
         let path = FieldPath::parse(left)?;
         if (condition.is_some() && path.is_extended()) || (values.is_none() && !equals) {
             return Err(format!(
-                "{text:?} is neither a condition test nor a field test"
+                "the rollout gate expression {text:?} is neither a condition test nor a field test"
             ));
         }
         Ok(Self {
@@ -76,8 +76,8 @@ impl Predicate {
             .iter()
             .any(|operator| values.contains(operator))
         {
-            "expressions are not supported. Select the objects with --where, as in \
-             'volumes.longhorn.io --where .status.state=attached .status.robustness=healthy'"
+            "logical expressions are not supported in a gate. Select the objects with --where, as \
+             in 'volumes.longhorn.io --where .status.state=attached .status.robustness=healthy'"
                 .to_owned()
         } else if values.contains(['|', ';']) {
             format!(
@@ -85,7 +85,7 @@ impl Predicate {
                 values.replace(['|', ';'], ",")
             )
         } else if values.contains(['*', '(', '[', '{']) || values.starts_with(['~', '^']) {
-            "patterns are not supported. List the values, separated by commas".to_owned()
+            "patterns are not supported in a gate. List the values, separated by commas".to_owned()
         } else {
             return None;
         };
