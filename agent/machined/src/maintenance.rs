@@ -88,8 +88,8 @@ async fn wait_for_config(
     tokio::select! {
         ended = &mut enrolled => Ok(ended?),
         generation = &mut given => {
-            // A client that is enrolling the machine right now is told that it already has a
-            // config.
+            // A client that is enrolling the machine right now gets an error that the machine
+            // already has a config.
             done.cancel();
             enrolled.await?;
             Ok(MaintenanceOutcome::Enrolled { generation })
@@ -103,7 +103,8 @@ async fn config_from_sources(
     has_enrolment: bool,
     board: Arc<StatusBoard>,
 ) -> u64 {
-    // The ledger has configs that cannot be read, and a source's config may be older than those.
+    // If the ledger has generations, they are unreadable, and a source's config may be older than
+    // them. Wait for a client instead.
     if ledger.newest_generation() > 0 {
         return std::future::pending().await;
     }

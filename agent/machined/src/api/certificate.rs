@@ -43,7 +43,7 @@ pub(super) fn sign_certificate(
     }
     if request.csr_pem.len() > MAX_CSR_BYTES {
         return Err(Status::invalid_argument(format!(
-            "csr_pem has {} bytes, but the limit is {MAX_CSR_BYTES}",
+            "the certificate signing request is too large: csr_pem has {} bytes, but the limit is {MAX_CSR_BYTES}",
             request.csr_pem.len()
         )));
     }
@@ -84,7 +84,7 @@ pub(super) fn sign_certificate(
             // stage).
             if bootstrapping {
                 return Err(Status::unavailable(
-                    "the cluster is still bootstrapping: retry after its first node has joined",
+                    "cannot issue a kubelet certificate because the cluster is still bootstrapping: retry after its first node has joined",
                 ));
             }
             let version = *bundle.config.kubernetes_version();
@@ -99,7 +99,7 @@ pub(super) fn sign_certificate(
     let secrets = bundle.secrets.as_ref();
     let authority = secrets.and_then(|secrets| secrets.signing_ca(authority));
     let authority = authority.ok_or_else(|| {
-        Status::failed_precondition("this machine does not have the CA's private key")
+        Status::failed_precondition("cannot sign the certificate: this machine does not have the CA's private key")
     })?;
     authority
         .sign_csr(&request.csr_pem, &leaf, now)

@@ -182,12 +182,12 @@ fn parse_mode(request: &v1::ApplyConfigRequest) -> Result<ActivationMode, Status
                 timeout_ms: u64::from(seconds) * 1000,
             }),
             seconds => Err(Status::invalid_argument(format!(
-                "try_timeout_seconds is {seconds}, but the maximum is {}",
+                "the timeout for trying a config is too long: try_timeout_seconds is {seconds}, but the maximum is {}",
                 TRY_TIMEOUT_SECONDS.1
             ))),
         },
         Err(_) => Err(Status::invalid_argument(format!(
-            "unknown apply mode {}",
+            "unknown apply mode {} in the ApplyConfig request",
             request.mode
         ))),
     }
@@ -300,8 +300,8 @@ pub(super) async fn prepare_rollback(
     Ok(peers_for_network_trial(ledger, &old.bundle, control).await)
 }
 
-/// Stores an earlier config as the newest generation, unless it conflicts with what the machine is
-/// now.
+/// Stores an earlier config as the newest generation, unless it conflicts with the machine's
+/// current role, CAs, keys or versions.
 pub(super) fn rollback_config(
     ledger: &Ledger,
     request: &v1::RollbackConfigRequest,

@@ -46,9 +46,9 @@ pub(super) fn check_api_identity(bundle: &ConfigBundle, now: SystemTime) -> Resu
     let valid_from = valid_from.and_then(|ms| UNIX_EPOCH.checked_add(Duration::from_millis(ms)));
     let now = valid_from.map_or(now, |valid_from| valid_from.max(now));
     let why = match &secrets.machine_identity {
-        None => "is missing, so the worker's machine API would have no certificate",
+        None => "the machine identity is missing, so the worker's machine API would have no certificate",
         Some(identity) if !machine_pki::is_valid_at(&identity.certificate, now) => {
-            "has expired, or the machine's clock is wrong"
+            "the machine identity's certificate has expired, or the machine's clock is wrong"
         }
         Some(_) => return Ok(()),
     };

@@ -225,7 +225,7 @@ impl EnrolmentService for EnrolmentHandler {
         }
         let installer = self.installer.as_ref().ok_or_else(|| {
             Status::failed_precondition(
-                "this machine already runs from its disk: send its config with machinectl apply-config",
+                "cannot install because this machine already runs from its disk: send its config with machinectl apply-config",
             )
         })?;
         let request = request.into_inner();
@@ -280,7 +280,7 @@ impl EnrolmentHandler {
         let mut enrolled = self.enrolled.lock().await;
         if let Some(generation) = *enrolled {
             return Err(Status::failed_precondition(format!(
-                "this machine already has a config (generation {generation})"
+                "cannot enrol: this machine already has a config (generation {generation})"
             )));
         }
         let acceptance = ConfigSubmission {

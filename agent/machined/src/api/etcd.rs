@@ -37,7 +37,7 @@ pub(super) async fn remove_member(
     let member = member.ok_or_else(|| Status::not_found(format!("etcd has no member {id}")))?;
     let refused = match removal_refusal(&members, id) {
         None if member.is_responding() && !request.force => Some(format!(
-            "etcd member {} is still responding: shut its machine down first, or use --force",
+            "etcd member {} is still responding, so it was not removed: shut its machine down first, or use --force",
             member.display_name()
         )),
         None if !request.force => {

@@ -62,7 +62,7 @@ pub(super) async fn accept_connections(
         let (stream, remote) = match accepted {
             Ok(accepted) => accepted,
             Err(error) => {
-                tracing::warn!("cannot accept a connection: {error}");
+                tracing::warn!("the machine API cannot accept a connection: {error}");
                 tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
                 continue;
             }
@@ -146,9 +146,9 @@ impl ClientConnection {
         let evicted = slot.evicted.clone();
         let end = Box::pin(async move {
             tokio::select! {
-                () = kill.cancelled_owned() => "the server stopped",
-                () = authentication_timed_out(watched) => "the client did not authenticate in time",
-                () = certificate_expired(not_after) => "the client's certificate has expired",
+                () = kill.cancelled_owned() => "the connection was closed because the server stopped",
+                () = authentication_timed_out(watched) => "the connection was closed because the client did not authenticate in time",
+                () = certificate_expired(not_after) => "the connection was closed because the client's certificate has expired",
                 () = evicted.cancelled_owned() => "the connection was closed to make room for other clients",
             }
         });

@@ -88,13 +88,13 @@ fn journalctl_arguments(request: &v1::LogsRequest) -> Result<Vec<String>, Status
     }
     if request.boot > 0 {
         return Err(Status::invalid_argument(
-            "boot must be 0 for the current boot, or -1, -2, … for earlier boots",
+            "invalid log request: boot must be 0 for the current boot, or -1, -2, … for earlier boots",
         ));
     }
     arguments.push(format!("--boot={}", request.boot));
     if request.since_ms != 0 {
         let since_ms = u64::try_from(request.since_ms)
-            .map_err(|_| Status::invalid_argument("since_ms must not be before the Unix epoch"))?;
+            .map_err(|_| Status::invalid_argument("invalid log request: since_ms must not be before the Unix epoch"))?;
         arguments.push(format!(
             "--since=@{}.{:03}",
             since_ms / 1000,

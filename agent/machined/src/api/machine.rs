@@ -1,4 +1,4 @@
-//! The gRPC `MachineService`. Each handler is a few lines long and delegates to another module.
+//! The gRPC `MachineService`. Most handlers are short and delegate to another module.
 
 mod digest_mask;
 mod etcd_member;

@@ -55,7 +55,7 @@ pub async fn observe_storage(config: &MachineConfig, systemd: &Systemd) -> Stora
     });
     let listed = disks::list_disks_and_pod_volumes()
         .await
-        .inspect_err(|error| tracing::warn!("cannot list the disks: {error:#}"));
+        .inspect_err(|error| tracing::warn!("cannot list the disks to plan the reset: {error:#}"));
     let etcd = config
         .volumes()
         .iter()
@@ -122,11 +122,11 @@ async fn check(disk: &Path) -> anyhow::Result<()> {
     let stats = statvfs(esp.path()).context("cannot read the free space of the boot partition")?;
     ensure!(
         !stats.f_flag.contains(StatVfsMountFlags::RDONLY),
-        "the boot partition is read-only"
+        "cannot store the wipe request for a reset: the boot partition is read-only"
     );
     ensure!(
         stats.f_bavail.saturating_mul(stats.f_frsize) >= MIN_FREE_BYTES,
-        "the boot partition is full"
+        "cannot store the wipe request for a reset: the boot partition is full"
     );
     Ok(())
 }

@@ -69,7 +69,7 @@ pub async fn list_disks() -> anyhow::Result<Vec<Disk>> {
     // A partition has no name until udev has processed it. If udev is not running, `lsblk` probes
     // the devices itself.
     if let Err(error) = programs::run("udevadm", &["settle"], "", COMMAND_TIMEOUT).await {
-        tracing::debug!("cannot wait for udev: {error:#}");
+        tracing::debug!("cannot wait for udev to settle before listing the disks: {error:#}");
     }
     let mut devices = list_block_devices().await?;
     join_all(devices.iter_mut().map(probe_empty_devices)).await;
@@ -163,9 +163,9 @@ fn to_disk(device: BlockDevice) -> Disk {
     let is_installer = device.fstype.as_deref() == Some("iso9660")
         && device.label.as_deref() == Some(INSTALLER_LABEL);
     let unusable = match () {
-        () if is_installer => Some("it is an installer image"),
-        () if device.is_remote() => Some("it is a network-attached disk"),
-        () if device.ro => Some("it is read-only"),
+        () if is_installer => Some("the disk is an installer image"),
+        () if device.is_remote() => Some("the disk is a network-attached disk"),
+        () if device.ro => Some("the disk is read-only"),
         () if device.is_used() => Some(DISK_IN_USE),
         () => None,
     };

@@ -94,9 +94,9 @@ async fn ensure_mounted(wanted: &DataVolume, deadline: Instant) -> anyhow::Resul
     if is_etcd {
         ensure!(
             !entries.any(|name| name == "member"),
-            "this machine's etcd member has its data on the system disk\nnext: machinectl etcd \
-             leave on this machine, then machinectl service restart machined-volumes, then \
-             machinectl etcd join"
+            "cannot mount the etcd volume: this machine's etcd member has its data on the system \
+             disk\nnext: machinectl etcd leave on this machine, then machinectl service restart \
+             machined-volumes, then machinectl etcd join"
         );
     } else {
         ensure!(

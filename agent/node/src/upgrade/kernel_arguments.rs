@@ -55,7 +55,7 @@ pub async fn install_kernel_arguments(partition: &Path, wanted: &[String]) -> an
     }
     let esp = MountedEsp::mount(partition).await?;
     let Some(image) = esp::list_kernel_images(esp.path()).pop() else {
-        bail!("the boot partition has no kernel image");
+        bail!("cannot set the kernel arguments: the boot partition has no kernel image");
     };
     let gateways = reachability::probe_gateways().await;
     ensure_boot_entry(esp.path(), &image, &wanted.join(" "), gateways)

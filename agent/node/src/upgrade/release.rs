@@ -245,7 +245,7 @@ fn report_progress(progress: &StagingProgress) {
     let written = serde_json::to_vec(progress)
         .map(|bytes| durable::replace(Path::new(PROGRESS_PATH), &bytes, 0o600));
     if !matches!(written, Ok(Ok(()))) {
-        tracing::warn!("cannot write {PROGRESS_PATH}");
+        tracing::warn!("cannot write the release staging progress to {PROGRESS_PATH}");
     }
 }
 
@@ -281,7 +281,7 @@ async fn select_requested_version() -> anyhow::Result<()> {
     let running = os_version();
     let esp = MountedEsp::mount_booted()
         .await?
-        .context("this machine does not boot from its own disk")?;
+        .context("cannot boot another OS version: this machine does not boot from its own disk")?;
     firmware::clear_boot_overrides();
     let entries = boot_loader::list_and_repair_entries(esp.path())?;
     let ready =
@@ -300,7 +300,7 @@ async fn select_requested_version() -> anyhow::Result<()> {
     };
     ensure!(
         esp.path().join(&image).exists(),
-        "version {} is incomplete: its kernel image is missing",
+        "OS version {} is incomplete: its kernel image is missing",
         request.version
     );
     // Reuse the kernel arguments of the current boot entry. Arguments that already failed on this
@@ -325,8 +325,9 @@ async fn select_requested_version() -> anyhow::Result<()> {
         ..TrialRecord::new(&start, running, now, floor, &request.by, request.works)
     };
     match record.save() {
-        // The running version may be the reason why the state partition is full. The boot loader still counts the tries.
-        Err(error) if rollback => tracing::warn!("rolling back without a trial record: {error:#}"),
+        // A rollback must work even if the running version has filled the state partition. The boot
+        // loader still counts the boot attempts.
+        Err(error) if rollback => tracing::warn!("cannot save the trial boot record; rolling back without a trial record: {error:#}"),
         written => written?,
     }
     boot_loader::add_entry(esp.path(), &start)
@@ -347,7 +348,7 @@ fn previous_kernel_image(
         .next()
         .filter(|_| inactive_version(os_version()) == Some(version));
     let image =
-        image.with_context(|| format!("version {version} is not installed on this machine"))?;
+        image.with_context(|| format!("OS version {version} is not installed on this machine"))?;
     Ok((image.path, image.arguments, OsVersion::default()))
 }
 

@@ -230,8 +230,8 @@ impl TrialRecord {
     }
 }
 
-/// Returns the `UpgradeFailed` condition if the last upgrade was rolled back. It is reported for
-/// one boot only: an operator who reboots again has seen it or does not mind.
+/// Returns the `UpgradeFailed` condition if the last upgrade was rolled back. The condition is
+/// reported for one boot only, so another reboot clears it.
 pub fn upgrade_failed_condition() -> Option<Condition> {
     let mut record =
         TrialRecord::load()?.with_inferred_outcome(image::os_version(), is_trial_boot());
@@ -408,7 +408,7 @@ async fn restore_boot_attempts(name: &str) -> anyhow::Result<Option<BootEntry>> 
 async fn conclude_entry(entry: &BootEntry, passed: bool) -> anyhow::Result<BootEntry> {
     let esp = MountedEsp::mount_booted()
         .await?
-        .context("cannot find the boot partition")?;
+        .context("cannot store the result of the trial boot: cannot find the boot partition")?;
     if passed {
         boot_loader::confirm_entry(esp.path(), entry)?;
         Ok(entry.marked_good())

@@ -129,7 +129,7 @@ pub(in crate::api) async fn defragment(
             let member = "etcd".to_owned();
             let report = control.compact().await.map(|revision| {
                 let message = format!(
-                    "compacted the history before revision {revision} because the database is full"
+                    "compacted the history before revision {revision} because the etcd database is full"
                 );
                 v1::EtcdDefragmentResponse { member, message }
             });
@@ -150,7 +150,9 @@ pub(in crate::api) async fn defragment(
             if report.fragmentation_percent() < DEFRAG_THRESHOLD_PERCENT && !request.force && !full
             {
                 let why = format!(
-                    "skipped: only {} % of the database's {} bytes are unused, and defragmenting is worth the pause from {DEFRAG_THRESHOLD_PERCENT} %",
+                    "skipped: only {} % of the database's {} bytes are unused, and an etcd member \
+                     is defragmented only if at least {DEFRAG_THRESHOLD_PERCENT} % are unused or \
+                     --force is given",
                     report.fragmentation_percent(),
                     report.db_bytes
                 );
@@ -162,7 +164,7 @@ pub(in crate::api) async fn defragment(
             if let Err(why) =
                 defragment_member(&*control, &observed.member, request.force, &send_progress).await
             {
-                let why = format!("{name}: {why}; defragmentation stopped");
+                let why = format!("etcd member {name}: {why}; defragmentation stopped");
                 let _ = sender.send(Err(Status::failed_precondition(why))).await;
                 return;
             }

@@ -57,7 +57,7 @@ pub(in crate::api) async fn check_leave(
         if !request.force {
             let members = control.list_members_via_peer().await.map_err(|why| {
                 Status::failed_precondition(format!(
-                    "cannot confirm that another etcd member with quorum has this data or newer data: {why}"
+                    "refusing to discard this machine's etcd data: cannot confirm that another etcd member with quorum has this data or newer data: {why}"
                 ))
             })?;
             match own(&members) {
@@ -111,7 +111,7 @@ pub(in crate::api) async fn check_can_cancel(
         |members: &Vec<EtcdMember>| !members.iter().any(|m| Some(m.id) == survey.own_id);
     if elsewhere.is_ok_and(|members| is_removed(&members)) {
         Err(Status::failed_precondition(
-            "this machine is leaving etcd and has not set its data aside yet: retry in a few seconds",
+            "cannot cancel the operation because this machine is leaving etcd and has not set its data aside yet: retry in a few seconds",
         ))
     } else {
         Ok(())
@@ -213,7 +213,7 @@ fn parse_recovery_source(options: &v1::EtcdRecoverWish) -> Result<RecoverySource
         return Err(Status::invalid_argument(why));
     }
     if !options.sha256.is_empty() && !options.set_aside_by.is_empty() {
-        let why = "sha256 (a snapshot) and set_aside_by (data on this machine) cannot both be set";
+        let why = "invalid etcd recovery request: sha256 (a snapshot) and set_aside_by (data on this machine) cannot both be set";
         return Err(Status::invalid_argument(why));
     }
     if options.sha256.is_empty() {
@@ -227,7 +227,7 @@ fn parse_recovery_source(options: &v1::EtcdRecoverWish) -> Result<RecoverySource
     let sha256 = options.sha256.clone();
     let hex = |c: char| c.is_ascii_digit() || ('a'..='f').contains(&c);
     if sha256.len() != 64 || !sha256.chars().all(hex) {
-        let why = "sha256 must be 64 lower-case hexadecimal digits";
+        let why = "the etcd snapshot's sha256 must be 64 lower-case hexadecimal digits";
         return Err(Status::invalid_argument(why));
     }
     match options.bytes % SNAPSHOT_PAGE_SIZE {
@@ -288,7 +288,7 @@ async fn write_and_verify(
     let mut parts = std::pin::pin!(parts);
     let timed_out = |_| {
         let why = format!(
-            "no snapshot data was received for {} s",
+            "the etcd snapshot upload timed out: no snapshot data was received for {} s",
             UPLOAD_IDLE_TIMEOUT.as_secs()
         );
         Status::deadline_exceeded(why)
@@ -299,7 +299,7 @@ async fn write_and_verify(
     {
         let Some(Part::Blob(blob)) = part?.part else {
             return Err(Status::invalid_argument(
-                "only the first message may contain the recovery options; later messages must contain snapshot data",
+                "invalid etcd recovery request: only the first message may contain the recovery options; later messages must contain snapshot data",
             ));
         };
         // Split the chunk where the database ends and its digest starts.

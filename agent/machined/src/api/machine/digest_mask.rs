@@ -47,7 +47,8 @@ impl DigestMasker {
         }
     }
 
-    /// Replaces each digest in a text, such as kubelet's inputs `DIGEST by token`. An image's `sha256:` digest is public.
+    /// Masks each digest in a text, such as kubelet's inputs `DIGEST by token`. An image's
+    /// `sha256:` digest is public and is not masked.
     fn mask_digests(&self, text: &str) -> String {
         let mut masked = String::with_capacity(text.len());
         for piece in text.split_inclusive(|c: char| !c.is_ascii_hexdigit()) {

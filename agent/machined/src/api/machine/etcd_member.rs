@@ -163,7 +163,7 @@ impl MachineHandler {
         let first = first?.and_then(|first| first.part);
         let Some(Part::Wish(options)) = first else {
             return Err(Status::invalid_argument(
-                "the first message must contain the recovery options (the wish field)",
+                "invalid etcd recovery request: the first message must contain the recovery options (the wish field)",
             ));
         };
         let checked = async {
@@ -225,7 +225,7 @@ impl MachineHandler {
         let current = self.parts.ledger.current();
         if !current.is_some_and(|entry| entry.bundle.config.has_etcd_member()) {
             return Err(Status::failed_precondition(
-                "this machine is not configured to run an etcd member",
+                "cannot start the etcd operation: this machine is not configured to run an etcd member",
             ));
         }
         let (ledger, by) = (Arc::clone(&self.parts.ledger), peer.audit_name());

@@ -135,19 +135,19 @@ impl MachineHandler {
         Ok(found)
     }
 
-    /// Fails while a trial or an operation is in progress. An automatic rollback must not find a
-    /// newer minor version than it left.
+    /// Fails while a trial or an operation is in progress, because an automatic rollback must not
+    /// return to an OS version or config that lacks the new minor version.
     fn check_no_pending_change(&self) -> Result<(), &'static str> {
         let (ledger, system) = (&self.parts.ledger, self.parts.control.installed_versions());
         match () {
             () if system.on_trial || system.version_on_trial().is_some() => {
-                Err("this machine is still waiting for its post-upgrade health checks")
+                Err("this machine is still waiting for its post-upgrade health checks, so a minor version upgrade cannot start yet")
             }
             () if ledger.pending_try().is_some() => {
-                Err("this machine has an unconfirmed config in try mode")
+                Err("this machine has an unconfirmed config in try mode, so a minor version upgrade cannot start yet")
             }
             () if self.parts.operations.open_operation().is_some() => {
-                Err("this machine is about to reboot or shut down")
+                Err("this machine is about to reboot or shut down, so a minor version upgrade cannot start yet")
             }
             () if ledger.pins().is_api_server_on_trial() => Err(
                 "this machine's API server is not ready yet after its last minor version upgrade",
@@ -209,9 +209,9 @@ fn parse_request(request: &v1::RaiseMinorRequest) -> Result<(MinorUpgrade, v1::R
         .parse()
         .map_err(|why| format!("invalid value for part: {why}"))?;
     let minor = u8::try_from(request.minor)
-        .map_err(|_| format!("minor is {}, but the maximum is {}", request.minor, u8::MAX))?;
+        .map_err(|_| format!("the requested minor version is out of range: minor is {}, but the maximum is {}", request.minor, u8::MAX))?;
     match request.mode() {
-        v1::RaiseMode::Unspecified => Err("mode must be ASK, PREPARE or RAISE".to_owned()),
+        v1::RaiseMode::Unspecified => Err("invalid minor version upgrade request: mode must be ASK, PREPARE or RAISE".to_owned()),
         mode => Ok((
             MinorUpgrade {
                 part,

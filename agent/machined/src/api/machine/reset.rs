@@ -28,13 +28,13 @@ impl MachineHandler {
             v1::ResetScope::Everything => WipeScope::Everything,
             v1::ResetScope::Unspecified => {
                 return Err(Status::invalid_argument(
-                    "scope must be STATE, ETCD or EVERYTHING",
+                    "the reset's wipe scope must be STATE, ETCD or EVERYTHING",
                 ));
             }
         };
         if request.disks.len() > MAX_DISKS {
             return Err(Status::invalid_argument(format!(
-                "the request names more than {MAX_DISKS} disks"
+                "cannot reset: the request names more than {MAX_DISKS} disks"
             )));
         }
         let entry = self.parts.ledger.current();
@@ -75,11 +75,11 @@ impl MachineHandler {
         if control.installed_versions().version_on_trial().is_some() {
             response
                 .refused
-                .push("this OS version has not passed its post-upgrade health checks yet: retry in a few minutes".to_owned());
+                .push("this OS version has not passed its post-upgrade health checks yet: retry the reset in a few minutes".to_owned());
         }
         if self.staging_lock.try_lock().is_err() {
             response.refused.push(
-                "a release is being written to the disk: retry when that has finished".to_owned(),
+                "a release is being written to the disk: retry the reset when that has finished".to_owned(),
             );
         }
         let other = self
@@ -171,7 +171,7 @@ impl MachineHandler {
         let name: machine_config::Hostname = request
             .name
             .parse()
-            .map_err(|_| Status::invalid_argument("name is not a valid node name"))?;
+            .map_err(|_| Status::invalid_argument("cannot delete the Node: name is not a valid node name"))?;
         let record = AuditRecord::new(peer, "DeleteNode").with_object(format!("node {name}"));
         let deleted = self
             .parts

@@ -162,7 +162,7 @@ impl MachineHandler {
             }
             Ok(v1::Intermediate::Plan) => self.digest_masker.to_masked_json(last.map(|l| &l.plan)),
             Ok(v1::Intermediate::Unspecified) | Err(_) => Err(Status::invalid_argument(
-                "the field \"what\" must be OBSERVED, DESIRED or PLAN",
+                "invalid Inspect request: the field \"what\" must be OBSERVED, DESIRED or PLAN",
             )),
         }
     }

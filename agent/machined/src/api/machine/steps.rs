@@ -107,7 +107,7 @@ impl MachineHandler {
             tokio::spawn(async move {
                 tokio::time::sleep(machine_node::node::operations::RESPONSE_GRACE_PERIOD).await;
                 if let Err(why) = control.restart_service(name).await {
-                    board.emit_event("order", "restart", format!("restart failed: {why}"));
+                    board.emit_event("order", "restart", format!("agent restart failed: {why}"));
                 }
             });
         } else if let Err(why) = control.restart_service(name).await {

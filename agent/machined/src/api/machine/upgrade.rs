@@ -47,7 +47,7 @@ impl MachineHandler {
         let record = AuditRecord::new(&peer, "PrepareUpgrade");
         let first = timeout(UPLOAD_IDLE_TIMEOUT, parts.next()).await;
         let first = first
-            .map_err(|_| Status::deadline_exceeded("timed out waiting for the release manifest"))?;
+            .map_err(|_| Status::deadline_exceeded("timed out waiting for the release manifest from the client"))?;
         let Some(RequestPart::Wish(options)) = first.transpose()?.and_then(|first| first.part)
         else {
             return Err(Status::invalid_argument(
@@ -260,12 +260,13 @@ impl MachineHandler {
         {
             Ok(problems) if problems.is_empty() => None,
             Ok(problems) => Some(format!(
-                "version {version} does not accept this machine's config: {}. Apply a config without these settings first",
+                "OS version {version} does not accept this machine's config: {}. Apply a config without these settings first",
                 problems.join("; ")
             )),
-            // A rollback has to work on a damaged machine too. A version that does not boot is left automatically.
+            // A rollback must work on a damaged machine too. If that version fails to boot, the
+            // machine returns to the current version automatically.
             Err(error) => {
-                let message = format!("could not check the config: {error}");
+                let message = format!("could not check the config against the OS version in the inactive slot, which does not block booting that version: {error}");
                 self.parts
                     .board
                     .emit_event("upgrade", format!("version {version}"), message);
@@ -288,7 +289,9 @@ impl MachineHandler {
                     .is_some_and(|trial| trial.started_by_older_agent())
                 {
                     answer.warnings.push(format!(
-                        "version {version} keeps /opt, /mnt, /srv and /home in memory, so pods will find them empty. Their files stay in /var/host, and reappear with the next upgrade"
+                        "after the rollback, OS version {version} keeps /opt, /mnt, /srv and \
+                         /home in memory, so pods will find them empty. Their files stay in \
+                         /var/host, and reappear with the next upgrade"
                     ));
                 }
                 answer

@@ -36,10 +36,10 @@ pub fn convert_sector_size(small: &[u8], size: usize) -> anyhow::Result<Vec<u8>>
     }
     let (boot, rest) = small
         .split_at_checked(IMAGE_SECTOR_SIZE)
-        .context("the FAT boot sector is truncated")?;
+        .context("cannot convert the EFI system partition to the disk's sector size: the FAT boot sector is truncated")?;
     let info = rest
         .get(..IMAGE_SECTOR_SIZE)
-        .context("the FAT FSInfo sector is truncated")?;
+        .context("cannot convert the EFI system partition to the disk's sector size: the FAT FSInfo sector is truncated")?;
     let mut boot = boot.to_vec();
     let factor = u32::try_from(size / IMAGE_SECTOR_SIZE)?;
     for (at, length) in [
@@ -51,7 +51,7 @@ pub fn convert_sector_size(small: &[u8], size: usize) -> anyhow::Result<Vec<u8>>
         let number = read_le_field(&boot, at, length)?;
         ensure!(
             factor > 0 && number % factor == 0,
-            "the FAT file system does not support disks with {size}-byte sectors"
+            "cannot convert the EFI system partition: the FAT file system does not support disks with {size}-byte sectors"
         );
         boot[at..at + length].copy_from_slice(&(number / factor).to_le_bytes()[..length]);
     }
@@ -62,7 +62,7 @@ pub fn convert_sector_size(small: &[u8], size: usize) -> anyhow::Result<Vec<u8>>
         for (sector, content) in [(first, &boot[..]), (first + FS_INFO_SECTOR, info)] {
             let target = large.get_mut(sector * size..sector * size + IMAGE_SECTOR_SIZE);
             let target =
-                target.context("the FAT reserved area is too small for the disk's sector size")?;
+                target.context("cannot convert the EFI system partition: the FAT reserved area is too small for the disk's sector size")?;
             target.copy_from_slice(content);
         }
     }
@@ -72,7 +72,7 @@ pub fn convert_sector_size(small: &[u8], size: usize) -> anyhow::Result<Vec<u8>>
 fn read_le_field(bytes: &[u8], at: usize, length: usize) -> anyhow::Result<u32> {
     let found = bytes
         .get(at..at + length)
-        .context("the FAT boot sector is truncated")?;
+        .context("the FAT boot sector of the EFI system partition image is truncated")?;
     let number = found
         .iter()
         .rev()

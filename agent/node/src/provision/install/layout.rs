@@ -45,11 +45,11 @@ impl PartitionSpec {
                 .strip_suffix("MiB")
                 .and_then(|number| number.parse::<u64>().ok());
             let number = number.with_context(|| {
-                format!("the installer image's partition table has no partition {name}")
+                format!("the installer image's partition table has no partition {name}, or that partition has no valid {key} field in MiB")
             })?;
             ensure!(
                 number < 1 << 20,
-                "the installer image's partition table has an out-of-range value for {name}: {key}{number} MiB"
+                "the installer image's partition table has an out-of-range value for partition {name}: {key}{number} MiB"
             );
             Ok(number << 20)
         };

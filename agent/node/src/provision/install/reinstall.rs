@@ -149,7 +149,7 @@ pub(super) fn check_stored_config(
     }
     let ledger = Ledger::open(&dir, boot::clock())?;
     if let Some(why) = ledger.unreadable_files().first() {
-        anyhow::bail!("this OS version cannot read the newest config on the disk: {why}");
+        anyhow::bail!("the OS version on the installer image cannot read the newest config on the disk: {why}");
     }
     let Some(entry) = ledger.current() else {
         return Ok(Vec::new());
@@ -168,14 +168,14 @@ pub(super) fn check_stored_config(
         .and_then(|own_image| pins.version_mismatch(config, own_image));
     if let Some(misfit) = misfit {
         anyhow::bail!(
-            "this OS version does not support the config on the disk: {}",
+            "the OS version on the installer image does not support the config on the disk: {}",
             misfit.reason
         );
     }
     if let Some(why) = own_image
         .and_then(|own_image| pins.first_missing_version(config, &own_image.bundled_minors()))
     {
-        anyhow::bail!("this OS version {why}");
+        anyhow::bail!("the OS version on the installer image {why}");
     }
     Ok(config.hardware().kernel_arguments.clone())
 }

@@ -40,7 +40,7 @@ pub fn with_read_only_state<T>(
     with_mounted_state(partition, MountFlags::RDONLY, reader)
 }
 
-/// Mounts a state partition while `work` runs. Blocks.
+/// Mounts a state partition while `work` runs. Blocks the thread.
 pub fn with_mounted_state<T>(
     partition: &Path,
     flags: MountFlags,

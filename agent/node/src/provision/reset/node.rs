@@ -65,7 +65,7 @@ pub async fn delete_reset_node(
         .is_none_or(|by| by != operation_id)
     {
         return Err(format!(
-            "Node {name} is not marked as reset by this operation"
+            "refusing to delete the Node: Node {name} is not marked as reset by this operation"
         ));
     }
     ignore_not_found(

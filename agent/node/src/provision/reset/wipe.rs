@@ -210,9 +210,10 @@ async fn run_step(
                 .map(drop)
         }
         WipeStep::Finish => {
-            // Before the partition is renamed: after a power cut, the wipe then runs and reports again.
+            // Store the list before renaming the partition, so that after a power failure the wipe
+            // runs and reports again.
             if let Err(error) = not_wiped.store(&find_state_partition(disk).await?.node) {
-                log_progress(&format!("cannot record what was not wiped: {error:#}"));
+                log_progress(&format!("cannot store the list of disks that were not wiped: {error:#}"));
             }
             rename_state_partition(disk, STATE_NAME).await
         }
@@ -260,8 +261,9 @@ async fn erase(device: &Path, quick: bool) -> anyhow::Result<()> {
     } else if let Err(error) =
         programs::run("blkdiscard", &["--force", &path], "", COMMAND_TIMEOUT).await
     {
-        // Zeros take space on thin storage, and a discard returns it. Not every disk supports that.
-        tracing::info!("reset: cannot discard {path}: {error:#}");
+        // Zeroed blocks still take space on thin-provisioned storage, and a discard frees them. Not
+        // every disk supports discards.
+        tracing::info!("reset: cannot discard the blocks of {path} after wiping it: {error:#}");
     }
     Ok(())
 }

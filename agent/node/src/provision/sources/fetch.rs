@@ -79,7 +79,7 @@ pub async fn download_config(
 }
 
 async fn http_get(uri: &Uri, pin: Option<&str>) -> anyhow::Result<Bytes> {
-    let host = uri.host().context("the URL has no host")?.to_owned();
+    let host = uri.host().context("the URL in machined.config= has no host")?.to_owned();
     // Strip the brackets around an IPv6 address.
     let name = host
         .trim_start_matches('[')
@@ -88,7 +88,7 @@ async fn http_get(uri: &Uri, pin: Option<&str>) -> anyhow::Result<Bytes> {
     let tls = match uri.scheme_str() {
         Some("http") => false,
         Some("https") => true,
-        _ => bail!("the URL must start with http:// or https://"),
+        _ => bail!("the URL in machined.config= must start with http:// or https://"),
     };
     ensure!(
         tls || pin.is_none(),

@@ -53,7 +53,8 @@ fn user_data() -> anyhow::Result<Secret> {
     Ok(text)
 }
 
-/// Some tools write an empty file if no network was set.
+/// Reads the seed's `network-config`. Returns `None` if the file is missing or empty; some tools
+/// write an empty file if no network is set.
 fn network_config() -> Option<anyhow::Result<String>> {
     let path = Path::new(NETWORK_CONFIG);
     let text = path

@@ -46,7 +46,7 @@ async fn is_stable(partition: &Path) -> bool {
     for pause in [UDEV_REREAD_DELAY, Duration::ZERO] {
         // If udev is not running, nothing rereads the table.
         if let Err(error) = programs::run("udevadm", &["settle"], "", COMMAND_TIMEOUT).await {
-            tracing::warn!("cannot wait for udev: {error:#}");
+            tracing::warn!("cannot wait for udev to settle after partitioning the disk: {error:#}");
         }
         tokio::time::sleep(pause).await;
     }

@@ -26,7 +26,8 @@ fn is_csi_path(path: &str) -> bool {
     })
 }
 
-/// A raw block volume is a bind mount of its device node, which `lsblk` does not show. Returns the device's name.
+/// Returns the device name if this mountinfo line is a raw block CSI volume. Such a volume is a
+/// bind mount of its device node, which `lsblk` does not show.
 fn mapped_device(mountinfo_line: &str) -> Option<&str> {
     let (mount, file_system) = mountinfo_line.split_once(" - ")?;
     let mut fields = mount.split(' ').skip(3);

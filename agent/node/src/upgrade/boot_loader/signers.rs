@@ -113,7 +113,7 @@ fn read_signatures(image: &Path) -> anyhow::Result<Vec<u8>> {
     let (at, length) = (number(directory_entry)?, number(directory_entry + 4)?);
     ensure!(
         length <= MAX_SIGNATURE_BYTES,
-        "the signatures are too large ({length} bytes)"
+        "the kernel image's Secure Boot signatures are too large ({length} bytes)"
     );
     let mut bytes = vec![0; length as usize];
     file.read_exact_at(&mut bytes, at.into())?;

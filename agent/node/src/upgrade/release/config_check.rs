@@ -67,21 +67,21 @@ pub async fn check_staged_release(
     let version = manifest.version;
     let problems = run_config_check(usr, Some(&manifest.kubernetes)).await;
     let problems = problems
-        .with_context(|| format!("version {version} cannot check this machine's config"))?;
+        .with_context(|| format!("the new OS version {version} cannot check this machine's config"))?;
     ensure!(
         problems.is_empty(),
-        "version {version} does not accept this machine's config:\n{}",
+        "the new OS version {version} does not accept this machine's config:\n{}",
         problems.join("\n")
     );
     Ok(())
 }
 
-/// Has the version in the inactive slot check the config, and saves the result for
+/// Runs the config check of the version in the inactive slot, and saves the result for
 /// [`config_problems`].
 pub(super) async fn check_inactive_slot() -> anyhow::Result<()> {
     let name = format!(
         "{USR_PARTITION_PREFIX}{}",
-        inactive_version(image::os_version()).context("the inactive slot is empty")?
+        inactive_version(image::os_version()).context("the inactive slot is empty, so there is no other OS version to check the config against")?
     );
     let partitions =
         table::read_partitions(&esp::parent_disk(Path::new(esp::SYSTEM_ESP_DEVICE))?).await?;
@@ -118,7 +118,7 @@ async fn run_config_check(usr: &Path, kubernetes: Option<&str>) -> anyhow::Resul
         let kubernetes = match kubernetes {
             Some(version) => version.to_owned(),
             None => std::fs::read_to_string(at(KUBERNETES_VERSION))
-                .context("cannot read the Kubernetes version of the other slot")?,
+                .context("cannot read the Kubernetes version of the OS in the inactive slot")?,
         };
         let args = [
             "--library-path",
@@ -137,13 +137,13 @@ async fn run_config_check(usr: &Path, kubernetes: Option<&str>) -> anyhow::Resul
             )
             .await?;
             let result: ConfigCheckResult = serde_json::from_str(&output)
-                .context("cannot parse the output of machined accepts")?;
+                .context("cannot parse the output of machined accepts, the other OS version's config check")?;
             let number = config.generation.number;
             problems.extend(
                 result
                     .refused
                     .iter()
-                    .map(|problem| format!("generation {number}: {problem}")),
+                    .map(|problem| format!("config generation {number}: {problem}")),
             );
         }
         anyhow::Ok(problems)

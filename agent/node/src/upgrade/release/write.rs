@@ -40,7 +40,7 @@ pub async fn stage_release(dir: &Path) -> anyhow::Result<()> {
     let manifest: ReleaseManifest = read_json(dir.join(RECEIVED_MANIFEST_FILE))?;
     let esp = MountedEsp::mount_booted()
         .await?
-        .context("this machine does not boot from its own disk")?;
+        .context("this machine does not boot from its own disk, so it has no inactive slot for the release")?;
     let running = cmdline::read();
     let usr = esp::usr_hash(&running).context(
         "the kernel command line has no usrhash=, so the running system cannot be identified",
@@ -139,7 +139,7 @@ fn remove_other_boot_entries(root: &Path, usr: &str) -> anyhow::Result<()> {
         .partition(|entry| entry.target.image == running.path);
     ensure!(
         !own.iter().any(|entry| entry.is_on_trial()),
-        "a boot entry is still on trial: reboot the machine first, or wait for its health checks to finish"
+        "cannot remove the other OS version because a boot entry is still on trial: reboot the machine first, or wait for its health checks to finish"
     );
     // Without an entry, the boot loader finds only the originally installed kernel image.
     if boot_entries::next_entry_to_boot(&entries)

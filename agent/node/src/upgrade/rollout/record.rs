@@ -82,8 +82,8 @@ pub async fn write(
     store(client, rollout, revision, true).await
 }
 
-/// Replaces a record that was not checked. The new record is sealed only if `before` was, so that
-/// pausing or resuming a forged rollout does not make it valid.
+/// Replaces a record whose contents the caller has not verified. The new record is sealed only if
+/// `before` was, so that pausing or resuming a forged rollout does not make it valid.
 pub async fn update(
     client: &KubeClient,
     rollout: &Rollout,

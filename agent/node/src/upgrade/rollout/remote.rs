@@ -68,7 +68,7 @@ impl RolloutClient {
             .bundle
             .secrets
             .as_ref()
-            .ok_or("the active config has no cluster secrets")?;
+            .ok_or("cannot create the rollout's client certificate: the active config has no cluster secrets")?;
         let request = LeafCertificateSpec {
             common_name: "rollout".to_owned(),
             organizations: vec!["machined:admin".to_owned()],
@@ -93,14 +93,14 @@ impl RolloutClient {
     /// its own address. Machines with role `etcd` are verified by their configured address.
     async fn connect(&self, (name, role, address): MachineTarget<'_>) -> Result<Channel, String> {
         let address = address
-            .ok_or("the machine's Node has no InternalIP address")?
+            .ok_or("cannot connect to the machine: the machine's Node has no InternalIP address")?
             .to_string();
         let secrets = self
             .entry
             .bundle
             .secrets
             .as_ref()
-            .ok_or("the active config has no cluster secrets")?;
+            .ok_or("cannot connect to the machine: this control plane machine's active config has no cluster secrets")?;
         let name = if role.is_kubernetes_node() {
             name
         } else {
@@ -444,7 +444,7 @@ async fn fetch_report(
         .into_inner();
     if status.hostname != name || status.role != role.as_str() {
         return Err(format!(
-            "a different machine responded at that address: role {}, hostname {}",
+            "a different machine responded at the expected machine's address: role {}, hostname {}",
             status.role, status.hostname
         ));
     }
