@@ -110,7 +110,7 @@ async fn handshake(target: &Target, config: ClientConfig) -> Result<TlsStream<Tc
         .map_err(|error| explain::tcp_error(target, &error))?;
     let name = ServerName::try_from(target.server_name().to_owned()).map_err(|_| {
         Failure::usage(format!(
-            "{} is not a valid TLS server name",
+            "cannot connect to the machine: {} is not a valid TLS server name",
             target.server_name()
         ))
     })?;

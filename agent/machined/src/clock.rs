@@ -83,7 +83,7 @@ pub fn find_clock_problem(evidence: &ClockEvidence) -> Option<String> {
         if evidence.now_ms < from_ms {
             let made = format_date(from_ms);
             return Some(format!(
-                "the system clock reads {today}, but the cluster's machine CA is only valid from {made}"
+                "the system clock reads {today}, but the cluster's machine CA is only valid from {made}: the clock is probably behind"
             ));
         }
         if evidence.now_ms > until_ms {
@@ -97,7 +97,7 @@ pub fn find_clock_problem(evidence: &ClockEvidence) -> Option<String> {
     if let Some(newest) = past_times.filter(|n| n.saturating_sub(DAY_MS) > evidence.now_ms) {
         let newest = format_date(newest);
         return Some(format!(
-            "the system clock reads {today}, but the stored config was accepted later, on {newest}"
+            "the system clock reads {today}, but the stored config was accepted later, on {newest}: the clock is probably behind"
         ));
     }
     let newest = evidence.newest_config.filter(|_| !evidence.synchronized);

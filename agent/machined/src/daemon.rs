@@ -40,8 +40,8 @@ use crate::wake::WakeSignal;
 use crate::watch::ConditionMonitor;
 use crate::watchdog::Watchdog;
 
-/// The delay before retrying a startup step that is blocked from outside, such as by a port in use
-/// or an unreadable partition.
+/// The delay before retrying a startup step that failed for an external reason, such as a port in
+/// use or an unreadable partition.
 const STARTUP_RETRY_DELAY: Duration = Duration::from_secs(2);
 
 /// How long to wait for udev to load drivers, and for them to bind, before reporting devices

@@ -295,7 +295,7 @@ fn create_initial_record(
 
 fn store_record(ledger: &Ledger, extras: &ExtraSettingsHistory) {
     if let Err(error) = ledger.store_extra_settings_history(extras) {
-        tracing::warn!("cannot store which extra settings work for each component: {error}");
+        tracing::warn!("cannot store the record of which extra settings each component has run with successfully: {error}");
     }
 }
 

@@ -28,7 +28,7 @@ use crate::status::StatusBoard;
 use crate::wake::WakeSignal;
 
 /// How often to check the certificate against the machine's addresses. A worker also retries a
-/// failed signing request at this interval. Reading the addresses takes some ten microseconds.
+/// failed signing request at this interval. Reading the addresses takes only tens of microseconds.
 const RENEWAL_CHECK_INTERVAL: Duration = Duration::from_secs(30);
 
 /// The shorter retry interval that applies while kubelet needs a client certificate to join the
@@ -250,7 +250,7 @@ async fn try_each_host<T>(
             answer => return answer,
         }
     }
-    Err(first.unwrap_or_else(|| anyhow::anyhow!("no control plane address is known")))
+    Err(first.unwrap_or_else(|| anyhow::anyhow!("cannot request a certificate: no control plane address is known")))
 }
 
 async fn accepts_connections(host: &str) -> bool {
@@ -273,7 +273,7 @@ fn kubelet_needs_certificate(entry: &ConfigEntry) -> bool {
 
 fn secrets(entry: &ConfigEntry) -> anyhow::Result<&ClusterSecrets> {
     let secrets = entry.bundle.secrets.as_ref();
-    secrets.ok_or_else(|| anyhow::anyhow!("the active config has no secrets"))
+    secrets.ok_or_else(|| anyhow::anyhow!("the active config has no cluster secrets, which the machine API's certificate requires"))
 }
 
 fn issue(entry: &ConfigEntry, request: &LeafCertificateSpec) -> anyhow::Result<ServerCredentials> {

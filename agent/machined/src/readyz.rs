@@ -225,7 +225,7 @@ impl ReadyzOptions {
         let milliseconds = |name: &str| -> anyhow::Result<Duration> {
             let text = setting(name)?;
             let number = text.parse().with_context(|| {
-                format!("environment variable {name} is {text:?}, which is not a number")
+                format!("environment variable {name} is {text:?}, which is not a number of milliseconds")
             })?;
             Ok(Duration::from_millis(number))
         };
@@ -233,7 +233,7 @@ impl ReadyzOptions {
         Ok(Self {
             server: server
                 .parse()
-                .with_context(|| format!("READYZ_SERVER is {server:?}, not address:port"))?,
+                .with_context(|| format!("environment variable READYZ_SERVER is {server:?}, not address:port"))?,
             interval: milliseconds("READYZ_INTERVAL_MILLISECONDS")?,
             timeout: milliseconds("READYZ_PATIENCE_MILLISECONDS")?,
         })

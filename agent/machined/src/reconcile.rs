@@ -91,7 +91,7 @@ impl Reconciler {
                 .await
             {
                 // A reconcile pass would start the wrong versions on the data.
-                let message = format!("cannot store the minor versions of the etcd data: {error}");
+                let message = format!("reconciliation is paused: cannot store the minor versions of the etcd data: {error}");
                 self.report_and_pause(ConditionKind::StateUnwritable, &message)
                     .await;
                 continue;
@@ -105,7 +105,7 @@ impl Reconciler {
                 // Enrolment and apply refuse a config without secrets, but a ledger written by hand may hold one.
                 self.report_and_pause(
                     ConditionKind::SecretsMissing,
-                    "the active config has no secrets",
+                    "cannot reconcile the machine: the active config has no secrets",
                 )
                 .await;
                 continue;

@@ -76,8 +76,8 @@ impl ConditionMonitor {
         }
     }
 
-    /// Publishes the conditions found in a reconcile pass, together with the `known` ones. Returns
-    /// the units and static pods that are in a crash loop.
+    /// Publishes the conditions found in a reconcile pass, together with `other_conditions`.
+    /// Returns the units and static pods that are in a crash loop.
     pub async fn update_conditions(
         &mut self,
         board: &StatusBoard,

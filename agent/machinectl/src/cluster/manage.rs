@@ -102,7 +102,7 @@ fn find_machine<'a>(state: &'a LocalCluster, name: &str) -> Result<&'a VirtualMa
     })
 }
 
-/// Returns the machine named `which`, or all machines of the cluster if it is `None`.
+/// Returns the machine named `machine_name`, or all machines of the cluster if it is `None`.
 pub(super) fn select_machines<'a>(
     state: &'a LocalCluster,
     which: Option<&str>,
@@ -157,7 +157,7 @@ pub(super) async fn destroy(name: &str) -> Result<(), Failure> {
     remove_context(name, &folder)?;
     std::fs::remove_dir_all(&folder).map_err(|error| {
         Failure::failed(format!(
-            "cannot remove {}: {}",
+            "cannot remove the local cluster's directory {}: {}",
             folder.display(),
             files::describe_io_error(&error)
         ))

@@ -81,7 +81,7 @@ pub(super) fn initial_state(args: &CreateClusterArgs) -> Result<LocalCluster, Fa
 }
 
 fn no_free_port_error() -> Failure {
-    Failure::failed("this host has no free TCP port")
+    Failure::failed("cannot create the local cluster: this host has no free TCP port")
 }
 
 /// Returns `count` TCP ports that are currently free. All stay bound until the last is found, so
@@ -92,7 +92,7 @@ fn free_ports(count: usize) -> Result<Vec<u16>, Failure> {
         .collect();
     let port_error = |error: std::io::Error| {
         Failure::failed(format!(
-            "cannot find a free TCP port: {}",
+            "cannot find a free TCP port on this host for the local cluster: {}",
             files::describe_io_error(&error)
         ))
     };

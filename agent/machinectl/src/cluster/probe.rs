@@ -106,7 +106,7 @@ pub(super) async fn measure_host_speed(image: &NodeImage) -> Result<HostSpeed, F
             Ok(HostSpeed::from_boot_time(false, boot_time))
         }
         None => Err(Failure::failed(
-            "the image's kernel does not boot in QEMU, even with emulation",
+            "the node image's kernel does not boot in QEMU, even with emulation",
         )
         .with_next_step("check that the image is intact, and that QEMU is version 7 or later")),
     }

@@ -90,14 +90,14 @@ async fn enrol_again(
     let config = Secret::new(files::read_text(&path)?);
     let contexts = session::load_contexts()?;
     let context = contexts.find(&state.name).cloned().ok_or_else(|| {
-        Failure::usage(format!("context {} does not exist", state.name))
+        Failure::usage(format!("cannot enrol the wiped machine again: context {} does not exist", state.name))
             .with_next_step("the cluster's context was removed: run machinectl cluster destroy, and create the cluster again")
     })?;
     let nodes = target::resolve_targets(&[], &context.nodes)?;
     let target = nodes.iter().find(|node| node.label() == machine.name);
     let target = target.ok_or_else(|| {
         Failure::usage(format!(
-            "context {} has no node named {}",
+            "cannot enrol the wiped machine again: context {} has no node named {}",
             state.name, machine.name
         ))
     })?;

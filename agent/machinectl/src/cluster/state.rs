@@ -67,7 +67,7 @@ pub(super) fn cluster_dir(name: &str) -> Result<PathBuf, Failure> {
     let plain = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-';
     if name.is_empty() || name.len() > 40 || !name.chars().all(plain) || name.starts_with('-') {
         return Err(Failure::usage(format!(
-            "invalid cluster name `{name}`: use lowercase letters, digits and `-`"
+            "invalid cluster name `{name}`: use lowercase letters, digits and `-`, at most 40 characters, and do not start with `-`"
         )));
     }
     Ok(clusters_dir()?.join(name))
@@ -103,7 +103,7 @@ impl LocalCluster {
     /// Writes the cluster's state file into `folder`.
     pub(super) fn save(&self, folder: &Path) -> Result<(), Failure> {
         let text = serde_json::to_vec_pretty(self)
-            .map_err(|error| Failure::failed(format!("cannot write {STATE_FILE}: {error}")))?;
+            .map_err(|error| Failure::failed(format!("cannot write the local cluster's state file {STATE_FILE}: {error}")))?;
         files::write(&folder.join(STATE_FILE), &text, FileAccess::Owner)
     }
 
@@ -111,7 +111,7 @@ impl LocalCluster {
     pub(super) fn load(folder: &Path) -> Result<Self, Failure> {
         let path = folder.join(STATE_FILE);
         serde_json::from_slice(&files::read(&path)?)
-            .map_err(|error| Failure::failed(format!("cannot parse {}: {error}", path.display())))
+            .map_err(|error| Failure::failed(format!("cannot parse the local cluster's state file {}: {error}", path.display())))
     }
 }
 

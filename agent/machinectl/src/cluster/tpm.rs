@@ -90,7 +90,8 @@ impl<'a> Tpm<'a> {
     fn spawn(&self) -> std::io::Result<Child> {
         let directory = self.relative_directory();
         Command::new("swtpm")
-            // `process::find` recognises a process by its PID file's path in the command line.
+            // `process::find_running` recognizes a process by its PID file's path in the command
+            // line.
             .arg0(format!("swtpm[{}]", self.file("pid").display()))
             .current_dir(self.cluster_folder)
             .args(["socket", "--tpm2", "--terminate"])
@@ -131,7 +132,7 @@ impl<'a> Tpm<'a> {
         match std::fs::remove_dir_all(self.directory()) {
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
                 Err(Failure::failed(format!(
-                    "cannot remove {}: {}",
+                    "cannot remove the virtual TPM's state directory {}: {}",
                     self.directory().display(),
                     files::describe_io_error(&error)
                 )))

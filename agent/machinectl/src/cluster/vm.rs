@@ -172,7 +172,7 @@ pub(super) async fn create_disk(
         let (_, variables) = find_uefi_firmware()?;
         let first = std::fs::read(variables).map_err(|error| {
             Failure::failed(format!(
-                "cannot read {variables}: {}",
+                "cannot read the UEFI variable store template {variables}: {}",
                 files::describe_io_error(&error)
             ))
         })?;

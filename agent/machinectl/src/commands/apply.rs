@@ -109,7 +109,7 @@ pub(super) fn match_configs_to_machines(
     };
     if targets.len() != documents.len() {
         return Err(Failure::usage(format!(
-            "got {} configs for {} machines",
+            "the numbers of configs and target machines differ: got {} configs for {} machines",
             documents.len(),
             targets.len()
         ))
@@ -126,7 +126,7 @@ pub(super) fn match_configs_to_machines(
             .position(|doc| doc.hostname() == target.label());
         let index = index.ok_or_else(|| {
             Failure::usage(format!(
-                "none of the configs has the hostname {}",
+                "cannot match the target machine to a config: none of the configs has the hostname {}",
                 target.label()
             ))
         })?;
@@ -205,7 +205,8 @@ fn require_auto_mode(args: &ApplyArgs) -> Result<(), Failure> {
     match args.mode {
         ApplyModeArg::Auto => Ok(()),
         _ => Err(Failure::usage(
-            "a machine's first config always takes effect immediately and permanently, because there is no earlier config to revert to",
+            "cannot use --mode try or --mode staged: a machine's first config always takes effect \
+             immediately and permanently, because there is no earlier config to revert to",
         )
         .with_next_step("omit --mode")),
     }

@@ -130,7 +130,7 @@ async fn run_to_completion<T: Send + 'static>(
     let done = tokio::spawn(work).await;
     done.unwrap_or_else(|e| {
         Err(Status::internal(format!(
-            "the request handler panicked or was cancelled: {e}"
+            "the machine API request handler panicked or was cancelled: {e}"
         )))
     })
 }

@@ -104,7 +104,8 @@ impl Peer {
         self.0.exporter.as_slice()
     }
 
-    /// Whether the client has authenticated, with a certificate or with the enrolment code.
+    /// Whether the client presented a verified certificate or proved that it knows the enrolment
+    /// code.
     pub fn is_authenticated(&self) -> bool {
         self.0.authenticated.load(Ordering::Acquire)
     }

@@ -34,7 +34,7 @@ pub(super) fn token_from_request(
         (true, 0) => None,
         (true, _) => {
             return Err(Status::invalid_argument(
-                "lifetime_seconds and never_expires are mutually exclusive",
+                "a bootstrap token's lifetime_seconds and never_expires are mutually exclusive",
             ));
         }
         (false, 0) => Some(now + TOKEN_LIFETIME),
@@ -84,7 +84,7 @@ fn foreign_node_warnings(config: &MachineConfig) -> Vec<String> {
     let mut warnings = Vec::new();
     if *config.component_source() == ComponentSource::Embedded {
         warnings.push(
-            "cluster.image is embedded: a node without the machined OS image cannot run kube-proxy, so it cannot reach any Service"
+            "cluster.image is embedded: a node that joins without the machined OS image cannot run kube-proxy, so it cannot reach any Service"
                 .to_owned(),
         );
     }
@@ -153,10 +153,10 @@ fn ca_hashes(bundle: &ConfigBundle) -> Result<Vec<String>, Status> {
     let pem = ca.map(|ca| ca.certificate.as_str());
     let pem = pem.ok_or_else(|| {
         Status::failed_precondition(
-            "this machine does not have the cluster's Kubernetes CA in its secrets",
+            "cannot create a bootstrap token: this machine does not have the cluster's Kubernetes CA in its secrets",
         )
     })?;
-    let unreadable = || Status::internal("cannot parse the Kubernetes CA certificate");
+    let unreadable = || Status::internal("cannot create a bootstrap token: cannot parse the Kubernetes CA certificate");
     CertificateDer::pem_slice_iter(pem.as_bytes())
         .map(|certificate| {
             let certificate = certificate.map_err(|_| unreadable())?;

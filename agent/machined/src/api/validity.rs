@@ -25,9 +25,9 @@ pub(super) struct ClockCheckingVerifier {
 }
 
 impl ClockCheckingVerifier {
-    // Dates are checked before signatures, so an expiry error may be about any stranger's
-    // certificate. Report it only if the certificate verifies against the machine CA at the start
-    // of its own validity period.
+    // Dates are checked before signatures, so an expiry error may be about a certificate from any
+    // issuer. Report it only if the certificate verifies against the machine CA at the start of its
+    // own validity period.
     fn clock_condition(
         &self,
         end_entity: &CertificateDer<'_>,
@@ -42,7 +42,7 @@ impl ClockCheckingVerifier {
             .ok()?;
         let now = i64::try_from(now.as_secs()).unwrap_or(i64::MAX);
         let why = if now < facts.not_before {
-            "this machine's clock is behind"
+            "the client certificate is not valid yet, so this machine's clock is probably behind"
         } else {
             "either the client certificate has expired, or this machine's clock is ahead"
         };

@@ -96,7 +96,7 @@ async fn connect(
 ) -> anyhow::Result<(MachineConnection, MachineIdentity)> {
     let secrets = secrets(entry)?;
     let identity = select_identity(entry, secrets, kept, SystemTime::now())
-        .ok_or_else(|| anyhow::anyhow!("this worker's secrets have no machineIdentity"))?;
+        .ok_or_else(|| anyhow::anyhow!("cannot request a certificate: this worker's secrets have no machineIdentity that is valid for its hostname and the machine CA"))?;
     Ok((signer::connect(at, secrets, &identity).await?, identity))
 }
 

@@ -14,7 +14,8 @@ use super::NodeControl;
 use super::etcd::STABILITY_RETRY;
 
 /// How long to wait for the machine to issue its etcd client certificates. This must be less than
-/// the client's 30 s timeout, or the client would take a late bootstrap for a refused one.
+/// the client's 30 s timeout, or the client would report a failure for a bootstrap that starts
+/// later.
 const ETCD_CERTIFICATES_TIMEOUT: Duration = Duration::from_secs(20);
 
 impl NodeControl {
@@ -131,7 +132,8 @@ async fn wait_for_etcd_certificates() -> Result<(), String> {
     let issued = tokio::time::timeout(ETCD_CERTIFICATES_TIMEOUT, issued).await;
     issued.map_err(|_| {
         format!(
-            "this machine still has no client certificates to query other etcd members after {} s: see machinectl status",
+            "cannot check whether etcd is already bootstrapped: this machine still has no client \
+             certificates to query other etcd members after {} s: see machinectl status",
             ETCD_CERTIFICATES_TIMEOUT.as_secs()
         )
     })

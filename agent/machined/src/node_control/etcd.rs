@@ -134,7 +134,7 @@ impl NodeControl {
         match EtcdClient::default().members(&addresses).await {
             Probe::Seen(members) => Ok(members),
             Probe::Unreadable(why) => Err(format!("no etcd member responds: {why}")),
-            Probe::Absent => Err("no etcd member is known".to_owned()),
+            Probe::Absent => Err("cannot list the etcd members: no etcd member is known".to_owned()),
         }
     }
 

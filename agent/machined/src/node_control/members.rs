@@ -45,7 +45,7 @@ impl EtcdMemberControl for NodeControl {
     fn replace_leader(&self, member: EtcdMember) -> BoxFuture<'_, Result<Option<String>, String>> {
         async move {
             let ip = cluster::member_address(&member)
-                .ok_or("the etcd leader's IP address is unknown")?;
+                .ok_or("cannot transfer etcd leadership: the etcd leader's IP address is unknown")?;
             let url = member.peer_urls.first().map_or("", String::as_str);
             EtcdClient::default()
                 .transfer_leadership(ip, url, false)

@@ -29,7 +29,7 @@ impl MinorUpgradeControl for NodeControl {
         to: u16,
     ) -> BoxFuture<'_, Result<Vec<String>, String>> {
         async move {
-            let entry = self.ledger.current().ok_or("this machine has no config")?;
+            let entry = self.ledger.current().ok_or("cannot run the Kubernetes upgrade's preflight checks: this machine has no config")?;
             self.node.upgrade_blockers(&entry, from, to).await
         }
         .boxed()
@@ -41,12 +41,12 @@ impl MinorUpgradeControl for NodeControl {
                 .ledger
                 .current()
                 .zip(self.board.last_pass())
-                .ok_or("this machine has no config")?;
+                .ok_or("cannot take the pre-upgrade etcd backup: this machine has no config or has not finished a reconcile pass yet")?;
             let own = last
                 .observed
                 .etcd
                 .own_member_id(&last.desired.etcd.peer_url);
-            let own = own.ok_or("this machine is not an etcd member yet")?;
+            let own = own.ok_or("cannot take the pre-upgrade etcd backup: this machine is not an etcd member yet")?;
             Ok(self.node.ensure_fresh_backup(&entry, own).await)
         }
         .boxed()

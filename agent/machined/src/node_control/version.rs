@@ -16,7 +16,8 @@ use crate::api::control::OsUpgradeControl;
 
 const RELEASE_WRITE_UNIT: &str = "machined-release@write.service";
 
-/// The unit's own time limit. Without the system bus, the agent cannot see that the unit has ended.
+/// How long to wait for progress. It equals the unit's own time limit, and matters only if the
+/// system bus is down and the agent cannot see that the unit has ended.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(3600);
 
 /// How often to poll the progress of the release write.

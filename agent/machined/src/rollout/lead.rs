@@ -224,7 +224,7 @@ async fn prepare_machine(
                 .await
         }
         (RolloutStep::OsUpgrade(_), None) => RequestOutcome::TransientFailure(
-            "the rollout leader does not have the release".to_owned(),
+            "cannot stage the OS release: the rollout leader does not have the release in its cache".to_owned(),
         ),
         (RolloutStep::MinorUpgrade(upgrade), _) => {
             machines
@@ -238,7 +238,7 @@ async fn prepare_machine(
     answer
 }
 
-/// Asks a prepared machine to carry out the step.
+/// Sends a prepared machine the request to carry out the step.
 async fn start_action(
     machines: &RolloutClient,
     machine: &MachineProgress,

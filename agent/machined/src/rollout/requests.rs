@@ -34,7 +34,7 @@ pub enum RolloutStartOutcome {
     Refused(Vec<String>),
     /// The rollout was started, or would be started if this were not a dry run.
     New(Rollout),
-    /// A rollout of the same release was already in progress.
+    /// A rollout of the same release is already in progress.
     AlreadyOpen(Rollout),
 }
 
@@ -226,7 +226,8 @@ impl RolloutController {
     }
 }
 
-/// Any control plane may lead the rollout, and an older agent cannot read a record that contains an extended gate.
+/// Returns the reasons why a gate with extended syntax cannot be used. Any control plane may lead
+/// the rollout, and an older agent cannot read a record that contains such a gate.
 async fn extended_gate_problems(
     machines: &RolloutClient,
     listing: &ClusterListing,
@@ -238,7 +239,7 @@ async fn extended_gate_problems(
     let mut problems = Vec::new();
     if options.downgrade {
         problems.push(
-            "the older OS version may not support that syntax, so it cannot be used with --downgrade"
+            "the older OS version may not support that rollout gate syntax, so it cannot be used with --downgrade"
                 .to_owned(),
         );
     }
@@ -257,10 +258,10 @@ async fn extended_gate_problems(
         {
             Ok(true) => {}
             Ok(false) => problems.push(format!(
-                "the agent on {name} does not support that syntax: upgrade the control planes first"
+                "the agent on {name} does not support that rollout gate syntax: upgrade the control planes first"
             )),
             Err(error) => problems.push(format!(
-                "cannot check whether the agent on {name} supports that syntax: {error}"
+                "cannot check whether the agent on {name} supports that rollout gate syntax: {error}"
             )),
         }
     }

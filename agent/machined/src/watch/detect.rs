@@ -266,7 +266,7 @@ pub fn low_space_message(usage: &FileSystemSpace, was_full: bool) -> Option<Stri
     if usage.free_bytes < enough {
         let mib = |bytes: u64| bytes >> 20;
         return Some(format!(
-            "only {} MiB of {} MiB are free",
+            "only {} MiB of {} MiB are free on this file system",
             mib(usage.free_bytes),
             mib(usage.bytes)
         ));
@@ -279,7 +279,7 @@ fn add_ledger_conditions(inputs: &ConditionInputs<'_>, conditions: &mut Vec<Cond
     if let Some(first) = inputs.unreadable.first() {
         let message = match inputs.unreadable.len() {
             1 => first.clone(),
-            n => format!("{first}, and {} more unreadable files", n - 1),
+            n => format!("{first}, and {} more unreadable files in the ledger", n - 1),
         };
         conditions.push(
             Condition::new(ConditionKind::StateUnreadable, "ledger", message).with_next_step(

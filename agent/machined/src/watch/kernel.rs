@@ -62,15 +62,15 @@ pub fn rejected_settings(
             explained[1] = true;
         }
     }
-    // If no setting in the config explains a unit's failure, one of the machine's own settings
-    // failed.
+    // If no setting in the config explains a unit's failure, one of the OS image's built-in
+    // settings failed.
     let units = [(SYSCTL_UNIT, sysctl), (MODULES_LOAD_UNIT, modules)];
     for ((unit, unit_log), explained) in units.into_iter().zip(explained) {
         if unit_log.failed && !explained {
             let last = unit_log
                 .log
                 .last()
-                .map_or("the unit failed without logging a reason", |line| line);
+                .map_or("the unit that applies the sysctls or loads the kernel modules failed without logging a reason", |line| line);
             note(unit, last.to_owned());
         }
     }
