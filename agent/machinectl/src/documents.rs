@@ -219,7 +219,7 @@ fn parse_file(path: &Path, secrets: Option<(&Path, &[u8])>) -> Result<ParsedFile
                     line: 0,
                     column: 0,
                     path: String::new(),
-                    message: "the file contains no cluster secrets".to_owned(),
+                    message: "the file contains no cluster secrets, but was given as --secrets".to_owned(),
                     hint: None,
                     conflicts_with_pod_subnet: false,
                 },

@@ -30,7 +30,7 @@ pub fn decrypt_if_needed(
     }
     let Some(identity) = identity else {
         return Err(
-            Failure::usage(format!("{} is encrypted with age", path.display())).with_next_step(
+            Failure::usage(format!("etcd backup {} is encrypted with age, and no key was given to decrypt it", path.display())).with_next_step(
                 "pass --identity FILE with the private key of one of the backup's recipients",
             ),
         );

@@ -47,7 +47,7 @@ pub async fn connect_with_code(
     // The peer is not authenticated yet, so its certificate is used only to give a clearer error
     // than the machine's refusal.
     if link.is_configured() {
-        return Err(Failure::failed(format!("{target} already has a config"))
+        return Err(Failure::failed(format!("cannot use an enrolment code: {target} already has a config"))
             .with_next_step("omit --code to replace the machine's config"));
     }
     let proof = code

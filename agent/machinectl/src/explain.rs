@@ -19,7 +19,7 @@ use crate::time;
 use crate::tls;
 use crate::tls_error::ConnectionDiagnostics;
 
-/// Encodes a DER certificate as PEM, for `machine_pki::inspect`.
+/// Encodes a DER certificate as PEM, for `machine_pki::inspect_certificate`.
 pub fn der_to_pem(der: &CertificateDer<'_>) -> String {
     let body = data_encoding::BASE64.encode(der);
     format!("-----BEGIN CERTIFICATE-----\n{body}\n-----END CERTIFICATE-----\n")
@@ -91,7 +91,7 @@ pub fn tcp_error(target: &Target, error: &io::Error) -> Failure {
             "there is no route to that address",
             Some("check the address and your network"),
         ),
-        E::AddrNotAvailable => ("the address cannot be used from this computer", None),
+        E::AddrNotAvailable => ("cannot connect: the address cannot be used from this computer", None),
         _ if error.raw_os_error().is_none() => (
             "cannot resolve the host name (DNS)",
             Some("use an IP address: -n NAME=ADDRESS"),
@@ -125,7 +125,7 @@ pub fn handshake_error(target: &Target, error: &io::Error) -> Failure {
                 "the machine may still be booting; also check that this is the machine API port",
             ),
             _ => Failure::unreachable(format!(
-                "{target}: {}",
+                "{target}: the TLS handshake failed: {}",
                 crate::files::describe_io_error(error)
             )),
         },

@@ -71,8 +71,8 @@ pub fn renewal_hint(context: &Context, facts: &CertificateFacts) -> String {
     }
 }
 
-/// Whether a certificate expires within the last tenth of its lifetime, capped at 30 days. `now` is
-/// in seconds since the epoch.
+/// Whether a certificate's remaining validity is at most a tenth of its lifetime, and at most 30
+/// days. `now` is in seconds since the epoch.
 pub fn expires_soon(facts: &CertificateFacts, now: i64) -> bool {
     let lifetime = facts.not_after.saturating_sub(facts.not_before);
     let month = 30 * 24 * 3600;
@@ -81,7 +81,7 @@ pub fn expires_soon(facts: &CertificateFacts, now: i64) -> bool {
 
 fn machine_ca(secrets: &ClusterSecrets) -> Result<CertificateAuthority, Failure> {
     secrets.signing_ca(CaKind::Machine).ok_or_else(|| {
-        Failure::refused("the secrets do not include the machine CA's private key; they may be a worker's secrets")
+        Failure::refused("cannot issue a certificate: the secrets do not include the machine CA's private key; they may be a worker's secrets")
             .with_next_step("use the cluster's full secrets file")
     })
 }

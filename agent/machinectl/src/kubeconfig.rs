@@ -63,7 +63,7 @@ pub fn merge(
         .to_owned();
     if entry(&new, "contexts", &context).is_none() {
         return Err(Failure::failed(
-            "the machine's kubeconfig has no current context",
+            "cannot merge the kubeconfig: the machine's kubeconfig has no current context",
         ));
     }
     if let Some(server) = options.server {

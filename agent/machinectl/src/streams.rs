@@ -24,7 +24,8 @@ where
 {
     let several = targets.len() > 1;
     let (open, line) = (&open, &line);
-    // A stream with --follow never ends, so no machine may wait for a free place.
+    // A stream with `--follow` never ends, so all machines must run at once: a machine queued
+    // behind the concurrency limit would never start.
     let outcomes = fleet::run_at_most(targets.len(), targets, |target| async move {
         let link = session.connect(&target).await?;
         let mut stream = link.call(verb, open(link.machine_client())).await?;

@@ -274,7 +274,7 @@ fn needs_bootstrap(status: &StatusResponse) -> bool {
 
 fn timeout_failure(target: &Target, timeout: Duration, last: Option<StatusResponse>) -> Failure {
     let mut message = format!(
-        "{target}: timed out after {} waiting for the machine",
+        "{target}: timed out after {} waiting for the machine to apply its config or become ready",
         time::format_duration(timeout)
     );
     match last {

@@ -28,7 +28,7 @@ pub(super) fn write_man_pages(folder: &Path) -> Result<(), Failure> {
     let mut command = examples::command_with_examples();
     command.build();
     let count = write_pages(folder, &command, "")?;
-    crate::tell!("wrote {count} pages to {}", folder.display());
+    crate::tell!("wrote {count} manual pages to {}", folder.display());
     Ok(())
 }
 

@@ -51,7 +51,7 @@ pub(super) async fn confirm(common: &GlobalArgs, generation: u64) -> Result<(), 
         })
         .await;
     print_outcomes(outcomes, |generation| {
-        format!("generation {generation} confirmed")
+        format!("config generation {generation} confirmed")
     })
 }
 
@@ -256,7 +256,7 @@ fn show_diffs(outcomes: Vec<MachineOutcome<String>>) -> Result<(), Failure> {
         }
         files::print(diff)?;
         if diff.is_empty() {
-            crate::tell!("{node}: no difference");
+            crate::tell!("{node}: no difference between the two configs");
         }
     }
     fleet::report_failures(outcomes)

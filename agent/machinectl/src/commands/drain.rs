@@ -46,7 +46,7 @@ pub(super) async fn warn_about_pods(
     {
         let warnings = match result {
             Ok(preview) => preview.warnings,
-            Err(failure) => vec![format!("the pods were not checked: {}", failure.message)],
+            Err(failure) => vec![format!("cannot check which pods the drain would evict: {}", failure.message)],
         };
         for warning in warnings {
             crate::tell!("{}: warning: {warning}", target.label());
@@ -54,7 +54,7 @@ pub(super) async fn warn_about_pods(
     }
 }
 
-/// Warns if the options let a machine go down against a PodDisruptionBudget.
+/// Warns if the drain options let a machine go down in violation of a PodDisruptionBudget.
 pub(super) fn warn_about_hard_limit(drain: DrainArgs, force: bool) {
     if drain.budget_seconds() == 0 && !force {
         crate::tell!(

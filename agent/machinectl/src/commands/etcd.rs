@@ -240,7 +240,7 @@ async fn receive_snapshot(
             last_report = Instant::now();
             let all = checked.size() + part.remaining_bytes;
             let (received_mib, all) = (checked.size() / MIB, all.div_ceil(MIB));
-            crate::tell!("received {received_mib} of {all} MiB");
+            crate::tell!("received {received_mib} of {all} MiB of the etcd snapshot");
         }
     }
     let size = checked.size();

@@ -87,7 +87,7 @@ pub(super) async fn run(common: &GlobalArgs, output: OutputArgs) -> Result<(), F
     // A change that waits for the next boot is reported, but is not a problem.
     for (node, report) in fleet::successes(&outcomes) {
         for change in &report.status.next_boot {
-            crate::tell!("{node}: next boot: {change}");
+            crate::tell!("{node}: change pending until the next boot: {change}");
         }
     }
     print_findings(&findings, outcomes.len(), output).map_err(|failure| {

@@ -274,7 +274,7 @@ fn import_with_secrets(
     existing: &ExistingConfigs,
 ) -> Result<ImportedConfig, Failure> {
     let id = make::cluster_id(secrets);
-    let id = id.map_err(|error| Failure::failed(format!("cannot read the machine CA: {error}")))?;
+    let id = id.map_err(|error| Failure::failed(format!("cannot read the machine CA to derive the cluster ID: {error}")))?;
     import_with_cluster_id(sources, args, tool, id, existing)
 }
 
@@ -290,8 +290,8 @@ fn import_with_cluster_id(
         let missing = missing_secrets(args, &refused.membership, existing);
         let count = refused.problems.len() + usize::from(missing.is_some());
         let mut text = match count {
-            1 => format!("{}: 1 problem", tool.input_label),
-            count => format!("{}: {count} problems", tool.input_label),
+            1 => format!("cannot import {}: 1 problem", tool.input_label),
+            count => format!("cannot import {}: {count} problems", tool.input_label),
         };
         for problem in &refused.problems {
             text.push_str(&format!("\n  {problem}"));

@@ -149,7 +149,7 @@ async fn install_machine(
 ) -> Result<InstallOutcome, Failure> {
     let target = link.target();
     if link.is_configured() {
-        return Err(Failure::failed(format!("{target} already has a config"))
+        return Err(Failure::failed(format!("cannot install the OS: {target} already has a config"))
             .with_next_step("to reinstall the machine, boot it from an installer image"));
     }
     let request = InstallRequest {

@@ -108,16 +108,16 @@ pub(super) fn run(args: &MediaArgs) -> Result<(), Failure> {
     }
     if args.renew {
         crate::tell!(
-            "this image reinstalls any machine that boots from it and has an older version installed: boot one control plane at a time"
+            "this installer image reinstalls any machine that boots from it and has an older version installed: boot one control plane at a time"
         );
     }
     if args.downgrade {
         crate::tell!(
-            "this image also replaces newer versions: remove it from each machine afterwards"
+            "this installer image also replaces newer versions of the OS (--downgrade): remove it from each machine afterwards"
         );
     }
     if has_secrets {
-        crate::tell!("this image contains secrets: keep it as safe as secrets.yaml");
+        crate::tell!("this installer image contains secrets: keep it as safe as secrets.yaml");
     }
     if args.secrets.is_some() {
         let end = Timestamp::now()
@@ -183,7 +183,7 @@ fn open(path: &Path) -> Result<File, Failure> {
 
 fn read_failure(path: &Path, error: &std::io::Error) -> Failure {
     Failure::usage(format!(
-        "cannot read {}: {}",
+        "cannot read the installer image {}: {}",
         path.display(),
         files::describe_io_error(error)
     ))

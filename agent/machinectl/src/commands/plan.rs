@@ -28,7 +28,7 @@ pub(super) async fn run(common: &GlobalArgs, args: PlanArgs) -> Result<(), Failu
             .json;
         serde_json::from_str::<Value>(&json).map_err(|error| {
             Failure::failed(format!(
-                "{}: the machine's response is not valid JSON: {error}",
+                "{}: the machine's response to the plan command is not valid JSON: {error}",
                 target.label()
             ))
         })

@@ -180,7 +180,7 @@ fn write_rendered(
     let manifest = folder.join(OBJECTS_FILE);
     if !objects.is_empty() {
         files::write(&manifest, objects.as_bytes(), FileAccess::Owner)?;
-        crate::tell!("wrote the cluster's objects to {}", manifest.display());
+        crate::tell!("wrote the cluster's Kubernetes objects to {}", manifest.display());
     }
     let mut stale = Vec::new();
     find_stale_files(
@@ -203,7 +203,7 @@ fn write_rendered(
     Ok(())
 }
 
-/// Recursively collects the files under `folder` for which `known` returns `false`.
+/// Recursively collects the files under `folder` for which `is_expected` returns `false`.
 fn find_stale_files(folder: &Path, known: &impl Fn(&Path) -> bool, found: &mut Vec<PathBuf>) {
     let mut entries: Vec<_> = std::fs::read_dir(folder)
         .into_iter()

@@ -201,7 +201,7 @@ async fn delete_node(
             .await?;
         Ok((status.role == machine_config::Role::ControlPlane.as_str()).then_some(link))
     });
-    let mut why = "no control plane in the context is reachable".to_owned();
+    let mut why = "cannot delete the Kubernetes Node object: no control plane in the context is reachable".to_owned();
     for link in control_planes
         .await
         .into_iter()

@@ -96,7 +96,8 @@ pub(super) async fn run(common: &GlobalArgs, command: RolloutCommand) -> Result<
     }
 }
 
-/// Prints the drain's warnings for the rollout's machines, as far as the context has their addresses.
+/// Prints the drain warnings for those of the rollout's machines whose addresses are in the
+/// context.
 async fn warn_about_pods(session: &Session, rollout: &Rollout) {
     let mut targets =
         crate::target::resolve_targets(&[], &session.context.nodes).unwrap_or_default();

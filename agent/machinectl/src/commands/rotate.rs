@@ -103,20 +103,20 @@ fn rotate_encryption_key(args: &EncryptionKeyArgs) -> Result<(), Failure> {
             format!("\nthen: {rotate_command}"),
         ),
         Some(KeyRotationStep::AddNewKey) => (
-            "step 1 of 3: the control planes add the new key for decryption",
+            "key rotation step 1 of 3: the control planes add the new key for decryption",
             format!("\nthen: {rotate_command}"),
         ),
         // The cluster had no key before, so there is no old key to remove.
         Some(KeyRotationStep::UseNewKey) if keys.previous.is_none() => (
-            "final step: the control planes start encrypting Secrets with the key",
+            "key rotation, final step: the control planes start encrypting Secrets with the key",
             format!("\nthen: {REWRITE_SECRETS_COMMAND}"),
         ),
         Some(KeyRotationStep::UseNewKey) => (
-            "step 2 of 3: the control planes encrypt Secrets with the new key",
+            "key rotation step 2 of 3: the control planes encrypt Secrets with the new key",
             format!("\nthen: {REWRITE_SECRETS_COMMAND}\nthen: {rotate_command} --rewritten"),
         ),
         Some(KeyRotationStep::RemoveOldKey) => (
-            "step 3 of 3: the control planes remove the old encryption key",
+            "key rotation step 3 of 3: the control planes remove the old encryption key",
             String::new(),
         ),
     };
@@ -144,19 +144,19 @@ fn with_decryption_key(current: &EncryptionKeys, old: &Path) -> Result<Encryptio
     // one that the step removed.
     let Some(key) = stored.previous.or(stored.key) else {
         return Err(Failure::usage(format!(
-            "{} has no encryptionKey",
+            "the --read-with secrets file {} has no encryptionKey",
             old.display()
         )));
     };
     if current.all().any(|known| *known == key) {
         return Err(Failure::usage(format!(
-            "the control planes already decrypt with the key from {}",
+            "nothing to add: the control planes already decrypt with the key from {}",
             old.display()
         )));
     }
     if current.next.is_some() || current.previous.is_some() {
         return Err(Failure::usage(
-            "a key rotation is already in progress, and the control planes can hold at most two encryption keys",
+            "cannot add the --read-with key: a key rotation is already in progress, and the control planes can hold at most two encryption keys",
         )
         .with_next_step("finish or revert the rotation first; see machinectl rotate encryption-key --help"));
     }
@@ -184,7 +184,7 @@ fn apply_command(
         .saturating_sub(control_planes.len());
     if missing > 0 {
         return Err(Failure::usage(format!(
-            "the cluster has {} control planes, but the directory contains configs for only {}",
+            "cannot rotate the encryption key: the cluster has {} control planes, but the directory contains configs for only {}",
             first.config.control_planes().len(),
             control_planes.len()
         ))
@@ -204,7 +204,7 @@ fn apply_command(
         }
         _ => {
             let message =
-                "some control plane configs contain the cluster secrets and others do not";
+                "cannot rotate the encryption key: some control plane configs contain the cluster secrets and others do not";
             return Err(Failure::usage(message)
                 .with_next_step("include the secrets in all control plane configs, or in none"));
         }

@@ -95,7 +95,7 @@ fn format_status_table(outcomes: &[MachineOutcome<StatusResponse>]) -> String {
             text.push_str(&next_step_line(&next));
         }
         for change in &status.next_boot {
-            text.push_str(&format!("\n{node}: next boot: {change}"));
+            text.push_str(&format!("\n{node}: change pending until the next boot: {change}"));
         }
         for condition in &status.conditions {
             let (cause, next) =

@@ -55,7 +55,7 @@ pub(super) async fn run(common: &GlobalArgs, args: SupportArgs) -> Result<(), Fa
     let (mut machines, mut missing) = (Vec::new(), Vec::new());
     let progress = &ProgressLog(Instant::now());
     progress.print(&format!(
-        "collecting from {} machines, with a limit of {} each",
+        "collecting support data from {} machines, with a time limit of {} each",
         targets.len(),
         time::format_duration(options.timeout)
     ));

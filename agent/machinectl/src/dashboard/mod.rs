@@ -54,7 +54,7 @@ pub(crate) async fn run(common: &GlobalArgs) -> Result<(), Failure> {
     let feed = DashboardFeed::start(session, targets, send);
     let failed = |error: std::io::Error| {
         Failure::failed(format!(
-            "cannot draw on the terminal: {}",
+            "cannot draw the dashboard on the terminal: {}",
             describe_io_error(&error)
         ))
     };

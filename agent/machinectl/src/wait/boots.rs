@@ -99,8 +99,8 @@ pub async fn until_rebooted(
 /// restarts responds again sooner.
 const FAILED_POLLS_UNTIL_DOWN: u32 = 6;
 
-/// Waits until the machine has gone down for the reset with the ID `order`. After a reset the
-/// machine no longer accepts its previous clients.
+/// Waits until the machine has gone down for the reset with the ID `operation_id`. After a reset
+/// the machine no longer accepts its previous clients.
 pub async fn until_down_for_reset(
     session: &Session,
     target: &Target,
@@ -208,5 +208,6 @@ async fn poll_operation_events(
 }
 
 /// The hint for a machine that stayed up because its drain did not finish.
-const DRAIN_FAILED_HINT: &str = "--budget-timeout waits longer for evictions that a PodDisruptionBudget blocks; --drain-timeout \
- 60s on its own takes the machine down regardless; --force skips evicting pods";
+const DRAIN_FAILED_HINT: &str = "if the drain did not finish: --budget-timeout waits longer for evictions that a \
+ PodDisruptionBudget blocks; --drain-timeout 60s on its own takes the machine down regardless; \
+ --force skips evicting pods";

@@ -60,7 +60,8 @@ impl Progress {
         let mut work = std::pin::pin!(work);
         loop {
             tokio::select! {
-                // The reminder comes first, or a polling loop with instant answers would never print one.
+                // Poll the reminder first. Otherwise a loop whose requests complete immediately
+                // would never print a reminder.
                 biased;
                 () = tokio::time::sleep_until(self.last_line + REMINDER_INTERVAL) => {
                     self.print(&format!("still waiting for {subject}"));

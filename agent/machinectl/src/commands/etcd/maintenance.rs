@@ -142,7 +142,7 @@ pub(super) async fn alarms(session: &Session, args: &AlarmsArgs) -> Result<(), F
     });
     let value = json!({ "alarms": value.collect::<Vec<_>>(), "disarmed": request.disarm });
     output::print_result(args.output.format, &value, || match alarms.as_slice() {
-        [] => "no alarms\n".to_owned(),
+        [] => "etcd has no alarms\n".to_owned(),
         alarms => {
             let state = if request.disarm { "disarmed" } else { "raised" };
             let rows = alarms

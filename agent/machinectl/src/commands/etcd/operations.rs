@@ -56,7 +56,7 @@ pub(super) async fn leave(session: &Session, discard: bool, force: bool) -> Resu
             node_arg
         )
     };
-    files::print(&format!("{node}: etcd leave requested ({order}); {then}\n"))
+    files::print(&format!("{node}: etcd leave requested (operation {order}); {then}\n"))
 }
 
 pub(super) async fn join(session: &Session) -> Result<(), Failure> {
@@ -135,7 +135,7 @@ pub(super) async fn recover(
     let status = command!("machinectl status --wait -n {}", session.node_arg(&target));
     let (node, order) = (target.label(), response.order);
     files::print(&format!(
-        "{node}: etcd recovery requested ({order}). Follow it with: {status}\n"
+        "{node}: etcd recovery requested (operation {order}). Follow it with: {status}\n"
     ))
 }
 
@@ -177,7 +177,7 @@ fn encrypted_secrets(file: &File) -> Vec<EncryptedSecret> {
         Ok(found) => found.into_iter().map(to_proto).collect(),
         Err(why) => {
             crate::tell!(
-                "cannot determine which encryption keys the snapshot's Secrets need: {why}"
+                "cannot determine which encryption keys the etcd snapshot's Secrets need, so the recovery continues without that check: {why}"
             );
             Vec::new()
         }
@@ -209,7 +209,7 @@ impl VerifiedSnapshot {
         let (link, backup) = backups::find_backup(session, name).await?;
         let failed = |e: std::io::Error| {
             Failure::failed(format!(
-                "cannot store backup {name} in a temporary file: {e}"
+                "cannot store etcd backup {name} in a temporary file: {e}"
             ))
         };
         // The temporary file is unnamed, so nothing is left behind even if this process is killed.
@@ -260,7 +260,7 @@ impl VerifiedSnapshot {
     // Streams the snapshot in chunks. A read error ends the stream early; the machine then detects
     // the incomplete upload and changes nothing.
     fn chunks(&mut self) -> Result<impl Stream<Item = Vec<u8>> + Send + 'static, Failure> {
-        let failed = |e: std::io::Error| Failure::failed(format!("cannot read the snapshot: {e}"));
+        let failed = |e: std::io::Error| Failure::failed(format!("cannot read the snapshot file to upload it for the etcd recovery: {e}"));
         self.file.rewind().map_err(failed)?;
         let file = self.file.try_clone().map_err(failed)?;
         Ok(stream::unfold(file, async |mut file| {

@@ -121,7 +121,7 @@ pub(super) fn check_subnets(
         if *role != Role::ControlPlane && config.control_plane_endpoint().ip() == Some(*ip) {
             // Only a warning, because the machine may also run a load balancer.
             crate::tell!(
-                "warning: the endpoint points at {name}, which does not serve the Kubernetes API"
+                "warning: the Kubernetes API endpoint points at {name}, which does not serve the Kubernetes API because it is not a control plane"
             );
         }
     }
@@ -226,7 +226,7 @@ pub(in crate::commands) fn ensure_same_cluster(
         for one in all.iter().filter(names) {
             for what in machine_config::duplicate_identifiers(&one.config, &old.config) {
                 crate::tell!(
-                    "warning: {what} is used by both {} and {}; if that machine no longer exists, delete its config file",
+                    "warning: {what} is used by both {} and {}; if the machine in that file no longer exists, delete its config file",
                     one.config.hostname(),
                     path.display()
                 );

@@ -306,7 +306,7 @@ fn print_summary(
     };
     let network = match config.network_addon() {
         NetworkAddon::Bridge => "on the built-in bridge network",
-        NetworkAddon::None => "on a network add-on that you must install",
+        NetworkAddon::None => "on a network add-on (CNI) that you must install",
         NetworkAddon::Manifests(_) => "on the network add-on from the manifests",
     };
     let with_or_without = |has, name| {

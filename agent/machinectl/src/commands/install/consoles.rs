@@ -29,7 +29,7 @@ pub(super) fn find_waiting_machine(
     let path = log_path(folder, name)?;
     let bytes = read_tail(&path).map_err(|error| {
         Failure::usage(format!(
-            "cannot read {}: {}",
+            "cannot read the console log {}: {}",
             path.display(),
             files::describe_io_error(&error)
         ))
@@ -44,7 +44,7 @@ pub(super) fn find_waiting_machine(
     })?;
     let target: Target = format!("{name}={address}")
         .parse()
-        .map_err(|why| Failure::failed(format!("{}: {why}", path.display())))?;
+        .map_err(|why| Failure::failed(format!("{}: the console log shows an invalid machine address: {why}", path.display())))?;
     Ok((target, enrol::parse_code(code)?))
 }
 
@@ -62,7 +62,7 @@ fn read_tail(path: &Path) -> std::io::Result<Vec<u8>> {
 fn log_path(folder: &Path, name: &str) -> Result<PathBuf, Failure> {
     let read = std::fs::read_dir(folder).map_err(|error| {
         Failure::usage(format!(
-            "cannot read {}: {}",
+            "cannot read the console log directory {}: {}",
             folder.display(),
             files::describe_io_error(&error)
         ))

@@ -91,7 +91,7 @@ pub(super) async fn collect_machine_data(
         }
     };
     let timeout_message = format!(
-        "no response within this machine's total time limit of {}",
+        "no response within this machine's total time limit of {} for collecting support data",
         crate::time::format_duration(options.timeout)
     );
     let report = tokio::time::timeout_at(deadline, health::fetch_report(&link)).await;

@@ -64,7 +64,7 @@ impl ReleaseFile {
             let found = file_sha256(&path)?;
             if found != digest {
                 let message = format!(
-                    "digest mismatch for {}: expected {digest}, but found {found}",
+                    "release digest mismatch for {}: expected {digest}, but found {found}",
                     release.display()
                 );
                 return Err(Failure::refused(message)
@@ -156,7 +156,7 @@ fn read_release(path: &Path) -> Result<ReleaseFile, Failure> {
         let (_, at, size) = there.ok_or_else(|| {
             invalid_release(
                 path,
-                &format!("the release file is incomplete: {} is missing", part.name),
+                &format!("the release file is incomplete: {} is missing or has the wrong size", part.name),
             )
         })?;
         parts.push((*at, *size));

@@ -175,7 +175,7 @@ fn check_for_older_agent(system: &SystemVersions) -> CheckRollbackResponse {
         check.version.clone_from(other);
     } else {
         check.unavailable = format!(
-            "version {other} may be only staged, or this machine was already rolled back from it"
+            "version {other} is not a safe rollback target: it may be only staged, or this machine was already rolled back from it"
         );
     }
     check
