@@ -9,10 +9,10 @@ use crate::types::{Endpoint, KubeProxySettings, NetworkAddon};
 /// value, second value). The etcd and DNS settings are not compared if either machine is a worker.
 #[must_use]
 pub fn mismatched_settings(
-    one: &MachineConfig,
-    other: &MachineConfig,
+    first: &MachineConfig,
+    second: &MachineConfig,
 ) -> Vec<(&'static str, String, String)> {
-    let both = [one, other];
+    let both = [first, second];
     let both_hold_keys = both.iter().all(|config| config.role().holds_ca_keys());
     let rows = [
         ("cluster.name", both.map(|c| c.cluster_name().to_owned())),
@@ -64,18 +64,18 @@ pub fn mismatched_settings(
         ),
     ];
     rows.into_iter()
-        .filter(|(_, [one, other])| one != other)
-        .map(|(path, [one, other])| (path, one, other))
+        .filter(|(_, [first, second])| first != second)
+        .map(|(path, [first, second])| (path, first, second))
         .collect()
 }
 
 /// Returns the hostname and IP addresses that two configs share, although they must be unique in a
 /// cluster.
 #[must_use]
-pub fn duplicate_identifiers(one: &MachineConfig, other: &MachineConfig) -> Vec<String> {
+pub fn duplicate_identifiers(first: &MachineConfig, second: &MachineConfig) -> Vec<String> {
     let mut found = Vec::new();
-    if one.hostname() == other.hostname() {
-        found.push(format!("machine.hostname {}", one.hostname()));
+    if first.hostname() == second.hostname() {
+        found.push(format!("machine.hostname {}", first.hostname()));
     }
     let static_ips = |config: &MachineConfig| {
         let addresses = config
@@ -89,10 +89,10 @@ pub fn duplicate_identifiers(one: &MachineConfig, other: &MachineConfig) -> Vec<
         all.dedup();
         all
     };
-    let other_ips = static_ips(other);
-    let both = static_ips(one)
+    let second_ips = static_ips(second);
+    let both = static_ips(first)
         .into_iter()
-        .filter(|ip| other_ips.contains(ip));
+        .filter(|ip| second_ips.contains(ip));
     found.extend(both.map(|ip| format!("the IP address {ip}")));
     found
 }

@@ -11,19 +11,19 @@ impl MachineConfig {
     #[must_use]
     pub fn with_extra_settings_from(
         mut self,
-        program: ComponentKind,
+        component: ComponentKind,
         other: Option<&Self>,
     ) -> Self {
         let mut other = other.cloned();
-        if let Some(own) = self.component_mut(program) {
+        if let Some(own) = self.component_mut(component) {
             let from = other
                 .as_mut()
-                .and_then(|other| other.component_mut(program));
+                .and_then(|other| other.component_mut(component));
             let from = from.map(std::mem::take).unwrap_or_default();
             own.extra_args = from.extra_args;
             own.extra_volumes = from.extra_volumes;
             own.files = from.files;
-        } else if program == ComponentKind::Containerd {
+        } else if component == ComponentKind::Containerd {
             let from = other.map(|other| other.containerd).unwrap_or_default();
             self.containerd.extra_config = from.extra_config;
         } else {
@@ -36,8 +36,8 @@ impl MachineConfig {
 
     /// Returns the settings of a control plane component or etcd, or `None` for kubelet and
     /// containerd.
-    fn component_mut(&mut self, program: ComponentKind) -> Option<&mut ComponentSettings> {
-        match program {
+    fn component_mut(&mut self, component: ComponentKind) -> Option<&mut ComponentSettings> {
+        match component {
             ComponentKind::Containerd | ComponentKind::Kubelet => None,
             ComponentKind::Etcd => Some(&mut self.etcd),
             ComponentKind::ApiServer => Some(&mut self.api_server),

@@ -102,14 +102,14 @@ const VALUE_EQUIVALENTS: &[(&str, &str)] = &[
 /// for `master`.
 pub(crate) fn equivalent_value<'w>(
     text: &str,
-    known: impl Iterator<Item = &'w str>,
+    allowed: impl Iterator<Item = &'w str>,
 ) -> Option<&'w str> {
     let text = text.to_ascii_lowercase();
     let equivalent = VALUE_EQUIVALENTS
         .iter()
         .filter(|(foreign, _)| *foreign == text);
     let equivalent: Vec<_> = equivalent.map(|(_, equivalent)| *equivalent).collect();
-    known.into_iter().find(|word| equivalent.contains(word))
+    allowed.into_iter().find(|word| equivalent.contains(word))
 }
 
 /// Returns a hint for the unknown field `key` at `path`, if another tool has a field of that name.

@@ -148,7 +148,7 @@ pub fn node_documents(
     )?);
     let mut worker_subset = worker_secrets(secrets);
     let mut names = BTreeSet::new();
-    let mut checked = BTreeSet::new();
+    let mut validated_roles = BTreeSet::new();
     let mut generated = Vec::with_capacity(cluster.nodes.len());
     for node in &cluster.nodes {
         if !names.insert(&node.hostname) {
@@ -178,7 +178,7 @@ pub fn node_documents(
         };
         // Machines of the same role share their keys, so validating the keys once per role is
         // enough.
-        let first = checked.insert(node.role.as_str());
+        let first = validated_roles.insert(node.role.as_str());
         let stream = if first {
             documents.to_yaml_stream()
         } else {

@@ -141,12 +141,12 @@ pub fn is_malformed_mac(name: &str) -> bool {
 }
 
 /// Compares two machine identifiers, ignoring case and separators.
-fn is_same_id(one: &str, other: &str) -> bool {
+fn is_same_id(left: &str, right: &str) -> bool {
     let normalize = |text: &str| -> String {
         let kept = text.chars().filter(|c| !matches!(c, ' ' | '-' | ':' | '.'));
         kept.flat_map(char::to_lowercase).collect()
     };
-    normalize(one) == normalize(other)
+    normalize(left) == normalize(right)
 }
 
 #[cfg(test)]

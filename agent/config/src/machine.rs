@@ -43,7 +43,7 @@ pub struct MachineConfig {
     pub(crate) start_timeout: Duration,
     pub(crate) kubernetes_version: KubernetesVersion,
     pub(crate) allows_any_patch: bool,
-    pub(crate) image_version: Option<ImageVersions>,
+    pub(crate) image_versions: Option<ImageVersions>,
     pub(crate) pod_subnets: Vec<IpNet>,
     pub(crate) service_subnets: Vec<IpNet>,
     pub(crate) dns_domain: String,
@@ -227,7 +227,7 @@ impl MachineConfig {
     #[must_use]
     pub fn with_image_versions(self, running: ImageVersions) -> Self {
         Self {
-            image_version: Some(running),
+            image_versions: Some(running),
             ..self
         }
     }
@@ -236,7 +236,7 @@ impl MachineConfig {
     /// [`MachineConfig::with_image_versions`].
     #[must_use]
     pub fn image_versions(&self) -> Option<ImageVersions> {
-        self.image_version
+        self.image_versions
     }
 
     /// The Kubernetes version in `cluster.kubernetesVersion`.
@@ -257,21 +257,21 @@ impl MachineConfig {
     /// unless [`MachineConfig::with_image_versions`] has overridden it.
     #[must_use]
     pub fn kubernetes_version(&self) -> &KubernetesVersion {
-        let running = self.image_version.as_ref();
+        let running = self.image_versions.as_ref();
         running.map_or(&self.kubernetes_version, |running| &running.controllers)
     }
 
     /// The version of this machine's API server, which is upgraded before the other components.
     #[must_use]
     pub fn api_server_version(&self) -> KubernetesVersion {
-        self.image_version
+        self.image_versions
             .map_or(self.kubernetes_version, |running| running.api_server)
     }
 
     /// The version of this machine's kubelet.
     #[must_use]
     pub fn kubelet_version(&self) -> KubernetesVersion {
-        self.image_version
+        self.image_versions
             .map_or(self.kubernetes_version, |running| running.kubelet)
     }
 

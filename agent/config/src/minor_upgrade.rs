@@ -46,7 +46,7 @@ pub fn minor_upgrade_problems(
 }
 
 fn removed_api_problems(config: &MachineConfig, minor: u16) -> Vec<String> {
-    let (removed, mut found) = (removed_apis(minor), Vec::new());
+    let (removed, mut problems) = (removed_apis(minor), Vec::new());
     let switches = config
         .api_server()
         .extra_args
@@ -58,7 +58,7 @@ fn removed_api_problems(config: &MachineConfig, minor: u16) -> Vec<String> {
             api.whole_version_removed
                 && format!("{key}/").starts_with(&format!("{}/", api.api_version))
         });
-        found.extend(named.map(|api| {
+        problems.extend(named.map(|api| {
             format!("cluster.apiServer.extraArgs: runtime-config refers to {}, which was removed in Kubernetes v1.{minor} (remove it from the list)", api.api_version)
         }));
     }
@@ -77,7 +77,7 @@ fn removed_api_problems(config: &MachineConfig, minor: u16) -> Vec<String> {
                     (field_text("apiVersion"), field_text("kind"))
                         == (Some(api.api_version), Some(api.kind))
                 });
-                found.extend(named.map(|api| {
+                problems.extend(named.map(|api| {
                     format!(
                         "cluster.{field}[{index}]: Kubernetes v1.{minor} no longer serves {} in {} ({})",
                         api.kind,
@@ -88,7 +88,7 @@ fn removed_api_problems(config: &MachineConfig, minor: u16) -> Vec<String> {
             }
         }
     }
-    found
+    problems
 }
 
 #[cfg(test)]

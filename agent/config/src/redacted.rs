@@ -74,8 +74,15 @@ pub(crate) fn redacted_secret_problems(node: &YamlNode, text: &str) -> Vec<Probl
     }
     let hint = "replace the <redacted> placeholder with the real secret, or omit this document to keep the machine's current secrets";
     let each = redacted_values.iter();
-    each.map(|(path, node)| problem(node, path, "the secret is redacted, so it cannot be used", hint))
-        .collect()
+    each.map(|(path, node)| {
+        problem(
+            node,
+            path,
+            "the secret is redacted, so it cannot be used",
+            hint,
+        )
+    })
+    .collect()
 }
 
 /// Reports each value of a `MachineConfig` that contains `<redacted>`, such as a manifest with a
@@ -85,7 +92,10 @@ pub(crate) fn report_redacted_values(node: &YamlNode, report: &mut ProblemReport
         let error = ValueError::new(format!(
             "contains {REDACTED}, the placeholder for a hidden secret"
         ));
-        report.reject_unless_stored(&path, error.hint("restore the original value in place of the placeholder"));
+        report.reject_unless_stored(
+            &path,
+            error.hint("restore the original value in place of the placeholder"),
+        );
     }
 }
 

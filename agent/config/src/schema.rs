@@ -107,7 +107,7 @@ fn allow_short_forms(schema: &mut Value) {
             }
             let has_enabled_field = object
                 .get("properties")
-                .is_some_and(|known| known.get(BOOL_SHORTHAND_FIELD).is_some());
+                .is_some_and(|properties| properties.get(BOOL_SHORTHAND_FIELD).is_some());
             let is_string_map = object
                 .get("additionalProperties")
                 .is_some_and(is_string_schema);
@@ -129,9 +129,9 @@ fn allow_short_forms(schema: &mut Value) {
                 None
             };
             if let Some(short) = short {
-                let described = object.remove("description");
+                let description = object.remove("description");
                 let long = std::mem::take(object);
-                object.extend(described.map(|text| ("description".to_owned(), text)));
+                object.extend(description.map(|text| ("description".to_owned(), text)));
                 object.insert("anyOf".to_owned(), json!([long, short]));
             }
         }

@@ -21,23 +21,25 @@ pub struct SecretScrubber {
 impl SecretScrubber {
     /// Creates a scrubber for every secret value in the given `ClusterSecrets`.
     pub fn new<'a>(all: impl IntoIterator<Item = &'a ClusterSecrets>) -> Self {
-        let mut known = BTreeSet::new();
+        let mut secret_lines = BTreeSet::new();
         for secrets in all {
             // Match each line separately: a log splits a PEM key into lines or escapes its
             // newlines.
             let values = secrets.secret_values();
             let lines = values.flat_map(|secret| secret.expose().lines().map(str::trim));
-            known.extend(lines.map(str::to_owned));
+            secret_lines.extend(lines.map(str::to_owned));
             // Also match the base64 form that is sent in an HTTP Basic authentication header.
             let basic =
                 |name: &str, password: &str| BASE64.encode(format!("{name}:{password}").as_bytes());
             let users = secrets.user_credentials();
-            known.extend(users.map(|user| basic(&user.username, user.password.expose())));
+            secret_lines.extend(users.map(|user| basic(&user.username, user.password.expose())));
         }
-        known.retain(|line| line.len() >= MIN_SECRET_LENGTH && !line.starts_with("-----"));
-        let mut known: Vec<_> = known.into_iter().map(Secret::new).collect();
-        known.sort_by_key(|secret| std::cmp::Reverse(secret.expose().len()));
-        Self { secrets: known }
+        secret_lines.retain(|line| line.len() >= MIN_SECRET_LENGTH && !line.starts_with("-----"));
+        let mut secret_lines: Vec<_> = secret_lines.into_iter().map(Secret::new).collect();
+        secret_lines.sort_by_key(|secret| std::cmp::Reverse(secret.expose().len()));
+        Self {
+            secrets: secret_lines,
+        }
     }
 
     /// Returns `text` with every known secret replaced by `<redacted>`.

@@ -42,11 +42,11 @@ impl DocumentStream {
             let hint = format!("start the document with apiVersion: {API_VERSION}");
             return self.add_problem(&node, ValueError::new(message).hint(hint));
         }
-        if let Some(fault) = foreign_files::foreign_document_error(&node) {
+        if let Some(error) = foreign_files::foreign_document_error(&node) {
             // If several documents belong to the same other tool, report only the first.
-            let known = self.problems.iter().any(|one| one.message == fault.message);
+            let known = self.problems.iter().any(|one| one.message == error.message);
             if !known {
-                self.add_problem(&node, fault);
+                self.add_problem(&node, error);
             }
             return;
         }
@@ -65,7 +65,7 @@ impl DocumentStream {
         // A document that only lacks `apiVersion` is still validated, and the schema walk reports
         // the missing key. A document with another `apiVersion` follows other rules and is skipped.
         if version != API_VERSION && !(version.is_empty() && known.is_some()) {
-            let fault = if version.is_empty() {
+            let error = if version.is_empty() {
                 ValueError::new("the document has no apiVersion")
             } else {
                 ValueError::new(format!("unsupported apiVersion {}", quote(version)))
@@ -74,14 +74,14 @@ impl DocumentStream {
             self.add_problem_at(
                 at,
                 "apiVersion",
-                fault.hint(format!("the supported apiVersion is {API_VERSION}")),
+                error.hint(format!("the supported apiVersion is {API_VERSION}")),
             );
             if !version.is_empty() {
                 return;
             }
         }
         let Some(known) = known else {
-            let fault = match kind.as_str() {
+            let error = match kind.as_str() {
                 "" => ValueError::new("the document has no kind")
                     .hint(format!("set kind to one of {}", kinds.join(", "))),
                 kind => ValueError::new(format!("unknown document kind {}", quote(kind))).hint(
@@ -92,7 +92,7 @@ impl DocumentStream {
                 ),
             };
             let at = node.get("kind").unwrap_or(&node);
-            return self.add_problem_at(at, "kind", fault);
+            return self.add_problem_at(at, "kind", error);
         };
         if let Some((_, first)) = self.documents.iter().find(|(kind, _)| *kind == known) {
             let message = format!(
@@ -123,22 +123,22 @@ impl DocumentStream {
     }
 
     pub(crate) fn merge_report(&mut self, report: ProblemReport<'_>) {
-        let (problems, left_out) = report.finish();
+        let (problems, omitted) = report.finish();
         self.problems.extend(problems);
-        self.omitted_problems += left_out;
+        self.omitted_problems += omitted;
     }
 
-    pub(crate) fn add_problem(&mut self, node: &YamlNode, fault: ValueError) {
-        self.add_problem_at(node, "", fault);
+    pub(crate) fn add_problem(&mut self, node: &YamlNode, error: ValueError) {
+        self.add_problem_at(node, "", error);
     }
 
-    fn add_problem_at(&mut self, node: &YamlNode, path: &str, fault: ValueError) {
+    fn add_problem_at(&mut self, node: &YamlNode, path: &str, error: ValueError) {
         self.problems.push(Problem {
             line: node.place.line,
             column: node.place.column,
             path: path.to_owned(),
-            message: fault.message,
-            hint: fault.hint,
+            message: error.message,
+            hint: error.hint,
             conflicts_with_pod_subnet: false,
         });
     }

@@ -101,8 +101,8 @@ impl SchemaWalker<'_, '_> {
         expected: &str,
         hint: &str,
     ) {
-        if let Some(fault) = node.text().and_then(typography::check_pasted_chars) {
-            return self.report.reject_subtree_at(node.place, path, fault);
+        if let Some(error) = node.text().and_then(typography::check_pasted_chars) {
+            return self.report.reject_subtree_at(node.place, path, error);
         }
         let message = format!("must be {expected}, but is {}", node.describe_type());
         let hint = if node.is_null() {
@@ -171,12 +171,12 @@ impl SchemaWalker<'_, '_> {
             if reported {
                 self.report.mark_invalid(&child);
             } else {
-                let about = field_summary(schema);
+                let summary = field_summary(schema);
                 let place = self.report.position_of(path);
                 self.report.reject_subtree_at(
                     place,
                     &child,
-                    ValueError::new("required field is missing").hint(about),
+                    ValueError::new("required field is missing").hint(summary),
                 );
             }
             object.insert(name.to_owned(), placeholder(schema));
@@ -202,11 +202,11 @@ impl SchemaWalker<'_, '_> {
                     distinct.push((name, key.place, child));
                 }
                 Some(line) => {
-                    let fault =
+                    let error =
                         ValueError::new(format!("duplicate key; the first one is on line {line}"))
                             .hint("remove one of the duplicate keys");
                     let path = self.printable_path(name, path);
-                    self.report.push(key.place, &path, fault);
+                    self.report.push(key.place, &path, error);
                 }
             }
         }
@@ -245,9 +245,9 @@ impl SchemaWalker<'_, '_> {
             format!("valid fields: {}", names().collect::<Vec<_>>().join(", "))
         };
         let path = self.printable_path(key, path);
-        let fault = typography::check_pasted_chars(key);
-        let fault = fault.unwrap_or_else(|| ValueError::new("unknown field").hint(hint));
-        self.report.push(place, &path, fault);
+        let error = typography::check_pasted_chars(key);
+        let error = error.unwrap_or_else(|| ValueError::new("unknown field").hint(hint));
+        self.report.push(place, &path, error);
         suggestion
     }
 
@@ -267,10 +267,12 @@ impl SchemaWalker<'_, '_> {
     /// exists because some rules compare every pair of entries.
     fn check_entry_count(&mut self, entries: usize, path: &DocumentPath) -> bool {
         if entries > MAX_ENTRIES {
-            let fault = ValueError::new(format!("the list or mapping has too many entries: {entries}"));
+            let error = ValueError::new(format!(
+                "the list or mapping has too many entries: {entries}"
+            ));
             let hint = format!("at most {MAX_ENTRIES} entries are allowed");
             let place = self.report.position_of(path);
-            self.report.reject_subtree_at(place, path, fault.hint(hint));
+            self.report.reject_subtree_at(place, path, error.hint(hint));
         }
         entries <= MAX_ENTRIES
     }
@@ -331,8 +333,8 @@ impl SchemaWalker<'_, '_> {
     fn text(&mut self, node: &YamlNode, path: &DocumentPath) -> Option<String> {
         match node.text() {
             Some(text) if !node.is_null() => {
-                if let Some(fault) = typography::check_pasted_chars(text) {
-                    self.report.reject_unless_stored(path, fault);
+                if let Some(error) = typography::check_pasted_chars(text) {
+                    self.report.reject_unless_stored(path, error);
                 }
                 Some(text.to_owned())
             }
@@ -349,8 +351,8 @@ impl SchemaWalker<'_, '_> {
         match &node.body {
             YamlValue::Unsupported => None,
             YamlValue::Scalar { text, .. } if typography::check_pasted_chars(text).is_some() => {
-                if let Some(fault) = typography::check_pasted_chars(text) {
-                    self.report.reject_unless_stored(path, fault);
+                if let Some(error) = typography::check_pasted_chars(text) {
+                    self.report.reject_unless_stored(path, error);
                 }
                 Some(Value::String(text.clone()))
             }
@@ -358,9 +360,9 @@ impl SchemaWalker<'_, '_> {
             YamlValue::Scalar { text, plain: true } => {
                 let value = parse_yaml12_scalar(text);
                 if value.is_none() {
-                    let fault = ValueError::new("this number cannot be represented in JSON")
+                    let error = ValueError::new("this number cannot be represented in JSON")
                         .hint("put the value in quotes");
-                    self.report.reject_subtree_at(node.place, path, fault);
+                    self.report.reject_subtree_at(node.place, path, error);
                 }
                 value
             }

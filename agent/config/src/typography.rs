@@ -28,10 +28,10 @@ pub(crate) fn check_pasted_chars(text: &str) -> Option<ValueError> {
     }
     let quote = |c: char| TYPOGRAPHIC_QUOTES.contains(c);
     if text.starts_with(quote) && text.ends_with(quote) {
-        let fault = ValueError::new(
+        let error = ValueError::new(
             "is enclosed in typographic quotes, which YAML treats as part of the value",
         );
-        return Some(fault.hint("use straight quotes: \" or '"));
+        return Some(error.hint("use straight quotes: \" or '"));
     }
     let is_invisible = |c: &char| INVISIBLE_CHARS.iter().any(|range| range.contains(c));
     let (index, found) = text.chars().enumerate().find(|(_, c)| is_invisible(c))?;
@@ -40,11 +40,11 @@ pub(crate) fn check_pasted_chars(text: &str) -> Option<ValueError> {
         _ => "an invisible character",
     };
     let number = u32::from(found);
-    let fault = ValueError::new(format!(
+    let error = ValueError::new(format!(
         "contains {what} (U+{number:04X}) at position {}",
         index + 1
     ));
-    Some(fault.hint("retype the text instead of pasting it"))
+    Some(error.hint("retype the text instead of pasting it"))
 }
 
 #[cfg(test)]

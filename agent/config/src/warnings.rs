@@ -84,11 +84,12 @@ fn unreachable_endpoint(config: &MachineConfig) -> Option<String> {
 /// does not have. This is not an error, because dual-stack control planes may be listed by only one
 /// address.
 fn ip_family_mismatch(config: &MachineConfig) -> Option<String> {
-    let known = config.control_planes();
+    let control_planes = config.control_planes();
     let vip = config.virtual_ip().map(|vip| vip.address);
     let services = config.service_subnets().first().map(IpNet::addr);
-    let is_other_family =
-        |ip: &IpAddr| !known.is_empty() && known.iter().all(|k| k.is_ipv4() != ip.is_ipv4());
+    let is_other_family = |ip: &IpAddr| {
+        !control_planes.is_empty() && control_planes.iter().all(|k| k.is_ipv4() != ip.is_ipv4())
+    };
     let (name, ip) = [("virtualIP", vip), ("networking.serviceSubnet", services)]
         .into_iter()
         .find_map(|(name, ip)| Some((name, ip.filter(is_other_family)?)))?;
@@ -314,7 +315,7 @@ pub fn etcd_size_warning(count: usize) -> Option<String> {
 fn weak_backup_encryption(config: &MachineConfig) -> Option<String> {
     let store = config.etcd_backup()?.store.as_ref()?;
     let recipients = &store.recipients;
-    let is_not_post_quantum = |one: &String| !one.starts_with(AGE_POST_QUANTUM_PREFIX);
+    let is_not_post_quantum = |recipient: &String| !recipient.starts_with(AGE_POST_QUANTUM_PREFIX);
     if recipients.is_empty() {
         Some(
             "cluster.etcd.backup.s3 has no recipients, so backups are uploaded unencrypted: anyone who can read the bucket can read every Secret in the cluster"

@@ -214,7 +214,10 @@ impl TreeBuilder<'_> {
     /// Expands an alias. The copy counts toward `MAX_VALUES`, because a few lines of aliases could
     /// otherwise exhaust memory.
     fn expand_alias(&mut self, anchor: usize, place: SourcePosition) -> ControlFlow<()> {
-        let size = self.anchors.as_ref().and_then(|known| known.size(anchor));
+        let size = self
+            .anchors
+            .as_ref()
+            .and_then(|anchors| anchors.size(anchor));
         self.values += size.unwrap_or(0);
         if self.values > MAX_VALUES {
             let message = format!("is a YAML alias that expands to more than {MAX_VALUES} values");
@@ -224,7 +227,7 @@ impl TreeBuilder<'_> {
         let node = self
             .anchors
             .as_ref()
-            .and_then(|known| known.resolve_at(anchor, place));
+            .and_then(|anchors| anchors.resolve_at(anchor, place));
         if node.is_none() {
             self.problem(
                 place,

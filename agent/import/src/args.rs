@@ -58,12 +58,12 @@ pub(super) fn read_args(item: Option<InputValue>, state: &mut ImportState) -> Ve
         let (Some(name), Some(value)) = (part("name"), part("value")) else {
             match read_shorthand_arg(&entry) {
                 Ok(found) => {
-                    let what = "has no name and value fields, so its content is imported as the argument's name and value";
+                    let message = "has no name and value fields, so its content is imported as the argument's name and value";
                     let shape = "- {name: authorization-mode, value: \"Node,RBAC\"}";
-                    state.note(&entry.origin, what, shape);
+                    state.note(&entry.origin, message, shape);
                     written.extend(found);
                 }
-                Err(fault) => state.reject(&entry.origin, fault),
+                Err(error) => state.reject(&entry.origin, error),
             }
             continue;
         };
@@ -114,7 +114,7 @@ fn read_shorthand_arg(entry: &InputValue) -> Result<Vec<InputArg>, ValueError> {
             },
         }
     };
-    let fault = || {
+    let error = || {
         ValueError::new("is not a valid command line argument")
             .hint("set the name and value fields of the argument")
     };
@@ -127,7 +127,7 @@ fn read_shorthand_arg(entry: &InputValue) -> Result<Vec<InputArg>, ValueError> {
                     .filter(|name| !matches!(*name, "name" | "value"));
                 let text = value.text().filter(|_| !value.is_null());
                 let (Some(name), Some(text)) = (name, text) else {
-                    return Err(fault());
+                    return Err(error());
                 };
                 Ok(written(name, text, value.place))
             });
@@ -135,17 +135,17 @@ fn read_shorthand_arg(entry: &InputValue) -> Result<Vec<InputArg>, ValueError> {
         }
         machine_config::syntax::YamlValue::Scalar { text, .. } => {
             let pair = text.trim_start_matches("--").split_once('=');
-            let (name, value) = pair.ok_or_else(fault)?;
+            let (name, value) = pair.ok_or_else(error)?;
             Ok(vec![written(name, value, entry.node.place)])
         }
-        _ => Err(fault()),
+        _ => Err(error()),
     }
 }
 
 fn value(item: &InputValue, state: &mut ImportState) -> Option<String> {
     if item.node.is_null() {
-        let fault = ValueError::new("the command line argument has no value");
-        state.reject(&item.origin, fault.hint("write \"\" for an empty value"));
+        let error = ValueError::new("the command line argument has no value");
+        state.reject(&item.origin, error.hint("write \"\" for an empty value"));
         return None;
     }
     state.text(item)
@@ -161,8 +161,8 @@ pub(super) fn import_args(
     for InputArg { name, value, item } in args {
         let bare = normalized_list_value(&name, &value);
         if bare.is_some() {
-            let what = "the argument is imported without the spaces around commas, because the component would treat a space as part of a name";
-            state.note(&item.origin, what, "no action is needed");
+            let message = "the argument is imported without the spaces around commas, because the component would treat a space as part of a name";
+            state.note(&item.origin, message, "no action is needed");
         }
         let value = bare.unwrap_or(value);
         if !defaults.contains(&(name.as_str(), value.as_str())) {

@@ -220,7 +220,7 @@ fn import_components(section: &mut InputSection, state: &mut ImportState) {
         state.copy_list(section.take("certSANs"), &to.key("certSANs"));
         import_start_timeout(section.take("timeoutForControlPlane"), state);
     });
-    for (name, program, defaults) in [
+    for (name, kind, defaults) in [
         (
             "controllerManager",
             ComponentKind::ControllerManager,
@@ -236,7 +236,7 @@ fn import_components(section: &mut InputSection, state: &mut ImportState) {
         state.with_section(component, |state, section| {
             args::import_component(
                 section,
-                program,
+                kind,
                 defaults,
                 &field_path(&["cluster", name]),
                 state,

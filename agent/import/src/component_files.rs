@@ -83,18 +83,18 @@ pub(super) fn component_file_kind(node: &YamlNode) -> Option<&'static str> {
 
 /// Moves each component config file from the input into its config field.
 pub(super) fn import_component_files(documents: &mut KubeadmDocuments, state: &mut ImportState) {
-    for (kind, _, program, field, flag) in COMPONENT_FILES {
+    for (kind, _, component_kind, field, flag) in COMPONENT_FILES {
         let Some(item) = documents.take(kind) else {
             continue;
         };
         let mut out = YamlWriter::empty();
         out.write_document(&item.node);
-        let component = match program {
+        let component = match component_kind {
             ComponentKind::Scheduler => "scheduler",
             _ => "apiServer",
         };
         let to = field_path(&["cluster", component, field]);
         state.draft.set_if_valid(to, out.finish(), item.origin);
-        state.inline_files.push((program, flag, kind));
+        state.inline_files.push((component_kind, flag, kind));
     }
 }

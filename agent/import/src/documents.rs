@@ -104,11 +104,11 @@ pub(super) fn read_documents(sources: &[InputFile], state: &mut ImportState) -> 
         }
     }
     // kubeadm ignores other Kubernetes objects next to its own documents.
-    for (origin, fault) in std::mem::take(&mut documents.1) {
+    for (origin, error) in std::mem::take(&mut documents.1) {
         if documents.0.is_empty() {
-            state.reject(&origin, fault)
+            state.reject(&origin, error)
         } else {
-            state.skip(&origin, &fault.message, fault.hint.unwrap_or_default())
+            state.skip(&origin, &error.message, error.hint.unwrap_or_default())
         }
     }
     if documents.0.is_empty() && state.problems.is_empty() {
@@ -226,17 +226,17 @@ fn classify_document(
     }
     let whole = file_origin(file, "", DocumentPath::root(), node.place);
     // The code below has more specific errors for the configs of kubeadm and Kubernetes.
-    if let Some((kind, mut fault)) = foreign_files::identify(&node)
+    if let Some((kind, mut error)) = foreign_files::identify(&node)
         && kind != ForeignKind::KubernetesConfig
     {
         if embeds_kubeadm_config(&node) {
-            fault.hint =
+            error.hint =
                 Some("save the kubeadm config from the cloud-init write_files entry as a file, and import that file".to_owned());
         }
         return if kind == ForeignKind::KubernetesObject {
-            documents.1.push((whole, fault))
+            documents.1.push((whole, error))
         } else {
-            state.reject(&whole, fault)
+            state.reject(&whole, error)
         };
     }
     let YamlValue::Map(entries) = &mut node.body else {
@@ -246,7 +246,7 @@ fn classify_document(
         );
         return state.reject(&whole, ValueError::new(message));
     };
-    let mut word = |name: &'static str| {
+    let mut take_field = |name: &'static str| {
         let index = entries
             .iter()
             .position(|(key, _)| key.text.as_deref() == Some(name))?;
@@ -254,8 +254,8 @@ fn classify_document(
         let text = value.text().unwrap_or_default().to_owned();
         Some((text, file_origin(file, "", field_path(&[name]), key.place)))
     };
-    let version = word("apiVersion").unwrap_or_else(|| (String::new(), whole.clone()));
-    let kind = word("kind").unwrap_or_else(|| (String::new(), whole.clone()));
+    let version = take_field("apiVersion").unwrap_or_else(|| (String::new(), whole.clone()));
+    let kind = take_field("kind").unwrap_or_else(|| (String::new(), whole.clone()));
     // `KubeletConfiguration` has no `v1`, but files with that version are common.
     let mut read_as = version.0.as_str();
     if kind.0 == KUBELET_KIND && read_as == "kubelet.config.k8s.io/v1" {
@@ -272,13 +272,13 @@ fn classify_document(
     }
     match check_kind(read_as, &kind.0) {
         Ok(kind) => documents.put(kind, node, file, state),
-        Err((is_version_error, fault)) => {
+        Err((is_version_error, error)) => {
             let origin = if is_version_error {
                 &version.1
             } else {
                 &kind.1
             };
-            state.reject(origin, fault);
+            state.reject(origin, error);
         }
     }
 }
@@ -304,8 +304,8 @@ fn corrected_api_version(version: &str, kind: &str) -> Option<&'static str> {
 
 /// Returns the error for an input document that is already in machined's format.
 pub(super) fn already_imported_error() -> ValueError {
-    let fault = ValueError::new("the document is already a machined config and needs no import");
-    fault.hint("pass the file to machinectl validate or apply-config")
+    let error = ValueError::new("the document is already a machined config and needs no import");
+    error.hint("pass the file to machinectl validate or apply-config")
 }
 
 /// Returns the known kind, or an error and whether that error concerns `apiVersion` instead of
@@ -329,14 +329,13 @@ fn check_kind(version: &str, kind: &str) -> Result<&'static str, (bool, ValueErr
     if let Some(number) = kubeadm_version
         && !KUBEADM_VERSIONS.contains(&number)
     {
-        let fault = ValueError::new(format!("unsupported apiVersion {}", quote(version)));
-        let hint =
-            "kubeadm API versions v1beta1 to v1beta4 are supported; convert older files with kubeadm config migrate";
-        return Err((true, fault.hint(hint)));
+        let error = ValueError::new(format!("unsupported apiVersion {}", quote(version)));
+        let hint = "kubeadm API versions v1beta1 to v1beta4 are supported; convert older files with kubeadm config migrate";
+        return Err((true, error.hint(hint)));
     }
     let Some((kind, wanted)) = found else {
         let kinds = || KINDS.iter().map(|(name, _)| *name);
-        let fault = match kind {
+        let error = match kind {
             "" => ValueError::new("the document has no kind"),
             kind => ValueError::new(format!("unknown document kind {}", quote(kind))),
         };
@@ -347,7 +346,7 @@ fn check_kind(version: &str, kind: &str) -> Result<&'static str, (bool, ValueErr
                 kinds().collect::<Vec<_>>().join(", ")
             ),
         };
-        return Err((false, fault.hint(hint)));
+        return Err((false, error.hint(hint)));
     };
     let right = match wanted {
         Some(wanted) => *wanted == version,
@@ -360,6 +359,6 @@ fn check_kind(version: &str, kind: &str) -> Result<&'static str, (bool, ValueErr
         Some(wanted) => format!("{kind} requires apiVersion {wanted}"),
         None => format!("{kind} requires apiVersion {KUBEADM_API_PREFIX}v1beta1 to v1beta4"),
     };
-    let fault = ValueError::new(format!("unsupported apiVersion {}", quote(version)));
-    Err((true, fault.hint(hint)))
+    let error = ValueError::new(format!("unsupported apiVersion {}", quote(version)));
+    Err((true, error.hint(hint)))
 }

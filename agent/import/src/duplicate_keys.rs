@@ -43,8 +43,9 @@ pub(super) fn keep_last_duplicate(
                 } else {
                     "merge the duplicate keys"
                 };
-                let why =
-                    format!("the key is repeated on line {last}, and kubeadm uses only that last value");
+                let why = format!(
+                    "the key is repeated on line {last}, and kubeadm uses only that last value"
+                );
                 state.skip(&file_origin(file, "", path, key.place), &why, instead);
                 false
             });

@@ -31,10 +31,10 @@ pub(super) fn import_etcd(section: &mut InputSection, state: &mut ImportState) {
     if let Some(item) = external.as_ref().filter(|item| !item.node.is_null())
         && item.node.get("endpoints").is_none_or(is_empty_node)
     {
-        let fault = ValueError::new("the external etcd has no endpoints");
+        let error = ValueError::new("the external etcd has no endpoints");
         state.reject(
             &item.origin,
-            fault.hint("add the endpoints, or remove etcd.external"),
+            error.hint("add the endpoints, or remove etcd.external"),
         );
     }
     let external = external.filter(|item| !item.is_empty());
@@ -42,11 +42,11 @@ pub(super) fn import_etcd(section: &mut InputSection, state: &mut ImportState) {
         .as_ref()
         .filter(|item| has_plaintext_endpoint(item))
     {
-        let fault = ValueError::new(
+        let error = ValueError::new(
             "the external etcd has an http:// endpoint, but machines connect to etcd only over TLS",
         );
         let hint = "enable TLS on the external etcd, or remove etcd.external so that the control planes run etcd";
-        return state.reject(&item.origin, fault.hint(hint));
+        return state.reject(&item.origin, error.hint(hint));
     }
     if external.is_some() {
         state.skip_unless_default(

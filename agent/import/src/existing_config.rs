@@ -17,8 +17,8 @@ const EXCLUDED_FIELDS: [&str; 2] = ["id", "controlPlaneEndpoint"];
 /// has.
 pub(super) fn copy_cluster_section(name: &str, config: &Secret, state: &mut ImportState) {
     let Some(document) = machine_config_as_json(config.expose()) else {
-        let fault = ValueError::new(format!("{name} contains no MachineConfig document"));
-        return state.reject(&origin(), fault);
+        let error = ValueError::new(format!("{name} contains no MachineConfig document"));
+        return state.reject(&origin(), error);
     };
     let fields = document.get("cluster").and_then(Value::as_object);
     for (key, value) in fields.into_iter().flatten() {

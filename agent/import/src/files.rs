@@ -87,7 +87,9 @@ pub(super) fn drop_inline_file_args(
         let Some((.., kind)) = given.next() else {
             return true;
         };
-        let why = format!("the argument refers to a file, but the {kind} document in the input is used instead");
+        let why = format!(
+            "the argument refers to a file, but the {kind} document in the input is used instead"
+        );
         state.skip(&arg.item.origin, &why, "no action is needed");
         false
     });

@@ -160,8 +160,7 @@ fn skip_init_config(init_config: &InputValue, state: &mut ImportState) {
         let enabled = field_path(&["cluster", addon, "enabled"]);
         state.draft.set(enabled, false, init_config.origin.clone());
     }
-    let why =
-        "the document is for the cluster's first machine, but the imported machine joins an existing cluster";
+    let why = "the document is for the cluster's first machine, but the imported machine joins an existing cluster";
     state.skip(&init_config.origin, why, "no action is needed");
 }
 

@@ -27,7 +27,7 @@ pub(super) enum ValueOrigin {
 }
 
 impl ValueOrigin {
-    pub(super) fn finding(&self, fault: ValueError) -> Finding {
+    pub(super) fn finding(&self, error: ValueError) -> Finding {
         let (file, path, place) = match self {
             Self::File {
                 file,
@@ -51,8 +51,8 @@ impl ValueOrigin {
             line: place.line,
             column: place.column,
             path,
-            message: fault.message,
-            hint: fault.hint,
+            message: error.message,
+            hint: error.hint,
             conflicts_with_pod_subnet: false,
         };
         Finding { file, problem }

@@ -83,8 +83,8 @@ pub(super) fn import_kubelet_config(item: Option<InputValue>, state: &mut Import
             taints::import_taints(Some(field), None, state);
             continue;
         }
-        if let Some(fault) = unknown_kubelet_field(&name) {
-            state.skip_invalid(&field, fault);
+        if let Some(error) = unknown_kubelet_field(&name) {
+            state.skip_invalid(&field, error);
             continue;
         }
         match name.as_str() {
@@ -122,13 +122,13 @@ fn import_field(field_name: &str, item: InputValue, to: &DocumentPath, state: &m
             instead,
         );
     }
-    let lacks = |path: &str| {
+    let is_missing = |path: &str| {
         REQUIRED_FILE_FIELDS.contains(&field_name)
             && !path.is_empty()
             && !exists_on_machine(std::path::Path::new(path))
             || field_name == "volumePluginDir" && path.starts_with("/usr/")
     };
-    if text.is_some_and(lacks) {
+    if text.is_some_and(is_missing) {
         state.skip(&item.origin, MISSING_FILE_MESSAGE, "remove this setting");
         return;
     }
@@ -156,8 +156,8 @@ pub(super) fn copy_raw_value(item: InputValue, to: &DocumentPath, state: &mut Im
     match to_json(&item.node) {
         Some(value) => state.draft.set_if_valid(to.clone(), value, item.origin),
         None => {
-            let fault = ValueError::new("contains a number that cannot be represented in JSON");
-            state.reject(&item.origin, fault.hint("put the value in quotes"));
+            let error = ValueError::new("contains a number that cannot be represented in JSON");
+            state.reject(&item.origin, error.hint("put the value in quotes"));
         }
     }
 }
@@ -230,12 +230,13 @@ pub(super) fn import_kubelet_args(item: Option<InputValue>, state: &mut ImportSt
             rest.push(arg);
         }
     }
-    let given =
+    let is_default =
         |arg: &InputArg| KUBELET_DEFAULT_ARGS.contains(&(arg.name.as_str(), arg.value.as_str()));
     let mut skipped = Vec::new();
     rest.retain(|arg| {
-        let lacks = !given(arg) && files::reads_missing_file(ComponentKind::Kubelet, arg, &[]);
-        if lacks {
+        let is_missing =
+            !is_default(arg) && files::reads_missing_file(ComponentKind::Kubelet, arg, &[]);
+        if is_missing {
             state.skip(
                 &arg.item.origin,
                 MISSING_FILE_MESSAGE,
@@ -243,7 +244,7 @@ pub(super) fn import_kubelet_args(item: Option<InputValue>, state: &mut ImportSt
             );
             skipped.push(arg.name.clone());
         }
-        !lacks
+        !is_missing
     });
     files::drop_values_needing_file(&mut rest, &skipped, state);
     let to = field_path(&["machine", "kubelet", "extraArgs"]);

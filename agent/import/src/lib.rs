@@ -258,7 +258,7 @@ fn apply_options(options: &ImportOptions, state: &mut ImportState) {
             && (own == Some(endpoint.host()) || is_loopback_endpoint(endpoint))
             && endpoint.port() != Endpoint::DEFAULT_PORT
         {
-            let fault = ValueError::new(format!(
+            let error = ValueError::new(format!(
                 "the endpoint {endpoint} points to this machine's own API server, which always listens on port {}",
                 Endpoint::DEFAULT_PORT
             ));
@@ -271,7 +271,7 @@ fn apply_options(options: &ImportOptions, state: &mut ImportState) {
                     endpoint.host()
                 )
             };
-            state.reject(&origin, fault.hint(hint));
+            state.reject(&origin, error.hint(hint));
         }
         let whole = whole.map_or(endpoint, |endpoint| endpoint.to_string());
         let path = field_path(&["cluster", "controlPlaneEndpoint"]);

@@ -44,10 +44,10 @@ pub(super) fn remove_invalid_elements(
         value
     };
     let mut removed = Vec::new();
-    let mut fault = validate_with_value(draft, index, with(&elements), probes)?;
-    while let Some(wrong) = fault {
+    let mut error = validate_with_value(draft, index, with(&elements), probes)?;
+    while let Some(current_error) = error {
         if let [last] = elements[..] {
-            removed.push((last, wrong));
+            removed.push((last, current_error));
             elements.clear();
             break;
         }
@@ -55,27 +55,30 @@ pub(super) fn remove_invalid_elements(
         // error the same.
         let mut order: Vec<_> = (0..elements.len()).collect();
         order.sort_by_key(|at| {
-            !is_mentioned_in(elements.get(*at).copied().unwrap_or_default(), &wrong)
+            !is_mentioned_in(
+                elements.get(*at).copied().unwrap_or_default(),
+                &current_error,
+            )
         });
         let (at, next) = order.into_iter().find_map(|at| {
             let mut rest = elements.clone();
             rest.remove(at);
             let next = validate_with_value(draft, index, with(&rest), probes)?;
-            (next.as_ref() != Some(&wrong)).then_some((at, next))
+            (next.as_ref() != Some(&current_error)).then_some((at, next))
         })?;
-        removed.push((elements.remove(at), wrong));
-        fault = next;
+        removed.push((elements.remove(at), current_error));
+        error = next;
     }
     let others_kept = !elements.is_empty();
-    let faults = removed.into_iter();
-    let faults =
-        faults.map(|(element, fault)| element_error(element.trim(), may_quote, others_kept, fault));
-    Some((others_kept.then(|| with(&elements)), faults.collect()))
+    let errors = removed.into_iter();
+    let errors =
+        errors.map(|(element, error)| element_error(element.trim(), may_quote, others_kept, error));
+    Some((others_kept.then(|| with(&elements)), errors.collect()))
 }
 
-fn is_mentioned_in(element: &str, fault: &ValueError) -> bool {
+fn is_mentioned_in(element: &str, error: &ValueError) -> bool {
     let name = element.split('=').next().unwrap_or_default().trim();
-    !name.is_empty() && fault.message.contains(name)
+    !name.is_empty() && error.message.contains(name)
 }
 
 /// Validates the draft with `value` in the entry at `index`, and returns that entry's error, if
@@ -106,18 +109,18 @@ fn element_error(
     element: &str,
     may_quote: bool,
     others_kept: bool,
-    fault: ValueError,
+    error: ValueError,
 ) -> ValueError {
     let name = element.split('=').next().unwrap_or(element);
-    let message = if may_quote && !fault.message.contains(name) {
-        format!("{name} {}", fault.message)
+    let message = if may_quote && !error.message.contains(name) {
+        format!("{name} {}", error.message)
     } else {
-        fault.message
+        error.message
     };
     if !others_kept {
-        return ValueError { message, ..fault };
+        return ValueError { message, ..error };
     }
-    let hint = fault.hint.map(|hint| format!("{hint}; "));
+    let hint = error.hint.map(|hint| format!("{hint}; "));
     let hint = hint.unwrap_or_default() + "the other values in the list are imported";
     ValueError::new(message).hint(hint)
 }

@@ -57,12 +57,12 @@ pub(super) fn import_machine(
     if let (Some(option), Some((role, origin))) = (options.role, &role)
         && option != *role
     {
-        let fault = ValueError::new(format!(
+        let error = ValueError::new(format!(
             "the document is for a machine with the role {role}, but --role is {option}"
         ));
         state.reject(
             origin,
-            fault.hint("remove either the --role option or the document"),
+            error.hint("remove either the --role option or the document"),
         );
     }
     let option = options

@@ -37,8 +37,8 @@ pub(super) fn import_proxy_config(item: Option<InputValue>, state: &mut ImportSt
     let pods = pods.unwrap_or("10.244.0.0/16").to_owned();
     let to = field_path(&["cluster", "proxy"]);
     for (name, field) in state.fields(item) {
-        if let Some(fault) = unknown_proxy_field(&name) {
-            state.skip_invalid(&field, fault);
+        if let Some(error) = unknown_proxy_field(&name) {
+            state.skip_invalid(&field, error);
             continue;
         }
         let to = match name.as_str() {

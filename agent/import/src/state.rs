@@ -46,21 +46,21 @@ pub(super) struct ImportState {
 impl ImportState {
     /// Records that an input value is not imported, with the reason and an alternative.
     pub(super) fn skip(&mut self, origin: &ValueOrigin, why: &str, instead: impl Into<String>) {
-        let fault = ValueError::new(why).hint(instead);
-        self.skipped.push(origin.finding(fault));
+        let error = ValueError::new(why).hint(instead);
+        self.skipped.push(origin.finding(error));
     }
 
     /// Records that `item` is not imported because of `error`. Empty values are ignored.
-    pub(super) fn skip_invalid(&mut self, item: &InputValue, fault: ValueError) {
+    pub(super) fn skip_invalid(&mut self, item: &InputValue, error: ValueError) {
         if !item.is_empty() {
-            self.skipped.push(item.origin.finding(fault));
+            self.skipped.push(item.origin.finding(error));
         }
     }
 
     /// Records that an input value is imported in a different form.
-    pub(super) fn note(&mut self, origin: &ValueOrigin, what: &str, hint: impl Into<String>) {
-        let fault = ValueError::new(what).hint(hint);
-        self.notes.push(origin.finding(fault));
+    pub(super) fn note(&mut self, origin: &ValueOrigin, message: &str, hint: impl Into<String>) {
+        let error = ValueError::new(message).hint(hint);
+        self.notes.push(origin.finding(error));
     }
 
     /// Whether 1000 or more values were skipped, which is more than anyone will read.
@@ -69,8 +69,8 @@ impl ImportState {
     }
 
     /// Records an error that makes the import fail.
-    pub(super) fn reject(&mut self, origin: &ValueOrigin, fault: ValueError) {
-        self.problems.push(origin.finding(fault));
+    pub(super) fn reject(&mut self, origin: &ValueOrigin, error: ValueError) {
+        self.problems.push(origin.finding(error));
     }
 
     pub(super) fn into_error(mut self) -> ImportError {
@@ -115,10 +115,10 @@ impl ImportState {
             return;
         };
         if matches!(origin, ValueOrigin::File { .. }) {
-            let what = format!(
+            let message = format!(
                 "the Kubernetes version is imported as {minor}, because the machine's OS image determines the patch version"
             );
-            self.note(&origin, &what, "no action is needed");
+            self.note(&origin, &message, "no action is needed");
         }
         self.draft.set(field_path(&path), minor, origin);
     }

@@ -80,8 +80,9 @@ pub(super) fn import_subnet(item: Option<InputValue>, to: DocumentPath, state: &
     let (Some(item), Some(bare)) = (&item, bare) else {
         return state.copy_string(item, to);
     };
-    let what = format!("the subnet is imported as {bare}, because Kubernetes ignores the host bits");
-    state.note(&item.origin, &what, "no action is needed");
+    let message =
+        format!("the subnet is imported as {bare}, because Kubernetes ignores the host bits");
+    state.note(&item.origin, &message, "no action is needed");
     state.draft.set(to, bare, item.origin.clone());
 }
 

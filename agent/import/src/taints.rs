@@ -38,11 +38,11 @@ pub(super) fn import_taints(item: Option<InputValue>, role: Option<Role>, state:
         if let Some(target_taints) =
             target_taints.filter(|target_taints| !target_taints.contains(key))
         {
-            let what = format!(
+            let message = format!(
                 "this taint is the default control plane taint, which the machine gets as {}",
                 target_taints.join(",")
             );
-            state.note(&origin, &what, "no action is needed");
+            state.note(&origin, &message, "no action is needed");
         }
     }
 }

@@ -85,19 +85,19 @@ impl ConfigDraft {
                 Err(errors) => errors,
             };
             let mut fixes = Vec::new();
-            let mut seen = BTreeSet::new();
-            let mut kept = Vec::new();
+            let mut fixed_entries = BTreeSet::new();
+            let mut unfixable = Vec::new();
             for problem in errors {
                 let found = entry_for_path(&entry_paths, &problem.path);
                 let found =
                     found.and_then(|(index, below)| Some((index, self.0.get(index)?, below)));
                 let Some((index, entry, below)) = found else {
-                    kept.push(missing_value_finding(requirements, problem));
+                    unfixable.push(missing_value_finding(requirements, problem));
                     continue;
                 };
                 match self.fix_entry(index, entry, below.as_deref(), &problem, &mut probes) {
                     Some((fix, reported)) => {
-                        if seen.insert(index) {
+                        if fixed_entries.insert(index) {
                             skipped.extend(reported);
                             fixes.push((index, fix));
                         }
@@ -115,12 +115,12 @@ impl ConfigDraft {
                         if entry.appends && entry.value.is_object() && !reported.file.is_empty() {
                             reported.problem.path += &below.unwrap_or_default();
                         }
-                        kept.push(reported);
+                        unfixable.push(reported);
                     }
                 }
             }
             if fixes.is_empty() {
-                problems.extend(kept);
+                problems.extend(unfixable);
                 return None;
             }
             let mut removed = BTreeSet::new();
@@ -167,12 +167,12 @@ impl ConfigDraft {
             }
             OnInvalid::Skip => Some((EntryFix::Remove, whole())),
             OnInvalid::SkipFields(fields) => {
-                let inside = |field: &str| {
+                let is_inside = |field: &str| {
                     let rest = below.strip_prefix('.');
                     let rest = rest.and_then(|rest| rest.strip_prefix(field));
                     rest.is_some_and(|rest| rest.is_empty() || rest.starts_with(['.', '[']))
                 };
-                let field = fields.iter().find(|field| inside(field))?;
+                let field = fields.iter().find(|field| is_inside(field))?;
                 let mut value = entry.value.clone();
                 let pointer = format!("/{}", field.replace('.', "/"));
                 let (parent, name) = pointer.rsplit_once('/')?;
@@ -281,12 +281,12 @@ pub(super) fn entry_for_path(
     entry_paths: &[(String, usize)],
     path: &str,
 ) -> Option<(usize, Option<String>)> {
-    let inside = |(place, index): &(String, usize)| {
+    let is_inside = |(place, index): &(String, usize)| {
         let rest = path.strip_prefix(place.as_str())?;
         let whole = rest.is_empty() || rest.starts_with(['.', '[']);
         whole.then(|| (*index, Some(rest.to_owned()), place.len()))
     };
-    let found = entry_paths.iter().filter_map(inside);
+    let found = entry_paths.iter().filter_map(is_inside);
     let found = found.max_by_key(|(.., length)| *length);
     // A problem with a whole mapping or list is reported at its first entry.
     let around = || {

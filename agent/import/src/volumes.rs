@@ -140,13 +140,13 @@ fn convert_volume(
     let (host, mount, kind) = (text("hostPath"), text("mountPath"), text("pathType"));
     let in_image = |path: &str| path != "/usr" && Path::new(path).starts_with("/usr");
     if in_image(&host) || in_image(&mount) {
-        let instead = if looks_like_ca_path(&host) {
+        let hint = if looks_like_ca_path(&host) {
             TRUSTED_CAS_HINT
         } else {
             "use a directory under /var for this volume"
         };
         let why = "is under /usr, which belongs to the read-only OS image and cannot be written to or mounted";
-        state.skip(origin, why, instead);
+        state.skip(origin, why, hint);
         return Err(mount);
     }
     let is_certificate_dir = CERTIFICATE_DIRS
@@ -168,7 +168,7 @@ fn convert_volume(
     let Some((host, mounted, kind)) = writable_mount else {
         let mut provided_files = state.files.keys();
         if mount.is_empty() || !provided_files.any(|path| Path::new(path).starts_with(&mount)) {
-            let instead = match reads {
+            let hint = match reads {
                 true if looks_like_ca_path(&host) => TRUSTED_CAS_HINT,
                 true => "host files are not copied to the new machine: remove this volume",
                 false => MISSING_HOST_PATH_HINT,
@@ -176,13 +176,17 @@ fn convert_volume(
             state.skip(
                 origin,
                 "mounts a file or directory that exists only on the original machine",
-                instead,
+                hint,
             );
         }
         return Err(mount);
     };
     let what = format!("is imported with pathType {kind}, so {host} is created if it is missing");
-    state.note(origin, &what, "the control plane component writes to this path");
+    state.note(
+        origin,
+        &what,
+        "the control plane component writes to this path",
+    );
     for (name, value) in [
         ("hostPath", host.as_str()),
         ("mountPath", &mounted),

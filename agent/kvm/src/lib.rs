@@ -93,8 +93,8 @@ impl KvmProbeCache {
     }
 
     fn write(&self) -> std::io::Result<()> {
-        let folder = self.path.parent().unwrap_or(Path::new("."));
-        std::fs::create_dir_all(folder)?;
+        let directory = self.path.parent().unwrap_or(Path::new("."));
+        std::fs::create_dir_all(directory)?;
         // Write atomically, so that readers never see a partial file. Concurrent writers write the
         // same content.
         let writer = WRITE_COUNTER.fetch_add(1, Ordering::Relaxed);
@@ -108,21 +108,21 @@ impl KvmProbeCache {
 
 /// Returns the user's machined cache directory, which the image build scripts also use.
 fn cache_dir() -> Option<PathBuf> {
-    let folder = |name: &str| {
+    let directory = |name: &str| {
         std::env::var_os(name)
             .map(PathBuf::from)
             .filter(|path| path.is_absolute())
     };
-    let cache = folder("XDG_CACHE_HOME").or_else(|| Some(folder("HOME")?.join(".cache")))?;
+    let cache = directory("XDG_CACHE_HOME").or_else(|| Some(directory("HOME")?.join(".cache")))?;
     Some(cache.join("machined"))
 }
 
 /// Resolves a program name through `PATH` to a canonical file path.
 fn find_in_path(program: &str) -> Option<PathBuf> {
     let path = std::env::var_os("PATH").unwrap_or_default();
-    let folders = std::env::split_paths(&path);
+    let directories = std::env::split_paths(&path);
     // `join` leaves an absolute path unchanged.
-    let mut files = folders.map(|folder| folder.join(program));
+    let mut files = directories.map(|directory| directory.join(program));
     files.find(|file| file.is_file())?.canonicalize().ok()
 }
 

@@ -50,7 +50,7 @@ pub struct ApiConnection {
     /// The parsed fields of the machine's server certificate.
     pub peer: Option<CertificateFacts>,
     exporter: [u8; 32],
-    notes: Arc<ConnectionDiagnostics>,
+    diagnostics: Arc<ConnectionDiagnostics>,
     timeouts: ClientTimeouts,
 }
 
@@ -137,10 +137,10 @@ async fn into_connection(
         .peer_certificates()
         .and_then(|chain| chain.first())
         .and_then(|leaf| machine_pki::inspect_certificate(&explain::der_to_pem(leaf)).ok());
-    let notes = Arc::new(ConnectionDiagnostics::default());
+    let diagnostics = Arc::new(ConnectionDiagnostics::default());
     let once = Mutex::new(Some(TokioIo::new(ErrorRecordingStream::new(
         stream,
-        notes.clone(),
+        diagnostics.clone(),
     ))));
     let connector = tower::service_fn(move |_: http::Uri| {
         let stream = once.lock().ok().and_then(|mut once| once.take());
@@ -148,7 +148,7 @@ async fn into_connection(
     });
     let channel = Endpoint::from_static("http://machine")
         .user_agent(concat!("machinectl/", env!("CARGO_PKG_VERSION")))
-        .map_err(|error| explain::transport_error(target, &error, &notes))?
+        .map_err(|error| explain::transport_error(target, &error, &diagnostics))?
         // Without keepalives, a call would wait forever on a connection that the network has
         // silently dropped.
         .http2_keep_alive_interval(Duration::from_secs(10))
@@ -156,13 +156,13 @@ async fn into_connection(
         .keep_alive_while_idle(true)
         .connect_with_connector(connector)
         .await
-        .map_err(|error| explain::transport_error(target, &error, &notes))?;
+        .map_err(|error| explain::transport_error(target, &error, &diagnostics))?;
     Ok(ApiConnection {
         target: target.clone(),
         channel,
         peer,
         exporter,
-        notes,
+        diagnostics,
         timeouts,
     })
 }
@@ -255,8 +255,9 @@ impl ApiConnection {
             .map_err(|error| failed(error.to_string()))?;
         let fetch = async {
             let response = self.channel.clone().oneshot(request).await;
-            let response = response
-                .map_err(|error| explain::transport_error(&self.target, &error, &self.notes))?;
+            let response = response.map_err(|error| {
+                explain::transport_error(&self.target, &error, &self.diagnostics)
+            })?;
             // An agent that does not know the path treats the request as a gRPC call.
             if response.headers().contains_key("grpc-status") {
                 return Err(failed(
@@ -280,6 +281,6 @@ impl ApiConnection {
 
     /// Converts the gRPC status of a failed call into an error for the user.
     pub fn explain_status(&self, operation: &str, status: &tonic::Status) -> Failure {
-        explain::grpc_error(&self.target, operation, status, &self.notes)
+        explain::grpc_error(&self.target, operation, status, &self.diagnostics)
     }
 }

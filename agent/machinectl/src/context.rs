@@ -187,13 +187,13 @@ impl Contexts {
         };
         self.find(name).ok_or_else(|| {
             let names: Vec<_> = self.contexts.iter().map(|c| c.name.as_str()).collect();
-            let known = if names.is_empty() {
+            let available = if names.is_empty() {
                 "none".to_owned()
             } else {
                 names.join(", ")
             };
             Failure::usage(format!(
-                "no context named {name} in {} (available: {known})",
+                "no context named {name} in {} (available: {available})",
                 self.path.display()
             ))
         })

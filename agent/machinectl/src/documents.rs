@@ -107,14 +107,14 @@ pub fn expand_directories(paths: Vec<PathBuf>) -> Result<Vec<PathBuf>, Failure> 
             all.push(path);
             continue;
         }
-        let unread = |error: std::io::Error| {
+        let read_failure = |error: std::io::Error| {
             Failure::usage(format!(
                 "cannot read {}: {}",
                 path.display(),
                 files::describe_io_error(&error)
             ))
         };
-        let entries = std::fs::read_dir(&path).map_err(unread)?;
+        let entries = std::fs::read_dir(&path).map_err(read_failure)?;
         let mut found: Vec<_> = entries.flatten().map(|entry| entry.path()).collect();
         let kinds = ["yaml", "yml"].map(Some);
         found.retain(|file| {
@@ -142,10 +142,10 @@ pub fn combine_failures(refused: Vec<InvalidFile>) -> Failure {
         .collect();
     let message = messages.join("\n");
     // An unreadable file keeps its own exit code, which differs from that of an invalid config.
-    let unread = refused
+    let unreadable = refused
         .into_iter()
         .find(|invalid| invalid.problems.is_empty());
-    match unread {
+    match unreadable {
         Some(invalid) => Failure {
             message,
             ..invalid.failure
@@ -219,7 +219,8 @@ fn parse_file(path: &Path, secrets: Option<(&Path, &[u8])>) -> Result<ParsedFile
                     line: 0,
                     column: 0,
                     path: String::new(),
-                    message: "the file contains no cluster secrets, but was given as --secrets".to_owned(),
+                    message: "the file contains no cluster secrets, but was given as --secrets"
+                        .to_owned(),
                     hint: None,
                     conflicts_with_pod_subnet: false,
                 },

@@ -29,11 +29,13 @@ pub fn decrypt_if_needed(
         return Ok(file);
     }
     let Some(identity) = identity else {
-        return Err(
-            Failure::usage(format!("etcd backup {} is encrypted with age, and no key was given to decrypt it", path.display())).with_next_step(
-                "pass --identity FILE with the private key of one of the backup's recipients",
-            ),
-        );
+        return Err(Failure::usage(format!(
+            "etcd backup {} is encrypted with age, and no key was given to decrypt it",
+            path.display()
+        ))
+        .with_next_step(
+            "pass --identity FILE with the private key of one of the backup's recipients",
+        ));
     };
     let identity_failure = |why: String| {
         Failure::usage(format!(

@@ -47,20 +47,22 @@ pub async fn connect_with_code(
     // The peer is not authenticated yet, so its certificate is used only to give a clearer error
     // than the machine's refusal.
     if link.is_configured() {
-        return Err(Failure::failed(format!("cannot use an enrolment code: {target} already has a config"))
-            .with_next_step("omit --code to replace the machine's config"));
+        return Err(Failure::failed(format!(
+            "cannot use an enrolment code: {target} already has a config"
+        ))
+        .with_next_step("omit --code to replace the machine's config"));
     }
     let proof = code
         .proof(ProofSender::Client, link.tls_exporter())
         .to_vec();
-    let answer = link
+    let response = link
         .call(
             "prove",
             link.enrolment_client().prove(ProveRequest { proof }),
         )
         .await;
-    let answer = answer.map_err(|failure| explain_rejected_code(target, failure))?;
-    if !code.verify(ProofSender::Machine, link.tls_exporter(), &answer.proof) {
+    let response = response.map_err(|failure| explain_rejected_code(target, failure))?;
+    if !code.verify(ProofSender::Machine, link.tls_exporter(), &response.proof) {
         return Err(Failure::not_permitted(format!(
             "{target} could not prove that it knows the enrolment code; the config was not sent"
         ))

@@ -91,7 +91,10 @@ pub fn tcp_error(target: &Target, error: &io::Error) -> Failure {
             "there is no route to that address",
             Some("check the address and your network"),
         ),
-        E::AddrNotAvailable => ("cannot connect: the address cannot be used from this computer", None),
+        E::AddrNotAvailable => (
+            "cannot connect: the address cannot be used from this computer",
+            None,
+        ),
         _ if error.raw_os_error().is_none() => (
             "cannot resolve the host name (DNS)",
             Some("use an IP address: -n NAME=ADDRESS"),

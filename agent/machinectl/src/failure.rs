@@ -106,7 +106,10 @@ pub fn summarize_failures(failures: &[FailureKind], total: usize) -> Option<Fail
     };
     Some(Failure::new(
         kind,
-        format!("{} of {total} nodes failed to complete the command", failures.len()),
+        format!(
+            "{} of {total} nodes failed to complete the command",
+            failures.len()
+        ),
     ))
 }
 

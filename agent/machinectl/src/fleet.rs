@@ -100,7 +100,10 @@ impl<T> SequentialOutcomes<T> {
             if let Some(next) = &failure.next {
                 message.push_str(&format!("\n  next: {next}"));
             }
-            message.push_str(&format!("\nthe command stopped at this failure; machines not started: {}", remaining.join(", ")));
+            message.push_str(&format!(
+                "\nthe command stopped at this failure; machines not started: {}",
+                remaining.join(", ")
+            ));
         }
         let next = match (remaining.is_empty(), failure.next) {
             (true, Some(next)) => Some(next),

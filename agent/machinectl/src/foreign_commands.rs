@@ -56,7 +56,9 @@ fn talosctl_flag(error: &clap::Error, words: &[String]) -> Option<Failure> {
     let (command, flag, next) = TALOSCTL_FLAG_HINTS
         .iter()
         .find(|(command, flag, _)| typed == flag && words.iter().any(|word| word == command))?;
-    Some(Failure::usage(format!("the command {command} has no option {flag}")).with_next_step(*next))
+    Some(
+        Failure::usage(format!("the command {command} has no option {flag}")).with_next_step(*next),
+    )
 }
 
 /// Returns a failure that names the machinectl equivalent, if an argument error was caused by

@@ -12,11 +12,13 @@ fn main() -> ExitCode {
         Ok(cli) => cli,
         Err(error) => {
             let arguments = command_line();
-            let known =
+            let suggestion =
                 foreign_commands::suggest_equivalent(&error, arguments.iter().skip(1).cloned());
-            let known = known
+            let suggestion = suggestion
                 .or_else(|| typos::suggest_correction(&error, &arguments, session::is_known_node));
-            let Some(failure) = known else { error.exit() };
+            let Some(failure) = suggestion else {
+                error.exit()
+            };
             return report_failure(&failure);
         }
     };
@@ -45,11 +47,11 @@ fn main() -> ExitCode {
 
 /// Returns the command-line arguments, starting with the program name.
 fn command_line() -> Vec<String> {
-    let typed = std::env::args_os().skip(1);
-    let typed = typed.map(|word| word.to_string_lossy().into_owned());
+    let arguments = std::env::args_os().skip(1);
+    let arguments = arguments.map(|argument| argument.to_string_lossy().into_owned());
     [name::program_name().to_owned()]
         .into_iter()
-        .chain(typed)
+        .chain(arguments)
         .collect()
 }
 

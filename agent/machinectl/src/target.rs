@@ -134,16 +134,16 @@ fn check_host(host: &str, text: &str) -> Result<(), String> {
 /// address. Without any `-n`, returns all of the context's nodes.
 pub fn resolve_targets(
     node_args: &[String],
-    known: &[ContextNode],
+    context_nodes: &[ContextNode],
 ) -> Result<Vec<Target>, Failure> {
     let mut targets: Vec<Target> = Vec::new();
     if node_args.is_empty() {
-        for node in known {
+        for node in context_nodes {
             targets.push(from_context(node)?);
         }
     }
     for text in node_args {
-        let target: Target = match known.iter().find(|node| node.name == *text) {
+        let target: Target = match context_nodes.iter().find(|node| node.name == *text) {
             Some(node) => from_context(node)?,
             None => text.parse().map_err(Failure::usage)?,
         };
@@ -167,10 +167,10 @@ pub fn resolve_targets(
 /// Resolves exactly one target, for commands that must never run on several machines by accident.
 pub fn resolve_single_target(
     node_args: &[String],
-    known: &[ContextNode],
+    context_nodes: &[ContextNode],
     verb: &str,
 ) -> Result<Target, Failure> {
-    let mut targets = resolve_targets(node_args, known)?;
+    let mut targets = resolve_targets(node_args, context_nodes)?;
     match targets.pop() {
         Some(target) if targets.is_empty() => Ok(target),
         _ => Err(
@@ -184,16 +184,16 @@ pub fn resolve_single_target(
 /// be named with `-n`.
 pub fn resolve_named_targets(
     node_args: &[String],
-    known: &[ContextNode],
+    context_nodes: &[ContextNode],
     verb: &str,
 ) -> Result<Vec<Target>, Failure> {
-    if node_args.is_empty() && known.len() > 1 {
+    if node_args.is_empty() && context_nodes.len() > 1 {
         return Err(Failure::usage(format!(
             "{verb} requires the target nodes to be named with -n"
         ))
         .with_next_step(format!("machinectl {verb} -n NAME [-n NAME]…")));
     }
-    resolve_targets(node_args, known)
+    resolve_targets(node_args, context_nodes)
 }
 
 fn from_context(node: &ContextNode) -> Result<Target, Failure> {

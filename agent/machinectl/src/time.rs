@@ -53,7 +53,8 @@ pub fn parse_since(text: &str, now: Timestamp) -> Result<i64, String> {
     }
     let ago = parse_duration(text)
         .map_err(|_| format!("`{text}` is neither a duration such as 10m nor an RFC 3339 time"))?;
-    let ago = SignedDuration::try_from(ago).map_err(|_| format!("the --since time `{text}` is too long ago"))?;
+    let ago = SignedDuration::try_from(ago)
+        .map_err(|_| format!("the --since time `{text}` is too long ago"))?;
     let timestamp = now
         .checked_sub(ago)
         .map_err(|_| format!("the --since time `{text}` is too long ago"))?;

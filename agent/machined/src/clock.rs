@@ -54,9 +54,9 @@ impl ConfigTimestamps {
         let client_ms = self.client_ms?;
         let ahead = self.machine_ms.saturating_sub(client_ms) > DAY_MS;
         let behind = client_ms.saturating_sub(self.machine_ms) > DAY_MS;
-        let still = (ahead && now_ms > self.machine_ms.saturating_sub(DAY_MS))
+        let uncorrected = (ahead && now_ms > self.machine_ms.saturating_sub(DAY_MS))
             || (behind && now_ms < client_ms.saturating_sub(DAY_MS));
-        still.then_some(client_ms)
+        uncorrected.then_some(client_ms)
     }
 }
 
@@ -81,9 +81,9 @@ pub fn find_clock_problem(evidence: &ClockEvidence) -> Option<String> {
     if let Some((from, until)) = evidence.ca_validity {
         let (from_ms, until_ms) = (from.saturating_mul(1000), until.saturating_mul(1000));
         if evidence.now_ms < from_ms {
-            let made = format_date(from_ms);
+            let valid_from = format_date(from_ms);
             return Some(format!(
-                "the system clock reads {today}, but the cluster's machine CA is only valid from {made}: the clock is probably behind"
+                "the system clock reads {today}, but the cluster's machine CA is only valid from {valid_from}: the clock is probably behind"
             ));
         }
         if evidence.now_ms > until_ms {

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use machine_node::conditions::{Condition, ConditionKind, ConditionSource};
-use machine_node::host::clock::{is_synchronized, last_synchronized_ms};
+use machine_node::host::clock::{is_synchronized, last_saved_time_ms};
 use machine_node::host::journal::Journal;
 use machine_node::host::systemd::Systemd;
 use machine_node::host::{devices, image};
@@ -70,7 +70,7 @@ pub async fn run() -> anyhow::Result<()> {
         return Ok(());
     };
     let ledger = Arc::new(ledger.with_image(image::running_image()));
-    let mut clock_adjustment = advance_clock(&ledger, last_synchronized_ms());
+    let mut clock_adjustment = advance_clock(&ledger, last_saved_time_ms());
     let audit = AuditLog::new(Path::new(paths::AUDIT_LOG), Arc::clone(&board));
 
     tokio::spawn(report_missing_drivers(Arc::clone(&board)));
@@ -246,8 +246,8 @@ fn load_operations(
     board: Arc<StatusBoard>,
     wake: WakeSignal,
 ) -> Arc<OperationStore> {
-    let notify: EventSink = Arc::new(move |object, what| {
-        board.emit_event("order", object, what);
+    let notify: EventSink = Arc::new(move |object, message| {
+        board.emit_event("order", object, message);
         wake.wake();
     });
     let operations = OperationStore::new(Path::new(NOTES_DIR), ledger, notify);
@@ -348,9 +348,10 @@ fn report_damaged_ledger(ledger: &Ledger, board: &StatusBoard) {
 /// Reports, once after startup, the NICs and storage adapters that have no driver.
 async fn report_missing_drivers(board: Arc<StatusBoard>) {
     tokio::time::sleep(DRIVER_LOAD_DELAY).await;
-    for (address, what) in devices::find_without_driver(Path::new(devices::PCI_DEVICES_DIR)) {
-        let why =
-            format!("no driver is bound to {what}: the OS image lacks its driver or its firmware");
+    for (address, device) in devices::find_without_driver(Path::new(devices::PCI_DEVICES_DIR)) {
+        let why = format!(
+            "no driver is bound to {device}: the OS image lacks its driver or its firmware"
+        );
         boot::write_to_consoles(&format!("machined: {address}: {why}"));
         board.emit_event("hardware", address, why);
     }

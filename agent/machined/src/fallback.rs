@@ -60,15 +60,15 @@ impl SettingsFallback {
     /// Returns the components that do not use the extra settings of `generation`, because they
     /// crashed with them.
     pub fn components_in_fallback(&self, generation: u64) -> FallbackComponents {
-        let refuses = |component: &ComponentKind| {
+        let is_in_fallback = |component: &ComponentKind| {
             let refused = self.record.refused.get(component.name());
             refused.is_some_and(|refused| refused.generation == generation)
         };
-        let in_fallback = ComponentKind::ALL.into_iter().filter(refuses);
-        let instead = |component| self.fallback_generation(component, generation);
-        let instead = |component| instead(component).map(|entry| entry.generation.number);
+        let in_fallback = ComponentKind::ALL.into_iter().filter(is_in_fallback);
+        let fallback = |component| self.fallback_generation(component, generation);
+        let fallback = |component| fallback(component).map(|entry| entry.generation.number);
         in_fallback
-            .map(|component| (component, instead(component)))
+            .map(|component| (component, fallback(component)))
             .collect()
     }
 
@@ -87,13 +87,13 @@ impl SettingsFallback {
     /// Returns a condition for each component that is running with fallback settings.
     pub fn conditions(&self, entry: &ConfigEntry) -> Vec<Condition> {
         let number = entry.generation.number;
-        let condition = |(component, instead): (ComponentKind, Option<u64>)| {
-            let instead = match instead {
-                Some(ran) => format!("with the extra settings of generation {ran}"),
+        let condition = |(component, fallback): (ComponentKind, Option<u64>)| {
+            let fallback = match fallback {
+                Some(working) => format!("with the extra settings of generation {working}"),
                 None => "without extra settings".to_owned(),
             };
             let message = format!(
-                "the component crashed repeatedly with the extra settings of config generation {number}, and now runs {instead}"
+                "the component crashed repeatedly with the extra settings of config generation {number}, and now runs {fallback}"
             );
             let next = format!(
                 "correct the extra settings in {} and apply the config to try again",
@@ -173,8 +173,9 @@ impl SettingsFallback {
                 continue;
             }
             self.changed.remove(&component);
-            let refuses = in_fallback.iter().any(|(one, _)| *one == component);
-            let restarts = restarts_if_healthy(component, observed, stages).filter(|_| !refuses);
+            let is_in_fallback = in_fallback.iter().any(|(one, _)| *one == component);
+            let restarts =
+                restarts_if_healthy(component, observed, stages).filter(|_| !is_in_fallback);
             let Some(restarts) = restarts else {
                 self.uptimes.remove(&component);
                 continue;
@@ -196,8 +197,8 @@ impl SettingsFallback {
             if verdict == Some(TrialResult::Healthy)
                 && !self.settings_have_worked(component, generation)
             {
-                let ran = WorkingSettings::new(generation, self.kubernetes_version);
-                self.record.ran.insert(component.name().to_owned(), ran);
+                let working = WorkingSettings::new(generation, self.kubernetes_version);
+                self.record.ran.insert(component.name().to_owned(), working);
             }
         }
         if self.record != before {
@@ -227,16 +228,17 @@ impl SettingsFallback {
                 .record
                 .ran
                 .get(name)
-                .is_some_and(|ran| ran.kubernetes != kubernetes_version)
+                .is_some_and(|working| working.kubernetes != kubernetes_version)
             {
                 self.record.ran.remove(name);
                 self.changed.insert(component);
             }
             return;
         }
-        let own = &entry.bundle.config;
+        let active_config = &entry.bundle.config;
         if !self.settings_have_worked(component, generation)
-            && self.with_fallback_settings(own.clone(), component, generation) != *own
+            && self.with_fallback_settings(active_config.clone(), component, generation)
+                != *active_config
         {
             let log = crash_loop.log.clone();
             let refused = RefusedSettings { generation, log };
@@ -257,8 +259,11 @@ impl SettingsFallback {
         component: ComponentKind,
         generation: u64,
     ) -> Option<Arc<ConfigEntry>> {
-        let ran = self.record.ran.get(component.name())?.generation;
-        self.ledger.get(ran).ok().filter(|_| ran != generation)
+        let working = self.record.ran.get(component.name())?.generation;
+        self.ledger
+            .get(working)
+            .ok()
+            .filter(|_| working != generation)
     }
 
     fn with_fallback_settings(
@@ -267,10 +272,10 @@ impl SettingsFallback {
         component: ComponentKind,
         generation: u64,
     ) -> MachineConfig {
-        let instead = self.fallback_generation(component, generation);
+        let fallback = self.fallback_generation(component, generation);
         config.with_extra_settings_from(
             component,
-            instead.as_ref().map(|entry| &entry.bundle.config),
+            fallback.as_ref().map(|entry| &entry.bundle.config),
         )
     }
 }
@@ -285,8 +290,9 @@ fn create_initial_record(
     let mut extras = ExtraSettingsHistory::default();
     let current = ledger.current().map(|entry| entry.generation.clone());
     if let Some(generation) = current.filter(|one| one.boot_id != boot_id()) {
-        let ran = WorkingSettings::new(generation.number, kubernetes_version);
-        let all = ComponentKind::ALL.map(|component| (component.name().to_owned(), ran.clone()));
+        let working = WorkingSettings::new(generation.number, kubernetes_version);
+        let all =
+            ComponentKind::ALL.map(|component| (component.name().to_owned(), working.clone()));
         extras.ran = all.into();
     }
     store_record(ledger, &extras);
@@ -295,7 +301,9 @@ fn create_initial_record(
 
 fn store_record(ledger: &Ledger, extras: &ExtraSettingsHistory) {
     if let Err(error) = ledger.store_extra_settings_history(extras) {
-        tracing::warn!("cannot store the record of which extra settings each component has run with successfully: {error}");
+        tracing::warn!(
+            "cannot store the record of which extra settings each component has run with successfully: {error}"
+        );
     }
 }
 

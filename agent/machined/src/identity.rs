@@ -66,7 +66,7 @@ impl ServerIdentity {
     pub fn new(
         entry: &ConfigEntry,
         file: &Path,
-        request: Arc<CertificateRequestTracker>,
+        kubelet_requests: Arc<CertificateRequestTracker>,
         board: Arc<StatusBoard>,
     ) -> anyhow::Result<Self> {
         let inputs = CertificateInputs::from_config(entry)?;
@@ -89,7 +89,7 @@ impl ServerIdentity {
             inputs,
             signed_ms: signed,
             identity_file,
-            kubelet_requests: request,
+            kubelet_requests,
         })
     }
 
@@ -146,11 +146,11 @@ impl ServerIdentity {
         wake: &WakeSignal,
     ) -> bool {
         let (started, pki_dir) = (Instant::now(), Path::new(kubelet::KUBELET_PKI_DIR));
-        let request_fn = async |at: (&str, u16)| {
-            worker::fetch_kubelet_certificate(entry, &self.identity_file, at, pki_dir).await?;
+        let request_fn = async |address: (&str, u16)| {
+            worker::fetch_kubelet_certificate(entry, &self.identity_file, address, pki_dir).await?;
             tracing::info!(
                 "kubelet's client certificate was signed by control plane {}",
-                at.0
+                address.0
             );
             // A kubelet that is already running uses a certificate for another hostname, or one
             // issued under a wrong clock.
@@ -194,8 +194,8 @@ impl ServerIdentity {
                 self.signed_ms = None;
                 self.inputs = CertificateInputs::from_config(entry)?;
             }
-            try_each_host(signers, async |at| {
-                worker::fetch_server_certificate(entry, &self.identity_file, at).await
+            try_each_host(signers, async |address| {
+                worker::fetch_server_certificate(entry, &self.identity_file, address).await
             })
             .await?
         };
@@ -247,10 +247,12 @@ async fn try_each_host<T>(
         }
         match request_fn((host, machined_proto::PORT)).await {
             Err(error) if !signer::is_unavailable(&error) => first = first.or(Some(error)),
-            answer => return answer,
+            response => return response,
         }
     }
-    Err(first.unwrap_or_else(|| anyhow::anyhow!("cannot request a certificate: no control plane address is known")))
+    Err(first.unwrap_or_else(|| {
+        anyhow::anyhow!("cannot request a certificate: no control plane address is known")
+    }))
 }
 
 async fn accepts_connections(host: &str) -> bool {
@@ -273,13 +275,17 @@ fn kubelet_needs_certificate(entry: &ConfigEntry) -> bool {
 
 fn secrets(entry: &ConfigEntry) -> anyhow::Result<&ClusterSecrets> {
     let secrets = entry.bundle.secrets.as_ref();
-    secrets.ok_or_else(|| anyhow::anyhow!("the active config has no cluster secrets, which the machine API's certificate requires"))
+    secrets.ok_or_else(|| {
+        anyhow::anyhow!(
+            "the active config has no cluster secrets, which the machine API's certificate requires"
+        )
+    })
 }
 
 fn issue(entry: &ConfigEntry, request: &LeafCertificateSpec) -> anyhow::Result<ServerCredentials> {
     let secrets = secrets(entry)?;
-    let authority = certs::load_ca(secrets, CaKind::Machine).map_err(anyhow::Error::msg)?;
-    let issued = authority.issue(request, SystemTime::now())?;
+    let ca = certs::load_ca(secrets, CaKind::Machine).map_err(anyhow::Error::msg)?;
+    let issued = ca.issue(request, SystemTime::now())?;
     Ok(credentials(secrets, issued.certificate_pem, issued.key))
 }
 

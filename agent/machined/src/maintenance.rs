@@ -37,8 +37,8 @@ pub async fn run(
 ) -> anyhow::Result<MaintenanceOutcome> {
     let dir = Path::new(installer_image::INSTALLER_IMAGE_DIR);
     let previous = Arc::clone(&board);
-    let report: EventSink = Arc::new(move |object, what| {
-        previous.emit_event("install", object, what);
+    let report: EventSink = Arc::new(move |object, message| {
+        previous.emit_event("install", object, message);
     });
     let installer =
         installer_image::install_source(dir).map(|source| Installer::new(source, report));

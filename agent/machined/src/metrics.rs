@@ -114,8 +114,8 @@ fn status_metrics(board: &StatusBoard) -> Vec<Metric> {
         (labels, seconds(condition.since_ms))
     });
     let outcomes = board.pass_outcome_counts().into_iter();
-    let outcomes = outcomes.map(|(word, count)| {
-        let labels = vec![("outcome", word.to_owned())];
+    let outcomes = outcomes.map(|(label, count)| {
+        let labels = vec![("outcome", label.to_owned())];
         (labels, number(count))
     });
     let version = vec![("version", env!("CARGO_PKG_VERSION").to_owned())];
@@ -180,7 +180,7 @@ fn observation_metrics(board: &StatusBoard) -> Vec<Metric> {
         .host
         .units
         .iter()
-        .filter_map(|(name, seen)| Some((name, seen.seen()?)));
+        .filter_map(|(name, probe)| Some((name, probe.seen()?)));
     let (mut active, mut restarts) = (Vec::new(), Vec::new());
     for (name, unit) in units {
         active.push((
@@ -195,7 +195,7 @@ fn observation_metrics(board: &StatusBoard) -> Vec<Metric> {
         .host
         .leaves
         .iter()
-        .filter_map(|(name, seen)| Some((name, seen.seen()?)));
+        .filter_map(|(name, probe)| Some((name, probe.seen()?)));
     let expiry_times = leaves.map(|(name, leaf)| {
         (
             named("certificate", name),
@@ -222,17 +222,17 @@ fn observation_metrics(board: &StatusBoard) -> Vec<Metric> {
     ) {
         (Probe::Unreadable(_), _) | (_, None) => Vec::new(),
         (Probe::Absent, _) => unlabeled(0.0),
-        (Probe::Seen(seen), _) => {
-            let last = seen.record.last.as_ref();
+        (Probe::Seen(probe), _) => {
+            let last = probe.record.last.as_ref();
             unlabeled(seconds(last.map_or(0, |last| last.taken * 1000)))
         }
     };
     let interval = last.desired.etcd.backup_interval;
     let interval = interval.map_or_else(Vec::new, |interval| unlabeled(interval.as_secs_f64()));
     let members = members.into_iter().map(|((votes, answers), count)| {
-        let word = |is: bool| if is { "yes" } else { "no" }.to_owned();
+        let label = |is: bool| if is { "yes" } else { "no" }.to_owned();
         (
-            vec![("votes", word(votes)), ("answers", word(answers))],
+            vec![("votes", label(votes)), ("answers", label(answers))],
             f64::from(count),
         )
     });
@@ -312,13 +312,13 @@ fn rollout_metrics(rollout: &Rollout) -> [Metric; 2] {
         ("version", rollout.version.to_string()),
         ("state", rollout.phase.as_str().to_owned()),
     ];
-    let machines = MachineUpgradeState::NAMES.map(|word| {
+    let machines = MachineUpgradeState::NAMES.map(|label| {
         let count = rollout
             .machines
             .iter()
-            .filter(|one| one.state.as_str() == word)
+            .filter(|one| one.state.as_str() == label)
             .count();
-        (vec![("state", word.to_owned())], number(count as u64))
+        (vec![("state", label.to_owned())], number(count as u64))
     });
     [
         gauge(

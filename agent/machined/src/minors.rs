@@ -35,8 +35,8 @@ impl MinorVersionTracker {
         let config = &entry.bundle.config;
         // A learner's database is being replaced by the cluster's, so a learner queries the API
         // server instead.
-        let joins = || matches!(ledger.membership(), Ok(Some(member)) if !member.voter);
-        if !ledger.pins().needs_data_versions(config) || joins() {
+        let is_learner = || matches!(ledger.membership(), Ok(Some(member)) if !member.voter);
+        if !ledger.pins().needs_data_versions(config) || is_learner() {
             return Ok(());
         }
         let Some(modified) = EtcdDataDir::default().idle_since() else {
@@ -50,16 +50,16 @@ impl MinorVersionTracker {
                     .1
             }
         };
-        let follow = |pins: PinnedVersions| pins.with_data_versions(versions, config, image);
-        let followed = follow(ledger.pins());
+        let adopt = |pins: PinnedVersions| pins.with_data_versions(versions, config, image);
+        let adopted = adopt(ledger.pins());
         // Versions that would run anyway are left for `update` to store, because `update` tolerates
         // a full disk.
-        let matters = followed.kubernetes_of_data.is_some()
-            || followed
+        let matters = adopted.kubernetes_of_data.is_some()
+            || adopted
                 .resolve_versions(config.clone(), image)
                 .image_versions()
                 != config.image_versions();
-        if matters && ledger.change_pins(follow)? {
+        if matters && ledger.change_pins(adopt)? {
             let message = "this machine had no stored Kubernetes and etcd minor versions, so it uses the versions that wrote the etcd data";
             board.emit_event("upgrade", "etcd data", message);
         }
@@ -97,8 +97,9 @@ impl MinorVersionTracker {
         let failing = self
             .api_server_failing_since
             .map_or(Duration::ZERO, |since| since.elapsed());
-        let terms = TrialTimeouts::api_server(config.control_plane_start_timeout());
-        let trial_result = match evidence.and_then(|evidence| terms.evaluate(&evidence, failing)) {
+        let timeouts = TrialTimeouts::api_server(config.control_plane_start_timeout());
+        let trial_result = match evidence.and_then(|evidence| timeouts.evaluate(&evidence, failing))
+        {
             Some(TrialResult::Healthy) => Some(None),
             Some(TrialResult::Unhealthy(why)) => {
                 let why = format!(

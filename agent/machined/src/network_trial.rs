@@ -70,7 +70,9 @@ fn confirm_or_revert(
             let message = "network change confirmed: the peers and gateways that responded before the change still respond";
             match ledger.confirm(Some(number)) {
                 Ok(_) => drop(board.emit_event("config", object, message)),
-                Err(error) => tracing::warn!("cannot confirm config {object} after its network change passed the connectivity check: {error}"),
+                Err(error) => tracing::warn!(
+                    "cannot confirm config {object} after its network change passed the connectivity check: {error}"
+                ),
             }
             return false;
         }
@@ -85,7 +87,9 @@ fn confirm_or_revert(
             true
         }
         Err(error) => {
-            tracing::warn!("cannot revert config {object} after its network change failed the connectivity check: {error}");
+            tracing::warn!(
+                "cannot revert config {object} after its network change failed the connectivity check: {error}"
+            );
             false
         }
     }

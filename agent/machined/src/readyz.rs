@@ -167,8 +167,8 @@ async fn probe_readiness(
     let started = Instant::now();
     let request = client.check("/readyz");
     tokio::pin!(request);
-    let answer = match timeout(hang_timeout, &mut request).await {
-        Ok(answer) => Some(answer),
+    let response = match timeout(hang_timeout, &mut request).await {
+        Ok(response) => Some(response),
         Err(_) if hang_timeout < options.timeout && is_responsive(&client, hang_timeout).await => {
             let left = options.timeout.saturating_sub(started.elapsed());
             timeout(left, request).await.ok()
@@ -176,10 +176,10 @@ async fn probe_readiness(
         Err(_) => None,
     };
     // A refused connection fails fast, which says nothing about the server's response time.
-    if matches!(answer, Some(Ok(()) | Err(KubeError::Refused { .. }))) {
+    if matches!(response, Some(Ok(()) | Err(KubeError::Refused { .. }))) {
         latency.record(started.elapsed());
     }
-    match answer {
+    match response {
         Some(Ok(())) => Readiness::Ready,
         // 401 means that the server is serving, but not to anonymous clients. The connection to an
         // unready server is kept, because repeated TLS handshakes would slow down its startup.
@@ -225,15 +225,17 @@ impl ReadyzOptions {
         let milliseconds = |name: &str| -> anyhow::Result<Duration> {
             let text = setting(name)?;
             let number = text.parse().with_context(|| {
-                format!("environment variable {name} is {text:?}, which is not a number of milliseconds")
+                format!(
+                    "environment variable {name} is {text:?}, which is not a number of milliseconds"
+                )
             })?;
             Ok(Duration::from_millis(number))
         };
         let server = setting("READYZ_SERVER")?;
         Ok(Self {
-            server: server
-                .parse()
-                .with_context(|| format!("environment variable READYZ_SERVER is {server:?}, not address:port"))?,
+            server: server.parse().with_context(|| {
+                format!("environment variable READYZ_SERVER is {server:?}, not address:port")
+            })?,
             interval: milliseconds("READYZ_INTERVAL_MILLISECONDS")?,
             timeout: milliseconds("READYZ_PATIENCE_MILLISECONDS")?,
         })

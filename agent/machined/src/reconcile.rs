@@ -91,7 +91,9 @@ impl Reconciler {
                 .await
             {
                 // A reconcile pass would start the wrong versions on the data.
-                let message = format!("reconciliation is paused: cannot store the minor versions of the etcd data: {error}");
+                let message = format!(
+                    "reconciliation is paused: cannot store the minor versions of the etcd data: {error}"
+                );
                 self.report_and_pause(ConditionKind::StateUnwritable, &message)
                     .await;
                 continue;
@@ -193,14 +195,14 @@ impl Reconciler {
         pass: &ReconcilePass,
         stages: &[StageStatus],
     ) -> bool {
-        let mut known = self.fallback.conditions(entry);
-        known.extend(volumes::missing_volume_conditions(
+        let mut conditions = self.fallback.conditions(entry);
+        conditions.extend(volumes::missing_volume_conditions(
             entry.bundle.config.volumes(),
         ));
-        known.extend(backup::backup_conditions(&pass.observed.etcd.backups));
+        conditions.extend(backup::backup_conditions(&pass.observed.etcd.backups));
         let loops = self
             .watch
-            .update_conditions(&self.board, &self.ledger, entry, pass, stages, known)
+            .update_conditions(&self.board, &self.ledger, entry, pass, stages, conditions)
             .await;
         let fell_back = self
             .fallback
@@ -226,11 +228,11 @@ impl Reconciler {
         &self,
         entry: &ConfigEntry,
         secrets: &ClusterSecrets,
-        known: &mut Option<(DesiredInputs, Arc<DesiredState>)>,
+        cache: &mut Option<(DesiredInputs, Arc<DesiredState>)>,
     ) -> (ReconcilePlan, ObservedState, Arc<DesiredState>) {
         let now = unix_seconds();
         let facts = self.node.facts(entry);
-        let desired = self.desired_state(entry, secrets, &facts, known);
+        let desired = self.desired_state(entry, secrets, &facts, cache);
         let observed = Box::pin(self.node.observe(entry, &desired, &facts)).await;
         (plan(&desired, &observed, now), observed, desired)
     }
@@ -242,13 +244,13 @@ impl Reconciler {
         entry: &ConfigEntry,
         secrets: &ClusterSecrets,
         facts: &HostFacts,
-        known: &mut Option<(DesiredInputs, Arc<DesiredState>)>,
+        cached_inputs: &mut Option<(DesiredInputs, Arc<DesiredState>)>,
     ) -> Arc<DesiredState> {
         // An unreadable membership record is reported by the observation, and etcd is not started
         // without it.
         let membership = self.ledger.membership().ok().flatten();
         let number = entry.generation.number;
-        let from = DesiredInputs {
+        let inputs = DesiredInputs {
             generation: number,
             in_fallback: self.fallback.components_in_fallback(number),
             versions: entry.bundle.config.image_versions(),
@@ -256,8 +258,8 @@ impl Reconciler {
             token_expires: self.token_expires(),
             membership,
         };
-        if let Some((known, desired)) = known
-            && *known == from
+        if let Some((cached_inputs, desired)) = cached_inputs
+            && *cached_inputs == inputs
         {
             return Arc::clone(desired);
         }
@@ -265,8 +267,8 @@ impl Reconciler {
             &self.fallback.effective_config(entry),
             secrets,
             facts,
-            from.token_expires,
-            from.membership.as_ref(),
+            inputs.token_expires,
+            inputs.membership.as_ref(),
         );
         let earlier = self.ledger.previous_generations();
         let earlier = earlier.iter().filter(|one| one.prunes_objects);
@@ -277,7 +279,7 @@ impl Reconciler {
             })
             .collect();
         let desired = Arc::new(desired.with_earlier_configs(&earlier));
-        *known = Some((from, Arc::clone(&desired)));
+        *cached_inputs = Some((inputs, Arc::clone(&desired)));
         desired
     }
 
@@ -390,15 +392,15 @@ impl Reconciler {
     fn publish(
         &self,
         entry: &ConfigEntry,
-        intermediates: ReconcilePass,
+        pass: ReconcilePass,
         stages: &[StageStatus],
         passes: u64,
     ) {
         let status = MachineStatus {
             generation: entry.generation.number,
-            settled: intermediates.plan.is_settled(),
+            settled: pass.plan.is_settled(),
             stages: stages.to_vec(),
-            node_ready: intermediates
+            node_ready: pass
                 .observed
                 .kube
                 .node
@@ -406,7 +408,7 @@ impl Reconciler {
                 .is_some_and(|node| node.ready),
             passes,
         };
-        self.board.publish(status, intermediates);
+        self.board.publish(status, pass);
     }
 }
 

@@ -245,7 +245,7 @@ async fn fetch_release(
     for other in rollout
         .machines
         .iter()
-        .filter(|one| one.role == Role::ControlPlane && one.name != own)
+        .filter(|machine| machine.role == Role::ControlPlane && machine.name != own)
     {
         match machines
             .fetch_release(other, &rollout.digest, &cache_guard)

@@ -148,8 +148,12 @@ impl StatusBoard {
             }
             condition.since_ms = now_ms();
             (self.console)(&condition.raised_message());
-            let (word, message) = (condition.kind.identifier(), &condition.message);
-            self.emit_event("condition", &condition.object, format!("{word}: {message}"));
+            let (identifier, message) = (condition.kind.identifier(), &condition.message);
+            self.emit_event(
+                "condition",
+                &condition.object,
+                format!("{identifier}: {message}"),
+            );
         }
         for old in before
             .iter()
@@ -182,11 +186,11 @@ impl StatusBoard {
     }
 
     /// Publishes the result of a reconcile pass.
-    pub fn publish(&self, status: MachineStatus, intermediates: ReconcilePass) {
+    pub fn publish(&self, status: MachineStatus, pass: ReconcilePass) {
         *lock(&self.outcomes)
             .entry(status.worst_verdict())
             .or_default() += 1;
-        *lock(&self.last_pass) = Some(Arc::new(intermediates));
+        *lock(&self.last_pass) = Some(Arc::new(pass));
         self.status.send_replace(status);
     }
 

@@ -87,7 +87,7 @@ pub async fn watch_units(systemd: Systemd, wake: WakeSignal) {
                 // volume disappears with its disk.
                 let is_pod_mount = ["var-lib-kubelet-", "run-"]
                     .iter()
-                    .any(|at| unit.starts_with(at));
+                    .any(|prefix| unit.starts_with(prefix));
                 if unit.ends_with(".service") || unit.ends_with(".mount") && !is_pod_mount {
                     wake.wake();
                 }

@@ -85,15 +85,15 @@ impl ConditionMonitor {
         entry: &ConfigEntry,
         pass: &ReconcilePass,
         stages: &[StageStatus],
-        known: Vec<Condition>,
+        other_conditions: Vec<Condition>,
     ) -> Vec<CrashingComponent> {
         let ReconcilePass {
             desired, observed, ..
         } = pass;
         self.endpoint_unreachable = observed.kube.endpoint_silence.is_some();
         let loops = self.find_crash_loops(desired, observed).await;
-        let refused = self.rejected_kernel_settings(entry, observed).await;
-        let (unreadable, unwritable) = (ledger.unreadable_files(), ledger.check_write_failure());
+        let rejected = self.rejected_kernel_settings(entry, observed).await;
+        let (unreadable, unwritable) = (ledger.unreadable_files(), ledger.recheck_write_failure());
         let inputs = ConditionInputs {
             observed,
             stages,
@@ -105,11 +105,11 @@ impl ConditionMonitor {
             version_mismatch: ledger.version_mismatch(&entry.bundle.config),
             config: &entry.bundle.config,
             endpoint: &entry.bundle.config.control_plane_endpoint().to_string(),
-            rejected_settings: &refused,
+            rejected_settings: &rejected,
             previous_conditions: &board.conditions(),
         };
         let mut found = detect_conditions(&inputs);
-        found.extend(known);
+        found.extend(other_conditions);
         found.extend(self.host_paths.conditions());
         board.set_conditions(ConditionSource::Reconciler, found);
         loops
@@ -139,8 +139,8 @@ impl ConditionMonitor {
             // While a unit is restarting, its result no longer describes its last exit, so remember
             // the last failure.
             if unit.result != "success" {
-                let end = format!("{} (status {})", unit.result, unit.exit_status);
-                self.last_exits.insert(name.clone(), end);
+                let last_exit = format!("{} (status {})", unit.result, unit.exit_status);
+                self.last_exits.insert(name.clone(), last_exit);
             }
             let seen = RestartCount {
                 restarts: unit.restarts,
@@ -149,11 +149,11 @@ impl ConditionMonitor {
             };
             if let Some(crash_loop) = self.crashes.record(name, seen, now) {
                 let excerpt = self.log_excerpt(name).await;
-                let end = self.last_exits.get(name).cloned();
+                let last_exit = self.last_exits.get(name).cloned();
                 loops.push(CrashingComponent {
                     name: name.clone(),
                     restarts: crash_loop.restarts,
-                    last_exit: Some(end.unwrap_or_else(|| "unknown".to_owned())),
+                    last_exit: Some(last_exit.unwrap_or_else(|| "unknown".to_owned())),
                     log: excerpt,
                 });
             } else {

@@ -97,15 +97,15 @@ pub fn make_directories(directory: &Path) -> io::Result<()> {
     make_directories(directory.parent().ok_or(ErrorKind::InvalidInput)?)?;
     match create_and_sync_directory(directory, 0o755) {
         Err(e) if e.kind() == ErrorKind::AlreadyExists => Ok(()),
-        made => made,
+        result => result,
     }
 }
 
 fn create_and_sync_directory(directory: &Path, mode: u32) -> io::Result<()> {
-    let above = directory.parent().ok_or(ErrorKind::InvalidInput)?;
+    let parent = directory.parent().ok_or(ErrorKind::InvalidInput)?;
     step!(CreateDirectory(directory, mode));
     DirBuilder::new().mode(mode).create(directory)?;
-    sync(above)
+    sync(parent)
 }
 
 /// Creates or replaces a symbolic link atomically.

@@ -36,11 +36,11 @@ pub fn set_hostname(name: &str) -> Result<(), NodeError> {
 /// suitable.
 pub fn observe_host(config: &MachineConfig) -> HostFacts {
     let virtual_ip = config.virtual_ip().map(|options| options.address);
-    let is_not_virtual = |ip: IpAddr| config.virtual_ips().all(|one| one != ip);
+    let is_not_virtual = |ip: IpAddr| config.virtual_ips().all(|other| other != ip);
     let all = interfaces().filter(|(_, net)| is_not_virtual(net.addr()));
     let mut all: Vec<(String, IpNet)> = all.collect();
     // Prefer an address on the interface with the default route, unless the config selects another.
-    let outward = default_route_interfaces();
+    let default_routes = default_route_interfaces();
     let flags = stable_address::parse_ipv6_flags(
         &std::fs::read_to_string("/proc/net/if_inet6").unwrap_or_default(),
     );
@@ -54,8 +54,8 @@ pub fn observe_host(config: &MachineConfig) -> HostFacts {
     let interface_order: Vec<_> = all.iter().map(|(name, _)| name.clone()).collect();
     all.sort_by_key(|(name, net)| {
         let v4 = net.addr().is_ipv4();
-        let has_default_route = outward.contains(&(name.clone(), v4));
-        let position = interface_order.iter().position(|one| one == name);
+        let has_default_route = default_routes.contains(&(name.clone(), v4));
+        let position = interface_order.iter().position(|other| other == name);
         (
             !has_default_route,
             !v4,

@@ -250,20 +250,21 @@ impl KubeApi {
     pub fn client(&self, access: &ClusterAccess) -> Result<KubeClient, String> {
         let path = &access.kubeconfig;
         // A worker's kubeconfig only refers to the certificate file, which kubelet renews.
-        let renewed = std::fs::read(KUBELET_CERTIFICATE).map(Zeroizing::new);
-        let renewed = renewed.unwrap_or_default();
-        if access.kubeconfig == KUBELET_KUBECONFIG && renewed.is_empty() {
+        let kubelet_cert = std::fs::read(KUBELET_CERTIFICATE).map(Zeroizing::new);
+        let kubelet_cert = kubelet_cert.unwrap_or_default();
+        if access.kubeconfig == KUBELET_KUBECONFIG && kubelet_cert.is_empty() {
             return Err(
                 "kubelet has not yet received its client certificate from the cluster".into(),
             );
         }
-        let text = std::fs::read_to_string(path).map_err(|e| format!("cannot read the kubeconfig {path}: {e}"))?;
+        let text = std::fs::read_to_string(path)
+            .map_err(|e| format!("cannot read the kubeconfig {path}: {e}"))?;
         let text = Secret::new(text);
         let key = digest(
             [
                 format!("{access:?}"),
                 digest(text.expose().as_bytes()),
-                digest(&renewed),
+                digest(&kubelet_cert),
             ]
             .join("\n")
             .as_bytes(),
@@ -271,15 +272,17 @@ impl KubeApi {
         if let Some((_, client)) = self.cached().as_ref().filter(|(k, _)| *k == key) {
             return Ok(client.clone());
         }
-        let read = kubeconfig::parse_kubeconfig(path, &text)?;
+        let parsed = kubeconfig::parse_kubeconfig(path, &text)?;
         let (host, port) = match access.server {
             Some(server) => (server.ip().to_string(), server.port()),
-            None => connector::host_and_port(&read.server).ok_or_else(|| {
-                format!("invalid kubeconfig {path}: the server URL is not of the form https://HOST:PORT")
+            None => connector::host_and_port(&parsed.server).ok_or_else(|| {
+                format!(
+                    "invalid kubeconfig {path}: the server URL is not of the form https://HOST:PORT"
+                )
             })?,
         };
         let connector =
-            ApiServerConnector::new(host.as_str(), port, &read.ca_pem, Some(&read.identity))
+            ApiServerConnector::new(host.as_str(), port, &parsed.ca_pem, Some(&parsed.identity))
                 .map_err(|why| format!("{path}: {why}"))?;
         let client = KubeClient::new(connector);
         *self.cached() = Some((key, client.clone()));
@@ -304,7 +307,10 @@ fn summarize_readyz(response: &str) -> String {
     if names.is_empty() {
         crate::host::journal::truncate_to_line(response, 300)
     } else {
-        format!("the API server has failing readiness checks: {}", names.join(", "))
+        format!(
+            "the API server has failing readiness checks: {}",
+            names.join(", ")
+        )
     }
 }
 

@@ -81,7 +81,9 @@ pub enum LedgerError {
     #[error("there is nothing to confirm: no config applied in try mode is pending")]
     NoTry,
     /// The generation that is waiting for confirmation is not the requested one.
-    #[error("cannot confirm the config: the config waiting for confirmation is generation {pending}, not {requested}")]
+    #[error(
+        "cannot confirm the config: the config waiting for confirmation is generation {pending}, not {requested}"
+    )]
     OtherTry {
         /// The generation that is waiting for confirmation.
         pending: u64,
@@ -203,16 +205,17 @@ impl Ledger {
 
     /// Returns why the ledger cannot be written, if an earlier write failed and a test write still
     /// fails. The test write detects freed disk space without waiting for a new config.
-    pub fn check_write_failure(&self) -> Option<WriteFailure> {
+    pub fn recheck_write_failure(&self) -> Option<WriteFailure> {
         let mut failure = self
             .write_failure
             .lock()
             .unwrap_or_else(PoisonError::into_inner);
         failure.as_ref()?;
         let path = self.directory.join("trial");
-        let trial = durable::replace(&path, b"machined", 0o600).map_err(io_error("write", &path));
+        let test_write =
+            durable::replace(&path, b"machined", 0o600).map_err(io_error("write", &path));
         let _ = std::fs::remove_file(&path);
-        *failure = trial
+        *failure = test_write
             .err()
             .and_then(|error| WriteFailure::from_error(&error));
         failure.clone()
@@ -315,9 +318,9 @@ impl Ledger {
     pub fn confirm(&self, generation: Option<u64>) -> Result<u64, LedgerError> {
         let mut inner = self.lock();
         let now = (self.clock)();
-        let unproven =
+        let in_network_trial =
             || active::pending_network_trial(&inner.entries, &now).map(|(number, _)| number);
-        let pending = active::pending_try(&inner.entries, &now).or_else(unproven);
+        let pending = active::pending_try(&inner.entries, &now).or_else(in_network_trial);
         let pending = pending.ok_or(LedgerError::NoTry)?;
         if let Some(requested) = generation.filter(|g| *g != pending) {
             return Err(LedgerError::OtherTry { pending, requested });
@@ -377,11 +380,11 @@ impl Ledger {
         peers: RespondingPeers,
     ) -> Result<u64, LedgerError> {
         let old = self.get(number)?;
-        let accepted = ConfigSubmission {
+        let submission = ConfigSubmission {
             expected,
             ..ConfigSubmission::new(old.text.expose().to_owned(), old.bundle.clone(), by)
         };
-        self.accept_with_network_trial(accepted, peers)
+        self.accept_with_network_trial(submission, peers)
     }
 
     /// Records a request to bootstrap a new cluster on this machine. Repeating the request returns

@@ -55,7 +55,7 @@ impl Node {
         systemd: systemd::Systemd,
         ledger: Arc<Ledger>,
         certificate_requests: Arc<kubelet::CertificateRequestTracker>,
-        orders: Arc<OperationStore>,
+        operations: Arc<OperationStore>,
     ) -> Self {
         let data = etcd::data::EtcdDataDir::default();
         if let Ok(operation) = ledger.etcd_operation() {
@@ -75,7 +75,7 @@ impl Node {
             etcd_data: data,
             etcd_history: etcd::memory::EtcdHistory::default(),
             locked_secrets: locked_secrets::LockedSecretsScanner::default(),
-            operations: orders,
+            operations,
             last_restart: AtomicI64::new(0),
         }
     }

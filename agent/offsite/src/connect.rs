@@ -170,7 +170,9 @@ impl StorageConnector {
 
 /// Returns a URL's host, without the brackets of an IPv6 address, and its port.
 fn host_and_port(uri: &Uri) -> anyhow::Result<(String, u16)> {
-    let host = uri.host().context("the URL of the S3 endpoint or the proxy has no host")?;
+    let host = uri
+        .host()
+        .context("the URL of the S3 endpoint or the proxy has no host")?;
     let host = host.trim_start_matches('[').trim_end_matches(']');
     let default_port = match uri.scheme_str() {
         Some("https") => 443,

@@ -83,7 +83,11 @@ pub fn inspect_csr(pem: &str) -> Result<CsrFacts, PkiError> {
     match info.attributes() {
         [] => {}
         [attribute] => facts.add_alt_names(attribute)?,
-        _ => return Err(invalid_csr("the request has more than one attribute, but only an extension request is allowed")),
+        _ => {
+            return Err(invalid_csr(
+                "the request has more than one attribute, but only an extension request is allowed",
+            ));
+        }
     }
     Ok(facts)
 }

@@ -88,12 +88,12 @@ impl SignedManifest {
         &self,
         roots: &ReleasePublicKeys,
         min_serial: u32,
-        own: &ReleasePublicKeys,
+        user_keys: &ReleasePublicKeys,
     ) -> Result<&[u8], PkiError> {
         let refused = |problem: &str| PkiError::Signature {
             problem: problem.to_owned(),
         };
-        if own.verifies_any(&self.message, &self.signatures) {
+        if user_keys.verifies_any(&self.message, &self.signatures) {
             return Ok(&self.message);
         }
         if !roots.verifies_any(&self.keys, &self.keys_signatures) {

@@ -34,7 +34,7 @@ pub fn choose_node_ip(config: &MachineConfig, addresses: &[IpAddr]) -> Option<Ip
 pub fn choose_second_ip(config: &MachineConfig, facts: &HostFacts) -> Option<IpAddr> {
     let is_other_family = |ip: &IpAddr| ip.is_ipv4() != facts.node_ip.is_ipv4();
     let all = || facts.addresses.iter().copied();
-    let usable = || all().filter(|ip| is_other_family(ip) && !is_link_local(*ip));
+    let usable = || all().filter(|ip| is_other_family(ip) && !is_link_local_or_loopback(*ip));
     let within = |net: &machine_config::Cidr| usable().find(|ip| net.contains(ip));
     let configured = config.node_ip_subnets().iter();
     let mut configured = configured
@@ -49,7 +49,7 @@ pub fn choose_second_ip(config: &MachineConfig, facts: &HostFacts) -> Option<IpA
 
 /// Whether the address is link-local or loopback. Link-local addresses need a zone ID, which
 /// neither the kubelet nor a peer can use.
-fn is_link_local(address: IpAddr) -> bool {
+fn is_link_local_or_loopback(address: IpAddr) -> bool {
     match address {
         IpAddr::V4(v4) => v4.is_link_local() || v4.is_loopback(),
         IpAddr::V6(v6) => v6.is_unicast_link_local() || v6.is_loopback(),

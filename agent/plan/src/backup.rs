@@ -73,9 +73,9 @@ impl BackupRecord {
 
     /// Parses the JSON that is stored in etcd. Fails on an unknown format version.
     pub fn from_bytes(bytes: &[u8]) -> Result<Self, String> {
-        let read: Self = serde_json::from_slice(bytes).map_err(|e| e.to_string())?;
-        match read.version {
-            Self::VERSION => Ok(read),
+        let record: Self = serde_json::from_slice(bytes).map_err(|e| e.to_string())?;
+        match record.version {
+            Self::VERSION => Ok(record),
             other => Err(format!(
                 "the etcd backup record has format version {other}, but this agent supports only version 1"
             )),

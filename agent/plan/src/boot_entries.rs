@@ -255,8 +255,8 @@ fn parse_file_name(name: &str) -> Option<(u32, BootEntryStatus)> {
 /// Returns the entry that the boot loader will boot next. With `None`, the boot loader falls back
 /// to a kernel image that it discovers automatically.
 pub fn next_entry_to_boot(entries: &[BootEntry]) -> Option<&BootEntry> {
-    let good = entries.iter().filter(|entry| !entry.has_failed());
-    good.max_by_key(|entry| entry.number)
+    let bootable = entries.iter().filter(|entry| !entry.has_failed());
+    bootable.max_by_key(|entry| entry.number)
 }
 
 /// Returns the kernel arguments that the config added in the newest good entry for `image`. An

@@ -37,11 +37,18 @@ pub fn check_role_and_cluster(
     const LEAVE_AND_WIPE_HINT: &str = "run machinectl etcd leave and machinectl reset, then apply this config as the machine's first config";
     let (old, new) = (&old.config, &new.config);
     if old.role() != new.role() {
-        let message = format!("cannot change the machine's role from {} to {}", old.role(), new.role());
+        let message = format!(
+            "cannot change the machine's role from {} to {}",
+            old.role(),
+            new.role()
+        );
         return Err(conflict("machine.role", message, WIPE_HINT));
     }
     if old.cluster_id() != new.cluster_id() {
-        let message = format!("cannot change the cluster ID: the machine belongs to cluster {}", old.cluster_id());
+        let message = format!(
+            "cannot change the cluster ID: the machine belongs to cluster {}",
+            old.cluster_id()
+        );
         return Err(conflict("cluster.id", message, WIPE_HINT));
     }
     // Workers do not connect to etcd, so the change does not affect them.
@@ -51,7 +58,9 @@ pub fn check_role_and_cluster(
             Some(_) => "the cluster's data is stored on dedicated etcd machines",
             None => "the cluster's data is not stored on dedicated etcd machines",
         };
-        let message = format!("cannot change the etcd topology: {message}, and cannot be migrated automatically");
+        let message = format!(
+            "cannot change the etcd topology: {message}, and cannot be migrated automatically"
+        );
         return Err(conflict("cluster.etcd.members", message, WIPE_HINT));
     }
     if old.external_etcd().is_some() != new.external_etcd().is_some() {
@@ -59,7 +68,9 @@ pub fn check_role_and_cluster(
             Some(_) => "the cluster's data is stored in an external etcd",
             None => "the cluster's data is stored in etcd on the control planes",
         };
-        let message = format!("cannot switch between external and local etcd: {message}, and cannot be migrated automatically");
+        let message = format!(
+            "cannot switch between external and local etcd: {message}, and cannot be migrated automatically"
+        );
         return Err(conflict("cluster.etcd.external", message, WIPE_HINT));
     }
     let (previous, proposed) = (old.etcd_run_as(), new.etcd_run_as());
@@ -121,8 +132,9 @@ pub fn check_kubernetes_version(
         && old.role().is_control_plane()
         && proposed.minor() > has.minor() + 1
     {
-        let message =
-            format!("upgrading kube-apiserver from {has} to {proposed} would skip a minor version, which is not allowed");
+        let message = format!(
+            "upgrading kube-apiserver from {has} to {proposed} would skip a minor version, which is not allowed"
+        );
         let hint = format!(
             "machinectl rollout start --kubernetes {} upgrades the cluster one minor version at a time",
             proposed.to_minor_string()
@@ -148,7 +160,10 @@ pub fn check_kubernetes_version(
         Err(conflict(
             FIELD,
             message,
-            &format!("set cluster.kubernetesVersion to {}", proposed.to_minor_string()),
+            &format!(
+                "set cluster.kubernetesVersion to {}",
+                proposed.to_minor_string()
+            ),
         ))
     }
 }

@@ -159,7 +159,10 @@ pub fn choose_install_disk<'a>(
             }
             several => {
                 return refusal(
-                    format!("cannot choose an install disk, because more than one disk is empty: {}", join_paths(several)),
+                    format!(
+                        "cannot choose an install disk, because more than one disk is empty: {}",
+                        join_paths(several)
+                    ),
                     SELECT_DISK_HINT,
                 );
             }

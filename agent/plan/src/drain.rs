@@ -214,7 +214,8 @@ impl Drainer {
     fn summary(&self, drain: &Drain) -> Option<String> {
         let error = self.api_error.as_ref().map(|(_, error)| error);
         if !drain.is_over() {
-            return error.map(|error| format!("a Kubernetes API request failed, retrying: {error}"));
+            return error
+                .map(|error| format!("a Kubernetes API request failed, retrying: {error}"));
         }
         let seconds = drain.lasted.as_secs();
         Some(match error {

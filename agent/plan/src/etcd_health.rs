@@ -165,7 +165,9 @@ impl ObservedEtcdCluster {
             if observed.member.learner {
                 add_finding(
                     format!("etcd member {name} is still a learner"),
-                    format!("wait for the promotion to a voting member: machinectl status --wait -n {name}"),
+                    format!(
+                        "wait for the promotion to a voting member: machinectl status --wait -n {name}"
+                    ),
                 );
             }
             for alarm in &observed.alarms {
@@ -232,10 +234,10 @@ impl ObservedEtcdCluster {
 
     /// Whether etcd rejects writes because a NOSPACE alarm is active.
     pub fn is_full(&self) -> bool {
-        let full = |alarm: &String| alarm == NOSPACE_ALARM;
+        let is_nospace = |alarm: &String| alarm == NOSPACE_ALARM;
         let members = self.members.iter().flat_map(|observed| &observed.alarms);
         let orphaned = self.alarms_left.iter().map(|(_, alarm)| alarm);
-        members.chain(orphaned).any(full)
+        members.chain(orphaned).any(is_nospace)
     }
 
     /// Returns why an alarm should not be disarmed yet, or `None` if its cause or its member no
@@ -255,7 +257,9 @@ impl ObservedEtcdCluster {
                 status.quota()
             )),
             (NOSPACE_ALARM, Probe::Seen(_)) => None,
-            (NOSPACE_ALARM, _) => Some(format!("cannot check the database size, because etcd member {name} is not responding")),
+            (NOSPACE_ALARM, _) => Some(format!(
+                "cannot check the database size, because etcd member {name} is not responding"
+            )),
             _ => Some(format!(
                 "etcd member {name} has raised the {alarm} alarm, and the agent cannot verify that its cause is resolved"
             )),

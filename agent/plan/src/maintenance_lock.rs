@@ -273,11 +273,11 @@ pub fn effective_purpose(
     own: MemberId,
     existing: Option<&ObservedLock>,
 ) -> LockPurpose {
-    let leaves = |observed: &ObservedLock| {
+    let is_own_leave_lock = |observed: &ObservedLock| {
         observed.maintenance_lock.member == own
             && observed.maintenance_lock.purpose == LockPurpose::Leave
     };
-    if existing.is_some_and(leaves) {
+    if existing.is_some_and(is_own_leave_lock) {
         LockPurpose::Leave
     } else {
         wanted

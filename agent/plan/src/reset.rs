@@ -192,14 +192,14 @@ pub fn preview_reset(
             .push("the disk of the etcd volume, because that disk was not found".to_owned());
     }
     for disk in all.iter().filter(|disk| Some(*disk) != system_disk) {
-        let foreign = disk.unusable.filter(|why| *why != DISK_IN_USE);
+        let unusable_reason = disk.unusable.filter(|why| *why != DISK_IN_USE);
         let holds_etcd = Some(disk) == etcd_disk;
         let mut paths = disk.other_paths.iter().chain([&disk.path]);
         let holds_pod_volume = paths.any(|path| storage.pod_volumes.contains(path));
         let selected = named.iter().any(|name| has_id(disk, name))
             || (holds_etcd && preview.wipe.etcd)
             || (scope == WipeScope::Everything
-                && foreign.is_none()
+                && unusable_reason.is_none()
                 && !disk.usb
                 && !holds_pod_volume);
         let id = DiskId::from_disk(disk);
@@ -212,7 +212,7 @@ pub fn preview_reset(
             Some(_) if holds_etcd && !preview.wipe.etcd => {
                 Some("the disk holds etcd data, which the selected --wipe scope keeps")
             }
-            Some(_) => foreign,
+            Some(_) => unusable_reason,
         };
         match (selected, refusal) {
             (false, _) if holds_pod_volume => preview

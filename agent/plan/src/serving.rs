@@ -142,8 +142,8 @@ impl KubeletServingCsr {
                 sanitize_for_display(other)
             ));
         }
-        let lacks = |usage: &&str| !self.usages.iter().any(|given| given == usage);
-        if let Some(missing) = REQUIRED_USAGES.into_iter().find(lacks) {
+        let is_missing = |usage: &&str| !self.usages.iter().any(|given| given == usage);
+        if let Some(missing) = REQUIRED_USAGES.into_iter().find(is_missing) {
             return reject_permanently(format!(
                 "the request lacks a required key usage: {missing}"
             ));

@@ -95,7 +95,9 @@ pub fn changes_pending_reboot(
         };
         add(
             "machine.kernelArguments",
-            format!("the changed kernel arguments apply only after the next reboot; the running kernel was booted with these extra arguments: {shown}"),
+            format!(
+                "the changed kernel arguments apply only after the next reboot; the running kernel was booted with these extra arguments: {shown}"
+            ),
         );
     }
     all

@@ -82,7 +82,7 @@ pub fn replace_encryption_keys(text: &Secret, keys: &EncryptionKeys) -> Secret {
     ];
     let is_key = |line: &str| names.iter().any(|name| line.starts_with(name));
     let text = text.expose();
-    let end = if text.contains("\r\n") { "\r\n" } else { "\n" };
+    let line_ending = if text.contains("\r\n") { "\r\n" } else { "\n" };
     let kind = |line: &str| {
         let value = line.strip_prefix("kind:").unwrap_or_default();
         value.trim().trim_matches(['"', '\'']) == crate::document::CLUSTER_SECRETS
@@ -98,12 +98,12 @@ pub fn replace_encryption_keys(text: &Secret, keys: &EncryptionKeys) -> Secret {
         if !is_key(line) {
             new.push_str(line);
             if !line.ends_with('\n') {
-                new.push_str(end);
+                new.push_str(line_ending);
             }
         }
         if Some(number) == insert_at {
             for (name, key) in named_keys(keys) {
-                for part in [name, ": \"", key.expose().trim(), "\"", end] {
+                for part in [name, ": \"", key.expose().trim(), "\"", line_ending] {
                     new.push_str(part);
                 }
             }

@@ -190,8 +190,9 @@ fn find_directive(node: &YamlNode) -> Option<SourcePosition> {
 }
 
 fn not_a_mapping_error(name: &str) -> GenerateError {
-    let error = ValueError::new("the file must contain exactly one YAML mapping with MachineConfig fields")
-        .hint("write machine: or cluster:, with the fields to change below it");
+    let error =
+        ValueError::new("the file must contain exactly one YAML mapping with MachineConfig fields")
+            .hint("write machine: or cluster:, with the fields to change below it");
     patch_error_at(name, SourcePosition { line: 1, column: 1 }, "", error)
 }
 

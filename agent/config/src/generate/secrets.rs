@@ -74,8 +74,8 @@ pub(super) fn require_machine_ca(
     if let Some(missing) = first_missing_key(secrets) {
         return Err(GenerateError::IncompleteSecrets { missing });
     }
-    let authority = secrets.signing_ca(CaKind::Machine);
-    authority.ok_or(GenerateError::IncompleteSecrets {
+    let ca = secrets.signing_ca(CaKind::Machine);
+    ca.ok_or(GenerateError::IncompleteSecrets {
         missing: "machineCA.key",
     })
 }
@@ -103,7 +103,7 @@ fn first_missing_key(secrets: &ClusterSecrets) -> Option<&'static str> {
 
 /// Issues a worker's initial certificate, which is valid for one year and only for that worker.
 pub(super) fn issue_worker_identity(
-    authority: &CertificateAuthority,
+    ca: &CertificateAuthority,
     hostname: &str,
     sans: &[String],
     now: SystemTime,
@@ -123,7 +123,7 @@ pub(super) fn issue_worker_identity(
             Err(_) => drop(request.dns.insert(san.clone())),
         }
     }
-    let issued = authority.issue(&request, now)?;
+    let issued = ca.issue(&request, now)?;
     Ok(MachineIdentity {
         certificate: issued.certificate_pem,
         key: issued.key,

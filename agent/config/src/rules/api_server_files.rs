@@ -84,7 +84,8 @@ fn check_pod_security(plugin: &YamlNode) -> Result<(), ValueError> {
             _ if text.is_empty() || value.is_null() => continue,
             "enforce" | "audit" | "warn" if !LEVELS.contains(&text) => LEVELS.join(", "),
             "enforce-version" | "audit-version" | "warn-version" if !version => {
-                "use latest, or a minor version such as v1.33, as the PodSecurity version".to_owned()
+                "use latest, or a minor version such as v1.33, as the PodSecurity version"
+                    .to_owned()
             }
             _ => continue,
         };
@@ -142,7 +143,9 @@ fn check_jwt_authenticator(authenticator: &YamlNode) -> Result<(), ValueError> {
         }
         if claim && mapping_field("prefix").is_none_or(YamlNode::is_null) {
             let message = format!("has no prefix in the claim mapping for {name}");
-            return Err(error(&message).hint("set prefix: '' if you want no prefix for the claim's values"));
+            return Err(
+                error(&message).hint("set prefix: '' if you want no prefix for the claim's values")
+            );
         }
     }
     Ok(())

@@ -81,22 +81,23 @@ pub fn normalized_list_value(name: &str, value: &str) -> Option<String> {
 
 /// Checks that the component would start with this value for the flag.
 pub(super) fn check_value(
-    program: ComponentKind,
+    component: ComponentKind,
     name: &str,
     value: &str,
     version: KubernetesVersion,
 ) -> Result<(), ValueError> {
     if let Some(normalized) = normalized_list_value(name, value) {
-        let message = format!("{program} does not start if this list has spaces or empty entries");
+        let message =
+            format!("{component} does not start if this list has spaces or empty entries");
         return Err(ValueError::new(message).hint(format!("write the list as {normalized}")));
     }
-    match (program, name) {
+    match (component, name) {
         (ApiServer, "enable-admission-plugins" | "disable-admission-plugins") => {
             let mut plugins = value.split(',');
             plugins.try_for_each(|plugin| check_admission_plugin(plugin, version))
         }
         (ApiServer | Kubelet, "authorization-mode") => {
-            let modes: &[&str] = match program {
+            let modes: &[&str] = match component {
                 Kubelet => &["AlwaysAllow", "Webhook"],
                 _ => &[
                     "ABAC",
@@ -111,7 +112,7 @@ pub(super) fn check_value(
             let unknown_mode = unknown_mode.filter(|_| !value.is_empty());
             unknown_mode.map_or(Ok(()), |mode| {
                 let error = ValueError::new(format!(
-                    "{program} has no authorization mode {}",
+                    "{component} has no authorization mode {}",
                     quote(mode)
                 ));
                 Err(error.hint(modes.join(", ")))

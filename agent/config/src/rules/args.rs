@@ -21,33 +21,33 @@ const OLDEST_MINOR: u16 = 20;
 /// the version-specific checks are then skipped.
 pub(super) fn validate(
     args: Vec<ArgSection>,
-    program: ComponentKind,
+    component: ComponentKind,
     at: &DocumentPath,
     version: Option<KubernetesVersion>,
     report: &mut ProblemReport<'_>,
 ) -> Vec<Arg> {
     for (index, arg) in args.iter().enumerate() {
         let (at, flag) = (at.index(index), arg.name.as_str());
-        let check_versions = |gates| {
+        let check_versions = |rules| {
             version.map_or(Ok(()), |version| {
-                check_flag_versions(flag, program, version, gates)
+                check_flag_versions(flag, component, version, rules)
             })
         };
         let checked = check_flag_name(flag)
             .and_then(|()| check_versions(FLAG_VERSIONS))
-            .and_then(|()| check_flag_allowed(flag, program, version));
+            .and_then(|()| check_flag_allowed(flag, component, version));
         if let Err(error) = checked {
             report.reject_subtree(&at.key("name"), error);
             continue;
         }
-        let checked = check_flag_value(arg, program, version);
+        let checked = check_flag_value(arg, component, version);
         let value_is_valid = checked.is_ok();
         if let Err(error) = checked {
             report.reject_value(&at.key("value"), error);
         }
         let newer_rules = check_versions(NEWER_FLAG_VERSIONS)
-            .and_then(|()| check_not_managed(flag, program, NEWER_MANAGED_FLAGS));
-        let has = |version| known::check_arg(program, flag, &arg.value, version);
+            .and_then(|()| check_not_managed(flag, component, NEWER_MANAGED_FLAGS));
+        let has = |version| known::check_arg(component, flag, &arg.value, version);
         let known = version.map_or(Ok(()), has);
         match (newer_rules, known) {
             (Err(error), _) | (_, Err(ArgError::Name(error))) => {
@@ -58,7 +58,8 @@ pub(super) fn validate(
             }
             _ if !value_is_valid => {}
             _ => {
-                let checked = |version| arg_values::check_value(program, flag, &arg.value, version);
+                let checked =
+                    |version| arg_values::check_value(component, flag, &arg.value, version);
                 if let Some(Err(error)) = version.map(checked) {
                     report.reject_unless_stored(&at.key("value"), error);
                 }
@@ -95,7 +96,7 @@ const ALWAYS_PRESENT_PATHS: [&str; 7] = [
 /// for a missing file.
 pub(super) fn validate_file_args(
     args: &[Arg],
-    program: ComponentKind,
+    component: ComponentKind,
     at: &DocumentPath,
     exists: impl Fn(&std::path::Path) -> bool,
     hint: &str,
@@ -113,7 +114,8 @@ pub(super) fn validate_file_args(
         // Skip the file check if the flag's name is invalid.
         let read = FILE_FLAG_SUFFIXES.iter().any(|end| name.ends_with(end))
             && report.is_valid(&at.key("name"));
-        if read && !is_managed_flag(program, name) && refers_to_missing_file(name, value, exists) {
+        if read && !is_managed_flag(component, name) && refers_to_missing_file(name, value, exists)
+        {
             let error =
                 ValueError::new("refers to a file that will not exist when the component starts");
             report.reject_unless_stored(&at.key("value"), error.hint(hint));
@@ -151,35 +153,36 @@ fn check_flag_name(name: &str) -> Result<(), ValueError> {
 /// Checks that the component supports the flag in this Kubernetes version.
 pub(super) fn check_flag_supported(
     flag: &str,
-    program: ComponentKind,
+    component: ComponentKind,
     version: KubernetesVersion,
 ) -> Result<(), ValueError> {
-    check_flag_versions(flag, program, version, FLAG_VERSIONS)
+    check_flag_versions(flag, component, version, FLAG_VERSIONS)
 }
 
 /// Checks a flag against a table of the versions in which flags were added and removed.
 fn check_flag_versions(
     name: &str,
-    program: ComponentKind,
+    component: ComponentKind,
     version: KubernetesVersion,
-    gates: &[FlagVersionRange],
+    rules: &[FlagVersionRange],
 ) -> Result<(), ValueError> {
-    let applies =
-        |gate: &&FlagVersionRange| gate.programs.contains(&program) && gate.flags.contains(&name);
-    for gate in gates.iter().filter(applies) {
-        if version.at_least(gate.removed) {
+    let applies = |rule: &&FlagVersionRange| {
+        rule.components.contains(&component) && rule.flags.contains(&name)
+    };
+    for rule in rules.iter().filter(applies) {
+        if version.at_least(rule.removed) {
             let message = format!(
-                "{program} no longer supports --{name} (removed in v1.{})",
-                gate.removed
+                "{component} no longer supports --{name} (removed in v1.{})",
+                rule.removed
             );
-            return Err(ValueError::new(message).hint(gate.hint));
+            return Err(ValueError::new(message).hint(rule.hint));
         }
-        if !version.at_least(gate.since) {
+        if !version.at_least(rule.since) {
             let message = format!(
-                "{program} {version} does not support --{name} (added in v1.{})",
-                gate.since
+                "{component} {version} does not support --{name} (added in v1.{})",
+                rule.since
             );
-            return Err(ValueError::new(message).hint(gate.hint));
+            return Err(ValueError::new(message).hint(rule.hint));
         }
     }
     Ok(())
@@ -189,37 +192,40 @@ fn check_flag_versions(
 /// reported first, because it is the more useful error.
 fn check_flag_allowed(
     name: &str,
-    program: ComponentKind,
+    component: ComponentKind,
     version: Option<KubernetesVersion>,
 ) -> Result<(), ValueError> {
     // etcd 3.7 comes with Kubernetes 1.37.
     let minor = version.map_or(0, KubernetesVersion::minor);
-    if program == ComponentKind::Etcd && minor >= 37 && name.starts_with("experimental-") {
+    if component == ComponentKind::Etcd && minor >= 37 && name.starts_with("experimental-") {
         let message = format!("etcd 3.7 no longer supports --{name}");
-        return Err(ValueError::new(message)
-            .hint("drop the experimental- prefix from the etcd flag, or use the equivalent feature gate"));
+        return Err(ValueError::new(message).hint(
+            "drop the experimental- prefix from the etcd flag, or use the equivalent feature gate",
+        ));
     }
-    check_not_managed(name, program, MANAGED_FLAGS)
+    check_not_managed(name, component, MANAGED_FLAGS)
 }
 
 fn check_not_managed(
     name: &str,
-    program: ComponentKind,
-    owned: &[ManagedFlags],
+    component: ComponentKind,
+    managed: &[ManagedFlags],
 ) -> Result<(), ValueError> {
-    let mut owned = owned.iter();
-    let owns = |one: &&ManagedFlags| one.programs.contains(&program) && one.flags.contains(&name);
-    owned.find(owns).map_or(Ok(()), |owned| {
+    let mut managed = managed.iter();
+    let owns = |entry: &&ManagedFlags| {
+        entry.components.contains(&component) && entry.flags.contains(&name)
+    };
+    managed.find(owns).map_or(Ok(()), |managed| {
         Err(ValueError::new(format!(
             "--{name} is managed by the agent and cannot be set"
         ))
-        .hint(owned.hint))
+        .hint(managed.hint))
     })
 }
 
 /// Whether the agent sets this flag, so that a config must not set it.
-pub fn is_managed_flag(program: ComponentKind, name: &str) -> bool {
-    check_not_managed(name, program, MANAGED_FLAGS).is_err()
+pub fn is_managed_flag(component: ComponentKind, name: &str) -> bool {
+    check_not_managed(name, component, MANAGED_FLAGS).is_err()
 }
 
 /// Whether a value has characters that systemd would interpret in a unit's command line:
@@ -232,7 +238,7 @@ pub(super) fn needs_systemd_quoting(value: &str) -> bool {
 /// Checks an argument's value. Errors never quote the value, because it may contain a password.
 fn check_flag_value(
     arg: &ArgSection,
-    program: ComponentKind,
+    component: ComponentKind,
     version: Option<KubernetesVersion>,
 ) -> Result<(), ValueError> {
     if arg.value.chars().any(char::is_control) {
@@ -242,8 +248,9 @@ fn check_flag_value(
     if arg.value.len() > 16 * 1024 {
         return Err(ValueError::new("must not be longer than 16 KiB"));
     }
-    if program == ComponentKind::Kubelet && needs_systemd_quoting(&arg.value) {
-        let hint = "remove these characters from the kubelet argument, or use machine.kubelet.extraConfig";
+    if component == ComponentKind::Kubelet && needs_systemd_quoting(&arg.value) {
+        let hint =
+            "remove these characters from the kubelet argument, or use machine.kubelet.extraConfig";
         return Err(
             ValueError::new("must not contain whitespace, quotes, backslashes or $").hint(hint),
         );
@@ -251,23 +258,23 @@ fn check_flag_value(
     let Some(version) = version else {
         return Ok(());
     };
-    let gate = FLAG_VALUE_RULES.iter().find(|gate| {
-        let applies = gate.program == program && gate.flag == arg.name;
+    let rule = FLAG_VALUE_RULES.iter().find(|rule| {
+        let applies = rule.component == component && rule.flag == arg.name;
         let allowed_by_path =
-            gate.flag == ANONYMOUS_AUTH_FLAG && version.at_least(ANONYMOUS_PATHS_SINCE);
+            rule.flag == ANONYMOUS_AUTH_FLAG && version.at_least(ANONYMOUS_PATHS_SINCE);
         applies
-            && version.at_least(gate.since)
+            && version.at_least(rule.since)
             && !allowed_by_path
-            && (gate.is_rejected)(&arg.value)
+            && (rule.is_rejected)(&arg.value)
     });
-    match gate {
-        Some(gate) => {
+    match rule {
+        Some(rule) => {
             // Mention the version only if the restriction does not apply to all versions.
-            let message = match gate.since {
-                ..=OLDEST_MINOR => gate.message.to_owned(),
-                _ => format!("{} in Kubernetes {version}", gate.message),
+            let message = match rule.since {
+                ..=OLDEST_MINOR => rule.message.to_owned(),
+                _ => format!("{} in Kubernetes {version}", rule.message),
             };
-            Err(ValueError::new(message).hint(gate.hint))
+            Err(ValueError::new(message).hint(rule.hint))
         }
         None => Ok(()),
     }

@@ -191,17 +191,17 @@ fn check_age_recipient(text: &str) -> Result<(), ValueError> {
             "this private key is now exposed; generate a new key pair and use its public key",
         ));
     }
-    let (human, data) = text.rsplit_once('1').unwrap_or_default();
+    let (key_prefix, data) = text.rsplit_once('1').unwrap_or_default();
     let data = data
         .bytes()
         .map(|byte| BECH32_ALPHABET.iter().position(|l| *l == byte));
     let data: Option<Vec<_>> = data.collect();
-    let (true, Some(data)) = (matches!(human, "age" | "age1pq"), data) else {
+    let (true, Some(data)) = (matches!(key_prefix, "age" | "age1pq"), data) else {
         return Err(ValueError::new("is not a valid age public key").hint(HINT));
     };
-    let human = human.bytes().map(u32::from);
-    let high = human.clone().map(|byte| byte >> 5);
-    let low = human.map(|byte| byte & 31);
+    let key_prefix = key_prefix.bytes().map(u32::from);
+    let high = key_prefix.clone().map(|byte| byte >> 5);
+    let low = key_prefix.map(|byte| byte & 31);
     let data = data
         .into_iter()
         .filter_map(|value| u32::try_from(value).ok());

@@ -81,16 +81,16 @@ pub(super) fn validate(
     let scheduler =
         components::validate_scheduler(section.scheduler, &at.key("scheduler"), version, report);
     let etcd_at = at.key("etcd");
-    let member = section.etcd;
-    let external_etcd = etcd::validate_external(&member, &etcd_at, report);
-    let etcd_members = etcd::validate_members(&member, &etcd_at, report);
-    let etcd_run_as = etcd::validate_run_as(&member, &etcd_at, report);
-    let etcd_backup = backup::validate(member.backup, &etcd_at.key("backup"), report);
+    let etcd_section = section.etcd;
+    let external_etcd = etcd::validate_external(&etcd_section, &etcd_at, report);
+    let etcd_members = etcd::validate_members(&etcd_section, &etcd_at, report);
+    let etcd_run_as = etcd::validate_run_as(&etcd_section, &etcd_at, report);
+    let etcd_backup = backup::validate(etcd_section.backup, &etcd_at.key("backup"), report);
     let etcd_component = components::validate_etcd(
-        member.extra_args,
-        member.extra_volumes,
-        &member.server_cert_sans[..],
-        &member.peer_cert_sans[..],
+        etcd_section.extra_args,
+        etcd_section.extra_volumes,
+        &etcd_section.server_cert_sans[..],
+        &etcd_section.peer_cert_sans[..],
         &etcd_at,
         version,
         report,
@@ -229,8 +229,13 @@ fn validate_network_addon(
         }
         other => {
             if !section.manifests.is_empty() && subtree_valid {
-                let error = ValueError::new("manifests are allowed only if cluster.networkAddon.type is manifests");
-                report.reject_value(&at.key("manifests"), error.hint("set type: manifests, or remove the manifests"));
+                let error = ValueError::new(
+                    "manifests are allowed only if cluster.networkAddon.type is manifests",
+                );
+                report.reject_value(
+                    &at.key("manifests"),
+                    error.hint("set type: manifests, or remove the manifests"),
+                );
             }
             match other {
                 NetworkAddonKind::None => NetworkAddon::None,

@@ -30,7 +30,9 @@ pub(super) fn validate(
         ranges()
             .find(|(_, range)| range.contains(&ip))
             .map(|(name, range)| {
-                let mut error = ValueError::new(format!("{ip} is inside {name} {range}, so its traffic would be routed into the cluster"));
+                let mut error = ValueError::new(format!(
+                    "{ip} is inside {name} {range}, so its traffic would be routed into the cluster"
+                ));
                 error.conflicts_with_pod_subnet = name == "podSubnet";
                 error.hint(format!("change the address or cluster.networking.{name}"))
             })
@@ -92,7 +94,10 @@ pub(super) fn validate(
                 "has a different address family than podSubnet {first}"
             ))
             .with_pod_subnet_conflict();
-            report.reject_value(&at, error.hint("use IPv4 for both nodeIP and podSubnet, or IPv6 for both"));
+            report.reject_value(
+                &at,
+                error.hint("use IPv4 for both nodeIP and podSubnet, or IPv6 for both"),
+            );
         }
     }
     let at = DocumentPath::root().key("cluster");

@@ -17,7 +17,7 @@ use crate::yaml::{self, YamlNode, YamlValue};
 
 /// A component configuration file that has its own config field, such as `auditPolicy`.
 pub(super) struct ConfigFileSpec {
-    program: ComponentKind,
+    component: ComponentKind,
     pub(super) field: &'static str,
     /// The flag that passes the file's path to the component.
     flag: &'static str,
@@ -31,7 +31,7 @@ pub(super) struct ConfigFileSpec {
 const NOT_REMOVED: u16 = u16::MAX;
 
 pub(super) const AUDIT_POLICY: ConfigFileSpec = ConfigFileSpec {
-    program: ComponentKind::ApiServer,
+    component: ComponentKind::ApiServer,
     field: "auditPolicy",
     flag: "audit-policy-file",
     kind: "Policy",
@@ -39,7 +39,7 @@ pub(super) const AUDIT_POLICY: ConfigFileSpec = ConfigFileSpec {
     versions: &[("v1", 0, NOT_REMOVED)],
 };
 pub(super) const ADMISSION_CONFIG: ConfigFileSpec = ConfigFileSpec {
-    program: ComponentKind::ApiServer,
+    component: ComponentKind::ApiServer,
     field: "admissionConfiguration",
     flag: "admission-control-config-file",
     kind: "AdmissionConfiguration",
@@ -47,7 +47,7 @@ pub(super) const ADMISSION_CONFIG: ConfigFileSpec = ConfigFileSpec {
     versions: &[("v1", 0, NOT_REMOVED)],
 };
 pub(super) const AUTHENTICATION_CONFIG: ConfigFileSpec = ConfigFileSpec {
-    program: ComponentKind::ApiServer,
+    component: ComponentKind::ApiServer,
     field: "authenticationConfiguration",
     flag: "authentication-config",
     kind: "AuthenticationConfiguration",
@@ -55,7 +55,7 @@ pub(super) const AUTHENTICATION_CONFIG: ConfigFileSpec = ConfigFileSpec {
     versions: &[("v1", 34, NOT_REMOVED), ("v1beta1", 30, NOT_REMOVED)],
 };
 pub(super) const AUTHORIZATION_CONFIG: ConfigFileSpec = ConfigFileSpec {
-    program: ComponentKind::ApiServer,
+    component: ComponentKind::ApiServer,
     field: "authorizationConfiguration",
     flag: "authorization-config",
     kind: "AuthorizationConfiguration",
@@ -63,7 +63,7 @@ pub(super) const AUTHORIZATION_CONFIG: ConfigFileSpec = ConfigFileSpec {
     versions: &[("v1", 32, NOT_REMOVED), ("v1beta1", 30, NOT_REMOVED)],
 };
 pub(super) const TRACING_CONFIG: ConfigFileSpec = ConfigFileSpec {
-    program: ComponentKind::ApiServer,
+    component: ComponentKind::ApiServer,
     field: "tracingConfiguration",
     flag: "tracing-config-file",
     kind: "TracingConfiguration",
@@ -75,7 +75,7 @@ pub(super) const TRACING_CONFIG: ConfigFileSpec = ConfigFileSpec {
     ],
 };
 pub(super) const SCHEDULER_CONFIG: ConfigFileSpec = ConfigFileSpec {
-    program: ComponentKind::Scheduler,
+    component: ComponentKind::Scheduler,
     field: "config",
     flag: "config",
     kind: "KubeSchedulerConfiguration",
@@ -137,7 +137,9 @@ pub(super) fn validate_and_add(
         .position(uses_files_dir)
         .filter(|_| has_files)
     {
-        let error = ValueError::new("this path is reserved for the component's files, so a volume cannot be mounted there");
+        let error = ValueError::new(
+            "this path is reserved for the component's files, so a volume cannot be mounted there",
+        );
         let at = at.key("extraVolumes").index(index).key("mountPath");
         report.reject_value(&at, error.hint("choose another path"));
     }
@@ -367,20 +369,23 @@ fn validated_text(
     }
     let get = |key| root.get(key).and_then(YamlNode::text).unwrap_or_default();
     let (api, kind) = (get("apiVersion"), get("kind"));
-    let known = api
+    let file_version = api
         .strip_prefix(spec.group)
         .and_then(|rest| rest.strip_prefix('/'));
-    if kind != spec.kind || known.is_none() {
+    if kind != spec.kind || file_version.is_none() {
         return Err(ValueError::new(format!(
             "the document must be of kind {}, in that kind's API group",
             spec.kind
         ))
         .hint(expected()));
     }
-    let found = spec.versions.iter().find(|(name, ..)| Some(*name) == known);
+    let found = spec
+        .versions
+        .iter()
+        .find(|(name, ..)| Some(*name) == file_version);
     if let Some(version) = version {
-        let is_supported = |(_, since, gone): &&(&str, u16, u16)| {
-            version.at_least(*since) && !version.at_least(*gone)
+        let is_supported = |(_, since, removed_in): &&(&str, u16, u16)| {
+            version.at_least(*since) && !version.at_least(*removed_in)
         };
         if found.filter(is_supported).is_none() {
             let supported = spec
@@ -400,7 +405,7 @@ fn validated_text(
                 }
             });
         }
-        args::check_flag_supported(spec.flag, spec.program, version)?;
+        args::check_flag_supported(spec.flag, spec.component, version)?;
     }
     if spec.field == AUDIT_POLICY.field {
         check_audit_policy(&root)?;

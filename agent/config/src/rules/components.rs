@@ -34,7 +34,7 @@ pub(super) fn validate_api_server(
         version,
         report,
     );
-    let typed = vec![
+    let config_files = vec![
         (&component_files::AUDIT_POLICY, api.audit_policy),
         (
             &component_files::ADMISSION_CONFIG,
@@ -47,7 +47,14 @@ pub(super) fn validate_api_server(
         ),
         (&component_files::TRACING_CONFIG, api.tracing_configuration),
     ];
-    component_files::validate_and_add(&mut api_server, api.files, typed, at, version, report);
+    component_files::validate_and_add(
+        &mut api_server,
+        api.files,
+        config_files,
+        at,
+        version,
+        report,
+    );
     api_server
 }
 
@@ -132,22 +139,22 @@ fn validate_component(
     args: Vec<ArgSection>,
     volumes: Vec<VolumeSection>,
     files: &BTreeMap<String, String>,
-    program: ComponentKind,
+    kind: ComponentKind,
     at: &DocumentPath,
     version: Option<KubernetesVersion>,
     report: &mut ProblemReport<'_>,
 ) -> ComponentSettings {
     let args_at = at.key("extraArgs");
     let component = ComponentSettings {
-        extra_args: args::validate(args, program, &args_at, version, report),
-        extra_volumes: volumes::validate(volumes, program, &at.key("extraVolumes"), report),
+        extra_args: args::validate(args, kind, &args_at, version, report),
+        extra_volumes: volumes::validate(volumes, kind, &at.key("extraVolumes"), report),
         ..ComponentSettings::default()
     };
     let is_available = |path: &std::path::Path| {
         let mut volumes = component.extra_volumes.iter();
         // etcd may run as a systemd unit, which can read the host's files.
         volumes.any(|volume| path.starts_with(&volume.mount_path))
-            || program == ComponentKind::Etcd && path.starts_with("/var")
+            || kind == ComponentKind::Etcd && path.starts_with("/var")
             || files
                 .keys()
                 .any(|name| path == std::path::Path::new(COMPONENT_FILES_DIR).join(name))
@@ -155,7 +162,7 @@ fn validate_component(
     let hint = "put the file's text in this component's files, and refer to it as /etc/kubernetes/files/NAME";
     args::validate_file_args(
         &component.extra_args,
-        program,
+        kind,
         &args_at,
         is_available,
         hint,

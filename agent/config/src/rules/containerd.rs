@@ -116,16 +116,18 @@ pub(super) fn validate_extra_config(
             );
             report.reject_subtree(
                 &path,
-                error.hint(format!("move the setting under the containerd plugin {new_plugin}")),
+                error.hint(format!(
+                    "move the setting under the containerd plugin {new_plugin}"
+                )),
             );
         }
     }
     let runtime = plugins.and_then(|plugins| plugins.get(RUNTIME_PLUGIN)?.get("containerd"));
     if let Some(name) = runtime.and_then(|runtime| runtime.get("default_runtime_name")) {
         let runtimes = runtime.and_then(|runtime| runtime.get("runtimes"));
-        let known =
+        let is_defined =
             |name: &str| name == "runc" || runtimes.is_some_and(|all| all.get(name).is_some());
-        if !name.as_str().is_some_and(known) {
+        if !name.as_str().is_some_and(is_defined) {
             let path = [
                 "plugins",
                 RUNTIME_PLUGIN,

@@ -42,9 +42,8 @@ pub(super) fn check_release_key(text: &str) -> Result<(), ValueError> {
 /// company PKIs vary widely.
 pub(super) fn check_ca_bundle(text: &str) -> Result<(), ValueError> {
     if text.contains("PRIVATE KEY") {
-        return Err(
-            ValueError::new("must not contain a private key").hint("include only the certificate, without its private key")
-        );
+        return Err(ValueError::new("must not contain a private key")
+            .hint("include only the certificate, without its private key"));
     }
     let starts = text.match_indices("-----BEGIN CERTIFICATE-----");
     let mut parts = starts
@@ -165,8 +164,10 @@ fn check_proxy_url(url: &str) -> Result<(), ValueError> {
         );
     };
     if rest.contains('@') {
-        return Err(ValueError::new("the proxy URL must not contain credentials")
-            .hint("put the credentials in proxy in the ClusterSecrets"));
+        return Err(
+            ValueError::new("the proxy URL must not contain credentials")
+                .hint("put the credentials in proxy in the ClusterSecrets"),
+        );
     }
     check_registry_host(rest).map_err(|_| {
         ValueError::new("is not a valid proxy URL").hint("write the URL as http://HOST:PORT")

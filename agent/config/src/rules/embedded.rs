@@ -42,9 +42,10 @@ pub(super) fn validate(
         .key("extraConfig");
     let config = &kubelet.extra_config;
     let error = match config.get(PULL_POLICY_FIELD).and_then(Value::as_str) {
-        Some("AlwaysVerify") => {
-            ValueError::new("this image verification policy prevents all embedded control plane pods from starting").hint(hint)
-        }
+        Some("AlwaysVerify") => ValueError::new(
+            "this image verification policy prevents all embedded control plane pods from starting",
+        )
+        .hint(hint),
         Some("NeverVerifyAllowlistedImages")
             if !allows_embedded_image(config.get(ALLOWLIST_FIELD)) =>
         {

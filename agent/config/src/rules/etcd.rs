@@ -56,8 +56,8 @@ pub(super) fn validate_external(
     for (index, text) in external.endpoints.iter().enumerate() {
         match parse_endpoint(text) {
             Ok(endpoint) if endpoints.contains(&endpoint) => {
-                let error =
-                    ValueError::new("the etcd endpoint is listed twice").hint("remove the duplicate");
+                let error = ValueError::new("the etcd endpoint is listed twice")
+                    .hint("remove the duplicate");
                 report.reject_value(&at.index(index), error);
             }
             Ok(endpoint) => endpoints.push(endpoint),
@@ -210,8 +210,7 @@ pub(super) fn validate_timeouts(args: &[Arg], at: &DocumentPath, report: &mut Pr
         let error = ValueError::new(
             "etcd would not start with this heartbeat interval and election timeout",
         );
-        let hint =
-            "election-timeout must be at least 5 times heartbeat-interval, and at most 50000 (milliseconds)";
+        let hint = "election-timeout must be at least 5 times heartbeat-interval, and at most 50000 (milliseconds)";
         report.reject_value(&at.index(index).key("value"), error.hint(hint));
     }
 }
@@ -284,8 +283,9 @@ pub(super) fn validate_run_as(
     // Dedicated etcd machines have no kubelet, so they cannot run pods.
     let dedicated = !section.members.is_empty();
     if dedicated && section.run_as == Some(EtcdRunAs::Pod) {
-        let error =
-            ValueError::new("cannot be pod, because dedicated etcd machines have no kubelet to run etcd as a static pod");
+        let error = ValueError::new(
+            "cannot be pod, because dedicated etcd machines have no kubelet to run etcd as a static pod",
+        );
         report.reject_value(&at.key("runAs"), error.hint("remove runAs"));
     }
     let run_as = if dedicated {
@@ -297,7 +297,9 @@ pub(super) fn validate_run_as(
         return run_as;
     }
     if !section.extra_volumes.is_empty() {
-        let error = ValueError::new("volumes have no effect if etcd runs as a systemd unit, and are not allowed");
+        let error = ValueError::new(
+            "volumes have no effect if etcd runs as a systemd unit, and are not allowed",
+        );
         let hint = if dedicated {
             "remove extraVolumes"
         } else {

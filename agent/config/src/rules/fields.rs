@@ -33,13 +33,13 @@ use FieldType::{Bool, BoolMap, Duration, Float, Int, List, Map, StringMap, Text}
 /// entry's key. `component` is the name to use in messages.
 pub(super) fn check_field(
     known: FieldTable,
-    program: &str,
+    component: &str,
     field: &str,
     value: &Value,
 ) -> Result<(), (Option<String>, ValueError)> {
     let found = known.iter().find(|(_, fields)| fields.contains(&field));
     let Some((kind, _)) = found else {
-        return check_capitalization(known, program, field).map_err(|error| (None, error));
+        return check_capitalization(known, component, field).map_err(|error| (None, error));
     };
     let entries = |of: FieldType| {
         let entry_error = |(name, value): (&String, &Value)| {
@@ -65,7 +65,7 @@ pub(super) fn check_field(
 pub(super) fn unknown_field_error(
     known: FieldTable,
     managed: &[(&[&str], &str)],
-    program: &str,
+    component: &str,
     field: &str,
 ) -> Option<ValueError> {
     let managed = managed.iter().filter_map(|(path, _)| path.first());
@@ -74,7 +74,7 @@ pub(super) fn unknown_field_error(
     if all.contains(&field) {
         return None;
     }
-    let error = ValueError::new(format!("is not a {program} setting and would be ignored"));
+    let error = ValueError::new(format!("is not a {component} setting and would be ignored"));
     Some(match suggest::closest_match(field, all.into_iter()) {
         Some(suggestion) => error.hint(format!("did you mean {suggestion}?")),
         None => error.hint("remove the field"),
@@ -126,14 +126,14 @@ fn check_type(kind: FieldType, value: &Value) -> Result<(), ValueError> {
 
 /// Rejects a field that differs from a known field only in case, because field names are
 /// case-sensitive.
-fn check_capitalization(known: FieldTable, program: &str, field: &str) -> Result<(), ValueError> {
+fn check_capitalization(known: FieldTable, component: &str, field: &str) -> Result<(), ValueError> {
     let all = known.iter().flat_map(|(_, fields)| fields.iter());
     match all
         .into_iter()
         .find(|known| known.eq_ignore_ascii_case(field))
     {
         Some(known) => Err(ValueError::new(format!(
-            "is not a {program} setting: field names are case-sensitive"
+            "is not a {component} setting: field names are case-sensitive"
         ))
         .hint(format!("did you mean {known}?"))),
         None => Ok(()),

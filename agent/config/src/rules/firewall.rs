@@ -28,7 +28,10 @@ pub(super) fn validate(
         let entry = validate_rule(section, &at, report);
         if ingress.iter().any(|earlier| earlier.name == entry.name) {
             let error = ValueError::new("an earlier ingress rule has the same name");
-            report.reject_value(&at.key("name"), error.hint("give each ingress rule a unique name"));
+            report.reject_value(
+                &at.key("name"),
+                error.hint("give each ingress rule a unique name"),
+            );
         }
         // Skip the overlap check for a rule whose errors are already reported.
         let find_overlap = || {

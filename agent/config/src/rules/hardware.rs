@@ -53,12 +53,18 @@ const RESERVED_KERNEL_ARGS: [(&str, &str); 9] = [
     ("init=", "the OS image determines the init process"),
     ("rdinit=", "the OS image determines the init process"),
     ("initrd=", "the initrd is part of the kernel image"),
-    ("rd.", "the OS image's initrd has no settings that rd.* kernel arguments could change"),
+    (
+        "rd.",
+        "the OS image's initrd has no settings that rd.* kernel arguments could change",
+    ),
     (
         "systemd.",
         "systemd units belong to the OS image; use the config's fields to control them",
     ),
-    ("machined.", "use the equivalent config fields instead of machined.* kernel arguments"),
+    (
+        "machined.",
+        "use the equivalent config fields instead of machined.* kernel arguments",
+    ),
     (
         "--",
         "kernel arguments after -- would be passed to the init process",
@@ -82,10 +88,10 @@ pub(super) fn validate_kernel_arguments(
             .find(|(name, _)| argument.starts_with(name));
         let plain = |byte: u8| byte.is_ascii_graphic() && !b"\"'\\".contains(&byte);
         let error = match reserved {
-            Some((name, why)) => ValueError::new(format!(
+            Some((name, reason)) => ValueError::new(format!(
                 "kernel arguments that start with {name} are reserved by the OS image"
             ))
-            .hint(*why),
+            .hint(*reason),
             None if argument.is_empty() => {
                 ValueError::new("a kernel argument must not be empty").hint(HINT)
             }
@@ -137,7 +143,8 @@ pub(super) fn validate_iscsi(
     if let Some(Err(error)) = configured.as_deref().map(check_initiator_name) {
         report.reject_value(&at.key("initiatorName"), error);
     } else if configured.is_some() && !section.enabled {
-        let error = ValueError::new("has no effect unless iSCSI is enabled, and is not allowed without it");
+        let error =
+            ValueError::new("has no effect unless iSCSI is enabled, and is not allowed without it");
         report.reject_unless_stored(
             &at.key("initiatorName"),
             error.hint("add enabled: true, or remove initiatorName"),
@@ -167,10 +174,10 @@ fn check_initiator_name(name: &str) -> Result<(), ValueError> {
     let allowed =
         |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || b"-.:".contains(&byte);
     if name.bytes().any(|byte| byte.is_ascii_uppercase()) {
-        return Err(
-            ValueError::new("the iSCSI initiator name must not contain upper-case letters")
-                .hint("write the name in lower case; storage systems compare it case-sensitively"),
-        );
+        return Err(ValueError::new(
+            "the iSCSI initiator name must not contain upper-case letters",
+        )
+        .hint("write the name in lower case; storage systems compare it case-sensitively"));
     }
     let month = |rest: &str| {
         let (month, domain) = rest.split_once('.')?;

@@ -61,7 +61,10 @@ fn check_sysctl_name(name: &str) -> Result<(), ValueError> {
         "abi", "crypto", "debug", "dev", "fs", "kernel", "net", "sunrpc", "user", "vm",
     ];
     if !ROOTS.contains(&parts[0]) {
-        let hint = format!("the sysctl name must start with one of {}", ROOTS.join(", "));
+        let hint = format!(
+            "the sysctl name must start with one of {}",
+            ROOTS.join(", ")
+        );
         return Err(ValueError::new("is not a valid sysctl name").hint(hint));
     }
     Ok(())

@@ -108,7 +108,9 @@ pub(super) fn validate_volumes(
         if is_system_partition(&section.name)
             && (section.name != "etcd" || mount_path != ETCD_DATA_DIR)
         {
-            let error = ValueError::new("the name is reserved for a system partition and cannot be used for a volume");
+            let error = ValueError::new(
+                "the name is reserved for a system partition and cannot be used for a volume",
+            );
             report.reject_unless_stored(&name, error.hint("choose another name"));
         }
         let path = at.key("mountPath");
@@ -131,8 +133,9 @@ pub(super) fn validate_volumes(
             );
         }
         if section.erase && !disk.has_unique_id() && report.is_subtree_valid(&at.key("disk")) {
-            let error =
-                ValueError::new("erasing a disk requires a selector that identifies exactly one disk");
+            let error = ValueError::new(
+                "erasing a disk requires a selector that identifies exactly one disk",
+            );
             report.reject_value(
                 &at.key("erase"),
                 error.hint("add the disk's serial or wwn to the disk selector"),

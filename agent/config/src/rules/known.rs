@@ -80,18 +80,18 @@ fn is_in_tables(version: KubernetesVersion) -> bool {
 /// Checks that the component accepts the argument in this Kubernetes version. etcd's arguments are
 /// not checked here.
 pub(super) fn check_arg(
-    program: ComponentKind,
+    component: ComponentKind,
     name: &str,
     value: &str,
     version: KubernetesVersion,
 ) -> Result<(), ArgError> {
-    if program == ComponentKind::Etcd || !is_in_tables(version) {
+    if component == ComponentKind::Etcd || !is_in_tables(version) {
         return Ok(());
     }
     let this_version = |minors: &[u16]| minors.contains(&version.minor());
     check_flag(
-        &format!("{program} {version}"),
-        &program.to_string(),
+        &format!("{component} {version}"),
+        &component.to_string(),
         name,
         value,
         this_version,
@@ -114,12 +114,12 @@ pub(super) fn check_etcd_arg(Arg { name, value }: &Arg) -> Result<(), ArgError> 
 
 fn check_flag(
     display_name: &str,
-    program: &str,
+    component: &str,
     name: &str,
     value: &str,
     this_version: impl Fn(&[u16]) -> bool,
 ) -> Result<(), ArgError> {
-    let all = KNOWN_FLAGS.get(program).into_iter().flatten();
+    let all = KNOWN_FLAGS.get(component).into_iter().flatten();
     let all = all
         .filter(|(_, minors)| this_version(minors))
         .map(|(key, _)| *key);

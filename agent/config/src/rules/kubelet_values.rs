@@ -109,7 +109,9 @@ fn pod_errors(config: &Map<String, Value>) -> Vec<KubeletFieldError> {
         path.is_empty() || RESOLV_CONF_PATHS.contains(&path) || path.starts_with("/var/")
     };
     if string_field(config, field).is_some_and(|path| !exists(path)) {
-        let error = ValueError::new("the resolv.conf file does not exist on machines, so pods would not start");
+        let error = ValueError::new(
+            "the resolv.conf file does not exist on machines, so pods would not start",
+        );
         let hint = "use /run/systemd/resolve/resolv.conf, or a file under /var";
         errors.push((field, None, error.hint(hint)));
     }

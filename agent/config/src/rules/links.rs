@@ -142,7 +142,10 @@ pub(super) fn validate_virtual_interface(
             ),
         ] {
             if is_set {
-                let error = ValueError::new(format!("has no effect in bond mode {}, and is not allowed in that mode", bond.mode));
+                let error = ValueError::new(format!(
+                    "has no effect in bond mode {}, and is not allowed in that mode",
+                    bond.mode
+                ));
                 report.reject_value(
                     &at.key(key),
                     error.hint("remove the field, or use bond mode 802.3ad"),
@@ -160,7 +163,8 @@ pub(super) fn validate_virtual_interface(
         // A bridge may have no ports, for example if virtual machines attach to it later.
         let listed = bridge.interfaces.iter().enumerate();
         let at = at.key("bridge").key("interfaces");
-        let all = listed.filter_map(|(index, one)| validate_member(one, &at.index(index), report));
+        let all =
+            listed.filter_map(|(index, entry)| validate_member(entry, &at.index(index), report));
         return Some(VirtualLink::Bridge(all.collect()));
     }
     if let Some(vrf) = vrf {
@@ -226,8 +230,9 @@ fn reject_undefined_virtual(name: Option<&str>, at: &DocumentPath, report: &mut 
         None if numbered("vlan") => "add vlan: with its id and its link".to_owned(),
         None => return,
     };
-    let error =
-        ValueError::new("the name looks like a virtual interface (a bond, bridge or VLAN), but the entry does not create one");
+    let error = ValueError::new(
+        "the name looks like a virtual interface (a bond, bridge or VLAN), but the entry does not create one",
+    );
     report.reject_unless_stored(&at.key("name"), error.hint(hint));
 }
 
@@ -245,7 +250,7 @@ fn validate_members(
         );
     }
     let listed = listed.iter().enumerate();
-    let all = listed.filter_map(|(index, one)| validate_member(one, &at.index(index), report));
+    let all = listed.filter_map(|(index, entry)| validate_member(entry, &at.index(index), report));
     all.collect()
 }
 
@@ -269,7 +274,7 @@ pub(super) fn validate_topology(
     for (interface, at) in all.iter().zip(paths) {
         let is_used = all.iter().any(|other| match &other.virtual_link {
             Some(VirtualLink::Vlan { link, .. }) => *link == interface.selector,
-            Some(made) => made.members().contains(&interface.selector),
+            Some(virtual_link) => virtual_link.members().contains(&interface.selector),
             None => false,
         });
         let unaddressed = !interface.dhcp && interface.addresses.is_empty();
@@ -281,10 +286,10 @@ pub(super) fn validate_topology(
             let error = ValueError::new("the interface has neither dhcp nor addresses");
             report.reject_value(at, error.hint("set dhcp: true, or list addresses"));
         }
-        let Some(made) = &interface.virtual_link else {
+        let Some(virtual_link) = &interface.virtual_link else {
             continue;
         };
-        if let VirtualLink::Vlan { id, link } = made {
+        if let VirtualLink::Vlan { id, link } = virtual_link {
             validate_vlan_parent(interface, link, all, at, report);
             if vlans.contains(&(id, link)) {
                 let error = ValueError::new("another entry creates the same VLAN")
@@ -293,8 +298,8 @@ pub(super) fn validate_topology(
             }
             vlans.push((id, link));
         }
-        for member in made.members() {
-            let is_vrf = matches!(made, VirtualLink::Vrf { .. });
+        for member in virtual_link.members() {
+            let is_vrf = matches!(virtual_link, VirtualLink::Vrf { .. });
             match membership_error(member, all, &claimed, is_vrf) {
                 Some(error) => report.reject_value(at, error),
                 None => claimed.push(member),
@@ -321,9 +326,13 @@ fn validate_vlan_parent(
     let parent_mtu = parent.and_then(|parent| parent.mtu).unwrap_or(DEFAULT_MTU);
     if matches!(link, InterfaceSelector::Name(name) if name.contains(['*', '?'])) {
         let error = ValueError::new("the VLAN's parent must not contain wildcards");
-        report.reject_value(&below, error.hint("name exactly one interface as the VLAN's parent"));
+        report.reject_value(
+            &below,
+            error.hint("name exactly one interface as the VLAN's parent"),
+        );
     } else if parent.is_none() && report.is_subtree_valid(at) {
-        let error = ValueError::new("the VLAN's parent is not an entry in machine.network.interfaces");
+        let error =
+            ValueError::new("the VLAN's parent is not an entry in machine.network.interfaces");
         let hint = "add an entry with this name or hardwareAddress to machine.network.interfaces";
         report.reject_value(&below, error.hint(hint));
     } else if vlan.mtu.is_some_and(|mtu| mtu > parent_mtu) {
@@ -355,16 +364,23 @@ fn membership_error(
     };
     let own_entry = all.iter().find(same);
     if is_vrf {
-        let error = || ValueError::new("a member of the VRF has no entry in machine.network.interfaces");
+        let error =
+            || ValueError::new("a member of the VRF has no entry in machine.network.interfaces");
         return match own_entry {
             Some(_) => None,
-            None => Some(error().hint("add an entry for the member, with its addresses, to machine.network.interfaces")),
+            None => Some(error().hint(
+                "add an entry for the member, with its addresses, to machine.network.interfaces",
+            )),
         };
     }
     let own_entry = own_entry?;
     if own_entry.virtual_link.is_none() {
-        let error = ValueError::new("a member NIC also has its own entry in interfaces, which is not allowed in a bond or bridge");
-        return Some(error.hint("remove the NIC's entry, and move its settings to this entry for the bond or bridge"));
+        let error = ValueError::new(
+            "a member NIC also has its own entry in interfaces, which is not allowed in a bond or bridge",
+        );
+        return Some(error.hint(
+            "remove the NIC's entry, and move its settings to this entry for the bond or bridge",
+        ));
     }
     (own_entry.dhcp || !own_entry.addresses.is_empty()).then(|| {
         ValueError::new("a member interface has its own addresses or uses DHCP, which is not allowed in a bond or bridge")
@@ -376,8 +392,8 @@ fn membership_error(
 fn has_cycle(from: &Interface, all: &[Interface]) -> bool {
     let mut pending = vec![from];
     let mut seen = Vec::new();
-    while let Some(made) = pending.pop().and_then(|one| one.virtual_link.as_ref()) {
-        let link = match made {
+    while let Some(virtual_link) = pending.pop().and_then(|entry| entry.virtual_link.as_ref()) {
+        let link = match virtual_link {
             VirtualLink::Vlan { link, .. } => std::slice::from_ref(link),
             other => other.members(),
         };
@@ -390,7 +406,10 @@ fn has_cycle(from: &Interface, all: &[Interface]) -> bool {
                 pending.extend(all.iter().filter(|other| other.selector == *below));
             }
         }
-        while pending.last().is_some_and(|one| one.virtual_link.is_none()) {
+        while pending
+            .last()
+            .is_some_and(|entry| entry.virtual_link.is_none())
+        {
             pending.pop();
         }
     }

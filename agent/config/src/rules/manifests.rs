@@ -40,8 +40,8 @@ fn manifest_errors(manifest: &str) -> Vec<ValueError> {
                 .hint("write the manifest's YAML as a block after \"|\""),
         ];
     }
-    if let [one] = objects.as_slice()
-        && let Some(text) = one.text()
+    if let [only] = objects.as_slice()
+        && let Some(text) = only.text()
     {
         return vec![not_a_manifest_error(text)];
     }

@@ -230,7 +230,7 @@ pub(crate) fn validate_machine_config(
         start_timeout: cluster.start_timeout,
         kubernetes_version: version?,
         allows_any_patch: minor.is_some(),
-        image_version: None,
+        image_versions: None,
         pod_subnets: cluster.pod_subnets,
         service_subnets: cluster.service_subnets,
         dns_domain: cluster.dns_domain,

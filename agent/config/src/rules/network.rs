@@ -45,7 +45,12 @@ pub(super) fn validate(
             let error = ValueError::new(format!(
                 "the entry is never used, because the earlier pattern {pattern} already matches this interface"
             ));
-            report.reject_value(&at, error.hint(format!("move this entry above {pattern} in machine.network.interfaces")));
+            report.reject_value(
+                &at,
+                error.hint(format!(
+                    "move this entry above {pattern} in machine.network.interfaces"
+                )),
+            );
         }
         for (index, address) in interface.addresses.iter().enumerate() {
             if !assigned.insert(address.addr()) {
@@ -110,10 +115,11 @@ fn validate_interface(
     let addresses = parse_interface_addresses(&section.addresses, &at.key("addresses"), report);
     let selector_fields = [&section.name, &section.hardware_address, &section.driver];
     let selector = links::validate_selector(selector_fields, at, report);
-    let made = links::validate_virtual_interface(&section, at, report);
+    let virtual_link = links::validate_virtual_interface(&section, at, report);
     let options = &section.dhcp_options;
     if !section.dhcp && (!options.ipv6 || options.route_metric.is_some()) {
-        let error = ValueError::new("has no effect unless dhcp is on, and is not allowed without it");
+        let error =
+            ValueError::new("has no effect unless dhcp is on, and is not allowed without it");
         report.reject_value(
             &at.key("dhcpOptions"),
             error.hint("add dhcp: true, or remove dhcpOptions"),
@@ -125,8 +131,8 @@ fn validate_interface(
         let ipv6 = dhcp_v6 || addresses.iter().any(|address| address.addr().is_ipv6());
         let min_mtu = if ipv6 { 1280 } else { 576 };
         if !(min_mtu..=65535).contains(&mtu) {
-            let why = if ipv6 { " for IPv6" } else { "" };
-            let error = ValueError::new(format!("{mtu} is not a valid MTU{why}"));
+            let suffix = if ipv6 { " for IPv6" } else { "" };
+            let error = ValueError::new(format!("{mtu} is not a valid MTU{suffix}"));
             report.reject_value(
                 &at.key("mtu"),
                 error.hint(format!("use an MTU from {min_mtu} to 65535, usually 1500")),
@@ -162,7 +168,7 @@ fn validate_interface(
     let rules = rules.collect();
     Some(Interface {
         selector: selector?,
-        virtual_link: made,
+        virtual_link,
         dhcp: section.dhcp,
         dhcp_ipv4: true,
         dhcp_ipv6: section.dhcp_options.ipv6,
@@ -187,8 +193,10 @@ fn validate_routing_rule(
     };
     let (from, to) = (side("from", &section.from)?, side("to", &section.to)?);
     let error = match (&from, &to) {
-        (None, None) => ValueError::new("the routing rule would match every packet, which is not allowed")
-            .hint("set from, to or both in the routing rule"),
+        (None, None) => {
+            ValueError::new("the routing rule would match every packet, which is not allowed")
+                .hint("set from, to or both in the routing rule")
+        }
         (Some(from), Some(to)) if from.addr().is_ipv4() != to.addr().is_ipv4() => {
             ValueError::new("the routing rule's from and to have different address families")
                 .hint("use IPv4 for both, or IPv6 for both")
@@ -311,7 +319,9 @@ fn parse_interface_addresses(
         };
         let ip = net.addr();
         if is_unusable_address(ip) || ip.is_loopback() || net.prefix_len() == 0 {
-            return Err(ValueError::new("the address cannot be assigned to an interface").hint(HINT));
+            return Err(
+                ValueError::new("the address cannot be assigned to an interface").hint(HINT),
+            );
         }
         // Point-to-point links of /31 and /32 (IPv6 /127, /128) have no network address.
         let host_bits = net.max_prefix_len() - net.prefix_len();

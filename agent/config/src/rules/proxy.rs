@@ -107,7 +107,9 @@ pub(super) fn validate(
         let error = ValueError::new(format!(
             "kube-proxy {version} does not support the nftables mode"
         ));
-        let hint = format!("nftables requires v1.{NFTABLES_SINCE} or later; use iptables as the kube-proxy mode");
+        let hint = format!(
+            "nftables requires v1.{NFTABLES_SINCE} or later; use iptables as the kube-proxy mode"
+        );
         report.reject_value(&at.key("mode"), error.hint(hint));
     }
     let extra = at.key("extraConfig");

@@ -28,8 +28,8 @@ pub(super) fn validate(
     at: &DocumentPath,
     report: &mut ProblemReport<'_>,
 ) {
-    let mut reject = |path: DocumentPath, why: &str, hint: &str| {
-        report.reject_unless_stored(&path, ValueError::new(why).hint(hint));
+    let mut reject = |path: DocumentPath, message: &str, hint: &str| {
+        report.reject_unless_stored(&path, ValueError::new(message).hint(hint));
     };
     let text = |map: &Map<String, Value>, field: &str| {
         let text = map.get(field).and_then(Value::as_str);

@@ -25,7 +25,10 @@ pub(super) fn validate(
         let at = at.key("endpoints");
         if mirror.endpoints.is_empty() {
             let error = ValueError::new("must list at least one mirror endpoint");
-            report.reject_value(&at, error.hint("add an endpoint, or remove the registry from registryMirrors"));
+            report.reject_value(
+                &at,
+                error.hint("add an endpoint, or remove the registry from registryMirrors"),
+            );
         }
         for (index, endpoint) in mirror.endpoints.iter().enumerate() {
             if let Err(error) = check_mirror_url(endpoint) {
@@ -93,8 +96,10 @@ fn check_mirror_url(text: &str) -> Result<(), ValueError> {
     };
     let (host, path) = rest.split_once('/').unwrap_or((rest, ""));
     if host.contains('@') {
-        return Err(ValueError::new("the mirror URL must not contain credentials")
-            .hint("put the credentials in registries in the ClusterSecrets"));
+        return Err(
+            ValueError::new("the mirror URL must not contain credentials")
+                .hint("put the credentials in registries in the ClusterSecrets"),
+        );
     }
     let plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-._~/%:".contains(&byte);
     if check_registry_host(host).is_err() || !path.bytes().all(plain) {

@@ -72,7 +72,9 @@ pub(crate) fn validate(
             // servers.
             match seen.get(&facts.spki_sha256) {
                 Some(other) => {
-                    let error = ValueError::new(format!("this CA has the same key as {other}, but CAs must not share a key"));
+                    let error = ValueError::new(format!(
+                        "this CA has the same key as {other}, but CAs must not share a key"
+                    ));
                     report.reject_value(
                         &at.key("certificate"),
                         error.hint("use a separate key for each CA"),

@@ -16,7 +16,7 @@ pub(super) type SectionTable = &'static [(&'static [&'static str], &'static [&'s
 /// it.
 pub(super) fn reject_unknown_fields(
     sections: SectionTable,
-    program: &str,
+    component: &str,
     config: &Map<String, Value>,
     at: &DocumentPath,
     already_reported: impl Fn(&str) -> bool,
@@ -28,7 +28,7 @@ pub(super) fn reject_unknown_fields(
                 |name: &&String| !fields.contains(&name.as_str()) && !already_reported(name);
             for name in section.keys().filter(is_unknown) {
                 let error =
-                    ValueError::new(format!("is not a {program} setting and would be ignored"));
+                    ValueError::new(format!("is not a {component} setting and would be ignored"));
                 let hint = match suggest::closest_match(name, fields.iter().copied()) {
                     Some(suggestion) => format!("did you mean {suggestion}?"),
                     None => move_field_hint(sections, name)

@@ -66,7 +66,9 @@ pub(super) fn validate(
             .with_pod_subnet_conflict();
         report.reject_value(
             &services_at,
-            error.hint("list the same address families in the same order in podSubnet and serviceSubnet"),
+            error.hint(
+                "list the same address families in the same order in podSubnet and serviceSubnet",
+            ),
         );
     }
     (pods, services)

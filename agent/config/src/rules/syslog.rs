@@ -39,7 +39,9 @@ pub(super) fn validate(
         }
         ("tls", Some(_)) | (_, None) => {}
         (_, Some(_)) => {
-            let error = ValueError::new(format!("a CA certificate has no effect with {protocol}, and is allowed only for a tls:// syslog server"));
+            let error = ValueError::new(format!(
+                "a CA certificate has no effect with {protocol}, and is allowed only for a tls:// syslog server"
+            ));
             report.reject_value(
                 &at.key("ca"),
                 error.hint("use a tls:// server URL, or remove ca"),
@@ -55,12 +57,12 @@ pub(super) fn validate(
 
 fn parse_server_url(text: &str) -> Result<(&'static str, String), ValueError> {
     const HINT: &str = "write the URL as tls://HOST:PORT, tcp://HOST:PORT or udp://HOST:PORT";
-    let known = PROTOCOLS.into_iter().find_map(|(protocol, port)| {
+    let parsed = PROTOCOLS.into_iter().find_map(|(protocol, port)| {
         let rest = text.strip_prefix(protocol)?.strip_prefix("://")?;
         Some((protocol, port, rest.trim_end_matches('/')))
     });
     let (protocol, port, rest) =
-        known.ok_or_else(|| ValueError::new("is not a valid syslog server URL").hint(HINT))?;
+        parsed.ok_or_else(|| ValueError::new("is not a valid syslog server URL").hint(HINT))?;
     let server: Endpoint = rest
         .parse()
         .map_err(|_| ValueError::new("is not a valid syslog server URL").hint(HINT))?;

@@ -23,10 +23,10 @@ pub const RESERVED_VOLUME_NAMES: &[&str] = &[
 
 /// Returns the mount paths of the agent's volumes in a component's pod. Kubernetes rejects a pod
 /// with two volumes at one path.
-const fn reserved_mount_paths(program: ComponentKind) -> &'static [&'static str] {
+const fn reserved_mount_paths(component: ComponentKind) -> &'static [&'static str] {
     const MANAGER_KUBECONFIG: &str = "/etc/kubernetes/controller-manager.conf";
     const SCHEDULER_KUBECONFIG: &str = "/etc/kubernetes/scheduler.conf";
-    match program {
+    match component {
         ComponentKind::ApiServer => &["/usr", "/etc/kubernetes/pki", "/etc/ssl/certs"],
         ComponentKind::ControllerManager => &[
             "/usr",
@@ -43,7 +43,7 @@ const fn reserved_mount_paths(program: ComponentKind) -> &'static [&'static str]
 
 pub(super) fn validate(
     sections: Vec<VolumeSection>,
-    program: ComponentKind,
+    component: ComponentKind,
     at: &DocumentPath,
     report: &mut ProblemReport<'_>,
 ) -> Vec<HostVolume> {
@@ -71,8 +71,9 @@ pub(super) fn validate(
         }
         let host = std::path::Path::new(&section.host_path);
         if host.starts_with("/usr") && !exists_on_machine(host) {
-            let error =
-                ValueError::new("the path does not exist on the machine, and /usr is read-only, so the volume cannot be mounted");
+            let error = ValueError::new(
+                "the path does not exist on the machine, and /usr is read-only, so the volume cannot be mounted",
+            );
             let hint = if section.host_path.contains("cert") {
                 "to trust extra CA certificates, use machine.trustedCAs"
             } else {
@@ -81,7 +82,7 @@ pub(super) fn validate(
             report.reject_unless_stored(&at.key("hostPath"), error.hint(hint));
         }
         let mount = section.mount_path.trim_end_matches('/').to_owned();
-        if reserved_mount_paths(program).contains(&mount.as_str()) {
+        if reserved_mount_paths(component).contains(&mount.as_str()) {
             let error = ValueError::new("the agent already mounts a volume at this path");
             report.reject_value(&at.key("mountPath"), error.hint("choose another path"));
         } else if !mounts.insert(mount) {

@@ -15,31 +15,31 @@ impl SchemaWalker<'_, '_> {
     pub(super) fn enum_value(
         &mut self,
         node: &YamlNode,
-        words: &[(&str, &str)],
+        choices: &[(&str, &str)],
         path: &DocumentPath,
     ) -> Option<Value> {
         let text = self.text(node, path)?;
-        if words.iter().any(|(word, _)| *word == text) {
+        if choices.iter().any(|(word, _)| *word == text) {
             return Some(Value::String(text));
         }
-        if let Some(fault) = typography::check_pasted_chars(&text) {
-            self.report.reject_subtree_at(node.place, path, fault);
+        if let Some(error) = typography::check_pasted_chars(&text) {
+            self.report.reject_subtree_at(node.place, path, error);
             return None;
         }
-        let all = words
+        let all = choices
             .iter()
             .map(|(word, _)| *word)
             .collect::<Vec<_>>()
             .join(", ");
-        let known = || words.iter().map(|(word, _)| *word);
+        let known = || choices.iter().map(|(word, _)| *word);
         let suggestion = foreign_names::equivalent_value(&text, known())
             .or_else(|| closest_match(&text, known()));
-        let fault = ValueError {
+        let error = ValueError {
             message: format!("invalid value {}; expected one of {all}", quote(&text)),
             hint: suggestion.map(|suggestion| format!("did you mean {suggestion}?")),
             conflicts_with_pod_subnet: false,
         };
-        self.report.reject_subtree_at(node.place, path, fault);
+        self.report.reject_subtree_at(node.place, path, error);
         None
     }
 
@@ -88,8 +88,8 @@ impl SchemaWalker<'_, '_> {
             let written = node.text().filter(|_| node.describe_type() == "a number");
             match written {
                 Some(text) => {
-                    let fault = ValueError::new(format!("must be {expected}, but is {text}"));
-                    self.report.reject_subtree_at(node.place, path, fault);
+                    let error = ValueError::new(format!("must be {expected}, but is {text}"));
+                    self.report.reject_subtree_at(node.place, path, error);
                 }
                 None => self.report_wrong_type(
                     node,

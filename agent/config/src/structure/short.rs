@@ -42,9 +42,13 @@ pub(super) fn expand_shorthand(
 
 /// Splits `text` into fields according to a pattern such as `key=value:effect`, in which `=value`
 /// is optional. A pattern without separators names one field that takes the whole text.
-fn split_by_pattern(form: &str, node: &YamlNode, text: &str) -> Option<Vec<(YamlKey, YamlNode)>> {
-    let Some((front, last)) = form.split_once(':') else {
-        return Some(vec![entry(node, form, text, false)]);
+fn split_by_pattern(
+    pattern: &str,
+    node: &YamlNode,
+    text: &str,
+) -> Option<Vec<(YamlKey, YamlNode)>> {
+    let Some((front, last)) = pattern.split_once(':') else {
+        return Some(vec![entry(node, pattern, text, false)]);
     };
     let (written, end) = text.rsplit_once(':')?;
     let (first, middle) = front.split_once('=')?;
@@ -74,12 +78,12 @@ fn entry(at: &YamlNode, name: &str, text: &str, plain: bool) -> (YamlKey, YamlNo
 /// eight.
 pub(super) fn mapping_hint(schema: &Value) -> String {
     const MAX_LISTED_FIELDS: usize = 8;
-    let known = resolve_ref(schema)
+    let properties = resolve_ref(schema)
         .get("properties")
         .and_then(Value::as_object);
-    match known {
-        Some(known) if known.len() <= MAX_LISTED_FIELDS => {
-            let names: Vec<_> = known.keys().map(String::as_str).collect();
+    match properties {
+        Some(properties) if properties.len() <= MAX_LISTED_FIELDS => {
+            let names: Vec<_> = properties.keys().map(String::as_str).collect();
             let names = names.join(", ");
             format!("write the fields indented on the following lines: {names}")
         }

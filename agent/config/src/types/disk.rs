@@ -149,7 +149,7 @@ impl FromStr for DiskSize {
     type Err = ValueError;
 
     fn from_str(text: &str) -> Result<Self, ValueError> {
-        let fault = || {
+        let invalid_size = || {
             ValueError::new("is not a valid disk size")
                 .hint("write a size such as 480GB, 8GiB or \">= 1TB\"")
         };
@@ -160,17 +160,17 @@ impl FromStr for DiskSize {
         let unit = UNITS
             .iter()
             .find(|(unit, _)| *unit == &rest[digits.len()..]);
-        let (_, unit) = unit.ok_or_else(fault)?;
+        let (_, unit) = unit.ok_or_else(invalid_size)?;
         let (whole, part) = digits
             .trim()
             .split_once('.')
             .unwrap_or((digits.trim(), "0"));
         let all_digits = |text: &str| !text.is_empty() && text.bytes().all(|b| b.is_ascii_digit());
         if !all_digits(whole) || !all_digits(part) || whole.len() > 6 || part.len() > 3 {
-            return Err(fault());
+            return Err(invalid_size());
         }
-        let number = |text: &str| text.parse::<u64>().map_err(|_| fault());
-        let scale = 10_u64.pow(u32::try_from(part.len()).map_err(|_| fault())?);
+        let number = |text: &str| text.parse::<u64>().map_err(|_| invalid_size());
+        let scale = 10_u64.pow(u32::try_from(part.len()).map_err(|_| invalid_size())?);
         let bytes = number(whole)? * unit + number(part)? * unit / scale;
         let (min_bytes, max_bytes) = match operator {
             "" | "=" => (
@@ -181,7 +181,7 @@ impl FromStr for DiskSize {
             ">" => (bytes + 1, u64::MAX),
             "<=" => (0, bytes),
             "<" => (0, bytes.saturating_sub(1)),
-            _ => return Err(fault()),
+            _ => return Err(invalid_size()),
         };
         let text = text.to_owned();
         Ok(Self {

@@ -107,8 +107,8 @@ impl FromStr for Endpoint {
                 return Err(ValueError::new("is not a valid IPv4 address").hint(FORMAT_HINT));
             }
             Err(_) => {
-                check_dns_subdomain(host).map_err(|fault| {
-                    ValueError::new(format!("has a hostname that {}", fault.message))
+                check_dns_subdomain(host).map_err(|error| {
+                    ValueError::new(format!("has a hostname that {}", error.message))
                         .hint(FORMAT_HINT)
                 })?;
                 host.to_owned()

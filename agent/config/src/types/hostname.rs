@@ -24,10 +24,11 @@ impl FromStr for Hostname {
 
     fn from_str(text: &str) -> Result<Self, ValueError> {
         if text.len() > 63 {
-            return Err(
-                ValueError::new(format!("is too long for a hostname: {} characters", text.len()))
-                    .hint("a hostname can have at most 63 characters"),
-            );
+            return Err(ValueError::new(format!(
+                "is too long for a hostname: {} characters",
+                text.len()
+            ))
+            .hint("a hostname can have at most 63 characters"));
         }
         check_dns_subdomain(text)?;
         if text.parse::<std::net::IpAddr>().is_ok() {
@@ -89,12 +90,14 @@ pub fn check_dns_label(text: &str) -> Result<(), ValueError> {
 /// Checks that `text` consists of dot-separated RFC 1123 labels and has at most 253 characters.
 pub(crate) fn check_dns_subdomain(text: &str) -> Result<(), ValueError> {
     if text.len() > 253 {
-        return Err(ValueError::new("is longer than 253 characters, the limit for a DNS name"));
+        return Err(ValueError::new(
+            "is longer than 253 characters, the limit for a DNS name",
+        ));
     }
     if !text.is_empty() && text.split('.').any(str::is_empty) {
-        let fault =
+        let error =
             ValueError::new("must not start or end with a dot, or contain two dots in a row");
-        return Err(fault.hint("write DNS names without the trailing dot"));
+        return Err(error.hint("write DNS names without the trailing dot"));
     }
     text.split('.').try_for_each(check_dns_label)
 }

@@ -33,9 +33,9 @@ impl FromStr for SubjectAltName {
         if looks_like_ipv4(name) {
             return Err(ValueError::new("is not a valid IPv4 address").hint(FORMAT_HINT));
         }
-        check_dns_subdomain(name).map_err(|fault| {
-            ValueError::new(fault.message)
-                .hint(fault.hint.unwrap_or_else(|| FORMAT_HINT.to_owned()))
+        check_dns_subdomain(name).map_err(|error| {
+            ValueError::new(error.message)
+                .hint(error.hint.unwrap_or_else(|| FORMAT_HINT.to_owned()))
         })?;
         Ok(Self::Dns(text.to_owned()))
     }

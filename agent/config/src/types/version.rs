@@ -109,9 +109,8 @@ impl FromStr for KubernetesVersion {
             patch: number(patch)?,
         };
         if !text.starts_with('v') {
-            return Err(
-                ValueError::new("the Kubernetes version must start with v").hint(format!("write v{numbers}"))
-            );
+            return Err(ValueError::new("the Kubernetes version must start with v")
+                .hint(format!("write v{numbers}")));
         }
         let known = Self::OLDEST_MINOR..=Self::NEWEST_MINOR;
         if version.major != 1 || !known.contains(&version.minor) {

@@ -108,7 +108,11 @@ fn mirror_path_without_v2(config: &MachineConfig) -> Option<String> {
 
 fn hugepages_before_size(config: &MachineConfig) -> Option<String> {
     let arguments = &config.hardware().kernel_arguments;
-    let first = |name: &str| arguments.iter().position(|one| one.starts_with(name));
+    let first = |name: &str| {
+        arguments
+            .iter()
+            .position(|argument| argument.starts_with(name))
+    };
     let (count, size) = (first("hugepages=")?, first("hugepagesz=")?);
     (count < size).then(|| {
         "machine.kernelArguments has hugepages= before hugepagesz=: the count then applies to the default huge page size".to_owned()

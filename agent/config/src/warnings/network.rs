@@ -68,14 +68,14 @@ fn cluster_on_other_interface(config: &MachineConfig) -> Option<String> {
     let &[out] = default_route_interfaces(network, ipv4).as_slice() else {
         return None;
     };
-    let toward = interface_for_destination(network, cluster)?;
-    (toward.selector != out.selector && !selects_node_address(config)).then(|| {
+    let cluster_interface = interface_for_destination(network, cluster)?;
+    (cluster_interface.selector != out.selector && !selects_node_address(config)).then(|| {
         format!(
             "machine.network has its default route on {}, whose address becomes the node's \
              address, but reaches the cluster ({cluster}) through {}: set \
              machine.nodeAddress.subnets to choose the node's network",
             selector_text(&out.selector),
-            selector_text(&toward.selector)
+            selector_text(&cluster_interface.selector)
         )
     })
 }

@@ -107,11 +107,12 @@ pub(super) fn import_endpoint(item: Option<InputValue>, state: &mut ImportState)
     };
     let whole = format!("{host}:443");
     if bare && whole.parse::<Endpoint>().is_ok() {
-        let what =
-            format!("the control plane endpoint is a URL without a port, so it is imported with the HTTPS default as {whole}");
+        let message = format!(
+            "the control plane endpoint is a URL without a port, so it is imported with the HTTPS default as {whole}"
+        );
         state.note(
             &item.origin,
-            &what,
+            &message,
             "pass --endpoint HOST:6443 to use the default Kubernetes API port",
         );
         state.endpoint = Some((whole, item.origin));

@@ -182,11 +182,11 @@ impl TalosDocuments {
 
     fn run_importers(
         &mut self,
-        known: &[(&'static str, DocumentImporter)],
+        importers: &[(&'static str, DocumentImporter)],
         collected: &mut CollectedSettings,
         state: &mut ImportState,
     ) {
-        for (name, read) in known {
+        for (name, read) in importers {
             let (own, others) = std::mem::take(&mut self.0)
                 .into_iter()
                 .partition(|(kind, _)| kind == name);
@@ -259,11 +259,11 @@ pub(super) fn import_collected(
         plugins,
         network,
         flannel,
-        flannel_deletion: unplugged,
+        flannel_deletion,
     } = collected;
     kubernetes::import_admission_plugins(plugins, state);
     let is_control_plane = state.draft.text(&["machine", "role"]) == Some("controlplane");
-    let bare = network.map(|network| network.origin).or(unplugged);
+    let bare = network.map(|network| network.origin).or(flannel_deletion);
     if let Some(origin) = bare
         && is_control_plane
         && !flannel

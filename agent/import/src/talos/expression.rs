@@ -93,9 +93,9 @@ pub(super) fn parse_link_selector(text: &str) -> (NicSelection, Vec<String>) {
             _ => rest.push((*term).to_owned()),
         }
     }
-    let fault = || {
-        let fault = ValueError::new("refers to a NIC whose selector expression is not supported");
-        fault.hint("select the NIC by name, by link.driver == alone, or by mac(link.permanent_addr) == with the full MAC address")
+    let error = || {
+        let error = ValueError::new("refers to a NIC whose selector expression is not supported");
+        error.hint("select the NIC by name, by link.driver == alone, or by mac(link.permanent_addr) == with the full MAC address")
     };
     let chosen = match (address, driver) {
         (Some(address), driver) => {
@@ -104,7 +104,7 @@ pub(super) fn parse_link_selector(text: &str) -> (NicSelection, Vec<String>) {
         }
         // A driver is enough only without other conditions, because several NICs may share it.
         (None, Some(driver)) if rest.is_empty() => Ok(("driver", driver)),
-        _ => Err(fault()),
+        _ => Err(error()),
     };
     (chosen, rest)
 }

@@ -71,7 +71,9 @@ pub(super) fn import_node_ip_subnets(item: Option<InputValue>, state: &mut Impor
                 continue;
             };
             if text.starts_with('!') {
-                let why = format!("the validSubnets entry {text} excludes a subnet, which is not supported");
+                let why = format!(
+                    "the validSubnets entry {text} excludes a subnet, which is not supported"
+                );
                 let instead = "set the node's address directly with machine.kubelet.nodeIP";
                 state.skip(&entry.origin, &why, instead);
             } else {

@@ -214,9 +214,9 @@ pub(super) fn read_device_selector(
             (("name", ANY_ETHERNET_NIC.to_owned()), Vec::new())
         }
         _ => {
-            let fault = ValueError::new("this NIC selector is not supported");
+            let error = ValueError::new("this NIC selector is not supported");
             let hint = "select the NIC by name with interface:, or by its full hardwareAddr";
-            return Err(fault.hint(hint));
+            return Err(error.hint(hint));
         }
     };
     for item in rest {
@@ -253,7 +253,7 @@ pub(super) fn import_bond_settings(
             section, state,
         ) {
             Ok((field, text)) => nics.push(json!({ field: text })),
-            Err(fault) => link.selector_error = Some(fault),
+            Err(error) => link.selector_error = Some(error),
         });
     }
     bond.insert("interfaces".to_owned(), nics.into());

@@ -54,7 +54,7 @@ impl InterfaceDraft {
                 // Put the selector first, as in a hand-written config.
                 self.fields.shift_insert(0, field.to_owned(), text.into());
             }
-            Err(fault) => self.selector_error = Some(fault),
+            Err(error) => self.selector_error = Some(error),
         }
     }
 
@@ -159,9 +159,9 @@ impl InterfaceDrafts {
         origin: &ValueOrigin,
     ) -> &mut InterfaceDraft {
         self.has_link_documents = true;
-        let known =
+        let has_name =
             |link: &InterfaceDraft| link.fields.get("name").and_then(Value::as_str) == Some(name);
-        let index = self.links.iter().position(known);
+        let index = self.links.iter().position(has_name);
         let index = index.unwrap_or_else(|| {
             let mut link = InterfaceDraft::new(origin.clone());
             link.set_selector(Ok(("name", name.to_owned())));
@@ -205,19 +205,19 @@ impl InterfaceDrafts {
             !is_loopback
         });
         let any = !self.links.is_empty();
-        let (unclear, mut links): (Vec<_>, Vec<_>) = std::mem::take(&mut self.links)
+        let (unconvertible, mut links): (Vec<_>, Vec<_>) = std::mem::take(&mut self.links)
             .into_iter()
             .partition(|link| link.selector_error.is_some());
-        for link in unclear {
-            let fault = link
+        for link in unconvertible {
+            let error = link
                 .selector_error
                 .clone()
                 .unwrap_or_else(|| ValueError::new(""));
             if (link.has_addresses() || link.is_virtual()) && !link.is_link_local_only() {
-                state.reject(&link.origin, fault);
+                state.reject(&link.origin, error);
             } else {
-                let instead = fault.hint.unwrap_or_default();
-                state.skip(&link.origin, &fault.message, instead);
+                let instead = error.hint.unwrap_or_default();
+                state.skip(&link.origin, &error.message, instead);
             }
         }
         if any && links.is_empty() {
@@ -232,11 +232,11 @@ impl InterfaceDrafts {
             && !links.iter().any(InterfaceDraft::has_default_route)
         {
             let origin_label = ValueOrigin::Implicit("machine.network.interfaces");
-            let what =
+            let message =
                 "no interface has a default route, so all unlisted NICs use DHCP, as in Talos";
             state.note(
                 &origin_label,
-                what,
+                message,
                 "to change this, set dhcp or routes on the intended interface",
             );
             let mut rest = InterfaceDraft::new(origin_label);
@@ -290,10 +290,10 @@ impl InterfaceDrafts {
             let selection = alias.map(|(_, selection)| selection.clone());
             selection.or_else(|| {
                 let (alias, _) = counted()?;
-                let fault = ValueError::new(format!(
+                let error = ValueError::new(format!(
                     "the interface uses the numbered alias {alias}, whose order depends on the NICs' MAC addresses"
                 ));
-                Some(Err(fault.hint(
+                Some(Err(error.hint(
                     "use the NIC's own name, or an alias that matches mac(link.permanent_addr) ==",
                 )))
             })
@@ -311,7 +311,7 @@ impl InterfaceDrafts {
                 for member in members.into_iter().flatten() {
                     match find(&member["name"]) {
                         Some(Ok((field, text))) => *member = json!({ field: text }),
-                        Some(Err(fault)) => link.selector_error = Some(fault),
+                        Some(Err(error)) => link.selector_error = Some(error),
                         None => {}
                     }
                 }
@@ -322,7 +322,7 @@ impl InterfaceDrafts {
                         link.selector_error = Some(ambiguous_vlan_parent())
                     }
                     Some(Ok((_, text))) => parent["link"] = text.into(),
-                    Some(Err(fault)) => link.selector_error = Some(fault),
+                    Some(Err(error)) => link.selector_error = Some(error),
                     None => {}
                 }
             }
@@ -410,8 +410,10 @@ fn vlan_parents<'l>(links: impl Iterator<Item = &'l InterfaceDraft>) -> Vec<Stri
 /// Returns the error for a VLAN whose parent is selected by driver or by wildcard. A VLAN needs
 /// exactly one parent NIC.
 pub(super) fn ambiguous_vlan_parent() -> ValueError {
-    ValueError::new("the VLAN's parent NIC is selected by driver or by wildcard, which may match several NICs")
-        .hint("select the parent NIC by interface or hardwareAddr")
+    ValueError::new(
+        "the VLAN's parent NIC is selected by driver or by wildcard, which may match several NICs",
+    )
+    .hint("select the parent NIC by interface or hardwareAddr")
 }
 
 /// Imports at most one virtual IP per IP family. The address that the control plane endpoint points

@@ -166,9 +166,9 @@ fn import_role(item: Option<InputValue>, options: &ImportOptions, state: &mut Im
         "controlplane" | "init" => Role::ControlPlane,
         "worker" | "join" => Role::Worker,
         _ => {
-            let fault = ValueError::new("is not a valid Talos machine type")
+            let error = ValueError::new("is not a valid Talos machine type")
                 .hint("use controlplane or worker");
-            return state.reject(&item.origin, fault);
+            return state.reject(&item.origin, error);
         }
     };
     state.draft.set(path, role.as_str(), item.origin);
@@ -249,7 +249,9 @@ pub(super) fn import_kernel_module(section: &mut InputSection, state: &mut Impor
                 "workloads that need this driver cannot run on the imported machine",
             );
         }
-        let options = parameters.iter().filter_map(|one| state.text(one));
+        let options = parameters
+            .iter()
+            .filter_map(|parameter| state.text(parameter));
         let options: Vec<_> = std::iter::once(text).chain(options).collect();
         let to = field_path(&["machine", "kernelModules"]);
         state

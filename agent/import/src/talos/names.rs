@@ -16,11 +16,11 @@ pub(super) fn import_hostname(item: Option<InputValue>, state: &mut ImportState)
         return;
     }
     if !domain.is_empty() {
-        let what = format!("the hostname is imported as {name}, which was the Talos node name");
+        let message = format!("the hostname is imported as {name}, which was the Talos node name");
         let hint = format!(
             "to resolve short names in that domain, set machine.network.searchDomains: [{domain}]"
         );
-        state.note(&item.origin, &what, hint);
+        state.note(&item.origin, &message, hint);
     }
     let path = field_path(&["machine", "hostname"]);
     state.draft.set(path, name, item.origin);

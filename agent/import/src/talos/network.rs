@@ -95,8 +95,11 @@ fn import_interface(item: InputValue, links: &mut InterfaceDrafts, state: &mut I
         .fields
         .get("name")
         .or(link.fields.get("hardwareAddress"));
-    let one = |name: &&Value| !name.as_str().is_some_and(|name| name.contains('*'));
-    let (parent, selector_error) = (selection.filter(one).cloned(), link.selector_error.clone());
+    let is_exact_name = |name: &&Value| !name.as_str().is_some_and(|name| name.contains('*'));
+    let (parent, selector_error) = (
+        selection.filter(is_exact_name).cloned(),
+        link.selector_error.clone(),
+    );
     links.push(link);
     for vlan in vlans {
         let mut vlan = self::import_vlan(vlan, parent.as_ref(), links, state);

@@ -43,11 +43,11 @@ pub(super) fn import_link_alias(
         let text = item.as_ref().and_then(|item| state.text(item));
         let (selection, rest) = expression::parse_link_selector(&text.unwrap_or_default());
         // The error is reported where the alias is used, which may be in another file.
-        let selection = selection.map_err(|mut fault| {
+        let selection = selection.map_err(|mut error| {
             if let Some(item) = &item {
-                fault.message += &format!(" (the selector is at {})", item.origin.location());
+                error.message += &format!(" (the selector is at {})", item.origin.location());
             }
-            fault
+            error
         });
         if let Some(item) = item.filter(|_| selection.is_ok()) {
             for term in rest {

@@ -85,8 +85,8 @@ impl Patcher<'_> {
         let place = patch.place;
         match patch.body {
             YamlValue::Map(entries) => {
-                let (entries, word) = self.take_directive(entries, path);
-                let base = match word {
+                let (entries, patch_directive) = self.take_directive(entries, path);
+                let base = match patch_directive {
                     Some(PatchDirective::Delete) => {
                         if base.is_none() {
                             self.record_deletion(path, place);
@@ -209,9 +209,9 @@ impl Patcher<'_> {
     /// Deletes the list entry whose first field matches that of `entry`.
     fn delete_entry(&mut self, old: &mut Vec<YamlNode>, entry: &YamlNode, at: &DocumentPath) {
         let Some((key, value)) = identifying_field(entry) else {
-            let fault = ValueError::new("the patch does not identify the list entry to delete");
+            let error = ValueError::new("the patch does not identify the list entry to delete");
             let hint = "add a field that identifies the entry next to $patch: delete";
-            return self.reject(at, entry.place, fault.hint(hint));
+            return self.reject(at, entry.place, error.hint(hint));
         };
         let same = |one: &YamlNode| nodes_equal(one.get(key), Some(value));
         match old.iter().position(same) {
@@ -232,18 +232,18 @@ impl Patcher<'_> {
             return (entries, None);
         };
         let (key, value) = entries.remove(index);
-        let word = match value.text().unwrap_or_default() {
+        let patch_directive = match value.text().unwrap_or_default() {
             "delete" => Some(PatchDirective::Delete),
             "replace" => Some(PatchDirective::Replace),
             "merge" => None,
             other => {
-                let fault = ValueError::new(format!("unknown $patch directive {}", quote(other)));
+                let error = ValueError::new(format!("unknown $patch directive {}", quote(other)));
                 let hint = "use delete to remove the value, or replace to overwrite it";
-                self.reject(&path.key(DIRECTIVE_KEY), key.place, fault.hint(hint));
+                self.reject(&path.key(DIRECTIVE_KEY), key.place, error.hint(hint));
                 None
             }
         };
-        (entries, word)
+        (entries, patch_directive)
     }
 
     fn is_replaced(&self, path: &DocumentPath) -> bool {
@@ -260,9 +260,9 @@ impl Patcher<'_> {
         });
     }
 
-    fn reject(&mut self, path: &DocumentPath, place: SourcePosition, fault: ValueError) {
+    fn reject(&mut self, path: &DocumentPath, place: SourcePosition, error: ValueError) {
         self.state
-            .reject(&self.origin.with_path(path, place), fault);
+            .reject(&self.origin.with_path(path, place), error);
     }
 }
 

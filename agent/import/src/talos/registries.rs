@@ -76,10 +76,10 @@ pub(super) fn import_mirror(host: &str, section: &mut InputSection, state: &mut 
             let flag = mirror.key("overridePath");
             state.draft.set(flag, true, origin.clone());
         } else if has_custom_path && overrides_path {
-            let what = "this mirror URL gets /v2 appended, because overridePath can only be set for all endpoints of a mirror";
+            let message = "this mirror URL gets /v2 appended, because overridePath can only be set for all endpoints of a mirror";
             state.note(
                 &origin,
-                what,
+                message,
                 "write every endpoint's full path, and set overridePath: true",
             );
         }

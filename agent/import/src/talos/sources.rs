@@ -54,9 +54,9 @@ pub(super) fn read_and_merge(
             && is_complete_config(&before.node)
             && is_complete_config(&item.node)
         {
-            let fault = ValueError::new("the input has a second complete machine config")
+            let error = ValueError::new("the input has a second complete machine config")
                 .hint("import one machine at a time");
-            state.reject(&item.origin, fault);
+            state.reject(&item.origin, error);
         }
         let origin = before
             .as_ref()
@@ -80,10 +80,10 @@ pub(super) fn read_and_merge(
         }
     }
     if config.is_none() && state.problems.is_empty() {
-        let fault = ValueError::new("the input contains no Talos machine config");
+        let error = ValueError::new("the input contains no Talos machine config");
         state.reject(
             &ValueOrigin::Implicit(""),
-            fault.hint(
+            error.hint(
                 "also pass the file that has machine: and cluster:, together with any patches",
             ),
         );
@@ -107,17 +107,17 @@ fn document_id(item: &InputValue, state: &mut ImportState) -> Option<DocumentId>
         let name = text("name").unwrap_or_default();
         return Some((kind.to_owned(), name.to_owned()));
     }
-    let fault = match version {
+    let error = match version {
         Some(machine_config::syntax::API_VERSION) => already_imported_error(),
         _ if is_json_patch(&item.node) => ValueError::new("the document is a JSON patch, which cannot be imported").hint(
             "apply it first with talosctl machineconfig patch CONFIG --patch @FILE, or rewrite it as a strategic merge patch",
         ),
         _ => foreign_files::foreign_document_error(&item.node).unwrap_or_else(|| {
-            let fault = ValueError::new("the document is not a Talos machine config");
-            fault.hint("pass a file that has machine: and cluster:")
+            let error = ValueError::new("the document is not a Talos machine config");
+            error.hint("pass a file that has machine: and cluster:")
         }),
     };
-    state.reject(&item.origin, fault);
+    state.reject(&item.origin, error);
     None
 }
 

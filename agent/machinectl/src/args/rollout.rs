@@ -114,9 +114,10 @@ pub struct StartRolloutArgs {
     pub follow: RolloutWaitArgs,
 }
 
-fn parse_minor_version(part: VersionedComponent, text: &str) -> Result<String, String> {
-    part.parse_minor(text)
-        .map(|minor| part.format_version(minor))
+fn parse_minor_version(component: VersionedComponent, text: &str) -> Result<String, String> {
+    component
+        .parse_minor(text)
+        .map(|minor| component.format_version(minor))
 }
 
 fn parse_gate(text: &str) -> Result<Gate, String> {

@@ -47,7 +47,7 @@ pub(super) struct ClusterBringUp<'a> {
 }
 
 /// Creates a local cluster, or resumes a creation that was interrupted.
-pub(super) async fn run(common: &GlobalArgs, args: &CreateClusterArgs) -> Result<(), Failure> {
+pub(super) async fn run(global_args: &GlobalArgs, args: &CreateClusterArgs) -> Result<(), Failure> {
     let started = Instant::now();
     let mut progress = Progress::since(&args.name, started);
     let folder = &state::cluster_dir(&args.name)?;
@@ -73,7 +73,10 @@ pub(super) async fn run(common: &GlobalArgs, args: &CreateClusterArgs) -> Result
     // call.
     let cluster = ClusterBringUp {
         folder,
-        session: Session::from_context(cluster_files.context, session::timeouts_from_args(common)),
+        session: Session::from_context(
+            cluster_files.context,
+            session::timeouts_from_args(global_args),
+        ),
         state: cluster_files.state,
         speed,
         started,
@@ -244,11 +247,12 @@ impl ClusterBringUp<'_> {
         progress: &mut Progress,
     ) -> Result<(), Failure> {
         let try_once = async || {
-            let link = self.session.connect(target).await?;
-            if !link.awaits_enrolment() {
+            let connection = self.session.connect(target).await?;
+            if !connection.awaits_enrolment() {
                 return Ok(None);
             }
-            let enrolled = enrol::enrol_with_certificate(&link, config.expose().as_bytes(), false);
+            let enrolled =
+                enrol::enrol_with_certificate(&connection, config.expose().as_bytes(), false);
             enrolled.await.map(Some)
         };
         let deadline = self.speed.scaled_timeout(ENROL_TIMEOUT_SECONDS);
@@ -267,14 +271,14 @@ impl ClusterBringUp<'_> {
 
     async fn bootstrap(&self, target: &Target, progress: &mut Progress) -> Result<(), Failure> {
         let try_once = async || {
-            let link = self.session.connect(target).await?;
-            if is_bootstrapped(&link).await {
+            let connection = self.session.connect(target).await?;
+            if is_bootstrapped(&connection).await {
                 return Ok(None);
             }
-            let response = link
+            let response = connection
                 .call(
                     "bootstrap",
-                    link.machine_client().bootstrap(BootstrapRequest {}),
+                    connection.machine_client().bootstrap(BootstrapRequest {}),
                 )
                 .await?;
             Ok(Some(response.order))
@@ -362,12 +366,15 @@ impl ClusterBringUp<'_> {
         let target = targets
             .first()
             .ok_or_else(|| Failure::failed("the local cluster has no machines"))?;
-        let link = self.session.connect(target).await?;
+        let connection = self.session.connect(target).await?;
         let request = KubeconfigRequest {
             lifetime_seconds: 0,
         };
-        let response = link
-            .call("kubeconfig", link.machine_client().kubeconfig(request))
+        let response = connection
+            .call(
+                "kubeconfig",
+                connection.machine_client().kubeconfig(request),
+            )
             .await?;
         let text = kubeconfig::from_response(target, response)?;
         let path = self.folder.join("kubeconfig");

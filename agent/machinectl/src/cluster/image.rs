@@ -22,8 +22,8 @@ pub(super) struct NodeImage {
 impl NodeImage {
     /// Opens the image in `folder`, and checks that all required files exist.
     pub(super) fn open(folder: &Path) -> Result<Self, Failure> {
-        let unusable = |what: String| {
-            Failure::usage(format!("cannot use node image {}: {what}", folder.display()))
+        let unusable = |reason: String| {
+            Failure::usage(format!("cannot use node image {}: {reason}", folder.display()))
                 .with_next_step("build an image with `just image` and pass its directory, or pass an archive from `just archive`: --image IMAGE")
         };
         let folder = folder

@@ -105,18 +105,18 @@ fn find_machine<'a>(state: &'a LocalCluster, name: &str) -> Result<&'a VirtualMa
 /// Returns the machine named `machine_name`, or all machines of the cluster if it is `None`.
 pub(super) fn select_machines<'a>(
     state: &'a LocalCluster,
-    which: Option<&str>,
+    machine_name: Option<&str>,
 ) -> Result<Vec<&'a VirtualMachine>, Failure> {
-    match which {
+    match machine_name {
         Some(name) => Ok(vec![find_machine(state, name)?]),
         None => Ok(state.machines.iter().collect()),
     }
 }
 
 /// Powers off one or all machines of a local cluster, without a clean shutdown.
-pub(super) async fn stop(name: &str, which: Option<&str>) -> Result<(), Failure> {
+pub(super) async fn stop(name: &str, machine_name: Option<&str>) -> Result<(), Failure> {
     let (folder, state) = load_cluster(name)?;
-    for machine in select_machines(&state, which)? {
+    for machine in select_machines(&state, machine_name)? {
         let vm_files = VmFiles::new(&folder, machine);
         let message = match vm_files.running_pid() {
             Some(_) => "powered off",

@@ -24,11 +24,11 @@ use crate::args::GlobalArgs;
 use crate::failure::Failure;
 
 /// Runs a `machinectl cluster` subcommand.
-pub async fn run(common: &GlobalArgs, command: ClusterCommand) -> Result<(), Failure> {
+pub async fn run(global_args: &GlobalArgs, command: ClusterCommand) -> Result<(), Failure> {
     match command {
-        ClusterCommand::Create(args) => create::run(common, &args).await,
+        ClusterCommand::Create(args) => create::run(global_args, &args).await,
         ClusterCommand::Stop { name, machine } => manage::stop(&name, machine.as_deref()).await,
-        ClusterCommand::Start(args) => start::run(common, &args).await,
+        ClusterCommand::Start(args) => start::run(global_args, &args).await,
         ClusterCommand::List { output } => manage::list(output),
         ClusterCommand::Destroy { name } => manage::destroy(&name).await,
     }

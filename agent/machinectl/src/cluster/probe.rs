@@ -117,7 +117,7 @@ pub(super) async fn measure_host_speed(image: &NodeImage) -> Result<HostSpeed, F
 async fn time_kernel_boot(
     image: &NodeImage,
     speed: HostSpeed,
-    deadline: Duration,
+    timeout: Duration,
 ) -> Result<Option<Duration>, Failure> {
     let started = Instant::now();
     let mut command = Command::new(vm::QEMU);
@@ -146,7 +146,7 @@ async fn time_kernel_boot(
         .stdin(Stdio::null())
         .stderr(Stdio::null())
         .kill_on_drop(true);
-    match tokio::time::timeout(deadline, command.output()).await {
+    match tokio::time::timeout(timeout, command.output()).await {
         Err(_) => Ok(None),
         Ok(Err(error)) => Err(vm::qemu_spawn_error(vm::QEMU, &error)),
         Ok(Ok(output)) => {

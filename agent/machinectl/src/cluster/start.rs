@@ -25,18 +25,18 @@ use crate::wait::Progress;
 
 /// Powers on stopped machines. With `--wipe`, also enrols the machine again and waits until its
 /// node is Ready.
-pub(super) async fn run(common: &GlobalArgs, args: &StartClusterArgs) -> Result<(), Failure> {
+pub(super) async fn run(global_args: &GlobalArgs, args: &StartClusterArgs) -> Result<(), Failure> {
     let (folder, state) = manage::load_cluster(&args.name)?;
     let mut machines = manage::select_machines(&state, args.machine.as_deref())?;
     machines.retain(|machine| VmFiles::new(&folder, machine).running_pid().is_none());
     if machines.is_empty() {
-        let which = args.machine.as_deref();
-        let message = which.map_or_else(
+        let machine_name = args.machine.as_deref();
+        let message = machine_name.map_or_else(
             || "all machines of the cluster are already running".to_owned(),
             |name| format!("machine {name} is already running"),
         );
         let stop = command!("machinectl cluster stop {}", args.name);
-        let stop = which.map_or_else(|| stop.clone(), |name| command!("{stop} {}", name));
+        let stop = machine_name.map_or_else(|| stop.clone(), |name| command!("{stop} {}", name));
         return Err(Failure::usage(message).with_next_step(stop));
     }
     let boot_settings = state.boots.clone().ok_or_else(|| {
@@ -72,7 +72,7 @@ pub(super) async fn run(common: &GlobalArgs, args: &StartClusterArgs) -> Result<
             console.display()
         );
         if args.wipe {
-            enrol_again(common, &folder, &state, machine, boot_settings.speed).await?;
+            enrol_again(global_args, &folder, &state, machine, boot_settings.speed).await?;
         }
     }
     Ok(())
@@ -80,7 +80,7 @@ pub(super) async fn run(common: &GlobalArgs, args: &StartClusterArgs) -> Result<
 
 /// Applies a wiped machine's stored config again, and waits until its node is Ready.
 async fn enrol_again(
-    common: &GlobalArgs,
+    global_args: &GlobalArgs,
     folder: &Path,
     state: &LocalCluster,
     machine: &VirtualMachine,
@@ -105,7 +105,7 @@ async fn enrol_again(
     let cluster = ClusterBringUp {
         folder,
         state: state.clone(),
-        session: Session::from_context(context, session::timeouts_from_args(common)),
+        session: Session::from_context(context, session::timeouts_from_args(global_args)),
         speed,
         started,
     };

@@ -102,16 +102,23 @@ pub(super) fn has_state_file(folder: &Path) -> bool {
 impl LocalCluster {
     /// Writes the cluster's state file into `folder`.
     pub(super) fn save(&self, folder: &Path) -> Result<(), Failure> {
-        let text = serde_json::to_vec_pretty(self)
-            .map_err(|error| Failure::failed(format!("cannot write the local cluster's state file {STATE_FILE}: {error}")))?;
+        let text = serde_json::to_vec_pretty(self).map_err(|error| {
+            Failure::failed(format!(
+                "cannot write the local cluster's state file {STATE_FILE}: {error}"
+            ))
+        })?;
         files::write(&folder.join(STATE_FILE), &text, FileAccess::Owner)
     }
 
     /// Reads the cluster's state file from `folder`.
     pub(super) fn load(folder: &Path) -> Result<Self, Failure> {
         let path = folder.join(STATE_FILE);
-        serde_json::from_slice(&files::read(&path)?)
-            .map_err(|error| Failure::failed(format!("cannot parse the local cluster's state file {}: {error}", path.display())))
+        serde_json::from_slice(&files::read(&path)?).map_err(|error| {
+            Failure::failed(format!(
+                "cannot parse the local cluster's state file {}: {error}",
+                path.display()
+            ))
+        })
     }
 }
 

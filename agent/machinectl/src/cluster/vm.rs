@@ -170,13 +170,13 @@ pub(super) async fn create_disk(
     run_to_success(command, "qemu-img").await?;
     if options.size.firmware {
         let (_, variables) = find_uefi_firmware()?;
-        let first = std::fs::read(variables).map_err(|error| {
+        let template = std::fs::read(variables).map_err(|error| {
             Failure::failed(format!(
                 "cannot read the UEFI variable store template {variables}: {}",
                 files::describe_io_error(&error)
             ))
         })?;
-        files::write(&vm_files.file("vars"), &first, FileAccess::Owner)?;
+        files::write(&vm_files.file("vars"), &template, FileAccess::Owner)?;
         vm_files.tpm().erase().await?;
     }
 
@@ -350,7 +350,7 @@ fn boot_arguments(vm_files: &VmFiles, options: &VmOptions<'_>) -> Result<Vec<OsS
         ]);
     }
     let (code, _) = find_uefi_firmware()?;
-    let more = kernel_cmdline("", options.speed);
+    let extra_cmdline = kernel_cmdline("", options.speed);
     Ok(vec![
         "-drive".into(),
         format!("if=pflash,format=raw,unit=0,readonly=on,file={code}").into(),
@@ -361,7 +361,7 @@ fn boot_arguments(vm_files: &VmFiles, options: &VmOptions<'_>) -> Result<Vec<OsS
             "",
         ),
         "-smbios".into(),
-        format!("type=11,value=io.systemd.stub.kernel-cmdline-extra={more}").into(),
+        format!("type=11,value=io.systemd.stub.kernel-cmdline-extra={extra_cmdline}").into(),
     ])
 }
 

@@ -88,14 +88,14 @@ pub(super) fn match_configs_to_machines(
     mut documents: Vec<ConfigDocument>,
     rename: bool,
 ) -> Result<Vec<(Target, ConfigDocument)>, Failure> {
-    let known = &session.context.nodes;
+    let context_nodes = &session.context.nodes;
     let targets = match node_args {
         // Without -n, the configs' hostnames select the machines.
         [] => {
             let names: Vec<String> = documents.iter().map(ConfigDocument::hostname).collect();
             if let Some(name) = names
                 .iter()
-                .find(|name| !known.iter().any(|n| n.name == **name))
+                .find(|name| !context_nodes.iter().any(|n| n.name == **name))
             {
                 return Err(Failure::usage(format!(
                     "context {} has no node named {name}",
@@ -103,9 +103,9 @@ pub(super) fn match_configs_to_machines(
                 ))
                 .with_next_step(format!("specify the machine's address: -n {name}=ADDRESS")));
             }
-            target::resolve_targets(&names, known)?
+            target::resolve_targets(&names, context_nodes)?
         }
-        node_args => target::resolve_targets(node_args, known)?,
+        node_args => target::resolve_targets(node_args, context_nodes)?,
     };
     if targets.len() != documents.len() {
         return Err(Failure::usage(format!(
@@ -116,7 +116,7 @@ pub(super) fn match_configs_to_machines(
         .with_next_step("give one config per machine, because each has its own hostname"));
     }
     if let ([target], [document]) = (targets.as_slice(), documents.as_slice()) {
-        check_hostname_matches(target, known, document, rename)?;
+        check_hostname_matches(target, context_nodes, document, rename)?;
         return Ok(targets.into_iter().zip(documents).collect());
     }
     let mut pairs = Vec::new();
@@ -137,20 +137,20 @@ pub(super) fn match_configs_to_machines(
 
 pub(super) fn check_hostname_matches(
     target: &Target,
-    known: &[ContextNode],
+    context_nodes: &[ContextNode],
     document: &ConfigDocument,
     rename: bool,
 ) -> Result<(), Failure> {
     let hostname = document.hostname();
     let Some(name) = &target.name else {
         // Two machines with the same hostname would displace each other in the cluster.
-        let other = known.iter().find(|node| node.name == hostname);
-        let at = other.and_then(|node| node.address.parse::<Target>().ok());
-        return match at.filter(|at| (&at.host, at.port) != (&target.host, target.port)) {
-            Some(at) => Err(Failure::refused(format!(
+        let other = context_nodes.iter().find(|node| node.name == hostname);
+        let context_target = other.and_then(|node| node.address.parse::<Target>().ok());
+        return match context_target.filter(|context_target| (&context_target.host, context_target.port) != (&target.host, target.port)) {
+            Some(context_target) => Err(Failure::refused(format!(
                 "config {} is for {hostname}, whose address in the context is {}, not {}",
                 document.path.display(),
-                at.address(),
+                context_target.address(),
                 target.address()
             ))
             .with_next_step(format!(
@@ -178,24 +178,24 @@ async fn apply_to_machine(
     document: &ConfigDocument,
     args: &ApplyArgs,
 ) -> Result<ApplyConfigResult, Failure> {
-    let link = session.connect(target).await?;
+    let connection = session.connect(target).await?;
     let stream = document.stream.expose().as_bytes();
-    let enrolled = link.awaits_enrolment();
+    let enrolled = connection.awaits_enrolment();
     let response = if enrolled {
         require_auto_mode(args)?;
-        let generation = enrol::enrol_with_certificate(&link, stream, args.dry_run).await?;
+        let generation = enrol::enrol_with_certificate(&connection, stream, args.dry_run).await?;
         ApplyConfigResponse {
             generation,
             changed: !args.dry_run,
             ..Default::default()
         }
     } else {
-        let mut machine = link.machine_client();
+        let mut machine = connection.machine_client();
         let call = machine.apply_config(request(args, stream));
-        link.call("apply-config", call).await?
+        connection.call("apply-config", call).await?
     };
     // The machine closes this connection when it leaves maintenance mode.
-    drop(link);
+    drop(connection);
     wait_if_requested(session, target, args, response, enrolled).await
 }
 
@@ -262,21 +262,22 @@ async fn enrol_with_code(
 ) -> Result<MachineOutcome<ApplyConfigResult>, Failure> {
     // Enrolment by code needs no client certificate, so the context is optional.
     let session = Session::open(common);
-    let known = session
+    let context_nodes = session
         .as_ref()
         .map_or(&[][..], |session| session.context.nodes.as_slice());
-    let target = target::resolve_single_target(&common.node, known, "apply-config --code CODE")?;
+    let target =
+        target::resolve_single_target(&common.node, context_nodes, "apply-config --code CODE")?;
     let [document] = documents.as_slice() else {
         return Err(Failure::usage(
             "an enrolment code belongs to one machine, so --code requires exactly one config",
         ));
     };
-    check_hostname_matches(&target, known, document, args.rename)?;
+    check_hostname_matches(&target, context_nodes, document, args.rename)?;
     require_auto_mode(args)?;
     let code = read_enrolment_code(code)?;
-    let limits: ClientTimeouts = session::timeouts_from_args(common);
+    let timeouts: ClientTimeouts = session::timeouts_from_args(common);
     let stream = document.stream.expose().as_bytes();
-    let generation = enrol::enrol_with_code(&target, &code, stream, args.dry_run, limits).await?;
+    let generation = enrol::enrol_with_code(&target, &code, stream, args.dry_run, timeouts).await?;
     let response = ApplyConfigResponse {
         generation,
         changed: !args.dry_run,

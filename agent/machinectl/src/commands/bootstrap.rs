@@ -22,8 +22,8 @@ const PEER_TIMEOUT: Duration = Duration::from_secs(5);
 pub(super) async fn run(common: &GlobalArgs, wait: WaitArgs) -> Result<(), Failure> {
     let session = Session::open(common)?;
     let target = session.single_target("bootstrap")?;
-    let link = session.connect(&target).await?;
-    if let Some(bootstrapped) = find_bootstrapped_peer(&session, &target, &link).await {
+    let connection = session.connect(&target).await?;
+    if let Some(bootstrapped) = find_bootstrapped_peer(&session, &target, &connection).await {
         return Err(Failure::refused(format!(
             "{bootstrapped} has already bootstrapped this cluster, or is about to: {} will join it automatically",
             target.label()
@@ -34,16 +34,16 @@ pub(super) async fn run(common: &GlobalArgs, wait: WaitArgs) -> Result<(), Failu
             bootstrapped
         )));
     }
-    let order = link
+    let operation_id = connection
         .call(
             "bootstrap",
-            link.machine_client().bootstrap(BootstrapRequest {}),
+            connection.machine_client().bootstrap(BootstrapRequest {}),
         )
         .await?
         .order;
-    drop(link);
+    drop(connection);
     files::print(&format!(
-        "{}: bootstrap requested ({order})\n",
+        "{}: bootstrap requested ({operation_id})\n",
         target.label()
     ))?;
     if wait.wait {
@@ -62,9 +62,9 @@ pub(super) async fn run(common: &GlobalArgs, wait: WaitArgs) -> Result<(), Failu
 async fn find_bootstrapped_peer(
     session: &Session,
     target: &Target,
-    link: &ApiConnection,
+    connection: &ApiConnection,
 ) -> Option<String> {
-    let (role, already_bootstrapped) = query_bootstrap_state(link).await?;
+    let (role, already_bootstrapped) = query_bootstrap_state(connection).await?;
     // The request repeats an earlier bootstrap of the same machine.
     if already_bootstrapped {
         return None;
@@ -90,15 +90,15 @@ async fn find_bootstrapped_peer(
 
 /// Whether the machine is bootstrapped or has a bootstrap request. Returns `false` if the machine
 /// does not report its state.
-pub(crate) async fn is_bootstrapped(link: &ApiConnection) -> bool {
-    query_bootstrap_state(link)
+pub(crate) async fn is_bootstrapped(connection: &ApiConnection) -> bool {
+    query_bootstrap_state(connection)
         .await
         .is_some_and(|(_, bootstrapped)| bootstrapped)
 }
 
 /// Returns the machine's role, and whether the machine has etcd state or a bootstrap request.
-async fn query_bootstrap_state(link: &ApiConnection) -> Option<(String, bool)> {
-    let mut machine = link.machine_client();
+async fn query_bootstrap_state(connection: &ApiConnection) -> Option<(String, bool)> {
+    let mut machine = connection.machine_client();
     let version = machine.version(VersionRequest {}).await.ok()?.into_inner();
     let what = Intermediate::Observed.into();
     let observed = machine.inspect(InspectRequest { what }).await.ok()?;

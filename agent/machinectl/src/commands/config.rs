@@ -123,15 +123,15 @@ async fn history(session: &Session, output: OutputArgs) -> Result<(), Failure> {
             "DIGEST",
         ];
         let rows = fleet::successes(&outcomes).flat_map(|(node, stored)| {
-            stored.iter().map(move |one| {
+            stored.iter().map(move |generation| {
                 vec![
                     node.to_owned(),
-                    one.number.to_string(),
-                    yes_or_no(one.current),
-                    one.state.clone(),
-                    time::format_timestamp(one.accepted_ms),
-                    one.by.clone(),
-                    one.digest.chars().take(19).collect(),
+                    generation.number.to_string(),
+                    yes_or_no(generation.current),
+                    generation.state.clone(),
+                    time::format_timestamp(generation.accepted_ms),
+                    generation.by.clone(),
+                    generation.digest.chars().take(19).collect(),
                 ]
             })
         });
@@ -202,7 +202,7 @@ async fn diff(session: &Session, old: Option<u64>, new: Option<u64>) -> Result<(
 fn previous_generation(stored: &[Generation], number: u64) -> Option<u64> {
     stored
         .iter()
-        .map(|one| one.number)
+        .map(|generation| generation.number)
         .filter(|older| *older < number)
         .max()
 }

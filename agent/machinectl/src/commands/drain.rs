@@ -46,7 +46,10 @@ pub(super) async fn warn_about_pods(
     {
         let warnings = match result {
             Ok(preview) => preview.warnings,
-            Err(failure) => vec![format!("cannot check which pods the drain would evict: {}", failure.message)],
+            Err(failure) => vec![format!(
+                "cannot check which pods the drain would evict: {}",
+                failure.message
+            )],
         };
         for warning in warnings {
             crate::tell!("{}: warning: {warning}", target.label());

@@ -93,7 +93,12 @@ fn external_etcd(args: &GenSecretsArgs) -> Result<Option<ExternalEtcdCredentials
     };
     let text = |path: &PathBuf| {
         let text = String::from_utf8(files::read(path)?);
-        text.map_err(|_| Failure::refused(format!("the external etcd credentials file {} is not valid UTF-8", path.display())))
+        text.map_err(|_| {
+            Failure::refused(format!(
+                "the external etcd credentials file {} is not valid UTF-8",
+                path.display()
+            ))
+        })
     };
     Ok(Some(ExternalEtcdCredentials {
         ca: text(ca)?,
@@ -128,7 +133,8 @@ fn enrolment(args: &GenEnrolmentArgs) -> Result<(), Failure> {
     if let Err(problem) = args.name.parse::<Hostname>() {
         let hint = problem.hint.unwrap_or_default();
         return Err(
-            Failure::usage(format!("machine name {} {}", args.name, problem.message)).with_next_step(hint),
+            Failure::usage(format!("machine name {} {}", args.name, problem.message))
+                .with_next_step(hint),
         );
     }
     let secrets = documents::read_secrets(&args.secrets)?;

@@ -317,16 +317,16 @@ fn cluster_findings(outcomes: &[MachineOutcome<MachineReport>]) -> Vec<HealthFin
         None,
     );
     let split_pair = lists.find_map(|(node, report)| {
-        let (one, members) = *first.get_or_insert((*node, &report.etcd_member_ids));
+        let (first_node, members) = *first.get_or_insert((*node, &report.etcd_member_ids));
         let disjoint = report
             .etcd_member_ids
             .iter()
             .all(|id| !members.contains(id));
-        disjoint.then_some((one, *node))
+        disjoint.then_some((first_node, *node))
     });
-    if let Some((one, other)) = split_pair {
+    if let Some((first_node, other)) = split_pair {
         let cause = format!(
-            "{one} and {other} have no etcd member in common: two separate clusters were bootstrapped with the same secrets"
+            "{first_node} and {other} have no etcd member in common: two separate clusters were bootstrapped with the same secrets"
         );
         findings.push(
             HealthFinding::new("(cluster)", "etcd", cause).with_next_step(command!(

@@ -274,7 +274,11 @@ fn import_with_secrets(
     existing: &ExistingConfigs,
 ) -> Result<ImportedConfig, Failure> {
     let id = make::cluster_id(secrets);
-    let id = id.map_err(|error| Failure::failed(format!("cannot read the machine CA to derive the cluster ID: {error}")))?;
+    let id = id.map_err(|error| {
+        Failure::failed(format!(
+            "cannot read the machine CA to derive the cluster ID: {error}"
+        ))
+    })?;
     import_with_cluster_id(sources, args, tool, id, existing)
 }
 

@@ -113,10 +113,10 @@ async fn install_with_code(
 ) -> Result<MachineOutcome<InstallOutcome>, Failure> {
     // An enrolment code needs no client certificate, so a context is optional.
     let session = Session::open(common);
-    let known = session
+    let context_nodes = session
         .as_ref()
         .map_or(&[][..], |session| session.context.nodes.as_slice());
-    let target = target::resolve_single_target(&common.node, known, "install --code CODE")?;
+    let target = target::resolve_single_target(&common.node, context_nodes, "install --code CODE")?;
     if documents.len() > 1 {
         return Err(Failure::usage(
             "an enrolment code is valid for one machine, so --code accepts only one config file",
@@ -124,7 +124,7 @@ async fn install_with_code(
     }
     let document = documents.pop();
     if let Some(document) = &document {
-        check_hostname_matches(&target, known, document, args.rename)?;
+        check_hostname_matches(&target, context_nodes, document, args.rename)?;
     }
     let code = read_enrolment_code(code)?;
     let link =
@@ -149,8 +149,10 @@ async fn install_machine(
 ) -> Result<InstallOutcome, Failure> {
     let target = link.target();
     if link.is_configured() {
-        return Err(Failure::failed(format!("cannot install the OS: {target} already has a config"))
-            .with_next_step("to reinstall the machine, boot it from an installer image"));
+        return Err(Failure::failed(format!(
+            "cannot install the OS: {target} already has a config"
+        ))
+        .with_next_step("to reinstall the machine, boot it from an installer image"));
     }
     let request = InstallRequest {
         document: document.map_or_else(Vec::new, |d| d.stream.expose().as_bytes().to_vec()),
@@ -163,10 +165,10 @@ async fn install_machine(
     let mut percent = 0;
     let follow = async {
         let response = link.enrolment_client().install(request).await;
-        let mut answers = response
+        let mut responses = response
             .map_err(|status| link.explain_status("install", &status))?
             .into_inner();
-        while let Some(answer) = answers
+        while let Some(answer) = responses
             .message()
             .await
             .map_err(|status| link.explain_status("install", &status))?

@@ -22,14 +22,14 @@ const CHUNK_SIZE: usize = 4 << 20;
 
 /// Writes the customized installer image.
 pub(super) fn run(args: &MediaArgs) -> Result<(), Failure> {
-    let mut medium = InstallerData {
+    let mut installer_data = InstallerData {
         renew: args.renew,
         downgrade: args.downgrade,
         ..InstallerData::default()
     };
     if let Some(path) = &args.secrets {
         let secrets = documents::read_secrets(path)?;
-        medium.enrolment = Some(identity::installer_enrolment_bundle(&secrets, args.ttl)?);
+        installer_data.enrolment = Some(identity::installer_enrolment_bundle(&secrets, args.ttl)?);
     }
     let mut fallback_hostname = None;
     for text in &args.machines {
@@ -37,12 +37,12 @@ pub(super) fn run(args: &MediaArgs) -> Result<(), Failure> {
         if document.machine.is_none() {
             fallback_hostname = Some(name);
         }
-        medium.machines.push(document);
+        installer_data.machines.push(document);
     }
-    if medium
+    if installer_data
         .machines
         .iter()
-        .filter(|one| one.machine.is_none())
+        .filter(|config| config.machine.is_none())
         .count()
         > 1
     {
@@ -51,14 +51,21 @@ pub(super) fn run(args: &MediaArgs) -> Result<(), Failure> {
                 .with_next_step("specify which machine each config is for: --machine FILE=SERIAL"),
         );
     }
-    for name in medium.machines.iter().filter_map(|one| one.machine.clone()) {
-        if medium.config_for(std::slice::from_ref(&name)).is_err() {
+    for name in installer_data
+        .machines
+        .iter()
+        .filter_map(|config| config.machine.clone())
+    {
+        if installer_data
+            .config_for(std::slice::from_ref(&name))
+            .is_err()
+        {
             return Err(Failure::usage(format!(
                 "more than one config is assigned to machine {name}"
             )));
         }
     }
-    let text = medium.to_json().ok_or_else(|| {
+    let text = installer_data.to_json().ok_or_else(|| {
         let max_mib = DATA_AREA_SIZE >> 20;
         Failure::usage(format!(
             "the configs are too large: an installer image holds at most {max_mib} MiB of configs"
@@ -98,7 +105,7 @@ pub(super) fn run(args: &MediaArgs) -> Result<(), Failure> {
     output.commit()?;
     crate::tell!("wrote {}", args.output.display());
     if let Some(name) = fallback_hostname {
-        let any = match medium.machines.len() {
+        let any = match installer_data.machines.len() {
             1 => "any",
             _ => "any other",
         };

@@ -155,8 +155,13 @@ pub(super) async fn shutdown(common: &GlobalArgs, args: ShutdownArgs) -> Result<
 }
 
 /// Cancels the pending operation on each of the named machines.
-pub(super) async fn cancel(common: &GlobalArgs, order: String) -> Result<(), Failure> {
-    let (session, request) = (&Session::open(common)?, &CancelOrderRequest { order });
+pub(super) async fn cancel(common: &GlobalArgs, operation_id: String) -> Result<(), Failure> {
+    let (session, request) = (
+        &Session::open(common)?,
+        &CancelOrderRequest {
+            order: operation_id,
+        },
+    );
     let outcomes = fleet::run_concurrently(session.named_targets("cancel")?, |target| async move {
         let link = session.connect(&target).await?;
         link.call(

@@ -100,13 +100,13 @@ fn objects_manifest(args: &RenderArgs, objects: &[Value]) -> String {
 
 fn node_ip(args: &RenderArgs, config: &MachineConfig) -> IpAddr {
     let given = args.node_ip.or(config.kubelet().node_ip);
-    if let Some(known) = given.or_else(|| static_node_ip(config)) {
-        return known;
+    if let Some(ip) = given.or_else(|| static_node_ip(config)) {
+        return ip;
     }
     let interfaces = &config.network().interfaces;
     let fixed = interfaces
         .iter()
-        .all(|one| !one.dhcp && !one.addresses.is_empty());
+        .all(|interface| !interface.dhcp && !interface.addresses.is_empty());
     let how = if fixed && !interfaces.is_empty() {
         "chooses its node IP from its addresses"
     } else {
@@ -122,11 +122,11 @@ fn node_ip(args: &RenderArgs, config: &MachineConfig) -> IpAddr {
 /// Returns the node IP if the config's static addresses determine it unambiguously.
 fn static_node_ip(config: &MachineConfig) -> Option<IpAddr> {
     let interfaces = &config.network().interfaces;
-    let all = interfaces.iter().flat_map(|one| &one.addresses);
+    let all = interfaces.iter().flat_map(|interface| &interface.addresses);
     let all: Vec<IpAddr> = all.map(IpNet::addr).collect();
     let chosen = choose_node_ip(config, &all)?;
     let candidates = all.iter().filter(|ip| ip.is_ipv4() == chosen.is_ipv4());
-    let unambiguous = candidates.count() == 1 && !interfaces.iter().any(|one| one.dhcp);
+    let unambiguous = candidates.count() == 1 && !interfaces.iter().any(|interface| interface.dhcp);
     (unambiguous || !config.node_ip_subnets().is_empty()).then_some(chosen)
 }
 
@@ -180,7 +180,10 @@ fn write_rendered(
     let manifest = folder.join(OBJECTS_FILE);
     if !objects.is_empty() {
         files::write(&manifest, objects.as_bytes(), FileAccess::Owner)?;
-        crate::tell!("wrote the cluster's Kubernetes objects to {}", manifest.display());
+        crate::tell!(
+            "wrote the cluster's Kubernetes objects to {}",
+            manifest.display()
+        );
     }
     let mut stale = Vec::new();
     find_stale_files(
@@ -204,7 +207,7 @@ fn write_rendered(
 }
 
 /// Recursively collects the files under `folder` for which `is_expected` returns `false`.
-fn find_stale_files(folder: &Path, known: &impl Fn(&Path) -> bool, found: &mut Vec<PathBuf>) {
+fn find_stale_files(folder: &Path, is_expected: &impl Fn(&Path) -> bool, found: &mut Vec<PathBuf>) {
     let mut entries: Vec<_> = std::fs::read_dir(folder)
         .into_iter()
         .flatten()
@@ -213,8 +216,8 @@ fn find_stale_files(folder: &Path, known: &impl Fn(&Path) -> bool, found: &mut V
     entries.sort_by_key(std::fs::DirEntry::file_name);
     for entry in entries {
         match entry.file_type() {
-            Ok(kind) if kind.is_dir() => find_stale_files(&entry.path(), known, found),
-            _ if known(&entry.path()) => {}
+            Ok(kind) if kind.is_dir() => find_stale_files(&entry.path(), is_expected, found),
+            _ if is_expected(&entry.path()) => {}
             _ => found.push(entry.path()),
         }
     }

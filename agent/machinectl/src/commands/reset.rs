@@ -34,9 +34,9 @@ pub(super) async fn run(common: &GlobalArgs, args: ResetArgs) -> Result<(), Fail
         || format_lost_and_kept(&previews),
     )?;
     let mut confirmed = std::collections::BTreeMap::new();
-    for (name, answer) in fleet::successes(&previews) {
-        confirmed.insert(name.to_owned(), answer.disks.clone());
-        for warning in &answer.warnings {
+    for (name, response) in fleet::successes(&previews) {
+        confirmed.insert(name.to_owned(), response.disks.clone());
+        for warning in &response.warnings {
             crate::tell!("{name}: warning: {warning}");
         }
     }
@@ -44,7 +44,7 @@ pub(super) async fn run(common: &GlobalArgs, args: ResetArgs) -> Result<(), Fail
     let checked = previews
         .into_iter()
         .map(|MachineOutcome { target, result }| MachineOutcome {
-            result: result.and_then(|answer| ensure_accepted(&target, answer)),
+            result: result.and_then(|response| ensure_accepted(&target, response)),
             target,
         });
     fleet::report_failures(checked.collect())?;
@@ -64,12 +64,14 @@ pub(super) async fn run(common: &GlobalArgs, args: ResetArgs) -> Result<(), Fail
             confirmed: confirmed.get(target.label()).cloned().flatten(),
             ..request.clone()
         };
-        let answer = ensure_accepted(&target, send_reset(session, &target, request, false).await?)?;
+        let response =
+            ensure_accepted(&target, send_reset(session, &target, request, false).await?)?;
         let mut progress = Progress::new(target.label());
-        progress.update("operation", &answer.order);
-        wait::until_down_for_reset(session, &target, &answer.order, timeout, &mut progress).await?;
-        if !answer.node.is_empty() {
-            progress.update("node", &delete_node(session, all, &target, answer).await);
+        progress.update("operation", &response.order);
+        wait::until_down_for_reset(session, &target, &response.order, timeout, &mut progress)
+            .await?;
+        if !response.node.is_empty() {
+            progress.update("node", &delete_node(session, all, &target, response).await);
         }
         progress.update("reset", "the machine has gone down; it wipes its disks on the next boot and then waits for a config (see its console)");
         Ok(())
@@ -126,25 +128,25 @@ async fn send_reset(
     .await
 }
 
-fn ensure_accepted(target: &Target, answer: ResetResponse) -> Result<ResetResponse, Failure> {
-    if answer.refused.is_empty() {
-        Ok(answer)
+fn ensure_accepted(target: &Target, response: ResetResponse) -> Result<ResetResponse, Failure> {
+    if response.refused.is_empty() {
+        Ok(response)
     } else {
         Err(Failure::failed(format!(
             "{target} refused the reset:\n  {}",
-            answer.refused.join("\n  ")
+            response.refused.join("\n  ")
         )))
     }
 }
 
-fn response_to_json(answer: &ResetResponse) -> Value {
-    json!({ "lost": answer.lost, "kept": answer.kept, "refused": answer.refused, "warnings": answer.warnings })
+fn response_to_json(response: &ResetResponse) -> Value {
+    json!({ "lost": response.lost, "kept": response.kept, "refused": response.refused, "warnings": response.warnings })
 }
 
 fn format_lost_and_kept(previews: &[MachineOutcome<ResetResponse>]) -> String {
     let mut text = String::new();
-    for (node, answer) in fleet::successes(previews) {
-        for (verb, lines) in [("loses", &answer.lost), ("keeps", &answer.kept)] {
+    for (node, response) in fleet::successes(previews) {
+        for (verb, lines) in [("loses", &response.lost), ("keeps", &response.kept)] {
             text.extend(lines.iter().map(|line| format!("{node} {verb} {line}\n")));
         }
     }
@@ -180,18 +182,18 @@ fn confirm(targets: &[Target]) -> Result<(), Failure> {
 async fn delete_node(
     session: &Session,
     all: &[Target],
-    gone: &Target,
-    answer: ResetResponse,
+    reset_target: &Target,
+    response: ResetResponse,
 ) -> String {
     let request = &DeleteNodeRequest {
-        name: answer.node,
-        order: answer.order,
+        name: response.node,
+        order: response.order,
     };
     let mut others = session.all_targets();
     others.retain(|other| {
         all.iter()
-            .take_while(|one| *one != gone)
-            .chain([gone])
+            .take_while(|one| *one != reset_target)
+            .chain([reset_target])
             .all(|one| one.label() != other.label())
     });
     let control_planes = fleet::run_concurrently(others, |target| async move {
@@ -201,7 +203,9 @@ async fn delete_node(
             .await?;
         Ok((status.role == machine_config::Role::ControlPlane.as_str()).then_some(link))
     });
-    let mut why = "cannot delete the Kubernetes Node object: no control plane in the context is reachable".to_owned();
+    let mut why =
+        "cannot delete the Kubernetes Node object: no control plane in the context is reachable"
+            .to_owned();
     for link in control_planes
         .await
         .into_iter()

@@ -147,7 +147,7 @@ impl ControlPlaneClient {
                 }
             };
             match attempt.await {
-                Ok(Some(answer)) => return Ok(answer),
+                Ok(Some(response)) => return Ok(response),
                 Ok(None) => drop(self.targets.remove(0)),
                 Err(failure) if failure.kind == FailureKind::Unreachable => {
                     first.get_or_insert(failure);
@@ -330,7 +330,7 @@ async fn start(
 /// machine's final response.
 async fn send_start_request(
     link: &ApiConnection,
-    order: RolloutOrder,
+    request: RolloutOrder,
     release: Option<&ReleaseFile>,
 ) -> Result<StartRolloutResponse, Failure> {
     let (verb, mut progress) = ("rollout start", Progress::new(link.target().label()));
@@ -342,21 +342,21 @@ async fn send_start_request(
             RequestPart::Blob(blob) => Some(Part::Blob(blob)),
         }
     });
-    let parts = tokio_stream::once(Part::Order(order))
+    let parts = tokio_stream::once(Part::Order(request))
         .chain(blobs)
         .map(|part| StartRolloutRequest { part: Some(part) });
-    let mut answers = link
+    let mut responses = link
         .call(verb, link.rollout_client().start_rollout(parts))
         .await?;
-    while let Some(answer) = answers
+    while let Some(response) = responses
         .message()
         .await
         .map_err(|status| link.explain_status(verb, &status))?
     {
-        match answer.percent / 20 * 20 {
-            _ if answer.rollout.is_some() || !answer.refused.is_empty() => return Ok(answer),
-            0 => progress.update(label, &answer.step),
-            percent => progress.update(label, &format!("{}, {percent} %", answer.step)),
+        match response.percent / 20 * 20 {
+            _ if response.rollout.is_some() || !response.refused.is_empty() => return Ok(response),
+            0 => progress.update(label, &response.step),
+            percent => progress.update(label, &format!("{}, {percent} %", response.step)),
         }
     }
     Err(Failure::failed(format!(

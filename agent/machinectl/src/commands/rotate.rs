@@ -148,7 +148,7 @@ fn with_decryption_key(current: &EncryptionKeys, old: &Path) -> Result<Encryptio
             old.display()
         )));
     };
-    if current.all().any(|known| *known == key) {
+    if current.all().any(|existing| *existing == key) {
         return Err(Failure::usage(format!(
             "nothing to add: the control planes already decrypt with the key from {}",
             old.display()
@@ -203,8 +203,7 @@ fn apply_command(
             command.push_str(&command!(" --secrets {}", secrets_path.display()));
         }
         _ => {
-            let message =
-                "cannot rotate the encryption key: some control plane configs contain the cluster secrets and others do not";
+            let message = "cannot rotate the encryption key: some control plane configs contain the cluster secrets and others do not";
             return Err(Failure::usage(message)
                 .with_next_step("include the secrets in all control plane configs, or in none"));
         }

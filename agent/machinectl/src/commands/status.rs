@@ -42,14 +42,14 @@ fn format_status_table(outcomes: &[MachineOutcome<StatusResponse>]) -> String {
     }
     let header = ["NODE", "ROLE", "GENERATION", "APPLIED", "READY", "NOTE"];
     let rows = fleet::successes(outcomes).map(|(node, status)| {
-        let trying = status
+        let trial = status
             .system
             .as_ref()
             .filter(|system| system.state == UpgradeState::Trying);
         let note = match (status.going_down.as_str(), status.revert_at_ms) {
-            ("", 0) if trying.is_some() => {
+            ("", 0) if trial.is_some() => {
                 let (tried, why) =
-                    trying.map_or(("", ""), |system| (&system.tried, &system.message));
+                    trial.map_or(("", ""), |system| (&system.tried, &system.message));
                 let colon = if why.is_empty() { "" } else { ": " };
                 format!("version {tried} is waiting for post-upgrade health checks{colon}{why}")
             }
@@ -60,9 +60,9 @@ fn format_status_table(outcomes: &[MachineOutcome<StatusResponse>]) -> String {
                 time::format_timestamp(at)
             ),
             (what, _) => match &status.order {
-                Some(order) => format!(
+                Some(operation) => format!(
                     "going down: {} ({}, requested by {})",
-                    order.verb, order.id, order.by
+                    operation.verb, operation.id, operation.by
                 ),
                 None => format!("going down: {what}"),
             },
@@ -95,7 +95,9 @@ fn format_status_table(outcomes: &[MachineOutcome<StatusResponse>]) -> String {
             text.push_str(&next_step_line(&next));
         }
         for change in &status.next_boot {
-            text.push_str(&format!("\n{node}: change pending until the next boot: {change}"));
+            text.push_str(&format!(
+                "\n{node}: change pending until the next boot: {change}"
+            ));
         }
         for condition in &status.conditions {
             let (cause, next) =
@@ -174,8 +176,8 @@ pub(super) fn status_to_json(status: &StatusResponse) -> Value {
         "nextBoot": status.next_boot,
         "rollout": status.rollout.as_ref().map(display::summary_to_json),
         "goingDown": status.going_down,
-        "order": status.order.as_ref().map(|order| json!({
-            "id": order.id, "verb": order.verb, "by": order.by, "since": time::format_timestamp(order.ordered_ms),
+        "order": status.order.as_ref().map(|operation| json!({
+            "id": operation.id, "verb": operation.verb, "by": operation.by, "since": time::format_timestamp(operation.ordered_ms),
         })),
     })
 }

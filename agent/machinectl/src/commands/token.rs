@@ -100,8 +100,8 @@ fn build_request(args: &CreateTokenArgs) -> Result<CreateTokenRequest, Failure> 
         )
         .with_next_step("omit either --usages or --print-join-command"));
     }
-    let lifetime_seconds =
-        u32::try_from(args.ttl.as_secs()).map_err(|_| Failure::usage("--ttl is too long for a bootstrap token"))?;
+    let lifetime_seconds = u32::try_from(args.ttl.as_secs())
+        .map_err(|_| Failure::usage("--ttl is too long for a bootstrap token"))?;
     if lifetime_seconds == 0 && !args.ttl.is_zero() {
         return Err(Failure::usage(
             "--ttl must be at least one second, or 0 for a token that never expires",

@@ -111,14 +111,15 @@ pub(super) async fn run(common: &GlobalArgs, args: UpgradeArgs) -> Result<(), Fa
     drain::warn_about_hard_limit(args.power.drain, args.power.force);
     if args.dry_run {
         if !args.power.force {
-            let targets = rest.iter().map(|one| one.target.clone()).collect();
+            let targets = rest.iter().map(|machine| machine.target.clone()).collect();
             drain::warn_about_pods(session, targets, args.power.drain.max_grace_seconds()).await;
         }
         let rows = up_to_date
             .iter()
-            .map(|one| (one, "already on this version"))
-            .chain(rest.iter().map(|one| (one, "would be upgraded")));
-        let rows = rows.map(|(one, what)| vec![one.target.label().to_owned(), what.to_owned()]);
+            .map(|machine| (machine, "already on this version"))
+            .chain(rest.iter().map(|machine| (machine, "would be upgraded")));
+        let rows =
+            rows.map(|(machine, what)| vec![machine.target.label().to_owned(), what.to_owned()]);
         return files::print(&format_table(&["NODE", "RESULT"], rows));
     }
     let targets = upgrade_order(rest);
@@ -139,7 +140,7 @@ pub(super) async fn run(common: &GlobalArgs, args: UpgradeArgs) -> Result<(), Fa
         );
         return fleet::report_failures(prepared);
     }
-    let targets = prepared.into_iter().map(|one| one.target).collect();
+    let targets = prepared.into_iter().map(|machine| machine.target).collect();
     let done = fleet::run_sequentially(targets, |target| async move {
         let switch = SlotSwitch {
             version,
@@ -195,14 +196,14 @@ async fn run_preflight_checks(
     let options = PrepareUpgradeRequest {
         part: Some(Part::Wish(options)),
     };
-    let asked = link
+    let call = link
         .machine_client()
         .prepare_upgrade(tokio_stream::iter([options]))
         .await;
-    let mut answers = asked
+    let mut responses = call
         .map_err(|status| link.explain_status("upgrade", &status))?
         .into_inner();
-    let first = answers
+    let first = responses
         .message()
         .await
         .map_err(|status| link.explain_status("upgrade", &status))?;
@@ -223,7 +224,7 @@ fn upgrade_order(outcomes: Vec<MachineOutcome<UpgradeCandidate>>) -> Vec<Target>
             outcome
                 .result
                 .ok()
-                .map(|asked| (rank(&asked.role), outcome.target))
+                .map(|candidate| (rank(&candidate.role), outcome.target))
         })
         .collect();
     targets.sort_by_key(|(rank, _)| *rank);
@@ -239,21 +240,24 @@ async fn stage_release(
     let mut progress = Progress::new(target.label());
     let link = session.connect(target).await?;
     let to_failure = |status: tonic::Status| link.explain_status("upgrade", &status);
-    let asked = link
+    let call = link
         .machine_client()
         .prepare_upgrade(release.stream()?)
         .await;
-    let mut answers = asked.map_err(to_failure)?.into_inner();
+    let mut responses = call.map_err(to_failure)?.into_inner();
     let mut last = PrepareUpgradeResponse::default();
-    while let Some(answer) = answers.message().await.map_err(to_failure)? {
-        if let Some(why) = answer.refused.first() {
+    while let Some(response) = responses.message().await.map_err(to_failure)? {
+        if let Some(why) = response.refused.first() {
             return Err(Failure::refused(format!("{target}: {why}")));
         }
         // Print a line for each new step and for every 10 % of progress.
-        if answer.step != last.step || answer.percent / 10 != last.percent / 10 {
-            progress.update("upgrade", &format!("{} %, {}", answer.percent, answer.step));
+        if response.step != last.step || response.percent / 10 != last.percent / 10 {
+            progress.update(
+                "upgrade",
+                &format!("{} %, {}", response.percent, response.step),
+            );
         }
-        last = answer;
+        last = response;
     }
     if last.percent >= 100 {
         Ok(())
@@ -334,8 +338,8 @@ async fn wait_for_health_checks(
     progress: &mut Progress,
 ) -> Result<(), Failure> {
     loop {
-        let asked = async { query_candidate(&session.connect(target).await?).await };
-        if let Ok(UpgradeCandidate { system, .. }) = asked.await {
+        let query = async { query_candidate(&session.connect(target).await?).await };
+        if let Ok(UpgradeCandidate { system, .. }) = query.await {
             let state = match system.message.as_str() {
                 "" => format!("{} {}", system.running, system.state),
                 why => format!("{} {}: {why}", system.running, system.state),

@@ -13,13 +13,13 @@ use crate::{files, output};
 /// Validates each file and prints what it contains. An invalid file does not stop the others from
 /// being checked.
 pub(super) fn run(args: &ConfigFileArgs, output: OutputArgs) -> Result<(), Failure> {
-    let (mut seen, mut refused) = (Vec::<ConfigDocument>::new(), Vec::new());
+    let (mut earlier, mut refused) = (Vec::<ConfigDocument>::new(), Vec::new());
     let (mut lines, mut values) = (String::new(), Vec::new());
     let paths = documents::expand_directories(args.all_files())?;
     for found in documents::parse_files(&paths, args.secrets.as_deref())? {
         let (line, value) = match found {
             Ok(ParsedFile::Machine(document)) => {
-                let warnings = collect_warnings(&document, &seen, args.secrets.as_deref());
+                let warnings = collect_warnings(&document, &earlier, args.secrets.as_deref());
                 if output.format == OutputFormat::Table {
                     for warning in &warnings {
                         crate::tell!("warning: {}: {warning}", document.path.display());
@@ -29,7 +29,7 @@ pub(super) fn run(args: &ConfigFileArgs, output: OutputArgs) -> Result<(), Failu
                     summary_line(&document),
                     machine_to_json(&document, &warnings),
                 );
-                seen.push(*document);
+                earlier.push(*document);
                 result
             }
             Ok(ParsedFile::Secrets(path)) => (

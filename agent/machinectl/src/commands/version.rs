@@ -37,15 +37,15 @@ pub(super) async fn run(common: &GlobalArgs, output: OutputArgs) -> Result<(), F
                 "OS",
                 "KERNEL",
             ];
-            let rows = fleet::successes(&outcomes).map(|(node, answer)| {
+            let rows = fleet::successes(&outcomes).map(|(node, response)| {
                 vec![
                     node.to_owned(),
-                    answer.system_version.clone(),
-                    answer.version.clone(),
-                    answer.role.clone(),
-                    answer.kubernetes_version.clone(),
-                    answer.os.clone(),
-                    answer.kernel.clone(),
+                    response.system_version.clone(),
+                    response.version.clone(),
+                    response.role.clone(),
+                    response.kubernetes_version.clone(),
+                    response.os.clone(),
+                    response.kernel.clone(),
                 ]
             });
             format!("machinectl {client}\n{}", format_table(&header, rows))
@@ -54,15 +54,15 @@ pub(super) async fn run(common: &GlobalArgs, output: OutputArgs) -> Result<(), F
     fleet::report_failures(outcomes)
 }
 
-pub(super) fn version_to_json(answer: &VersionResponse) -> Value {
+pub(super) fn version_to_json(response: &VersionResponse) -> Value {
     json!({
-        "version": answer.version,
-        "systemVersion": answer.system_version,
-        "hostname": answer.hostname,
-        "role": answer.role,
-        "kubernetesVersion": answer.kubernetes_version,
-        "os": answer.os,
-        "kernel": answer.kernel,
-        "bootId": answer.boot_id,
+        "version": response.version,
+        "systemVersion": response.system_version,
+        "hostname": response.hostname,
+        "role": response.role,
+        "kubernetesVersion": response.kubernetes_version,
+        "os": response.os,
+        "kernel": response.kernel,
+        "bootId": response.boot_id,
     })
 }

@@ -110,7 +110,10 @@ impl DashboardFeed {
             loop {
                 let ended = follow(&session, &targets, &requested, &updates).await;
                 let (why, denied) = match ended {
-                    Ok(()) => ("the event or log stream ended; reconnecting".to_owned(), false),
+                    Ok(()) => (
+                        "the event or log stream ended; reconnecting".to_owned(),
+                        false,
+                    ),
                     Err(failure) => (failure.message, failure.kind == FailureKind::NotPermitted),
                 };
                 // Do not retry after a permission error: it would fail again, and each attempt adds

@@ -93,7 +93,7 @@ async fn event_loop(
             event = events.recv() => match event.as_ref().map(keys::interpret_event) {
                 // `None` means that terminal input has closed.
                 None | Some(InputEffect::Quit) => return Ok(()),
-                Some(InputEffect::Action(action)) => dashboard.action(action),
+                Some(InputEffect::Action(action)) => dashboard.apply_action(action),
                 Some(InputEffect::Redraw) => {}
             },
             Some(update) = updates.recv() => {

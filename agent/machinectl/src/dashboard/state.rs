@@ -180,9 +180,9 @@ impl Dashboard {
     }
 
     /// Applies a user action to the dashboard state.
-    pub(super) fn action(&mut self, wish: UserAction) {
+    pub(super) fn apply_action(&mut self, action: UserAction) {
         let before = self.subscription();
-        match wish {
+        match action {
             UserAction::MoveMachine(step) => {
                 let selected = move_index(self.selected, step, self.machines.len());
                 self.scroll_offset = if selected == self.selected {

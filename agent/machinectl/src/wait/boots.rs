@@ -104,7 +104,7 @@ const FAILED_POLLS_UNTIL_DOWN: u32 = 6;
 pub async fn until_down_for_reset(
     session: &Session,
     target: &Target,
-    order: &str,
+    operation_id: &str,
     timeout: Duration,
     progress: &mut Progress,
 ) -> Result<(), Failure> {
@@ -129,7 +129,10 @@ pub async fn until_down_for_reset(
                         .with_next_step(DRAIN_FAILED_HINT));
                 }
                 Ok((status, None))
-                    if status.order.as_ref().is_some_and(|open| open.id == order) =>
+                    if status
+                        .order
+                        .as_ref()
+                        .is_some_and(|open| open.id == operation_id) =>
                 {
                     failed_polls = 0;
                     let stage = status
@@ -142,7 +145,7 @@ pub async fn until_down_for_reset(
                 Ok((status, None)) if status.order.is_none() && failed_polls > 0 => break,
                 Ok(_) => {
                     return Err(Failure::failed(format!(
-                        "{target}: operation {order} is no longer in progress, but the machine did not go down"
+                        "{target}: operation {operation_id} is no longer in progress, but the machine did not go down"
                     ))
                     .with_next_step("find the cause with machinectl status and machinectl events"));
                 }
@@ -156,7 +159,7 @@ pub async fn until_down_for_reset(
         .await
         .unwrap_or_else(|_| {
             let message = format!(
-                "{target}: the machine did not go down within {}; operation {order} is still in progress",
+                "{target}: the machine did not go down within {}; operation {operation_id} is still in progress",
                 time::format_duration(timeout)
             );
             Err(Failure::unreachable(message).with_next_step(

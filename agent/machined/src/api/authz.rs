@@ -137,11 +137,11 @@ pub fn authorize(peer: Option<&Peer>, path: &str) -> Result<(), Status> {
             "only machines of the cluster may make this call, and {} is not a machine",
             identity.name
         ))),
-        (RequiredAccess::Role(needed), Some(has)) if has >= needed => Ok(()),
-        (RequiredAccess::Role(needed), has) => Err(Status::permission_denied(format!(
+        (RequiredAccess::Role(needed), Some(role)) if role >= needed => Ok(()),
+        (RequiredAccess::Role(needed), role) => Err(Status::permission_denied(format!(
             "this call requires the {needed} role; the role of {} is {}",
             identity.name,
-            has.map_or("none", CallerRole::as_str)
+            role.map_or("none", CallerRole::as_str)
         ))),
     }
 }

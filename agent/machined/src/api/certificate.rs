@@ -66,7 +66,7 @@ pub(super) fn sign_certificate(
         ips: names.ips.clone(),
         lifetime,
     };
-    let (authority, leaf) = match purpose {
+    let (ca, leaf) = match purpose {
         // The one-day server certificate is not valid for client authentication, so that a stolen
         // one cannot be exchanged for a one-year identity.
         v1::CertificatePurpose::MachineApi => {
@@ -97,12 +97,13 @@ pub(super) fn sign_certificate(
         ),
     };
     let secrets = bundle.secrets.as_ref();
-    let authority = secrets.and_then(|secrets| secrets.signing_ca(authority));
-    let authority = authority.ok_or_else(|| {
-        Status::failed_precondition("cannot sign the certificate: this machine does not have the CA's private key")
+    let ca = secrets.and_then(|secrets| secrets.signing_ca(ca));
+    let ca = ca.ok_or_else(|| {
+        Status::failed_precondition(
+            "cannot sign the certificate: this machine does not have the CA's private key",
+        )
     })?;
-    authority
-        .sign_csr(&request.csr_pem, &leaf, now)
+    ca.sign_csr(&request.csr_pem, &leaf, now)
         .map_err(|e| match e {
             PkiError::SigningRequest { .. } => {
                 Status::invalid_argument(machine_node::error::format_error_chain(&e))
@@ -124,11 +125,11 @@ pub(super) fn reserved_addresses(
     let shared = shared.chain(config.virtual_ips());
     let named = config.control_planes().iter().chain(remembered);
     let named = named.chain(config.etcd_members().unwrap_or_default());
-    let peers = observed.and_then(|seen| seen.kube.peers.seen());
+    let peers = observed.and_then(|state| state.kube.peers.seen());
     let peers = peers.iter().flat_map(|peers| peers.iter());
     let others = peers.filter(|peer| peer.name != name);
     let others = others.flat_map(|peer| &peer.known_by.addresses);
-    let own = observed.iter().flat_map(|seen| &seen.host.addresses);
+    let own = observed.iter().flat_map(|state| &state.host.addresses);
     shared
         .chain(named.chain(others).chain(own).copied())
         .collect()

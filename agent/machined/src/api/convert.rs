@@ -41,7 +41,9 @@ pub fn invalid_config_status(problems: &Problems) -> Status {
     }
     let left_out = problems.len() - details.problems.len();
     if left_out > 0 {
-        let message = format!("{left_out} more problems are not listed; to see all of the config's problems, run machinectl validate");
+        let message = format!(
+            "{left_out} more problems are not listed; to see all of the config's problems, run machinectl validate"
+        );
         details.problems.push(v1::Problem {
             message,
             ..Default::default()

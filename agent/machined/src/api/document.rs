@@ -46,7 +46,9 @@ pub(super) fn check_api_identity(bundle: &ConfigBundle, now: SystemTime) -> Resu
     let valid_from = valid_from.and_then(|ms| UNIX_EPOCH.checked_add(Duration::from_millis(ms)));
     let now = valid_from.map_or(now, |valid_from| valid_from.max(now));
     let why = match &secrets.machine_identity {
-        None => "the machine identity is missing, so the worker's machine API would have no certificate",
+        None => {
+            "the machine identity is missing, so the worker's machine API would have no certificate"
+        }
         Some(identity) if !machine_pki::is_valid_at(&identity.certificate, now) => {
             "the machine identity's certificate has expired, or the machine's clock is wrong"
         }
@@ -62,8 +64,8 @@ pub(super) fn check_api_identity(bundle: &ConfigBundle, now: SystemTime) -> Resu
 
 /// Rejects a Kubernetes version that this machine's image cannot run. A staged config is exempt,
 /// because the next boot may use another image.
-pub(super) fn check_image_support(misfit: Option<VersionMismatch>) -> Result<(), Status> {
-    misfit.map_or(Ok(()), |VersionMismatch { reason: why, suggested_version: instead }| {
+pub(super) fn check_image_support(mismatch: Option<VersionMismatch>) -> Result<(), Status> {
+    mismatch.map_or(Ok(()), |VersionMismatch { reason: why, suggested_version: instead }| {
         let hint =
             format!("specify Kubernetes {instead}, or use --mode staged if the machine will boot another image next");
         Err(convert::conflict_status("cluster.kubernetesVersion", why, &hint))

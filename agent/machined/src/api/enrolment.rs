@@ -128,7 +128,10 @@ fn authorize_by_certificate(peer: Option<&Peer>, path: &str) -> Result<(), Statu
 /// Authorizes enrolment with a code: only `Prove` is allowed until the client has proved that it
 /// knows the code.
 fn authorize_by_code(peer: Option<&Peer>, path: &str) -> Result<(), Status> {
-    match (peer.is_some_and(Peer::is_authenticated), path) {
+    match (
+        peer.is_some_and(Peer::has_certificate_or_enrolment_code),
+        path,
+    ) {
         (_, PROVE_METHOD) | (true, ENROL_METHOD | INSTALL_METHOD) => Ok(()),
         (true, _) => Err(maintenance_mode_status()),
         (false, _) => Err(Status::unauthenticated(
@@ -177,7 +180,7 @@ impl EnrolmentService for EnrolmentHandler {
         );
         match result {
             Ok(proof) => {
-                peer.set_authenticated();
+                peer.mark_enrolment_code_verified();
                 self.audit
                     .log_best_effort(AuditRecord::new(&peer, "Prove"))
                     .await;
@@ -204,7 +207,7 @@ impl EnrolmentService for EnrolmentHandler {
     ) -> Result<Response<v1::EnrolResponse>, Status> {
         let peer = peer_of(&request)?;
         // The authorization layer has already checked this. Check again as defense in depth.
-        if !peer.is_authenticated() {
+        if !peer.has_certificate_or_enrolment_code() {
             return Err(Status::unauthenticated("prove the enrolment code first"));
         }
         let (this, request) = (self.clone(), request.into_inner());
@@ -220,7 +223,7 @@ impl EnrolmentService for EnrolmentHandler {
         request: Request<v1::InstallRequest>,
     ) -> Result<Response<Self::InstallStream>, Status> {
         let peer = peer_of(&request)?;
-        if !peer.is_authenticated() {
+        if !peer.has_certificate_or_enrolment_code() {
             return Err(Status::unauthenticated("prove the enrolment code first"));
         }
         let installer = self.installer.as_ref().ok_or_else(|| {
@@ -283,12 +286,12 @@ impl EnrolmentHandler {
                 "cannot enrol: this machine already has a config (generation {generation})"
             )));
         }
-        let acceptance = ConfigSubmission {
+        let submission = ConfigSubmission {
             sent_ms: convert::optional_timestamp(request.sent_ms),
             ..ConfigSubmission::new(text, bundle, peer.audit_name())
         };
         let ledger = Arc::clone(&self.ledger);
-        let generation = document::run_blocking(move || ledger.accept(acceptance))
+        let generation = document::run_blocking(move || ledger.accept(submission))
             .await?
             .map_err(|e| convert::ledger_error_status(&e))?;
         *enrolled = Some(generation);

@@ -84,19 +84,19 @@ fn snapshot_responses(
 pub(super) async fn list_backups(
     control: &dyn NodeControl,
 ) -> Result<v1::EtcdBackupsResponse, Status> {
-    let kept = control.list_backups().await.map_err(Status::internal)?;
-    let shown = |kept: BackupMetadata| v1::EtcdBackupInfo {
-        name: kept.name,
-        machine: kept.machine,
-        taken_ms: kept.taken * 1000,
-        proven_ms: kept.proven * 1000,
-        sent_ms: kept.sent.unwrap_or(0) * 1000,
-        revision: kept.revision,
-        keys: kept.keys,
-        bytes: kept.bytes,
-        sha256: kept.sha256,
+    let stored = control.list_backups().await.map_err(Status::internal)?;
+    let to_proto = |stored: BackupMetadata| v1::EtcdBackupInfo {
+        name: stored.name,
+        machine: stored.machine,
+        taken_ms: stored.taken * 1000,
+        proven_ms: stored.proven * 1000,
+        sent_ms: stored.sent.unwrap_or(0) * 1000,
+        revision: stored.revision,
+        keys: stored.keys,
+        bytes: stored.bytes,
+        sha256: stored.sha256,
     };
-    let backups = kept.into_iter().map(shown).collect();
+    let backups = stored.into_iter().map(to_proto).collect();
     Ok(v1::EtcdBackupsResponse { backups })
 }
 

@@ -176,7 +176,7 @@ impl ClientConnection {
 
 async fn authentication_timed_out(peer: Peer) {
     tokio::time::sleep(AUTHENTICATION_TIMEOUT).await;
-    if peer.is_authenticated() {
+    if peer.has_certificate_or_enrolment_code() {
         std::future::pending::<()>().await;
     }
 }

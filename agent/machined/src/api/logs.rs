@@ -93,8 +93,11 @@ fn journalctl_arguments(request: &v1::LogsRequest) -> Result<Vec<String>, Status
     }
     arguments.push(format!("--boot={}", request.boot));
     if request.since_ms != 0 {
-        let since_ms = u64::try_from(request.since_ms)
-            .map_err(|_| Status::invalid_argument("invalid log request: since_ms must not be before the Unix epoch"))?;
+        let since_ms = u64::try_from(request.since_ms).map_err(|_| {
+            Status::invalid_argument(
+                "invalid log request: since_ms must not be before the Unix epoch",
+            )
+        })?;
         arguments.push(format!(
             "--since=@{}.{:03}",
             since_ms / 1000,

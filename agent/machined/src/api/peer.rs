@@ -106,12 +106,12 @@ impl Peer {
 
     /// Whether the client presented a verified certificate or proved that it knows the enrolment
     /// code.
-    pub fn is_authenticated(&self) -> bool {
+    pub fn has_certificate_or_enrolment_code(&self) -> bool {
         self.0.authenticated.load(Ordering::Acquire)
     }
 
     /// Records, for this connection only, that the client knows the enrolment code.
-    pub fn set_authenticated(&self) {
+    pub fn mark_enrolment_code_verified(&self) {
         self.0.authenticated.store(true, Ordering::Release);
     }
 
@@ -119,7 +119,7 @@ impl Peer {
     pub fn audit_name(&self) -> String {
         match &self.0.identity {
             Some(identity) => identity.name.clone(),
-            None if self.is_authenticated() => "enrolment code".to_owned(),
+            None if self.has_certificate_or_enrolment_code() => "enrolment code".to_owned(),
             None => "stranger".to_owned(),
         }
     }

@@ -69,7 +69,9 @@ impl RolloutService for RolloutApi {
         let mut messages = request.into_inner();
         let first = tokio::time::timeout(UPLOAD_IDLE_TIMEOUT, messages.message()).await;
         let first = first.map_err(|_| {
-            Status::deadline_exceeded("timed out waiting for the client to send the rollout request")
+            Status::deadline_exceeded(
+                "timed out waiting for the client to send the rollout request",
+            )
         })??;
         let Some(Part::Order(start_request)) = first.and_then(|first| first.part) else {
             return Err(Status::invalid_argument(

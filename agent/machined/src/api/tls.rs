@@ -56,7 +56,7 @@ impl ServerCredentials {
             lifetime: ENROLMENT_CERT_LIFETIME,
         };
         let issued = CertificateAuthority::generate(CaKind::Machine, now)
-            .and_then(|authority| authority.issue(&request, now))
+            .and_then(|ca| ca.issue(&request, now))
             .map_err(TlsError::Ephemeral)?;
         Ok(Self {
             certificate_pem: issued.certificate_pem,

@@ -156,7 +156,11 @@ fn ca_hashes(bundle: &ConfigBundle) -> Result<Vec<String>, Status> {
             "cannot create a bootstrap token: this machine does not have the cluster's Kubernetes CA in its secrets",
         )
     })?;
-    let unreadable = || Status::internal("cannot create a bootstrap token: cannot parse the Kubernetes CA certificate");
+    let unreadable = || {
+        Status::internal(
+            "cannot create a bootstrap token: cannot parse the Kubernetes CA certificate",
+        )
+    };
     CertificateDer::pem_slice_iter(pem.as_bytes())
         .map(|certificate| {
             let certificate = certificate.map_err(|_| unreadable())?;

@@ -44,14 +44,14 @@ pub(super) fn initial_credentials(
 /// directory.
 pub(super) async fn fetch_kubelet_certificate(
     entry: &ConfigEntry,
-    kept: &Path,
+    identity_file: &Path,
     at: (&str, u16),
     pki_dir: &Path,
 ) -> anyhow::Result<()> {
-    let (link, _) = connect(entry, kept, at).await?;
+    let (connection, _) = connect(entry, identity_file, at).await?;
     let name = entry.bundle.config.hostname().as_str();
     let signed =
-        signer::request_certificate(&link, name, CertificatePurpose::KubeletClient).await?;
+        signer::request_certificate(&connection, name, CertificatePurpose::KubeletClient).await?;
     kubelet::install_certificate(pki_dir, name, &signed, SystemTime::now()).with_context(|| {
         format!(
             "cannot write kubelet's client certificate to {}",
@@ -65,37 +65,40 @@ pub(super) async fn fetch_kubelet_certificate(
 /// eleven months.
 pub(super) async fn fetch_server_certificate(
     entry: &ConfigEntry,
-    kept: &Path,
+    identity_file: &Path,
     at: (&str, u16),
 ) -> anyhow::Result<ServerCredentials> {
     let (secrets, config) = (secrets(entry)?, &entry.bundle.config);
-    let (now, (link, identity)) = (SystemTime::now(), connect(entry, kept, at).await?);
+    let (now, (connection, identity)) =
+        (SystemTime::now(), connect(entry, identity_file, at).await?);
     let name = config.hostname().as_str();
     if secrets.machine_identity.as_ref() == Some(&identity)
         || is_due_for_renewal(&identity.certificate, now)
     {
         let fresh =
-            signer::request_certificate(&link, name, CertificatePurpose::MachineIdentity).await?;
+            signer::request_certificate(&connection, name, CertificatePurpose::MachineIdentity)
+                .await?;
         if is_valid_for_machine(&fresh, secrets, name) {
-            store_identity(kept, &fresh)?;
+            store_identity(identity_file, &fresh)?;
         }
     }
-    let fresh = signer::request_certificate(&link, name, CertificatePurpose::MachineApi).await?;
+    let fresh =
+        signer::request_certificate(&connection, name, CertificatePurpose::MachineApi).await?;
     anyhow::ensure!(
         is_valid_for_machine(&fresh, secrets, name),
         "control plane {} returned a certificate that does not match the request",
-        link.address
+        connection.address
     );
     Ok(credentials(secrets, fresh.certificate, fresh.key))
 }
 
 async fn connect(
     entry: &ConfigEntry,
-    kept: &Path,
+    identity_file: &Path,
     at: (&str, u16),
 ) -> anyhow::Result<(MachineConnection, MachineIdentity)> {
     let secrets = secrets(entry)?;
-    let identity = select_identity(entry, secrets, kept, SystemTime::now())
+    let identity = select_identity(entry, secrets, identity_file, SystemTime::now())
         .ok_or_else(|| anyhow::anyhow!("cannot request a certificate: this worker's secrets have no machineIdentity that is valid for its hostname and the machine CA"))?;
     Ok((signer::connect(at, secrets, &identity).await?, identity))
 }
@@ -105,23 +108,23 @@ async fn connect(
 fn select_identity(
     entry: &ConfigEntry,
     secrets: &ClusterSecrets,
-    kept: &Path,
+    stored: &Path,
     now: SystemTime,
 ) -> Option<MachineIdentity> {
     let name = entry.bundle.config.hostname().as_str();
-    let good = |identity: &MachineIdentity| is_valid_for_machine(identity, secrets, name);
-    let kept = load_identity(kept).filter(good);
-    let enrolled = secrets.machine_identity.clone().filter(good);
+    let is_valid = |identity: &MachineIdentity| is_valid_for_machine(identity, secrets, name);
+    let stored = load_identity(stored).filter(is_valid);
+    let enrolled = secrets.machine_identity.clone().filter(is_valid);
     // Prefer a newer identity from the config: it was sent deliberately, possibly with different
     // names.
     let not_before = |identity: &MachineIdentity| {
         inspect_certificate(&identity.certificate).map_or(0, |f| f.not_before)
     };
-    let newest = match (kept, enrolled) {
-        (Some(kept), Some(enrolled)) if not_before(&enrolled) > not_before(&kept) => {
-            [Some(enrolled), Some(kept)]
+    let newest = match (stored, enrolled) {
+        (Some(stored), Some(enrolled)) if not_before(&enrolled) > not_before(&stored) => {
+            [Some(enrolled), Some(stored)]
         }
-        (kept, enrolled) => [kept, enrolled],
+        (stored, enrolled) => [stored, enrolled],
     };
     let current = newest
         .iter()

@@ -78,23 +78,24 @@ impl NodeControl {
             }
         };
         let named = self.check_no_etcd_on_control_planes(config);
-        let (serves, named, shared) = tokio::join!(
+        let (no_cluster, named, virtual_ips_unused) = tokio::join!(
             no_api_server,
             named,
             endpoint::check_virtual_ips_unused(config)
         );
-        serves.and(named).and(shared)
+        no_cluster.and(named).and(virtual_ips_unused)
     }
 
     /// Checks that none of the configured etcd members responds, with or without quorum. Used on
     /// machines with role `etcd`, which have no API server to query.
     async fn check_no_etcd_member_responds(&self) -> Result<(), String> {
         wait_for_etcd_certificates().await?;
-        let seen = EtcdClient::default()
+        let observed = EtcdClient::default()
             .observe(&self.other_member_addresses().await?)
             .await;
         reject_existing_member(
-            seen.members
+            observed
+                .members
                 .first()
                 .map(|first| first.member.display_name()),
         )

@@ -134,7 +134,9 @@ impl NodeControl {
         match EtcdClient::default().members(&addresses).await {
             Probe::Seen(members) => Ok(members),
             Probe::Unreadable(why) => Err(format!("no etcd member responds: {why}")),
-            Probe::Absent => Err("cannot list the etcd members: no etcd member is known".to_owned()),
+            Probe::Absent => {
+                Err("cannot list the etcd members: no etcd member is known".to_owned())
+            }
         }
     }
 
@@ -195,11 +197,11 @@ impl NodeControl {
             return None;
         };
         let membership = self.ledger.membership().ok().flatten();
-        let here = |m: &&EtcdMember| match &membership {
+        let local_member = |m: &&EtcdMember| match &membership {
             Some(membership) => m.id == membership.id,
             None => m.peer_urls.contains(&own_url),
         };
-        let own = members.iter().find(here)?.id;
+        let own = members.iter().find(local_member)?.id;
         Some((own, members, maintenance_lock))
     }
 
@@ -291,10 +293,10 @@ impl NodeControl {
             LockStatus::Free(left) => left,
             _ => return Ok(()),
         };
-        let here = members.iter().find(|m| m.id == own);
+        let local_member = members.iter().find(|m| m.id == own);
         let wanted = MaintenanceLock {
             version: MaintenanceLock::VERSION,
-            holder: here.map_or("", EtcdMember::display_name).to_owned(),
+            holder: local_member.map_or("", EtcdMember::display_name).to_owned(),
             member: own,
             purpose: maintenance_lock::effective_purpose(purpose, own, previous_lock),
             boot: machine_node::boot::boot_id(),
@@ -329,7 +331,7 @@ impl NodeControl {
         let etcd = EtcdClient::default().observe(&addresses).await;
         // Even if no member is known, a cluster may exist behind the endpoint. This machine's own
         // API server does not count.
-        let endpoint_answers = match &entry.bundle.secrets {
+        let endpoint_responds = match &entry.bundle.secrets {
             Some(secrets) if etcd.members.is_empty() && config.role().is_kubernetes_node() => {
                 let own = KubeApi::default()
                     .probe_readiness(&machine_node::kube::access::cluster_access(&entry))
@@ -349,7 +351,7 @@ impl NodeControl {
             etcd,
             data: files::has_etcd_member(),
             set_aside: EtcdDataDir::default().set_aside_ids(),
-            endpoint_responds: endpoint_answers,
+            endpoint_responds,
             has_remote_api_servers: !config.role().is_kubernetes_node(),
             bootstrapping: self.ledger.is_bootstrapping(),
             ca_key_digest: ca.map(|facts| facts.spki_sha256),

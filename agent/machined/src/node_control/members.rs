@@ -44,8 +44,9 @@ impl EtcdMemberControl for NodeControl {
 
     fn replace_leader(&self, member: EtcdMember) -> BoxFuture<'_, Result<Option<String>, String>> {
         async move {
-            let ip = cluster::member_address(&member)
-                .ok_or("cannot transfer etcd leadership: the etcd leader's IP address is unknown")?;
+            let ip = cluster::member_address(&member).ok_or(
+                "cannot transfer etcd leadership: the etcd leader's IP address is unknown",
+            )?;
             let url = member.peer_urls.first().map_or("", String::as_str);
             EtcdClient::default()
                 .transfer_leadership(ip, url, false)
@@ -60,8 +61,8 @@ impl EtcdMemberControl for NodeControl {
 
     fn disarm_alarm(&self, id: MemberId, alarm: String) -> BoxFuture<'_, Result<(), String>> {
         async move {
-            let at = self.known_member_addresses()?;
-            EtcdClient::default().disarm(&at, id, &alarm).await
+            let addresses = self.known_member_addresses()?;
+            EtcdClient::default().disarm(&addresses, id, &alarm).await
         }
         .boxed()
     }

@@ -9,11 +9,11 @@ use super::NodeControl;
 use crate::api::control::MinorUpgradeControl;
 
 impl MinorUpgradeControl for NodeControl {
-    fn running_minor(&self, part: VersionedComponent) -> BoxFuture<'_, Option<u16>> {
+    fn running_minor(&self, component: VersionedComponent) -> BoxFuture<'_, Option<u16>> {
         async move {
             let (entry, last) = (self.ledger.current()?, self.board.last_pass()?);
             self.node
-                .running_minor(&entry, part, &last.desired, &last.observed)
+                .running_minor(&entry, component, &last.desired, &last.observed)
                 .await
         }
         .boxed()
@@ -29,7 +29,9 @@ impl MinorUpgradeControl for NodeControl {
         to: u16,
     ) -> BoxFuture<'_, Result<Vec<String>, String>> {
         async move {
-            let entry = self.ledger.current().ok_or("cannot run the Kubernetes upgrade's preflight checks: this machine has no config")?;
+            let entry = self.ledger.current().ok_or(
+                "cannot run the Kubernetes upgrade's preflight checks: this machine has no config",
+            )?;
             self.node.upgrade_blockers(&entry, from, to).await
         }
         .boxed()

@@ -18,16 +18,16 @@ impl NodeControl {
             return Ok(Vec::new());
         };
         let config = &entry.bundle.config;
-        let (etcd, at) = match config.etcd_members() {
+        let (etcd, addresses) = match config.etcd_members() {
             Some(members) => {
-                let at = members.iter().copied().collect();
-                (EtcdClient::with_api_server_cert(), at)
+                let addresses = members.iter().copied().collect();
+                (EtcdClient::with_api_server_cert(), addresses)
             }
             // etcd has no data yet, so no Secret can be lost.
             None if files::has_etcd_member() == Probe::Absent => return Ok(Vec::new()),
             None => (EtcdClient::default(), self.known_member_addresses()?),
         };
-        etcd.undecryptable_secrets(keys, &at, &secrets_key_prefix(config))
+        etcd.undecryptable_secrets(keys, &addresses, &secrets_key_prefix(config))
             .await
     }
 }

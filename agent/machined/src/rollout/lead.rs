@@ -40,7 +40,7 @@ pub(super) struct LeaderTerm {
     last_node_list: Option<Instant>,
     preparing: BTreeMap<String, AbortOnDropHandle<RequestOutcome>>,
     /// The machines' responses that are not in the rollout record yet.
-    answers: BTreeMap<String, RequestOutcome>,
+    outcomes: BTreeMap<String, RequestOutcome>,
 }
 
 impl LeaderTerm {
@@ -51,7 +51,7 @@ impl LeaderTerm {
             last_pass: None,
             last_node_list: None,
             preparing: BTreeMap::new(),
-            answers: BTreeMap::new(),
+            outcomes: BTreeMap::new(),
         }
     }
 
@@ -75,17 +75,19 @@ impl LeaderTerm {
             .extract_if(.., |_, task| task.is_finished())
             .collect();
         for (name, task) in ended {
-            self.answers.insert(
+            self.outcomes.insert(
                 name,
                 task.await
                     .unwrap_or_else(|e| RequestOutcome::TransientFailure(e.to_string())),
             );
         }
         let to_query = before.machines_to_query(self.passes).into_iter();
-        let reports = join_all(to_query.map(async |one| {
+        let reports = join_all(to_query.map(async |machine| {
             (
-                one.name.clone(),
-                machines.query_status(one, !before.steps.is_empty()).await,
+                machine.name.clone(),
+                machines
+                    .query_status(machine, !before.steps.is_empty())
+                    .await,
             )
         }));
         let (listing, reports) = tokio::join!(
@@ -103,7 +105,7 @@ impl LeaderTerm {
                 .last_pass
                 .map_or(Duration::ZERO, |last_pass| now - last_pass),
             listing: listing.ok().flatten(),
-            outcomes: self.answers.clone(),
+            outcomes: self.outcomes.clone(),
             reports: reports.into_iter().collect(),
             preparing: self.preparing.keys().cloned().collect(),
             release_error: release.is_none().then(|| {
@@ -133,7 +135,7 @@ impl LeaderTerm {
         record::write(client, &next.rollout, Some(revision)).await?;
         (self.last_pass, self.passes) = (Some(now), self.passes + 1);
         self.last_node_list = observed.listing.map(|_| now).or(self.last_node_list);
-        self.answers.clear();
+        self.outcomes.clear();
 
         publish_changes(rollouts, before, &next.rollout);
         let release = release.map(|release| (rollouts.release_cache.clone(), release));
@@ -180,9 +182,9 @@ impl LeaderTerm {
                     .map(|done| done.err().map(RequestOutcome::TransientFailure))
                     .boxed(),
             };
-            requests.push(request.map(|answer| Some((machine.name.clone(), answer?))));
+            requests.push(request.map(|outcome| Some((machine.name.clone(), outcome?))));
         }
-        self.answers
+        self.outcomes
             .extend(join_all(requests).await.into_iter().flatten());
     }
 
@@ -217,7 +219,7 @@ async fn prepare_machine(
     release: Option<(ReleaseCache, CachedRelease)>,
     generation: u64,
 ) -> RequestOutcome {
-    let answer = match (step, release) {
+    let outcome = match (step, release) {
         (RolloutStep::OsUpgrade(_), Some((cache, release))) => {
             machines
                 .stage_release(&machine, &cache, release, generation)
@@ -232,10 +234,10 @@ async fn prepare_machine(
                 .await
         }
     };
-    if matches!(answer, RequestOutcome::TransientFailure(_)) {
+    if matches!(outcome, RequestOutcome::TransientFailure(_)) {
         tokio::time::sleep(STAGING_RETRY_DELAY).await;
     }
-    answer
+    outcome
 }
 
 /// Sends a prepared machine the request to carry out the step.
@@ -258,31 +260,34 @@ async fn start_action(
 /// Emits an event for each change in a machine's state, the current step or the rollout's phase,
 /// and publishes the new state.
 fn publish_changes(rollouts: &RolloutController, before: &Rollout, now: &Rollout) {
-    let describe = |word: &str, why: &str| {
+    let describe = |state: &str, why: &str| {
         if why.is_empty() {
-            word.to_owned()
+            state.to_owned()
         } else {
-            format!("{word}: {why}")
+            format!("{state}: {why}")
         }
     };
-    let was: BTreeMap<_, _> = before
+    let old_states: BTreeMap<_, _> = before
         .machines
         .iter()
-        .map(|one| (&one.name, one.state.as_str()))
+        .map(|machine| (&machine.name, machine.state.as_str()))
         .collect();
-    for one in now
+    for machine in now
         .machines
         .iter()
-        .filter(|one| was.get(&one.name) != Some(&one.state.as_str()))
+        .filter(|machine| old_states.get(&machine.name) != Some(&machine.state.as_str()))
     {
         rollouts.board.emit_event(
             "upgrade",
-            format!("rollout to {}", one.name),
-            describe(one.state.as_str(), &one.note),
+            format!("rollout to {}", machine.name),
+            describe(machine.state.as_str(), &machine.note),
         );
     }
-    let (steps, at) = now.describe_steps();
-    if let Some(step) = steps.get(at).filter(|_| at != before.describe_steps().1) {
+    let (steps, index) = now.describe_steps();
+    if let Some(step) = steps
+        .get(index)
+        .filter(|_| index != before.describe_steps().1)
+    {
         rollouts.board.emit_event(
             "upgrade",
             "rollout",

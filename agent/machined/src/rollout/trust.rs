@@ -72,10 +72,15 @@ async fn has_older_agent(entry: &Arc<ConfigEntry>, client: &KubeClient) -> Resul
         cluster::list_machines(client, Vec::new()).await?,
     );
     let listed = listing.machines.iter();
-    let answers = listed.filter(|one| one.role.is_control_plane()).map(|one| {
-        machines.supports_feature((&one.name, one.role, one.address), SEALED_ROLLOUTS_FEATURE)
-    });
-    Ok(join_all(answers).await.contains(&Ok(false)))
+    let responses = listed
+        .filter(|machine| machine.role.is_control_plane())
+        .map(|machine| {
+            machines.supports_feature(
+                (&machine.name, machine.role, machine.address),
+                SEALED_ROLLOUTS_FEATURE,
+            )
+        });
+    Ok(join_all(responses).await.contains(&Ok(false)))
 }
 
 /// Marks an untrusted rollout as held, with an explanation, for status output.

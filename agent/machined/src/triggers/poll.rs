@@ -52,11 +52,11 @@ async fn read(before: &PolledState) -> PolledState {
     let full = disk_space::observe_disk_space()
         .into_iter()
         .filter_map(|(mount_point, probe)| {
-            let was = before.full_file_systems.contains(&mount_point);
-            let short = probe
+            let was_full = before.full_file_systems.contains(&mount_point);
+            let low_space = probe
                 .seen()
-                .and_then(|disk_space| low_space_message(disk_space, was));
-            short.map(|_| mount_point)
+                .and_then(|disk_space| low_space_message(disk_space, was_full));
+            low_space.map(|_| mount_point)
         });
     let full = full.collect();
     let addresses = interfaces::addresses().into_iter().collect();

@@ -49,17 +49,22 @@ impl CrashLoopDetector {
     }
 
     /// Records the restart count of `name`. Returns the crash loop if the unit or pod is in one.
-    pub fn record(&mut self, name: &str, seen: RestartCount, now: Duration) -> Option<CrashLoop> {
+    pub fn record(
+        &mut self,
+        name: &str,
+        observed: RestartCount,
+        now: Duration,
+    ) -> Option<CrashLoop> {
         let history = self.0.entry(name.to_owned()).or_default();
         let last = history.counts.back().copied();
         // The count went down, so the process was restarted deliberately and its history no longer
         // applies.
-        if last.is_some_and(|(_, count)| count > seen.restarts) {
+        if last.is_some_and(|(_, count)| count > observed.restarts) {
             *history = RestartHistory::default();
         }
-        let changed = last.is_none_or(|(_, count)| count != seen.restarts);
+        let changed = last.is_none_or(|(_, count)| count != observed.restarts);
         if changed || history.counts.is_empty() {
-            history.counts.push_back((now, seen.restarts));
+            history.counts.push_back((now, observed.restarts));
         }
         // Always keep the newest count, to compare the next one with.
         while history.counts.len() > 1 && history.counts[0].0 + CRASH_LOOP_WINDOW < now {
@@ -67,16 +72,16 @@ impl CrashLoopDetector {
         }
         let (since, _) = history.counts.back().copied().unwrap_or((now, 0));
         let first = history.counts.front().map_or(0, |(_, count)| *count);
-        let recent = seen.restarts - first.min(seen.restarts);
+        let recent = observed.restarts - first.min(observed.restarts);
         // A freshly started agent has no history. If it finds the process down after many restarts,
         // it need not wait for more.
-        let detected =
-            recent >= CRASH_LOOP_RESTARTS || (seen.restarts >= CRASH_LOOP_RESTARTS && !seen.up);
-        let recovered = seen.up && since + seen.recovery_time <= now;
+        let detected = recent >= CRASH_LOOP_RESTARTS
+            || (observed.restarts >= CRASH_LOOP_RESTARTS && !observed.up);
+        let recovered = observed.up && since + observed.recovery_time <= now;
         history.looping = (history.looping || detected) && !recovered;
         history.looping.then_some(CrashLoop {
             recent,
-            restarts: seen.restarts,
+            restarts: observed.restarts,
         })
     }
 }

@@ -134,10 +134,10 @@ pub fn detect_conditions(inputs: &ConditionInputs<'_>) -> Vec<Condition> {
     }
     if let Some(VersionMismatch {
         reason: why,
-        suggested_version: instead,
+        suggested_version: suggested,
     }) = &inputs.version_mismatch
     {
-        let next = format!("set cluster.kubernetesVersion to {instead}, and apply the config");
+        let next = format!("set cluster.kubernetesVersion to {suggested}, and apply the config");
         let condition = Condition::new(ConditionKind::KubernetesVersion, "config", why);
         conditions.push(condition.with_next_step(next));
     }
@@ -159,9 +159,8 @@ pub fn detect_conditions(inputs: &ConditionInputs<'_>) -> Vec<Condition> {
         let object = stage.unapplied_object.as_ref();
         conditions.push(
             match object.and_then(|object| find_manifest_path(inputs.config, object)) {
-                Some(place) => {
-                    condition.with_next_step(format!("correct {place}, and apply the config"))
-                }
+                Some(manifest_path) => condition
+                    .with_next_step(format!("correct {manifest_path}, and apply the config")),
                 None => condition,
             },
         );
@@ -243,13 +242,13 @@ fn add_unit_conditions(inputs: &ConditionInputs<'_>, conditions: &mut Vec<Condit
 }
 
 fn add_file_system_conditions(inputs: &ConditionInputs<'_>, conditions: &mut Vec<Condition>) {
-    for (place, probe) in &inputs.observed.host.file_systems {
+    for (mount_point, probe) in &inputs.observed.host.file_systems {
         let Probe::Seen(usage) = probe else { continue };
-        let was = |c: &Condition| c.kind == ConditionKind::DiskFull && c.object == *place;
+        let was = |c: &Condition| c.kind == ConditionKind::DiskFull && c.object == *mount_point;
         if let Some(message) = low_space_message(usage, inputs.previous_conditions.iter().any(was))
         {
-            let full = Condition::new(ConditionKind::DiskFull, place, message);
-            conditions.push(if place.starts_with("/var") {
+            let full = Condition::new(ConditionKind::DiskFull, mount_point, message);
+            conditions.push(if mount_point.starts_with("/var") {
                 full
             } else {
                 full.with_next_step("this file system is in memory: delete the files that pods wrote there, or reboot")

@@ -39,15 +39,15 @@ pub fn rejected_hardware_settings(
         let Some(index) = index.filter(|index| *index < hardware.udev_rules.len()) else {
             continue;
         };
-        let refusal = RejectedKernelSetting {
+        let rejected = RejectedKernelSetting {
             name: format!("udevRules[{index}]"),
             why: format!("udev rejected the rule: {why}"),
         };
         if !found
             .iter()
-            .any(|one: &RejectedKernelSetting| one.name == refusal.name)
+            .any(|one: &RejectedKernelSetting| one.name == rejected.name)
         {
-            found.push(refusal);
+            found.push(rejected);
         }
     }
     let others = [

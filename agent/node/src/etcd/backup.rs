@@ -45,7 +45,7 @@ const BACKUP_FAILED_HINT: &str =
     "see machinectl logs machined-etcd-backup for details; the backup is retried automatically";
 
 /// Takes and uploads etcd backups. Tests replace the fields with their own.
-pub struct BackupRunner {
+pub struct BackupJobExecutor {
     /// The directory in which backups are stored.
     pub folder: BackupDirectory,
     /// The client that downloads the snapshot and updates the shared backup record.
@@ -57,7 +57,7 @@ pub struct BackupRunner {
     pub disk_space: fn(&Path) -> std::io::Result<FileSystemSpace>,
 }
 
-impl Default for BackupRunner {
+impl Default for BackupJobExecutor {
     fn default() -> Self {
         Self {
             folder: BackupDirectory::default(),
@@ -72,34 +72,34 @@ impl Default for BackupRunner {
 /// result file.
 pub async fn run_backup_job() -> anyhow::Result<()> {
     BACKUP_HELPER
-        .run(async |job| BackupRunner::default().run_backup(job).await)
+        .run(async |job| BackupJobExecutor::default().run_backup(job).await)
         .await
 }
 
 /// Implements `machined etcd-send`: uploads pending backups to S3, and writes the result file.
 pub async fn run_upload_job() -> anyhow::Result<()> {
     UPLOAD_HELPER
-        .run(async |job| BackupRunner::default().run_upload(job).await)
+        .run(async |job| BackupJobExecutor::default().run_upload(job).await)
         .await
 }
 
-impl BackupRunner {
+impl BackupJobExecutor {
     /// Cleans up after any interrupted run, takes a backup and returns the outcome.
     pub async fn run_backup(&self, job: &BackupJob) -> BackupRunResult {
-        let mut end = BackupRunResult::default();
+        let mut result = BackupRunResult::default();
         if let Err(error) = self.folder.remove_incomplete() {
-            end.failed = Some(backup_failure(format!(
+            result.failed = Some(backup_failure(format!(
                 "cannot use the backup directory {} for etcd backups: {error}",
                 self.folder
             )));
-            return end;
+            return result;
         }
         match self.claim_and_take(job).await {
             Ok(Some(name)) => tracing::info!("etcd backup {name} was taken, verified and stored"),
-            Ok(None) => end.early = true,
-            Err(failure) => end.failed = Some(failure),
+            Ok(None) => result.early = true,
+            Err(failure) => result.failed = Some(failure),
         }
-        end
+        result
     }
 
     /// Claims and takes a backup, and returns its name. Returns `None` if the cluster has no data
@@ -107,28 +107,32 @@ impl BackupRunner {
     async fn claim_and_take(&self, job: &BackupJob) -> Result<Option<String>, BackupFailure> {
         let addresses = [job.address].into();
         let taken = now_secs();
-        let taking = BackupInProgress {
+        let in_progress = BackupInProgress {
             member: job.member,
             since: taken,
         };
-        let mut first = false;
+        let mut is_first_backup = false;
         if let Some(expected_revision) = job.over {
             match self
                 .etcd
-                .claim_backup(&addresses, taking, expected_revision)
+                .claim_backup(&addresses, in_progress, expected_revision)
                 .await
             {
-                Ok(Some(last)) => first = last.is_none(),
+                Ok(Some(last)) => is_first_backup = last.is_none(),
                 Ok(None) => return Ok(None),
                 // A full etcd database rejects writes, but that makes a backup more important, so
                 // continue.
-                Err(why) => tracing::warn!("cannot record the start of this backup in etcd: {why}; taking the backup anyway"),
+                Err(why) => tracing::warn!(
+                    "cannot record the start of this backup in etcd: {why}; taking the backup anyway"
+                ),
             }
         }
         let name = backup_name(taken, &job.machine);
-        let copied = self.snapshot_and_verify(job, &name, taken, first).await;
+        let stored = self
+            .snapshot_and_verify(job, &name, taken, is_first_backup)
+            .await;
         self.folder.remove_temporary_files(&name);
-        let last = matches!(copied, Ok(Some(()))).then(|| LastBackup {
+        let last = matches!(stored, Ok(Some(()))).then(|| LastBackup {
             name: name.clone(),
             taken,
         });
@@ -137,7 +141,7 @@ impl BackupRunner {
         {
             tracing::warn!("cannot record the result of this backup in etcd: {why}");
         }
-        Ok(copied?.map(|()| name))
+        Ok(stored?.map(|()| name))
     }
 
     async fn snapshot_and_verify(
@@ -145,16 +149,17 @@ impl BackupRunner {
         job: &BackupJob,
         name: &str,
         taken: i64,
-        first: bool,
+        is_first_backup: bool,
     ) -> Result<Option<()>, BackupFailure> {
-        let part = self.folder.partial_path(name);
-        let received = receive::download_snapshot(self, job, &part).await?;
+        let partial_path = self.folder.partial_path(name);
+        let received = receive::download_snapshot(self, job, &partial_path).await?;
         let scratch = self.folder.scratch_dir();
-        let programs = job
+        let binary_dir = job
             .programs
             .as_ref()
             .map_or(self.binary_dir.as_path(), Path::new);
-        let verified = verify::verify_snapshot(programs, &part, &scratch, &job.first_key).await;
+        let verified =
+            verify::verify_snapshot(binary_dir, &partial_path, &scratch, &job.first_key).await;
         let verified = verified.map_err(|error| {
             backup_failure(format!(
                 "the new etcd snapshot failed verification and was discarded: {error:#}"
@@ -166,7 +171,7 @@ impl BackupRunner {
                 job.first_key
             );
             // A cluster that was just bootstrapped has no data yet.
-            return if first {
+            return if is_first_backup {
                 Ok(None)
             } else {
                 Err(backup_failure(why))

@@ -183,7 +183,7 @@ impl EtcdClient {
     ) -> Result<(), NodeError> {
         let fail = |why| etcd_error("add", format!("etcd member {name}"), why);
         // If the membership cannot be stored, the learner would be removed and added again forever.
-        if let Some(failure) = ledger.check_write_failure() {
+        if let Some(failure) = ledger.recheck_write_failure() {
             let why = failure.message;
             return Err(fail(format!(
                 "this machine's etcd membership cannot be stored, because the ledger is not writable: {why}"
@@ -291,9 +291,9 @@ impl EtcdClient {
             Some(own) if own.peer_urls == [peer_url] => Ok(()),
             Some(own) if own.learner => Err(fail("the member is still a learner, and only a voting etcd member's peer URL can be changed".to_owned())),
             Some(_) => {
-                let reported =
+                let updated =
                     with_timeout(client.member_update(id.0, [peer_url.to_owned()])).await;
-                reported.map(drop).map_err(|e| fail(describe_error(e)))
+                updated.map(drop).map_err(|e| fail(describe_error(e)))
             }
         }
     }
@@ -357,7 +357,7 @@ impl EtcdClient {
     async fn connect_to_voter(&self, addresses: &BTreeSet<IpAddr>) -> Result<Voter, RequestError> {
         let requests = addresses.iter().map(|ip| async move {
             let mut client = self.connect(*ip).await?;
-            let answer = async {
+            let response = async {
                 let keys = GetOptions::new().with_prefix();
                 let mut read =
                     with_timeout(client.get(MACHINED_KEY_PREFIX, Some(keys.clone()))).await;
@@ -368,7 +368,7 @@ impl EtcdClient {
                 let keys = read?;
                 Ok::<_, etcd_client::Error>((keys, with_timeout(client.member_list()).await?))
             };
-            let (keys, list) = answer.await.map_err(|e| describe_member_error(*ip, e))?;
+            let (keys, list) = response.await.map_err(|e| describe_member_error(*ip, e))?;
             let (lock, backup) = (parse_lock(keys.kvs()), parse_backup_record(keys.kvs()));
             Ok::<_, RequestError>(Voter::new(*ip, &list, lock, backup, client))
         });
@@ -377,8 +377,8 @@ impl EtcdClient {
             return Err("no other etcd member is known".to_owned());
         }
         let mut errors = Vec::new();
-        while let Some(answer) = requests.next().await {
-            match answer {
+        while let Some(response) = requests.next().await {
+            match response {
                 Ok(found) => return Ok(found),
                 Err(why) => errors.push(why),
             }

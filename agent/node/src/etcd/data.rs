@@ -224,7 +224,8 @@ fn database_in(member: &Path) -> PathBuf {
 
 fn reader(path: &Path) -> Result<impl Fn(u64, usize) -> std::io::Result<Vec<u8>> + use<>, String> {
     let file = std::fs::File::open(path);
-    let file = file.map_err(|e| format!("cannot read the etcd database {}: {e}", path.display()))?;
+    let file =
+        file.map_err(|e| format!("cannot read the etcd database {}: {e}", path.display()))?;
     Ok(move |offset, length| {
         let mut part = vec![0; length];
         file.read_exact_at(&mut part, offset)?;

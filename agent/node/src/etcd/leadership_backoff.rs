@@ -8,7 +8,7 @@ use tokio::time::Instant;
 
 /// How long the trigger must persist before leadership is transferred. This ignores a virtual IP
 /// that moves because an API server is flapping.
-const ADDRESS_STABLE_FOR: Duration = Duration::from_secs(10);
+const TRIGGER_STABLE_FOR: Duration = Duration::from_secs(10);
 
 /// The initial delay between two transfers. It doubles, up to [`MAX_BACKOFF`], whenever the next
 /// transfer follows soon. Each transfer costs an election, and a member that keeps being re-elected
@@ -46,7 +46,7 @@ impl LeadershipBackoff {
             triggered.then(|| state.triggered_since.unwrap_or_else(Instant::now));
         let is_stable = state
             .triggered_since
-            .is_some_and(|at| at.elapsed() >= ADDRESS_STABLE_FOR);
+            .is_some_and(|at| at.elapsed() >= TRIGGER_STABLE_FOR);
         !is_stable
             || state
                 .last_transfer
@@ -64,14 +64,14 @@ mod tests {
     async fn leadership_is_not_transferred_until_the_virtual_ip_is_stable() {
         let leadership_backoff = LeadershipBackoff::default();
         assert!(leadership_backoff.should_wait(true));
-        advance(ADDRESS_STABLE_FOR / 2).await;
+        advance(TRIGGER_STABLE_FOR / 2).await;
         assert!(leadership_backoff.should_wait(false) && leadership_backoff.should_wait(true));
-        advance(ADDRESS_STABLE_FOR / 2).await;
+        advance(TRIGGER_STABLE_FOR / 2).await;
         assert!(
             leadership_backoff.should_wait(true),
             "the virtual IP was not held continuously"
         );
-        advance(ADDRESS_STABLE_FOR / 2).await;
+        advance(TRIGGER_STABLE_FOR / 2).await;
         assert!(!leadership_backoff.should_wait(true));
     }
 
@@ -79,7 +79,7 @@ mod tests {
     async fn repeated_leadership_transfers_back_off_exponentially_to_one_hour() {
         let leadership_backoff = LeadershipBackoff::default();
         leadership_backoff.should_wait(true);
-        advance(ADDRESS_STABLE_FOR).await;
+        advance(TRIGGER_STABLE_FOR).await;
         let mut pauses = Vec::new();
         for _ in 0..8 {
             assert!(!leadership_backoff.should_wait(true));

@@ -39,7 +39,12 @@ impl LockedSecretsScanner {
 
     /// Returns the names from the last scan, and starts a new scan if one is due. The reconcile
     /// pass does not wait for the scan.
-    pub fn observe(&self, entry: &ConfigEntry, own: IpAddr, api_server: &Probe<()>) -> Vec<String> {
+    pub fn observe(
+        &self,
+        entry: &ConfigEntry,
+        node_ip: IpAddr,
+        api_server: &Probe<()>,
+    ) -> Vec<String> {
         let generation = entry.generation.number;
         let mut state = self.state();
         match api_server {
@@ -55,14 +60,14 @@ impl LockedSecretsScanner {
                     && !state.last_scan.is_some_and(is_recent)
                 {
                     state.last_scan = Some((Instant::now(), generation));
-                    tokio::spawn(self.clone().scan(entry.clone(), own));
+                    tokio::spawn(self.clone().scan(entry.clone(), node_ip));
                 }
             }
         }
         state.names.clone()
     }
 
-    async fn scan(self, entry: ConfigEntry, own: IpAddr) {
+    async fn scan(self, entry: ConfigEntry, node_ip: IpAddr) {
         let config = &entry.bundle.config;
         let Some(secrets) = &entry.bundle.secrets else {
             return;
@@ -72,7 +77,7 @@ impl LockedSecretsScanner {
                 EtcdClient::with_api_server_cert(),
                 members.iter().copied().collect(),
             ),
-            None => (EtcdClient::default(), [own].into()),
+            None => (EtcdClient::default(), [node_ip].into()),
         };
         let prefix = secrets_key_prefix(config);
         let names = etcd.undecryptable_secrets(&secrets.encryption, &at, &prefix);

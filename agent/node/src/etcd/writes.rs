@@ -66,7 +66,7 @@ impl WriteLatencyMonitor {
         let mut state = self.history();
         let now = Instant::now();
         let before = std::mem::replace(&mut state.last, count.map(|count| (now, count)));
-        let since = count.zip(before).and_then(|(now, (at, before))| {
+        let window = count.zip(before).and_then(|(now, (at, before))| {
             // A restarted etcd counts from zero, so such a window is skipped.
             Some(SlowWrites {
                 slow: now.slow.checked_sub(before.slow)?,
@@ -74,7 +74,7 @@ impl WriteLatencyMonitor {
                 seconds: at.elapsed().as_secs(),
             })
         });
-        let slow = since.filter(|w| w.slow >= MIN_SLOW_WRITES && w.slow * SLOW_ONE_IN >= w.all);
+        let slow = window.filter(|w| w.slow >= MIN_SLOW_WRITES && w.slow * SLOW_ONE_IN >= w.all);
         state.slow_windows = slow
             .as_ref()
             .map_or(0, |_| state.slow_windows.saturating_add(1));

@@ -224,18 +224,15 @@ impl RecordReader {
     }
 
     async fn exit_error(&mut self) -> Option<JournalError> {
-        let mut stderr_bytes = Vec::new();
+        let mut stderr = Vec::new();
         if let Some(errors) = self.child.stderr.take() {
-            let _ = errors
-                .take(MAX_STDERR_BYTES)
-                .read_to_end(&mut stderr_bytes)
-                .await;
+            let _ = errors.take(MAX_STDERR_BYTES).read_to_end(&mut stderr).await;
         }
         match self.child.wait().await {
             Ok(status) if status.success() => None,
             Ok(status) => {
-                let stderr_bytes = String::from_utf8_lossy(&stderr_bytes);
-                let why = stderr_bytes.trim();
+                let stderr = String::from_utf8_lossy(&stderr);
+                let why = stderr.trim();
                 Some(JournalError::Failed(if why.is_empty() {
                     format!("journalctl failed with {status}")
                 } else {

@@ -67,7 +67,7 @@ impl OwnershipMetadata {
     /// to keep others' changes, any other write also takes it over.
     fn is_managed_by_agent(&self) -> bool {
         let annotations = &self.common.annotations;
-        let kept = annotations
+        let keeps_changes = annotations
             .get(IF_CHANGED_ANNOTATION)
             .is_some_and(|value| value == IF_CHANGED_KEEP);
         let (ours, others): (Vec<_>, Vec<_>) = self
@@ -75,7 +75,7 @@ impl OwnershipMetadata {
             .iter()
             .filter(|entry| entry.subresource.is_empty())
             .partition(|entry| entry.manager == FIELD_MANAGER && entry.operation == "Apply");
-        let taken = |entry: &&FieldManager| kept || entry.operation == "Apply";
+        let taken = |entry: &&FieldManager| keeps_changes || entry.operation == "Apply";
         let marked = OTHER_MANAGER_ANNOTATIONS
             .iter()
             .any(|mark| annotations.contains_key(*mark));
@@ -108,24 +108,26 @@ impl KubeApi {
         &self,
         access: &ClusterAccess,
         objects: &[Value],
-        kept: &BTreeMap<String, ClusterOwnedObject>,
+        cluster_owned: &BTreeMap<String, ClusterOwnedObject>,
         release: Option<OsVersion>,
     ) -> Result<(), NodeError> {
         let fail = kube_error("read", &applied_record::secret_reference());
         let client = self.client(access).map_err(&fail)?;
-        let before = AppliedRecord::read(&client).await;
-        let before = before.map_err(|e| fail(e.to_string()))?;
-        let newer = before.is_newer_than(release);
-        let wanted = ObjectApplier::new(client, objects, kept, before, newer).await;
-        let mut wanted = wanted.map_err(|e| fail(e.to_string()))?;
-        let (mut applied, mut refused) = (Vec::new(), Ok(()));
+        let record = AppliedRecord::read(&client).await;
+        let record = record.map_err(|e| fail(e.to_string()))?;
+        let newer = record.is_newer_than(release);
+        let applier = ObjectApplier::new(client, objects, cluster_owned, record, newer).await;
+        let mut applier = applier.map_err(|e| fail(e.to_string()))?;
+        let (mut applied, mut first_error) = (Vec::new(), Ok(()));
         for object in objects {
             let fail = |why| NodeError::Apply {
                 object: object_name(object),
                 why,
             };
-            match Box::pin(wanted.apply(object)).await {
-                Ok(now) => applied.extend(now.map(|now| (object_key(object), Some(now)))),
+            match Box::pin(applier.apply(object)).await {
+                Ok(digests) => {
+                    applied.extend(digests.map(|digests| (object_key(object), Some(digests))))
+                }
                 // Continue only after errors that are specific to this object, which 429 and 5xx
                 // are not. An unknown kind may be defined by a later object.
                 Err(
@@ -134,14 +136,14 @@ impl KubeApi {
                         code: 400..=428, ..
                     }),
                 ) => {
-                    refused = refused.and(Err(fail(why.to_string())));
+                    first_error = first_error.and(Err(fail(why.to_string())));
                 }
                 Err(why) => return Err(fail(why.to_string())),
             }
         }
         let release = release.filter(|_| !newer);
         self.record_applied(access, &applied, release).await?;
-        refused
+        first_error
     }
 
     async fn record_applied(
@@ -171,9 +173,9 @@ impl KubeApi {
     pub async fn prune_removed_objects(
         &self,
         access: &ClusterAccess,
-        left_out: &[DroppedObject],
+        dropped: &[DroppedObject],
     ) -> Result<(), NodeError> {
-        let all = left_out
+        let all = dropped
             .iter()
             .map(|removed| (&removed.object, Some(removed)));
         self.remove(access, all.collect()).await
@@ -190,12 +192,12 @@ impl KubeApi {
         let gone: Vec<_> = objects.iter().map(gone).collect();
         self.record_applied(access, &gone, None).await?;
         let mut resources = DiscoveryCache::default();
-        for (object, left_out) in objects {
+        for (object, dropped) in objects {
             let fail = kube_error("remove", object);
             let client = self.client(access).map_err(&fail)?;
             let path = match resources.object_path(&client, object).await {
                 // The CRD was deleted, and the object with it.
-                Err(KubeError::UnknownKind { .. }) if left_out.is_some() => continue,
+                Err(KubeError::UnknownKind { .. }) if dropped.is_some() => continue,
                 path => path.map_err(|e| fail(e.to_string()))?,
             };
             let observed = match client.get::<ObjectOwnership>(&path).await {
@@ -203,7 +205,7 @@ impl KubeApi {
                 observed => observed.map_err(|e| fail(e.to_string()))?.metadata,
             };
             if !observed.is_managed_by_agent()
-                || left_out.is_some_and(|removed| !observed.is_untouched_since(removed.since_ms))
+                || dropped.is_some_and(|removed| !observed.is_untouched_since(removed.since_ms))
             {
                 tracing::info!(
                     "did not delete {}: someone else now manages it",
@@ -211,7 +213,7 @@ impl KubeApi {
                 );
                 continue;
             }
-            if left_out.is_some_and(DroppedObject::needs_manual_delete) {
+            if dropped.is_some_and(DroppedObject::needs_manual_delete) {
                 tracing::warn!(
                     "did not delete {}, although it was removed from the config, because that would also delete other objects or data; delete it with kubectl",
                     object_name(object)

@@ -87,18 +87,18 @@ impl AppliedRecord {
 fn decode_entry(encoded: &str) -> Option<(String, AppliedDigests)> {
     let line = String::from_utf8(BASE64.decode(encoded.as_bytes()).ok()?).ok()?;
     let mut words = line.rsplitn(3, ' ');
-    let (object, said) = (words.next()?.to_owned(), words.next()?.to_owned());
+    let (object, config) = (words.next()?.to_owned(), words.next()?.to_owned());
     Some((
         words.next()?.to_owned(),
         AppliedDigests {
-            config_digest: said,
+            config_digest: config,
             object_digest: object,
         },
     ))
 }
 
-fn encode_entry(key: &str, now: &AppliedDigests) -> String {
-    BASE64.encode(format!("{key} {} {}", now.config_digest, now.object_digest).as_bytes())
+fn encode_entry(key: &str, digests: &AppliedDigests) -> String {
+    BASE64.encode(format!("{key} {} {}", digests.config_digest, digests.object_digest).as_bytes())
 }
 
 /// Adds entries to the record, or removes those whose value is `None`. Other entries are left
@@ -114,7 +114,7 @@ pub async fn update_record(
     // Use a digest as the data key, because an object's name may contain characters that a Secret's
     // keys cannot.
     let entry = |(key, applied): &(String, Option<AppliedDigests>)| {
-        let line = applied.as_ref().map(|now| encode_entry(key, now));
+        let line = applied.as_ref().map(|digests| encode_entry(key, digests));
         (digest(key.as_bytes())[..32].to_owned(), Value::from(line))
     };
     let data: serde_json::Map<_, _> = changes.iter().map(entry).collect();
@@ -137,16 +137,16 @@ pub async fn update_record(
         return Ok(());
     }
     let text = "What machines have applied, which they do so anew only when their config says another thing.";
-    let mut first = json!({
+    let mut secret = json!({
         "apiVersion": "v1",
         "kind": "Secret",
         "metadata": { "name": SECRET_NAME, "annotations": { "kubernetes.io/description": text } },
         "data": data,
     });
     if let Some(release) = release {
-        first["metadata"]["annotations"][RELEASE_ANNOTATION] = release.to_string().into();
+        secret["metadata"]["annotations"][RELEASE_ANNOTATION] = release.to_string().into();
     }
-    client.post(SECRETS_PATH, &first).await
+    client.post(SECRETS_PATH, &secret).await
 }
 
 #[cfg(test)]

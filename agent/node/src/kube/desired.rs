@@ -20,7 +20,7 @@ pub struct ObjectApplier<'a> {
     client: KubeClient,
     resources: DiscoveryCache,
     objects: &'a [Value],
-    kept: &'a BTreeMap<String, ClusterOwnedObject>,
+    cluster_owned: &'a BTreeMap<String, ClusterOwnedObject>,
     record: AppliedRecord,
     /// Whether the objects in the cluster come from a newer release than this machine's.
     cluster_is_newer: bool,
@@ -33,7 +33,7 @@ impl<'a> ObjectApplier<'a> {
     pub async fn new(
         client: KubeClient,
         objects: &'a [Value],
-        kept: &'a BTreeMap<String, ClusterOwnedObject>,
+        cluster_owned: &'a BTreeMap<String, ClusterOwnedObject>,
         record: AppliedRecord,
         cluster_is_newer: bool,
     ) -> Result<Self, KubeError> {
@@ -41,7 +41,7 @@ impl<'a> ObjectApplier<'a> {
             client,
             resources: DiscoveryCache::default(),
             objects,
-            kept,
+            cluster_owned,
             record,
             cluster_is_newer,
             deleted_workloads: BTreeSet::new(),
@@ -50,7 +50,7 @@ impl<'a> ObjectApplier<'a> {
             .iter()
             .filter(|item| item["kind"] == "ClusterRoleBinding")
         {
-            if let Some(policy) = kept.get(&object_key(object))
+            if let Some(policy) = cluster_owned.get(&object_key(object))
                 && policy.workload_key != object_key(object)
                 && applier.record.get(&policy.workload_key).is_none()
                 && applier
@@ -99,27 +99,27 @@ impl<'a> ObjectApplier<'a> {
     pub async fn apply(&mut self, object: &Value) -> Result<Option<AppliedDigests>, KubeError> {
         let path = self.resources.object_path(&self.client, object).await?;
         let key = object_key(object);
-        let now = self
-            .kept
+        let digests = self
+            .cluster_owned
             .get(&key)
             .map(|policy| policy.applied_digests(object));
         if self
-            .kept
+            .cluster_owned
             .get(&key)
             .is_some_and(|policy| self.deleted_workloads.contains(&policy.workload_key))
         {
-            return Ok(now);
+            return Ok(digests);
         }
         // Leave a newer release's object alone, unless the config's settings for it have changed.
         let settings_of =
             |item: Option<&AppliedDigests>| item.map(|item| item.config_digest.clone());
         if self.cluster_is_newer
-            && settings_of(now.as_ref()) == settings_of(self.record.get(&key))
+            && settings_of(digests.as_ref()) == settings_of(self.record.get(&key))
             && self.exists(&path).await?
         {
             return Ok(None);
         }
-        let existing = match (self.record.get(&key), self.kept.get(&key)) {
+        let existing = match (self.record.get(&key), self.cluster_owned.get(&key)) {
             (Some(_), Some(policy)) => (
                 self.exists(&path).await?,
                 self.workload_not_deleted(&policy.workload_key).await?,
@@ -127,14 +127,14 @@ impl<'a> ObjectApplier<'a> {
             _ => (false, true),
         };
         let ApplyDecision::Apply { force } =
-            decide_apply(object, now.as_ref(), self.record.get(&key), existing)
+            decide_apply(object, digests.as_ref(), self.record.get(&key), existing)
         else {
             return Ok(None);
         };
         let mut object = Cow::Borrowed(object);
         let settings_digest = |item: &AppliedDigests| item.config_digest.clone();
         if existing.0
-            && self.record.get(&key).map(settings_digest) == now.as_ref().map(settings_digest)
+            && self.record.get(&key).map(settings_digest) == digests.as_ref().map(settings_digest)
         {
             self.keep_replicas(&path, &mut object).await?;
         }
@@ -148,7 +148,7 @@ impl<'a> ObjectApplier<'a> {
             }
             done => done?,
         }
-        Ok(now)
+        Ok(digests)
     }
 
     /// Keeps the existing replica count, which a user or an autoscaler may have changed.
@@ -166,9 +166,9 @@ impl<'a> ObjectApplier<'a> {
 
     /// Whether the workload with this key exists, or has never been applied.
     async fn workload_not_deleted(&mut self, key: &str) -> Result<bool, KubeError> {
-        let known = self.record.get(key).is_some();
+        let was_applied = self.record.get(key).is_some();
         let mut objects = self.objects.iter();
-        match objects.find(|item| known && object_key(item) == key) {
+        match objects.find(|item| was_applied && object_key(item) == key) {
             Some(object) => {
                 let path = self.resources.object_path(&self.client, object).await?;
                 self.exists(&path).await

@@ -61,12 +61,12 @@ impl EndpointMonitor {
         &self,
         entry: &ConfigEntry,
         joined: bool,
-        own: &[IpAddr],
+        own_addresses: &[IpAddr],
     ) -> Option<EndpointOutage> {
         let (config, secrets) = (&entry.bundle.config, &entry.bundle.secrets);
         let endpoint_ip = config.control_plane_endpoint().ip();
         let mut probe = lock(&self.0);
-        if !joined || endpoint_ip.is_some_and(|ip| own.contains(&ip)) {
+        if !joined || endpoint_ip.is_some_and(|ip| own_addresses.contains(&ip)) {
             (probe.last_probe, probe.failing_since) = (None, None);
             return None;
         }
@@ -98,8 +98,12 @@ impl EndpointMonitor {
         }
         // Report the first probe as pending, so that the next reconcile pass runs soon. Later
         // results are picked up by whichever pass comes next.
-        let first_pending = (probe.last_probe.is_none() && probe.pending)
-            .then(|| (0, "the control plane endpoint has not responded yet".to_owned()));
+        let first_pending = (probe.last_probe.is_none() && probe.pending).then(|| {
+            (
+                0,
+                "the control plane endpoint has not responded yet".to_owned(),
+            )
+        });
         let failure = probe.failing_since.as_ref();
         let failure = failure.map(|(since, why)| (since.elapsed().as_secs(), why.clone()));
         let (seconds, why) = failure.or(first_pending)?;

@@ -62,7 +62,7 @@ pub fn will_reset_assignments(desired: &DesiredUnit) -> bool {
 
 fn affects_assignments(folder: &Path, config: &str, hardware: &[String]) -> bool {
     let before = std::fs::read(folder.join(FINGERPRINT_FILE)).unwrap_or_default();
-    let Ok(now) = fingerprint(config, hardware) else {
+    let Ok(current) = fingerprint(config, hardware) else {
         return false;
     };
     let exclusive = |settings: &[u8]| {
@@ -73,7 +73,7 @@ fn affects_assignments(folder: &Path, config: &str, hardware: &[String]) -> bool
             .into_iter()
             .any(|policy| !policy.eq_ignore_ascii_case("none"))
     };
-    before != now && (exclusive(&before) || exclusive(&now))
+    before != current && (exclusive(&before) || exclusive(&current))
 }
 
 /// Returns the machine's online CPUs and its total memory.
@@ -91,25 +91,26 @@ fn remove_stale_state(folder: &Path, hardware: &[String]) -> anyhow::Result<bool
         Err(e) if e.kind() == ErrorKind::NotFound => return Ok(false),
         config => config.context("cannot read kubelet's configuration")?,
     };
-    let now = fingerprint(&config, hardware)?;
-    if std::fs::read(folder.join(FINGERPRINT_FILE)).is_ok_and(|before| before == now) {
+    let current = fingerprint(&config, hardware)?;
+    if std::fs::read(folder.join(FINGERPRINT_FILE)).is_ok_and(|before| before == current) {
         return Ok(false);
     }
-    let mut any = false;
+    let mut deleted_any = false;
     for name in MANAGER_STATE_FILES {
         match std::fs::remove_file(folder.join(name)) {
             Err(e) if e.kind() == ErrorKind::NotFound => {}
             removed => {
-                removed.with_context(|| format!("cannot remove kubelet's stale state file {name}"))?;
-                any = true;
+                removed
+                    .with_context(|| format!("cannot remove kubelet's stale state file {name}"))?;
+                deleted_any = true;
             }
         }
     }
     // Write the fingerprint last, so that the cleanup is repeated after a power cut.
     let path = folder.join(FINGERPRINT_FILE);
-    durable::replace(&path, &now, 0o644)
+    durable::replace(&path, &current, 0o644)
         .with_context(|| format!("cannot write {}", path.display()))?;
-    Ok(any)
+    Ok(deleted_any)
 }
 
 fn fingerprint(config: &str, hardware: &[String]) -> anyhow::Result<Vec<u8>> {

@@ -20,16 +20,16 @@ impl KubeApi {
         update: &NodePatch,
     ) -> Result<(), NodeError> {
         let metadata = json!({ "labels": update.labels, "annotations": update.annotations });
-        let change = |all: &mut Vec<Taint>| {
+        let change = |node_taints: &mut Vec<Taint>| {
             let removed = |taint: &Taint| {
                 let mut removed = update.untaint.iter();
                 removed.any(|(key, effect)| (key, effect) == (&taint.key, &taint.effect))
             };
-            all.retain(|taint| !removed(taint));
+            node_taints.retain(|taint| !removed(taint));
             update
                 .taints
                 .iter()
-                .for_each(|taint| upsert_taint(all, taint));
+                .for_each(|taint| upsert_taint(node_taints, taint));
         };
         self.patch_node_with_retry(access, "mark", name, &metadata, &change)
             .await
@@ -42,7 +42,7 @@ impl KubeApi {
         name: &str,
         key: &str,
     ) -> Result<(), NodeError> {
-        let change = |all: &mut Vec<Taint>| all.retain(|taint| taint.key != key);
+        let change = |node_taints: &mut Vec<Taint>| node_taints.retain(|taint| taint.key != key);
         self.patch_node_with_retry(access, "untaint", name, &json!({}), &change)
             .await
     }
@@ -81,16 +81,16 @@ async fn patch_node(
     taints: &(impl Fn(&mut Vec<Taint>) + Sync),
 ) -> Result<(), KubeError> {
     let node = client.get::<NodeObject>(&node_path(name)).await?;
-    let mut all = node.spec.taints.clone();
-    taints(&mut all);
+    let mut node_taints = node.spec.taints.clone();
+    taints(&mut node_taints);
     // With the resource version, a concurrent change of the taints causes a conflict and a retry
     // instead of a lost taint.
     let mut patch = json!({ "metadata": metadata });
     patch["metadata"]["resourceVersion"] = json!(node.metadata.resource_version);
     // Omit unchanged taints: a worker may change its labels, but not its taints or even their
     // order.
-    if all != node.spec.taints {
-        patch["spec"] = json!({ "taints": all });
+    if node_taints != node.spec.taints {
+        patch["spec"] = json!({ "taints": node_taints });
     }
     client
         .patch(&node_path(name), PatchType::Merge, &patch)
@@ -98,14 +98,14 @@ async fn patch_node(
 }
 
 /// Adds a taint, or updates the value of the taint with the same key and effect.
-fn upsert_taint(all: &mut Vec<Taint>, (key, value, effect): &(String, String, String)) {
+fn upsert_taint(node_taints: &mut Vec<Taint>, (key, value, effect): &(String, String, String)) {
     let value = Some(value.clone()).filter(|v| !v.is_empty());
-    match all
+    match node_taints
         .iter_mut()
         .find(|t| t.key == *key && t.effect == *effect)
     {
         Some(taint) => taint.value = value,
-        None => all.push(Taint {
+        None => node_taints.push(Taint {
             key: key.clone(),
             value,
             effect: effect.clone(),

@@ -156,20 +156,20 @@ impl NodeObject {
     }
 
     fn names_and_addresses(&self) -> NodeAddresses {
-        let mut known = NodeAddresses::default();
+        let mut identity = NodeAddresses::default();
         for Address { kind, address } in &self.status.addresses {
             let ip = address.parse::<IpAddr>().map(|ip| ip.to_canonical());
             match (kind.as_str(), ip) {
                 ("InternalIP" | "ExternalIP" | "Hostname", Ok(ip)) => {
-                    known.addresses.insert(ip);
+                    identity.addresses.insert(ip);
                 }
                 ("Hostname" | "InternalDNS" | "ExternalDNS", Err(_)) => {
-                    known.names.insert(address.to_ascii_lowercase());
+                    identity.names.insert(address.to_ascii_lowercase());
                 }
                 _ => {}
             }
         }
-        known
+        identity
     }
 
     /// Converts the Node to the planner's observation of another machine.
@@ -224,8 +224,12 @@ impl NodeObject {
     }
 
     fn pod_cidrs(&self) -> Vec<IpNet> {
-        let (all, one) = (&self.spec.pod_cidrs, &self.spec.pod_cidr);
-        let all = if all.is_empty() { one.as_slice() } else { all };
+        let (all, single) = (&self.spec.pod_cidrs, &self.spec.pod_cidr);
+        let all = if all.is_empty() {
+            single.as_slice()
+        } else {
+            all
+        };
         all.iter().filter_map(|cidr| cidr.parse().ok()).collect()
     }
 }

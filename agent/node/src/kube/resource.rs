@@ -157,9 +157,9 @@ impl DiscoveryCache {
     ) -> Result<Resource, KubeError> {
         // Skip subresources, which also have a kind but have a slash in their name.
         let wanted = |r: &&Resource| r.kind == kind && !r.name.contains('/');
-        let known = self.0.get(version).and_then(|all| all.iter().find(wanted));
-        if let Some(known) = known {
-            return Ok(known.clone());
+        let cached = self.0.get(version).and_then(|all| all.iter().find(wanted));
+        if let Some(cached) = cached {
+            return Ok(cached.clone());
         }
         let found = match client.get::<ResourceList>(&api_root(version)).await {
             Ok(found) => found.resources,

@@ -62,7 +62,7 @@ impl Csr {
     /// Converts the CSR to the form that the planner evaluates.
     fn into_request(self) -> KubeletServingCsr {
         let spec = self.spec;
-        let made = self.metadata.creation_timestamp.unwrap_or_default();
+        let created = self.metadata.creation_timestamp.unwrap_or_default();
         KubeletServingCsr {
             name: self.metadata.name,
             uid: self.metadata.uid,
@@ -70,7 +70,7 @@ impl Csr {
             groups: spec.groups,
             usages: spec.usages,
             asks: parse_request(&spec.request).map_or_else(Probe::Unreadable, Probe::Seen),
-            made: made.parse().map_or(0, jiff::Timestamp::as_second),
+            made: created.parse().map_or(0, jiff::Timestamp::as_second),
         }
     }
 }

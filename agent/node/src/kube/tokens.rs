@@ -93,8 +93,8 @@ pub async fn list(client: &KubeClient) -> Result<Vec<BootstrapTokenInfo>, TokenE
         .await
         .map_err(fail)?;
     let now = SystemTime::now();
-    let mut tokens: Vec<_> = found.items().iter().map(|one| one.to_info(now)).collect();
-    tokens.sort_by(|one, other| one.id.cmp(&other.id));
+    let mut tokens: Vec<_> = found.items().iter().map(|item| item.to_info(now)).collect();
+    tokens.sort_by(|item, other| item.id.cmp(&other.id));
     Ok(tokens)
 }
 
@@ -176,8 +176,8 @@ impl TokenSecret {
             &self.metadata.name,
             self.text("token-id").unwrap_or_default(),
         );
-        let right = is_token_id(&id) && *name == token_secret_name(&id);
-        (!right).then(|| format!("the name of Secret {name} does not match the token's id"))
+        let matches_id = is_token_id(&id) && *name == token_secret_name(&id);
+        (!matches_id).then(|| format!("the name of Secret {name} does not match the token's id"))
     }
 
     fn text(&self, key: &str) -> Option<String> {

@@ -22,7 +22,7 @@ pub(super) fn state(entry: &ConfigEntry, now: &ClockReading) -> GenerationState 
         ActivationMode::Auto | ActivationMode::Staged => GenerationState::Confirmed,
         ActivationMode::Try { .. } => {
             match try_timing(entry, now)
-                .map(|(terms, elapsed)| terms.evaluate(&UNCONFIRMED, elapsed))
+                .map(|(timeouts, elapsed)| timeouts.evaluate(&UNCONFIRMED, elapsed))
             {
                 Some(None) => GenerationState::Trying,
                 _ => GenerationState::Reverted,
@@ -49,8 +49,8 @@ fn try_timing(entry: &ConfigEntry, now: &ClockReading) -> Option<(TrialTimeouts,
 
 /// Returns the milliseconds until an unconfirmed `try` expires, or 0 for any other generation.
 pub(super) fn remaining_ms(entry: &ConfigEntry, now: &ClockReading) -> u64 {
-    let left =
-        try_timing(entry, now).map(|(terms, elapsed)| terms.time_remaining(&UNCONFIRMED, elapsed));
+    let left = try_timing(entry, now)
+        .map(|(timeouts, elapsed)| timeouts.time_remaining(&UNCONFIRMED, elapsed));
     u64::try_from(left.unwrap_or_default().as_millis()).unwrap_or(u64::MAX)
 }
 

@@ -136,11 +136,11 @@ impl ConfigEntry {
     pub(super) fn write(&self, directory: &Path) -> Result<(), LedgerError> {
         // Write the trial file first. It has no effect without the generation file, and the
         // generation must never exist without it.
-        let unproven = file(directory, self.generation.number, NETWORK_TRIAL_EXTENSION);
+        let trial_file = file(directory, self.generation.number, NETWORK_TRIAL_EXTENSION);
         match self.network_trial {
-            Some(witnesses) => network_trial::write(&unproven, witnesses)?,
+            Some(peers) => network_trial::write(&trial_file, peers)?,
             // A failed earlier write of this generation number may have left a trial file.
-            None => drop(durable::remove(&unproven)),
+            None => drop(durable::remove(&trial_file)),
         }
         let path = file(directory, self.generation.number, "generation");
         let meta = serde_json::to_string(&self.generation)
@@ -162,9 +162,13 @@ impl ConfigEntry {
             .strip_prefix(HEADER)
             .ok_or("the file is not a version 1 ledger file")?;
         if digest != sha256_hex(body.as_bytes()) {
-            return Err("the config generation file's checksum does not match its content".to_owned());
+            return Err(
+                "the config generation file's checksum does not match its content".to_owned(),
+            );
         }
-        let (meta, text) = body.split_once('\n').ok_or("the config generation file contains no config")?;
+        let (meta, text) = body
+            .split_once('\n')
+            .ok_or("the config generation file contains no config")?;
         let generation: Generation = serde_json::from_str(meta).map_err(|e| e.to_string())?;
         let bundle = machine_config::read_stored(text.as_bytes()).map_err(|problems| {
             format!("the stored config is not valid for this version of the agent: {problems}")

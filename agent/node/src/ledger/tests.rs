@@ -385,7 +385,7 @@ fn check_full_disk(directory: &Path) {
     ledger
         .accept(acceptance("one", ActivationMode::Auto))
         .unwrap();
-    assert_eq!(ledger.check_write_failure(), None);
+    assert_eq!(ledger.recheck_write_failure(), None);
     let filler = directory.join("filler");
     durable::replace(&filler, &[0; 64 << 10], 0o600).unwrap();
     let mut more = 0;
@@ -401,7 +401,7 @@ fn check_full_disk(directory: &Path) {
         "{refused:?}"
     );
     assert_eq!(active_generation(&ledger), Some(1));
-    let failure = ledger.check_write_failure().unwrap();
+    let failure = ledger.recheck_write_failure().unwrap();
     assert!(failure.message.contains("os error 28"), "{failure:?}");
     assert_eq!(failure.kind, std::io::ErrorKind::StorageFull);
     let reopened = open(&fake_clock, directory);
@@ -415,7 +415,7 @@ fn check_full_disk(directory: &Path) {
 
     std::fs::remove_file(&filler).unwrap();
     assert_eq!(
-        ledger.check_write_failure(),
+        ledger.recheck_write_failure(),
         None,
         "the ledger must notice the freed space"
     );

@@ -34,7 +34,9 @@ pub fn observe_kube_proxy() -> KubeProxyRemnants {
         Ok(true) => KubeProxyRemnants::Rules,
         Ok(false) => KubeProxyRemnants::Nothing,
         Err(error) => {
-            tracing::debug!("cannot list nftables chains to check for leftover kube-proxy rules: {error}");
+            tracing::debug!(
+                "cannot list nftables chains to check for leftover kube-proxy rules: {error}"
+            );
             KubeProxyRemnants::Nothing
         }
     }

@@ -38,15 +38,15 @@ pub async fn probe_peers(ledger: &Ledger) -> RespondingPeers {
 }
 
 async fn any_control_plane_responds(ledger: &Ledger) -> bool {
-    let own = interfaces::addresses();
-    let mut known = ledger.control_planes();
+    let own_addresses = interfaces::addresses();
+    let mut control_planes = ledger.control_planes();
     if let Some(entry) = ledger.current() {
-        known.extend(entry.bundle.config.control_planes());
+        control_planes.extend(entry.bundle.config.control_planes());
     }
-    known.retain(|ip| !own.contains(ip));
-    known.sort();
-    known.dedup();
-    let probes = known.into_iter().map(|ip| async move {
+    control_planes.retain(|ip| !own_addresses.contains(ip));
+    control_planes.sort();
+    control_planes.dedup();
+    let probes = control_planes.into_iter().map(|ip| async move {
         let connected = TcpStream::connect((ip, machined_proto::PORT));
         matches!(
             tokio::time::timeout(CONNECT_TIMEOUT, connected).await,

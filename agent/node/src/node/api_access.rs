@@ -101,12 +101,12 @@ impl Node {
         let access = ClusterAccess::via_endpoint(config);
         let (kube, name) = (Arc::clone(&self.endpoint), config.hostname().to_string());
         let request = async move { kube.control_plane_addresses(&access, &name).await };
-        let known = self
+        let response = self
             .api_probes
             .control_planes
             .poll_or_start(request, |_| true)
             .await?;
-        Some(known.seen().cloned().unwrap_or_default())
+        Some(response.seen().cloned().unwrap_or_default())
     }
 
     /// Whether to use the cluster's endpoint instead of the local API server. A control plane that

@@ -113,9 +113,9 @@ impl Node {
         let query =
             tokio::time::timeout(FALLBACK_TIMEOUT, self.etcd.query_cluster(&addresses)).await;
         let query = query.ok()?;
-        let astray = query.members.seen().is_some();
-        astray.then_some(MembersReport {
-            loopback_only: astray,
+        let loopback_only = query.members.seen().is_some();
+        loopback_only.then_some(MembersReport {
+            loopback_only,
             ..query
         })
     }
@@ -360,11 +360,11 @@ impl Node {
                 Probe::Absent,
             ),
             Ok(Some(operation)) => {
-                let (restored, runs) = (
+                let (restored, etcd_in_use) = (
                     self.etcd_data.restore_progress(&operation.id),
                     self.etcd_data.probe_in_use(),
                 );
-                (Probe::Seen(operation), restored, runs)
+                (Probe::Seen(operation), restored, etcd_in_use)
             }
             Err(error) => {
                 let why = crate::error::format_error_chain(&error);
@@ -407,7 +407,7 @@ impl Node {
                 name,
                 peer_url,
             } => {
-                let (unit, variables) = RESTORE_UNIT;
+                let (unit, env_file) = RESTORE_UNIT;
                 // If a restore that an earlier run of the agent started is still running, wait for
                 // it and use its result instead of removing its output directory.
                 if let Probe::Seen(observed) = self.systemd.unit_state(unit).await
@@ -425,7 +425,7 @@ impl Node {
                 )?;
                 let environment =
                     environment + &machine_plan::render::etcd_path_env_line(&entry.bundle.config);
-                files::set_note(&note_path(variables), &environment)?;
+                files::set_note(&note_path(env_file), &environment)?;
                 self.systemd.start(unit).await?;
                 self.etcd_data.commit_restore(operation)
             }

@@ -71,7 +71,7 @@ impl LeafCache {
         let mut cache = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some((_, observed)) = cache
             .get(leaf.name)
-            .filter(|(known, _)| *known == fingerprint)
+            .filter(|(cached_fingerprint, _)| *cached_fingerprint == fingerprint)
         {
             return Ok(observed.clone());
         }
@@ -98,12 +98,15 @@ fn digest_of(parts: &[&str]) -> String {
 type KeyPairResult = Result<(String, Secret, Option<String>), String>;
 
 fn read_pair(certificate: &str, key: &str) -> KeyPairResult {
-    let read = |path: &str| std::fs::read_to_string(path).map_err(|e| format!("cannot read {path}: {e}"));
+    let read =
+        |path: &str| std::fs::read_to_string(path).map_err(|e| format!("cannot read {path}: {e}"));
     Ok((read(certificate)?, Secret::new(read(key)?), None))
 }
 
 fn read_kubeconfig(path: &str) -> KeyPairResult {
-    let text = Secret::new(std::fs::read_to_string(path).map_err(|e| format!("cannot read kubeconfig {path}: {e}"))?);
+    let text = Secret::new(
+        std::fs::read_to_string(path).map_err(|e| format!("cannot read kubeconfig {path}: {e}"))?,
+    );
     let config = yaml::parse_single_document(text.expose())
         .map_err(|_| format!("kubeconfig {path} is not valid YAML"))?;
     let field = |pointer: &str| {

@@ -50,7 +50,7 @@ const CHECK_UNIT: &str = "machined-reset@check.service";
 /// Collects the disk information needed to plan a reset. If the disks cannot be listed, the list is
 /// empty, which only prevents wiping additional disks.
 pub async fn observe_storage(config: &MachineConfig, systemd: &Systemd) -> StorageInventory {
-    let unfit = systemd.start(CHECK_UNIT).await.err().map(|_| {
+    let blocker = systemd.start(CHECK_UNIT).await.err().map(|_| {
         format!("cannot record a reset on the boot partition; for the cause, run: machinectl logs {CHECK_UNIT}")
     });
     let listed = disks::list_disks_and_pod_volumes()
@@ -70,7 +70,7 @@ pub async fn observe_storage(config: &MachineConfig, systemd: &Systemd) -> Stora
             .display()
             .to_string(),
         etcd_disk: etcd.map(|volume| disks::resolve_selector_path(&volume.disk)),
-        wipe_blocker: unfit,
+        wipe_blocker: blocker,
     }
 }
 

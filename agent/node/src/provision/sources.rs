@@ -31,10 +31,10 @@ pub struct DiscoveredConfig {
 /// hold another machine's config. If `has_enrolment` is set, access to this machine was fixed
 /// before boot, so a NoCloud seed that someone plugs in is ignored.
 pub async fn find_initial_config(
-    medium: &InstallerData,
+    installer_data: &InstallerData,
     has_enrolment: bool,
 ) -> anyhow::Result<Option<DiscoveredConfig>> {
-    let embedded = medium
+    let embedded = installer_data
         .config_for(&installer_image::hardware_ids())
         .map_err(anyhow::Error::msg)?;
     if let Some(text) = embedded {

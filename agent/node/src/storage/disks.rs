@@ -139,12 +139,12 @@ async fn probe_empty_devices(disk: &mut BlockDevice) {
 fn merge_multipath(disks: Vec<Disk>) -> Vec<Disk> {
     let mut all: Vec<Disk> = Vec::new();
     for disk in disks {
-        let known = |existing: &&mut Disk| {
+        let is_same_disk = |existing: &&mut Disk| {
             !disk.wwn.is_empty()
                 && (&existing.wwn, &existing.serial, existing.bytes)
                     == (&disk.wwn, &disk.serial, disk.bytes)
         };
-        match all.iter_mut().find(known) {
+        match all.iter_mut().find(is_same_disk) {
             Some(existing) => {
                 existing.other_paths.push(disk.path);
                 existing.unusable = existing.unusable.or(disk.unusable);

@@ -49,14 +49,14 @@ impl HostPathCheck {
     }
 
     fn check(&mut self, containers: &Path, mountinfo: &Path) -> Vec<Condition> {
-        let mut known = std::mem::take(&mut self.by_container);
+        let mut cached = std::mem::take(&mut self.by_container);
         let mut mounts = None;
         for entry in std::fs::read_dir(containers)
             .into_iter()
             .flatten()
             .flatten()
         {
-            let finding = known.remove(&entry.file_name()).or_else(|| {
+            let finding = cached.remove(&entry.file_name()).or_else(|| {
                 // A spec that containerd is still writing is read again in the next pass.
                 let spec = std::fs::read(entry.path().join("config.json")).ok()?;
                 let mounts = mounts

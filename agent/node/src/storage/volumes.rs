@@ -228,10 +228,10 @@ pub fn invalidate_unit_if_volume_lost(
     units: &mut BTreeMap<String, Probe<ObservedUnit>>,
     volumes: &[DataVolume],
 ) {
-    if let Some(Probe::Seen(seen)) = units.get_mut(VOLUMES_UNIT)
+    if let Some(Probe::Seen(observed)) = units.get_mut(VOLUMES_UNIT)
         && is_any_volume_lost(volumes)
     {
-        seen.inputs = None;
+        observed.inputs = None;
     }
 }
 
@@ -243,19 +243,19 @@ fn is_any_volume_lost(volumes: &[DataVolume]) -> bool {
     let missing: BTreeMap<String, String> = serde_json::from_slice(&missing).unwrap_or_default();
     let mut expected = volumes
         .iter()
-        .filter(|one| !missing.contains_key(&one.name));
-    expected.any(|one| !is_mounted(Path::new(&one.mount_path)))
+        .filter(|volume| !missing.contains_key(&volume.name));
+    expected.any(|volume| !is_mounted(Path::new(&volume.mount_path)))
 }
 
 /// Whether a volume is mounted at the path. Compares device numbers, because the agent's own mount
 /// table lists each volume twice.
 fn is_mounted(mount_point: &Path) -> bool {
-    let device = |path: &Path| std::fs::metadata(path).map(|seen| seen.dev()).ok();
+    let device = |path: &Path| std::fs::metadata(path).map(|observed| observed.dev()).ok();
     let (Some(here), above) = (device(mount_point), mount_point.parent().and_then(device)) else {
         return false;
     };
     let system_etcd = std::fs::metadata(SYSTEM_ETCD_DEVICE)
-        .map(|seen| seen.rdev())
+        .map(|observed| observed.rdev())
         .ok();
     let (major, minor) = (major(here), minor(here));
     let entries = Path::new("/sys/dev/block").join(format!("{major}:{minor}"));
@@ -278,7 +278,7 @@ fn conditions_from_json(missing: &[u8], volumes: &[DataVolume]) -> Vec<Condition
     let missing: BTreeMap<String, String> = serde_json::from_slice(missing).unwrap_or_default();
     let configured = missing
         .into_iter()
-        .filter(|(name, _)| volumes.iter().any(|one| one.name == *name));
+        .filter(|(name, _)| volumes.iter().any(|volume| volume.name == *name));
     configured
         .map(|(name, why)| Condition::new(ConditionKind::VolumeMissing, name, why))
         .collect()

@@ -25,10 +25,10 @@ const LEGACY_ENTRY_PREFIX: &str = "machined-arguments";
 /// entry.
 pub fn list_and_repair_entries(root: &Path) -> anyhow::Result<Vec<BootEntry>> {
     let mut entries = read_entries(root)?;
-    while let Some(duplicate) = entries.iter().find(|one| {
+    while let Some(duplicate) = entries.iter().find(|candidate| {
         entries
             .iter()
-            .filter(|other| other.number == one.number)
+            .filter(|other| other.number == candidate.number)
             .count()
             > 1
     }) {
@@ -40,20 +40,20 @@ pub fn list_and_repair_entries(root: &Path) -> anyhow::Result<Vec<BootEntry>> {
         );
         if entries
             .iter()
-            .all(|one| one.number != duplicate.number || one.has_failed())
+            .all(|candidate| candidate.number != duplicate.number || candidate.has_failed())
         {
             replacement = replacement.marked_failed();
         }
         // Add the replacement before removing the duplicates. Removing one frees their shared
         // clusters, which the replacement could then be given.
-        let both: Vec<_> = entries
+        let duplicates: Vec<_> = entries
             .iter()
-            .filter(|one| one.number == duplicate.number)
+            .filter(|candidate| candidate.number == duplicate.number)
             .cloned()
             .collect();
         add_entry(root, &replacement)?;
-        for one in both {
-            remove_entry(root, &one)?;
+        for candidate in duplicates {
+            remove_entry(root, &candidate)?;
         }
         entries = read_entries(root)?;
     }
@@ -117,10 +117,11 @@ pub fn confirm_entry(root: &Path, entry: &BootEntry) -> anyhow::Result<()> {
     let confirmed = entry.marked_good();
     rename_entry(root, entry, &confirmed)?;
     let entries = list_and_repair_entries(root)?;
-    let is_confirmed =
-        |one: &&BootEntry| one.number == entry.number && one.status == BootEntryStatus::Good;
+    let is_confirmed = |candidate: &&BootEntry| {
+        candidate.number == entry.number && candidate.status == BootEntryStatus::Good
+    };
     ensure!(
-        entries.iter().any(|one| is_confirmed(&one)),
+        entries.iter().any(|candidate| is_confirmed(&candidate)),
         "boot entry {} is missing from the boot partition after it was renamed",
         confirmed.file_name()
     );

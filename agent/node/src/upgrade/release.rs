@@ -97,7 +97,7 @@ impl InstalledVersions {
             .map(|record| record.with_inferred_outcome(running, trial::is_trial_boot()));
         let free = rustix::fs::statvfs(paths::STATE_DIR)
             .map_or(0, |stats| stats.f_bavail.saturating_mul(stats.f_frsize));
-        let (other, ready) = (
+        let (other, staged_manifest) = (
             inactive_version(running),
             read_json::<ReleaseManifest>(
                 Path::new(paths::STAGED_RELEASE).join(STAGED_MANIFEST_FILE),
@@ -107,10 +107,12 @@ impl InstalledVersions {
         Self {
             running,
             inactive: other,
-            last_staged: ready.as_ref().map(|ready| ready.version),
-            inactive_minors: ready
-                .filter(|ready| Some(ready.version) == other)
-                .map(|ready| ready.bundled_minors()),
+            last_staged: staged_manifest
+                .as_ref()
+                .map(|staged_manifest| staged_manifest.version),
+            inactive_minors: staged_manifest
+                .filter(|staged_manifest| Some(staged_manifest.version) == other)
+                .map(|staged_manifest| staged_manifest.bundled_minors()),
             min_version: min_allowed_version(trial.as_ref(), &os_release),
             boots_from_disk: firmware::read_variable(esp::BOOT_PARTITION_VARIABLE).is_some(),
             trial,
@@ -284,13 +286,13 @@ async fn select_requested_version() -> anyhow::Result<()> {
         .context("cannot boot another OS version: this machine does not boot from its own disk")?;
     firmware::clear_boot_overrides();
     let entries = boot_loader::list_and_repair_entries(esp.path())?;
-    let ready =
+    let staged_manifest =
         read_json::<ReleaseManifest>(Path::new(paths::STAGED_RELEASE).join(STAGED_MANIFEST_FILE))
             .ok();
-    let staged = ready.filter(|manifest| manifest.version == request.version);
+    let staged = staged_manifest.filter(|manifest| manifest.version == request.version);
     let rollback =
         staged.is_none() && InstalledVersions::observe().previous_version() == Ok(request.version);
-    let (image, embedded_cmdline, floor) = match staged {
+    let (image, embedded_cmdline, release_min) = match staged {
         Some(manifest) => (
             manifest.start.image,
             manifest.start.arguments,
@@ -316,21 +318,30 @@ async fn select_requested_version() -> anyhow::Result<()> {
             boot_entries::verified_config_args(&entries, &running_image.path),
         ),
     };
-    let start = BootEntry::new_trial(&entries, target, request.works.heard);
-    let now = TrialRecord::load()
+    let entry = BootEntry::new_trial(&entries, target, request.works.heard);
+    let current_min = TrialRecord::load()
         .map(|last| last.min_version())
         .unwrap_or_default();
     let record = TrialRecord {
         rollback,
-        ..TrialRecord::new(&start, running, now, floor, &request.by, request.works)
+        ..TrialRecord::new(
+            &entry,
+            running,
+            current_min,
+            release_min,
+            &request.by,
+            request.works,
+        )
     };
     match record.save() {
         // A rollback must work even if the running version has filled the state partition. The boot
         // loader still counts the boot attempts.
-        Err(error) if rollback => tracing::warn!("cannot save the trial boot record; rolling back without a trial record: {error:#}"),
+        Err(error) if rollback => tracing::warn!(
+            "cannot save the trial boot record; rolling back without a trial record: {error:#}"
+        ),
         written => written?,
     }
-    boot_loader::add_entry(esp.path(), &start)
+    boot_loader::add_entry(esp.path(), &entry)
 }
 
 /// Returns the kernel image path, command line and minimum version for the previous version. Its
@@ -358,8 +369,8 @@ async fn cancel_boot_request() -> anyhow::Result<()> {
         return Ok(());
     };
     remove_pending_entry(esp.path(), os_version())?;
-    let ordered = TrialRecord::load().filter(|record| record.boot == crate::boot::boot_id());
-    ordered.map_or(Ok(()), |record| record.cancelled().save())
+    let pending = TrialRecord::load().filter(|record| record.boot == crate::boot::boot_id());
+    pending.map_or(Ok(()), |record| record.cancelled().save())
 }
 
 /// Removes every OS version except the running one, and the config's kernel arguments. A reset
@@ -381,16 +392,16 @@ pub(crate) async fn remove_other_versions(disk: &Path) -> anyhow::Result<()> {
 /// Removes the pending boot entry of another version.
 fn remove_pending_entry(root: &Path, running: OsVersion) -> anyhow::Result<()> {
     let entries = boot_loader::list_and_repair_entries(root)?;
-    let ordered = |start: &&BootEntry| {
-        start.is_on_trial()
-            && start
+    let pending = |entry: &&BootEntry| {
+        entry.is_on_trial()
+            && entry
                 .target
                 .version
                 .is_some_and(|version| version != running)
     };
     boot_entries::next_entry_to_boot(&entries)
-        .filter(ordered)
-        .map_or(Ok(()), |start| boot_loader::remove_entry(root, start))
+        .filter(pending)
+        .map_or(Ok(()), |entry| boot_loader::remove_entry(root, entry))
 }
 
 #[cfg(test)]

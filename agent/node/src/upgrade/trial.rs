@@ -314,11 +314,11 @@ pub async fn run_trial() -> anyhow::Result<()> {
     // Always require the agent, because the machine cannot be managed without it.
     before.units.insert(health::AGENT_UNIT.to_owned());
     let ledger = Ledger::open(Path::new(paths::LEDGER_DIR), boot::clock()).ok();
-    let terms = match entry.target.version {
+    let timeouts = match entry.target.version {
         Some(_) => TrialTimeouts::OS_VERSION,
         None => TrialTimeouts::KERNEL_ARGUMENTS,
     };
-    let (started, mut check) = (Instant::now(), TrialHealthCheck::new(terms, before));
+    let (started, mut check) = (Instant::now(), TrialHealthCheck::new(timeouts, before));
     let (passed, why) = loop {
         tokio::time::sleep(CHECK_INTERVAL).await;
         let sample = sample_health(ledger.as_ref()).await;

@@ -134,10 +134,10 @@ impl fmt::Display for Action {
                     maintenance_lock.describe_purpose()
                 )?;
                 match over {
-                    Some(seen) => write!(
+                    Some(stale_lock) => write!(
                         f,
                         ": the lock's previous holder {} is no longer an etcd member",
-                        seen.maintenance_lock.holder
+                        stale_lock.maintenance_lock.holder
                     ),
                     None => Ok(()),
                 }
@@ -158,7 +158,9 @@ impl fmt::Display for Action {
                 let from = match from {
                     RecoverySource::Snapshot { .. } => "a snapshot",
                     RecoverySource::Data => "the machine's existing etcd data directory",
-                    RecoverySource::Aside { .. } => "an etcd data directory that was set aside earlier",
+                    RecoverySource::Aside { .. } => {
+                        "an etcd data directory that was set aside earlier"
+                    }
                 };
                 write!(f, "restore {object} from {from} ({order})")
             }

@@ -56,7 +56,7 @@ pub fn drain_warnings(pods: &[NodePod], max_grace: Duration) -> Vec<String> {
         let line = |names: &[String]| format!("{problem}: {}", names.join(", "));
         names.chunks(PODS_PER_LINE).map(line).collect::<Vec<_>>()
     };
-    let cut = format!(
+    let shortened_grace = format!(
         "pods whose grace period is shortened to {} s",
         max_grace.as_secs()
     );
@@ -65,8 +65,11 @@ pub fn drain_warnings(pods: &[NodePod], max_grace: Duration) -> Vec<String> {
             "the drain evicts pods without a controller, which are not recreated",
             &|pod| pod.controller.is_none(),
         ),
-        lines("the drain evicts pods that lose their emptyDir data", &|pod| pod.empty_dir),
-        lines(&cut, &|pod| pod.grace > max_grace),
+        lines(
+            "the drain evicts pods that lose their emptyDir data",
+            &|pod| pod.empty_dir,
+        ),
+        lines(&shortened_grace, &|pod| pod.grace > max_grace),
     ]
     .concat()
 }

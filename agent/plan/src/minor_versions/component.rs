@@ -116,10 +116,10 @@ impl FromStr for VersionedComponent {
     type Err = String;
 
     fn from_str(name: &str) -> Result<Self, String> {
-        let known = Self::ALL
+        let found = Self::ALL
             .into_iter()
             .find(|component| component.as_str() == name);
-        known.ok_or_else(|| {
+        found.ok_or_else(|| {
             "unknown component: expected etcd, api-server, controllers or kubelet".to_owned()
         })
     }

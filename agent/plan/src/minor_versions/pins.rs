@@ -106,7 +106,7 @@ impl PinnedVersions {
         let was_upgraded = self.began.is_some_and(|since| {
             (since..versions.api_server.minor()).contains(&configured.minor())
         });
-        let (fits, running, instead) = match config.component_source() {
+        let (fits, running, suggested) = match config.component_source() {
             ComponentSource::Embedded => (
                 config.matches_kubernetes_version(versions.api_server),
                 versions.api_server,
@@ -137,7 +137,7 @@ impl PinnedVersions {
         };
         (!fits && !was_upgraded).then_some(VersionMismatch {
             reason: why,
-            suggested_version: instead,
+            suggested_version: suggested,
         })
     }
 
@@ -307,7 +307,7 @@ impl PinnedVersions {
         let own = VersionedComponent::ALL
             .into_iter()
             .filter(|component| component.is_in_image(config));
-        let mut needs: Vec<_> = own
+        let mut required: Vec<_> = own
             .filter_map(|component| {
                 Some(MinorUpgrade {
                     part: component,
@@ -315,11 +315,11 @@ impl PinnedVersions {
                 })
             })
             .collect();
-        needs.extend(self.next_kubelet.iter().map(|(minor, _)| MinorUpgrade {
+        required.extend(self.next_kubelet.iter().map(|(minor, _)| MinorUpgrade {
             part: VersionedComponent::Kubelet,
             minor: *minor,
         }));
-        let has_no_api_server = !needs
+        let has_no_api_server = !required
             .iter()
             .any(|need| need.part == VersionedComponent::ApiServer);
         let upgrades_with_os = |need: &MinorUpgrade| {
@@ -332,7 +332,7 @@ impl PinnedVersions {
                 && has_no_api_server
                 && next.is_some_and(|next| Some(*next) <= api_server)
         };
-        let mut missing: Vec<_> = needs
+        let mut missing: Vec<_> = required
             .iter()
             .filter(|need| !upgrades_with_os(need))
             .filter_map(|need| describe_missing(bundled, *need))

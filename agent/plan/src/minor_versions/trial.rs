@@ -29,10 +29,12 @@ pub fn api_server_evidence(
         _ if !external && observed.etcd.members.seen().is_none() => {
             TrialEvidence::NoResponse("etcd is not responding".to_owned())
         }
-        Probe::Seen(()) => {
-            TrialEvidence::Failing("after the upgrade, the previous API server version is still responding".to_owned())
+        Probe::Seen(()) => TrialEvidence::Failing(
+            "after the upgrade, the previous API server version is still responding".to_owned(),
+        ),
+        Probe::Absent => {
+            TrialEvidence::Failing("the upgraded API server is not listening".to_owned())
         }
-        Probe::Absent => TrialEvidence::Failing("the upgraded API server is not listening".to_owned()),
         Probe::Unreadable(why) => TrialEvidence::Failing(why.clone()),
     }
 }

@@ -45,7 +45,9 @@ pub enum BootRefusal {
         inactive: OsVersion,
         running: OsVersion,
     },
-    #[error("there is no other OS version to boot because the inactive slot is empty: only version {running} is installed")]
+    #[error(
+        "there is no other OS version to boot because the inactive slot is empty: only version {running} is installed"
+    )]
     EmptySlot { running: OsVersion },
 }
 

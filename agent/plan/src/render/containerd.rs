@@ -36,8 +36,8 @@ pub fn containerd_files(
         ),
     )];
     files.extend(egress::containerd_env_file(config, facts, secrets));
-    let known = secrets.map(|secrets| &secrets.registries);
-    let clients = known.into_iter().flatten();
+    let registry_secrets = secrets.map(|secrets| &secrets.registries);
+    let clients = registry_secrets.into_iter().flatten();
     let clients = clients.filter(|(_, client)| client.certificate.is_some());
     let clients = clients.map(|(host, _)| host);
     let registries: BTreeSet<_> = settings

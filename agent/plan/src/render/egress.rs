@@ -184,8 +184,8 @@ pub(super) fn registry_tls(
     // Replace colons and brackets, which not every tool handles the same way in a file name.
     let name = host.replace([':', '[', ']'], "_");
     let path = |extension: &str| format!("{REGISTRY_TLS_DIR}/{name}.{extension}");
-    let known = config.containerd().registries.get(host);
-    if let Some(RegistryTlsSettings { ca: Some(ca), .. }) = known {
+    let tls_settings = config.containerd().registries.get(host);
+    if let Some(RegistryTlsSettings { ca: Some(ca), .. }) = tls_settings {
         lines.push_str(&format!("ca = {}\n", Value::from(path("ca.crt"))));
         files.push(RenderedFile::public(path("ca.crt"), ca.as_str()));
     }
@@ -199,7 +199,7 @@ pub(super) fn registry_tls(
         files.push(RenderedFile::public(path("crt"), certificate.as_str()));
         files.push(RenderedFile::secret(path("key"), key.clone()));
     }
-    if known.is_some_and(|known| known.skip_verify) {
+    if tls_settings.is_some_and(|tls_settings| tls_settings.skip_verify) {
         lines.push_str("skip_verify = true\n");
     }
     (lines, files)

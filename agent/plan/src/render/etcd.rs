@@ -111,7 +111,7 @@ fn etcd_component(
             .map_or(*config.kubernetes_version(), |versions| versions.kubelet),
         ComponentSource::Registry(_) => config.configured_version(),
     };
-    let traits = images::etcd_features(source, version);
+    let features = images::etcd_features(source, version);
     let ip = facts.node_ip;
     let peer = etcd_peer_url(ip);
     let client = url("https", ip, ETCD_CLIENT_PORT);
@@ -161,7 +161,7 @@ fn etcd_component(
             args.set("initial-cluster-state", "existing");
         }
     }
-    let (check, check_value, progress) = if traits.feature_gates {
+    let (check, check_value, progress) = if features.feature_gates {
         (
             "feature-gates",
             "InitialCorruptCheck=true",
@@ -171,14 +171,14 @@ fn etcd_component(
         let progress = "experimental-watch-progress-notify-interval";
         ("experimental-initial-corrupt-check", "true", progress)
     };
-    args.set_if(traits.corrupt_check, check, check_value);
-    args.set_if(traits.watch_progress, progress, "5s");
+    args.set_if(features.corrupt_check, check, check_value);
+    args.set_if(features.watch_progress, progress, "5s");
     let extra = config.etcd().extra_args.iter();
     let extra: Vec<_> = extra
         .filter(|arg| arg.name != METRICS_URLS_FLAG)
         .cloned()
         .collect();
-    let extra = if traits.feature_gates {
+    let extra = if features.feature_gates {
         migrate_experimental_flags(&extra, check_value)
     } else {
         extra
@@ -204,7 +204,7 @@ fn etcd_component(
         program: images::etcd_binary(config, source, version),
         args: args.finish(&extra, version),
         mounts,
-        probes: probes(facts, traits.livez, version),
+        probes: probes(facts, features.livez, version),
         environment: Vec::new(),
         // kubeadm requested ephemeral storage until 1.22, but it is omitted here. A newly
         // registered node reports no such capacity yet, so kubelet would reject the pod

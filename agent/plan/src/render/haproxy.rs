@@ -77,8 +77,9 @@ fn backend_servers(config: &MachineConfig, facts: &HostFacts, is_joining: bool) 
     // A name may resolve to both IP families, so prefer the family of the node IP.
     let family = if facts.node_ip.is_ipv4() { 4 } else { 6 };
     let lookup = format!(" init-addr none resolvers system resolve-prefer ipv{family}");
-    let known = |ip: IpAddr| endpoint.port() == API_SERVER_PORT && control_planes.contains(&ip);
-    if own.is_none() && !endpoint.ip().is_some_and(known) {
+    let is_control_plane =
+        |ip: IpAddr| endpoint.port() == API_SERVER_PORT && control_planes.contains(&ip);
+    if own.is_none() && !endpoint.ip().is_some_and(is_control_plane) {
         let backup = if servers.is_empty() { "" } else { " backup" };
         // HAProxy re-resolves a host name periodically, and does not wait for DNS at startup.
         let lookup = match endpoint.ip() {

@@ -181,7 +181,10 @@ fn pem_pair_leaves(config: &MachineConfig, facts: &HostFacts) -> Vec<LeafSpec> {
         (
             "apiserver-kubelet-client",
             Kubernetes,
-            client("kube-apiserver-kubelet-client", groups::KUBELET_CLIENT),
+            client(
+                "kube-apiserver-kubelet-client",
+                groups::API_SERVER_KUBELET_CLIENT,
+            ),
         ),
         (
             "front-proxy-client",

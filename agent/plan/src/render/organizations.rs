@@ -18,7 +18,7 @@ type GroupsByVersion = [(u16, u16, Option<&'static str>)];
 pub(super) const ADMIN: &GroupsByVersion = &[(0, 0, MASTERS), (29, 0, CLUSTER_ADMINS)];
 /// The group of the API server's client certificate for kubelets. Without a group, its permissions
 /// come from a binding to its user name, which `cluster_objects` creates for every version.
-pub(super) const KUBELET_CLIENT: &GroupsByVersion = &[
+pub(super) const API_SERVER_KUBELET_CLIENT: &GroupsByVersion = &[
     (0, 0, MASTERS),
     (29, 0, CLUSTER_ADMINS),
     (33, 12, None),
@@ -73,7 +73,7 @@ mod tests {
         ];
         for (version, group) in cases {
             assert_eq!(
-                for_version(KUBELET_CLIENT, version.parse().unwrap()).join(","),
+                for_version(API_SERVER_KUBELET_CLIENT, version.parse().unwrap()).join(","),
                 group,
                 "{version}"
             );
@@ -94,7 +94,7 @@ mod tests {
     fn certificate_group_tables_are_sorted_by_version() {
         for table in [
             ADMIN,
-            KUBELET_CLIENT,
+            API_SERVER_KUBELET_CLIENT,
             ETCD_CLIENT,
             SUPER_ADMIN,
             NODES,

@@ -83,10 +83,12 @@ impl Gate {
             (Ok(Some(filter)), _) if !filter.passes => return,
             (Err(missing), _) | (_, Err(missing)) => Some(missing),
             (_, Ok(None)) => self.none.then(|| " exists".to_owned()),
-            (_, Ok(Some(found))) if found.passes == self.none => Some(format!(": {}", found.text)),
-            (_, Ok(Some(found))) => {
+            (_, Ok(Some(result))) if result.passes == self.none => {
+                Some(format!(": {}", result.text))
+            }
+            (_, Ok(Some(result))) => {
                 if tally.values.len() < MAX_VALUES_SHOWN {
-                    tally.values.insert(found.text);
+                    tally.values.insert(result.text);
                 }
                 None
             }

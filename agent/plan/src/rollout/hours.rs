@@ -59,12 +59,12 @@ impl MaintenanceWindow {
     pub fn ambiguity_warning(&self) -> Option<String> {
         let (from, to) = self.text.split(' ').next()?.split_once('-')?;
         let (from, to) = (cron_day(from)?, cron_day(to)?);
-        let (start, ends) = (
+        let (start, end) = (
             format_time(self.begins),
             format_time((self.begins + self.lasts) % MINUTES_PER_DAY),
         );
         Some(format!(
-            "--maintenance-window '{self}' means {start} to {ends} every day. For days of the week, write '{from}-{to}'"
+            "--maintenance-window '{self}' means {start} to {end} every day. For days of the week, write '{from}-{to}'"
         ))
     }
 }

@@ -26,10 +26,15 @@ pub struct TargetMinorVersions {
 pub(super) type ReportedMinors<'a> = BTreeMap<&'a str, &'a MinorVersionStatus>;
 
 /// Returns the lowest and highest minor version of these components across all machines.
-fn minor_range(reported: &ReportedMinors<'_>, parts: &[VersionedComponent]) -> Option<(u16, u16)> {
-    let all = reported
-        .values()
-        .flat_map(|minors| parts.iter().filter_map(|part| minors.components.get(part)));
+fn minor_range(
+    reported: &ReportedMinors<'_>,
+    components: &[VersionedComponent],
+) -> Option<(u16, u16)> {
+    let all = reported.values().flat_map(|minors| {
+        components
+            .iter()
+            .filter_map(|part| minors.components.get(part))
+    });
     let all = all.map(|component| component.desired);
     all.clone().min().zip(all.max())
 }
@@ -121,9 +126,9 @@ impl TargetMinorVersions {
                 Some((*name, minors.bundled.alternatives_if_missing(step)?))
             })
             .collect();
-        let (_, has) = missing.first()?;
+        let (_, bundled) = missing.first()?;
         Some(format!(
-            "{}: the installed OS includes {has}, but not {wanted}: specify a release that includes it",
+            "{}: the installed OS includes {bundled}, but not {wanted}: specify a release that includes it",
             summarize_names(missing.iter().map(|(name, _)| *name))
         ))
     }

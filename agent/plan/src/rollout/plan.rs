@@ -342,12 +342,19 @@ fn machines_ready_to_start(
             ),
         });
     }
-    let hours = &rollout.options.hours;
-    if !hours.is_empty() && !hours.iter().any(|hours| hours.is_open_at(observed.now)) {
-        let hours: Vec<_> = hours.iter().map(ToString::to_string).collect();
+    let windows = &rollout.options.hours;
+    if !windows.is_empty()
+        && !windows
+            .iter()
+            .any(|windows| windows.is_open_at(observed.now))
+    {
+        let windows: Vec<_> = windows.iter().map(ToString::to_string).collect();
         return Err((
             RolloutPhase::OutsideHours,
-            format!("waiting for a maintenance window: {}", hours.join(", or ")),
+            format!(
+                "waiting for a maintenance window: {}",
+                windows.join(", or ")
+            ),
         ));
     }
     Ok(ready)

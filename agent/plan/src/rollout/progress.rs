@@ -377,21 +377,27 @@ fn track_health_after_upgrade(
     report: &MachineStatusReport,
     context: &ProgressContext<'_>,
 ) -> Option<ProgressEvent> {
-    let ordered = matches!(
+    let upgraded_by_rollout = matches!(
         machine.state,
         MachineUpgradeState::Upgrading { .. } | MachineUpgradeState::Proving { ordered: true }
     );
     match (&machine.state, report.unhealthy_reason()) {
-        (_, None) => machine.state = MachineUpgradeState::Proving { ordered },
+        (_, None) => {
+            machine.state = MachineUpgradeState::Proving {
+                ordered: upgraded_by_rollout,
+            }
+        }
         (MachineUpgradeState::Failed | MachineUpgradeState::Skipped, _) => return None,
         (MachineUpgradeState::Done, _) if !context.more_to_come => return None,
         (_, Some(why)) => {
-            machine.state = MachineUpgradeState::Proving { ordered };
+            machine.state = MachineUpgradeState::Proving {
+                ordered: upgraded_by_rollout,
+            };
             return count_unhealthy_time(machine, &why, context);
         }
     }
     let options = context.options;
-    let required_seconds = match ordered && !context.aborted {
+    let required_seconds = match upgraded_by_rollout && !context.aborted {
         true if context.first_of_role => options.pause_seconds.max(options.canary_seconds),
         true => options.pause_seconds,
         false => 0,
@@ -409,7 +415,7 @@ fn track_health_after_upgrade(
         return None;
     }
     machine.enter_state(MachineUpgradeState::Done, "");
-    ordered.then_some(ProgressEvent::Upgraded)
+    upgraded_by_rollout.then_some(ProgressEvent::Upgraded)
 }
 
 /// Counts the elapsed time against the machine's timeout, and fails the machine when the timeout is
@@ -424,7 +430,10 @@ fn count_unhealthy_time(
     machine.spent.well_ms = None;
     machine.set_note(why);
     (machine.spent.unwell_ms > millis(limit)).then(|| {
-        ProgressEvent::Failed(format!("the machine's upgrade timed out after {}: {why}", format_duration(limit)))
+        ProgressEvent::Failed(format!(
+            "the machine's upgrade timed out after {}: {why}",
+            format_duration(limit)
+        ))
     })
 }
 

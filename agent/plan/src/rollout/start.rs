@@ -157,7 +157,7 @@ impl Rollout {
         retry: bool,
     ) -> Vec<String> {
         let (version, has_release) = (self.version, self.has_release());
-        let fell_back = |why: &str| {
+        let rollback_refusal = |why: &str| {
             format!(
                 "an earlier upgrade to version {version} was rolled back: {why}; pass --retry to try it again"
             )
@@ -169,7 +169,7 @@ impl Rollout {
             .iter()
             .find(|entry| entry.version == version && !retry && has_release)
         {
-            refusals.insert(fell_back(&entry.why), vec![entry.machine.clone()]);
+            refusals.insert(rollback_refusal(&entry.why), vec![entry.machine.clone()]);
         }
         for entry in &mut self.machines {
             entry.retried = retry;
@@ -190,7 +190,7 @@ impl Rollout {
                         report
                             .rollback_reason(version)
                             .filter(|_| !retry)
-                            .map(|why| fell_back(&truncate_note(why))),
+                            .map(|why| rollback_refusal(&truncate_note(why))),
                     );
                     if report.running != version && !has_release {
                         reasons.push(format!("the machine runs version {}, but the rollout leader {} runs {version}: specify the release that all machines should run", report.running, self.leader));

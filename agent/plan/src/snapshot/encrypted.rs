@@ -32,15 +32,15 @@ pub struct EncryptedValue {
 pub fn sample_encrypted_values(
     mut read: impl FnMut(u64, usize) -> io::Result<Vec<u8>>,
 ) -> Result<Vec<EncryptedValue>, String> {
-    let (mut found, mut age) = (BTreeMap::new(), 0_u64);
+    let (mut found, mut sequence) = (BTreeMap::new(), 0_u64);
     for_each_change(&mut read, |change| {
-        age += 1;
+        sequence += 1;
         match change
             .value_location
             .filter(|_| change.value_prefix.starts_with(ENCRYPTED_PREFIX))
         {
             Some(location) => {
-                found.insert(change.key.to_vec(), (age, location));
+                found.insert(change.key.to_vec(), (sequence, location));
             }
             None => {
                 found.remove(change.key);
@@ -48,7 +48,7 @@ pub fn sample_encrypted_values(
         }
     })?;
     let mut found: Vec<_> = found.into_iter().collect();
-    found.sort_unstable_by_key(|(_, (age, _))| *age);
+    found.sort_unstable_by_key(|(_, (sequence, _))| *sequence);
     let mut found = VecDeque::from(found);
     let (mut chosen, mut budget, mut oldest) = (Vec::new(), MAX_SAMPLE_BYTES, true);
     while let Some((key, (_, (offset, length)))) = if oldest {

@@ -12,7 +12,11 @@ use crate::verdict::Verdict;
 /// depends on it; a failed backup is reported as a condition.
 pub(super) fn plan(ctx: &StageContext<'_>) -> Verdict {
     let observed = ctx.observed;
-    let operation_open = observed.orders.etcd.seen().is_some_and(|order| !order.done);
+    let operation_open = observed
+        .orders
+        .etcd
+        .seen()
+        .is_some_and(|operation| !operation.done);
     let (Some(interval), Some(members)) = (
         ctx.desired.etcd.backup_interval,
         observed.etcd.members.seen(),

@@ -98,7 +98,9 @@ pub(super) fn controller_start_delay(ctx: &StageContext<'_>) -> Option<Verdict> 
         .or(without_subnet.map(|peer| peer.name.clone()));
     let in_first_wait = age < FIRST_PEER_WAIT;
     let detail = match awaited {
-        Some(awaited) => format!("waiting for the node of {awaited} to register and get its pod subnets"),
+        Some(awaited) => {
+            format!("waiting for the node of {awaited} to register and get its pod subnets")
+        }
         None if in_first_wait => "waiting briefly for other nodes to join".to_owned(),
         None => return None,
     };

@@ -23,32 +23,34 @@ pub(super) fn plan(ctx: &StageContext<'_>) -> Verdict {
 /// names until its own next boot.
 fn with_former_names(ctx: &StageContext<'_>, leaf: &LeafSpec) -> LeafSpec {
     let mut leaf = leaf.clone();
-    let seen = ctx
+    let current = ctx
         .observed
         .host
         .leaves
         .get(leaf.name)
         .and_then(Probe::seen);
-    if let Some(seen) = seen.filter(|seen| leaf.name == API_SERVER_LEAF && seen.authority_matches) {
-        leaf.request.dns.extend(seen.facts.dns.iter().cloned());
-        leaf.request.ips.extend(&seen.facts.ips);
+    if let Some(current) =
+        current.filter(|current| leaf.name == API_SERVER_LEAF && current.authority_matches)
+    {
+        leaf.request.dns.extend(current.facts.dns.iter().cloned());
+        leaf.request.ips.extend(&current.facts.ips);
     }
     leaf
 }
 
 fn reissue_reason(ctx: &StageContext<'_>, leaf: &LeafSpec) -> Option<String> {
     match ctx.observed.host.leaves.get(leaf.name) {
-        Some(Probe::Seen(seen)) if !seen.key_matches => {
+        Some(Probe::Seen(current)) if !current.key_matches => {
             Some("the private key does not match the certificate".to_owned())
         }
-        Some(Probe::Seen(seen)) if !seen.authority_matches => {
+        Some(Probe::Seen(current)) if !current.authority_matches => {
             Some("the certificate was signed by a different CA".to_owned())
         }
-        Some(Probe::Seen(seen)) if seen.server.as_deref() != leaf.kubeconfig_server() => {
+        Some(Probe::Seen(current)) if current.server.as_deref() != leaf.kubeconfig_server() => {
             Some("the kubeconfig points to a different API server".to_owned())
         }
-        Some(Probe::Seen(seen)) => leaf
-            .check_certificate(&seen.facts, seen.authority_ends, ctx.now)
+        Some(Probe::Seen(current)) => leaf
+            .check_certificate(&current.facts, current.authority_ends, ctx.now)
             .err()
             .map(|w| w.to_string()),
         Some(Probe::Unreadable(why)) => Some(format!("cannot read the certificate: {why}")),

@@ -246,7 +246,9 @@ fn plan_first_start(
                 other => other,
             },
         },
-        Probe::Absent => Verdict::waiting("cannot start this machine's new etcd member: cannot find any etcd member any more"),
+        Probe::Absent => Verdict::waiting(
+            "cannot start this machine's new etcd member: cannot find any etcd member any more",
+        ),
         Probe::Unreadable(why) => Verdict::waiting(format!("no etcd member is responding: {why}")),
     }
 }
@@ -367,7 +369,9 @@ fn plan_existing_member(
             Probe::Unreadable(why) => {
                 Verdict::waiting(format!("no etcd member is responding: {why}"))
             }
-            _ => Verdict::waiting("this machine's etcd learner cannot be promoted: cannot find any other etcd member"),
+            _ => Verdict::waiting(
+                "this machine's etcd learner cannot be promoted: cannot find any other etcd member",
+            ),
         },
     }
 }

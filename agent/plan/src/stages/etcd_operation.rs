@@ -114,7 +114,7 @@ fn leave(ctx: &StageContext<'_>, operation: &EtcdOperation) -> Verdict {
     let Some(local) = find_local_member(ctx, members) else {
         return set_data_aside(ctx, operation);
     };
-    let waits = match (
+    let wait_verdict = match (
         removal_refusal(members, local.id),
         require_lock_to_leave(ctx, operation),
     ) {
@@ -135,12 +135,12 @@ fn leave(ctx: &StageContext<'_>, operation: &EtcdOperation) -> Verdict {
             ),
         ),
     };
-    match waits {
+    match wait_verdict {
         act @ Verdict::Act { .. } => act,
         // Start the local member while waiting, because the cluster may need its vote to make
         // progress.
         _ if etcd_start::is_stopped_with_data(ctx) => etcd_start::start_existing_member(ctx),
-        waits => waits,
+        wait_verdict => wait_verdict,
     }
 }
 

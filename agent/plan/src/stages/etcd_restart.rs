@@ -42,8 +42,11 @@ pub(super) fn stop_api_server_first(
                 return Verdict::from_actions([actions, removals].concat());
             }
             let lock = ctx.observed.etcd.maintenance_lock.seen();
-            if lock.is_some_and(|seen| {
-                ctx.is_within(API_SERVER_STOP_TIMEOUT, seen.maintenance_lock.since)
+            if lock.is_some_and(|observed_lock| {
+                ctx.is_within(
+                    API_SERVER_STOP_TIMEOUT,
+                    observed_lock.maintenance_lock.since,
+                )
             }) {
                 Verdict::waiting(format!(
                     "{RESTART_DELAYED}: waiting for the local API server to stop"
@@ -71,7 +74,9 @@ fn api_server_stopped_under_lock(ctx: &StageContext<'_>) -> bool {
     let holder = observed.etcd.maintenance_lock.seen();
     let ours = holder.zip(maintenance_lock::members_and_local(ctx));
     manifest == Some(&Probe::Absent)
-        && ours.is_some_and(|(seen, (_, local))| seen.maintenance_lock.member == local.id)
+        && ours.is_some_and(|(observed_lock, (_, local))| {
+            observed_lock.maintenance_lock.member == local.id
+        })
 }
 
 /// Whether the local member is a healthy voter and the other voters form a quorum without it.

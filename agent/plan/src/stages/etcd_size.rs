@@ -21,7 +21,11 @@ const ETCD_DATA_DIR: &str = "/var/lib/etcd";
 /// it; a failure is reported as a condition.
 pub(super) fn plan(ctx: &StageContext<'_>) -> Verdict {
     let observed = ctx.observed;
-    let operation_open = observed.orders.etcd.seen().is_some_and(|order| !order.done);
+    let operation_open = observed
+        .orders
+        .etcd
+        .seen()
+        .is_some_and(|operation| !operation.done);
     let Some(members) = observed.etcd.members.seen().filter(|_| !operation_open) else {
         return Verdict::Settled;
     };
@@ -59,14 +63,15 @@ fn recover_from_nospace(ctx: &StageContext<'_>, members: &[EtcdMember]) -> Verdi
             Verdict::from_actions(vec![action])
         });
     }
-    let answers = |id| {
+    let has_reported = |id| {
         members
             .iter()
             .any(|m| m.id == id && member_status(ctx, m).is_some())
     };
     let mut raised = ctx.observed.etcd.alarms.iter();
-    let space = next.is_empty() && raised.all(|(id, alarm)| alarm != NOSPACE_ALARM || answers(*id));
-    if !space {
+    let has_free_space =
+        next.is_empty() && raised.all(|(id, alarm)| alarm != NOSPACE_ALARM || has_reported(*id));
+    if !has_free_space {
         return Verdict::Settled;
     }
     let disarm = |(id, alarm): &(_, String)| Action::DisarmAlarm {
@@ -117,7 +122,7 @@ fn defragment_local_member(
         .get(ETCD_DATA_DIR)
         .and_then(Probe::seen);
     let fits = |status: &MemberStatus| {
-        free.is_some_and(|space| space.free_bytes / 2 >= status.db_bytes_in_use)
+        free.is_some_and(|has_free_space| has_free_space.free_bytes / 2 >= status.db_bytes_in_use)
     };
     if !member_status(ctx, local).is_some_and(fits) {
         return Verdict::Settled;

@@ -21,8 +21,10 @@ pub(super) fn plan(ctx: &StageContext<'_>) -> Verdict {
             if ctx.observed.kube.kubelet_gives_anew && actions.iter().any(restarts) =>
         {
             let unit = ctx.desired.kubelet.as_ref();
-            let seen = unit.and_then(|unit| ctx.observed.host.units.get(unit.name)?.seen());
-            if seen.is_some_and(|seen| seen.active_state == "active") {
+            let observed_state =
+                unit.and_then(|unit| ctx.observed.host.units.get(unit.name)?.seen());
+            if observed_state.is_some_and(|observed_state| observed_state.active_state == "active")
+            {
                 let name = ctx.desired.hostname.clone();
                 actions.insert(0, Action::DrainNode { name });
             }
@@ -112,8 +114,8 @@ fn refuse_newer_kubelet(ctx: &StageContext<'_>) -> Option<Verdict> {
 fn has_control_plane_files(ctx: &StageContext<'_>) -> bool {
     let files = ctx.desired.etcd.start.iter().chain(&ctx.desired.api_server);
     files.into_iter().any(|file| {
-        let seen = ctx.observed.host.files.get(&file.path);
-        seen.is_some_and(|seen| *seen != Probe::Absent)
+        let observed_state = ctx.observed.host.files.get(&file.path);
+        observed_state.is_some_and(|observed_state| *observed_state != Probe::Absent)
     })
 }
 

@@ -17,12 +17,12 @@ const MANIFEST_PICKUP: Duration = Duration::from_secs(60);
 /// member and API server are healthy again.
 pub(super) fn plan(ctx: &StageContext<'_>) -> Verdict {
     let observed = ctx.observed;
-    let (Some((_, own)), Probe::Seen(seen)) =
+    let (Some((_, own)), Probe::Seen(observed_lock)) =
         (members_and_local(ctx), &observed.etcd.maintenance_lock)
     else {
         return Verdict::Settled;
     };
-    if seen.maintenance_lock.member != own.id {
+    if observed_lock.maintenance_lock.member != own.id {
         return Verdict::Settled;
     }
     let keep_lock = |why: &str| {
@@ -38,30 +38,38 @@ pub(super) fn plan(ctx: &StageContext<'_>) -> Verdict {
     }
     // The etcd restart is blocked by an unavailable member, and that member may need the lock to
     // come back or to leave.
-    let change_picked_up = !seen.maintenance_lock.purpose.is_pod_restart()
-        || !ctx.is_within(MANIFEST_PICKUP, seen.maintenance_lock.since);
+    let change_picked_up = !observed_lock.maintenance_lock.purpose.is_pod_restart()
+        || !ctx.is_within(MANIFEST_PICKUP, observed_lock.maintenance_lock.since);
     let etcd_has_actions = matches!(etcd::plan(ctx), Verdict::Act { .. });
     if change_picked_up && !etcd_has_actions && etcd_start::is_restart_blocked(ctx) {
-        return Verdict::from_actions(vec![Action::ReleaseLock { seen: seen.clone() }]);
+        return Verdict::from_actions(vec![Action::ReleaseLock {
+            seen: observed_lock.clone(),
+        }]);
     }
-    let rules = [etcd::plan, pods::plan_control_plane, cluster::plan_api];
-    if !own.is_responding() || rules.iter().any(|rule| rule(ctx) != Verdict::Settled) {
+    let planners = [etcd::plan, pods::plan_control_plane, cluster::plan_api];
+    if !own.is_responding()
+        || planners
+            .iter()
+            .any(|planner| planner(ctx) != Verdict::Settled)
+    {
         return keep_lock("the local etcd member or API server is not yet healthy and up to date");
     }
-    if seen.maintenance_lock.purpose.is_pod_restart()
-        && ctx.is_within(MANIFEST_PICKUP, seen.maintenance_lock.since)
+    if observed_lock.maintenance_lock.purpose.is_pod_restart()
+        && ctx.is_within(MANIFEST_PICKUP, observed_lock.maintenance_lock.since)
     {
         return keep_lock("the kubelet may not have picked up the changed manifest yet");
     }
     // If the new config crashes the kubelet, the responding pods are the old ones and the new
     // manifests are untested. Releasing the lock would let the other machines write the same
     // manifests, and all would start them together when their kubelets recover.
-    if seen.maintenance_lock.purpose.is_pod_restart() && is_kubelet_down(ctx) {
+    if observed_lock.maintenance_lock.purpose.is_pod_restart() && is_kubelet_down(ctx) {
         return keep_lock(
             "the kubelet is not running, so it has not picked up the changed manifest",
         );
     }
-    Verdict::from_actions(vec![Action::ReleaseLock { seen: seen.clone() }])
+    Verdict::from_actions(vec![Action::ReleaseLock {
+        seen: observed_lock.clone(),
+    }])
 }
 
 /// Whether the kubelet is down. A kubelet in a crash loop is briefly active, so this also checks

@@ -59,10 +59,11 @@ pub(super) fn require_lock(
                 "{blocked_message}: cannot read the maintenance lock: {why}"
             )));
         }
-        LockStatus::Ours(seen) => Some(seen),
-        LockStatus::Free(left) => left,
+        LockStatus::Ours(observed_lock) => Some(observed_lock),
+        LockStatus::Free(stale_lock) => stale_lock,
     };
-    let ours = current_lock.is_some_and(|seen| seen.maintenance_lock.member == own.id);
+    let ours =
+        current_lock.is_some_and(|observed_lock| observed_lock.maintenance_lock.member == own.id);
     let acquire = Action::AcquireLock {
         maintenance_lock: MaintenanceLock {
             version: MaintenanceLock::VERSION,

@@ -33,11 +33,15 @@ pub(super) fn plan(ctx: &StageContext<'_>) -> Verdict {
     let Some(open) = &ctx.observed.orders.machine else {
         return Verdict::Settled;
     };
-    let order = open.order.id.clone();
+    let operation_id = open.order.id.clone();
     let steps = match open.order.force {
         _ if open.committed => return Verdict::waiting(GOING_DOWN_MESSAGE),
         true if open.idle < FORCED_RESPONSE_GRACE => return Verdict::waiting(GOING_DOWN_MESSAGE),
-        true => return Verdict::from_actions(vec![Action::GoDown { order }]),
+        true => {
+            return Verdict::from_actions(vec![Action::GoDown {
+                order: operation_id,
+            }]);
+        }
         false => next_actions(ctx, open),
     };
     match steps.map_or_else(|instead| instead, Verdict::from_actions) {
@@ -52,9 +56,9 @@ pub(super) fn plan(ctx: &StageContext<'_>) -> Verdict {
 }
 
 fn next_actions(ctx: &StageContext<'_>, open: &PendingOperation) -> Result<Vec<Action>, Verdict> {
-    let (desired, order) = (ctx.desired, || open.order.id.clone());
+    let (desired, operation_id) = (ctx.desired, || open.order.id.clone());
     let evict = |last: Option<&Drain>| Action::EvictPods {
-        order: order(),
+        order: operation_id(),
         left: last.map(|drain| drain.left.len()),
         held: last.map(|drain| drain.held.clone()).unwrap_or_default(),
         volumes: last.map(|drain| drain.volumes.clone()).unwrap_or_default(),
@@ -64,7 +68,9 @@ fn next_actions(ctx: &StageContext<'_>, open: &PendingOperation) -> Result<Vec<A
         // Release the virtual IP only if another control plane can take it. Otherwise keep it as
         // long as the local API server runs.
         if desired.control_planes.len() > 1 && desired.virtual_ip.is_some() {
-            actions.push(Action::ReleaseVirtualIp { order: order() });
+            actions.push(Action::ReleaseVirtualIp {
+                order: operation_id(),
+            });
         }
         actions.push(evict(None));
         return Ok(actions);
@@ -78,7 +84,7 @@ fn next_actions(ctx: &StageContext<'_>, open: &PendingOperation) -> Result<Vec<A
     // Check again, because other machines may have gone down since the last step.
     let mut actions = check_safe_to_disrupt(ctx, open)?;
     let stop = |pods, files: &[RenderedFile]| Action::StopPods {
-        order: order(),
+        order: operation_id(),
         pods,
         manifests: files.iter().map(|file| file.path.clone()).collect(),
     };
@@ -87,7 +93,9 @@ fn next_actions(ctx: &StageContext<'_>, open: &PendingOperation) -> Result<Vec<A
         actions.push(stop(PodStopLevel::ApiServer, desired.api_server.as_slice()));
     } else {
         actions.extend(leave_etcd_action(ctx, &open.order));
-        actions.push(Action::GoDown { order: order() });
+        actions.push(Action::GoDown {
+            order: operation_id(),
+        });
     }
     Ok(actions)
 }
@@ -98,16 +106,16 @@ fn check_safe_to_disrupt(
     ctx: &StageContext<'_>,
     open: &PendingOperation,
 ) -> Result<Vec<Action>, Verdict> {
-    let (etcd, order) = (&ctx.observed.etcd, &open.order);
+    let (etcd, operation) = (&ctx.observed.etcd, &open.order);
     let was_member = etcd.data != Probe::Absent || etcd.membership != Probe::Absent;
     // The cluster may be bootstrapped here at any moment, and other machines may then join it.
-    if order.verb.leaves_cluster() && !was_member && ctx.observed.orders.bootstrap_ordered {
+    if operation.verb.leaves_cluster() && !was_member && ctx.observed.orders.bootstrap_ordered {
         return Err(cancel_operation(
             open,
             "this machine has a pending bootstrap request".to_owned(),
         ));
     }
-    if order.verb.leaves_cluster()
+    if operation.verb.leaves_cluster()
         && ctx.desired.etcd.start.is_some()
         && was_member
         && etcd.members.seen().is_none()
@@ -120,12 +128,12 @@ fn check_safe_to_disrupt(
             ),
         ));
     }
-    let (mut lock_purpose, mut refused) = (order.verb.lock_purpose(), None);
+    let (mut lock_purpose, mut refused) = (operation.verb.lock_purpose(), None);
     if let Some((members, own)) = maintenance_lock::members_and_local(ctx) {
         lock_purpose = effective_purpose(lock_purpose, own.id, etcd.maintenance_lock.seen());
-        refused = match order.verb.leaves_cluster() {
+        refused = match operation.verb.leaves_cluster() {
             // A member that matches only by name may belong to another machine.
-            true if etcd.data != Probe::Absent && leave_etcd_action(ctx, order).is_none() => {
+            true if etcd.data != Probe::Absent && leave_etcd_action(ctx, operation).is_none() => {
                 Some(format!(
                     "cannot confirm that etcd member {} belongs to this machine: the member has a different address",
                     own.display_name()
@@ -144,7 +152,7 @@ fn check_safe_to_disrupt(
         None => maintenance_lock::require_lock(
             ctx,
             lock_purpose,
-            Some(&order.id),
+            Some(&operation.id),
             "cannot take the machine out of service",
         ),
     };
@@ -158,13 +166,13 @@ fn check_safe_to_disrupt(
 
 /// Returns the action that removes this machine's etcd member, if the operation requires that and
 /// the member is still listed.
-fn leave_etcd_action(ctx: &StageContext<'_>, order: &MachineOperation) -> Option<Action> {
+fn leave_etcd_action(ctx: &StageContext<'_>, operation: &MachineOperation) -> Option<Action> {
     let members = ctx
         .observed
         .etcd
         .members
         .seen()
-        .filter(|_| order.verb.leaves_cluster())?;
+        .filter(|_| operation.verb.leaves_cluster())?;
     etcd_address::find_local_member(ctx, members).map(|own| Action::LeaveEtcd {
         id: own.id,
         name: own.display_name().to_owned(),
@@ -172,8 +180,11 @@ fn leave_etcd_action(ctx: &StageContext<'_>, order: &MachineOperation) -> Option
 }
 
 fn cancel_operation(open: &PendingOperation, why: String) -> Verdict {
-    let order = open.order.id.clone();
-    Verdict::from_actions(vec![Action::CallOff { order, why }])
+    let operation_id = open.order.id.clone();
+    Verdict::from_actions(vec![Action::CallOff {
+        order: operation_id,
+        why,
+    }])
 }
 
 #[cfg(test)]

@@ -42,8 +42,9 @@ pub(super) fn plan_control_plane(ctx: &StageContext<'_>) -> Verdict {
     if writes.is_empty() || !exists || observed.kube.api_server == Probe::Absent {
         return Verdict::from_actions(writes);
     }
-    let wait = "cannot restart the API server with its new settings yet";
-    match maintenance_lock::require_lock(ctx, LockPurpose::RestartApiServer, None, wait) {
+    let blocked_message = "cannot restart the API server with its new settings yet";
+    match maintenance_lock::require_lock(ctx, LockPurpose::RestartApiServer, None, blocked_message)
+    {
         Ok(lock_actions) => Verdict::from_actions([lock_actions, writes].concat()),
         Err(verdict) => verdict,
     }

@@ -40,9 +40,9 @@ fn plan_pod_routes(ctx: &StageContext<'_>) -> Verdict {
             (Probe::Unreadable(why), _) => {
                 Verdict::waiting(format!("cannot read the kernel's routing table: {why}"))
             }
-            (_, Probe::Unreadable(why)) => {
-                Verdict::waiting(format!("cannot update the routes to other nodes' pods: cannot list the cluster's nodes: {why}"))
-            }
+            (_, Probe::Unreadable(why)) => Verdict::waiting(format!(
+                "cannot update the routes to other nodes' pods: cannot list the cluster's nodes: {why}"
+            )),
             _ => Verdict::Settled,
         };
     };

@@ -21,8 +21,8 @@ pub(super) fn restart_on_change(ctx: &StageContext<'_>, unit: &DesiredUnit) -> V
 /// the unit's state cannot be read.
 pub(super) fn may_be_running(ctx: &StageContext<'_>, name: &str) -> bool {
     match ctx.observed.host.units.get(name) {
-        Some(Probe::Seen(seen)) => matches!(
-            seen.active_state.as_str(),
+        Some(Probe::Seen(state)) => matches!(
+            state.active_state.as_str(),
             "active" | "activating" | "deactivating" | "reloading" | "refreshing"
         ),
         Some(Probe::Unreadable(_)) => true,
@@ -32,8 +32,9 @@ pub(super) fn may_be_running(ctx: &StageContext<'_>, name: &str) -> bool {
 
 /// Keeps a unit running, and reloads it instead of restarting it when its inputs change.
 pub(super) fn reload_on_change(ctx: &StageContext<'_>, unit: &DesiredUnit) -> Verdict {
-    let seen = ctx.observed.host.units.get(unit.name).and_then(Probe::seen);
-    let is_active = seen.is_some_and(|seen| seen.active_state == "active" && seen.inputs.is_some());
+    let state = ctx.observed.host.units.get(unit.name).and_then(Probe::seen);
+    let is_active =
+        state.is_some_and(|state| state.active_state == "active" && state.inputs.is_some());
     let restart = supervise(ctx, unit, &unit.inputs);
     let Verdict::Act { actions } = restart else {
         return restart;
@@ -48,14 +49,14 @@ pub(super) fn reload_on_change(ctx: &StageContext<'_>, unit: &DesiredUnit) -> Ve
 /// Whether the unit was started with its current inputs in this boot. A unit that has no files and
 /// was never started also counts as up to date.
 pub(super) fn is_unit_up_to_date(ctx: &StageContext<'_>, unit: &DesiredUnit) -> bool {
-    let seen = ctx.observed.host.units.get(unit.name).and_then(Probe::seen);
-    let never_started = seen.is_none_or(|seen| seen.inputs.is_none());
+    let state = ctx.observed.host.units.get(unit.name).and_then(Probe::seen);
+    let never_started = state.is_none_or(|state| state.inputs.is_none());
     (unit.files.is_empty() && never_started) || was_started_with(ctx, unit.name, &unit.inputs)
 }
 
 pub(super) fn was_started_with(ctx: &StageContext<'_>, name: &str, inputs: &str) -> bool {
-    let seen = ctx.observed.host.units.get(name).and_then(Probe::seen);
-    seen.and_then(|u| u.inputs.as_deref()) == Some(inputs)
+    let state = ctx.observed.host.units.get(name).and_then(Probe::seen);
+    state.and_then(|u| u.inputs.as_deref()) == Some(inputs)
 }
 
 /// Returns the message for a unit whose state cannot be read from systemd.
@@ -65,8 +66,8 @@ pub(super) fn query_error_message(unit: &DesiredUnit, why: &str) -> String {
 
 /// Plans the actions that write a unit's files and keep it running with these inputs.
 pub(super) fn supervise(ctx: &StageContext<'_>, unit: &DesiredUnit, inputs: &str) -> Verdict {
-    let seen = match ctx.observed.host.units.get(unit.name) {
-        Some(Probe::Seen(seen)) => seen,
+    let state = match ctx.observed.host.units.get(unit.name) {
+        Some(Probe::Seen(state)) => state,
         Some(Probe::Unreadable(why)) => return Verdict::waiting(query_error_message(unit, why)),
         Some(Probe::Absent) | None => {
             return Verdict::needs_operator(
@@ -83,16 +84,16 @@ pub(super) fn supervise(ctx: &StageContext<'_>, unit: &DesiredUnit, inputs: &str
         actions.push(Action::RestartUnit { unit: name, inputs });
         return Verdict::from_actions(actions);
     }
-    match (seen.active_state.as_str(), seen.sub_state.as_str()) {
+    match (state.active_state.as_str(), state.sub_state.as_str()) {
         ("active", _) => Verdict::Settled,
         // systemd is already starting, stopping or reloading the unit. Starting it here would only
         // shorten the restart delay.
         ("activating" | "deactivating" | "reloading", sub) => Verdict::waiting(format!(
             "systemd unit {} is in state {sub}{}",
             unit.name,
-            match seen.restarts {
+            match state.restarts {
                 0 => String::new(),
-                n => format!(" after {n} restarts, last result {}", seen.result),
+                n => format!(" after {n} restarts, last result {}", state.result),
             }
         )),
         _ => Verdict::from_actions(vec![Action::StartUnit { unit: name, inputs }]),

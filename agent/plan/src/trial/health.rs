@@ -39,7 +39,7 @@ pub enum TrialProgress {
 /// healthy samples.
 #[derive(Debug)]
 pub struct TrialHealthCheck {
-    terms: TrialTimeouts,
+    timeouts: TrialTimeouts,
     before: HealthSnapshot,
     healthy_since: Option<Duration>,
     /// The last time that a failure could be attributed to other machines. The time limit for
@@ -51,9 +51,9 @@ pub struct TrialHealthCheck {
 impl TrialHealthCheck {
     /// Creates the check. `before` is the machine's health before the reboot; only what worked then
     /// is required.
-    pub fn new(terms: TrialTimeouts, before: HealthSnapshot) -> Self {
+    pub fn new(timeouts: TrialTimeouts, before: HealthSnapshot) -> Self {
         Self {
-            terms,
+            timeouts,
             before,
             healthy_since: None,
             last_excused: Duration::ZERO,
@@ -77,7 +77,7 @@ impl TrialHealthCheck {
             }
         };
         match (
-            self.terms.evaluate(&evidence, now.saturating_sub(since)),
+            self.timeouts.evaluate(&evidence, now.saturating_sub(since)),
             evidence,
         ) {
             (Some(verdict), _) => TrialProgress::Done(verdict),
@@ -86,7 +86,7 @@ impl TrialHealthCheck {
             }
             (None, TrialEvidence::Passing) => {
                 let window = self
-                    .terms
+                    .timeouts
                     .time_remaining(&TrialEvidence::Passing, Duration::ZERO)
                     .as_secs();
                 TrialProgress::Waiting(format!(
@@ -105,7 +105,7 @@ impl TrialHealthCheck {
             _ if unhealthy.contains(MACHINE_API_CHECK) => {
                 TrialEvidence::Failing("the machine API is not responding".to_owned())
             }
-            silence @ TrialEvidence::NoResponse(_) => silence,
+            no_response @ TrialEvidence::NoResponse(_) => no_response,
             _ if sample.etcd_lacks_quorum
                 && !unhealthy.is_empty()
                 && unhealthy.iter().all(only_needs_etcd) =>

@@ -33,7 +33,10 @@ pub(super) fn validate_registries(
             (Some(username), Some(password)) => Some(UserCredentials { username, password }),
             (None, None) => None,
             (Some(_), None) => {
-                report.reject_value(&at, ValueError::new("the registry entry has a username but no password"));
+                report.reject_value(
+                    &at,
+                    ValueError::new("the registry entry has a username but no password"),
+                );
                 None
             }
             (None, Some(_)) => {
@@ -53,8 +56,9 @@ pub(super) fn validate_registries(
             }
             (None, None) => None,
             _ => {
-                let error =
-                    ValueError::new("the registry entry needs both a valid client certificate and its private key");
+                let error = ValueError::new(
+                    "the registry entry needs both a valid client certificate and its private key",
+                );
                 report.reject_value(
                     &at,
                     error.hint("write certificate and key in PEM, each as a YAML block after |"),

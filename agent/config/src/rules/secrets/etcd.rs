@@ -55,7 +55,9 @@ pub(super) fn validate_presence(
             }
         }
         (Some(false), (_, true)) => {
-            let error = ValueError::new("has no effect unless cluster.etcd.external is set, and is not allowed without it");
+            let error = ValueError::new(
+                "has no effect unless cluster.etcd.external is set, and is not allowed without it",
+            );
             report.reject_key(
                 &client_at,
                 error.hint("remove the field from this machine's secrets"),

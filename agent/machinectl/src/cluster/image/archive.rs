@@ -80,7 +80,11 @@ fn ensure_unpacked_in(
     if cached.is_dir() {
         return Ok(cached);
     }
-    crate::tell!("unpacking node image {} into {}", image.display(), cached.display());
+    crate::tell!(
+        "unpacking node image {} into {}",
+        image.display(),
+        cached.display()
+    );
     let folder = work.path().join("image");
     std::fs::create_dir(&folder).map_err(cache_error)?;
     // Most of the disk image is empty, so extract it as a sparse file.

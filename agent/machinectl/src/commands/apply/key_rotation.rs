@@ -28,18 +28,18 @@ pub(super) async fn check_key_rotation(
     let outcomes = fleet::run_concurrently(targets, |target| {
         let document = writers.iter().find(|(other, _)| *other == target);
         async move {
-            let link = session.connect(&target).await?;
-            let Some((_, document)) = document.filter(|_| !link.awaits_enrolment()) else {
+            let connection = session.connect(&target).await?;
+            let Some((_, document)) = document.filter(|_| !connection.awaits_enrolment()) else {
                 return Ok(());
             };
-            let mut machine = link.machine_client();
+            let mut machine = connection.machine_client();
             let call = machine.apply_config(ApplyConfigRequest {
                 document: document.stream.expose().as_bytes().to_vec(),
                 mode: ApplyMode::Auto.into(),
                 dry_run: true,
                 ..ApplyConfigRequest::default()
             });
-            link.call("apply-config", call).await.map(drop)
+            connection.call("apply-config", call).await.map(drop)
         }
     })
     .await;

@@ -66,7 +66,7 @@ async fn list(session: &Session, output: OutputArgs) -> Result<(), Failure> {
         let header = [
             "NAME", "MACHINE", "TAKEN", "REVISION", "SIZE", "VERIFIED", "UPLOADED",
         ];
-        let sent = |ms: i64| match ms {
+        let format_upload_time = |ms: i64| match ms {
             0 => "no".to_owned(),
             ms => time::format_timestamp(ms),
         };
@@ -78,7 +78,7 @@ async fn list(session: &Session, output: OutputArgs) -> Result<(), Failure> {
                 backup.revision.to_string(),
                 format!("{} MiB", backup.bytes.div_ceil(super::MIB)),
                 time::format_timestamp(backup.proven_ms),
-                sent(backup.sent_ms),
+                format_upload_time(backup.sent_ms),
             ]
         });
         format_table(&header, rows)

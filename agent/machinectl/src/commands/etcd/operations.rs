@@ -43,7 +43,7 @@ pub(super) async fn leave(session: &Session, discard: bool, force: bool) -> Resu
     let link = session.connect(&target).await?;
     let mut machine = link.machine_client();
     let call = machine.etcd_leave(EtcdLeaveRequest { discard, force });
-    let order = link.call(verb, call).await?.order;
+    let operation_id = link.call(verb, call).await?.order;
     let (node, node_arg) = (target.label(), session.node_arg(&target));
     let then = if discard {
         command!(
@@ -56,7 +56,9 @@ pub(super) async fn leave(session: &Session, discard: bool, force: bool) -> Resu
             node_arg
         )
     };
-    files::print(&format!("{node}: etcd leave requested (operation {order}); {then}\n"))
+    files::print(&format!(
+        "{node}: etcd leave requested (operation {operation_id}); {then}\n"
+    ))
 }
 
 pub(super) async fn join(session: &Session) -> Result<(), Failure> {
@@ -106,15 +108,15 @@ pub(super) async fn recover(
     let (dry, real) = (options(true), options(false));
     let link = session.connect(&target).await?;
     let limit = session.limits.call + MEMBER_SURVEY_TIMEOUT;
-    let explained = send_recover_request(&link, limit, dry, stream::empty()).await?;
-    for line in &explained.explanation {
+    let preview = send_recover_request(&link, limit, dry, stream::empty()).await?;
+    for line in &preview.explanation {
         files::print(&format!("- {line}\n"))?;
     }
-    if !explained.refused.is_empty() {
+    if !preview.refused.is_empty() {
         return Err(Failure::failed(format!(
             "{}: {verb}: refused: {}",
             link.target(),
-            explained.refused
+            preview.refused
         )));
     }
     if args.dry_run {
@@ -133,9 +135,9 @@ pub(super) async fn recover(
     };
     let response = send_recover_request(&link, limit, real, parts).await?;
     let status = command!("machinectl status --wait -n {}", session.node_arg(&target));
-    let (node, order) = (target.label(), response.order);
+    let (node, operation_id) = (target.label(), response.order);
     files::print(&format!(
-        "{node}: etcd recovery requested (operation {order}). Follow it with: {status}\n"
+        "{node}: etcd recovery requested (operation {operation_id}). Follow it with: {status}\n"
     ))
 }
 
@@ -169,9 +171,9 @@ fn encrypted_secrets(file: &File) -> Vec<EncryptedSecret> {
         file.read_exact_at(&mut part, at)?;
         Ok(part)
     });
-    let to_proto = |one: EncryptedValue| EncryptedSecret {
-        name: one.name,
-        value: one.value,
+    let to_proto = |sample: EncryptedValue| EncryptedSecret {
+        name: sample.name,
+        value: sample.value,
     };
     match read {
         Ok(found) => found.into_iter().map(to_proto).collect(),
@@ -260,7 +262,11 @@ impl VerifiedSnapshot {
     // Streams the snapshot in chunks. A read error ends the stream early; the machine then detects
     // the incomplete upload and changes nothing.
     fn chunks(&mut self) -> Result<impl Stream<Item = Vec<u8>> + Send + 'static, Failure> {
-        let failed = |e: std::io::Error| Failure::failed(format!("cannot read the snapshot file to upload it for the etcd recovery: {e}"));
+        let failed = |e: std::io::Error| {
+            Failure::failed(format!(
+                "cannot read the snapshot file to upload it for the etcd recovery: {e}"
+            ))
+        };
         self.file.rewind().map_err(failed)?;
         let file = self.file.try_clone().map_err(failed)?;
         Ok(stream::unfold(file, async |mut file| {

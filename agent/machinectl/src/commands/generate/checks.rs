@@ -66,12 +66,12 @@ pub(super) fn warn_about_endpoint_port(text: &str, machines: &[(String, Role, Ip
 
 /// Fails if two configs have the same name or address, for example because one patch set it for
 /// both.
-fn ensure_no_clash(one: &ConfigBundle, other: &ConfigBundle) -> Result<(), Failure> {
-    let clash = machine_config::duplicate_identifiers(&one.config, &other.config);
+fn ensure_no_clash(bundle: &ConfigBundle, other: &ConfigBundle) -> Result<(), Failure> {
+    let clash = machine_config::duplicate_identifiers(&bundle.config, &other.config);
     match clash.first() {
         Some(what) => Err(Failure::usage(format!(
             "{what} would be assigned to both {} and {}",
-            one.config.hostname(),
+            bundle.config.hostname(),
             other.config.hostname()
         ))
         .with_next_step(
@@ -214,20 +214,20 @@ pub(in crate::commands) fn ensure_same_cluster(
     let read =
         |node: &NodeDocuments| machine_config::read(node.config.as_bytes()).map_err(parse_failure);
     let all = new.iter().map(read).collect::<Result<Vec<_>, _>>()?;
-    for (index, one) in all.iter().enumerate() {
+    for (index, bundle) in all.iter().enumerate() {
         for other in all.iter().skip(index + 1) {
-            ensure_no_clash(one, other)?;
+            ensure_no_clash(bundle, other)?;
         }
     }
     let first = read(first)?;
     for (path, old) in read_configs(folder) {
         // A machine cannot clash with its own previous config, which is being replaced.
-        let names = |one: &&ConfigBundle| one.config.hostname() != old.config.hostname();
-        for one in all.iter().filter(names) {
-            for what in machine_config::duplicate_identifiers(&one.config, &old.config) {
+        let names = |bundle: &&ConfigBundle| bundle.config.hostname() != old.config.hostname();
+        for bundle in all.iter().filter(names) {
+            for what in machine_config::duplicate_identifiers(&bundle.config, &old.config) {
                 crate::tell!(
                     "warning: {what} is used by both {} and {}; if the machine in that file no longer exists, delete its config file",
-                    one.config.hostname(),
+                    bundle.config.hostname(),
                     path.display()
                 );
             }

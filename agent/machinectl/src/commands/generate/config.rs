@@ -84,8 +84,11 @@ fn parse_nodes(args: &GenConfigArgs) -> Result<RequestedNodes, Failure> {
         if let Some(ip) = address.filter(|_| target.name.is_some()) {
             nodes.addresses.push((target.label().to_owned(), role, ip));
         }
-        let known = target.name.is_some() && target.port == machined_proto::PORT;
-        if role == Role::ControlPlane && known && address.is_some_and(|ip| !ip.is_loopback()) {
+        let is_own_address = target.name.is_some() && target.port == machined_proto::PORT;
+        if role == Role::ControlPlane
+            && is_own_address
+            && address.is_some_and(|ip| !ip.is_loopback())
+        {
             nodes.control_planes.push(target.host.clone());
         }
         if role == Role::Etcd && !nodes.etcd_members.contains(&target.host) {
@@ -161,7 +164,7 @@ pub(super) fn run(args: &GenConfigArgs) -> Result<(), Failure> {
         .with_next_step("machinectl gen config -o FOLDER"));
     }
     let nodes = parse_nodes(args)?;
-    let known = nodes.with_address.clone();
+    let context_nodes = nodes.with_address.clone();
     let addresses = nodes.addresses.clone();
     if nodes
         .descriptions
@@ -230,7 +233,11 @@ pub(super) fn run(args: &GenConfigArgs) -> Result<(), Failure> {
     let context = if args.no_context {
         None
     } else {
-        Some(PendingContext::prepare(args, known.clone(), &secrets)?)
+        Some(PendingContext::prepare(
+            args,
+            context_nodes.clone(),
+            &secrets,
+        )?)
     };
     files::create_dirs(&folder, FileAccess::Owner)?;
     if let Some(text) = text {
@@ -254,7 +261,7 @@ pub(super) fn run(args: &GenConfigArgs) -> Result<(), Failure> {
     }
     match context {
         Some(context) => context.save(&args.name)?,
-        None => context::print_add_context_hint(args, &known, &secrets_path),
+        None => context::print_add_context_hint(args, &context_nodes, &secrets_path),
     }
     print_summary(
         &folder,
@@ -296,9 +303,10 @@ fn print_summary(
     let Some(first) = generated.first() else {
         return Ok(());
     };
-    let told = |problems| Failure::failed(format!("cannot parse a generated config: {problems}"));
+    let parse_failure =
+        |problems| Failure::failed(format!("cannot parse a generated config: {problems}"));
     let config = machine_config::read(first.config.as_bytes())
-        .map_err(told)?
+        .map_err(parse_failure)?
         .config;
     let joined = |nets: &[IpNet]| {
         let texts: Vec<_> = nets.iter().map(ToString::to_string).collect();

@@ -20,7 +20,7 @@ pub(super) struct PendingContext {
 impl PendingContext {
     pub(super) fn prepare(
         args: &GenConfigArgs,
-        mut known: Vec<ContextNode>,
+        mut nodes: Vec<ContextNode>,
         secrets: &ClusterSecrets,
     ) -> Result<Self, Failure> {
         let mut all = session::load_contexts_for_update()?;
@@ -28,20 +28,17 @@ impl PendingContext {
         let previous = previous.filter(|c| c.ca.trim() == secrets.machine_ca.certificate.trim());
         // Keep the machines that are already in the context.
         for node in previous.iter().flat_map(|c| &c.nodes) {
-            if known.iter().all(|new| new.name != node.name) {
-                known.push(node.clone());
+            if nodes.iter().all(|new| new.name != node.name) {
+                nodes.push(node.clone());
             }
         }
         let new = previous.is_none() || args.force;
         let context = match previous {
             // Adding machines changes neither the client identity nor the current context.
-            Some(context) if !new => Context {
-                nodes: known,
-                ..context
-            },
+            Some(context) if !new => Context { nodes, ..context },
             _ => identity::new_context(
                 &args.name,
-                known,
+                nodes,
                 secrets,
                 &identity::ClientCertSpec::admin(),
             )?,
@@ -62,9 +59,9 @@ impl PendingContext {
         self.contexts.save()?;
         crate::tell!("wrote context {name} to {}", self.contexts.path().display());
         if let Some(previous) = self.previous_current.filter(|previous| previous != name) {
-            let back = command!("machinectl context use {}", previous);
+            let switch_back = command!("machinectl context use {}", previous);
             crate::tell!(
-                "the current context is now {name} (was {previous}); to switch back: {back}"
+                "the current context is now {name} (was {previous}); to switch back: {switch_back}"
             );
         }
         Ok(())
@@ -75,13 +72,13 @@ impl PendingContext {
 /// path of a new cluster's secrets.
 pub(super) fn print_add_context_hint(
     args: &GenConfigArgs,
-    known: &[ContextNode],
+    nodes: &[ContextNode],
     secrets_path: &Path,
 ) {
     let at = |node: &ContextNode| format!("{}={}", node.name, node.address);
-    let named = match known {
+    let named = match nodes {
         [] => "NAME=ADDRESS".to_owned(),
-        known => known.iter().map(at).collect::<Vec<_>>().join(","),
+        nodes => nodes.iter().map(at).collect::<Vec<_>>().join(","),
     };
     let add = command!(
         "machinectl context add {} --secrets {} -n {}",

@@ -50,23 +50,25 @@ pub(super) fn read_patches(
         });
     }
     for text in &args.patches {
-        let known = |selector: &&str| {
+        let is_valid_selector = |selector: &&str| {
             let mut each = nodes.iter();
             each.any(|node| node.hostname == *selector || node.role.as_str() == *selector)
                 || ROLES.contains(selector)
         };
-        let unused = |selector: &str| {
+        let matches_no_machine = |selector: &str| {
             let mut each = nodes.iter();
             !each.any(|node| node.hostname == selector || node.role.as_str() == selector)
         };
         let (selector, path) = match text.split_once('=') {
-            Some((selector, _)) if ROLES.contains(&selector) && unused(selector) => {
+            Some((selector, _)) if ROLES.contains(&selector) && matches_no_machine(selector) => {
                 crate::tell!(
                     "note: --patch {text} has no effect: none of these machines has the role {selector}"
                 );
                 continue;
             }
-            Some((selector, path)) if known(&selector) => (Some(selector.to_owned()), path),
+            Some((selector, path)) if is_valid_selector(&selector) => {
+                (Some(selector.to_owned()), path)
+            }
             Some((selector, _)) if !Path::new(text).exists() => {
                 return Err(Failure::usage(format!(
                     "--patch {text}: {selector} is not a role or one of the listed machines"

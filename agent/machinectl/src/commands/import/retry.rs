@@ -128,9 +128,9 @@ fn suggested_cluster_name(
         let folder = args.place.output.as_ref()?.file_name()?;
         machine_import::to_valid_cluster_name(folder.to_str()?)
     };
-    let known = existing.cluster_name.clone();
-    let known = known.or_else(|| membership.cluster.clone()).or_else(folder);
-    known.unwrap_or_else(|| "NAME".to_owned())
+    let name = existing.cluster_name.clone();
+    let name = name.or_else(|| membership.cluster.clone()).or_else(folder);
+    name.unwrap_or_else(|| "NAME".to_owned())
 }
 
 /// Rebuilds the import command line with extra flags, preceded by any command that must run first.

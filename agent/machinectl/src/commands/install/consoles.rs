@@ -42,9 +42,12 @@ pub(super) fn find_waiting_machine(
         ))
         .with_next_step("boot the machine from the installer image, and try again when its console shows an enrolment code")
     })?;
-    let target: Target = format!("{name}={address}")
-        .parse()
-        .map_err(|why| Failure::failed(format!("{}: the console log shows an invalid machine address: {why}", path.display())))?;
+    let target: Target = format!("{name}={address}").parse().map_err(|why| {
+        Failure::failed(format!(
+            "{}: the console log shows an invalid machine address: {why}",
+            path.display()
+        ))
+    })?;
     Ok((target, enrol::parse_code(code)?))
 }
 

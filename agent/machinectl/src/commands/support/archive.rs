@@ -60,7 +60,8 @@ impl SupportArchive {
         file: AtomicFile,
     ) -> Result<(), Failure> {
         let summary = self.entries.pop();
-        self.entries.sort_by(|one, other| one.name.cmp(&other.name));
+        self.entries
+            .sort_by(|entry, other| entry.name.cmp(&other.name));
         let packed = GzEncoder::new(FileWriter(file), Compression::default());
         let mut tar = tar::Builder::new(packed);
         let written = summary.iter().chain(&self.entries).try_for_each(|text| {

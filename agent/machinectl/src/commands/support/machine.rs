@@ -63,10 +63,10 @@ impl<'a> QueryList<'a> {
         &mut self,
         role: ClientRole,
         name: impl Into<String>,
-        answer: impl Future<Output = Result<String, Failure>> + Send + 'a,
+        response: impl Future<Output = Result<String, Failure>> + Send + 'a,
     ) {
         if self.role >= role {
-            self.queries.push((name.into(), answer.boxed()));
+            self.queries.push((name.into(), response.boxed()));
         }
     }
 }
@@ -104,13 +104,15 @@ pub(super) async fn collect_machine_data(
         return collected;
     };
     let mut pending: Vec<String> = queries.iter().map(|(name, _)| name.clone()).collect();
-    let answers = queries
+    let responses = queries
         .into_iter()
-        .map(|(name, answer)| async move { (name, answer.await) });
-    let mut answers = futures_util::stream::iter(answers).buffer_unordered(MAX_CONCURRENT_QUERIES);
-    while let Ok(Some((name, answer))) = tokio::time::timeout_at(deadline, answers.next()).await {
+        .map(|(name, response)| async move { (name, response.await) });
+    let mut responses =
+        futures_util::stream::iter(responses).buffer_unordered(MAX_CONCURRENT_QUERIES);
+    while let Ok(Some((name, response))) = tokio::time::timeout_at(deadline, responses.next()).await
+    {
         pending.retain(|other| *other != name);
-        match answer {
+        match response {
             // Skip empty output, such as the log of a unit that logged nothing.
             Ok(text) if text.is_empty() => {}
             Ok(text) => collected.files.push((name, text)),
@@ -144,19 +146,19 @@ async fn build_queries<'a>(
     let to_yaml = |value: Value| output::encode(&value, OutputFormat::Yaml);
     all.add(Reader, "status.yaml", async move {
         let mut machine = link.machine_client();
-        let answer = link.call("status", machine.status(StatusRequest {}));
-        to_yaml(status::status_to_json(&answer.await?))
+        let response = link.call("status", machine.status(StatusRequest {}));
+        to_yaml(status::status_to_json(&response.await?))
     });
     all.add(Reader, "version.yaml", async move {
         let mut machine = link.machine_client();
-        let answer = link.call("version", machine.version(VersionRequest {}));
-        to_yaml(version::version_to_json(&answer.await?))
+        let response = link.call("version", machine.version(VersionRequest {}));
+        to_yaml(version::version_to_json(&response.await?))
     });
     all.add(Reader, "services.yaml", async move {
         let mut machine = link.machine_client();
-        let answer = link.call("services", machine.list_services(ListServicesRequest {}));
+        let response = link.call("services", machine.list_services(ListServicesRequest {}));
         to_yaml(
-            answer
+            response
                 .await?
                 .services
                 .iter()
@@ -183,8 +185,8 @@ async fn build_queries<'a>(
     {
         all.add(Reader, "etcd.yaml", async move {
             let mut machine = link.machine_client();
-            let answer = link.call("etcd status", machine.etcd_status(EtcdStatusRequest {}));
-            to_yaml(etcd::maintenance::status_to_json(&answer.await?))
+            let response = link.call("etcd status", machine.etcd_status(EtcdStatusRequest {}));
+            to_yaml(etcd::maintenance::status_to_json(&response.await?))
         });
         all.add(Reader, "metrics-etcd.txt", link.http_get("/metrics/etcd"));
     }
@@ -255,10 +257,10 @@ async fn fetch_events(link: &ApiConnection) -> Result<String, Failure> {
 
 async fn fetch_intermediate(link: &ApiConnection, what: Intermediate) -> Result<String, Failure> {
     let request = InspectRequest { what: what.into() };
-    let answer = link
+    let response = link
         .call("plan", link.machine_client().inspect(request))
         .await?;
-    let value = serde_json::from_str::<Value>(&answer.json);
+    let value = serde_json::from_str::<Value>(&response.json);
     let value = value.map_err(|error| {
         Failure::failed(format!("the machine's response is not valid JSON: {error}"))
     })?;

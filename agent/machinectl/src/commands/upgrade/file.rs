@@ -81,14 +81,14 @@ impl ReleaseFile {
         let file = File::open(&self.path)
             .map_err(|error| invalid_release(&self.path, &files::describe_io_error(&error)))?;
         let (sender, receiver) = mpsc::channel(4);
-        let (wish, parts) = (self.metadata.clone(), self.parts.clone());
+        let (metadata, parts) = (self.metadata.clone(), self.parts.clone());
         tokio::task::spawn_blocking(move || {
             let send = |part| {
                 sender
                     .blocking_send(PrepareUpgradeRequest { part: Some(part) })
                     .is_ok()
             };
-            let mut sending = send(Part::Wish(wish));
+            let mut sending = send(Part::Wish(metadata));
             for (mut at, bytes) in parts {
                 let end = at + bytes;
                 while sending && at < end {
@@ -120,15 +120,15 @@ fn read_release(path: &Path) -> Result<ReleaseFile, Failure> {
         .map_err(|error| invalid_release(path, &files::describe_io_error(&error)))?;
     let length = file.metadata().map_err(fail)?.len();
     let mut archive = tar::Archive::new(file);
-    let (mut wish, mut found) = (UpgradeWish::default(), Vec::new());
+    let (mut metadata, mut found) = (UpgradeWish::default(), Vec::new());
     for entry in archive.entries_with_seek().map_err(fail)? {
         let mut entry = entry.map_err(fail)?;
         let name = entry.path().map_err(fail)?.display().to_string();
         let head = match name.as_str() {
-            "manifest.json" => &mut wish.manifest,
-            "manifest.sig" => &mut wish.manifest_signatures,
-            "keys.pem" => &mut wish.keys,
-            "keys.sig" => &mut wish.keys_signatures,
+            "manifest.json" => &mut metadata.manifest,
+            "manifest.sig" => &mut metadata.manifest_signatures,
+            "keys.pem" => &mut metadata.keys,
+            "keys.sig" => &mut metadata.keys_signatures,
             _ => {
                 found.push((name, entry.raw_file_position(), entry.size()));
                 continue;
@@ -139,7 +139,7 @@ fn read_release(path: &Path) -> Result<ReleaseFile, Failure> {
             .read_to_end(head)
             .map_err(fail)?;
     }
-    if wish.manifest.is_empty() {
+    if metadata.manifest.is_empty() {
         return Err(invalid_release(
             path,
             "not a release file: the archive has no manifest",
@@ -147,16 +147,19 @@ fn read_release(path: &Path) -> Result<ReleaseFile, Failure> {
     }
     // The signature is not checked here; each machine verifies it.
     let manifest =
-        ReleaseManifest::parse(&wish.manifest).map_err(|why| invalid_release(path, &why))?;
+        ReleaseManifest::parse(&metadata.manifest).map_err(|why| invalid_release(path, &why))?;
     let mut parts = Vec::new();
     for part in &manifest.parts {
-        let there = found.iter().find(|(name, at, size)| {
+        let entry_of_part = found.iter().find(|(name, at, size)| {
             *name == part.name && *size == part.bytes && at + size <= length
         });
-        let (_, at, size) = there.ok_or_else(|| {
+        let (_, at, size) = entry_of_part.ok_or_else(|| {
             invalid_release(
                 path,
-                &format!("the release file is incomplete: {} is missing or has the wrong size", part.name),
+                &format!(
+                    "the release file is incomplete: {} is missing or has the wrong size",
+                    part.name
+                ),
             )
         })?;
         parts.push((*at, *size));
@@ -164,7 +167,7 @@ fn read_release(path: &Path) -> Result<ReleaseFile, Failure> {
     Ok(ReleaseFile {
         path: path.to_owned(),
         version: manifest.version.to_string(),
-        metadata: wish,
+        metadata,
         parts,
         _download_dir: None,
     })

@@ -141,8 +141,8 @@ fn every_dashboard_tab_matches_its_snapshot() {
     assert_snapshot("stages-wide", &dashboard, (132, 30), started);
     assert_snapshot("stages-small", &dashboard, (40, 10), started);
     assert_snapshot("too-small", &dashboard, (39, 9), started);
-    dashboard.action(UserAction::MoveMachine(1));
-    dashboard.action(UserAction::SelectTab(DetailTab::Events));
+    dashboard.apply_action(UserAction::MoveMachine(1));
+    dashboard.apply_action(UserAction::SelectTab(DetailTab::Events));
     assert_snapshot("events-asked", &dashboard, (80, 24), started);
     for event in recorded_responses("events.json") {
         let event = Event {
@@ -155,9 +155,9 @@ fn every_dashboard_tab_matches_its_snapshot() {
         dashboard.apply_update(FeedUpdate::Event(event), started);
     }
     assert_snapshot("events", &dashboard, (80, 24), started);
-    dashboard.action(UserAction::Scroll(-10));
+    dashboard.apply_action(UserAction::Scroll(-10));
     assert_snapshot("events-before", &dashboard, (80, 24), started);
-    dashboard.action(UserAction::SelectTab(DetailTab::Logs));
+    dashboard.apply_action(UserAction::SelectTab(DetailTab::Logs));
     dashboard.apply_update(
         FeedUpdate::StreamFailed(
             "cp2: logs is not permitted: this call requires the operator role; the role of ann is reader".into(),
@@ -176,7 +176,7 @@ fn every_dashboard_tab_matches_its_snapshot() {
     );
     dashboard.apply_update(FeedUpdate::Line(line(&"long ".repeat(30), 3)), started);
     assert_snapshot("logs", &dashboard, (80, 24), started);
-    dashboard.action(UserAction::SelectTab(DetailTab::Etcd));
+    dashboard.apply_action(UserAction::SelectTab(DetailTab::Etcd));
     let members = etcd(&recorded_responses("etcd.json")[0]);
     dashboard.apply_update(FeedUpdate::Etcd(Box::new(members)), started);
     assert_snapshot("etcd", &dashboard, (80, 24), started);

@@ -128,7 +128,7 @@ fn higher_roles_include_the_permissions_of_lower_roles() {
         tonic::Code::Unauthenticated
     );
     let anonymous = Peer::new(([127, 0, 0, 1], 1).into(), None, [0; 32]);
-    anonymous.set_authenticated();
+    anonymous.mark_enrolment_code_verified();
     assert!(
         authorize(Some(&anonymous), health).is_err(),
         "the enrolment code must not replace a client certificate"

@@ -83,7 +83,9 @@ fn progress_to_proto(progress: &InstallProgress) -> Result<v1::InstallResponse, 
             (format!("restarting; the disk {latency_report}"), 100)
         }
         InstallProgress::Failed(why) => {
-            return Err(Status::aborted(format!("{why}; the install failed and the disk is not bootable")));
+            return Err(Status::aborted(format!(
+                "{why}; the install failed and the disk is not bootable"
+            )));
         }
     };
     Ok(v1::InstallResponse {

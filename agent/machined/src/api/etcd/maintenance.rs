@@ -72,7 +72,7 @@ pub(in crate::api) async fn list_or_disarm_alarms(
     request: v1::EtcdAlarmsRequest,
 ) -> Result<v1::EtcdAlarmsResponse, Status> {
     let etcd = observe_serving_etcd(control).await?;
-    let raised = |observed: &ObservedMember| {
+    let active_alarms = |observed: &ObservedMember| {
         let (id, name) = (
             observed.member.id,
             observed.member.display_name().to_owned(),
@@ -89,24 +89,31 @@ pub(in crate::api) async fn list_or_disarm_alarms(
         (*id, label.to_owned(), alarm.clone())
     };
     let left = etcd.alarms_left.iter().map(leftover_alarm);
-    let raised: Vec<_> = etcd.members.iter().flat_map(raised).chain(left).collect();
+    let active_alarms: Vec<_> = etcd
+        .members
+        .iter()
+        .flat_map(active_alarms)
+        .chain(left)
+        .collect();
     if request.disarm {
-        let refused = raised
+        let refused = active_alarms
             .iter()
             .find_map(|(id, _, alarm)| etcd.disarm_refusal(*id, alarm));
         if let Some(why) = refused.filter(|_| !request.force) {
             return Err(Status::failed_precondition(why));
         }
-        for (id, _, alarm) in &raised {
+        for (id, _, alarm) in &active_alarms {
             let disarmed = control.disarm_alarm(*id, alarm.clone()).await;
             disarmed.map_err(Status::unavailable)?;
         }
     }
-    let alarms = raised.into_iter().map(|(id, member, alarm)| v1::EtcdAlarm {
-        member_id: id.0,
-        member,
-        alarm,
-    });
+    let alarms = active_alarms
+        .into_iter()
+        .map(|(id, member, alarm)| v1::EtcdAlarm {
+            member_id: id.0,
+            member,
+            alarm,
+        });
     Ok(v1::EtcdAlarmsResponse {
         alarms: alarms.collect(),
     })

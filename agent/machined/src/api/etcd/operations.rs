@@ -96,10 +96,12 @@ pub(in crate::api) async fn check_can_cancel(
     control: &dyn NodeControl,
     ledger: &Ledger,
 ) -> Result<(), Status> {
-    let order = ledger
+    let operation = ledger
         .etcd_operation()
         .map_err(|e| convert::ledger_error_status(&e))?;
-    if !order.is_some_and(|order| !order.done && order.verb == EtcdOperationKind::Leave) {
+    if !operation
+        .is_some_and(|operation| !operation.done && operation.verb == EtcdOperationKind::Leave)
+    {
         return Ok(());
     }
     let survey = control
@@ -180,14 +182,14 @@ async fn missing_key_problem(
     from: &RecoverySource,
     options: &v1::EtcdRecoverWish,
 ) -> Option<String> {
-    let told = |secret: &v1::EncryptedSecret| EncryptedValue {
+    let from_proto = |secret: &v1::EncryptedSecret| EncryptedValue {
         name: secret.name.clone(),
         value: secret.value.clone(),
     };
     let encrypted = match from {
-        RecoverySource::Snapshot { .. } => options.encrypted.iter().map(told).collect(),
-        RecoverySource::Aside { order } => control
-            .set_aside_encrypted_secrets(order.clone())
+        RecoverySource::Snapshot { .. } => options.encrypted.iter().map(from_proto).collect(),
+        RecoverySource::Aside { order: operation } => control
+            .set_aside_encrypted_secrets(operation.clone())
             .await
             .ok()?,
         // The current data was written with the current keys.
@@ -199,11 +201,11 @@ async fn missing_key_problem(
         return None;
     }
     let keys = &entry.bundle.secrets.as_ref()?.encryption;
-    let unread = filter_undecryptable(&encrypted, keys);
+    let undecryptable = filter_undecryptable(&encrypted, keys);
     let secretbox =
         |one: &&EncryptedValue| one.value.starts_with(ENCRYPTED_SECRET_PREFIX.as_bytes());
-    let secretbox = unread.iter().any(secretbox);
-    let names: Vec<_> = unread.iter().map(|one| one.name.as_str()).collect();
+    let secretbox = undecryptable.iter().any(secretbox);
+    let names: Vec<_> = undecryptable.iter().map(|one| one.name.as_str()).collect();
     undecryptable_refusal(&names, secretbox)
 }
 
@@ -219,8 +221,8 @@ fn parse_recovery_source(options: &v1::EtcdRecoverWish) -> Result<RecoverySource
     if options.sha256.is_empty() {
         return Ok(match options.set_aside_by.as_str() {
             "" => RecoverySource::Data,
-            order => RecoverySource::Aside {
-                order: order.to_owned(),
+            operation => RecoverySource::Aside {
+                order: operation.to_owned(),
             },
         });
     }
@@ -274,7 +276,7 @@ impl Drop for PartialUpload {
 
 async fn write_and_verify(
     path: &PathBuf,
-    wish: &v1::EtcdRecoverWish,
+    request: &v1::EtcdRecoverWish,
     parts: impl Stream<Item = Result<v1::EtcdRecoverRequest, Status>>,
 ) -> Result<(), Status> {
     let failed =
@@ -284,7 +286,7 @@ async fn write_and_verify(
     let file = options.write(true).create_new(true).mode(0o600).open(path);
     let mut file = file.await.map_err(failed)?;
     let (mut file_hash, mut database_hash, mut size) = (Sha256::new(), Sha256::new(), 0);
-    let mut own = Vec::new();
+    let mut trailing_digest = Vec::new();
     let mut parts = std::pin::pin!(parts);
     let timed_out = |_| {
         let why = format!(
@@ -303,20 +305,23 @@ async fn write_and_verify(
             ));
         };
         // Split the chunk where the database ends and its digest starts.
-        let left = (wish.bytes - SNAPSHOT_DIGEST_SIZE).saturating_sub(size);
+        let left = (request.bytes - SNAPSHOT_DIGEST_SIZE).saturating_sub(size);
         let split = usize::try_from(left).unwrap_or(usize::MAX).min(blob.len());
         size += blob.len() as u64;
-        if size > wish.bytes {
+        if size > request.bytes {
             break;
         }
         let (database, digest) = blob.split_at(split);
         database_hash.update(database);
-        own.extend_from_slice(digest);
+        trailing_digest.extend_from_slice(digest);
         file_hash.update(&blob);
         file.write_all(&blob).await.map_err(failed)?;
     }
-    let told = data_encoding::HEXLOWER.encode(&file_hash.finalize());
-    if size != wish.bytes || told != wish.sha256 || own[..] != database_hash.finalize()[..] {
+    let file_digest = data_encoding::HEXLOWER.encode(&file_hash.finalize());
+    if size != request.bytes
+        || file_digest != request.sha256
+        || trailing_digest[..] != database_hash.finalize()[..]
+    {
         return Err(Status::invalid_argument(format!(
             "the {size} bytes received do not match the snapshot's size or checksum; nothing was changed"
         )));

@@ -17,7 +17,7 @@ use crate::api::{convert, document};
 impl MachineHandler {
     pub(super) async fn handle_get_minors(&self) -> v1::GetMinorsResponse {
         let ledger = &self.parts.ledger;
-        let has = ledger
+        let bundled = ledger
             .image()
             .map(OsImage::bundled_minors)
             .unwrap_or_default();
@@ -36,8 +36,8 @@ impl MachineHandler {
             }
         }
         v1::GetMinorsResponse {
-            kubernetes: has.kubernetes.into_iter().map(Into::into).collect(),
-            etcd: has.etcd.into_iter().map(Into::into).collect(),
+            kubernetes: bundled.kubernetes.into_iter().map(Into::into).collect(),
+            etcd: bundled.etcd.into_iter().map(Into::into).collect(),
             parts,
             went_back: ledger.pins().went_back.unwrap_or_default(),
         }
@@ -112,8 +112,9 @@ impl MachineHandler {
         upgrade: MinorUpgrade,
         from: u16,
     ) -> Result<Vec<String>, Status> {
-        let known = |minor| KubernetesVersion::parse_minor(&upgrade.part.format_version(minor));
-        let mut found = match known(from).zip(known(upgrade.minor)) {
+        let parse_known =
+            |minor| KubernetesVersion::parse_minor(&upgrade.part.format_version(minor));
+        let mut found = match parse_known(from).zip(parse_known(upgrade.minor)) {
             Some((from, to)) => {
                 let text = entry.text.clone();
                 document::run_blocking(move || {
@@ -140,15 +141,15 @@ impl MachineHandler {
     fn check_no_pending_change(&self) -> Result<(), &'static str> {
         let (ledger, system) = (&self.parts.ledger, self.parts.control.installed_versions());
         match () {
-            () if system.on_trial || system.version_on_trial().is_some() => {
-                Err("this machine is still waiting for its post-upgrade health checks, so a minor version upgrade cannot start yet")
-            }
-            () if ledger.pending_try().is_some() => {
-                Err("this machine has an unconfirmed config in try mode, so a minor version upgrade cannot start yet")
-            }
-            () if self.parts.operations.open_operation().is_some() => {
-                Err("this machine is about to reboot or shut down, so a minor version upgrade cannot start yet")
-            }
+            () if system.on_trial || system.version_on_trial().is_some() => Err(
+                "this machine is still waiting for its post-upgrade health checks, so a minor version upgrade cannot start yet",
+            ),
+            () if ledger.pending_try().is_some() => Err(
+                "this machine has an unconfirmed config in try mode, so a minor version upgrade cannot start yet",
+            ),
+            () if self.parts.operations.open_operation().is_some() => Err(
+                "this machine is about to reboot or shut down, so a minor version upgrade cannot start yet",
+            ),
             () if ledger.pins().is_api_server_on_trial() => Err(
                 "this machine's API server is not ready yet after its last minor version upgrade",
             ),
@@ -208,10 +209,17 @@ fn parse_request(request: &v1::RaiseMinorRequest) -> Result<(MinorUpgrade, v1::R
         .part
         .parse()
         .map_err(|why| format!("invalid value for part: {why}"))?;
-    let minor = u8::try_from(request.minor)
-        .map_err(|_| format!("the requested minor version is out of range: minor is {}, but the maximum is {}", request.minor, u8::MAX))?;
+    let minor = u8::try_from(request.minor).map_err(|_| {
+        format!(
+            "the requested minor version is out of range: minor is {}, but the maximum is {}",
+            request.minor,
+            u8::MAX
+        )
+    })?;
     match request.mode() {
-        v1::RaiseMode::Unspecified => Err("invalid minor version upgrade request: mode must be ASK, PREPARE or RAISE".to_owned()),
+        v1::RaiseMode::Unspecified => Err(
+            "invalid minor version upgrade request: mode must be ASK, PREPARE or RAISE".to_owned(),
+        ),
         mode => Ok((
             MinorUpgrade {
                 part,

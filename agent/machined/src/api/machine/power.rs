@@ -88,7 +88,7 @@ impl MachineHandler {
     ) -> Result<String, Status> {
         let (parts, force, purpose) = (&self.parts, operation.force, operation.verb.lock_purpose());
         let stored = async {
-            let _asking = parts.operations.request_guard();
+            let _request_guard = parts.operations.request_guard();
             // A member that leaves etcd has already had its own check, because the remaining
             // members need a smaller quorum.
             if !force
@@ -123,7 +123,10 @@ impl MachineHandler {
     /// Cancels the operation with this ID, or the open operation if `id` is empty.
     pub(super) async fn handle_cancel(&self, peer: &Peer, id: &str) -> Result<String, Status> {
         let cancelled = match self.parts.operations.open_operation() {
-            None => Err("nothing to cancel: no reboot, shutdown, upgrade or reset is in progress".to_owned()),
+            None => Err(
+                "nothing to cancel: no reboot, shutdown, upgrade or reset is in progress"
+                    .to_owned(),
+            ),
             Some(open) if !id.is_empty() && open.id != id => Err(format!(
                 "cannot cancel operation {id}: the operation in progress is {}",
                 open.id

@@ -42,18 +42,18 @@ impl MachineHandler {
             entry.ok_or_else(|| Status::failed_precondition("this machine has no config"))?;
         let (config, control) = (&entry.bundle.config, &self.parts.control);
         let storage = control.storage(config.clone()).await;
-        let mut loss = preview_reset(&storage, scope, &request.disks);
-        loss.wipe.quick = request.quick;
-        let ids: Vec<_> = loss
+        let mut preview = preview_reset(&storage, scope, &request.disks);
+        preview.wipe.quick = request.quick;
+        let ids: Vec<_> = preview
             .wipe
             .disks
             .iter()
             .map(DiskId::confirmation_token)
             .collect();
         match &request.confirmed {
-            Some(confirmed) => loss.require_confirmed(&confirmed.ids),
+            Some(confirmed) => preview.require_confirmed(&confirmed.ids),
             None if request.dry_run || ids.is_empty() => {}
-            None => loss.warnings.push("the request has no confirmed list of disks, so the disks that are attached now will be wiped".to_owned()),
+            None => preview.warnings.push("the request has no confirmed list of disks, so the disks that are attached now will be wiped".to_owned()),
         }
         let options = power::DrainOptions {
             drain_seconds: request.drain_seconds,
@@ -62,12 +62,12 @@ impl MachineHandler {
             force: request.force,
         };
         let operation =
-            power::build_operation(peer, MachineOperationKind::Reset(loss.wipe), options)?;
+            power::build_operation(peer, MachineOperationKind::Reset(preview.wipe), options)?;
         let mut response = v1::ResetResponse {
-            lost: loss.lost,
-            kept: loss.kept,
-            refused: loss.refused,
-            warnings: loss.warnings,
+            lost: preview.lost,
+            kept: preview.kept,
+            refused: preview.refused,
+            warnings: preview.warnings,
             disks: Some(v1::DiskList { ids }),
             ..Default::default()
         };
@@ -79,7 +79,8 @@ impl MachineHandler {
         }
         if self.staging_lock.try_lock().is_err() {
             response.refused.push(
-                "a release is being written to the disk: retry the reset when that has finished".to_owned(),
+                "a release is being written to the disk: retry the reset when that has finished"
+                    .to_owned(),
             );
         }
         let other = self
@@ -168,10 +169,9 @@ impl MachineHandler {
         peer: &Peer,
         request: v1::DeleteNodeRequest,
     ) -> Result<(), Status> {
-        let name: machine_config::Hostname = request
-            .name
-            .parse()
-            .map_err(|_| Status::invalid_argument("cannot delete the Node: name is not a valid node name"))?;
+        let name: machine_config::Hostname = request.name.parse().map_err(|_| {
+            Status::invalid_argument("cannot delete the Node: name is not a valid node name")
+        })?;
         let record = AuditRecord::new(peer, "DeleteNode").with_object(format!("node {name}"));
         let deleted = self
             .parts

@@ -38,14 +38,15 @@ const SIGNING_RATE: RateLimit = RateLimit {
 pub(in crate::api) async fn build_routes(parts: ApiContext, stop: &CancellationToken) -> Routes {
     let stream_slots = || Arc::new(Semaphore::new(MAX_STREAMS));
     let metrics = metrics::routes(Arc::clone(&parts.board));
-    let is_long = |path: &str| required_access(path) == RequiredAccess::Role(CallerRole::Admin);
+    let is_admin_call =
+        |path: &str| required_access(path) == RequiredAccess::Role(CallerRole::Admin);
     let rollouts = RolloutServiceServer::new(RolloutApi(parts.clone()));
     let rollouts = SizeLimitedService {
         small: rollouts
             .clone()
             .max_decoding_message_size(SMALL_MESSAGE_LIMIT),
         large: rollouts.max_decoding_message_size(machined_proto::MESSAGE_LIMIT),
-        needs_large_limit: is_long,
+        needs_large_limit: is_admin_call,
     };
     let machine = MachineHandler {
         parts,
@@ -62,7 +63,7 @@ pub(in crate::api) async fn build_routes(parts: ApiContext, stop: &CancellationT
     let machine = SizeLimitedService {
         small: limited(SMALL_MESSAGE_LIMIT),
         large: limited(machined_proto::MESSAGE_LIMIT),
-        needs_large_limit: is_long,
+        needs_large_limit: is_admin_call,
     };
     let (health, health_service) = tonic_health::server::health_reporter();
     let health_service = health_service.max_decoding_message_size(SMALL_MESSAGE_LIMIT);

@@ -123,16 +123,16 @@ impl MachineHandler {
     }
 
     async fn require_managed_service(&self, name: &str) -> Result<(), Status> {
-        let known = self
+        let services = self
             .parts
             .control
             .list_services()
             .await
             .map_err(Status::unavailable)?;
-        if known.iter().any(|service| service.name == name) {
+        if services.iter().any(|service| service.name == name) {
             return Ok(());
         }
-        let names: Vec<_> = known.into_iter().map(|service| service.name).collect();
+        let names: Vec<_> = services.into_iter().map(|service| service.name).collect();
         Err(Status::not_found(format!(
             "{name} is not a service that the agent manages; the services are: {}",
             names.join(", ")

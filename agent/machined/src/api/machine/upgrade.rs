@@ -46,8 +46,9 @@ impl MachineHandler {
         let mut parts = parts;
         let record = AuditRecord::new(&peer, "PrepareUpgrade");
         let first = timeout(UPLOAD_IDLE_TIMEOUT, parts.next()).await;
-        let first = first
-            .map_err(|_| Status::deadline_exceeded("timed out waiting for the release manifest from the client"))?;
+        let first = first.map_err(|_| {
+            Status::deadline_exceeded("timed out waiting for the release manifest from the client")
+        })?;
         let Some(RequestPart::Wish(options)) = first.transpose()?.and_then(|first| first.part)
         else {
             return Err(Status::invalid_argument(
@@ -75,11 +76,11 @@ impl MachineHandler {
             verified => self.audit_result(record, verified, |_| None).await?,
         };
         if dry_run || !refused.is_empty() {
-            let answer = v1::PrepareUpgradeResponse {
+            let response = v1::PrepareUpgradeResponse {
                 refused,
                 ..Default::default()
             };
-            return Ok(futures_util::stream::iter([Ok(answer)]).boxed());
+            return Ok(futures_util::stream::iter([Ok(response)]).boxed());
         }
         let Ok(staging_lock) = self.staging_lock.clone().try_lock_owned() else {
             return Err(Status::failed_precondition(
@@ -213,12 +214,12 @@ impl MachineHandler {
         );
         match &system.inactive_minors {
             Some(bundled) => {
-                let lacking = pins.missing_versions(
+                let missing = pins.missing_versions(
                     &entry.bundle.config,
                     bundled,
                     self.cluster_minor(bundled).await,
                 );
-                lacking.first().map(|why| format!("version {other} {why}"))
+                missing.first().map(|why| format!("version {other} {why}"))
             }
             None => pins.was_upgraded_on(system.running).then(|| {
                 format!(
@@ -266,7 +267,9 @@ impl MachineHandler {
             // A rollback must work on a damaged machine too. If that version fails to boot, the
             // machine returns to the current version automatically.
             Err(error) => {
-                let message = format!("could not check the config against the OS version in the inactive slot, which does not block booting that version: {error}");
+                let message = format!(
+                    "could not check the config against the OS version in the inactive slot, which does not block booting that version: {error}"
+                );
                 self.parts
                     .board
                     .emit_event("upgrade", format!("version {version}"), message);
@@ -278,33 +281,33 @@ impl MachineHandler {
     /// Runs a rollback's preflight checks, and changes nothing.
     pub(super) async fn rollback_preflight(&self, force: bool) -> v1::CheckRollbackResponse {
         let system = self.parts.control.installed_versions();
-        let mut answer = v1::CheckRollbackResponse::default();
+        let mut response = v1::CheckRollbackResponse::default();
         match system.previous_version() {
-            Err(reason) => answer.unavailable = reason,
+            Err(reason) => response.unavailable = reason,
             Ok(version) => {
-                answer.version = version.to_string();
+                response.version = version.to_string();
                 if system
                     .trial
                     .as_ref()
                     .is_some_and(|trial| trial.started_by_older_agent())
                 {
-                    answer.warnings.push(format!(
+                    response.warnings.push(format!(
                         "after the rollback, OS version {version} keeps /opt, /mnt, /srv and \
                          /home in memory, so pods will find them empty. Their files stay in \
                          /var/host, and reappear with the next upgrade"
                     ));
                 }
-                answer
+                response
                     .refused
                     .extend(self.refusal_to_boot(&system, version).await);
-                if answer.refused.is_empty() && !force {
-                    answer
+                if response.refused.is_empty() && !force {
+                    response
                         .refused
                         .extend(self.config_incompatibility(version).await);
                 }
             }
         }
-        answer
+        response
     }
 
     /// Submits an operation that reboots the machine into the OS version in the inactive slot.

@@ -44,10 +44,11 @@ pub(super) fn parse_target_minors(
     kubernetes: &str,
     etcd: &str,
 ) -> Result<TargetMinorVersions, String> {
-    let minor = |field: &str, part: VersionedComponent, text: &str| {
+    let minor = |field: &str, component: VersionedComponent, text: &str| {
         (!text.is_empty())
             .then(|| {
-                part.parse_minor(text)
+                component
+                    .parse_minor(text)
                     .map_err(|why| format!("{field}: {why}"))
             })
             .transpose()

@@ -11,17 +11,20 @@ pub fn backup_conditions(observed: &ObservedBackups) -> Vec<Condition> {
         .record
         .seen()
         .and_then(|observed| observed.record.last.as_ref());
-    let is_current = |end: &&BackupRunResult| last.is_none_or(|last| last.taken <= end.at);
-    let taking = observed.backup_runs.end.iter().filter(is_current);
-    let taking = taking.flat_map(|end| &end.failed).map(|one| ("etcd", one));
-    let sending = observed.upload_runs.end.iter();
-    let sending = sending.flat_map(|end| end.unsent.iter().chain(&end.unpruned));
+    let is_current = |result: &&BackupRunResult| last.is_none_or(|last| last.taken <= result.at);
+    let backup_failures = observed.backup_runs.end.iter().filter(is_current);
+    let backup_failures = backup_failures
+        .flat_map(|result| &result.failed)
+        .map(|one| ("etcd", one));
+    let upload_failures = observed.upload_runs.end.iter();
+    let upload_failures =
+        upload_failures.flat_map(|result| result.unsent.iter().chain(&result.unpruned));
     let to_condition = |(object, failure): (&str, &BackupFailure)| {
         Condition::new(ConditionKind::BackupFailed, object, &failure.why)
             .with_next_step(&failure.next)
     };
-    taking
-        .chain(sending.map(|one| ("storage", one)))
+    backup_failures
+        .chain(upload_failures.map(|one| ("storage", one)))
         .map(to_condition)
         .collect()
 }

@@ -166,14 +166,14 @@ impl BackupDirectory {
         }
         let file = tokio::fs::File::open(self.snapshot_path(name)).await?;
         let left = file.metadata().await?.len();
-        let parts = futures_util::stream::try_unfold((file, left), async |(mut file, left)| {
-            let mut part = vec![0; CHUNK_SIZE];
-            let read = file.read(&mut part).await.map_err(|e| e.to_string())?;
-            part.truncate(read);
+        let chunks = futures_util::stream::try_unfold((file, left), async |(mut file, left)| {
+            let mut chunk = vec![0; CHUNK_SIZE];
+            let read = file.read(&mut chunk).await.map_err(|e| e.to_string())?;
+            chunk.truncate(read);
             let left = left.saturating_sub(read as u64);
-            Ok((read > 0).then_some(((part, left), (file, left))))
+            Ok((read > 0).then_some(((chunk, left), (file, left))))
         });
-        Ok(Some(parts.boxed()))
+        Ok(Some(chunks.boxed()))
     }
 
     /// Lists all complete backups, newest first.
@@ -215,6 +215,9 @@ fn read_metadata(path: &std::path::Path) -> std::io::Result<Option<BackupMetadat
             Ok(Some(metadata))
         }
         Ok(_) => Ok(None),
-        Err(error) => Err(Error::other(format!("cannot parse the etcd backup metadata file {}: {error}", path.display()))),
+        Err(error) => Err(Error::other(format!(
+            "cannot parse the etcd backup metadata file {}: {error}",
+            path.display()
+        ))),
     }
 }

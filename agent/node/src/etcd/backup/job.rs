@@ -126,23 +126,32 @@ impl HelperProcess {
         work: impl AsyncFnOnce(&BackupJob) -> BackupRunResult,
     ) -> anyhow::Result<()> {
         let path = self.job_path();
-        let text =
-            std::fs::read(&path).with_context(|| format!("cannot read the etcd backup job file {}", path.display()))?;
+        let text = std::fs::read(&path)
+            .with_context(|| format!("cannot read the etcd backup job file {}", path.display()))?;
         let job: BackupJob = serde_json::from_slice(&text)
             .with_context(|| format!("cannot parse the etcd backup job file {}", path.display()))?;
-        let mut end = work(&job).await;
-        end.at = now_ms() / 1000;
-        end.took = crate::boot::uptime().as_secs().saturating_sub(job.began);
-        for failure in end.failed.iter().chain(&end.unsent).chain(&end.unpruned) {
+        let mut result = work(&job).await;
+        result.at = now_ms() / 1000;
+        result.took = crate::boot::uptime().as_secs().saturating_sub(job.began);
+        for failure in result
+            .failed
+            .iter()
+            .chain(&result.unsent)
+            .chain(&result.unpruned)
+        {
             tracing::error!("{}; {}", failure.why, failure.next);
         }
         let run = BackupRun {
             began: job.began,
-            ended: Some(end),
+            ended: Some(result),
         };
         let path = Path::new(NOTES_DIR).join(self.result_file);
-        durable::replace(&path, &serde_json::to_vec(&run)?, 0o600)
-            .with_context(|| format!("cannot write the etcd backup result file {}", path.display()))
+        durable::replace(&path, &serde_json::to_vec(&run)?, 0o600).with_context(|| {
+            format!(
+                "cannot write the etcd backup result file {}",
+                path.display()
+            )
+        })
     }
 
     /// Returns the latest run of this boot and the latest result. While a run is in progress, the
@@ -158,8 +167,8 @@ impl HelperProcess {
         }
         let job = std::fs::read(folder.join(self.job_file)).ok();
         let began = job.and_then(|job| serde_json::from_slice::<JobStart>(&job).ok());
-        let end = std::fs::read(folder.join(self.result_file)).ok();
-        let ended = end.and_then(|end| serde_json::from_slice::<BackupRun>(&end).ok());
+        let result = std::fs::read(folder.join(self.result_file)).ok();
+        let ended = result.and_then(|result| serde_json::from_slice::<BackupRun>(&result).ok());
         RunHistory {
             end: ended.as_ref().and_then(|run| run.ended.clone()),
             last: began.map(|JobStart { began }| {

@@ -11,7 +11,7 @@ use tokio::fs::OpenOptions;
 use tokio::io::AsyncWriteExt;
 
 use super::job::BackupJob;
-use super::{BackupRunner, backup_failure};
+use super::{BackupJobExecutor, backup_failure};
 
 /// The size and digest of a downloaded snapshot.
 pub(super) struct DownloadedSnapshot {
@@ -22,18 +22,25 @@ pub(super) struct DownloadedSnapshot {
 /// Downloads the local member's snapshot to `path` and syncs it. Fails before writing if the
 /// snapshot would leave too little free space.
 pub(super) async fn download_snapshot(
-    runner: &BackupRunner,
+    executor: &BackupJobExecutor,
     job: &BackupJob,
     path: &Path,
 ) -> Result<DownloadedSnapshot, BackupFailure> {
-    let write_failure =
-        |error: std::io::Error| backup_failure(format!("cannot write the etcd snapshot to {}: {error}", path.display()));
+    let write_failure = |error: std::io::Error| {
+        backup_failure(format!(
+            "cannot write the etcd snapshot to {}: {error}",
+            path.display()
+        ))
+    };
     let addresses = [job.address].into();
-    let chunks = runner.etcd.snapshot(&addresses, Some(&job.peer_url)).await;
+    let chunks = executor
+        .etcd
+        .snapshot(&addresses, Some(&job.peer_url))
+        .await;
     let chunks =
         chunks.map_err(|why| backup_failure(format!("cannot get a snapshot from etcd: {why}")))?;
     let mut chunks = pin!(chunks);
-    let (mut file, mut checked) = (None, SnapshotVerifier::default());
+    let (mut file, mut verifier) = (None, SnapshotVerifier::default());
     while let Some(chunk) = chunks.next().await {
         let (chunk, left) = chunk.map_err(|why| {
             backup_failure(format!(
@@ -45,7 +52,7 @@ pub(super) async fn download_snapshot(
             None => {
                 let size = left.saturating_add(chunk.len() as u64);
                 if let Some(refused) =
-                    space_shortage((runner.disk_space)(path).map_err(write_failure)?, size)
+                    space_shortage((executor.disk_space)(path).map_err(write_failure)?, size)
                 {
                     return Err(refused);
                 }
@@ -54,7 +61,7 @@ pub(super) async fn download_snapshot(
                 file.insert(options.open(path).await.map_err(write_failure)?)
             }
         };
-        checked.push(&chunk);
+        verifier.push(&chunk);
         file.write_all(&chunk).await.map_err(write_failure)?;
     }
     let Some(mut file) = file else {
@@ -62,8 +69,8 @@ pub(super) async fn download_snapshot(
     };
     file.flush().await.map_err(write_failure)?;
     file.sync_all().await.map_err(write_failure)?;
-    let bytes = checked.size();
-    let sha256 = checked
+    let bytes = verifier.size();
+    let sha256 = verifier
         .finish()
         .map_err(|why| backup_failure(format!("the snapshot from etcd is corrupt: {why}")))?;
     Ok(DownloadedSnapshot { bytes, sha256 })

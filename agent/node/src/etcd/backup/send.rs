@@ -15,7 +15,7 @@ use tokio::process::Command;
 
 use super::folder::BackupMetadata;
 use super::job::BackupJob;
-use super::{BackupRunner, now_secs};
+use super::{BackupJobExecutor, now_secs};
 
 /// The name of the binary that uploads to S3.
 const UPLOADER_BINARY: &str = "machined-offsite";
@@ -43,17 +43,17 @@ fn upload_error_hint(why: &str) -> &'static str {
     }
 }
 
-impl BackupRunner {
+impl BackupJobExecutor {
     /// Uploads the pending backups, if the job has an S3 bucket, and returns the outcome.
     pub async fn run_upload(&self, job: &BackupJob) -> BackupRunResult {
-        let mut end = BackupRunResult::default();
+        let mut result = BackupRunResult::default();
         if let Some(store) = &job.store {
             match self.upload_pending(store).await {
-                Ok(unpruned) => end.unpruned = unpruned,
-                Err(unsent) => end.unsent = Some(unsent),
+                Ok(unpruned) => result.unpruned = unpruned,
+                Err(unsent) => result.unsent = Some(unsent),
             }
         }
-        end
+        result
     }
 
     /// Uploads pending backups, newest first because the newest is the most valuable. The list is
@@ -108,7 +108,7 @@ impl BackupRunner {
         backup: &BackupMetadata,
     ) -> anyhow::Result<Option<String>> {
         let limit = upload_timeout(backup.bytes);
-        let sending = UploadRequest {
+        let upload = UploadRequest {
             store: store.clone(),
             name: backup.name.clone(),
             path: self
@@ -118,16 +118,19 @@ impl BackupRunner {
                 .to_string(),
             seconds: limit.as_secs(),
         };
-        let request = Secret::new(serde_json::to_string(&sending)?);
+        let request = Secret::new(serde_json::to_string(&upload)?);
         let mut unpruned = None;
-        let mut shown = 0;
+        let mut logged_tenths = 0;
         let on_progress = |progress| match progress {
             UploadProgress::Sent(bytes) => {
                 let tenths = bytes * 10 / backup.bytes.max(1);
-                if tenths > shown {
-                    shown = tenths;
-                    let (done, all) = (bytes >> 20, backup.bytes >> 20);
-                    tracing::info!("etcd backup {}: uploaded {done} of {all} MiB", backup.name);
+                if tenths > logged_tenths {
+                    logged_tenths = tenths;
+                    let (done, total) = (bytes >> 20, backup.bytes >> 20);
+                    tracing::info!(
+                        "etcd backup {}: uploaded {done} of {total} MiB",
+                        backup.name
+                    );
                 }
             }
             UploadProgress::Versions => tracing::info!(

@@ -61,8 +61,12 @@ pub(super) async fn verify_snapshot(
     let status: SnapshotStatus = serde_json::from_str(&status)
         .context("cannot parse the output of etcdutl snapshot status")?;
 
-    durable::make_directory(scratch, 0o700)
-        .with_context(|| format!("cannot create {} for the test restore of the etcd snapshot", scratch.display()))?;
+    durable::make_directory(scratch, 0o700).with_context(|| {
+        format!(
+            "cannot create {} for the test restore of the etcd snapshot",
+            scratch.display()
+        )
+    })?;
     let data = format!("--data-dir={}", scratch.join("data").display());
     let restore = [
         "snapshot",
@@ -126,18 +130,19 @@ async fn read_when_ready(
 ) -> anyhow::Result<(i64, bool)> {
     let deadline = Instant::now() + STARTUP_TIMEOUT;
     loop {
-        let answer = scratch::count_keys(&scratch.join(CLIENT_SOCKET), revision, first_key).await;
-        let why = match answer {
+        let response = scratch::count_keys(&scratch.join(CLIENT_SOCKET), revision, first_key).await;
+        let why = match response {
             Ok(read) => return Ok(read),
             Err(why) => why,
         };
-        if let Some(status) = etcd
-            .try_wait()
-            .context("cannot check whether the temporary etcd that verifies the snapshot is still running")?
-        {
+        if let Some(status) = etcd.try_wait().context(
+            "cannot check whether the temporary etcd that verifies the snapshot is still running",
+        )? {
             let log = std::fs::read_to_string(scratch.join(LOG_FILE)).unwrap_or_default();
             let last = log.lines().last().unwrap_or("nothing");
-            bail!("the temporary etcd that verifies the snapshot exited ({status}); last log line: {last}");
+            bail!(
+                "the temporary etcd that verifies the snapshot exited ({status}); last log line: {last}"
+            );
         }
         if Instant::now() >= deadline {
             bail!(

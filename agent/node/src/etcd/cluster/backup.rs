@@ -60,10 +60,10 @@ impl EtcdClient {
                 Probe::Absent => (None, 0),
                 Probe::Unreadable(why) => return Err(why),
             };
-            let (known, taking) = before.map_or((None, None), |it| (it.last, it.taking));
+            let (stored_last, taking) = before.map_or((None, None), |it| (it.last, it.taking));
             let record = BackupRecord {
                 version: BackupRecord::VERSION,
-                last: last.clone().or(known),
+                last: last.clone().or(stored_last),
                 taking: taking.filter(|taking| taking.member != member),
             };
             if compare_and_swap(&mut voter.client.clone(), &record, expected_revision).await? {

@@ -154,17 +154,18 @@ impl EtcdClient {
     /// while etcd rejects writes.
     pub async fn compact(&self, addresses: &BTreeSet<IpAddr>) -> Result<i64, String> {
         let mut client = self.connect_to_voter(addresses).await?.client;
-        let now = with_timeout(client.get(LOCK_KEY, None))
+        let revision = with_timeout(client.get(LOCK_KEY, None))
             .await
             .map_err(describe_error)?;
-        let now = now.header().map_or(0, |header| header.revision());
+        let revision = revision.header().map_or(0, |header| header.revision());
         let options = CompactionOptions::new().with_physical();
         // Use the long timeout, because each member has to scan its whole database.
         let done =
-            tokio::time::timeout(MAINTENANCE_TIMEOUT, client.compact(now, Some(options))).await;
+            tokio::time::timeout(MAINTENANCE_TIMEOUT, client.compact(revision, Some(options)))
+                .await;
         match done {
             Ok(Err(e)) if !e.to_string().contains(ERR_COMPACTED) => Err(describe_error(e)),
-            Ok(_) => Ok(now),
+            Ok(_) => Ok(revision),
             Err(_) => Err(format!(
                 "etcd compaction did not finish within {} s",
                 MAINTENANCE_TIMEOUT.as_secs()

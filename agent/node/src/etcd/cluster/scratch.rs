@@ -28,16 +28,16 @@ pub async fn count_keys(
     let mut client = client.map_err(describe_error)?;
     // Read at the snapshot's revision, because a lease may expire after the restore and delete its
     // keys.
-    let all = GetOptions::new()
+    let all_keys = GetOptions::new()
         .with_all_keys()
         .with_count_only()
         .with_revision(revision);
-    let all = with_timeout(client.get("", Some(all)))
+    let all_keys = with_timeout(client.get("", Some(all_keys)))
         .await
         .map_err(describe_error)?;
-    let one = GetOptions::new().with_count_only().with_revision(revision);
-    let one = with_timeout(client.get(key, Some(one)))
+    let single_key = GetOptions::new().with_count_only().with_revision(revision);
+    let single_key = with_timeout(client.get(key, Some(single_key)))
         .await
         .map_err(describe_error)?;
-    Ok((all.count(), one.count() == 1))
+    Ok((all_keys.count(), single_key.count() == 1))
 }

@@ -62,11 +62,11 @@ impl EtcdClient {
             let read = names.into_iter().map(|name| {
                 let (mut client, keys) = (client.clone(), &keys);
                 async move {
-                    let found = with_timeout(client.get(name.clone(), None))
+                    let response = with_timeout(client.get(name.clone(), None))
                         .await
                         .map_err(describe_error)?;
                     // Ignore a Secret that was deleted after it was listed.
-                    let unreadable = found
+                    let unreadable = response
                         .kvs()
                         .first()
                         .is_some_and(|kv| !can_decrypt(kv.value(), keys));
@@ -124,11 +124,11 @@ async fn list_keys(client: &mut Client, prefix: &str) -> Result<Vec<Vec<u8>>, Re
             .with_keys_only()
             .with_limit(LIST_PAGE_SIZE);
         let options = options.with_range(end.as_str());
-        let found = with_timeout(client.get(from, Some(options)))
+        let response = with_timeout(client.get(from, Some(options)))
             .await
             .map_err(describe_error)?;
-        names.extend(found.kvs().iter().map(|kv| kv.key().to_vec()));
-        if !found.more() {
+        names.extend(response.kvs().iter().map(|kv| kv.key().to_vec()));
+        if !response.more() {
             return Ok(names);
         }
     }
@@ -144,12 +144,15 @@ fn can_decrypt(value: &[u8], keys: &[XSalsa20Poly1305]) -> bool {
     let Some(named) = value.strip_prefix(SECRETBOX_PREFIX) else {
         return true;
     };
-    let sealed = named.splitn(2, |byte| *byte == b':').nth(1);
-    let Some((nonce, sealed)) = sealed.and_then(|sealed| sealed.split_at_checked(NONCE_LEN)) else {
+    let ciphertext = named.splitn(2, |byte| *byte == b':').nth(1);
+    let Some((nonce, ciphertext)) =
+        ciphertext.and_then(|ciphertext| ciphertext.split_at_checked(NONCE_LEN))
+    else {
         return false;
     };
     let nonce = Nonce::from_slice(nonce);
-    keys.iter().any(|key| key.decrypt(nonce, sealed).is_ok())
+    keys.iter()
+        .any(|key| key.decrypt(nonce, ciphertext).is_ok())
 }
 
 #[cfg(test)]

@@ -49,14 +49,14 @@ pub(super) async fn query(context: &ObserveContext<'_>) -> EtcdResponses {
         not_bootstrapped,
         etcd::probe_any_member(&desired.etcd.machines),
     );
-    let ((health, report), begun_elsewhere, slow_writes, listens) =
+    let ((health, report), existing_cluster, slow_writes, external_etcd) =
         futures_util::join!(members, search, writes, machines);
     EtcdResponses {
         health,
         report,
-        existing_cluster: begun_elsewhere,
+        existing_cluster,
         slow_writes,
-        external_etcd: listens,
+        external_etcd,
     }
 }
 

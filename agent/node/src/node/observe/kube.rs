@@ -88,7 +88,7 @@ async fn probe_endpoint(context: &ObserveContext<'_>, certificate: &Probe<()>) -
 /// only while the local server is trying a new version.
 async fn query_minors(context: &ObserveContext<'_>) -> (Option<u16>, Option<u16>) {
     let (desired, pins) = (context.desired, context.node.ledger.pins());
-    let starts = match &desired.api_server {
+    let is_about_to_start = match &desired.api_server {
         Some(manifest) => {
             !pins.is_kubernetes_pinned()
                 && !desired.control_planes.is_empty()
@@ -96,13 +96,14 @@ async fn query_minors(context: &ObserveContext<'_>) -> (Option<u16>, Option<u16>
         }
         None => !unit_note_path(kubelet::KUBELET_UNIT).exists(),
     };
-    let cluster = if starts && desired.minor_version(VersionedComponent::Kubelet).is_some() {
-        context.node.cluster_minor(context.entry).await
-    } else {
-        // If the image lacks the data's version, this keeps an older API server from starting.
-        pins.kubernetes_of_data
-            .filter(|minor| Some(*minor) > desired.minor_version(VersionedComponent::ApiServer))
-    };
+    let cluster =
+        if is_about_to_start && desired.minor_version(VersionedComponent::Kubelet).is_some() {
+            context.node.cluster_minor(context.entry).await
+        } else {
+            // If the image lacks the data's version, this keeps an older API server from starting.
+            pins.kubernetes_of_data
+                .filter(|minor| Some(*minor) > desired.minor_version(VersionedComponent::ApiServer))
+        };
     let own = if pins.is_api_server_on_trial() {
         context.node.api_server_minor(context.entry).await
     } else {

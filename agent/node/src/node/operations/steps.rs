@@ -29,7 +29,7 @@ const KUBELET_POLL_INTERVAL: Duration = Duration::from_secs(1);
 const PREVIEW_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Node {
-    fn result(&self, object: &str, tried: Result<(), impl ToString>) {
+    fn report_failure(&self, object: &str, tried: Result<(), impl ToString>) {
         if let Err(why) = tried {
             (self.operations.record_event)(object, why.to_string());
         }
@@ -42,7 +42,7 @@ impl Node {
     ) -> Result<(), NodeError> {
         let _gate = self.operations.gate.lock().await;
         self.operations.step(id, |_| ())?;
-        self.result(
+        self.report_failure(
             "virtual IP",
             virtual_ip::release(&entry.bundle.config).await,
         );
@@ -126,7 +126,7 @@ impl Node {
                 tokio::time::sleep(KUBELET_POLL_INTERVAL).await;
             }
         };
-        self.result(
+        self.report_failure(
             "control plane",
             retire::wait_while_kubelet_runs(ended, kubelet_stopped).await,
         );
@@ -173,9 +173,9 @@ impl Node {
             // Prepare the next boot only now, so that any earlier reboot starts the system
             // unchanged.
             self.prepare_next_boot(&operation, "start").await?;
-            self.result("virtual IP", virtual_ip::release(config).await);
+            self.report_failure("virtual IP", virtual_ip::release(config).await);
             if operation.verb.leaves_cluster() && config.role().is_kubernetes_node() {
-                self.result("node", reset::node::deregister_node(entry, id).await);
+                self.report_failure("node", reset::node::deregister_node(entry, id).await);
             }
             match operation.verb {
                 MachineOperationKind::Shutdown => logind::power_off(&self.systemd).await,

@@ -104,12 +104,12 @@ pub(super) fn read_mount_stamp(state: &Path) -> anyhow::Result<MountStamp> {
 /// The contents are the attributes, the disk's mount stamp, and the number of attempts made with
 /// that stamp.
 fn next_attempt_record(previous: &[u8], mounts: MountStamp) -> Option<Vec<u8>> {
-    let known = [&ATTRIBUTES[..], &mounts].concat();
-    let tries = match previous.strip_prefix(&known[..]) {
+    let prefix = [&ATTRIBUTES[..], &mounts].concat();
+    let tries = match previous.strip_prefix(&prefix[..]) {
         Some([tries]) => *tries,
         _ => 0,
     };
-    (tries < MAX_BOOT_ATTEMPTS).then(|| [&known[..], &[tries + 1]].concat())
+    (tries < MAX_BOOT_ATTEMPTS).then(|| [&prefix[..], &[tries + 1]].concat())
 }
 
 fn write_efi_variable(variable: &Path, value: &[u8]) -> std::io::Result<()> {
@@ -128,8 +128,8 @@ fn write_efi_variable(variable: &Path, value: &[u8]) -> std::io::Result<()> {
 
 /// Returns the numbers of machined's entries in `efibootmgr` output. Each line has the form
 /// `Boot0003* machined`, followed by a tab and the device path.
-fn own_entry_numbers(listed: &str) -> impl Iterator<Item = &str> {
-    listed.lines().filter_map(|line| {
+fn own_entry_numbers(output: &str) -> impl Iterator<Item = &str> {
+    output.lines().filter_map(|line| {
         let (number, rest) = line.strip_prefix("Boot")?.split_at_checked(4)?;
         let name = rest.trim_start_matches(['*', ' ']).split('\t').next()?;
         (name.trim() == LABEL && number.bytes().all(|b| b.is_ascii_hexdigit())).then_some(number)

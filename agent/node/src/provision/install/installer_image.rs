@@ -32,11 +32,11 @@ pub fn read_operator_settings(dir: &Path) -> anyhow::Result<InstallerData> {
             Err(e) if e.kind() == std::io::ErrorKind::NotFound => continue,
             bytes => bytes.with_context(|| format!("cannot read {}", path.display()))?,
         };
-        let medium = InstallerData::read(&bytes).map_err(|why| {
+        let settings = InstallerData::read(&bytes).map_err(|why| {
             anyhow::anyhow!("invalid operator settings in the installer image: {why}")
         })?;
-        if medium.enrolment.is_some() || !medium.machines.is_empty() || medium.renew {
-            last = medium;
+        if settings.enrolment.is_some() || !settings.machines.is_empty() || settings.renew {
+            last = settings;
         }
     }
     Ok(last)

@@ -149,7 +149,9 @@ pub(super) fn check_stored_config(
     }
     let ledger = Ledger::open(&dir, boot::clock())?;
     if let Some(why) = ledger.unreadable_files().first() {
-        anyhow::bail!("the OS version on the installer image cannot read the newest config on the disk: {why}");
+        anyhow::bail!(
+            "the OS version on the installer image cannot read the newest config on the disk: {why}"
+        );
     }
     let Some(entry) = ledger.current() else {
         return Ok(Vec::new());
@@ -158,7 +160,7 @@ pub(super) fn check_stored_config(
     // An agent that predates releases accepts configs only for its own Kubernetes patch version, so
     // the operator could not have prepared a matching config.
     let pins = ledger.pins();
-    let misfit = own_image
+    let mismatch = own_image
         .filter(|own_image| {
             !own_image
                 .bundled_minors()
@@ -166,10 +168,10 @@ pub(super) fn check_stored_config(
                 .contains(&config.configured_version().minor())
         })
         .and_then(|own_image| pins.version_mismatch(config, own_image));
-    if let Some(misfit) = misfit {
+    if let Some(mismatch) = mismatch {
         anyhow::bail!(
             "the OS version on the installer image does not support the config on the disk: {}",
-            misfit.reason
+            mismatch.reason
         );
     }
     if let Some(why) = own_image
@@ -223,7 +225,7 @@ impl Installer {
     }
 
     async fn run_reinstall(&self, disk: &Path, device: &str) -> anyhow::Result<()> {
-        let renewal = Reinstall::new(&self.source, disk).await?;
+        let reinstall = Reinstall::new(&self.source, disk).await?;
         let (state, usr) = (
             table::read_partitions(disk)
                 .await?
@@ -250,7 +252,7 @@ impl Installer {
             );
             self.progress
                 .send_replace(running_progress(device, step.progress_text(), percent));
-            renewal.run_step(step).await?;
+            reinstall.run_step(step).await?;
         }
         firmware::clear_boot_overrides();
         self.configure_boot(disk, &arguments).await;

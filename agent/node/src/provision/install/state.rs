@@ -21,10 +21,10 @@ pub fn store_first_config(
     partition: &Path,
     accepted: ConfigSubmission,
 ) -> anyhow::Result<Option<String>> {
-    let member = accepted.bundle.config.has_etcd_member();
+    let runs_etcd = accepted.bundle.config.has_etcd_member();
     with_mounted_state(partition, MountFlags::empty(), |mount_point| {
         // The measurement is informational, so a failure does not stop the install.
-        let speed = member
+        let speed = runs_etcd
             .then(|| sync_time::measure_sync_latency(mount_point).ok())
             .flatten();
         write_initial_state(mount_point, accepted).map(|()| speed)

@@ -25,13 +25,13 @@ const API_TIMEOUT: Duration = Duration::from_secs(10);
 pub(crate) async fn deregister_node(entry: &ConfigEntry, operation_id: &str) -> Result<(), String> {
     let config = &entry.bundle.config;
     let (name, deletes) = (config.hostname().as_str(), config.role().is_control_plane());
-    let at = if deletes {
+    let access = if deletes {
         ClusterAccess::via_endpoint(config)
     } else {
         cluster_access(entry)
     };
     let result = async {
-        let client = KubeApi::default().client(&at)?;
+        let client = KubeApi::default().client(&access)?;
         let patch = json!({ "metadata": { "annotations": { RESET_ANNOTATION: operation_id } } });
         match client
             .patch(&node_path(name), PatchType::Merge, &patch)

@@ -34,7 +34,8 @@ impl SkippedDisks {
             return Ok(());
         }
         state::with_mounted_state(partition, MountFlags::empty(), |var| {
-            durable::make_directories(&var.join("lib")).context("cannot create /var/lib on the state partition")?;
+            durable::make_directories(&var.join("lib"))
+                .context("cannot create /var/lib on the state partition")?;
             let path = var.join("lib").join(FILE);
             durable::replace(&path, self.0.join("; ").as_bytes(), 0o600)
                 .context("cannot write the list of disks that were not wiped")

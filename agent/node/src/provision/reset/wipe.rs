@@ -213,7 +213,9 @@ async fn run_step(
             // Store the list before renaming the partition, so that after a power failure the wipe
             // runs and reports again.
             if let Err(error) = not_wiped.store(&find_state_partition(disk).await?.node) {
-                log_progress(&format!("cannot store the list of disks that were not wiped: {error:#}"));
+                log_progress(&format!(
+                    "cannot store the list of disks that were not wiped: {error:#}"
+                ));
             }
             rename_state_partition(disk, STATE_NAME).await
         }
@@ -272,8 +274,8 @@ async fn erase(device: &Path, quick: bool) -> anyhow::Result<()> {
 /// supported everywhere, then `ZERO_RANGE`, for which the kernel writes zeros. Both guarantee that
 /// reads return zeros.
 fn zero_range(file: &File, at: u64, length: u64) -> std::io::Result<()> {
-    let by = |mode| fallocate(file, mode | FallocateFlags::KEEP_SIZE, at, length);
-    Ok(by(FallocateFlags::PUNCH_HOLE).or_else(|_| by(FallocateFlags::ZERO_RANGE))?)
+    let allocate = |mode| fallocate(file, mode | FallocateFlags::KEEP_SIZE, at, length);
+    Ok(allocate(FallocateFlags::PUNCH_HOLE).or_else(|_| allocate(FallocateFlags::ZERO_RANGE))?)
 }
 
 #[cfg(test)]

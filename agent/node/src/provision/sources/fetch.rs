@@ -79,7 +79,10 @@ pub async fn download_config(
 }
 
 async fn http_get(uri: &Uri, pin: Option<&str>) -> anyhow::Result<Bytes> {
-    let host = uri.host().context("the URL in machined.config= has no host")?.to_owned();
+    let host = uri
+        .host()
+        .context("the URL in machined.config= has no host")?
+        .to_owned();
     // Strip the brackets around an IPv6 address.
     let name = host
         .trim_start_matches('[')

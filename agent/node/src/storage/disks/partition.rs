@@ -41,8 +41,8 @@ pub async fn wait_for_partition(disk: &Path, name: &str) -> anyhow::Result<PathB
 /// units that depend on it.
 async fn is_stable(partition: &Path) -> bool {
     let name = partition.file_name().unwrap_or_default();
-    let number = || std::fs::metadata(Path::new("/sys/class/block").join(name)).map(|it| it.ino());
-    let before = number();
+    let inode = || std::fs::metadata(Path::new("/sys/class/block").join(name)).map(|it| it.ino());
+    let before = inode();
     for pause in [UDEV_REREAD_DELAY, Duration::ZERO] {
         // If udev is not running, nothing rereads the table.
         if let Err(error) = programs::run("udevadm", &["settle"], "", COMMAND_TIMEOUT).await {
@@ -50,7 +50,7 @@ async fn is_stable(partition: &Path) -> bool {
         }
         tokio::time::sleep(pause).await;
     }
-    matches!((before, number()), (Ok(before), Ok(after)) if before == after)
+    matches!((before, inode()), (Ok(before), Ok(after)) if before == after)
 }
 
 /// Returns the device of the named partition from `sfdisk --json` output.

@@ -127,10 +127,10 @@ const UDEV_DATA_DIR: &str = "/run/udev/data";
 fn read_partition_names(disk: &Path, udev: &Path) -> Vec<String> {
     let inside = std::fs::read_dir(disk).into_iter().flatten().flatten();
     let numbers = inside.filter_map(|entry| std::fs::read_to_string(entry.path().join("dev")).ok());
-    let known = numbers.filter_map(|number| {
+    let records = numbers.filter_map(|number| {
         std::fs::read_to_string(udev.join(format!("b{}", number.trim()))).ok()
     });
-    known
+    records
         .filter_map(|text| {
             let mut lines = text.lines();
             lines.find_map(|line| Some(line.strip_prefix("E:ID_PART_ENTRY_NAME=")?.to_owned()))
@@ -166,8 +166,8 @@ impl SmallSectorLoopDevice {
         }
         let (sector, device) = (fs_sector_size.to_string(), device.display().to_string());
         let args = ["--find", "--show", "--sector-size", &sector, &device];
-        let made = programs::run("losetup", &args, "", LOSETUP_TIMEOUT).await?;
-        Ok(Some(Self(PathBuf::from(made.trim()))))
+        let output = programs::run("losetup", &args, "", LOSETUP_TIMEOUT).await?;
+        Ok(Some(Self(PathBuf::from(output.trim()))))
     }
 
     fn path(&self) -> &Path {

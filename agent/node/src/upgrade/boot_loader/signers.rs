@@ -78,14 +78,16 @@ fn is_signer_acceptable(trusted: &[(String, Vec<u8>)], new: &[u8], running: &[u8
 /// Extracts the certificates from an EFI variable (UEFI 32.4.1). The variable is a sequence of
 /// signature lists, each with entries of one fixed size.
 fn parse_signature_lists(mut lists: &[u8]) -> Vec<Vec<u8>> {
-    let number = |at: usize, bytes: &[u8]| {
+    let read_u32 = |at: usize, bytes: &[u8]| {
         let bytes = bytes.get(at..at + 4)?.try_into().ok()?;
         usize::try_from(u32::from_le_bytes(bytes)).ok()
     };
     let mut found = Vec::new();
-    while let (Some(length), Some(header), Some(entry)) =
-        (number(16, lists), number(20, lists), number(24, lists))
-    {
+    while let (Some(length), Some(header), Some(entry)) = (
+        read_u32(16, lists),
+        read_u32(20, lists),
+        read_u32(24, lists),
+    ) {
         let Some((list, rest)) = lists.split_at_checked(length).filter(|_| length >= 28) else {
             break;
         };
@@ -102,15 +104,15 @@ fn parse_signature_lists(mut lists: &[u8]) -> Vec<Vec<u8>> {
 /// Reads the signatures of a PE executable. The result is empty if it is unsigned.
 fn read_signatures(image: &Path) -> anyhow::Result<Vec<u8>> {
     let file = File::open(image)?;
-    let number = |at: u64| -> anyhow::Result<u32> {
+    let read_u32 = |at: u64| -> anyhow::Result<u32> {
         let mut bytes = [0; 4];
         file.read_exact_at(&mut bytes, at)?;
         Ok(u32::from_le_bytes(bytes))
     };
     // Skip the 4-byte PE signature and the 20-byte COFF header. The certificate table is the fifth
     // data directory; in 64-bit executables the directories start at byte 112.
-    let directory_entry = u64::from(number(0x3c)?) + 24 + 112 + 4 * 8;
-    let (at, length) = (number(directory_entry)?, number(directory_entry + 4)?);
+    let directory_entry = u64::from(read_u32(0x3c)?) + 24 + 112 + 4 * 8;
+    let (at, length) = (read_u32(directory_entry)?, read_u32(directory_entry + 4)?);
     ensure!(
         length <= MAX_SIGNATURE_BYTES,
         "the kernel image's Secure Boot signatures are too large ({length} bytes)"

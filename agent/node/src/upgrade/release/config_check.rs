@@ -66,8 +66,9 @@ pub async fn check_staged_release(
         .node;
     let version = manifest.version;
     let problems = run_config_check(usr, Some(&manifest.kubernetes)).await;
-    let problems = problems
-        .with_context(|| format!("the new OS version {version} cannot check this machine's config"))?;
+    let problems = problems.with_context(|| {
+        format!("the new OS version {version} cannot check this machine's config")
+    })?;
     ensure!(
         problems.is_empty(),
         "the new OS version {version} does not accept this machine's config:\n{}",
@@ -136,8 +137,9 @@ async fn run_config_check(usr: &Path, kubernetes: Option<&str>) -> anyhow::Resul
                 CHECK_TIMEOUT,
             )
             .await?;
-            let result: ConfigCheckResult = serde_json::from_str(&output)
-                .context("cannot parse the output of machined accepts, the other OS version's config check")?;
+            let result: ConfigCheckResult = serde_json::from_str(&output).context(
+                "cannot parse the output of machined accepts, the other OS version's config check",
+            )?;
             let number = config.generation.number;
             problems.extend(
                 result
@@ -158,10 +160,10 @@ async fn run_config_check(usr: &Path, kubernetes: Option<&str>) -> anyhow::Resul
 /// the last confirmed config during a try.
 fn configs_to_check(ledger: &Ledger) -> anyhow::Result<Vec<Arc<ConfigEntry>>> {
     let current = ledger.current().context("this machine has no config")?;
-    let lasting = |(_, state): &(Generation, GenerationState)| {
+    let survives_reboot = |(_, state): &(Generation, GenerationState)| {
         matches!(state, GenerationState::Confirmed | GenerationState::Staged)
     };
-    let generations = ledger.list().into_iter().filter(lasting);
+    let generations = ledger.list().into_iter().filter(survives_reboot);
     let next_boot = generations.map(|(generation, _)| generation.number).max();
     let other = next_boot.filter(|number| *number != current.generation.number);
     let other = other.map(|number| ledger.get(number)).transpose()?;
@@ -223,12 +225,12 @@ fn find_problems(
         ),
         None => pins,
     };
-    let misfit = own.and_then(|own| pins.version_mismatch(&config, own));
-    misfit
-        .map(|misfit| {
+    let mismatch = own.and_then(|own| pins.version_mismatch(&config, own));
+    mismatch
+        .map(|mismatch| {
             format!(
                 "{}; specify Kubernetes {} in the config",
-                misfit.reason, misfit.suggested_version
+                mismatch.reason, mismatch.suggested_version
             )
         })
         .into_iter()

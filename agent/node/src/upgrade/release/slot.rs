@@ -50,7 +50,12 @@ fn select_inactive(
     of_kind
         .iter()
         .find(|entry| is_active(entry))
-        .with_context(|| format!("cannot find the inactive A/B slot: the running system is not on disk {}", disk.display()))?;
+        .with_context(|| {
+            format!(
+                "cannot find the inactive A/B slot: the running system is not on disk {}",
+                disk.display()
+            )
+        })?;
     let inactive = of_kind.iter().find(|entry| !is_active(entry));
     let inactive = inactive.with_context(|| {
         format!(

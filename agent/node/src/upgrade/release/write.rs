@@ -38,9 +38,9 @@ const AUTO_DISCOVERED_DIR: &str = "EFI/Linux/";
 /// Writes the release that was received into `dir` to the inactive slot.
 pub async fn stage_release(dir: &Path) -> anyhow::Result<()> {
     let manifest: ReleaseManifest = read_json(dir.join(RECEIVED_MANIFEST_FILE))?;
-    let esp = MountedEsp::mount_booted()
-        .await?
-        .context("this machine does not boot from its own disk, so it has no inactive slot for the release")?;
+    let esp = MountedEsp::mount_booted().await?.context(
+        "this machine does not boot from its own disk, so it has no inactive slot for the release",
+    )?;
     let running = cmdline::read();
     let usr = esp::usr_hash(&running).context(
         "the kernel command line has no usrhash=, so the running system cannot be identified",
@@ -76,24 +76,24 @@ pub async fn stage_release(dir: &Path) -> anyhow::Result<()> {
     let disk = esp.disk()?;
     let mut inactive = Vec::new();
     for (part, to) in manifest.partitions() {
-        let place = slot::find_inactive_partition(&disk, &to.kind, usr).await?;
+        let target_partition = slot::find_inactive_partition(&disk, &to.kind, usr).await?;
         ensure!(
-            part.bytes <= place.entry.size,
+            part.bytes <= target_partition.entry.size,
             "release part {} has {} bytes, but its partition has only {}",
             part.name,
             part.bytes,
-            place.entry.size
+            target_partition.entry.size
         );
-        place.clear().await?;
-        inactive.push(place);
+        target_partition.clear().await?;
+        inactive.push(target_partition);
     }
 
     let mut progress = ProgressTracker {
         total: manifest.total_bytes().saturating_mul(2),
         ..ProgressTracker::default()
     };
-    for ((part, _), place) in manifest.partitions().zip(&inactive) {
-        copy_and_verify(dir, part, &place.entry.node, &mut progress)?;
+    for ((part, _), target_partition) in manifest.partitions().zip(&inactive) {
+        copy_and_verify(dir, part, &target_partition.entry.node, &mut progress)?;
     }
     esp.remount_async()?;
     for (part, path) in manifest.files() {
@@ -101,8 +101,8 @@ pub async fn stage_release(dir: &Path) -> anyhow::Result<()> {
     }
     drop(esp);
     config_check::check_staged_release(&inactive, &manifest).await?;
-    for ((_, to), place) in manifest.partitions().zip(&inactive) {
-        place.assign_identity(to).await?;
+    for ((_, to), target_partition) in manifest.partitions().zip(&inactive) {
+        target_partition.assign_identity(to).await?;
     }
     durable::replace(
         &dir.join(STAGED_MANIFEST_FILE),
@@ -266,17 +266,17 @@ fn verify_written(
 ) -> anyhow::Result<()> {
     let read = || format!("cannot read {} back from {}", part.name, at.display());
     fadvise(target, 0, None, Advice::DontNeed).with_context(read)?;
-    let (mut digest, mut chunk, mut place) = (Sha256::new(), vec![0; CHUNK_SIZE], 0);
-    while place < part.bytes {
-        let left = usize::try_from(part.bytes - place)
+    let (mut digest, mut chunk, mut offset) = (Sha256::new(), vec![0; CHUNK_SIZE], 0);
+    while offset < part.bytes {
+        let left = usize::try_from(part.bytes - offset)
             .unwrap_or(CHUNK_SIZE)
             .min(CHUNK_SIZE);
         let found = target
-            .read_at(&mut chunk[..left], place)
+            .read_at(&mut chunk[..left], offset)
             .with_context(read)?;
         ensure!(found > 0, "{}: unexpected end of file", read());
         digest.update(&chunk[..found]);
-        place += found as u64;
+        offset += found as u64;
         progress.advance(found, "verifying written data");
     }
     ensure!(

@@ -111,7 +111,9 @@ impl ReleaseCache {
             }
         });
         if let Ok(Err(error)) = checked.await {
-            tracing::warn!("cannot remove the damaged release from the rollout's release cache: {error}");
+            tracing::warn!(
+                "cannot remove the damaged release from the rollout's release cache: {error}"
+            );
         }
     }
 }
@@ -150,7 +152,11 @@ impl ReleaseCacheWriter {
         if let Some(why) = self.space_shortage(&manifest) {
             return Err(Status::failed_precondition(why));
         }
-        let failed = |e: std::io::Error| Status::internal(format!("cannot store the release in the rollout's release cache: {e}"));
+        let failed = |e: std::io::Error| {
+            Status::internal(format!(
+                "cannot store the release in the rollout's release cache: {e}"
+            ))
+        };
         self.clear().map_err(failed)?;
         let stored = async {
             release::receive_release(&self.dir.join(PARTS_DIR), &manifest, blobs, on_progress)

@@ -200,11 +200,11 @@ impl RolloutClient {
                 }
                 None => Vec::new(),
             };
-            for raise in goal
+            for upgrade in goal
                 .final_upgrades()
-                .filter(|raise| report.minors.is_some() && raise.part.runs_on_role(target.1))
+                .filter(|upgrade| report.minors.is_some() && upgrade.part.runs_on_role(target.1))
             {
-                refused.extend(minors::minor_preflight(&mut client, raise).await?);
+                refused.extend(minors::minor_preflight(&mut client, upgrade).await?);
             }
             Ok((report, refused))
         })

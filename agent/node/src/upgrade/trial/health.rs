@@ -48,7 +48,7 @@ pub async fn sample_health(ledger: Option<&Ledger>) -> HealthSample {
     };
     let local = |port| SocketAddr::from((Ipv4Addr::LOCALHOST, port));
     let systemd = Systemd::default();
-    let (heard, units, etcd_listens, api_listens, machine_api, kubelet, control_plane) = tokio::join!(
+    let (reachable_peers, units, etcd_listens, api_listens, machine_api, kubelet, control_plane) = tokio::join!(
         Box::pin(reachable),
         Box::pin(systemd.unit_states(&CHECKED_UNITS)),
         accepts_connections(local(ETCD_CLIENT_PORT)),
@@ -65,7 +65,7 @@ pub async fn sample_health(ledger: Option<&Ledger>) -> HealthSample {
     };
     HealthSample {
         snapshot: HealthSnapshot {
-            heard,
+            heard: reachable_peers,
             units: passed_checks(units().map(|(name, unit)| (name, unit.active_state == "active"))),
             serves: passed_checks([(ETCD_CHECK, etcd_listens), (API_SERVER_CHECK, api_listens)]),
             healthy: Some(passed_checks([

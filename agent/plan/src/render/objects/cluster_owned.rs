@@ -86,11 +86,11 @@ pub fn cluster_owned_objects(
 fn addon_entries(objects: &[Value], source: &Value) -> BTreeMap<String, ClusterOwnedObject> {
     let workload = objects.iter().find(|one| one["apiVersion"] == "apps/v1");
     let workload_key = workload.map(object_key).unwrap_or_default();
-    let kept = ClusterOwnedObject {
+    let cluster_owned = ClusterOwnedObject {
         config_digest: short_digest(source),
         workload_key,
     };
-    let entry = |object| (object_key(object), kept.clone());
+    let entry = |object| (object_key(object), cluster_owned.clone());
     objects.iter().map(entry).collect()
 }
 

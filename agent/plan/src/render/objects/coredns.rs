@@ -105,10 +105,10 @@ fn corefile(config: &MachineConfig) -> Value {
 /// before the first workload.
 fn daemon_set(config: &MachineConfig) -> Value {
     let version = *config.kubernetes_version();
-    let program = images::binary_for_any_node(config, NAME, version);
-    let mut container = container(program.image);
-    container["command"] = json!([program.path]);
-    container["imagePullPolicy"] = program.pull_policy.into();
+    let binary = images::binary_for_any_node(config, NAME, version);
+    let mut container = container(binary.image);
+    container["command"] = json!([binary.path]);
+    container["imagePullPolicy"] = binary.pull_policy.into();
     // There is no memory limit: usage grows with the cluster, and an OOM kill would stop DNS for
     // the whole node.
     container["resources"] = json!({ "requests": { "cpu": "100m", "memory": "70Mi" } });

@@ -93,9 +93,9 @@ fn configuration(config: &MachineConfig) -> Value {
 }
 
 fn daemon_set(config: &MachineConfig) -> Value {
-    let mut program = images::binary_for_any_node(config, NAME, *config.kubernetes_version());
-    if !program.from_host {
-        program.path = format!("/usr/local/bin/{NAME}");
+    let mut binary = images::binary_for_any_node(config, NAME, *config.kubernetes_version());
+    if !binary.from_host {
+        binary.path = format!("/usr/local/bin/{NAME}");
     }
     let mut mounts = vec![
         json!({ "name": NAME, "mountPath": CONFIG_DIR }),
@@ -105,7 +105,7 @@ fn daemon_set(config: &MachineConfig) -> Value {
         json!({ "name": NAME, "configMap": { "name": NAME } }),
         host_path("xtables-lock", "/run/xtables.lock", Some("FileOrCreate")),
     ];
-    let (name, path, kind) = host_directory(&program);
+    let (name, path, kind) = host_directory(&binary);
     mounts.push(json!({ "name": name, "mountPath": path, "readOnly": true }));
     volumes.push(host_path(name, path, kind));
     let labels = json!({ "k8s-app": NAME });
@@ -129,10 +129,10 @@ fn daemon_set(config: &MachineConfig) -> Value {
                     ],
                     "containers": [{
                         "name": NAME,
-                        "image": program.image,
-                        "imagePullPolicy": program.pull_policy,
+                        "image": binary.image,
+                        "imagePullPolicy": binary.pull_policy,
                         "command": [
-                            program.path,
+                            binary.path,
                             format!("--config={CONFIG_DIR}/config.conf"),
                             "--hostname-override=$(NODE_NAME)",
                         ],
@@ -152,8 +152,8 @@ fn daemon_set(config: &MachineConfig) -> Value {
 
 /// Returns the name, path and type of the host directory that kube-proxy mounts for kernel modules.
 /// The host's `/usr` contains both the bundled binary and the modules.
-fn host_directory(program: &ContainerBinary) -> (&'static str, &'static str, Option<&'static str>) {
-    if program.from_host {
+fn host_directory(binary: &ContainerBinary) -> (&'static str, &'static str, Option<&'static str>) {
+    if binary.from_host {
         ("usr", "/usr", Some("Directory"))
     } else {
         ("lib-modules", "/lib/modules", None)

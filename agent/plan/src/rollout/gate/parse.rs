@@ -62,7 +62,7 @@ struct GateArgs<'a> {
 }
 
 fn parse_args(words: &[String]) -> Result<GateArgs<'_>, String> {
-    let (mut parts, mut words) = (GateArgs::default(), words.iter().map(String::as_str));
+    let (mut args, mut words) = (GateArgs::default(), words.iter().map(String::as_str));
     while let Some(word) = words.next() {
         let (flag, given) = match word.split_once('=') {
             Some((flag, value)) if word.starts_with('-') => (flag, Some(value)),
@@ -74,13 +74,13 @@ fn parse_args(words: &[String]) -> Result<GateArgs<'_>, String> {
                 .ok_or_else(|| format!("the gate option {flag} requires a value"))
         };
         let (slot, value) = match flag {
-            "-n" | "--namespace" => (&mut parts.namespace, value()?),
-            "-l" | "--selector" => (&mut parts.selector, value()?),
-            "--field-selector" => (&mut parts.field_selector, value()?),
-            "--where" => (&mut parts.filter, value()?),
-            "--for" => (&mut parts.test, value()?),
+            "-n" | "--namespace" => (&mut args.namespace, value()?),
+            "-l" | "--selector" => (&mut args.selector, value()?),
+            "--field-selector" => (&mut args.field_selector, value()?),
+            "--where" => (&mut args.filter, value()?),
+            "--for" => (&mut args.test, value()?),
             "--none" if given.is_none() => {
-                parts.none = true;
+                args.none = true;
                 continue;
             }
             "-A" | "--all" | "--all-namespaces" => continue,
@@ -89,9 +89,9 @@ fn parse_args(words: &[String]) -> Result<GateArgs<'_>, String> {
                     "unknown gate option {word:?}; expected -n, -l, --field-selector, --for, --where or --none"
                 ));
             }
-            _ if word.contains('=') => (&mut parts.test, word),
+            _ if word.contains('=') => (&mut args.test, word),
             _ => {
-                parts.names.extend(word.split('/'));
+                args.names.extend(word.split('/'));
                 continue;
             }
         };
@@ -101,12 +101,12 @@ fn parse_args(words: &[String]) -> Result<GateArgs<'_>, String> {
             ));
         }
     }
-    Ok(parts)
+    Ok(args)
 }
 
 fn from_words(text: String, words: &[String]) -> Result<Gate, String> {
-    let parts = parse_args(words)?;
-    let (kind, name) = match parts.names[..] {
+    let args = parse_args(words)?;
+    let (kind, name) = match args.names[..] {
         [kind] => (kind, None),
         [kind, name] => (kind, Some(name)),
         _ => {
@@ -125,7 +125,7 @@ fn from_words(text: String, words: &[String]) -> Result<Gate, String> {
     if let Some(word) = [kind]
         .into_iter()
         .chain(name)
-        .chain(parts.namespace)
+        .chain(args.namespace)
         .find(|word| !valid(word))
     {
         return Err(format!("{word:?} is not a valid Kubernetes name"));
@@ -141,25 +141,25 @@ fn from_words(text: String, words: &[String]) -> Result<Gate, String> {
     if matches!(resource, "secret" | "secrets") {
         return Err("a gate cannot read Secrets".to_owned());
     }
-    let (none, test) = match parts.test {
+    let (none, test) = match args.test {
         Some("delete") => (true, None),
-        Some("create") => (parts.none, None),
-        Some(test) => (parts.none, Some(Predicate::parse(test)?)),
-        None if parts.none => (true, None),
+        Some("create") => (args.none, None),
+        Some(test) => (args.none, Some(Predicate::parse(test)?)),
+        None if args.none => (true, None),
         None => return Err("the gate has no condition or field test to wait for".to_owned()),
     };
-    let filter = parts.filter.map(Predicate::parse).transpose()?;
+    let filter = args.filter.map(Predicate::parse).transpose()?;
     Ok(Gate {
         text,
         resource: resource.to_owned(),
         group: group.map(str::to_owned),
         name: name.map(str::to_owned),
-        namespace: parts.namespace.map(str::to_owned),
-        selector: parts.selector.map(str::to_owned),
-        field_selector: parts.field_selector.map(str::to_owned),
+        namespace: args.namespace.map(str::to_owned),
+        selector: args.selector.map(str::to_owned),
+        field_selector: args.field_selector.map(str::to_owned),
         extended: none
             || filter.is_some()
-            || parts.field_selector.is_some()
+            || args.field_selector.is_some()
             || test.as_ref().is_none_or(Predicate::is_extended),
         filter,
         none,

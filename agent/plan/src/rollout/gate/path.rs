@@ -34,13 +34,10 @@ impl FieldPath {
             .trim_start_matches('$')
             .trim_start_matches('.');
         let text = format!(".{bare}");
-        let steps = parse_segments(&text).ok_or_else(|| {
+        let segments = parse_segments(&text).ok_or_else(|| {
             format!("{text:?} is not a valid field path: a path consists of keys, indexes such as [0], and filters such as [?(@.type==\"Ready\")]")
         })?;
-        Ok(Self {
-            text,
-            segments: steps,
-        })
+        Ok(Self { text, segments })
     }
 
     /// Whether the path uses indexes, filters or escapes, which older agents cannot parse.
@@ -51,10 +48,10 @@ impl FieldPath {
     /// Returns all values that the path selects.
     pub(super) fn select<'a>(&self, object: &'a Value) -> Vec<&'a Value> {
         let mut values = vec![object];
-        for step in &self.segments {
+        for segment in &self.segments {
             values = values
                 .into_iter()
-                .flat_map(|value| step.select(value))
+                .flat_map(|value| segment.select(value))
                 .collect();
         }
         values.retain(|value| !value.is_null());
@@ -102,19 +99,19 @@ pub(super) fn scalar_text(value: &Value) -> Option<String> {
 }
 
 fn parse_segments(mut rest: &str) -> Option<Vec<PathSegment>> {
-    let mut steps = Vec::new();
+    let mut segments = Vec::new();
     while !rest.is_empty() {
         if let Some(bracket) = rest.strip_prefix('[') {
             let (inside, after) = bracket.split_once(']')?;
-            steps.push(parse_subscript(inside)?);
+            segments.push(parse_subscript(inside)?);
             rest = after;
         } else {
             let (key, after) = parse_key(rest.strip_prefix('.')?)?;
-            steps.push(PathSegment::Key(key));
+            segments.push(PathSegment::Key(key));
             rest = after;
         }
     }
-    Some(steps)
+    Some(segments)
 }
 
 /// Reads a key, in which `\.` stands for a dot, and returns it with the rest of the text.

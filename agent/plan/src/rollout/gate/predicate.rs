@@ -44,7 +44,9 @@ impl Predicate {
             None => (rest, Some("")),
         };
         if values.is_some_and(|values| values.split(',').any(str::is_empty)) {
-            return Err(format!("the rollout gate expression {text:?} has no value to compare with"));
+            return Err(format!(
+                "the rollout gate expression {text:?} has no value to compare with"
+            ));
         }
         let (left, equals) = left
             .strip_suffix('!')

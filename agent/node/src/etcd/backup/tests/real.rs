@@ -17,7 +17,7 @@ use sha2::{Digest, Sha256};
 
 use crate::etcd::backup::folder::BackupDirectory;
 use crate::etcd::backup::job::BackupJob;
-use crate::etcd::backup::{BackupRunner, verify};
+use crate::etcd::backup::{BackupJobExecutor, verify};
 use crate::etcd::cluster::{ETCD_PKI_DIR, EtcdClient};
 use crate::testing::cluster;
 use crate::testing::control_plane::{Ports, arguments, etcd_program, etcd_tool, reroot, write_pki};
@@ -31,7 +31,7 @@ struct BackupFixture {
     _etcd: Process,
     address: IpAddr,
     own: EtcdMember,
-    backup: BackupRunner,
+    backup: BackupJobExecutor,
 }
 
 impl BackupFixture {
@@ -78,7 +78,7 @@ impl BackupFixture {
         }
         let folder = BackupDirectory::at(root.join("backups"));
         folder.create_if_missing().unwrap();
-        let backup = BackupRunner {
+        let backup = BackupJobExecutor {
             folder,
             etcd: client,
             binary_dir: programs,

@@ -9,7 +9,7 @@ use machine_plan::backup::{BackupRunResult, S3Target};
 use machine_plan::membership::MemberId;
 
 use super::{NOON, fake_backup, put};
-use crate::etcd::backup::BackupRunner;
+use crate::etcd::backup::BackupJobExecutor;
 use crate::etcd::backup::folder::BackupDirectory;
 use crate::etcd::backup::job::BackupJob;
 use crate::testing::Scratch;
@@ -53,10 +53,10 @@ fn mock_uploader(folder: &Path, text: &str) {
 #[tokio::test]
 async fn upload_failures_are_reported_and_each_backup_is_uploaded_once() {
     let scratch = Scratch::new();
-    let backup = BackupRunner {
+    let backup = BackupJobExecutor {
         folder: BackupDirectory::at(scratch.path().join("backups")),
         binary_dir: scratch.path().to_owned(),
-        ..BackupRunner::default()
+        ..BackupJobExecutor::default()
     };
     backup.folder.create_if_missing().unwrap();
     let backups = [0, 60, 120].map(|later| fake_backup(NOON + later));

@@ -172,7 +172,7 @@ async fn join(one: &EtcdMachine, two: &EtcdMachine) {
     for count in 0..=all.len() {
         let action = two.undo_join(one).await;
         // After a failed write, each reconcile pass checks whether the ledger is writable again.
-        assert_eq!(two.ledger.check_write_failure(), None);
+        assert_eq!(two.ledger.recheck_write_failure(), None);
         steps::record(count);
         let done = two.execute(&two.desired(), &action).await;
         let recorded = steps::recorded();

@@ -97,12 +97,12 @@ impl RolloutClient {
                 let response = self
                     .call_raise_minor(machine, upgrade_request(upgrade, v1::RaiseMode::Prepare))
                     .await?;
-                if let Some(answer) = refusal_of(&response).or(response
+                if let Some(outcome) = refusal_of(&response).or(response
                     .waits
                     .is_empty()
                     .then_some(RequestOutcome::Prepared(generation)))
                 {
-                    return Ok(answer);
+                    return Ok(outcome);
                 }
                 tokio::time::sleep(BACKUP_POLL_INTERVAL).await;
             }
