@@ -192,7 +192,7 @@ mod tests {
         assert_eq!(failure.kind, FailureKind::Unreachable);
         assert_eq!(
             failure.message,
-            "b is unreachable\n  next: check its console\nmachines not started: c, d"
+            "b is unreachable\n  next: check its console\nthe command stopped at this failure; machines not started: c, d"
         );
         assert_eq!(failure.next.as_deref(), Some("run the command again"));
         // If no machines remain, the failed machine's own next step is used.

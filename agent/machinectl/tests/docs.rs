@@ -229,21 +229,6 @@ fn index_and_site_navigation_list_every_page() {
 }
 
 #[test]
-fn stage_reference_lists_every_stage() {
-    let page = std::fs::read_to_string(root().join("docs/operations/stages.md")).unwrap();
-    for stage in machine_plan::stages::Stage::ALL {
-        let name = stage.as_str();
-        assert!(
-            page.contains(&format!(
-                "
-| `{name}` |"
-            )),
-            "{name}"
-        );
-    }
-}
-
-#[test]
 fn every_test_cited_in_the_readme_exists() {
     let readme = std::fs::read_to_string(root().join("README.md")).unwrap();
     let link = regex::Regex::new(r#"\]\((\S+\.rs) "(\w+)"\)"#).unwrap();

@@ -140,7 +140,7 @@ fn reboot_stops_at_first_refusal_and_prints_command_to_continue() {
     let mut done = workstation.actions();
     done.sort();
     assert_eq!(done, ["w1 reboot", "w2 reboot", "w3 reboot"]);
-    assert!(out.contains("reboots"), "{out}");
+    assert!(out.contains("rebooting"), "{out}");
 }
 
 #[test]
@@ -161,7 +161,7 @@ fn suggested_reboot_command_omits_machine_that_rebooted_but_is_unhealthy() {
 fn reboot_of_single_machine_waits_only_with_wait_flag() {
     let workstation = Workstation::new(&[FakeBehavior::Healthy]);
     let (exit, out, _) = workstation.run(&["reboot"]);
-    assert_eq!((exit, out.as_str()), (0, "w1: reboots\n"));
+    assert_eq!((exit, out.as_str()), (0, "w1: rebooting\n"));
     assert_eq!(workstation.actions(), ["w1 reboot"]);
     let (exit, out, err) = workstation.run(&["reboot", "--wait"]);
     assert_eq!(exit, 0, "{out}{err}");

@@ -197,7 +197,7 @@ impl ConditionKind {
                 "the backup is retried automatically; see machinectl logs machined-etcd-backup"
             }
             Self::UpgradeFailed => {
-                "the previous OS version is running; see machinectl logs --boot=-1, and upgrade to a different version"
+                "the previous OS version is running; see machinectl logs machined-trial --boot=-1, and upgrade to a different version"
             }
             Self::DiskNotWiped => {
                 "the disk still has its data: reset again with --disk SERIAL, or erase it elsewhere"

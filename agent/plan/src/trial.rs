@@ -114,7 +114,7 @@ mod tests {
             ),
             (
                 health_snapshot(&["machined"], &[], false),
-                fails("systemd unit kubelet is not running"),
+                fails("kubelet is not running"),
             ),
             (
                 health_snapshot(&[], &[], true),

@@ -43,7 +43,7 @@ const FALLBACK: (&str, &str) = (
 );
 const WHOLE_PATH: (&str, &str) = (
     "qemu-tests/tests/whole_path.rs",
-    "single_node_cluster_survives_an_agent_kill_and_a_power_cut",
+    "new_machine_bootstraps_runs_workloads_and_survives_power_cuts",
 );
 const PODS: (&str, &str) = (
     "agent/plan/tests/programs.rs",

@@ -97,7 +97,7 @@ async fn expired_or_future_certificate_from_own_ca_raises_clock_condition() {
         [],
         "a certificate from another CA must not raise a condition"
     );
-    for (not_before, why) in [(now - year, "is ahead"), (now + year, "is behind")] {
+    for (not_before, why) in [(now - year, "is ahead"), (now + year, "is probably behind")] {
         let other = fixture::admin_from(&ours, not_before);
         assert!(is_rejected_by_tls(&server, Some(&other)).await);
         let conditions = server.board.conditions();

@@ -136,7 +136,7 @@ pub async fn update_record(
     if release.is_none() && changes.iter().all(|(_, applied)| applied.is_none()) {
         return Ok(());
     }
-    let text = "What machines have applied, which they do so anew only when their config says another thing.";
+    let text = "Records the manifests that machined has applied. Machines apply them again only when their config changes.";
     let mut secret = json!({
         "apiVersion": "v1",
         "kind": "Secret",

@@ -31,7 +31,7 @@ impl KubeApi {
                 .iter()
                 .for_each(|taint| upsert_taint(node_taints, taint));
         };
-        self.patch_node_with_retry(access, "mark", name, &metadata, &change)
+        self.patch_node_with_retry(access, "update", name, &metadata, &change)
             .await
     }
 

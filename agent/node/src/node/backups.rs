@@ -136,7 +136,7 @@ fn interrupted_result(helper: &HelperProcess) -> BackupRunResult {
     };
     if helper.unit == UPLOAD_HELPER.unit {
         BackupRunResult {
-            unsent: Some(failure("sending")),
+            unsent: Some(failure("the etcd backup upload")),
             ..end
         }
     } else {

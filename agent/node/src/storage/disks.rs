@@ -419,7 +419,7 @@ mod tests {
                 "/dev/mmcblk0, 64 GB, serial 0x1: empty",
                 "/dev/sda, 64 GB, serial S1, also attached as /dev/sdb: ext4",
                 "/dev/sdc, 64 GB, serial S2: empty",
-                "/dev/sdd, 64 GB: it is a network-attached disk",
+                "/dev/sdd, 64 GB: the disk is a network-attached disk",
             ]
         );
     }

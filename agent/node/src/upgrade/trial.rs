@@ -368,7 +368,10 @@ pub async fn run_trial() -> anyhow::Result<()> {
     );
     tracing::error!("{message}");
     boot::write_to_consoles(&format!("machined: {message}"));
-    Systemd::default().reboot().await.context("restart")
+    Systemd::default()
+        .reboot()
+        .await
+        .context("cannot reboot to roll back")
 }
 
 /// Ends a successful trial: restores the normal watchdog, and has the agent apply this version's

@@ -58,7 +58,7 @@ fn reports_every_etcd_health_problem_with_its_next_step() {
             &["cp1 leads", "cp2 follows", "cp3 -"],
             true,
             &[
-                "etcd member cp3 is not responding: no response within 5 s / start the member's machine; if it is permanently gone, run: machinectl etcd remove-member cp3",
+                "etcd member cp3 is not responding: no response within 5 s / start the etcd member's machine; if it is permanently gone, run: machinectl etcd remove-member cp3",
             ],
         ),
         (

@@ -368,7 +368,7 @@ pub(super) mod tests {
             (
                 "/start/image",
                 json!("EFI/BOOT/BOOTX64.EFI"),
-                "the kernel image is not among the parts",
+                "the kernel image is not among the release's parts",
             ),
             (
                 "/start/arguments",

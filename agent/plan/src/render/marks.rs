@@ -26,7 +26,7 @@ pub struct NodeMetadata {
 /// A patch to a node's labels, annotations and taints. Anything that it does not mention stays
 /// unchanged.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
-#[serde(into = "Shown")]
+#[serde(into = "SerializedNodeChange")]
 pub struct NodePatch {
     /// The labels to set, or to remove if the value is `None`.
     pub labels: BTreeMap<String, Option<String>>,
@@ -41,7 +41,7 @@ pub struct NodePatch {
 /// The form in which `machinectl plan` prints a [`NodePatch`]: additions as pairs, and removals as
 /// keys.
 #[derive(Serialize)]
-struct Shown {
+struct SerializedNodeChange {
     labels: Vec<(String, String)>,
     annotations: Vec<(String, String)>,
     taints: Vec<(String, String, String)>,
@@ -50,7 +50,7 @@ struct Shown {
     untaint: Vec<(String, String)>,
 }
 
-impl From<NodePatch> for Shown {
+impl From<NodePatch> for SerializedNodeChange {
     fn from(change: NodePatch) -> Self {
         let split = |all: BTreeMap<String, Option<String>>| {
             let (set, removed): (Vec<_>, Vec<_>) =

@@ -79,7 +79,8 @@ async fn repeated_shutdown_is_idempotent_and_blocks_a_reboot() {
         .reboot(v1::RebootRequest::default())
         .await
         .unwrap_err();
-    assert!(refused.message().starts_with(&first.order), "{refused}");
+    let expected = format!("operation {} is in progress", first.order);
+    assert!(refused.message().starts_with(&expected), "{refused}");
     assert_eq!(
         served.operations.open_operation().unwrap().verb,
         MachineOperationKind::Shutdown

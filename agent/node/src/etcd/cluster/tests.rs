@@ -16,7 +16,7 @@ async fn etcd_join_is_refused_while_the_ledger_is_unwritable() {
     assert!(ledger.store_control_planes(&[]).is_err());
     let why = join().await;
     assert!(
-        why.contains("membership could not be stored in the ledger"),
+        why.contains("membership cannot be stored, because the ledger is not writable"),
         "{why}"
     );
     std::fs::create_dir(&folder).unwrap();

@@ -56,10 +56,10 @@ fn csr_is_parsed_or_reported_unreadable_with_a_reason() {
     let long = BASE64.encode(&[b'x'; MAX_REQUEST_LEN]);
     for (request, expected) in [
         ("", "cannot parse the certificate signing request: "),
-        ("%", "the request is not base64-encoded text"),
+        ("%", "the CSR's spec.request is not base64-encoded text"),
         (
             &BASE64.encode(&[0xff]),
-            "the request is not base64-encoded text",
+            "the CSR's spec.request is not base64-encoded text",
         ),
         (
             &BASE64.encode(b"x"),

@@ -176,7 +176,7 @@ async fn node_labels_and_taints_are_updated_without_losing_others() {
         .unwrap_err();
     assert_eq!(
         why.to_string(),
-        "cannot mark node cp1: nodes \"cp1\" not found"
+        "cannot update node cp1: nodes \"cp1\" not found"
     );
 
     let node = json!({
@@ -324,7 +324,7 @@ async fn hung_or_stopped_api_server_yields_errors_instead_of_blocking() {
         .await
         .unwrap_err();
     assert!(
-        why.to_string().starts_with("cannot mark node cp1: "),
+        why.to_string().starts_with("cannot update node cp1: "),
         "{why}"
     );
 }

@@ -420,7 +420,7 @@ fn recover_and_discard_stop_the_etcd_unit_before_touching_its_data() {
     for (verb, end) in [
         (
             EtcdOperationKind::Recover(RecoverySource::Data),
-            "restore etcd member own from its existing data directory",
+            "restore etcd member own from the machine's existing etcd data directory",
         ),
         (EtcdOperationKind::Discard, "set etcd's data aside"),
     ] {

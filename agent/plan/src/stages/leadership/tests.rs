@@ -57,7 +57,7 @@ fn virtual_ip_holder_transfers_etcd_leadership() {
     for observed in [leader_with_virtual_ip(), stale_lock] {
         assert_eq!(
             describe_verdict(&members_verdict(&observed)),
-            "transfer leadership away from etcd member own (1): the etcd leader is on the machine that holds the virtual IP"
+            "transfer etcd leadership away from etcd member own (1): the etcd leader is on the machine that holds the virtual IP"
         );
     }
 }
@@ -108,7 +108,7 @@ fn etcd_leader_with_a_slow_disk_transfers_leadership() {
     });
     assert_eq!(
         describe_verdict(&members_verdict(&slow)),
-        "transfer leadership away from etcd member own (1): the etcd leader's disk is too slow"
+        "transfer etcd leadership away from etcd member own (1): the etcd leader's disk is too slow"
     );
     let changes: [(&str, Change); 4] = [
         ("another member is the leader", |o| {

@@ -174,7 +174,7 @@ fn disruptive_actions_acquire_the_maintenance_lock_first() {
         );
         let stale_holder = planned(maintenance_lock(9, LockPurpose::Reboot, 500), false);
         let expected = format!(
-            "acquire the maintenance lock, {purpose}: its previous holder cp9 is no longer an etcd member"
+            "acquire the maintenance lock, {purpose}: the lock's previous holder cp9 is no longer an etcd member"
         );
         assert_eq!(stale_holder, expected);
         let held = planned(maintenance_lock(2, LockPurpose::Reboot, 60), false);
