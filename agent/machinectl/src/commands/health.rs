@@ -151,13 +151,12 @@ pub(super) async fn fetch_report(link: &ApiConnection) -> Result<MachineReport, 
     // If the machine has no etcd member, or the member does not respond, the list stays empty.
     let members = match version.role.as_str() {
         "worker" => None,
-        _ => link
-            .machine_client()
-            .etcd_members(EtcdMembersRequest {})
-            .await
-            .ok(),
+        _ => {
+            let call = machine.etcd_members(EtcdMembersRequest {});
+            link.call("etcd members", call).await.ok()
+        }
     };
-    let members = members.map(|list| list.into_inner().members);
+    let members = members.map(|list| list.members);
     Ok(MachineReport {
         status,
         version,
