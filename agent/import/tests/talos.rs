@@ -560,3 +560,15 @@ fn gpu_node_import_keeps_its_taint_and_reports_missing_kernel_modules() {
         ],
     );
 }
+
+#[test]
+fn firewall_rule_with_an_exception_is_reported_and_opens_no_port() {
+    let rule = "name: metrics\nportSelector: {ports: [9123], protocol: tcp}\n\
+                ingress: [{subnet: 198.51.100.0/24, except: 198.51.100.7/32}]";
+    assert_imports(
+        &[&control_plane_with(&document("NetworkRuleConfig", rule))],
+        &[],
+        &["9123", "198.51.100.0/24"],
+        &["this rule is not imported"],
+    );
+}

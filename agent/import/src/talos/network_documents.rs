@@ -299,15 +299,23 @@ pub(super) fn import_firewall_rule(
         }
         entry["ports"] = string_list(section.take("ports"), state).into();
     });
-    let mut subnets = Vec::new();
+    let (mut subnets, mut has_exception) = (Vec::new(), false);
     for from in state.entries(section.take("ingress")) {
         state.with_section(Some(from), |state, section| {
             let subnet = section.take("subnet");
             subnets.extend(subnet.and_then(|item| state.text(&item)));
-            let why = "firewall rules cannot exclude part of a subnet";
-            let instead = "list the remaining subnets instead";
-            state.skip_unless_default(section.take("except"), &[], why, instead);
+            let why =
+                "firewall rules cannot exclude part of a subnet, so this rule is not imported";
+            let instead =
+                "add a rule that lists the remaining subnets to machine.network.firewall.ingress";
+            let except = section.take("except");
+            has_exception |= except.as_ref().is_some_and(|item| !item.is_empty());
+            state.skip_unless_default(except, &[], why, instead);
         });
+    }
+    // Without its exception, the rule would admit sources that Talos blocked.
+    if has_exception {
+        return;
     }
     if !subnets.is_empty() {
         entry["subnets"] = subnets.into();
