@@ -153,7 +153,7 @@ fn imports_extra_args_that_are_only_partly_migrated_to_kubeadm_v1beta4() {
         &["6m0s"],
         &[
             "has no name and value",
-            "timeoutForControlPlane: is overridden by the value in timeouts",
+            "timeoutForControlPlane: this API server startup timeout is overridden by the value in timeouts",
         ],
     );
     let none = "apiServer: {extraArgs: [{name: profiling}]}\n";

@@ -50,7 +50,7 @@ fn first_control_plane_is_imported_without_an_init_configuration() {
     let (config, report) = import_ok(&text, &first);
     assert!(config.contains("role: controlplane"), "{config}");
     assert!(
-        report.contains("JoinConfiguration: is for machines that join"),
+        report.contains("JoinConfiguration: the document is for machines that join"),
         "{report}"
     );
     // On its own, this `JoinConfiguration` describes a worker, which conflicts with the requested

@@ -134,7 +134,8 @@ fn pod_subnet_option_overrides_the_kubeadm_file() {
     let (config, report) = import_ok(&text, &options);
     assert!(config.contains("podSubnet: \"10.244.0.0/16\""), "{config}");
     assert!(
-        report.contains("networking.podSubnet: is overridden by --pod-subnet"),
+        report
+            .contains("networking.podSubnet: the value in the file is overridden by --pod-subnet"),
         "{report}"
     );
 }
@@ -214,7 +215,7 @@ fn host_bits_are_cleared_from_imported_subnets() {
         assert!(config.contains(range), "{config}");
     }
     assert!(
-        report.contains("networking.podSubnet: is imported as 10.200.0.0/20"),
+        report.contains("networking.podSubnet: the subnet is imported as 10.200.0.0/20"),
         "{report}"
     );
     assert!(!report.contains("cluster-cidr"), "{report}");
@@ -277,11 +278,10 @@ fn last_value_of_a_duplicate_yaml_key_is_imported() {
         !config.contains("first") && !config.contains("10.1.0.0/16"),
         "{config}"
     );
-    let line =
-        "in.yaml:8:1 clusterName: is repeated on line 10, and kubeadm uses only that last value";
+    let line = "in.yaml:8:1 clusterName: the key is repeated on line 10, and kubeadm uses only that last value";
     assert!(report.contains(line), "{report}");
     assert!(
-        report.contains("networking.podSubnet: is repeated on line"),
+        report.contains("networking.podSubnet: the key is repeated on line"),
         "{report}"
     );
     // Two documents without a `---` between them are read as a single document of the last kind.
@@ -377,7 +377,7 @@ fn each_invalid_admission_plugin_is_reported_with_its_own_reason() {
     }
     for fault in [
         "enable-admission-plugins: PodSecurityPolicy no longer exists",
-        "enable-admission-plugins: AlwaysPullImages prevents",
+        "enable-admission-plugins: the admission plugin AlwaysPullImages prevents",
         "enable-admission-plugins: Oops is not a known admission plugin",
     ] {
         assert!(report.contains(fault), "{report}");

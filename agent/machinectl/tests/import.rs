@@ -326,7 +326,7 @@ fn later_imports_reuse_the_existing_cluster_directory() {
         let (_, stderr) = run_ok(&home, &next);
         assert!(
             stderr.contains(
-                "JoinConfiguration: is for a control plane, but the imported machine is a worker"
+                "JoinConfiguration: the document is for a control plane, but the imported machine is a worker"
             ),
             "{stderr}"
         );

@@ -168,7 +168,10 @@ fn media_embeds_enrolment_credentials_and_configs_in_the_image() {
             "--image demo/cp1.yaml -o x",
             "is not an installer image that this version supports",
         ),
-        ("--image nothing -o x", "cannot read nothing"),
+        (
+            "--image nothing -o x",
+            "cannot read the installer image nothing",
+        ),
         ("--image medium.iso -o rack.iso", "already exists"),
         (
             "--image medium.iso -o x --machine demo/cp1.yaml=",

@@ -563,7 +563,7 @@ fn etcd_maintenance_backup_and_recovery_commands_work() {
     assert!(
         exit == 0
             && out.contains(
-                "(leave-7); the machine stays out of etcd until you run: machinectl etcd join"
+                "(operation leave-7); the machine stays out of etcd until you run: machinectl etcd join"
             ),
         "{out}"
     );

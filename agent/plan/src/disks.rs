@@ -401,7 +401,7 @@ pub(crate) mod tests {
         for (wish, why) in [
             (
                 selector_with(|wish| wish.path = Some("/dev/a".to_owned())),
-                "disk /dev/a is not empty: ext4",
+                "install disk /dev/a is not empty: ext4",
             ),
             (
                 size("480GB"),
@@ -414,7 +414,7 @@ pub(crate) mod tests {
             (serial("9"), "no disk matches serial 9"),
             (
                 serial("3"),
-                "disk /dev/c is smaller than the required 11 GB",
+                "install disk /dev/c is smaller than the required 11 GB",
             ),
         ] {
             let refusal = choose_install_disk(&all, &wish).unwrap_err();
@@ -433,7 +433,7 @@ pub(crate) mod tests {
         assert!(
             refusal
                 .reason
-                .starts_with("more than one disk is empty: /dev/b and /dev/d"),
+                .starts_with("cannot choose an install disk, because more than one disk is empty: /dev/b and /dev/d"),
             "{}",
             refusal.reason
         );

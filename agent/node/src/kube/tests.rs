@@ -11,7 +11,7 @@ fn readyz_summary_lists_only_the_failing_checks() {
         [-]poststarthook/rbac/bootstrap-roles failed: reason withheld\nreadyz check failed";
     assert_eq!(
         summarize_readyz(answer),
-        "failing readiness checks: etcd, poststarthook/rbac/bootstrap-roles"
+        "the API server has failing readiness checks: etcd, poststarthook/rbac/bootstrap-roles"
     );
     assert_eq!(summarize_readyz("Unauthorized"), "Unauthorized");
     assert!(summarize_readyz(&"x".repeat(9000)).len() < 400);

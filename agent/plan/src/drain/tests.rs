@@ -330,8 +330,8 @@ fn drain_warnings_list_every_pod_without_a_controller_or_with_emptydir() {
     assert_eq!(
         lines[1..],
         [
-            "pods without a controller, which are not recreated: db/p10",
-            "pods that lose their emptyDir data: db/p0"
+            "the drain evicts pods without a controller, which are not recreated: db/p10",
+            "the drain evicts pods that lose their emptyDir data: db/p0"
         ]
     );
 }

@@ -184,7 +184,7 @@ fn site_power_loss_at_any_time_causes_no_rollback() {
             if world.record.phase == RolloutPhase::Stopped {
                 assert!(
                     world.record.message.starts_with(&format!(
-                        "{late}: timed out after 30m: the machine is not responding"
+                        "{late}: the machine's upgrade timed out after 30m: the machine is not responding"
                     )),
                     "{}",
                     world.record.message
@@ -306,12 +306,12 @@ fn stopped_rollout_reports_the_failed_machine_and_the_cause() {
         ),
         (
             InjectedFailure::NeverBoots,
-            "w2: timed out after 30m: the machine is not responding: no route to host",
+            "w2: the machine's upgrade timed out after 30m: the machine is not responding: no route to host",
             5,
         ),
         (
             InjectedFailure::NeverReady,
-            "w2: timed out after 30m: the node is not Ready",
+            "w2: the machine's upgrade timed out after 30m: the node is not Ready",
             5,
         ),
     ] {
@@ -361,7 +361,7 @@ fn upgraded_machine_that_turns_unhealthy_counts_as_unavailable() {
     world.run_until_phase(RolloutPhase::Stopped);
     assert_eq!(
         world.record.message,
-        "w1: timed out after 30m: the node is not Ready"
+        "w1: the machine's upgrade timed out after 30m: the node is not Ready"
     );
     assert_eq!(world.requested_machines().last(), Some(&"w2"));
     world.machine("w1").state = SimulatedState::Up { from: 0 };

@@ -225,7 +225,7 @@ async fn refused_eviction_is_reported_once_even_if_other_nodes_are_tainted() {
         [
             "pods to evict: n/held",
             "cannot evict n/held: it would violate the budget",
-            "API request failed, retrying: service unavailable",
+            "a Kubernetes API request failed, retrying: service unavailable",
             "done: all pods were evicted"
         ]
     );
@@ -250,7 +250,7 @@ async fn strict_drain_is_blocked_by_api_errors_and_refused_evictions() {
     let answers = api(nodes, vec![vec![Value::Null], twice.clone(), twice, vec![]]).await;
     let refused = ["cannot evict n/twice: it has two budgets"];
     for held in [
-        &["cannot drain: service unavailable"][..],
+        &["cannot drain the node: service unavailable"][..],
         &refused,
         &refused,
         &[],
@@ -320,8 +320,8 @@ async fn drain_preview_warns_about_data_loss_and_changes_nothing() {
     assert_eq!(
         preview.warnings,
         [
-            "pods without a controller, which are not recreated: n/p",
-            "pods that lose their emptyDir data: n/p"
+            "the drain evicts pods without a controller, which are not recreated: n/p",
+            "the drain evicts pods that lose their emptyDir data: n/p"
         ]
     );
     assert!(

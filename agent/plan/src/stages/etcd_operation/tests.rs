@@ -416,7 +416,7 @@ fn recovery_requested_before_a_reboot_first_waits_for_other_members() {
     assert!(summary(false, "first", soon).starts_with(stops_pods));
     let next_step_text = summary(false, "second", soon);
     assert!(
-        next_step_text.contains("repeat machinectl etcd recover -n cp1 with --force"),
+        next_step_text.contains("repeat machinectl etcd recover -n own with --force"),
         "{next_step_text}"
     );
     assert!(summary(false, "second", PEER_STARTUP_WAIT).starts_with(stops_pods));

@@ -182,7 +182,7 @@ fn disruptive_actions_acquire_the_maintenance_lock_first() {
             "{waits}: cp2 holds the maintenance lock, to reboot, since 2026-11-21T00:00:00Z: only \
              one control plane may be down at a time / machinectl status -n cp2 shows what the \
              lock holder is waiting for; if that machine is permanently gone, run: machinectl \
-             etcd remove cp2"
+             etcd remove-member cp2"
         );
         assert_eq!(held, expected);
         let unknown = planned(Probe::Unreadable("junk".to_owned()), false);

@@ -71,7 +71,10 @@ fn members(observed: &mut ObservedState) -> &mut Vec<crate::membership::EtcdMemb
 fn every_reboot_step_runs_under_the_maintenance_lock() {
     let renew = "renew the maintenance lock, to reboot";
     let mut observed = with_operation(MachineOperationKind::Reboot);
-    assert_eq!(describe_plan(&observed), format!("{renew} | drain (o)"));
+    assert_eq!(
+        describe_plan(&observed),
+        format!("{renew} | drain the node (o)")
+    );
     open_operation(&mut observed).drain = Some(Drain::default());
     let stops = "stop controller manager and scheduler (o) | stop the API server (o)";
     assert_eq!(describe_plan(&observed), format!("{renew} | {stops}"));
@@ -95,14 +98,14 @@ fn every_reboot_step_runs_under_the_maintenance_lock() {
 #[test]
 fn pod_disruption_budget_blocks_shutdown_if_a_budget_timeout_is_set() {
     for (seconds, held, budget_seconds, expected) in [
-        (59, false, 600, "drain (o), 1 pod left"),
+        (59, false, 600, "drain the node (o), 1 pod left"),
         (60, false, 600, "stop the API server (o)"),
         (60, true, 0, "stop the API server (o)"),
         (
             659,
             true,
             600,
-            "drain (o), 1 pod left; cannot evict /: db holds it",
+            "drain the node (o), 1 pod left; cannot evict /: db holds it",
         ),
         (660, true, 600, "cancel o: cannot evict /: db holds it"),
     ] {

@@ -167,7 +167,10 @@ fn etcd_bootstrap_needs_a_request_and_finishes_when_member_serves() {
         .and_then(Probe::seen);
     assert_eq!(unit.map(|unit| unit.active_state.as_str()), Some("active"));
     let (reason, _) = blocked(&started, Stage::Cluster);
-    assert_eq!(reason, "etcd is not serving requests yet");
+    assert_eq!(
+        reason,
+        "the bootstrap is not finished because etcd is not serving requests yet"
+    );
     observed.etcd.data = Probe::Seen(());
     observed.etcd.members = Probe::Seen(vec![member(false)]);
     settled(&desired, &mut observed);
