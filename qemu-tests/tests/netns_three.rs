@@ -42,7 +42,7 @@ fn check_support_archive(cluster: &Cluster) -> anyhow::Result<()> {
     let content = Command::new("tar").args(["-xzOf", &path]).output()?;
     let content = String::from_utf8(content.stdout)?;
     for expected in [
-        "ANSWERS",
+        "REACHABLE",
         "generation: 1",
         "machined_settled 1",
         "Ready    control-plane",

@@ -90,7 +90,7 @@ async fn maintenance_lock_is_exclusive_until_released_or_holder_is_removed() {
     let why = why.unwrap_err().to_string();
     assert_eq!(
         why,
-        "cannot acquire the maintenance lock: this machine no longer holds the lock"
+        "cannot acquire the maintenance lock: this machine no longer holds the lock, so it cannot renew it"
     );
     for _ in 0..2 {
         cluster.release_lock(&at, &second).await.unwrap();
