@@ -138,7 +138,7 @@ man: setup
 [group('build')]
 docs: setup
     @.ci/tool mkdocs mermaid >/dev/null
-    PYTHONDONTWRITEBYTECODE=1 mkdocs build
+    PYTHONDONTWRITEBYTECODE=1 NO_MKDOCS_2_WARNING=1 mkdocs build
     cp "{{ cache }}/tools/mermaid.min.js" target/site/assets/
     @echo "To read it: python3 -m http.server --bind 127.0.0.1 --directory target/site"
 

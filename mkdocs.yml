@@ -10,7 +10,7 @@ validation:
   anchors: warn
   unrecognized_links: warn
 hooks:
-  - docs/site/source_links.py
+  - docs/site/hooks.py
 exclude_docs: |
   /site/
 theme:
