@@ -2,7 +2,7 @@
 
 use std::fmt::Write;
 
-use clap::{Arg, Command};
+use clap::{Arg, ArgAction, Command};
 use machinectl::args::examples;
 
 const INTRODUCTION: &str = "\
@@ -66,7 +66,9 @@ fn write_command(page: &mut String, command: &Command, path: &str) {
         write!(page, "\n{level} machinectl {path}\n\n{}\n", markdown(about)).unwrap();
     }
     let is_listed = |argument: &&Arg| {
-        let is_inherited = argument.is_global_set() && !path.is_empty();
+        let is_global =
+            argument.is_global_set() || matches!(argument.get_action(), ArgAction::Version);
+        let is_inherited = is_global && !path.is_empty();
         !argument.is_hide_set() && !is_inherited && argument.get_id() != "help"
     };
     let rows: String = command

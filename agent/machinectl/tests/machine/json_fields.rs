@@ -76,13 +76,6 @@ fn json_fields() -> BTreeSet<String> {
 #[test]
 fn json_output_keeps_every_field_of_8e6b4cd4() {
     let fields = json_fields();
-    if let Some(p) = std::env::var_os("FREEZE") {
-        std::fs::write(
-            p,
-            fields.iter().map(|l| format!("{l}\n")).collect::<String>(),
-        )
-        .unwrap();
-    } //FREEZE
     let frozen = include_str!("../answers/json-fields-8e6b4cd4.txt").lines();
     assert!(frozen.clone().count() > 200);
     let missing: Vec<_> = frozen.filter(|field| !fields.contains(*field)).collect();
