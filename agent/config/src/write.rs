@@ -97,7 +97,8 @@ impl YamlWriter {
         self.line(indent, &format!("{key}:"));
     }
 
-    /// Like `section`, but for a user-supplied key that may need quotes.
+    /// Writes `key:` to start a nested mapping or list, and quotes the user-supplied key if
+    /// necessary.
     pub(crate) fn quoted_section(&mut self, indent: usize, key: &str) {
         self.section(indent, &quote_if_needed(key));
     }
