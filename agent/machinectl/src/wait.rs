@@ -61,7 +61,7 @@ pub async fn until(
     .await
 }
 
-/// Waits like [`until`], but prints progress through the caller's [`Progress`].
+/// Waits like [`until_goal`], but prints progress through the caller's [`ProgressPrinter`].
 pub async fn until_with_progress(
     session: &Session,
     target: &Target,

@@ -82,7 +82,8 @@ impl VmFiles {
         self.folder.join(format!("{}.{kind}", self.name))
     }
 
-    /// Whether [`create_disk`] has completed for this machine, so that its disk must be kept.
+    /// Whether [`create_disk_and_boot_files`] has completed for this machine, so that its disk must
+    /// be kept.
     pub(super) fn is_created(&self) -> bool {
         self.file("smbios").is_file()
     }
