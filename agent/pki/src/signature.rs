@@ -76,7 +76,7 @@ impl ReleasePublicKeys {
 
 impl SignedManifest {
     /// Verifies the manifest and returns its bytes. The manifest must be signed by one of the
-    /// user's `own` keys, or by a key in a key list that one of the `roots` signed.
+    /// `user_keys`, or by a key in a key list that one of the `roots` signed.
     ///
     /// A key list with a serial number below `min_serial` has been replaced, which revokes its
     /// keys.

@@ -268,8 +268,8 @@ impl PinnedVersions {
     }
 
     /// Describes the first stored version that `bundled` lacks. Unlike
-    /// [`PinnedVersions::missing_versions`], this needs no knowledge of the running OS or of the
-    /// cluster.
+    /// [`PinnedVersions::describe_unbundled_versions`], this needs no knowledge of the running OS
+    /// or of the cluster.
     pub fn first_missing_version(
         &self,
         config: &MachineConfig,

@@ -14,9 +14,10 @@ pub const BOOTSTRAP_KUBECONFIG: &str = "/etc/kubernetes/bootstrap-kubelet.conf";
 /// - A control plane gets the certificate and key of every CA that Kubernetes and etcd use, and the
 ///   service account key pair. With an external etcd, it gets that etcd's CA certificate and a
 ///   client certificate and key, at kubeadm's paths.
-/// - A worker gets the Kubernetes CA certificate without the key, and a [`BOOTSTRAP_KUBECONFIG`] if
-///   there is a token. Its kubelet uses that file until it has its own certificate. It also reads
-///   the file after each boot to recreate `kubelet.conf`, which works even with an expired token.
+/// - A worker gets the Kubernetes CA certificate without the key, and a kubeconfig at
+///   [`BOOTSTRAP_KUBECONFIG_PATH`] if there is a token. Its kubelet uses that file until it has its
+///   own certificate. It also reads the file after each boot to recreate `kubelet.conf`, which
+///   works even with an expired token.
 /// - A machine with the `etcd` role gets the etcd CA certificate.
 ///
 /// The machine API's CA is not rendered to a file: the agent holds it.
