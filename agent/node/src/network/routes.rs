@@ -80,7 +80,7 @@ pub async fn update_routes(add: &[PodRoute], remove: &[PodRoute]) -> Result<(), 
 /// `ESRCH`, which the kernel returns for a route that does not exist.
 const NO_SUCH_ROUTE: i32 = 3;
 
-// The connection's task ends when the handle is dropped.
+// Opens a route netlink connection. The connection's task ends when the handle is dropped.
 pub(crate) fn connect() -> Result<Handle, String> {
     let (connection, handle, _) =
         new_connection().map_err(|e| format!("cannot open a netlink socket: {e}"))?;

@@ -34,7 +34,7 @@ const STATE_NAME: &str = "state";
 /// The GPT name of the state partition while a wipe is pending.
 const PENDING_WIPE_NAME: &str = "state-reset";
 
-/// The file in which the agent passes the wipe request to [`run`].
+/// The file in which the agent passes the wipe request to [`run_reset_step`].
 const REQUEST_PATH: &str = "/run/machined/reset-order";
 
 /// The copy of the wipe request on the EFI system partition. It has no effect unless the state
@@ -74,7 +74,7 @@ pub async fn observe_storage(config: &MachineConfig, systemd: &Systemd) -> Stora
     }
 }
 
-/// Stores a wipe request for [`run`] to carry out.
+/// Stores a wipe request for [`run_reset_step`] to carry out.
 pub(crate) fn store_wipe_request(wipe: &WipeTargets) -> anyhow::Result<()> {
     Ok(files::set_note(
         Path::new(REQUEST_PATH),

@@ -41,7 +41,7 @@ pub const RECEIVED_MANIFEST_FILE: &str = "received.json";
 /// The manifest file that marks a release as written to the inactive slot and bootable.
 const STAGED_MANIFEST_FILE: &str = "ready.json";
 
-/// The file in which the agent passes a `BootRequest` to the helper.
+/// The file in which the agent passes a `BootVersionRequest` to the helper.
 const BOOT_REQUEST_PATH: &str = "/run/machined/release-order";
 
 /// The name prefix of `/usr` partitions.
@@ -261,7 +261,7 @@ pub fn clear_staging_progress() {
     let _ = std::fs::remove_file(PROGRESS_PATH);
 }
 
-/// Stores a boot request for [`run`] to carry out.
+/// Stores a boot request for [`run_release_step`] to carry out.
 pub fn store_boot_request(request: &BootRequest) -> anyhow::Result<()> {
     Ok(crate::files::set_note(
         Path::new(BOOT_REQUEST_PATH),

@@ -78,7 +78,7 @@ pub async fn check_staged_release(
 }
 
 /// Runs the config check of the version in the inactive slot, and saves the result for
-/// [`config_problems`].
+/// [`inactive_slot_config_problems`].
 pub(super) async fn check_inactive_slot() -> anyhow::Result<()> {
     let name = format!(
         "{USR_PARTITION_PREFIX}{}",
