@@ -282,8 +282,8 @@ impl Ledger {
         self.accept_with_network_trial(submission, RespondingPeers::default())
     }
 
-    /// Stores a config like [`Ledger::accept`], but with a network trial: the config is rolled back
-    /// automatically unless `peers` still respond.
+    /// Stores a config like [`Ledger::store_config`], but with a network trial: the config is
+    /// rolled back automatically unless `peers` still respond.
     pub fn accept_with_network_trial(
         &self,
         submission: ConfigSubmission,

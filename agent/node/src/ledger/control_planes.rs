@@ -17,8 +17,8 @@ struct StoredAddresses {
     addresses: Vec<IpAddr>,
 }
 
-// A damaged file is treated as missing. It is only a cache, and without it the machine uses the
-// endpoint.
+// Returns the stored control plane addresses, or none if the file is missing or damaged. The file
+// is only a cache; without it, the machine uses the cluster's endpoint.
 pub(super) fn read(directory: &Path) -> Vec<IpAddr> {
     let stored: StoredAddresses = std::fs::read(directory.join(FILE))
         .ok()

@@ -52,8 +52,8 @@ pub struct RefusedSettings {
     pub log: Vec<String>,
 }
 
-// Returns `None` if the file was never written, and an empty history if it is damaged or from a
-// newer release.
+// Reads the history of extra settings. Returns `None` if the file was never written, and an empty
+// history if the file is damaged or from a newer release.
 pub(super) fn read(directory: &Path) -> Option<ExtraSettingsHistory> {
     let bytes = match std::fs::read(directory.join(FILE)) {
         Err(e) if e.kind() == std::io::ErrorKind::NotFound => return None,
