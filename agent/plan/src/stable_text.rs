@@ -17,7 +17,8 @@ pub fn operation_ended(verb: &str, outcome: &str, reason: &str) -> String {
     format!("{verb} {outcome}: {reason}")
 }
 
-/// The reason in an [`operation_ended`] event. A rollout's leader reads it from the machine that it upgrades.
+/// Extracts the reason from an [`operation_ended_message`]. A rollout's leader reads the reason
+/// from the machine that it upgrades.
 #[must_use]
 pub fn operation_end_reason(event: &str) -> Option<&str> {
     event.split_once(": ").map(|(_, reason)| reason)

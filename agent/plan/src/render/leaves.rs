@@ -75,7 +75,7 @@ impl LeafSpec {
 /// Returns every leaf certificate that this machine signs with its own CA keys. The list is empty
 /// on a worker.
 ///
-/// The machine API's certificate is not included: see [`machine_api_leaf`].
+/// The machine API's certificate is not included: see [`machine_api_leaf_spec`].
 #[must_use]
 pub fn leaf_specs(config: &MachineConfig, facts: &HostFacts) -> Vec<LeafSpec> {
     let mut leaves = match config.role() {

@@ -80,7 +80,7 @@ impl From<NodePatch> for SerializedNodeChange {
 /// Only these are removed when the config no longer has them.
 pub const FROM_CONFIG_ANNOTATION: &str = "machined/from-config";
 
-/// The value of [`FROM_CONFIG_ANNOTATION`]: the keys of the node metadata that came from the
+/// The value of [`MANAGED_KEYS_ANNOTATION`]: the keys of the node metadata that came from the
 /// machine config.
 #[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -210,7 +210,7 @@ pub(super) fn permanent_taints(config: &MachineConfig) -> Vec<Taint> {
 pub const DNS_NOT_READY: &str = "machined/dns-not-ready";
 
 /// Returns the taints with which a node registers. A schedulable control plane also gets
-/// [`DNS_NOT_READY`]: a cluster's first node receives pods as soon as it is Ready, before DNS
+/// [`DNS_NOT_READY_TAINT`]: a cluster's first node receives pods as soon as it is Ready, before DNS
 /// works. Workers do not need it, because their pods use the control planes' CoreDNS meanwhile.
 pub(super) fn registration_taints(config: &MachineConfig) -> Vec<Taint> {
     let mut taints = permanent_taints(config);

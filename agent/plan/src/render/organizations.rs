@@ -17,7 +17,7 @@ type GroupsByVersion = [(u16, u16, Option<&'static str>)];
 /// The group of the certificate in `admin.conf`.
 pub(super) const ADMIN: &GroupsByVersion = &[(0, 0, MASTERS), (29, 0, CLUSTER_ADMINS)];
 /// The group of the API server's client certificate for kubelets. Without a group, its permissions
-/// come from a binding to its user name, which `cluster_objects` creates for every version.
+/// come from a binding to its user name, which `kubeadm_cluster_objects` creates for every version.
 pub(super) const API_SERVER_KUBELET_CLIENT: &GroupsByVersion = &[
     (0, 0, MASTERS),
     (29, 0, CLUSTER_ADMINS),

@@ -14,7 +14,8 @@ use serde_json::Value;
 
 use self::predicate::Predicate;
 
-/// The feature name that an agent reports if it can parse [extended](Gate::is_extended) gates.
+/// The feature name that an agent reports if it can parse gates with [extended
+/// syntax](RolloutGate::uses_extended_syntax).
 pub const EXTENDED_GATES_FEATURE: &str = "extended-gates";
 
 /// The maximum number of distinct values listed in the description of an open gate.

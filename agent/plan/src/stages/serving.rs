@@ -24,8 +24,9 @@ const MAX_REPORTS_PER_REQUESTER: usize = 8;
 /// before its Node, or the Node's new address, is visible.
 const UNKNOWN_NODE_GRACE: Duration = Duration::from_secs(60);
 
-/// Approves valid kubelet serving CSRs; any control plane may do so. Invalid CSRs stay pending for
-/// an operator to decide, and never block this stage.
+/// Approves valid kubelet serving CSRs and sets the role labels that workers request; any control
+/// plane may do so. Invalid CSRs stay pending for an operator to decide, and never block this
+/// stage.
 pub(super) fn plan(ctx: &StageContext<'_>) -> Verdict {
     let observed = ctx.observed;
     let Probe::Seen(peers) = &observed.kube.peers else {

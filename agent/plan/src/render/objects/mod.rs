@@ -45,8 +45,8 @@ const PUBLIC_NAMESPACE: &str = "kube-public";
 /// The annotation that controls what happens to an object that someone else has changed. Without
 /// it, an apply overwrites their changes.
 pub const IF_CHANGED_ANNOTATION: &str = "machined/if-changed";
-/// The value of [`IF_CHANGED_ANNOTATION`] that preserves other people's changes: the agent neither
-/// overwrites nor deletes a changed object.
+/// The value of [`CONFLICT_POLICY_ANNOTATION`] that preserves other people's changes: the agent
+/// neither overwrites nor deletes a changed object.
 pub const IF_CHANGED_KEEP: &str = "keep";
 
 /// Returns every object that kubeadm creates for this Kubernetes version. RBAC comes first, so that
@@ -54,8 +54,8 @@ pub const IF_CHANGED_KEEP: &str = "keep";
 ///
 /// The bootstrap token's Secret is included only if `token_expires` is set. A token that never
 /// expires is a security risk, and applying a new expiry time in every reconcile pass would have
-/// the same effect. Choose the time once, for example [`TOKEN_LIFETIME`] after the bootstrap
-/// request.
+/// the same effect. Choose the time once, for example [`BOOTSTRAP_TOKEN_LIFETIME`] after the
+/// bootstrap request.
 #[must_use]
 pub fn cluster_objects(
     config: &MachineConfig,
