@@ -60,7 +60,7 @@ fn validate_rule(
     }
     let ports_at = at.key("ports");
     if section.ports.is_empty() {
-        let error = ValueError::new("must list at least one port");
+        let error = ValueError::new("an ingress rule must list at least one port");
         report.reject_value(
             &ports_at,
             error.hint("use a port such as 9100, or a range such as 5000-5010"),
@@ -76,10 +76,10 @@ fn validate_rule(
             Ok(range) => {
                 if let Some(other) = ports.iter().find(|other| ports_overlap(other, &range)) {
                     let error = ValueError::new(format!(
-                        "overlaps the earlier port entry {}",
+                        "overlaps the earlier port entry {} of this ingress rule",
                         format_port_range(other)
                     ));
-                    report.reject_value(&at, error.hint("list each port only once"));
+                    report.reject_value(&at, error.hint("list each port only once in an ingress rule"));
                 }
                 ports.push(range);
             }
@@ -94,11 +94,11 @@ fn validate_rule(
             .copied()
             .find(|other| subnets_overlap(other, subnet))
         {
-            let error = ValueError::new(format!("overlaps the earlier subnet {other}"));
+            let error = ValueError::new(format!("overlaps the earlier subnet {other} of this ingress rule"));
             // Invalid subnets are dropped, so the indexes match the document only if all subnets
             // are valid.
             if report.is_subtree_valid(&subnets_at) {
-                let hint = "use subnets that do not overlap";
+                let hint = "use subnets that do not overlap within an ingress rule";
                 report.reject_value(&subnets_at.index(index), error.hint(hint));
             }
         }
@@ -113,7 +113,7 @@ fn validate_rule(
 
 fn check_list_length(count: usize, at: &DocumentPath, report: &mut ProblemReport<'_>) {
     if count > MAX_ENTRIES {
-        let error = ValueError::new(format!("has too many entries ({count})"));
+        let error = ValueError::new(format!("this firewall list has too many entries ({count})"));
         report.reject_value(
             at,
             error.hint(format!(
@@ -137,7 +137,7 @@ fn parse_port_range(text: &str) -> Result<RangeInclusive<u16>, ValueError> {
     match bounds {
         Some((first, last)) if first <= last => Ok(first..=last),
         Some((first, last)) => Err(ValueError::new("the port range ends before it starts")
-            .hint(format!("write the range as {last}-{first}"))),
+            .hint(format!("write the port range as {last}-{first}"))),
         None => Err(ValueError::new("is not a valid port or port range")
             .hint("use ports from 1 to 65535, such as 9100 or 5000-5010")),
     }

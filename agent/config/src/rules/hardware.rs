@@ -49,17 +49,17 @@ pub(super) fn validate_udev_rules(
 /// The prefixes of kernel arguments that the OS image reserves, each with the reason.
 const RESERVED_KERNEL_ARGS: [(&str, &str); 9] = [
     ("usrhash=", "usrhash selects the OS version that boots"),
-    ("root=", "the OS image creates the root file system"),
+    ("root=", "the OS image creates the root file system, so root= cannot select one"),
     ("init=", "the OS image determines the init process"),
     ("rdinit=", "the OS image determines the init process"),
-    ("initrd=", "the initrd is part of the kernel image"),
+    ("initrd=", "the initrd is part of the kernel image, so initrd= cannot select another one"),
     (
         "rd.",
         "the OS image's initrd has no settings that rd.* kernel arguments could change",
     ),
     (
         "systemd.",
-        "systemd units belong to the OS image; use the config's fields to control them",
+        "systemd units belong to the OS image; control them with config fields instead of systemd.* kernel arguments",
     ),
     (
         "machined.",
@@ -127,7 +127,7 @@ pub(super) fn validate_watchdog(
         Some(_) => ValueError::new("the watchdog timeout must be between 10s and 10m"),
         None => ValueError::new("the watchdog timeout is not a valid duration"),
     };
-    report.reject_value(&at.key("timeout"), error.hint("use a duration such as 1m"));
+    report.reject_value(&at.key("timeout"), error.hint("use a watchdog timeout such as 1m"));
     None
 }
 
@@ -144,7 +144,7 @@ pub(super) fn validate_iscsi(
         report.reject_value(&at.key("initiatorName"), error);
     } else if configured.is_some() && !section.enabled {
         let error =
-            ValueError::new("has no effect unless iSCSI is enabled, and is not allowed without it");
+            ValueError::new("the initiator name has no effect unless iSCSI is enabled, and is not allowed without it");
         report.reject_unless_stored(
             &at.key("initiatorName"),
             error.hint("add enabled: true, or remove initiatorName"),
@@ -177,7 +177,7 @@ fn check_initiator_name(name: &str) -> Result<(), ValueError> {
         return Err(ValueError::new(
             "the iSCSI initiator name must not contain upper-case letters",
         )
-        .hint("write the name in lower case; storage systems compare it case-sensitively"));
+        .hint("write the iSCSI initiator name in lower case; storage systems compare it case-sensitively"));
     }
     let month = |rest: &str| {
         let (month, domain) = rest.split_once('.')?;

@@ -27,14 +27,14 @@ pub(super) fn validate_sysctls(
         let plain = value.chars().all(|c| !c.is_control() || c == '\t');
         if value.trim().is_empty() || !plain || value.len() > 1024 {
             let error = ValueError::new("is not a valid sysctl value");
-            report.reject_value(&at, error.hint("use one line of at most 1024 characters"));
+            report.reject_value(&at, error.hint("write the sysctl value as one line of at most 1024 characters"));
         }
         let fixed = REQUIRED_SYSCTLS
             .iter()
             .find(|(fixed, _)| *fixed == name.replace('/', "."));
         if let Some((_, wanted)) = fixed.filter(|(_, wanted)| value.trim() != *wanted) {
             let error = ValueError::new("this sysctl value would break pod-to-pod networking");
-            report.reject_value(&at, error.hint(format!("the value must be {wanted}")));
+            report.reject_value(&at, error.hint(format!("the value of this sysctl must be {wanted}")));
         }
     }
 }

@@ -30,7 +30,7 @@ pub(super) fn validate_disk_selector(
             let error = ValueError::new(format!("is not a valid disk {key}"));
             report.reject_value(
                 &at.key(key),
-                error.hint("copy the value that machinectl install shows for the disk"),
+                error.hint("copy the serial, WWN or model that machinectl install shows for the disk"),
             );
         }
     }
@@ -40,7 +40,7 @@ pub(super) fn validate_disk_selector(
             .strip_prefix("/dev/")
             .is_some_and(|rest| rest.split('/').all(plain));
         if !device || path.len() > 255 || !path.chars().all(|c| c.is_ascii_graphic()) {
-            let error = ValueError::new("is not a valid device path");
+            let error = ValueError::new("is not a valid disk device path under /dev");
             report.reject_value(
                 &at.key("path"),
                 error.hint("use a path such as /dev/nvme0n1"),
@@ -92,7 +92,7 @@ pub(super) fn validate_volumes(
                 report.reject_value(
                     &name,
                     ValueError::new("the volume name is too long")
-                        .hint("use at most 30 characters"),
+                        .hint("use a volume name of at most 30 characters"),
                 );
             }
             Ok(()) if !names.insert(section.name.clone()) => {
@@ -146,8 +146,8 @@ pub(super) fn validate_volumes(
             .and_then(|text| report.parse::<DiskSize>(&at.key("size"), &text));
         let bytes = size.as_ref().and_then(DiskSize::exact_bytes);
         if size.is_some() && bytes.is_none() {
-            let error = ValueError::new("must be an exact size, not a comparison")
-                .hint("use a size such as 200GB");
+            let error = ValueError::new("the volume size must be an exact size, not a comparison")
+                .hint("use a volume size such as 200GB");
             report.reject_value(&at.key("size"), error);
         }
         DataVolume {
@@ -177,6 +177,6 @@ fn mount_path_error(path: &str) -> Option<ValueError> {
     }
     let inside = |reserved: &&str| path == *reserved || path.starts_with(&format!("{reserved}/"));
     let reserved = RESERVED_MOUNT_PATHS.into_iter().find(inside)?;
-    let error = ValueError::new(format!("is inside {reserved}, which the OS reserves"));
-    Some(error.hint("use a path such as /var/mnt/data"))
+    let error = ValueError::new(format!("the volume's mount path is inside {reserved}, which the OS reserves"));
+    Some(error.hint("use a mount path such as /var/mnt/data"))
 }

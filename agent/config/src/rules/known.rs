@@ -143,22 +143,22 @@ fn check_value_type(flag_type: &str, value: &str) -> Result<(), ArgError> {
         "int" => (
             bare.starts_with('0') || bare.parse::<u64>().is_ok(),
             "an integer",
-            "use only digits, without a unit",
+            "write the flag's value using only digits, without a unit",
         ),
         "float" => (
             bare.parse::<f64>().is_ok(),
             "a number",
-            "use a number such as 0.5",
+            "set the flag to a number such as 0.5",
         ),
         "duration" => (
             duration::parse(bare).is_some(),
             "a duration",
-            "use a duration such as 10s, 5m or 1h30m",
+            "set the flag to a duration such as 10s, 5m or 1h30m",
         ),
         "bool" => (
             parse_go_bool(value).is_some(),
             "a boolean",
-            "use true or false",
+            "set the flag to true or false",
         ),
         _ => return Ok(()),
     };

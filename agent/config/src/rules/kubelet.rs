@@ -73,7 +73,7 @@ pub(super) fn validate(
         ComponentKind::Kubelet,
         &args_at,
         is_persistent,
-        "put the file under /var, the only persistent directory on a machine",
+        "put the file that this kubelet flag refers to under /var, the only persistent directory on a machine",
         report,
     );
     KubeletSettings {
@@ -122,11 +122,11 @@ fn validate_node_ip(
             ValueError::new(format!("{ip} cannot be used as a node IP"))
         }
         Ok(ip) => return Some(ip),
-        Err(_) => ValueError::new("is not an IP address"),
+        Err(_) => ValueError::new("the node IP is not an IP address"),
     };
     report.reject_value(
         at,
-        error.hint("use one of the machine's addresses, such as 10.0.2.15"),
+        error.hint("set the node IP to one of the machine's addresses, such as 10.0.2.15"),
     );
     None
 }

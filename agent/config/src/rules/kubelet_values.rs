@@ -78,7 +78,7 @@ pub(super) fn validate(
     for (index, server) in servers.into_iter().flatten().enumerate() {
         let address = server.as_str().and_then(|text| text.parse::<IpAddr>().ok());
         if address.is_none() {
-            let error = ValueError::new("is not an IP address, so pods could not resolve names");
+            let error = ValueError::new("the cluster DNS server is not an IP address, so pods could not resolve names");
             let error = error.hint(
                 "use an address such as 169.254.20.10, or remove the field to use the cluster DNS",
             );
@@ -101,7 +101,7 @@ fn pod_errors(config: &Map<String, Value>) -> Vec<KubeletFieldError> {
     let field = "maxPods";
     if config.get(field).and_then(Value::as_i64) == Some(0) {
         let error =
-            ValueError::new("must not be 0: no pods could run, including the control plane's");
+            ValueError::new("the pod limit must not be 0: no pods could run, including the control plane's");
         errors.push((field, None, error.hint("use a limit such as 110 pods")));
     }
     let field = "resolvConf";
@@ -110,7 +110,7 @@ fn pod_errors(config: &Map<String, Value>) -> Vec<KubeletFieldError> {
     };
     if string_field(config, field).is_some_and(|path| !exists(path)) {
         let error = ValueError::new(
-            "the resolv.conf file does not exist on machines, so pods would not start",
+            "kubelet's resolvConf is a file that does not exist on machines, so pods would not start",
         );
         let hint = "use /run/systemd/resolve/resolv.conf, or a file under /var";
         errors.push((field, None, error.hint(hint)));
@@ -170,8 +170,8 @@ fn eviction_errors(config: &Map<String, Value>) -> Vec<KubeletFieldError> {
                 let error = ValueError::new("is not a kubelet eviction signal");
                 error.hint(format!("use one of {}", EVICTION_SIGNALS.join(", ")))
             } else if field != GRACE && !is_percentage(value) && !is_quantity(value) {
-                ValueError::new("must be a quantity or a percentage")
-                    .hint("use a value such as 500Mi or 10%")
+                ValueError::new("an eviction threshold or minimum reclaim must be a quantity or a percentage")
+                    .hint("use an eviction value such as 500Mi or 10%")
             } else if field == "evictionSoft"
                 && string_entries(config, GRACE).all(|(known, _)| known != signal)
             {

@@ -5,7 +5,7 @@ use crate::types::{Role, WORKER_ROLE_LABEL, check_dns_subdomain};
 
 /// Checks a label or taint key, which has the form `[prefix/]name`.
 pub(super) fn check_key(key: &str) -> Result<(), ValueError> {
-    const HINT: &str = "write the key as name or domain/name, for example example.com/disk";
+    const HINT: &str = "write the label, annotation or taint key as name or domain/name, for example example.com/disk";
     let (prefix, name) = match key.split_once('/') {
         Some((prefix, name)) => (Some(prefix), name),
         None => (None, key),
@@ -13,11 +13,11 @@ pub(super) fn check_key(key: &str) -> Result<(), ValueError> {
     if let Some(prefix) = prefix
         && let Err(error) = check_dns_subdomain(prefix)
     {
-        let message = format!("the key's domain prefix is invalid: {}", error.message);
+        let message = format!("the domain prefix of the label, annotation or taint key is invalid: {}", error.message);
         return Err(ValueError::new(message).hint(HINT));
     }
     if name.is_empty() || !is_label_name(name) {
-        let message = "the key's name must be 1 to 63 letters, digits, -, _ and ., starting and ending with a letter or digit";
+        let message = "the name in a label, annotation or taint key must be 1 to 63 letters, digits, -, _ and ., starting and ending with a letter or digit";
         return Err(ValueError::new(message).hint(HINT));
     }
     Ok(())
@@ -30,7 +30,7 @@ pub(super) fn check_value(value: &str) -> Result<(), ValueError> {
     }
     let message = "is not a valid label value";
     Err(ValueError::new(message).hint(
-        "use at most 63 letters, digits, -, _ and ., starting and ending with a letter or digit",
+        "in a label or taint value, use at most 63 letters, digits, -, _ and ., starting and ending with a letter or digit",
     ))
 }
 

@@ -16,7 +16,7 @@ pub(super) fn validate_selector(
     at: &DocumentPath,
     report: &mut ProblemReport<'_>,
 ) -> Option<InterfaceSelector> {
-    const HINT: &str = "set exactly one of name, hardwareAddress and driver";
+    const HINT: &str = "to select the interface, set exactly one of name, hardwareAddress and driver";
     match selectors.iter().filter(|choice| choice.is_some()).count() {
         1 => {}
         // A selector may be present but invalid, which is already reported.
@@ -48,7 +48,7 @@ pub(super) fn validate_selector(
             let error = ValueError::new("is not a valid interface name");
             report.reject_value(
                 &at.key("name"),
-                error.hint("use 1 to 15 characters, for example eth0"),
+                error.hint("use an interface name of 1 to 15 characters, for example eth0"),
             );
         }
         return Some(InterfaceSelector::Name(name.clone()));
@@ -78,7 +78,7 @@ pub(super) fn validate_selector(
     let driver = driver.as_ref()?;
     let allowed = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'_' | b'-');
     if driver.is_empty() || driver.len() > 64 || !driver.bytes().all(allowed) {
-        let error = ValueError::new("is not a valid driver name");
+        let error = ValueError::new("is not a valid NIC driver name");
         report.reject_value(
             &at.key("driver"),
             error.hint("use a kernel driver such as virtio_net"),
@@ -126,7 +126,7 @@ pub(super) fn validate_virtual_interface(
         let error = ValueError::new("a virtual interface needs a valid name");
         report.reject_value(
             at,
-            error.hint("set name, using only letters, digits, -, _ and ."),
+            error.hint("set the virtual interface's name, using only letters, digits, -, _ and ."),
         );
     }
     if let Some(bond) = bond {
@@ -180,7 +180,7 @@ pub(super) fn validate_virtual_interface(
         let error = ValueError::new(format!("{} is not a valid VLAN ID", vlan.id));
         report.reject_value(
             &at.key("vlan").key("id"),
-            error.hint("use an ID from 1 to 4094"),
+            error.hint("use a VLAN ID from 1 to 4094"),
         );
     }
     let link = if vlan.link.contains(':') {
@@ -201,7 +201,7 @@ pub(super) fn validate_routing_table(
         let error = ValueError::new(format!("routing table {table} is reserved by the kernel"));
         report.reject_value(
             &at.key("table"),
-            error.hint("use another table, such as 100"),
+            error.hint("use another routing table, such as 100"),
         );
     }
 }
@@ -243,10 +243,10 @@ fn validate_members(
 ) -> Vec<InterfaceSelector> {
     let at = at.key("interfaces");
     if listed.is_empty() {
-        let error = ValueError::new("must list at least one interface");
+        let error = ValueError::new("a bond, bridge or VRF must list at least one interface");
         report.reject_value(
             &at,
-            error.hint("list the interfaces, for example - name: eth0"),
+            error.hint("list the member interfaces, for example - name: eth0"),
         );
     }
     let listed = listed.iter().enumerate();
@@ -306,7 +306,7 @@ pub(super) fn validate_topology(
             }
         }
         if has_cycle(interface, all) {
-            let error = ValueError::new("the interface depends on itself")
+            let error = ValueError::new("the interface depends on itself through VLAN parents or member interfaces")
                 .hint("remove the cycle in vlan.link and interfaces");
             report.reject_value(at, error);
         }
@@ -369,7 +369,7 @@ fn membership_error(
         return match own_entry {
             Some(_) => None,
             None => Some(error().hint(
-                "add an entry for the member, with its addresses, to machine.network.interfaces",
+                "add an entry for the VRF member, with its addresses, to machine.network.interfaces",
             )),
         };
     }

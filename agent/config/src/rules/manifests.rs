@@ -89,7 +89,7 @@ fn check_required_fields(object: &YamlNode) -> Result<(), ValueError> {
     Err(ValueError::new(format!(
         "the object on line {line} of the manifest has no {missing}"
     ))
-    .hint("every object needs apiVersion, kind and metadata.name"))
+    .hint("every object in a manifest needs apiVersion, kind and metadata.name"))
 }
 
 /// Whether a manifest defines the cluster DNS Service, `kube-system/kube-dns`.

@@ -198,7 +198,7 @@ pub(crate) fn validate_machine_config(
             ValueError::new("must include the patch version if the images come from a registry");
         report.reject_unless_stored(
             &version_at,
-            error.hint(format!("use a full version such as {version}")),
+            error.hint(format!("use a full Kubernetes version such as {version}")),
         );
     }
     component_files::remove_anonymous_auth_flag(&mut cluster.api_server.extra_args, version);

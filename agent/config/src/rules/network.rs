@@ -57,7 +57,7 @@ pub(super) fn validate(
                 let at = at.key("addresses").index(index);
                 report.reject_value(
                     &at,
-                    ValueError::new("the address is assigned twice").hint("remove the duplicate"),
+                    ValueError::new("the IP address is assigned twice in machine.network.interfaces").hint("remove the duplicate"),
                 );
             }
         }
@@ -69,7 +69,7 @@ pub(super) fn validate(
         let is_valid_server = !server.starts_with("*.") && server.parse::<SubjectAltName>().is_ok();
         let is_valid_server = is_valid_server && !server.parse().is_ok_and(is_unusable_address);
         if !is_valid_server {
-            let error = ValueError::new("is not a valid DNS name or IP address");
+            let error = ValueError::new("the time server is not a valid DNS name or IP address");
             report.reject_value(
                 &at.key("timeServers").index(index),
                 error.hint("use an NTP server such as pool.example"),
@@ -199,7 +199,7 @@ fn validate_routing_rule(
         }
         (Some(from), Some(to)) if from.addr().is_ipv4() != to.addr().is_ipv4() => {
             ValueError::new("the routing rule's from and to have different address families")
-                .hint("use IPv4 for both, or IPv6 for both")
+                .hint("use IPv4 for both from and to in the routing rule, or IPv6 for both")
         }
         _ => {
             return Some(RoutingRule {
@@ -219,7 +219,7 @@ fn validate_dns_name(text: &str, at: &DocumentPath, report: &mut ProblemReport<'
     let address = text.parse::<IpAddr>().is_ok();
     if address || text.starts_with("*.") || text.parse::<SubjectAltName>().is_err() {
         let error = ValueError::new("is not a valid DNS name");
-        report.reject_value(at, error.hint("use a name such as example.com"));
+        report.reject_value(at, error.hint("use a DNS name such as example.com"));
     }
 }
 
@@ -271,7 +271,7 @@ fn validate_route(
     let Some(gateway) = via else {
         if to.prefix_len() == 0 && report.is_subtree_valid(at) {
             let error = ValueError::new("a default route needs a gateway");
-            report.reject_value(at, error.hint("add via: with the gateway's address"));
+            report.reject_value(at, error.hint("add via: with the gateway's address to the default route"));
         }
         return Some(route);
     };
@@ -281,8 +281,8 @@ fn validate_route(
         .any(|network| network.contains(&gateway));
     let is_own_address = addresses.iter().any(|address| address.addr() == gateway);
     let error = if gateway.is_ipv4() != to.addr().is_ipv4() {
-        ValueError::new("the gateway has a different address family than the destination")
-            .hint("use IPv4 for both, or IPv6 for both")
+        ValueError::new("the route's gateway has a different address family than its destination")
+            .hint("use IPv4 for both the route's gateway and its destination, or IPv6 for both")
     } else if is_own_address {
         ValueError::new("the gateway is the machine's own address").hint("use the router's address")
     } else if !dhcp && !reachable && !link_local && !section.on_link && report.is_subtree_valid(at)
@@ -309,7 +309,7 @@ fn parse_interface_addresses(
         let net: IpNet = match text.parse() {
             Ok(net) => net,
             Err(_) if text.parse::<IpAddr>().is_ok() => {
-                return Err(ValueError::new("the address has no prefix length").hint(HINT));
+                return Err(ValueError::new("the interface address has no prefix length").hint(HINT));
             }
             Err(_) => {
                 return Err(
@@ -320,7 +320,7 @@ fn parse_interface_addresses(
         let ip = net.addr();
         if is_unusable_address(ip) || ip.is_loopback() || net.prefix_len() == 0 {
             return Err(
-                ValueError::new("the address cannot be assigned to an interface").hint(HINT),
+                ValueError::new("the address cannot be assigned to an interface: it is a loopback, multicast or other special address, or its prefix length is 0").hint(HINT),
             );
         }
         // Point-to-point links of /31 and /32 (IPv6 /127, /128) have no network address.
@@ -388,8 +388,8 @@ pub(super) fn parse_cidr(text: &str) -> Result<IpNet, ValueError> {
         Err(_) => return Err(ValueError::new("is not a valid CIDR range").hint(HINT)),
     };
     if net.trunc() != net {
-        let error = ValueError::new(format!("the range {net} has host bits set"));
-        return Err(error.hint(format!("write the range as {}", net.trunc())));
+        let error = ValueError::new(format!("the CIDR range {net} has host bits set"));
+        return Err(error.hint(format!("write the CIDR range as {}", net.trunc())));
     }
     Ok(net)
 }

@@ -41,7 +41,7 @@ pub(super) const NEWER_FLAG_VERSIONS: &[FlagVersionRange] = &[
         flags: &["iptables-masquerade-bit", "iptables-drop-bit"] },
     // etcd 3.5 comes with Kubernetes 1.22 and etcd 3.6 with 1.34. The etcd in the OS image is newer
     // than both.
-    FlagVersionRange { components: &[Etcd], since: 0, removed: 22, hint: "use the flags log-level and logger",
+    FlagVersionRange { components: &[Etcd], since: 0, removed: 22, hint: "use the etcd flags log-level and logger",
         flags: &["debug", "log-output", "log-package-levels"] },
     FlagVersionRange { components: &[Etcd], since: 0, removed: 34, hint: "etcd's v2 API no longer exists; remove the flag",
         flags: &["enable-v2", "experimental-enable-v2v3", "proxy-failure-wait", "proxy-refresh-interval",

@@ -79,7 +79,7 @@ const MANAGED_FIELDS: &[(&[&str], &str)] = &[
     (&["mode"], "use cluster.proxy.mode"),
     (
         &["hostnameOverride"],
-        "each node's name is always its machine.hostname",
+        "kube-proxy always uses each node's machine.hostname as the node name",
     ),
     (
         &["clientConnection", "kubeconfig"],

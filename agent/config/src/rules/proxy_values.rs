@@ -39,8 +39,8 @@ pub(super) fn validate(
     if text(config, "bindAddress").is_some_and(|text| text.parse::<IpAddr>().is_err()) {
         reject(
             at.key("bindAddress"),
-            "is not an IP address",
-            "use an address such as 0.0.0.0",
+            "kube-proxy's bind address is not an IP address",
+            "use a kube-proxy bind address such as 0.0.0.0",
         );
     }
     for field in ["healthzBindAddress", "metricsBindAddress"] {
@@ -49,8 +49,8 @@ pub(super) fn validate(
         if text(config, field).is_some_and(|text| !is_valid(&text)) {
             reject(
                 at.key(field),
-                "is not a valid IP address and port",
-                "use an address such as 0.0.0.0:10249",
+                "kube-proxy's health or metrics address is not a valid IP address and port",
+                "use an address and port for kube-proxy to listen on, such as 0.0.0.0:10249",
             );
         }
     }
@@ -97,7 +97,7 @@ pub(super) fn validate(
             // `primary` selects only the node's primary address.
             let primary = entry == "primary" && field == "nodePortAddresses";
             if !primary && entry.parse::<IpNet>().is_err() {
-                let hint = "use a range such as 10.0.0.0/8";
+                let hint = "use a CIDR range such as 10.0.0.0/8";
                 reject(
                     at.key(field).index(index),
                     "is not a valid CIDR range",
@@ -124,8 +124,8 @@ pub(super) fn validate(
     for (section, at, field, range) in ranges {
         let number = section.and_then(|section| section.get(field)?.as_i64());
         if number.is_some_and(|number| !range.contains(&number)) {
-            let hint = format!("use a value from {} to {}", range.start(), range.end());
-            reject(at.key(field), "the value is out of range", &hint);
+            let hint = format!("set this kube-proxy field to a value from {} to {}", range.start(), range.end());
+            reject(at.key(field), "the value is out of range for this kube-proxy field", &hint);
         }
     }
 }

@@ -87,18 +87,18 @@ pub fn check_registry_host(text: &str) -> Result<(), ValueError> {
 /// Checks a mirror URL. Errors never quote the URL, because it may contain a password.
 fn check_mirror_url(text: &str) -> Result<(), ValueError> {
     const HINT: &str =
-        "write the URL as http://host or https://host, with a port and path if needed";
+        "write the registry mirror's URL as http://host or https://host, with a port and path if needed";
     let rest = text
         .strip_prefix("https://")
         .or_else(|| text.strip_prefix("http://"));
     let Some(rest) = rest else {
-        return Err(ValueError::new("must be an http:// or https:// URL").hint(HINT));
+        return Err(ValueError::new("a registry mirror endpoint must be an http:// or https:// URL").hint(HINT));
     };
     let (host, path) = rest.split_once('/').unwrap_or((rest, ""));
     if host.contains('@') {
         return Err(
-            ValueError::new("the mirror URL must not contain credentials")
-                .hint("put the credentials in registries in the ClusterSecrets"),
+            ValueError::new("the registry mirror URL must not contain credentials")
+                .hint("put the mirror's credentials under registries in the ClusterSecrets"),
         );
     }
     let plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-._~/%:".contains(&byte);
@@ -113,12 +113,12 @@ pub(super) fn check_registry_prefix(text: &str) -> Result<(), ValueError> {
     const HINT: &str = "use embedded, or a registry prefix such as registry.example/k8s";
     if text.contains("://") {
         return Err(ValueError::new("must be a registry prefix, not a URL")
-            .hint("remove the scheme, such as https://"));
+            .hint("remove the scheme, such as https://, from the registry prefix"));
     }
     let (host, path) = text.split_once('/').unwrap_or((text, ""));
     let looks_like_host = host.contains('.') || host.contains(':') || host == "localhost";
     if !looks_like_host || check_registry_host(host).is_err() {
-        return Err(ValueError::new("must start with a registry host").hint(HINT));
+        return Err(ValueError::new("the registry prefix must start with a registry host").hint(HINT));
     }
     if !path.is_empty() && !path.split('/').all(is_path_component) {
         let tagged = path.contains([':', '@']);
@@ -154,7 +154,7 @@ fn check_image_reference(text: &str) -> Result<(), ValueError> {
         let allowed = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'_' | b'.' | b'-');
         let starts = tag.starts_with(|c: char| c.is_ascii_alphanumeric() || c == '_');
         if !starts || tag.len() > 128 || !tag.bytes().all(allowed) {
-            return invalid("the image tag is invalid");
+            return invalid("the container image tag is invalid");
         }
     } else if digest.is_none() {
         return invalid(

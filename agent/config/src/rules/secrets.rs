@@ -191,7 +191,7 @@ fn check_ca_presence(
         // All remaining roles trust these two CAs, and the cluster's secrets file must have them
         // too.
         (_, Machine | Kubernetes) if !present => {
-            report.reject_value(at, ValueError::new("this required CA is missing"))
+            report.reject_value(at, ValueError::new("this required CA is missing from the ClusterSecrets"))
         }
         _ => return present,
     }
@@ -199,7 +199,7 @@ fn check_ca_presence(
 }
 
 fn missing_for_role(role: Role) -> ValueError {
-    let error = ValueError::new("this required secret is missing");
+    let error = ValueError::new("this secret is required for the machine's role, but is missing from the ClusterSecrets");
     match role {
         Role::Etcd => error.hint("a machine of role etcd needs this secret"),
         Role::ControlPlane | Role::Worker => {
@@ -237,7 +237,7 @@ fn validate_ca(
                     PkiError::NotACa { .. } | PkiError::UnsupportedCa { .. } => (
                         certificate_at,
                         ValueError::new(
-                            "the certificate cannot be used to sign other certificates",
+                            "the CA certificate cannot be used to sign other certificates",
                         ),
                     ),
                     PkiError::KeyMismatch { .. } => (
@@ -256,7 +256,7 @@ fn validate_ca(
 
 fn invalid_key_error() -> ValueError {
     ValueError::new("is not a valid private key in PEM")
-        .hint("write the key as a YAML block after \"|\", including its BEGIN and END lines")
+        .hint("write the private key as a YAML block after \"|\", including its BEGIN and END lines")
 }
 
 fn check_ca_certificate(pem: &str) -> Result<CertificateFacts, ValueError> {
@@ -323,7 +323,7 @@ fn validate_service_account(
                 ValueError::new("the public key does not match the service account's private key");
             report.reject_value(
                 &at.key("public"),
-                error.hint("use the matching PUBLIC KEY block in PEM"),
+                error.hint("use the PUBLIC KEY block in PEM that matches the service account's private key"),
             );
         }
         Some(Err(_)) => report.reject_value(&at.key("key"), invalid_key_error()),
