@@ -227,7 +227,7 @@ impl Contexts {
                     "context {} already exists and belongs to another cluster",
                     context.name
                 ))
-                .with_next_step("choose another name, or pass --force to replace the context"));
+                .with_next_step("choose another context name, or pass --force to replace the existing context"));
             }
             None => self.contexts.push(context),
         }

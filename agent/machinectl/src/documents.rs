@@ -66,11 +66,11 @@ pub fn read_configs(
             Ok(ParsedFile::Secrets(path)) => secrets_files.push(path),
             Ok(ParsedFile::SeedNetwork(path)) => {
                 let message = format!(
-                    "{}: this is a seed's network-config, not a machine config",
+                    "{}: this is the network-config file of a NoCloud seed, not a machine config",
                     path.display()
                 );
                 return Err(Failure::refused(message)
-                    .with_next_step("put the file on the NoCloud seed, beside user-data"));
+                    .with_next_step("put the network-config file on the NoCloud seed, beside user-data"));
             }
             Err(refusal) => refused.push(refusal),
         }

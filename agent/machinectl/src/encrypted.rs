@@ -34,12 +34,12 @@ pub fn decrypt_if_needed(
             path.display()
         ))
         .with_next_step(
-            "pass --identity FILE with the private key of one of the backup's recipients",
+            "pass --identity FILE with the age private key of one of the etcd backup's recipients",
         ));
     };
     let identity_failure = |why: String| {
         Failure::usage(format!(
-            "cannot read the identity file {}: {why}",
+            "cannot read the age identity file {} to decrypt the etcd backup: {why}",
             identity.display()
         ))
     };
@@ -52,7 +52,7 @@ pub fn decrypt_if_needed(
     let decrypt_failure = |why: String| {
         let why = why.split_whitespace().collect::<Vec<_>>().join(" ");
         Failure::usage(format!("cannot decrypt {}: {why}", path.display())).with_next_step(format!(
-            "{} must contain the private key of one of the backup's recipients",
+            "{} must contain the age private key of one of the etcd backup's recipients",
             identity.display()
         ))
     };

@@ -61,7 +61,7 @@ pub(super) fn initial_state(args: &CreateClusterArgs) -> Result<LocalCluster, Fa
     let mut machines = Vec::new();
     for (index, (name, pair)) in machine_names(args).zip(rest.chunks_exact(2)).enumerate() {
         let id = machine_pki::random_id().map_err(|error| {
-            Failure::failed(format!("cannot generate an ID for machine {name}: {error}"))
+            Failure::failed(format!("cannot generate a random ID for the local cluster's virtual machine {name}: {error}"))
         })?;
         machines.push(VirtualMachine {
             name,
@@ -180,7 +180,7 @@ pub(super) fn generate_configs(
             );
             let config = config.map_err(|error| {
                 Failure::failed(format!(
-                    "cannot generate the config of machine {}: {error}",
+                    "cannot generate the config of the local cluster's virtual machine {}: {error}",
                     machine.name
                 ))
             })?;

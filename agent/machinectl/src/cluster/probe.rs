@@ -108,7 +108,7 @@ pub(super) async fn measure_host_speed(image: &NodeImage) -> Result<HostSpeed, F
         None => Err(Failure::failed(
             "the node image's kernel does not boot in QEMU, even with emulation",
         )
-        .with_next_step("check that the image is intact, and that QEMU is version 7 or later")),
+        .with_next_step("check that the node image is intact, and that QEMU is version 7 or later")),
     }
 }
 

@@ -66,7 +66,7 @@ pub(super) async fn stop(pid_file: &Path, name: &str) -> Result<(), Failure> {
         }
     }
     Err(Failure::failed(format!(
-        "cannot stop {name}: process {} did not exit after SIGKILL",
+        "cannot stop {name} in the local cluster: process {} did not exit after SIGKILL",
         pid.as_raw_nonzero()
     )))
 }

@@ -59,7 +59,7 @@ pub(super) fn generate_and_write(
         Failure::failed(format!("cannot generate the cluster's secrets: {error}"))
     })?;
     let secrets = machine_config::read_secrets(text.expose().as_bytes()).map_err(|problems| {
-        Failure::failed(format!("cannot parse the generated secrets: {problems}"))
+        Failure::failed(format!("cannot parse the secrets that were just generated for the local cluster: {problems}"))
     })?;
     let configs = plan::generate_configs(&state, &secrets, (args, version), speed)?;
     let mut contexts = session::load_contexts_for_update()?;
@@ -111,7 +111,7 @@ pub(super) fn load_interrupted(
             "cannot resume the interrupted creation of local cluster {}: {}",
             args.name, failure.message
         ),
-        next: Some(format!("run {destroy}, then create the cluster again")),
+        next: Some(format!("run {destroy} to remove the partly created local cluster, then create it again")),
         ..failure
     };
     let state = LocalCluster::load(folder).map_err(unusable)?;
@@ -124,7 +124,7 @@ pub(super) fn load_interrupted(
         let failure = Failure::usage(
             "the interrupted command specified a different number or size of machines",
         );
-        let next = format!("repeat the original command to resume, or run {destroy}");
+        let next = format!("repeat the original command to resume creating the local cluster, or remove the cluster with {destroy}");
         return Err(unusable(failure).with_next_step(next));
     }
     let secrets = documents::read_secrets(&folder.join(SECRETS_FILE)).map_err(unusable)?;

@@ -79,7 +79,7 @@ impl<'a> Tpm<'a> {
         let ready = tokio::time::timeout(START_TIMEOUT, self.wait_for_socket(&mut child)).await;
         let ready = ready.unwrap_or_else(|_| {
             let seconds = START_TIMEOUT.as_secs();
-            Err(format!("swtpm did not start within {seconds} s"))
+            Err(format!("the TPM emulator swtpm did not start within {seconds} s"))
         });
         if ready.is_err() {
             let _ = child.kill().await;

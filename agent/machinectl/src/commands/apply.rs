@@ -53,7 +53,7 @@ pub(super) async fn run(common: &GlobalArgs, args: ApplyArgs) -> Result<(), Fail
         async move {
             let document = documents.next();
             let (target, document) = document
-                .ok_or_else(|| Failure::failed("no config was found for the target machine"))?;
+                .ok_or_else(|| Failure::failed("none of the config files to apply matches the target machine"))?;
             apply_to_machine(session, target, document, args).await
         }
     };
@@ -154,7 +154,7 @@ pub(super) fn check_hostname_matches(
                 target.address()
             ))
             .with_next_step(format!(
-                "check that this is the right config file; if {hostname} has moved, use -n {hostname}={}",
+                "check that this is the right config file; if machine {hostname} has a new address, use -n {hostname}={}",
                 target.host
             ))),
             None => Ok(()),

@@ -131,14 +131,14 @@ fn validate_credentials(
     facts(certificate, &context.certificate)?;
     if !machine_pki::is_issued_by(&context.certificate, &context.ca) {
         return Err(Failure::usage(format!(
-            "certificate {} was not issued by the CA {}",
+            "the context's client certificate {} was not issued by the CA {}",
             certificate.display(),
             ca.display()
         )));
     }
     if !machine_pki::key_matches_certificate(&context.certificate, &context.key) {
         return Err(Failure::usage(format!(
-            "key {} does not match the certificate {}",
+            "the private key {} does not match the context's client certificate {}",
             key.display(),
             certificate.display()
         )));
@@ -153,7 +153,7 @@ pub(super) fn parse_nodes(node_args: &[String]) -> Result<Vec<ContextNode>, Fail
     for node in targets.iter().map(Target::to_context_node) {
         if nodes.iter().any(|other| other.name == node.name) {
             let message = format!("duplicate node name {}", node.name);
-            return Err(Failure::usage(message).with_next_step("give each -n a unique name"));
+            return Err(Failure::usage(message).with_next_step("give each node listed with -n a unique name"));
         }
         nodes.push(node);
     }

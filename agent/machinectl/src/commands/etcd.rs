@@ -74,7 +74,7 @@ async fn call_any_member<T>(
             Err(failure) => first = first.or(Some(failure)),
         }
     }
-    let none = || first.unwrap_or_else(|| Failure::usage("no target machine is selected"));
+    let none = || first.unwrap_or_else(|| Failure::usage("no machine is selected to send the etcd request to"));
     last.ok_or_else(none)
 }
 
@@ -153,7 +153,7 @@ async fn remove(session: &Session, wanted: &str, force: bool) -> Result<(), Fail
         };
         return Err(
             Failure::usage(format!("{what} {wanted}")).with_next_step(format!(
-                "specify one of these members by name or ID: {}",
+                "specify the etcd member to remove by name or ID, one of: {}",
                 names.join(", ")
             )),
         );
@@ -227,7 +227,7 @@ async fn receive_snapshot(
         let part = part.map_err(|_| {
             let waited = time::format_duration(common.request_timeout);
             Failure::unreachable(format!(
-                "{}: {verb}: the download stalled: no data received for {waited}",
+                "{}: {verb}: the etcd snapshot download stalled: no data received for {waited}",
                 link.target()
             ))
         })?;
@@ -249,7 +249,7 @@ async fn receive_snapshot(
             "{}: {verb}: {why}; the download was discarded",
             link.target()
         ))
-        .with_next_step("try again, or choose another machine with -n NODE")
+        .with_next_step("retry the etcd snapshot download, or choose another machine with -n NODE")
     })?;
     Ok((size, digest))
 }

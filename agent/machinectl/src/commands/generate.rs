@@ -80,7 +80,7 @@ fn ensure_secrets_unused(path: &Path) -> Result<(), Failure> {
             path.display(),
             config.display()
         ))
-        .with_next_step("choose another file name or directory with -o FILE")),
+        .with_next_step("write the new secrets to another file or directory with -o FILE")),
         None => Ok(()),
     }
 }
@@ -119,7 +119,7 @@ fn write_secret(path: &Path, text: &Secret, force: bool) -> Result<(), Failure> 
 
 fn schema(args: &GenSchemaArgs) -> Result<(), Failure> {
     let mut text = serde_json::to_string_pretty(&machine_config::json_schema())
-        .map_err(|error| Failure::failed(format!("cannot serialize the config schema: {error}")))?;
+        .map_err(|error| Failure::failed(format!("cannot serialize the JSON Schema of the machine config: {error}")))?;
     text.push('\n');
     if args.output == Path::new("-") {
         return files::print(&text);
@@ -163,7 +163,7 @@ pub(super) fn load_or_generate_secrets(
     }
     let text = make::new_secrets(SystemTime::now()).map_err(to_failure)?;
     let secrets = machine_config::read_secrets(text.expose().as_bytes()).map_err(|problems| {
-        Failure::failed(format!("cannot parse the generated secrets: {problems}"))
+        Failure::failed(format!("cannot parse the cluster secrets that were just generated: {problems}"))
     })?;
     debug_assert!(secrets.signing_ca(CaKind::Machine).is_some());
     Ok((Some(text), secrets))

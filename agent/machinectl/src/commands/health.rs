@@ -253,7 +253,7 @@ fn stage_findings(node: &str, node_arg: &str, status: &StatusResponse) -> Vec<He
             (false, _) => reported_next,
             (true, Some(StageVerdict::Acting)) => {
                 command!(
-                    "wait for the stage to finish: machinectl status --wait -n {}",
+                    "wait for the machine to finish this reconcile stage: machinectl status --wait -n {}",
                     node_arg
                 )
             }

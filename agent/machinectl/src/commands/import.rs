@@ -55,7 +55,7 @@ fn import_machine(args: &ImportKubeadmArgs, tool: &SourceTool) -> Result<(), Fai
     let sources = read_sources(&args.files)?;
     if args.place.output.as_deref() == Some(Path::new("-")) {
         let Some(path) = &args.place.secrets else {
-            return Err(Failure::usage("printing the config to standard output requires the cluster's secrets, because the cluster ID is derived from them")
+            return Err(Failure::usage("printing the imported config to standard output requires the cluster's secrets, because the cluster ID is derived from them")
                 .with_next_step("add --secrets FILE; create the file with machinectl gen secrets"));
         };
         let imported = import_with_secrets(
@@ -85,13 +85,13 @@ fn import_machine(args: &ImportKubeadmArgs, tool: &SourceTool) -> Result<(), Fai
     if hostname == "secrets" {
         let message =
             "a machine cannot be named `secrets`: its config would overwrite secrets.yaml";
-        return Err(Failure::usage(message).with_next_step("choose another name with --hostname"));
+        return Err(Failure::usage(message).with_next_step("choose another name for the imported machine with --hostname"));
     }
     let path = folder.join(format!("{hostname}.yaml"));
     if !args.place.force && path.symlink_metadata().is_ok() {
         return Err(
             Failure::usage(format!("{} already exists", path.display())).with_next_step(
-                "choose another directory with -o, or pass --force to replace the file",
+                "choose another output directory with -o, or pass --force to replace the existing config file",
             ),
         );
     }
@@ -129,7 +129,8 @@ fn import_machine(args: &ImportKubeadmArgs, tool: &SourceTool) -> Result<(), Fai
     if text.is_none() && !added.is_empty() {
         let named = args.place.secrets.as_ref().unwrap_or(&secrets_path);
         crate::tell!(
-            "note: {} in the ClusterSecrets came from the input and were added only to the config of {hostname}; add them to {} so that other machines get them too",
+            "note: {} in the ClusterSecrets came from the imported files and were added only to \
+             the config of {hostname}; add them to {} so that other machines get them too",
             added.join(" and "),
             named.display()
         );
@@ -223,11 +224,11 @@ fn print_default_notes(args: &ImportKubeadmArgs, tool: &SourceTool, config: &Mac
         );
         match own {
             Some(own) => crate::tell!(
-                "warning: the endpoint {ip} is not this machine's address ({own}): it must belong to a load balancer; otherwise pass {vip_hint}"
+                "warning: the Kubernetes API endpoint {ip} is not this machine's address ({own}): it must belong to a load balancer; otherwise pass {vip_hint}"
             ),
             // The input does not contain the machine's address.
             None => crate::tell!(
-                "note: the endpoint {ip} is assumed to be this machine's address or a load balancer's; if it is neither, pass {vip_hint}"
+                "note: the Kubernetes API endpoint {ip} is assumed to be this machine's address or a load balancer's; if it is neither, pass {vip_hint}"
             ),
         }
     }
@@ -324,7 +325,7 @@ fn print_import_findings(imported: &ImportedConfig) {
     match imported.skipped.len() {
         0 => {}
         1 => crate::tell!("1 setting has no equivalent and was not imported:"),
-        count => crate::tell!("{count} settings have no equivalent and were not imported:"),
+        count => crate::tell!("{count} settings have no equivalent in the machine config and were not imported:"),
     }
     for finding in &imported.skipped {
         crate::tell!("  {finding}");

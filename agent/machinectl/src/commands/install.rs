@@ -95,7 +95,7 @@ async fn install_from_consoles(
         let found = waiting.iter().find(|(other, ..)| *other == target);
         let Some((_, code, document)) = found else {
             return Err(Failure::failed(format!(
-                "{target}: no config was given for this machine"
+                "{target}: cannot install the OS: no config file was given for this machine"
             )));
         };
         let link = enrol::connect_with_code(&target, code, limits).await?;
@@ -198,7 +198,7 @@ async fn install_machine(
         Some(_) if args.dry_run => "nothing was written (dry run)",
         Some(_) if percent < 100 => {
             return Err(Failure::unreachable(format!(
-                "{target}: the connection was lost at {percent} % of the install"
+                "{target}: the connection was lost at {percent} % of the OS install"
             ))
             .with_next_step(
                 "check the machine's console, then run the same command again to resume",
@@ -236,7 +236,7 @@ fn parse_disk_selector(text: &str) -> Result<DiskSelector, Failure> {
     }
     let usage = || {
         Failure::usage(format!("--disk {text} is not a valid disk selector"))
-            .with_next_step("specify a device path, or a comma-separated list of serial=, wwn=, model=, size= or path=")
+            .with_next_step("specify the install disk as a device path, or as a comma-separated list of serial=, wwn=, model=, size= or path=")
     };
     for part in text.split(',') {
         let (key, value) = part.split_once('=').ok_or_else(usage)?;
@@ -259,7 +259,7 @@ fn parse_disk_selector(text: &str) -> Result<DiskSelector, Failure> {
 fn describe_target_disk(plan: &InstallPlan) -> String {
     let disk = plan.disks.iter().find(|disk| disk.device == plan.device);
     disk.map_or_else(
-        || format!("{}; install already in progress", plan.device),
+        || format!("{}; an OS install to this disk is already in progress", plan.device),
         |disk| {
             format!(
                 "{} {}, {}, {}: {}",

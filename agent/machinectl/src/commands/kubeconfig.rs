@@ -63,7 +63,7 @@ async fn fetch(session: &Session, args: &KubeconfigArgs) -> Result<String, Failu
             Err(failure) => first = first.or(Some(failure)),
         }
     }
-    Err(first.unwrap_or_else(|| Failure::usage("no target machine is selected")))
+    Err(first.unwrap_or_else(|| Failure::usage("no machine is selected to request the kubeconfig from")))
 }
 
 /// Returns the file that kubectl would write to: the first entry of `KUBECONFIG`, or else

@@ -164,7 +164,7 @@ fn read_machine_arg(text: &str) -> Result<(EmbeddedConfig, String), Failure> {
             return Err(Failure::usage(format!(
                 "--machine {text}: {machine} is not a valid MAC address"
             ))
-            .with_next_step("write six pairs of hexadecimal digits, such as 52:54:00:ab:cd:01"));
+            .with_next_step("write the MAC address as six pairs of hexadecimal digits, such as 52:54:00:ab:cd:01"));
         }
         Some((file, machine)) => (file, Some(machine.to_owned())),
         None => (text, None),
@@ -172,7 +172,7 @@ fn read_machine_arg(text: &str) -> Result<(EmbeddedConfig, String), Failure> {
     let mut read = documents::read_configs(&[PathBuf::from(file)], None)?;
     let document = read
         .pop()
-        .ok_or_else(|| Failure::failed("the --machine file contains no config"))?;
+        .ok_or_else(|| Failure::failed("the file given with --machine contains no machine config to embed in the installer image"))?;
     if document.bundle.secrets.is_none() {
         return Err(
             Failure::refused(format!("{file} contains no ClusterSecrets document"))
@@ -220,7 +220,7 @@ fn find_settings_area(image: &mut File, path: &Path) -> Result<(u64, &'static st
             "{} is not an installer image that this version supports",
             path.display()
         ))
-        .with_next_step("use the medium.iso or medium.efi built by .ci/just media")
+        .with_next_step("use an installer image built by .ci/just media: medium.iso or medium.efi")
     })
 }
 

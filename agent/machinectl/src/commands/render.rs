@@ -42,7 +42,7 @@ pub(super) fn run(args: &RenderArgs) -> Result<(), Failure> {
         .find(|document| !names.insert(document.hostname()));
     if let Some(duplicate) = duplicate.filter(|_| args.output.is_some()) {
         let message = format!(
-            "more than one config has the hostname {}",
+            "cannot render into one output directory: more than one config has the hostname {}",
             duplicate.hostname()
         );
         return Err(Failure::usage(message)
@@ -181,7 +181,7 @@ fn write_rendered(
     if !objects.is_empty() {
         files::write(&manifest, objects.as_bytes(), FileAccess::Owner)?;
         crate::tell!(
-            "wrote the cluster's Kubernetes objects to {}",
+            "wrote the cluster's rendered Kubernetes manifests to {}",
             manifest.display()
         );
     }

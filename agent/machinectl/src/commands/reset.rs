@@ -158,7 +158,7 @@ fn confirm(targets: &[Target]) -> Result<(), Failure> {
         return Err(Failure::usage(
             "a reset cannot be undone and needs confirmation, but standard input is not a terminal",
         )
-        .with_next_step("run the same command with --yes"));
+        .with_next_step("to confirm the reset without a prompt, run the same command with --yes"));
     }
     let names = targets
         .iter()

@@ -207,7 +207,7 @@ impl ControlPlaneClient {
                 match self.latest_rollout().await {
                     Ok(now) => rollout = now,
                     Err(failure) if failure.kind == FailureKind::Unreachable => {
-                        progress.update("state", "no control plane is reachable");
+                        progress.update("state", "no control plane is reachable to report the rollout's progress; retrying");
                         continue;
                     }
                     Err(failure) => return Err(failure),
@@ -311,7 +311,7 @@ async fn start(
             last.refused.join("\n  ")
         );
         return Err(Failure::refused(crate::name::adapt_commands(message))
-            .with_next_step("fix the problems listed above, or skip workers with --except"));
+            .with_next_step("fix the problems listed above, or leave workers out of the rollout with --except"));
     };
     if last.was_open {
         crate::tell!(

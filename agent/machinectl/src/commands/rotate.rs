@@ -50,10 +50,10 @@ fn rotate_encryption_key(args: &EncryptionKeyArgs) -> Result<(), Failure> {
             current,
         )?;
         crate::tell!(
-            "the previous rotation step was incomplete; the configs above now match {}",
+            "the previous encryption key rotation step was incomplete; the configs above now have the same keys as {}",
             secrets_path.display()
         );
-        crate::tell!("next: {apply}\nthen run this command again");
+        crate::tell!("next: {apply}\nthen run this command again to continue the key rotation");
         return Ok(());
     }
 
@@ -64,8 +64,9 @@ fn rotate_encryption_key(args: &EncryptionKeyArgs) -> Result<(), Failure> {
         // Drop `--wait`: a cluster that is about to be recovered will not settle.
         let apply = apply.replacen(" --wait", "", 1);
         crate::tell!(
-            "the control planes will also decrypt with the key from {}\nnext: {apply}\nthen, once \
-             the old etcd data is restored: {REWRITE_SECRETS_COMMAND}\nthen: {rotate_command} --rewritten",
+            "the control planes will also decrypt Secrets with the encryption key from {}\nnext: \
+             {apply}\nthen, once the old etcd data is restored: {REWRITE_SECRETS_COMMAND}\nthen: \
+             {rotate_command} --rewritten",
             old.display()
         );
         return Ok(());
@@ -76,14 +77,14 @@ fn rotate_encryption_key(args: &EncryptionKeyArgs) -> Result<(), Failure> {
             None => {
                 let message = "there is no rotation step to revert: the secrets contain only one encryption key";
                 return Err(Failure::usage(message).with_next_step(
-                    "the secrets from before the final step are in the same directory, as secrets.yaml.oldN",
+                    "the secrets from before the key rotation's final step are in the same directory, as secrets.yaml.oldN",
                 ));
             }
         }
     } else {
         let following = current.next_rotation_step();
         let (step, keys) = following.map_err(|error| {
-            Failure::failed(format!("cannot generate an encryption key: {error}"))
+            Failure::failed(format!("cannot generate a new key for encrypting Kubernetes Secrets: {error}"))
         })?;
         (Some(step), keys)
     };
@@ -99,7 +100,7 @@ fn rotate_encryption_key(args: &EncryptionKeyArgs) -> Result<(), Failure> {
     write_keys(files_with_keys(&secrets_path, &control_planes), &keys)?;
     let (done, then) = match step {
         None => (
-            "reverted the previous key rotation step",
+            "reverted the previous step of the encryption key rotation",
             format!("\nthen: {rotate_command}"),
         ),
         Some(KeyRotationStep::AddNewKey) => (
@@ -150,7 +151,7 @@ fn with_decryption_key(current: &EncryptionKeys, old: &Path) -> Result<Encryptio
     };
     if current.all().any(|existing| *existing == key) {
         return Err(Failure::usage(format!(
-            "nothing to add: the control planes already decrypt with the key from {}",
+            "nothing to add: the control planes already decrypt Secrets with the encryption key from {}",
             old.display()
         )));
     }
@@ -173,7 +174,7 @@ fn apply_command(
 ) -> Result<String, Failure> {
     let Some((_, first)) = control_planes.first() else {
         return Err(Failure::usage(
-            "the directory contains no control plane config for this cluster",
+            "cannot rotate the encryption key: the directory contains no control plane config for this cluster",
         )
         .with_next_step("specify the directory that `gen config` wrote"));
     };

@@ -43,7 +43,7 @@ async fn create(common: &GlobalArgs, args: CreateTokenArgs) -> Result<(), Failur
         let (id, _) = created.token.split_once('.').unwrap_or_default();
         let delete = command!("machinectl token delete {}", id);
         crate::tell!(
-            "warning: token {id} never expires; when it is no longer needed, delete it with: {delete}"
+            "warning: bootstrap token {id} never expires; when it is no longer needed, delete it with: {delete}"
         );
     }
     let token = Secret::new(created.token);
@@ -122,7 +122,7 @@ fn build_request(args: &CreateTokenArgs) -> Result<CreateTokenRequest, Failure> 
 fn prompt_for_token() -> Result<Secret, Failure> {
     let read_failure = |error| {
         Failure::usage(format!(
-            "cannot read the token from standard input: {error}"
+            "cannot read the bootstrap token from standard input: {error}"
         ))
     };
     let mut out = std::io::stderr();
@@ -187,7 +187,7 @@ async fn delete(common: &GlobalArgs, wanted: &[String]) -> Result<(), Failure> {
         let id = text.split_once('.').map_or(text.as_str(), |(id, _)| id);
         is_token_id(id).then(|| id.to_owned()).ok_or_else(|| {
             Failure::usage(
-                "invalid token ID: the ID is the token's first six characters, each a-z or 0-9",
+                "invalid bootstrap token ID: the ID is the token's first six characters, each a-z or 0-9",
             )
             .with_next_step("machinectl token list")
         })

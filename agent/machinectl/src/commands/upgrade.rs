@@ -94,11 +94,11 @@ pub(super) async fn run(common: &GlobalArgs, args: UpgradeArgs) -> Result<(), Fa
     }
     if !blockers.is_empty() {
         let message = format!(
-            "nothing was changed, because version {version} failed the preflight checks on some machines:\n  {}",
+            "nothing was changed, because the upgrade to version {version} failed the preflight checks on some machines:\n  {}",
             blockers.join("\n  ")
         );
         return Err(Failure::refused(message)
-            .with_next_step("fix the problems listed above, or leave those machines out of -n"));
+            .with_next_step("fix the problems listed above, or leave those machines out of -n to upgrade only the others"));
     }
     for (name, queried) in fleet::successes(&rest).filter(|_| !args.downgrade) {
         let running = &queried.system.running;
@@ -116,7 +116,7 @@ pub(super) async fn run(common: &GlobalArgs, args: UpgradeArgs) -> Result<(), Fa
         }
         let rows = up_to_date
             .iter()
-            .map(|machine| (machine, "already on this version"))
+            .map(|machine| (machine, "already runs the requested OS version"))
             .chain(rest.iter().map(|machine| (machine, "would be upgraded")));
         let rows =
             rows.map(|(machine, what)| vec![machine.target.label().to_owned(), what.to_owned()]);
@@ -313,7 +313,7 @@ async fn switch_slot(
         Ok(outcome) => outcome?,
         Err(_) => {
             let message = format!(
-                "{target}: version {version} did not pass its health checks within {}",
+                "{target}: OS version {version} did not pass its health checks within {} of the reboot request",
                 time::format_duration(timeout)
             );
             return Err(Failure::unreachable(message)
@@ -414,7 +414,7 @@ fn report_results(
     let next = (!nodes.is_empty()).then(|| {
         let resume_command =
             resume_command + &command!(" -n {}", nodes.join(",")) + &power.drain.as_flags();
-        format!("when you have found the cause, continue with: {resume_command}")
+        format!("when you have found the cause of the failure, continue with the remaining machines: {resume_command}")
     });
     done.into_result(next)
 }

@@ -127,7 +127,7 @@ fn collect_warnings(
         for what in machine_config::duplicate_identifiers(config, &other.bundle.config) {
             let path = other.path.display();
             found.push(format!(
-                "{what} is also used by {path}, but must be unique to each machine"
+                "{what} is also used by the machine config {path}, but must be unique to each machine"
             ));
         }
     }

@@ -111,7 +111,7 @@ impl DashboardFeed {
                 let ended = follow(&session, &targets, &requested, &updates).await;
                 let (why, denied) = match ended {
                     Ok(()) => (
-                        "the event or log stream ended; reconnecting".to_owned(),
+                        "the dashboard's event or log stream ended; reconnecting".to_owned(),
                         false,
                     ),
                     Err(failure) => (failure.message, failure.kind == FailureKind::NotPermitted),

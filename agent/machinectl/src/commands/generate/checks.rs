@@ -70,12 +70,12 @@ fn ensure_no_clash(bundle: &ConfigBundle, other: &ConfigBundle) -> Result<(), Fa
     let clash = machine_config::duplicate_identifiers(&bundle.config, &other.config);
     match clash.first() {
         Some(what) => Err(Failure::usage(format!(
-            "{what} would be assigned to both {} and {}",
+            "the generated configs would assign {what} to both machine {} and machine {}",
             bundle.config.hostname(),
             other.config.hostname()
         ))
         .with_next_step(
-            "give each machine a unique value; --patch NAME=FILE patches a single machine",
+            "give each machine a unique name and address; --patch NAME=FILE patches a single machine",
         )),
         None => Ok(()),
     }
@@ -226,7 +226,7 @@ pub(in crate::commands) fn ensure_same_cluster(
         for bundle in all.iter().filter(names) {
             for what in machine_config::duplicate_identifiers(&bundle.config, &old.config) {
                 crate::tell!(
-                    "warning: {what} is used by both {} and {}; if the machine in that file no longer exists, delete its config file",
+                    "warning: {what} is used by both machine {} and the existing config {}; if the machine in that file no longer exists, delete the file",
                     bundle.config.hostname(),
                     path.display()
                 );

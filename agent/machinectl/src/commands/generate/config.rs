@@ -286,9 +286,9 @@ fn check_endpoint(
     let address = endpoint.parse::<Endpoint>().is_ok_and(|e| e.ip().is_some());
     if args.control_planes.len() > 1 && args.virtual_ip.is_none() && address {
         crate::tell!(
-            "warning: the endpoint must always reach a running control plane: {endpoint} should \
-             be a load balancer, or use --virtual-ip ADDRESS for failover between the control \
-             planes"
+            "warning: the Kubernetes API endpoint must always reach a running control plane: \
+             {endpoint} should be a load balancer, or use --virtual-ip ADDRESS for failover \
+             between the control planes"
         );
     }
     Ok(())
@@ -315,7 +315,7 @@ fn print_summary(
     let network = match config.network_addon() {
         NetworkAddon::Bridge => "on the built-in bridge network",
         NetworkAddon::None => "on a network add-on (CNI) that you must install",
-        NetworkAddon::Manifests(_) => "on the network add-on from the manifests",
+        NetworkAddon::Manifests(_) => "on the network add-on (CNI) from the config's manifests",
     };
     let with_or_without = |has, name| {
         if has {
@@ -334,7 +334,7 @@ fn print_summary(
         with_or_without(config.has_dns(), "CoreDNS"),
         with_or_without(config.proxy().enabled, "kube-proxy"),
         template.map_or_else(String::new, |path| format!(
-            ", with settings taken from {}",
+            ", with cluster settings taken from the existing config {}",
             path.display()
         )),
     );

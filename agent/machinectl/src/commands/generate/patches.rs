@@ -74,7 +74,7 @@ pub(super) fn read_patches(
                     "--patch {text}: {selector} is not a role or one of the listed machines"
                 ))
                 .with_next_step(
-                    "write NAME=FILE or ROLE=FILE, or just FILE to patch all machines",
+                    "write --patch as NAME=FILE or ROLE=FILE, or just FILE to patch all machines",
                 ));
             }
             _ => (None, text.as_str()),

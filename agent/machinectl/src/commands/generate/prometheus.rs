@@ -29,7 +29,7 @@ pub(super) fn run(common: &GlobalArgs, args: &GenPrometheusArgs) -> Result<(), F
     };
     if nodes.is_empty() {
         return Err(
-            Failure::usage("there are no machines to monitor").with_next_step(
+            Failure::usage("cannot generate the Prometheus config: there are no machines to monitor").with_next_step(
                 "list the machines with -n, for example -n cp1=10.0.0.11,cp2=10.0.0.12",
             ),
         );

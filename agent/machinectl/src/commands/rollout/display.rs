@@ -63,7 +63,7 @@ pub(super) fn format_dry_run(rollout: &Rollout, gates: &[String]) -> String {
         .map(|line| format!("{line}\n"))
         .collect();
     format!(
-        "{}\n{lines}dry run: version {} passed the preflight checks; nothing was changed\n",
+        "{}\n{lines}dry run: version {} passed the rollout's preflight checks; nothing was changed\n",
         machine_table(rollout),
         rollout.version
     )

@@ -86,7 +86,7 @@ pub(super) async fn collect_cluster_data(
     let Some(control_plane) =
         machines.find(|machine| machine.result.as_ref().is_ok_and(is_control_plane))
     else {
-        skip_all("kubectl was not run: no control plane is reachable to issue a kubeconfig");
+        skip_all("kubectl was not run for the support archive: no control plane is reachable to issue a kubeconfig");
         return collected;
     };
     let kubeconfig = match temporary_kubeconfig(session, &control_plane.target).await {

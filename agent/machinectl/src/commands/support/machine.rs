@@ -79,7 +79,7 @@ pub(super) async fn collect_machine_data(
 ) -> CollectedMachineData {
     let deadline = Instant::now() + options.timeout;
     let mut collected = CollectedMachineData {
-        report: Err(Failure::failed("the machine was not queried")),
+        report: Err(Failure::failed("the machine was not queried for support data")),
         files: Vec::new(),
         missing: Vec::new(),
     };
@@ -262,7 +262,7 @@ async fn fetch_intermediate(link: &ApiConnection, what: Intermediate) -> Result<
         .await?;
     let value = serde_json::from_str::<Value>(&response.json);
     let value = value.map_err(|error| {
-        Failure::failed(format!("the machine's response is not valid JSON: {error}"))
+        Failure::failed(format!("the machine's response to the plan request for the support archive is not valid JSON: {error}"))
     })?;
     output::encode(&value, OutputFormat::Yaml)
 }

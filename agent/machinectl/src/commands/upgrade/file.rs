@@ -54,7 +54,7 @@ impl ReleaseFile {
             Some(url) => {
                 let folder = tempfile::tempdir().map_err(|error| {
                     Failure::failed(format!(
-                        "cannot create a temporary directory for the release: {error}"
+                        "cannot create a temporary directory to download the release into: {error}"
                     ))
                 })?;
                 (download(url, folder.path())?, Some(folder))
@@ -68,7 +68,7 @@ impl ReleaseFile {
                     release.display()
                 );
                 return Err(Failure::refused(message)
-                    .with_next_step("check the digest with whoever published it, and do not use a file that does not match"));
+                    .with_next_step("check the release's digest with whoever published it, and do not use a release file that does not match"));
             }
         }
         let mut opened = read_release(&path)?;

@@ -168,9 +168,9 @@ fn check_for_older_agent(system: &SystemVersions) -> CheckRollbackResponse {
     } = system;
     let mut check = CheckRollbackResponse::default();
     if other.is_empty() {
-        check.unavailable = format!("no version other than {running} is installed");
+        check.unavailable = format!("no OS version other than the running {running} is installed to roll back to");
     } else if system.state == UpgradeState::RolledBack && tried == other {
-        check.unavailable = format!("version {other} failed on this machine: {}", system.message);
+        check.unavailable = format!("OS version {other} is not a rollback target, because it already failed on this machine: {}", system.message);
     } else if tried == running && is_older(other, running) {
         check.version.clone_from(other);
     } else {
