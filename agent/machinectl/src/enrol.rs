@@ -15,7 +15,7 @@ use crate::target::Target;
 pub fn parse_code(text: &str) -> Result<EnrolmentCode, Failure> {
     EnrolmentCode::parse(text).map_err(|error| {
         Failure::usage(format!("invalid enrolment code: {error}")).with_next_step(
-            "type the code exactly as the machine's console shows it: XXXXX-XXXXX-XXXXX-XXXXX",
+            "type the enrolment code exactly as the machine's console shows it: XXXXX-XXXXX-XXXXX-XXXXX",
         )
     })
 }
@@ -50,7 +50,7 @@ pub async fn connect_with_code(
         return Err(Failure::failed(format!(
             "cannot use an enrolment code: {target} already has a config"
         ))
-        .with_next_step("omit --code to replace the machine's config"));
+        .with_next_step("an enrolment code is only for a machine's first config: omit --code to replace the existing config"));
     }
     let proof = code
         .proof(ProofSender::Client, link.tls_exporter())
@@ -67,8 +67,8 @@ pub async fn connect_with_code(
             "{target} could not prove that it knows the enrolment code; the config was not sent"
         ))
         .with_next_step(
-            "this is not the machine whose console showed the code, or a man in the middle is \
-             impersonating it: check the address and the network before you continue",
+            "this is not the machine whose console showed the enrolment code, or a man in the \
+             middle is impersonating it: check the address and the network before you continue",
         ));
     }
     Ok(link)
@@ -103,8 +103,9 @@ fn explain_rejected_code(target: &Target, failure: Failure) -> Failure {
             failure.message
         ))
         .with_next_step(
-            "check that this is the newest code on this machine's console; a code works only \
-             once. If the code is correct, a man in the middle may be impersonating the machine",
+            "check that this is the newest enrolment code on this machine's console; a code works \
+             only once. If the code is correct, a man in the middle may be impersonating the \
+             machine",
         ),
         _ => failure,
     }

@@ -60,10 +60,10 @@ pub fn check_client_certificate(context: &Context) -> Result<(), Failure> {
 /// Returns the failure for a connection attempt that timed out.
 pub fn connect_timeout(target: &Target, waited: Duration) -> Failure {
     Failure::unreachable(format!(
-        "{target} did not respond within {}",
+        "{target} did not respond to the connection attempt within {}",
         time::format_duration(waited)
     ))
-    .with_next_step("check that the machine is on, that the address is correct, and that no firewall blocks the port")
+    .with_next_step("check that the machine is on, that the address is correct, and that no firewall blocks the machine API port")
 }
 
 /// Returns the failure for an API call that timed out.
@@ -81,22 +81,22 @@ pub fn tcp_error(target: &Target, error: &io::Error) -> Failure {
     let (what, next) = match error.kind() {
         E::ConnectionRefused => (
             "connection refused: nothing is listening on that port",
-            Some("the machine may still be booting, or the port is wrong"),
+            Some("the machine may still be booting, or this is not the machine API port"),
         ),
         E::TimedOut => (
-            "the connection timed out",
+            "the TCP connection to the machine API timed out",
             Some("check that the machine is on and that the address is correct"),
         ),
         E::HostUnreachable | E::NetworkUnreachable => (
-            "there is no route to that address",
-            Some("check the address and your network"),
+            "there is no network route from this computer to the machine's address",
+            Some("check the machine's address and this computer's network connection"),
         ),
         E::AddrNotAvailable => (
-            "cannot connect: the address cannot be used from this computer",
+            "cannot connect to the machine API: the address cannot be used from this computer",
             None,
         ),
         _ if error.raw_os_error().is_none() => (
-            "cannot resolve the host name (DNS)",
+            "cannot resolve the machine's host name (DNS)",
             Some("use an IP address: -n NAME=ADDRESS"),
         ),
         _ => {
@@ -157,7 +157,7 @@ fn tls_error(target: &Target, error: &rustls::Error) -> Failure {
         }
         E::InvalidCertificate(C::NotValidYet | C::NotValidYetContext { .. }) => {
             Failure::not_permitted(format!("{target}: the machine's certificate is not valid yet"))
-                .with_next_step("compare the clocks of this computer and the machine: one of them is wrong")
+                .with_next_step("compare the clocks of this computer and the machine: a certificate that is not valid yet means that one of them is wrong")
         }
         E::InvalidCertificate(C::NotValidForName | C::NotValidForNameContext { .. }) => {
             Failure::not_permitted(format!(
@@ -192,9 +192,9 @@ fn alert_received(target: &Target, alert: AlertDescription) -> Failure {
             "{target}: according to the machine's clock, your client certificate has expired or is not valid yet"
         ))
         .with_next_step(
-            "the certificate is valid according to this computer's clock, so one of the two \
-             clocks is wrong; if the machine has detected that, its console shows the condition \
-             clock-wrong",
+            "your client certificate is valid according to this computer's clock, so either that \
+             clock or the machine's clock is wrong; if the machine has detected that, its console \
+             shows the condition clock-wrong",
         ),
         A::UnknownCA
         | A::BadCertificate
@@ -236,7 +236,7 @@ fn connection_lost(
         ))
         .with_next_step("check that --context is the right one for this machine: machinectl context list");
     }
-    Failure::unreachable(format!("{target}: {operation}: the connection was lost")).with_next_step(
+    Failure::unreachable(format!("{target}: {operation}: the connection to the machine API was lost")).with_next_step(
         "the machine or its agent may be restarting; check again with: machinectl status",
     )
 }

@@ -75,7 +75,7 @@ fn resolve_write_path(path: &Path) -> Result<PathBuf, Failure> {
     };
     let fail = |why: &str| {
         let message = format!("cannot write {}: {why}", path.display());
-        Err(Failure::usage(message).with_next_step("choose another file name"))
+        Err(Failure::usage(message).with_next_step("choose another name for the output file"))
     };
     let place = if metadata.is_symlink() {
         std::fs::canonicalize(path)
@@ -177,20 +177,20 @@ pub fn back_up_if_changed(path: &Path, new: &[u8]) -> Result<(), Failure> {
         // A hard link keeps the original in place at all times and preserves its permissions.
         match std::fs::hard_link(&place, &name) {
             Ok(()) => {
-                crate::tell!("saved the previous file as {}", Path::new(&name).display());
+                crate::tell!("saved a backup of the file that is being replaced as {}", Path::new(&name).display());
                 return Ok(());
             }
             Err(error) if error.kind() == std::io::ErrorKind::AlreadyExists => {}
             // The file system may not support hard links, so copy the file instead.
             Err(_) => {
                 write(Path::new(&name), &old, FileAccess::Owner)?;
-                crate::tell!("saved the previous file as {}", Path::new(&name).display());
+                crate::tell!("saved a backup of the file that is being replaced as {}", Path::new(&name).display());
                 return Ok(());
             }
         }
     }
     Err(Failure::usage(format!(
-        "cannot back up {}: it already has 999 backups",
+        "cannot back up {} before replacing it: the file already has 999 backups",
         path.display()
     ))
     .with_next_step("delete the file's .oldN backups"))
@@ -239,7 +239,7 @@ pub fn lock(path: &Path) -> Result<File, Failure> {
             Err(TryLockError::WouldBlock) => {
                 let seconds = LOCK_TIMEOUT.as_secs();
                 return Err(fail(format!(
-                    "another machinectl process has held the lock for {seconds} s"
+                    "another machinectl process has held the lock file for {seconds} s"
                 )));
             }
             Err(TryLockError::Error(error)) => return Err(fail(describe_io_error(&error))),

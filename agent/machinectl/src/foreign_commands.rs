@@ -43,9 +43,9 @@ const COMMAND_HINTS: &[(&[&str], &str)] = &[
 const TALOSCTL_FLAG_HINTS: &[(&str, &str, &str)] = &[
     ("upgrade", "--image", "a release is a signed file, not a container image: machinectl upgrade FILE"),
     ("reset", "--graceful", "a reset drains the node and removes it from etcd by default; --force skips both"),
-    ("reset", "--user-disks-to-wipe", "--disk SERIAL wipes another disk; --dry-run lists the disks with their serial numbers"),
-    ("reset", "--system-labels-to-wipe", "--wipe state, or --wipe state,etcd"),
-    ("reset", "--wipe-mode", "--wipe state, --wipe state,etcd or --wipe everything"),
+    ("reset", "--user-disks-to-wipe", "in a reset, --disk SERIAL wipes another disk; --dry-run lists the disks with their serial numbers"),
+    ("reset", "--system-labels-to-wipe", "choose what a reset wipes with --wipe state, or --wipe state,etcd"),
+    ("reset", "--wipe-mode", "choose what a reset wipes with --wipe state, --wipe state,etcd or --wipe everything"),
     ("reset", "--reboot", "a machine always reboots after a reset, so omit this flag"),
 ];
 

@@ -82,7 +82,7 @@ pub fn expires_soon(facts: &CertificateFacts, now: i64) -> bool {
 fn machine_ca(secrets: &ClusterSecrets) -> Result<CertificateAuthority, Failure> {
     secrets.signing_ca(CaKind::Machine).ok_or_else(|| {
         Failure::refused("cannot issue a certificate: the secrets do not include the machine CA's private key; they may be a worker's secrets")
-            .with_next_step("use the cluster's full secrets file")
+            .with_next_step("use the cluster's full secrets file, which includes the machine CA's private key")
     })
 }
 

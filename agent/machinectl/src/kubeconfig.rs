@@ -139,7 +139,7 @@ fn upsert_entry(file: &mut Map<String, Value>, list: &str, item: Value) -> Resul
 fn override_server(file: &mut Map<String, Value>, server: &str) -> Result<(), Failure> {
     if !server.starts_with("https://") {
         return Err(Failure::usage(format!(
-            "--server {server} must start with https://"
+            "the kubeconfig's API server URL (--server {server}) must start with https://"
         )));
     }
     let clusters = file.get_mut("clusters").and_then(Value::as_array_mut);
@@ -199,7 +199,7 @@ fn name_conflict(name: &str) -> Failure {
     Failure::usage(format!(
         "the kubeconfig already has an entry named {name} that belongs to another cluster"
     ))
-    .with_next_step("pass --force to replace the entry, or -o FILE to write a separate file")
+    .with_next_step("pass --force to replace the existing kubeconfig entry, or -o FILE to write a separate kubeconfig file")
 }
 
 #[cfg(test)]

@@ -163,7 +163,7 @@ impl Session {
         let (node_name, context) = (target.label(), &self.context.name);
         let names: Vec<_> = nodes.iter().map(|node| node.name.as_str()).collect();
         let known_nodes = match names.as_slice() {
-            [] => "the context has no nodes".to_owned(),
+            [] => "the machinectl context lists no nodes".to_owned(),
             names => format!("known nodes: {}", names.join(", ")),
         };
         let message = format!(

@@ -88,7 +88,7 @@ impl FromStr for Target {
                 .parse()
                 .ok()
                 .filter(|port| *port != 0)
-                .ok_or_else(|| format!("`{port}` in `{text}` is not a port from 1 to 65535"))?,
+                .ok_or_else(|| format!("the port `{port}` in the node address `{text}` is not a number from 1 to 65535"))?,
         };
         Ok(Self {
             name: name.map(str::to_owned),
@@ -149,7 +149,7 @@ pub fn resolve_targets(
         };
         if targets.iter().any(|other| other.label() == target.label()) {
             return Err(Failure::usage(format!(
-                "node {} is specified more than once",
+                "node {} is specified more than once as a target of this command",
                 target.label()
             )));
         }

@@ -39,7 +39,7 @@ pub fn parse_lifetime(text: &str) -> Result<Duration, String> {
     let read = parse_duration(text)?;
     if read < Duration::from_secs(60) {
         Err(format!(
-            "the lifetime `{text}` is shorter than the minimum of one minute"
+            "the certificate lifetime `{text}` is shorter than the minimum of one minute"
         ))
     } else {
         Ok(read)
@@ -52,7 +52,7 @@ pub fn parse_since(text: &str, now: Timestamp) -> Result<i64, String> {
         return Ok(timestamp.as_millisecond());
     }
     let ago = parse_duration(text)
-        .map_err(|_| format!("`{text}` is neither a duration such as 10m nor an RFC 3339 time"))?;
+        .map_err(|_| format!("the --since time `{text}` is neither a duration such as 10m nor an RFC 3339 time"))?;
     let ago = SignedDuration::try_from(ago)
         .map_err(|_| format!("the --since time `{text}` is too long ago"))?;
     let timestamp = now

@@ -175,7 +175,7 @@ fn ensure_not_reverted(
             now.generation
         );
         return Err(Failure::refused(message)
-            .with_next_step("see what the machine was waiting for with: machinectl events"));
+            .with_next_step("see why the new config was not confirmed with: machinectl events"));
     }
     Ok(())
 }
@@ -302,7 +302,7 @@ fn timeout_failure(target: &Target, timeout: Duration, last: Option<StatusRespon
         }
     }
     Failure::unreachable(message)
-        .with_next_step("the machine keeps trying; find the cause with: machinectl health")
+        .with_next_step("the machine keeps trying to apply its config and become ready; find the cause with: machinectl health")
 }
 
 #[cfg(test)]

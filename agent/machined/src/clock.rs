@@ -193,7 +193,7 @@ fn advance_clock(
         return Ok(None);
     };
     clock::set_system_time(to_ms)
-        .map_err(|e| format!("cannot set the clock to {}: {e}", format_date(to_ms)))?;
+        .map_err(|e| format!("cannot advance the system clock to {}: {e}", format_date(to_ms)))?;
     Ok(Some(ClockAdjustment { from_ms, to_ms }))
 }
 

@@ -251,7 +251,7 @@ async fn try_each_host<T>(
         }
     }
     Err(first.unwrap_or_else(|| {
-        anyhow::anyhow!("cannot request a certificate: no control plane address is known")
+        anyhow::anyhow!("cannot request a certificate for this worker: no control plane address is known")
     }))
 }
 

@@ -110,7 +110,7 @@ impl MinorVersionTracker {
                 board.emit_event(
                     "upgrade",
                     "kube-apiserver",
-                    format!("rolling back to the previous minor version: {why}"),
+                    format!("rolling back to the previous Kubernetes minor version: {why}"),
                 );
                 Some(Some(why))
             }
@@ -134,7 +134,7 @@ async fn scan_etcd_data(board: &StatusBoard) -> DataVersions {
     let scanned = tokio::task::spawn_blocking(|| EtcdDataDir::default().versions()).await;
     let scanned = scanned.unwrap_or_else(|error| Err(error.to_string()));
     scanned.unwrap_or_else(|error| {
-        let message = format!("cannot read which versions wrote the etcd data: {error}");
+        let message = format!("cannot read which etcd versions wrote this machine's etcd data directory: {error}");
         board.emit_event("upgrade", "etcd data", message);
         DataVersions::default()
     })

@@ -59,7 +59,7 @@ pub async fn until_rebooted(
                     down.set(true);
                     return Ok(());
                 }
-                Ok(_) => progress.update("boot", "the machine has not gone down yet"),
+                Ok(_) => progress.update("boot", "the machine has not gone down for its reboot yet"),
                 Err(failure) if failure.kind == FailureKind::Usage => return Err(failure),
                 Err(failure) => {
                     // If only the agent restarted, it resumes the operation and numbers its events
@@ -76,11 +76,11 @@ pub async fn until_rebooted(
         Ok(result) => result?,
         Err(_) if !down.get() => {
             let message = format!(
-                "{target}: the machine did not go down within {}",
+                "{target}: the machine did not go down for its reboot within {}",
                 time::format_duration(timeout)
             );
             return Err(Failure::unreachable(message).with_next_step(
-                "check whether the operation was cancelled, and why, with: machinectl events",
+                "check whether the operation that reboots the machine was cancelled, and why, with: machinectl events",
             ));
         }
         Err(_) => {
@@ -145,9 +145,9 @@ pub async fn until_down_for_reset(
                 Ok((status, None)) if status.order.is_none() && failed_polls > 0 => break,
                 Ok(_) => {
                     return Err(Failure::failed(format!(
-                        "{target}: operation {operation_id} is no longer in progress, but the machine did not go down"
+                        "{target}: reset operation {operation_id} is no longer in progress, but the machine did not go down"
                     ))
-                    .with_next_step("find the cause with machinectl status and machinectl events"));
+                    .with_next_step("find out why the reset stopped with machinectl status and machinectl events"));
                 }
                 Err(_) => (next_event, failed_polls) = (0, failed_polls + 1),
             }
@@ -159,11 +159,11 @@ pub async fn until_down_for_reset(
         .await
         .unwrap_or_else(|_| {
             let message = format!(
-                "{target}: the machine did not go down within {}; operation {operation_id} is still in progress",
+                "{target}: the machine did not go down for its reset within {}; operation {operation_id} is still in progress",
                 time::format_duration(timeout)
             );
             Err(Failure::unreachable(message).with_next_step(
-                "see what the machine is waiting for with machinectl status, or cancel the operation with machinectl cancel",
+                "see what the reset is waiting for with machinectl status, or cancel the reset with machinectl cancel",
             ))
         })
 }

@@ -170,7 +170,7 @@ impl AuditLog {
             .take(Instant::now());
         let Some(suppressed) = taken else { return };
         if suppressed > 0 {
-            record.result += &format!(" ({suppressed} earlier denied calls were not logged)");
+            record.result += &format!(" ({suppressed} earlier denied API calls were left out of the audit log by its rate limit)");
         }
         self.log_best_effort(record).await;
     }

@@ -213,7 +213,7 @@ fn inherit_secrets(current: &ConfigEntry, new: &mut ConfigSubmission) -> Result<
     });
     let merged = merged.ok_or_else(|| {
         Status::failed_precondition(
-            "the machine's current secrets cannot be combined with this config: include the secrets in the request",
+            "the submitted config has no ClusterSecrets document, and the machine's current secrets cannot be added to it: include the secrets in the request",
         )
     })?;
     (new.text, new.bundle) = merged;

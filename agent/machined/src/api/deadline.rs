@@ -57,7 +57,7 @@ where
             let response = tokio::time::timeout(CALL_DEADLINE, response).await;
             response.unwrap_or_else(|_| {
                 let why = format!(
-                    "the agent did not complete the call within {} s",
+                    "the agent did not complete the machine API call within its deadline of {} s",
                     CALL_DEADLINE.as_secs()
                 );
                 Ok(Status::deadline_exceeded(why).into_http())

@@ -13,7 +13,7 @@ use crate::clock;
 pub(super) async fn parse_config(bytes: Vec<u8>) -> Result<(String, ConfigBundle), Status> {
     if bytes.len() > machined_proto::DOCUMENT_LIMIT {
         return Err(Status::invalid_argument(format!(
-            "the config has {} bytes, but the limit is {}",
+            "the submitted machine config is too large: it has {} bytes, but the limit is {}",
             bytes.len(),
             machined_proto::DOCUMENT_LIMIT
         )));

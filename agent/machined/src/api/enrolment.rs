@@ -208,7 +208,7 @@ impl EnrolmentService for EnrolmentHandler {
         let peer = peer_of(&request)?;
         // The authorization layer has already checked this. Check again as defense in depth.
         if !peer.has_certificate_or_enrolment_code() {
-            return Err(Status::unauthenticated("prove the enrolment code first"));
+            return Err(Status::unauthenticated("cannot enrol this machine: the client must first prove that it knows the enrolment code"));
         }
         let (this, request) = (self.clone(), request.into_inner());
         run_to_completion(async move { this.enrol(&peer, request).await })
@@ -224,7 +224,7 @@ impl EnrolmentService for EnrolmentHandler {
     ) -> Result<Response<Self::InstallStream>, Status> {
         let peer = peer_of(&request)?;
         if !peer.has_certificate_or_enrolment_code() {
-            return Err(Status::unauthenticated("prove the enrolment code first"));
+            return Err(Status::unauthenticated("cannot install to disk: the client must first prove that it knows the enrolment code"));
         }
         let installer = self.installer.as_ref().ok_or_else(|| {
             Status::failed_precondition(

@@ -43,7 +43,7 @@ pub(super) async fn remove_member(
         None if !request.force => {
             let maintenance_lock = control.lock_holder().await;
             let maintenance_lock = maintenance_lock
-                .map_err(|why| Status::unavailable(format!("{why}; --force skips this check")))?;
+                .map_err(|why| Status::unavailable(format!("{why}; --force removes the etcd member without checking the maintenance lock")))?;
             maintenance_lock::removal_refusal_during_leave(&members, id, maintenance_lock.as_ref())
         }
         refused => refused,

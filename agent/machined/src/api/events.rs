@@ -23,7 +23,7 @@ pub(super) fn stream_events(
     if from > cursor.board.last_event_number() + 1 {
         cursor = EventCursor::new(cursor.board, 0, follow);
         let message =
-            format!("the agent has restarted and has no event {from} yet; showing all events");
+            format!("cannot resume from event {from}: event numbers started again when the agent restarted; showing all events");
         cursor.queue.push_front(gap_event(0, message));
     }
     unfold(cursor, |mut cursor| async move {

@@ -68,7 +68,7 @@ pub(super) async fn accept_connections(
             }
         };
         let Some(slot) = ConnectionLimiter::admit(&limit, remote.ip()) else {
-            tracing::debug!("closing the connection from {remote}: too many connections");
+            tracing::debug!("closing the machine API connection from {remote}: too many connections");
             continue;
         };
         let acceptor = TlsAcceptor::from(tls.current_config());
@@ -77,7 +77,7 @@ pub(super) async fn accept_connections(
             let result = tokio::select! {
                 () = kill.cancelled() => return,
                 () = slot.evicted.cancelled() => {
-                    tracing::debug!("closing the connection from {remote}: its TLS handshake is unfinished and other clients need the slot");
+                    tracing::debug!("closing the machine API connection from {remote}: its TLS handshake is unfinished and other clients need the slot");
                     return;
                 }
                 result = tokio::time::timeout(HANDSHAKE_TIMEOUT, handshake(acceptor, stream, remote)) => result,
@@ -92,7 +92,7 @@ pub(super) async fn accept_connections(
                         .await;
                 }
                 Ok(Err(error)) => tracing::debug!("TLS handshake with {remote} failed: {error}"),
-                Err(_) => tracing::debug!("TLS handshake with {remote} timed out"),
+                Err(_) => tracing::debug!("TLS handshake with machine API client {remote} timed out"),
             }
         });
     }
@@ -108,7 +108,7 @@ async fn handshake(
     let stream = acceptor.accept(stream).await?;
     let session = stream.get_ref().1;
     if session.alpn_protocol() != Some(b"h2") {
-        return Err(io::Error::other("the client does not support HTTP/2"));
+        return Err(io::Error::other("the machine API client did not negotiate HTTP/2 in the TLS handshake"));
     }
     let exporter = session
         .export_keying_material([0; TLS_EXPORTER_LENGTH], TLS_EXPORTER_LABEL, None)
@@ -117,7 +117,7 @@ async fn handshake(
     let identity = leaf.and_then(PeerIdentity::from_certificate);
     if leaf.is_some() && identity.is_none() {
         return Err(io::Error::other(
-            "the client's certificate has no common name",
+            "the machine API client's certificate has no common name",
         ));
     }
     Ok((stream, Peer::new(remote, identity, exporter)))
@@ -146,10 +146,10 @@ impl ClientConnection {
         let evicted = slot.evicted.clone();
         let end = Box::pin(async move {
             tokio::select! {
-                () = kill.cancelled_owned() => "the connection was closed because the server stopped",
-                () = authentication_timed_out(watched) => "the connection was closed because the client did not authenticate in time",
-                () = certificate_expired(not_after) => "the connection was closed because the client's certificate has expired",
-                () = evicted.cancelled_owned() => "the connection was closed to make room for other clients",
+                () = kill.cancelled_owned() => "the connection was closed because the machine API server stopped",
+                () = authentication_timed_out(watched) => "the machine API connection was closed because the client did not authenticate in time",
+                () = certificate_expired(not_after) => "the machine API connection was closed because the client's certificate has expired",
+                () = evicted.cancelled_owned() => "the machine API connection was closed to free a connection slot for other clients",
             }
         });
         Self {

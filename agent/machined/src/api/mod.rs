@@ -118,7 +118,7 @@ pub async fn serve(
 fn peer_of<T>(request: &Request<T>) -> Result<Peer, Status> {
     let peer = request.extensions().get::<Peer>().cloned();
     peer.ok_or_else(|| {
-        Status::internal("the request has no information about its client connection")
+        Status::internal("the machine API request has no information about its client connection, so the caller cannot be identified")
     })
 }
 

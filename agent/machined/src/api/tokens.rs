@@ -120,7 +120,7 @@ pub(super) async fn delete(
     // secret.
     if !is_token_id(id) {
         return Err(Status::invalid_argument(
-            "invalid token ID: the ID is the first six characters of the token, all from a-z and 0-9",
+            "invalid bootstrap token ID: the ID is the first six characters of the token, all from a-z and 0-9",
         ));
     }
     control.delete_token(id.to_owned()).await.map_err(to_status)

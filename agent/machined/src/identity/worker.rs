@@ -86,7 +86,7 @@ pub(super) async fn fetch_server_certificate(
         signer::request_certificate(&connection, name, CertificatePurpose::MachineApi).await?;
     anyhow::ensure!(
         is_valid_for_machine(&fresh, secrets, name),
-        "control plane {} returned a certificate that does not match the request",
+        "control plane {} returned a machine API certificate that is not valid for this worker",
         connection.address
     );
     Ok(credentials(secrets, fresh.certificate, fresh.key))
@@ -149,7 +149,7 @@ fn store_identity(path: &Path, identity: &MachineIdentity) -> anyhow::Result<()>
     let text = Secret::new(format!("{}{}", identity.certificate, identity.key.expose()));
     durable::replace(path, text.expose().as_bytes(), 0o600).map_err(|e| {
         anyhow::anyhow!(
-            "cannot store this machine's identity in {}: {e}",
+            "cannot store this machine's identity certificate and key in {}: {e}",
             path.display()
         )
     })

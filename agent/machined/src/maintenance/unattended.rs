@@ -122,7 +122,7 @@ async fn attempt(
     let result = progress
         .wait_for(|now| matches!(now, InstallProgress::Failed(_) | InstallProgress::Done(_)))
         .await
-        .context("the install task ended without a result")?;
+        .context("the unattended install to disk ended without reporting success or failure")?;
     match &*result {
         InstallProgress::Failed(why) => Err(anyhow::anyhow!("{why}")),
         _ => Ok(NextAction::Stop),

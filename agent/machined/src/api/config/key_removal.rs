@@ -47,7 +47,7 @@ pub(super) async fn check_key_removal(
             return Err(convert::conflict_status(
                 "previousEncryptionKey",
                 message,
-                "keep the key until etcd responds",
+                "keep the previous Secret encryption key in the config until etcd responds",
             ));
         }
     };

@@ -191,7 +191,7 @@ where
         Output = Result<(), mpsc::error::SendError<Result<v1::EtcdDefragmentResponse, Status>>>,
     >,
 {
-    let disconnected = "the client has disconnected".to_owned();
+    let disconnected = "the client that requested the etcd defragmentation has disconnected".to_owned();
     // The leader may have changed since the members were listed.
     if let Some(next) = control.replace_leader(member.clone()).await?
         && send_progress(format!("transferred leadership to {next}"))
@@ -201,7 +201,7 @@ where
         return Err(disconnected);
     }
     let before = db_size_if_healthy(control, member, force).await?;
-    if send_progress(format!("defragmenting; the database has {before} bytes"))
+    if send_progress(format!("defragmenting; the etcd database has {before} bytes"))
         .await
         .is_err()
     {
@@ -210,7 +210,7 @@ where
     control.defragment(member.clone()).await?;
     let after = db_size_if_healthy(control, member, force).await?;
     // The work is done, so it does not matter if this progress message is lost.
-    let _ = send_progress(format!("defragmented from {before} to {after} bytes")).await;
+    let _ = send_progress(format!("defragmented the etcd database from {before} to {after} bytes")).await;
     Ok(())
 }
 
@@ -231,7 +231,7 @@ async fn db_size_if_healthy(
     let report = observed.and_then(|observed| observed.told.seen());
     report
         .map(|report| report.db_bytes)
-        .ok_or_else(|| "the etcd member is not responding".to_owned())
+        .ok_or_else(|| "cannot read the database size for defragmentation: the etcd member is not responding".to_owned())
 }
 
 // Returns the first health problem. A NOSPACE alarm does not count, because defragmentation is its
@@ -278,7 +278,7 @@ fn select_members(
             needed
         };
         if let Some(why) = why {
-            let why = format!("{why}; use --force to defragment anyway");
+            let why = format!("{why}; use --force to defragment etcd anyway");
             return Err(Status::failed_precondition(why));
         }
     }

@@ -261,7 +261,7 @@ pub(in crate::api) async fn receive_snapshot(
         Some(dir) => machine_node::durable::sync(dir),
         None => Ok(()),
     });
-    synced.map_err(|e| Status::internal(format!("cannot store the etcd snapshot: {e}")))
+    synced.map_err(|e| Status::internal(format!("cannot store the etcd snapshot that was uploaded for recovery: {e}")))
 }
 
 /// A partial upload. It contains every Secret, so it is deleted when the call ends, even if the
@@ -280,7 +280,7 @@ async fn write_and_verify(
     parts: impl Stream<Item = Result<v1::EtcdRecoverRequest, Status>>,
 ) -> Result<(), Status> {
     let failed =
-        |e: std::io::Error| Status::internal(format!("cannot write the etcd snapshot: {e}"));
+        |e: std::io::Error| Status::internal(format!("cannot write the etcd snapshot that is being uploaded for recovery: {e}"));
     let _ = tokio::fs::remove_file(path).await;
     let mut options = OpenOptions::new();
     let file = options.write(true).create_new(true).mode(0o600).open(path);
@@ -323,7 +323,7 @@ async fn write_and_verify(
         || trailing_digest[..] != database_hash.finalize()[..]
     {
         return Err(Status::invalid_argument(format!(
-            "the {size} bytes received do not match the snapshot's size or checksum; nothing was changed"
+            "the {size} bytes uploaded for etcd recovery do not match the snapshot's size or checksum; nothing was changed"
         )));
     }
     file.sync_all().await.map_err(failed)

@@ -52,7 +52,7 @@ impl MachineHandler {
         let (ledger, control) = (&self.parts.ledger, &self.parts.control);
         let entry = ledger
             .current()
-            .ok_or_else(|| Status::failed_precondition("this machine has no config"))?;
+            .ok_or_else(|| Status::failed_precondition("cannot upgrade the Kubernetes or etcd minor version: this machine has no config"))?;
         let (config, mut response) = (&entry.bundle.config, v1::RaiseMinorResponse::default());
         // There is nothing to do if the component already has this minor version or does not run on
         // this machine.

@@ -73,7 +73,7 @@ pub(super) fn in_progress_message(id: &str) -> String {
     let force = if id.starts_with(MachineOperationKind::Reset(WipeTargets::default()).as_str()) {
         "A forced reboot or shutdown only delays a reset until the next boot"
     } else {
-        "--force replaces the running operation"
+        "--force replaces the reboot, shutdown or upgrade that is in progress"
     };
     format!("operation {id} is in progress; cancel it with machinectl cancel. {force}")
 }

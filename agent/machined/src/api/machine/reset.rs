@@ -39,7 +39,7 @@ impl MachineHandler {
         }
         let entry = self.parts.ledger.current();
         let entry =
-            entry.ok_or_else(|| Status::failed_precondition("this machine has no config"))?;
+            entry.ok_or_else(|| Status::failed_precondition("cannot reset: this machine has no config"))?;
         let (config, control) = (&entry.bundle.config, &self.parts.control);
         let storage = control.storage(config.clone()).await;
         let mut preview = preview_reset(&storage, scope, &request.disks);
@@ -53,7 +53,7 @@ impl MachineHandler {
         match &request.confirmed {
             Some(confirmed) => preview.require_confirmed(&confirmed.ids),
             None if request.dry_run || ids.is_empty() => {}
-            None => preview.warnings.push("the request has no confirmed list of disks, so the disks that are attached now will be wiped".to_owned()),
+            None => preview.warnings.push("the reset request has no confirmed list of disks, so the disks that are attached now will be wiped".to_owned()),
         }
         let options = power::DrainOptions {
             drain_seconds: request.drain_seconds,

@@ -18,7 +18,7 @@ impl MachineHandler {
     ) -> RpcResult<v1::KubeconfigResponse> {
         let current = self.parts.ledger.current();
         let current =
-            current.ok_or_else(|| Status::failed_precondition("this machine has no config"))?;
+            current.ok_or_else(|| Status::failed_precondition("cannot generate a kubeconfig: this machine has no config"))?;
         let make =
             move || kubeconfig::generate_kubeconfig(&current.bundle, lifetime, SystemTime::now());
         let result = document::run_blocking(make).await?;
@@ -37,7 +37,7 @@ impl MachineHandler {
     ) -> RpcResult<v1::SignCertificateResponse> {
         let current = self.parts.ledger.current();
         let current =
-            current.ok_or_else(|| Status::failed_precondition("this machine has no config"))?;
+            current.ok_or_else(|| Status::failed_precondition("cannot sign the certificate: the signing machine has no config"))?;
         let record =
             AuditRecord::new(&peer, "SignCertificate").with_object(request.purpose().as_str_name());
         let bootstrapping = self.parts.ledger.is_bootstrapping();

@@ -105,7 +105,7 @@ impl MachineHandler {
         let staged = ledger.list().into_iter().rfind(is_staged);
         let staged = staged.map(|(staged, _)| {
             format!(
-                "staged generation {} replaces generation {generation}",
+                "staged config generation {} replaces generation {generation}",
                 staged.number
             )
         });

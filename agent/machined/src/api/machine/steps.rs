@@ -178,7 +178,7 @@ impl MachineHandler {
         &self,
         items: impl Stream<Item = Result<T, Status>> + Send + 'static,
     ) -> RpcResult<BoxStream<'static, Result<T, Status>>> {
-        let why = "the stream was interrupted because this machine's agent is stopping: retry the request";
+        let why = "the machine API response stream was interrupted because this machine's agent is stopping: retry the request";
         self.open_stream(&self.streams, items, Some(Status::unavailable(why)))
     }
 
@@ -190,7 +190,7 @@ impl MachineHandler {
     ) -> RpcResult<BoxStream<'static, Result<T, Status>>> {
         let permit = Arc::clone(slots).try_acquire_owned().map_err(|_| {
             Status::resource_exhausted(format!(
-                "the limit of {MAX_STREAMS} open streams is reached: close a stream and retry"
+                "the machine API's limit of {MAX_STREAMS} open streams (such as logs or events) is reached: close a stream and retry"
             ))
         })?;
         let items = until_stopped(&self.stop, items, on_shutdown).map(move |item| {

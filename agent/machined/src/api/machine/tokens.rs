@@ -14,7 +14,7 @@ use crate::api::{peer_of, run_to_completion, tokens};
 impl MachineHandler {
     fn active_config(&self) -> Result<Arc<ConfigEntry>, Status> {
         let current = self.parts.ledger.current();
-        current.ok_or_else(|| Status::failed_precondition("this machine has no config"))
+        current.ok_or_else(|| Status::failed_precondition("cannot manage bootstrap tokens: this machine has no config"))
     }
 
     pub(super) async fn handle_create_token(

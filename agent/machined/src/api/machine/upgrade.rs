@@ -52,7 +52,7 @@ impl MachineHandler {
         let Some(RequestPart::Wish(options)) = first.transpose()?.and_then(|first| first.part)
         else {
             return Err(Status::invalid_argument(
-                "the first message of the stream must contain the release manifest",
+                "the first message of the release upload stream must contain the release manifest",
             ));
         };
         let dry_run = options.dry_run;
@@ -152,7 +152,7 @@ impl MachineHandler {
             .parts
             .ledger
             .current()
-            .ok_or_else(|| refused("this machine has no config".to_owned()))?;
+            .ok_or_else(|| refused("cannot verify the release: this machine has no config".to_owned()))?;
         let config_keys = entry.bundle.config.release_keys().join("\n");
         let config_keys = ReleasePublicKeys::from_pem(config_keys.as_bytes()).unwrap_or_default();
         let roots = std::fs::read(&system.roots_path).unwrap_or_default();
