@@ -250,7 +250,7 @@ impl ImportState {
         self.skip(
             origin,
             &why,
-            "omit the option to use the value from the file",
+            "omit the command line option to import the value from the file",
         );
     }
 

@@ -46,7 +46,7 @@ const TALOS_REQUIREMENTS: ImportRequirements = ImportRequirements {
     required_fields: &[
         (
             "machine.role",
-            "the machine's role is not set",
+            "the Talos config does not set the machine's role",
             "set machine.type to controlplane or worker",
         ),
         (
@@ -56,12 +56,12 @@ const TALOS_REQUIREMENTS: ImportRequirements = ImportRequirements {
         ),
         (
             "cluster.name",
-            "the cluster name is not set",
+            "the Talos config does not set the cluster name",
             "pass --name, or set cluster.clusterName",
         ),
         (
             "cluster.controlPlaneEndpoint",
-            "the control plane endpoint is not set",
+            "the Talos config does not set the control plane endpoint",
             "pass --endpoint, or set cluster.controlPlane.endpoint",
         ),
     ],

@@ -37,7 +37,7 @@ pub(super) const KUBEADM_REQUIREMENTS: ImportRequirements = ImportRequirements {
     required_fields: &[
         (
             "machine.role",
-            "the machine's role is not set",
+            "the kubeadm config does not determine the machine's role",
             "pass --role, or add an InitConfiguration or JoinConfiguration",
         ),
         (
@@ -47,12 +47,12 @@ pub(super) const KUBEADM_REQUIREMENTS: ImportRequirements = ImportRequirements {
         ),
         (
             "cluster.controlPlaneEndpoint",
-            "the control plane endpoint is not set",
+            "the kubeadm config does not set the control plane endpoint",
             "pass --endpoint, or set controlPlaneEndpoint in the ClusterConfiguration",
         ),
         (
             "cluster.kubernetesVersion",
-            "the Kubernetes version is not set",
+            "the kubeadm config does not set the Kubernetes version",
             "pass --kubernetes-version, or set kubernetesVersion in the ClusterConfiguration",
         ),
     ],
@@ -252,7 +252,7 @@ fn placeholder_error(entry: &DraftEntry) -> Option<ValueError> {
     let marked = text.contains("${") || text.contains("{{");
     marked.then(|| {
         ValueError::new("looks like an unfilled template placeholder")
-            .hint("render the file first, with its template tool or envsubst")
+            .hint("fill in the file's placeholders before importing it, with its template tool or envsubst")
     })
 }
 

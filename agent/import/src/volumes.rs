@@ -64,8 +64,8 @@ impl ComponentVolumes {
             let reader = skipped.iter().find(|(_, value)| inside(value));
             let reader = reader.filter(|_| !args.iter().any(|arg| inside(&arg.value)));
             if let Some((name, _)) = reader {
-                let why = format!("is mounted only for --{name}, which was not imported");
-                state.skip(origin, &why, "remove this volume too");
+                let why = format!("is a volume that is mounted only for the argument --{name}, which was not imported");
+                state.skip(origin, &why, "remove this extra volume together with the argument that uses it");
             }
             reader.is_none()
         });
@@ -143,9 +143,9 @@ fn convert_volume(
         let hint = if looks_like_ca_path(&host) {
             TRUSTED_CAS_HINT
         } else {
-            "use a directory under /var for this volume"
+            "use a directory under /var instead of /usr for this extra volume"
         };
-        let why = "is under /usr, which belongs to the read-only OS image and cannot be written to or mounted";
+        let why = "mounts a path under /usr, which belongs to the read-only OS image and cannot be written to or mounted";
         state.skip(origin, why, hint);
         return Err(mount);
     }
@@ -185,7 +185,7 @@ fn convert_volume(
     state.note(
         origin,
         &what,
-        "the control plane component writes to this path",
+        "the control plane component writes to this volume, so its host path must exist",
     );
     for (name, value) in [
         ("hostPath", host.as_str()),

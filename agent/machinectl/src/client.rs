@@ -261,7 +261,7 @@ impl ApiConnection {
             // An agent that does not know the path treats the request as a gRPC call.
             if response.headers().contains_key("grpc-status") {
                 return Err(failed(
-                    "the machine's agent does not serve this path".to_owned(),
+                    "the machine's agent does not serve this HTTP path".to_owned(),
                 ));
             }
             let status = response.status();

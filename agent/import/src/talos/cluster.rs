@@ -124,7 +124,7 @@ pub(super) fn import_endpoint(item: Option<InputValue>, state: &mut ImportState)
 pub(super) fn skip_api_port(item: Option<InputValue>, state: &mut ImportState) {
     let why = "the API server always listens on port 6443";
     let instead =
-        "point your load balancer at port 6443; the control plane endpoint can use another port";
+        "point your load balancer at API server port 6443; the control plane endpoint can use another port";
     state.skip_unless_default(item, &["6443", "0"], why, instead);
 }
 

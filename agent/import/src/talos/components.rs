@@ -49,7 +49,7 @@ pub(super) fn import_api_server(section: &mut InputSection, state: &mut ImportSt
     state.skip_unless_default(
         config,
         &[],
-        "Talos's own authorizer list format is not imported",
+        "Talos's own format for the list of API server authorizers is not imported",
         "cluster.apiServer.authorizationConfiguration",
     );
     let policies = section.take("disablePodSecurityPolicy");
@@ -60,11 +60,11 @@ pub(super) fn import_api_server(section: &mut InputSection, state: &mut ImportSt
         "remove this setting",
     );
     let probes = section.take("startupProbes");
-    let instead = "set cluster.apiServer.timeoutForControlPlane to change the allowed startup time";
+    let instead = "set cluster.apiServer.timeoutForControlPlane to change how long the API server may take to start";
     state.skip_unless_default(
         probes,
         &["true"],
-        "control plane pods always have startup probes",
+        "startup probes cannot be disabled for control plane pods",
         instead,
     );
     super::cluster::skip_api_port(section.take("apiPort"), state);
@@ -111,7 +111,7 @@ pub(super) fn import_etcd(section: &mut InputSection, state: &mut ImportState) {
         state.skip_unless_default(
             section.take(name),
             &[],
-            "etcd always uses the node's own address",
+            "etcd subnets cannot be configured: etcd always uses the node's own address",
             instead,
         );
     }
@@ -122,7 +122,7 @@ pub(super) fn import_kube_proxy(section: &mut InputSection, state: &mut ImportSt
     let to = field_path(&["cluster", "proxy"]);
     import_disabled_flag(section, to.clone(), state);
     state.copy_string(section.take("mode"), to.key("mode"));
-    let instead = "set the equivalent fields in cluster.proxy.extraConfig";
+    let instead = "replace the kube-proxy arguments with the equivalent fields in cluster.proxy.extraConfig";
     state.skip_unless_default(
         section.take("extraArgs"),
         &[],
@@ -150,14 +150,14 @@ fn import_common_settings(
     state.skip_unless_default(
         section.take("env"),
         &[],
-        "environment variables for individual components are not supported",
+        "environment variables for individual control plane components are not supported",
         "use machine.proxy to configure an HTTP proxy",
     );
     skip_resources(section, state);
 }
 
 fn skip_resources(section: &mut InputSection, state: &mut ImportState) {
-    let why = "resource requests cannot be configured; components use kubeadm's defaults";
+    let why = "resource requests cannot be configured for Kubernetes components, which use kubeadm's defaults";
     state.skip_unless_default(section.take("resources"), &[], why, "remove this setting");
 }
 

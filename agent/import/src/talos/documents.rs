@@ -234,7 +234,7 @@ kind
 } else {
 path.to_string()
 };
-                let why = format!("the patch deletes {what}, which the imported config does not contain");
+                let why = format!("the Talos patch deletes {what}, which the imported config does not contain");
                 state.skip(&origin, &why, "no action is needed");
             }
         }

@@ -14,7 +14,7 @@ pub(super) fn import_env_vars(item: Option<InputValue>, state: &mut ImportState)
             "https_proxy" => "https",
             "no_proxy" => "exceptions",
             _ => {
-                let why = "environment variables other than the proxy variables are not supported";
+                let why = "machine environment variables other than http_proxy, https_proxy and no_proxy are not supported";
                 state.skip_unless_default(
                     Some(value),
                     &[],
@@ -48,7 +48,7 @@ pub(super) fn import_env_vars(item: Option<InputValue>, state: &mut ImportState)
                 ),
                 Err(_) => state.skip(
                     &value.origin,
-                    "the URL contains a proxy username and password that cannot be imported",
+                    "the username and password in the proxy URL are not imported: they are malformed, or differ from those in another proxy URL",
                     "set proxy in the ClusterSecrets, which has one username and password for all requests",
                 ),
             }

@@ -35,7 +35,7 @@ pub(super) fn import_features(section: &mut InputSection, state: &mut ImportStat
     state.skip_unless_default(
         sorted,
         &[],
-        "the node's address is taken from the interface with the default route",
+        "the address sort algorithm cannot be configured: the node's address is taken from the interface with the default route",
         "machine.nodeAddress.subnets",
     );
     // These switches are internal to Talos and have no visible effect for users.
@@ -50,12 +50,12 @@ pub(super) fn import_features(section: &mut InputSection, state: &mut ImportStat
 }
 
 pub(super) fn skip_kube_prism_port(item: Option<InputValue>, state: &mut ImportState) {
-    let why = "each node's API server load balancer always listens on 127.0.0.1:7445";
+    let why = "the KubePrism port cannot be changed: each node's API server load balancer always listens on 127.0.0.1:7445";
     state.skip_unless_default(
         item,
         &["7445"],
         why,
-        "point the clients of the load balancer at port 7445",
+        "point the clients of the node's API server load balancer at port 7445",
     );
 }
 

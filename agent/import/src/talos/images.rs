@@ -26,7 +26,7 @@ pub(super) fn skip_component_image(image: Option<InputValue>, state: &mut Import
     if image.is_some_and(|image| !image.is_empty()) {
         state.skip(
             &ValueOrigin::Implicit("component images"),
-            "machines run the Kubernetes components from their OS image",
+            "custom component images are not imported: machines run the Kubernetes components from their OS image",
             "to pull the components from a registry, set cluster.image, as gen config --image does",
         );
     }

@@ -38,12 +38,12 @@ pub(super) fn import_install(section: &mut InputSection, state: &mut ImportState
                 None => state.skip(
                     &item.origin,
                     "this disk selector value is a wildcard pattern or an unsupported disk ID, not an exact identifier",
-                    format!("set {config_field} to the value that machinectl install shows"),
+                    format!("set the install disk's {config_field} to the exact value that machinectl install shows"),
                 ),
             }
         }
         for name in ["type", "busPath", "name", "modalias", "uuid"] {
-            let why = "disks cannot be selected by this property";
+            let why = "the install disk cannot be selected by type, busPath, name, modalias or uuid";
             let instead = "use serial, wwn, model or size in machine.install.disk";
             state.skip_unless_default(section.take(name), &[], why, instead);
         }
@@ -70,18 +70,18 @@ pub(super) fn import_install(section: &mut InputSection, state: &mut ImportState
         (
             "image",
             "",
-            "the OS is installed from the machined installer image",
+            "the Talos installer image is not used: the OS is installed from the machined installer image",
         ),
         (
             "bootloader",
             "true",
-            "the boot loader is installed from the machined installer image",
+            "boot loader installation cannot be skipped: the machined installer image always installs the boot loader",
         ),
-        ("legacyBIOSSupport", "false", "machines boot only with UEFI"),
+        ("legacyBIOSSupport", "false", "legacy BIOS boot is not supported: machines boot only with UEFI"),
         (
             "grubUseUKICmdline",
             "true",
-            "the boot loader is installed from the machined installer image",
+            "GRUB options do not apply: the boot loader is installed from the machined installer image",
         ),
         (
             "extensions",
@@ -109,7 +109,7 @@ fn skip_wipe(item: Option<InputValue>, state: &mut ImportState) {
         item,
         &["false"],
         why,
-        "set serial or wwn in machine.install.disk",
+        "to overwrite an install disk that contains data, set serial or wwn in machine.install.disk",
     );
 }
 
@@ -117,7 +117,7 @@ fn skip_wipe(item: Option<InputValue>, state: &mut ImportState) {
 pub(super) fn import_unattended_install(section: &mut InputSection, state: &mut ImportState) {
     let installer = section.take("installer");
     state.with_section(installer, |state, section| {
-        let why = "the OS is installed from the machined installer image";
+        let why = "the Talos installer image is not used: the OS is installed from the machined installer image";
         state.skip_unless_default(section.take("image"), &[], why, "remove this setting");
     });
     let _ = section.take("reboot");
@@ -150,7 +150,7 @@ pub(super) fn read_disk_selector(
         match expression::parse_disk_selector(&text) {
             Some((disk, rest)) => {
                 for term in rest {
-                    let why = format!("the condition {term} is ignored: the other conditions identify the disk");
+                    let why = format!("the disk selector condition {term} is ignored: the other conditions identify the disk");
                     state.skip(&item.origin, &why, "check that the remaining conditions select the right disk");
                 }
                 found = Some((disk, item));

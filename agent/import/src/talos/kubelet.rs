@@ -24,7 +24,7 @@ pub(super) fn import_kubelet(section: &mut InputSection, state: &mut ImportState
     }
     skip_registration_options(section, state);
     let folder = section.take("disableManifestsDirectory");
-    let why = "static pods are used only for the control plane";
+    let why = "custom static pods are not supported: static pods are used only for the control plane";
     state.skip_unless_default(
         folder,
         &["true"],
@@ -51,12 +51,12 @@ pub(super) fn skip_registration_options(section: &mut InputSection, state: &mut 
         section.take("registerWithFQDN"),
         &["false"],
         "the node name is always the machine's hostname",
-        "pass --hostname with the fully qualified name",
+        "to register the node under its fully qualified name, pass that name with --hostname",
     );
     state.skip_unless_default(
         section.take("skipNodeRegistration"),
         &["false"],
-        "kubelet always registers its node",
+        "node registration cannot be skipped: kubelet always registers its node",
         "remove this setting",
     );
 }

@@ -102,7 +102,7 @@ pub(super) fn import_kube_prism(
     }
     features::skip_kube_prism_port(section.take("port"), state);
     let name = section.take("tlsServerName");
-    let why = "kubelet always verifies the API server by the control plane endpoint's name";
+    let why = "a custom TLS server name is not supported: kubelet always verifies the API server by the control plane endpoint's name";
     state.skip_unless_default(name, &[], why, "remove this setting");
 }
 
@@ -152,7 +152,7 @@ pub(super) fn skip_authorizer(
 ) {
     let _ = section.take("name");
     let instead = "cluster.apiServer.authorizationConfiguration";
-    let why = "the API server uses only the Node and RBAC authorizers by default";
+    let why = "this authorizer is not imported: the API server uses only the Node and RBAC authorizers by default";
     state.skip_unless_default(section.take("type"), &["Node", "RBAC"], why, instead);
     state.skip_unless_default(section.take("webhook"), &[], why, instead);
 }

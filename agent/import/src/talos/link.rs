@@ -58,7 +58,7 @@ pub(super) fn import_common_settings(
         }
         state.with_section(Some(entry), |state, section| {
             add_address(section.take("address"), &mut addresses, state);
-            let why = "a route metric cannot be set on an address";
+            let why = "a route metric (routePriority) cannot be set on an interface address";
             state.skip_unless_default(
                 section.take("routePriority"),
                 &["1024"],
@@ -85,14 +85,14 @@ pub(super) fn import_common_settings(
     if !routes.is_empty() {
         fields.insert("routes".to_owned(), routes.into());
     }
-    let down_reason = "configured interfaces are always brought up";
+    let down_reason = "an interface cannot be configured as down: configured interfaces are always brought up";
     state.skip_unless_default(
         section.take("up"),
         &["true"],
         down_reason,
-        "remove the interface from the config",
+        "to leave the interface unused, remove it from the config",
     );
-    let multicast_reason = "the multicast setting always keeps the kernel's default";
+    let multicast_reason = "multicast cannot be disabled on an interface: it always keeps the kernel's default";
     state.skip_unless_default(
         section.take("multicast"),
         &["true"],
@@ -111,7 +111,7 @@ fn add_address(item: Option<InputValue>, all: &mut Vec<String>, state: &mut Impo
         state.skip(
             &item.origin,
             "this address is listed twice for the interface",
-            "remove one of the duplicates",
+            "remove one of the duplicate interface addresses",
         )
     } else {
         all.push(text)
@@ -221,10 +221,10 @@ pub(super) fn read_device_selector(
     };
     for item in rest {
         let why = format!(
-            "this selector condition is ignored, because {} already identifies the NIC",
+            "this deviceSelector condition is ignored, because {} already identifies the NIC",
             chosen.0
         );
-        state.skip(&item.origin, &why, "check that the right NIC is selected");
+        state.skip(&item.origin, &why, "check that the imported selector matches the right NIC");
     }
     Ok(chosen)
 }
@@ -266,10 +266,10 @@ pub(super) fn import_bond_settings(
         }
     }
     for (name, default) in FIXED_BOND_OPTIONS {
-        let why = "this bond option cannot be configured";
+        let why = "this network bond option is fixed and cannot be changed from its default";
         state.skip_unless_default(section.take(name), &[default], why, "remove this setting");
     }
-    let why = "this bond option cannot be configured";
+    let why = "this network bond option is not supported";
     for name in ["peerNotifyDelay", "peerNotifDelay"] {
         state.skip_unless_default(section.take(name), &["0"], why, "remove this setting");
     }
@@ -326,7 +326,7 @@ pub(super) fn import_vip(
             links.add_virtual_ip(text, ip.origin);
         }
         for name in ["equinixMetal", "hcloud"] {
-            let why = "the virtual IP is not registered with any cloud provider";
+            let why = "the control plane's virtual IP cannot be managed through the Equinix Metal or Hetzner Cloud API";
             state.skip_unless_default(section.take(name), &[], why, "remove this setting");
         }
     });

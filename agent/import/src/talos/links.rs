@@ -200,7 +200,7 @@ impl InterfaceDrafts {
             let is_loopback = link.reference_name() == Some("lo");
             if is_loopback {
                 let why = "the loopback interface lo cannot be configured";
-                state.skip(&link.origin, why, "put the address on a NIC instead");
+                state.skip(&link.origin, why, "put the loopback interface's address on a NIC instead");
             }
             !is_loopback
         });
@@ -224,7 +224,7 @@ impl InterfaceDrafts {
             state.note(
                 &ValueOrigin::Implicit("machine.network.interfaces"),
                 "no interface could be imported, so the machine uses DHCP on every NIC",
-                "to change this, add an interface with the NIC's name or hardwareAddress",
+                "to avoid DHCP on every NIC, add an interface with the NIC's name or hardwareAddress",
             );
         }
         if !self.has_link_documents
@@ -237,7 +237,7 @@ impl InterfaceDrafts {
             state.note(
                 &origin_label,
                 message,
-                "to change this, set dhcp or routes on the intended interface",
+                "to avoid DHCP on unlisted NICs, set dhcp or routes on the interface that should have the default route",
             );
             let mut rest = InterfaceDraft::new(origin_label);
             rest.set_selector(Ok(("name", ANY_ETHERNET_NIC.to_owned())));
@@ -291,7 +291,7 @@ impl InterfaceDrafts {
             selection.or_else(|| {
                 let (alias, _) = counted()?;
                 let error = ValueError::new(format!(
-                    "the interface uses the numbered alias {alias}, whose order depends on the NICs' MAC addresses"
+                    "the interface cannot be imported: it uses the numbered alias {alias}, whose order depends on the NICs' MAC addresses"
                 ));
                 Some(Err(error.hint(
                     "use the NIC's own name, or an alias that matches mac(link.permanent_addr) ==",
@@ -380,8 +380,8 @@ impl InterfaceDrafts {
             if member && link.fields.len() > 1 {
                 state.skip(
                     &link.origin,
-                    "this interface entry configures a NIC that is a member of a bond or bridge",
-                    "move the settings to the bond or bridge",
+                    "this interface entry is not imported, because its NIC is a member of a bond or bridge",
+                    "move the member NIC's settings to its bond or bridge",
                 );
             }
             !member
@@ -413,7 +413,7 @@ pub(super) fn ambiguous_vlan_parent() -> ValueError {
     ValueError::new(
         "the VLAN's parent NIC is selected by driver or by wildcard, which may match several NICs",
     )
-    .hint("select the parent NIC by interface or hardwareAddr")
+    .hint("select the VLAN's parent NIC by interface or hardwareAddr")
 }
 
 /// Imports at most one virtual IP per IP family. The address that the control plane endpoint points

@@ -118,17 +118,17 @@ fn skip_unsupported_fields(section: &mut InputSection, state: &mut ImportState) 
         ),
         (
             "disks",
-            "extra disks are selected by their properties, not by device name",
+            "extra disks are not imported: volumes select a disk by its properties, not by device name",
             "use machine.volumes with the disk's serial",
         ),
         (
             "logging",
-            "logs are forwarded as syslog, not in Talos's format",
+            "Talos log destinations are not imported: logs are forwarded as syslog, not in Talos's format",
             "machine.syslog",
         ),
         (
             "pods",
-            "static pods are used only for the control plane",
+            "custom static pods are not supported: static pods are used only for the control plane",
             "use a DaemonSet in cluster.extraManifests instead",
         ),
         (
@@ -139,7 +139,7 @@ fn skip_unsupported_fields(section: &mut InputSection, state: &mut ImportState) 
         (
             "sysfs",
             "sysfs values cannot be set in a machine config",
-            "use a privileged pod, or machine.udevRules for a device",
+            "set sysfs values from a privileged pod, or with machine.udevRules for a device",
         ),
         (
             "systemDiskEncryption",
@@ -198,7 +198,7 @@ pub(super) fn skip_disabled_time_sync(
 }
 
 pub(super) fn skip_boot_timeout(item: Option<InputValue>, state: &mut ImportState) {
-    let why = "booting does not wait for time sync";
+    let why = "the time sync boot timeout does not apply: booting does not wait for time sync";
     state.skip_unless_default(item, &["0s", "0"], why, "no action is needed");
 }
 
@@ -246,7 +246,7 @@ pub(super) fn import_kernel_module(section: &mut InputSection, state: &mut Impor
             return state.skip(
                 &name.origin,
                 &why,
-                "workloads that need this driver cannot run on the imported machine",
+                "workloads that need this kernel module cannot run on the imported machine",
             );
         }
         let options = parameters

@@ -16,9 +16,9 @@ pub(super) fn import_hostname(item: Option<InputValue>, state: &mut ImportState)
         return;
     }
     if !domain.is_empty() {
-        let message = format!("the hostname is imported as {name}, which was the Talos node name");
+        let message = format!("the hostname is imported without its domain as {name}, which was the Talos node name");
         let hint = format!(
-            "to resolve short names in that domain, set machine.network.searchDomains: [{domain}]"
+            "to resolve short names in the hostname's domain, set machine.network.searchDomains: [{domain}]"
         );
         state.note(&item.origin, &message, hint);
     }

@@ -77,9 +77,9 @@ fn import_interface(item: InputValue, links: &mut InterfaceDrafts, state: &mut I
             (
                 "ignore",
                 "an unlisted NIC is ignored only if another interface is configured; otherwise every NIC uses DHCP",
-                "list the interfaces that should be used",
+                "list only the network interfaces that the machine should use",
             ),
-            ("dummy", "dummy interfaces are not supported", "create the interface from a pod"),
+            ("dummy", "dummy interfaces are not supported", "create the dummy interface from a pod"),
             ("wireguard", "WireGuard interfaces are not supported", "set up WireGuard from a pod"),
         ] {
             let item = section.take(name);
@@ -130,7 +130,7 @@ fn import_addressing(
         }
         let why = "IPv4 cannot be turned off on an interface that uses DHCP";
         state.skip_unless_default(section.take("ipv4"), &["true"], why, "remove this setting");
-        let why = "the machine generates its own DHCPv6 DUID";
+        let why = "a custom DHCPv6 DUID is not supported: the machine generates its own";
         state.skip_unless_default(section.take("duidv6"), &[], why, "remove this setting");
     });
     if dhcp == Some(true) {

@@ -45,15 +45,15 @@ pub(super) fn import_link_alias(
         // The error is reported where the alias is used, which may be in another file.
         let selection = selection.map_err(|mut error| {
             if let Some(item) = &item {
-                error.message += &format!(" (the selector is at {})", item.origin.location());
+                error.message += &format!(" (the link alias's NIC selector is at {})", item.origin.location());
             }
             error
         });
         if let Some(item) = item.filter(|_| selection.is_ok()) {
             for term in rest {
                 let why =
-                    format!("the condition {term} is ignored: the MAC address identifies the NIC");
-                state.skip(&item.origin, &why, "check that the right NIC is selected");
+                    format!("the link alias condition {term} is ignored: the MAC address identifies the NIC");
+                state.skip(&item.origin, &why, "check that the MAC address selects the right NIC");
             }
         }
         collected.links.add_alias(name, selection);
@@ -176,7 +176,7 @@ fn import_dhcp(
         "no action is needed",
     );
     for (name, default) in [("clientIdentifier", "mac"), ("duidRaw", "")] {
-        let why = "the machine generates its own DHCP client identifier";
+        let why = "a custom DHCP client identifier is not supported: the machine generates its own";
         let instead = "base the DHCP reservation on the identifier that the DHCP server receives";
         state.skip_unless_default(section.take(name), &[default], why, instead);
     }

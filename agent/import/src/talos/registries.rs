@@ -9,7 +9,7 @@ use super::super::draft::field_path;
 use super::super::input::{InputSection, ValueOrigin};
 use super::super::state::ImportState;
 
-const UNUSABLE_AUTH_MESSAGE: &str = "these registry credentials cannot be imported; they belong under registries in the ClusterSecrets";
+const UNUSABLE_AUTH_MESSAGE: &str = "these registry credentials are incomplete, invalid or of an unsupported type, so they are not imported";
 
 pub(super) fn import_registries(section: &mut InputSection, state: &mut ImportState) {
     if let Some(mirrors) = section.take("mirrors") {
@@ -76,7 +76,7 @@ pub(super) fn import_mirror(host: &str, section: &mut InputSection, state: &mut 
             let flag = mirror.key("overridePath");
             state.draft.set(flag, true, origin.clone());
         } else if has_custom_path && overrides_path {
-            let message = "this mirror URL gets /v2 appended, because overridePath can only be set for all endpoints of a mirror";
+            let message = "this registry mirror URL gets /v2 appended, because overridePath can only be set for all endpoints of a mirror";
             state.note(
                 &origin,
                 message,
@@ -88,7 +88,7 @@ pub(super) fn import_mirror(host: &str, section: &mut InputSection, state: &mut 
     state.skip_unless_default(
         section.take("skipFallback"),
         &["false"],
-        "containerd always falls back to the upstream registry after the mirrors",
+        "skipFallback is not supported: containerd always falls back to the upstream registry after the mirrors",
         "block access to the upstream registry with a proxy or firewall",
     );
 }
@@ -168,7 +168,7 @@ fn report_credentials(stored: bool, origin: &ValueOrigin, state: &mut ImportStat
     if stored {
         state.note(
             origin,
-            "these credentials are stored under registries in the ClusterSecrets instead of in the config",
+            "these registry credentials are imported into the ClusterSecrets, under registries, instead of into the config",
             "no action is needed",
         )
     } else {

@@ -113,7 +113,7 @@ pub(super) fn assign_to_interfaces(
             }
             None => state.skip(
                 &origin,
-                "no interface with static addresses or routes can hold this routing rule",
+                "this routing rule is not imported: it must belong to an interface, and no interface has static addresses or a matching route",
                 ROUTING_RULE_HINT,
             ),
         }

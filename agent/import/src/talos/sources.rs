@@ -54,7 +54,7 @@ pub(super) fn read_and_merge(
             && is_complete_config(&before.node)
             && is_complete_config(&item.node)
         {
-            let error = ValueError::new("the input has a second complete machine config")
+            let error = ValueError::new("the input has more than one complete Talos machine config")
                 .hint("import one machine at a time");
             state.reject(&item.origin, error);
         }
@@ -114,7 +114,7 @@ fn document_id(item: &InputValue, state: &mut ImportState) -> Option<DocumentId>
         ),
         _ => foreign_files::foreign_document_error(&item.node).unwrap_or_else(|| {
             let error = ValueError::new("the document is not a Talos machine config");
-            error.hint("pass a file that has machine: and cluster:")
+            error.hint("pass a Talos machine config, which has the keys machine: and cluster:")
         }),
     };
     state.reject(&item.origin, error);

@@ -32,7 +32,7 @@ pub(super) fn import_swap(
             state.draft.set_if_valid(to, size, item.origin);
         }
         let _ = section.take("grow");
-        let why = "swap is always a file on the system disk";
+        let why = "a swap disk cannot be selected: swap is always a file on the system disk";
         state.skip_unless_default(
             section.take("diskSelector"),
             &[],
@@ -80,7 +80,7 @@ pub(super) fn import_user_volume(
     });
     volume["mountPath"] = format!("{USER_VOLUME_DIR}/{name}").into();
     let kind = section.take("volumeType");
-    let why = "a volume is always a disk partition";
+    let why = "this volumeType is not supported: a volume is always a disk partition";
     state.skip_unless_default(
         kind,
         &["partition", "disk"],
@@ -89,7 +89,7 @@ pub(super) fn import_user_volume(
     );
     let system = section.take("filesystem");
     state.with_section(system, |state, section| {
-        let why = "volumes always use ext4 with default options";
+        let why = "a volume's file system cannot be configured: volumes always use ext4 with default options";
         state.skip_unless_default(section.take("type"), &["ext4"], why, "no action is needed");
         let quota = section.take("projectQuotaSupport");
         state.skip_unless_default(quota, &["false"], why, "remove this setting");

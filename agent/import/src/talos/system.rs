@@ -36,7 +36,7 @@ pub(super) fn import_watchdog(
     if let Some((text, origin)) = timeout {
         state.draft.set_if_valid(to, text, origin);
     }
-    let why = "the machine always uses its first watchdog device";
+    let why = "the watchdog device cannot be selected: the machine always uses its first watchdog device";
     state.skip_unless_default(
         device,
         &["/dev/watchdog", "/dev/watchdog0"],

@@ -6,9 +6,9 @@ use super::super::state::ImportState;
 use super::machine::OLD_KEYS_MESSAGE;
 
 const UNSUPPORTED_LINK_MESSAGE: &str = "this network interface type is not supported";
-const CREATE_FROM_POD_HINT: &str = "create the interface from a pod";
+const CREATE_FROM_POD_HINT: &str = "create the virtual network interface from a pod";
 const KUBELET_SETTING_MESSAGE: &str =
-    "these resource settings are configured through kubelet instead";
+    "Talos's OOM, CPU partition and workload resource settings are not imported; they are configured through kubelet instead";
 
 /// The unsupported documents, as (kinds, reason, alternative).
 const UNSUPPORTED_KINDS: [(&[&str], &str, &str); 35] = [
@@ -34,7 +34,7 @@ const UNSUPPORTED_KINDS: [(&[&str], &str, &str); 35] = [
     (
         &["SysfsConfig"],
         "sysfs values cannot be set in a machine config",
-        "use a privileged pod, or machine.udevRules for a device",
+        "set sysfs values from a privileged pod, or with machine.udevRules for a device",
     ),
     (
         &[
@@ -65,7 +65,7 @@ const UNSUPPORTED_KINDS: [(&[&str], &str, &str); 35] = [
     ),
     (
         &["ExistingVolumeConfig"],
-        "a disk with existing data is mounted only if its partition has the volume's name",
+        "existing volumes are not imported: a disk with existing data is mounted only if its partition has the volume's name",
         "machine.volumes",
     ),
     (
@@ -152,17 +152,17 @@ const UNSUPPORTED_KINDS: [(&[&str], &str, &str); 35] = [
     (&["WifiConfig"], UNSUPPORTED_LINK_MESSAGE, "use a wired NIC"),
     (
         &["HCloudVIPConfig"],
-        "the virtual IP is not registered with any cloud provider",
+        "the control plane's virtual IP cannot be managed through the Hetzner Cloud API",
         "use cluster.virtualIP if the machines share a layer 2 network, or else the provider's load balancer",
     ),
     (
         &["BlackholeRouteConfig"],
         "blackhole routes are not supported",
-        "block the traffic with a Kubernetes NetworkPolicy",
+        "instead of a blackhole route, block the traffic with a Kubernetes NetworkPolicy",
     ),
     (
         &["HTTPProbeConfig", "TCPProbeConfig"],
-        "custom network probes are not supported",
+        "custom HTTP and TCP probes of network connectivity are not supported",
         "check the machine with machinectl health",
     ),
     (
@@ -201,7 +201,7 @@ const UNSUPPORTED_KINDS: [(&[&str], &str, &str); 35] = [
     ),
     (
         &["KubeStaticPodConfig"],
-        "static pods are used only for the control plane",
+        "custom static pods are not supported: static pods are used only for the control plane",
         "use a DaemonSet in cluster.extraManifests instead",
     ),
 ];

@@ -158,12 +158,12 @@ async fn prepare_cluster(
 
 fn describe_speed(speed: HostSpeed) -> String {
     let how = if speed.kvm {
-        "machines run with KVM acceleration"
+        "the local cluster's virtual machines run with KVM acceleration"
     } else {
         "KVM is unavailable, so machines are emulated"
     };
     format!(
-        "{how}; timeouts are {:.0} times as long as on typical hardware",
+        "{how}; the local cluster's timeouts are {:.0} times as long as on typical hardware",
         speed.factor
     )
 }
@@ -198,7 +198,7 @@ impl ClusterBringUp<'_> {
                     .map(|pair| (index, pair))
             });
             let (index, (machine, config)) = found.ok_or_else(|| {
-                Failure::failed(format!("no config was generated for machine {target}"))
+                Failure::failed(format!("no config was generated for machine {target} of the local cluster"))
             })?;
             let mut progress = Progress::since(&machine.name, self.started);
             let done = self
@@ -256,14 +256,14 @@ impl ClusterBringUp<'_> {
             enrolled.await.map(Some)
         };
         let deadline = self.speed.scaled_timeout(ENROL_TIMEOUT_SECONDS);
-        progress.update("enrolment", "waiting for the machine to respond");
+        progress.update("enrolment", "waiting for the virtual machine to boot and accept its config");
         let enrolling = Box::pin(self.retry_until_deadline(target, deadline, "enrol", try_once));
         let message = match progress
-            .with_reminders("the machine to boot", enrolling)
+            .with_reminders("the virtual machine to boot", enrolling)
             .await?
         {
             Some(generation) => format!("config accepted as generation {generation}"),
-            None => "the machine already has its config".to_owned(),
+            None => "the machine is already enrolled and has its config".to_owned(),
         };
         progress.update("enrolment", &message);
         Ok(())
@@ -365,7 +365,7 @@ impl ClusterBringUp<'_> {
         let targets = self.targets()?;
         let target = targets
             .first()
-            .ok_or_else(|| Failure::failed("the local cluster has no machines"))?;
+            .ok_or_else(|| Failure::failed("cannot fetch a kubeconfig: the local cluster has no machines"))?;
         let connection = self.session.connect(target).await?;
         let request = KubeconfigRequest {
             lifetime_seconds: 0,

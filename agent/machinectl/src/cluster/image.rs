@@ -32,7 +32,7 @@ impl NodeImage {
         for file_name in ["vmlinuz", "initrd", "disk.raw", "cmdline"] {
             if !folder.join(file_name).is_file() {
                 return Err(unusable(format!(
-                    "the image directory has no file {file_name}"
+                    "the image directory lacks the required file {file_name}"
                 )));
             }
         }
@@ -85,7 +85,7 @@ impl NodeImage {
             self.folder.display(),
             included.join(" or ")
         ))
-        .with_next_step("omit --kubernetes-version, or use an image that includes that version"))
+        .with_next_step("omit --kubernetes-version, or use a node image that includes the requested Kubernetes version"))
     }
 
     /// Returns the path of the file `name` in the image's directory.

@@ -24,7 +24,7 @@ pub(super) fn list(output: OutputArgs) -> Result<(), Failure> {
             Err(failure) => {
                 let name = folder.file_name().unwrap_or_default().to_string_lossy();
                 let destroy_command = command!("machinectl cluster destroy {}", name);
-                crate::tell!("{failure}: remove the cluster with {destroy_command}");
+                crate::tell!("{failure}: remove the unreadable local cluster with {destroy_command}");
             }
         }
     }
@@ -132,7 +132,7 @@ pub(super) async fn stop(name: &str, machine_name: Option<&str>) -> Result<(), F
 pub(super) async fn destroy(name: &str) -> Result<(), Failure> {
     let folder = state::cluster_dir(name)?;
     if folder.symlink_metadata().is_err() {
-        return Err(Failure::usage(format!("there is no local cluster {name}"))
+        return Err(Failure::usage(format!("there is no local cluster {name} to destroy"))
             .with_next_step("machinectl cluster list"));
     }
     // No machine is started before the state file is written. If the file is unreadable, the

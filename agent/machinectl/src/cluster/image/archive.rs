@@ -53,7 +53,7 @@ fn ensure_unpacked_in(
     }
     let cache_error = |error: std::io::Error| {
         Failure::failed(format!(
-            "cannot write to the image cache {}: {error}",
+            "cannot write to the node image cache {}: {error}",
             images.display()
         ))
     };
@@ -70,11 +70,11 @@ fn ensure_unpacked_in(
     let actual = file_sha256(&file)?;
     if let Some(digest) = digest.filter(|digest| *digest != actual) {
         let message = format!(
-            "digest mismatch: image {} has the digest {actual}, but {digest} was expected",
+            "digest mismatch: node image archive {} has the digest {actual}, but {digest} was expected",
             image.display()
         );
         return Err(Failure::refused(message)
-            .with_next_step("check the digest with whoever provided it, and do not use an image that does not match"));
+            .with_next_step("check the --image-digest value with whoever provided it, and do not use a node image that does not match"));
     }
     let cached = images.join(&actual);
     if cached.is_dir() {
