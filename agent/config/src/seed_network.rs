@@ -34,7 +34,7 @@ fn parse(bytes: &[u8]) -> Result<YamlNode, Problems> {
     }
     let root = documents
         .first()
-        .ok_or_else(|| Problems::for_whole_input("the network-config file is empty", USE_CONFIG))?;
+        .ok_or_else(|| Problems::for_whole_input("the cloud-init network-config file is empty", USE_CONFIG))?;
     Ok(root.get("network").unwrap_or(root).clone())
 }
 
@@ -47,7 +47,7 @@ fn parse_network(root: &YamlNode) -> Result<NetworkSettings, Problem> {
         let at = root.get("version").unwrap_or(root);
         return Err(problem(
             at,
-            "only version 1 of network-config is supported",
+            "only version 1 of cloud-init's network-config is supported",
             USE_CONFIG,
         ));
     }
@@ -212,7 +212,7 @@ fn add_dns_settings(
             problem(
                 node,
                 "invalid search domain",
-                "write a domain such as example.com",
+                "write a DNS search domain such as example.com",
             )
         })?;
         network.search_domains.push(domain);
@@ -274,7 +274,7 @@ fn required<'a>(entry: &'a YamlNode, key: &str) -> Result<&'a YamlNode, Problem>
         problem(
             entry,
             &format!("the required key {key} is missing from network-config"),
-            "add the missing key to this entry",
+            "add the missing key to this network-config entry",
         )
     })
 }

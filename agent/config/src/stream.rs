@@ -66,7 +66,7 @@ impl DocumentStream {
         // the missing key. A document with another `apiVersion` follows other rules and is skipped.
         if version != API_VERSION && !(version.is_empty() && known.is_some()) {
             let error = if version.is_empty() {
-                ValueError::new("the document has no apiVersion")
+                ValueError::new("the YAML document has no apiVersion")
             } else {
                 ValueError::new(format!("unsupported apiVersion {}", quote(version)))
             };
@@ -82,12 +82,12 @@ impl DocumentStream {
         }
         let Some(known) = known else {
             let error = match kind.as_str() {
-                "" => ValueError::new("the document has no kind")
-                    .hint(format!("set kind to one of {}", kinds.join(", "))),
+                "" => ValueError::new("the YAML document has no kind")
+                    .hint(format!("set the YAML document's kind to one of {}", kinds.join(", "))),
                 kind => ValueError::new(format!("unknown document kind {}", quote(kind))).hint(
                     match closest_match(kind, kinds.into_iter()) {
                         Some(near) => format!("did you mean {near}?"),
-                        None => format!("set kind to one of {}", kinds.join(", ")),
+                        None => format!("set the YAML document's kind to one of {}", kinds.join(", ")),
                     },
                 ),
             };

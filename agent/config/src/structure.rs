@@ -106,7 +106,7 @@ impl SchemaWalker<'_, '_> {
         }
         let message = format!("must be {expected}, but is {}", node.describe_type());
         let hint = if node.is_null() {
-            "set a value or remove the key"
+            "set a value for the empty YAML key, or remove the key"
         } else {
             hint
         };
@@ -203,8 +203,8 @@ impl SchemaWalker<'_, '_> {
                 }
                 Some(line) => {
                     let error =
-                        ValueError::new(format!("duplicate key; the first one is on line {line}"))
-                            .hint("remove one of the duplicate keys");
+                        ValueError::new(format!("duplicate YAML key; the first one is on line {line}"))
+                            .hint("remove one of the duplicate YAML keys");
                     let path = self.printable_path(name, path);
                     self.report.push(key.place, &path, error);
                 }
@@ -270,7 +270,7 @@ impl SchemaWalker<'_, '_> {
             let error = ValueError::new(format!(
                 "the list or mapping has too many entries: {entries}"
             ));
-            let hint = format!("at most {MAX_ENTRIES} entries are allowed");
+            let hint = format!("at most {MAX_ENTRIES} entries are allowed in a YAML list or mapping");
             let place = self.report.position_of(path);
             self.report.reject_subtree_at(place, path, error.hint(hint));
         }
@@ -361,7 +361,7 @@ impl SchemaWalker<'_, '_> {
                 let value = parse_yaml12_scalar(text);
                 if value.is_none() {
                     let error = ValueError::new("this number cannot be represented in JSON")
-                        .hint("put the value in quotes");
+                        .hint("put the number in quotes to make it a string");
                     self.report.reject_subtree_at(node.place, path, error);
                 }
                 value

@@ -44,7 +44,7 @@ pub(crate) fn check_pasted_chars(text: &str) -> Option<ValueError> {
         "contains {what} (U+{number:04X}) at position {}",
         index + 1
     ));
-    Some(error.hint("retype the text instead of pasting it"))
+    Some(error.hint("retype the text instead of pasting it, to remove the invisible character"))
 }
 
 #[cfg(test)]

@@ -31,7 +31,7 @@ const TEMPLATE_MESSAGE: &str = "is an unrendered template, not valid YAML";
 const TEMPLATE_HINT: &str =
     "render the template first (with Ansible, Helm or minijinja) and use the output";
 
-const NOT_PARSED_HINT: &str = "the rest of the file was not parsed";
+const NOT_PARSED_HINT: &str = "the rest of the YAML file was not parsed";
 
 /// Parses all documents in `text`, up to the first syntax error, and appends errors to `problems`.
 /// Anchors and aliases are rejected.
@@ -133,7 +133,7 @@ impl TreeBuilder<'_> {
                 self.problem(
                     place,
                     "is a YAML alias (*), which is not supported",
-                    "replace the alias with the value itself",
+                    "replace the YAML alias with the value itself",
                 );
                 self.add_to_parent(YamlNode {
                     place,
@@ -195,7 +195,7 @@ impl TreeBuilder<'_> {
 
     fn open(&mut self, place: SourcePosition, frame: Frame) -> ControlFlow<()> {
         if self.stack.len() >= MAX_NESTING_DEPTH {
-            let message = format!("is nested more than {MAX_NESTING_DEPTH} levels deep");
+            let message = format!("has YAML nested more than {MAX_NESTING_DEPTH} levels deep");
             self.problem(place, &message, NOT_PARSED_HINT);
             return ControlFlow::Break(());
         }
@@ -232,7 +232,7 @@ impl TreeBuilder<'_> {
             self.problem(
                 place,
                 "is a YAML alias that refers to a value containing the alias itself",
-                "replace the alias with the value itself",
+                "replace the YAML alias with the value itself",
             );
         }
         self.add_to_parent(node.unwrap_or(YamlNode {
@@ -271,7 +271,7 @@ impl TreeBuilder<'_> {
                             false => self.problem(
                                 place,
                                 "uses a list or mapping as a key, which is not supported",
-                                "use a string as the key",
+                                "use a string as the YAML key",
                             ),
                         }
                     }
@@ -288,7 +288,7 @@ impl TreeBuilder<'_> {
             self.problem(
                 place,
                 "has a YAML anchor (&), which is not supported",
-                "remove the anchor and repeat the value wherever it is used",
+                "remove the YAML anchor and repeat the value wherever it is used",
             );
         }
         if tag {
@@ -313,7 +313,7 @@ impl TreeBuilder<'_> {
             // The parser looks ahead, so it can reach its own depth limit before `open` checks
             // ours.
             ErrorKind::RecursionLimitExceeded => {
-                format!("is nested more than {MAX_NESTING_DEPTH} levels deep")
+                format!("has YAML nested more than {MAX_NESTING_DEPTH} levels deep")
             }
             kind => format!("is not valid YAML: {kind}"),
         };

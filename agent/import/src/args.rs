@@ -144,8 +144,8 @@ fn read_shorthand_arg(entry: &InputValue) -> Result<Vec<InputArg>, ValueError> {
 
 fn value(item: &InputValue, state: &mut ImportState) -> Option<String> {
     if item.node.is_null() {
-        let error = ValueError::new("the command line argument has no value");
-        state.reject(&item.origin, error.hint("write \"\" for an empty value"));
+        let error = ValueError::new("the component's command line argument has no value");
+        state.reject(&item.origin, error.hint("write \"\" to pass an empty value to the argument"));
         return None;
     }
     state.text(item)
@@ -162,7 +162,7 @@ pub(super) fn import_args(
         let bare = normalized_list_value(&name, &value);
         if bare.is_some() {
             let message = "the argument is imported without the spaces around commas, because the component would treat a space as part of a name";
-            state.note(&item.origin, message, "no action is needed");
+            state.note(&item.origin, message, "no action is needed: the argument is imported without the spaces");
         }
         let value = bare.unwrap_or(value);
         if !defaults.contains(&(name.as_str(), value.as_str())) {
@@ -243,9 +243,9 @@ pub(super) fn import_component(
         &[],
         "environment variables for individual components are not supported",
         if proxies {
-            "set machine.proxy, which applies to the whole machine"
+            "set machine.proxy instead of proxy environment variables; it applies to the whole machine"
         } else {
-            "use extraArgs if the component has an equivalent flag"
+            "use extraArgs if the component has a flag equivalent to the environment variable"
         },
     );
 }

@@ -122,7 +122,7 @@ pub(super) fn set_endpoint(text: Option<String>, origin: ValueOrigin, state: &mu
         Some(_) => state.skip(
             &origin,
             "differs from the cluster's controlPlaneEndpoint, which machines use to reach the Kubernetes API",
-            "use the same endpoint in both places, or pass --endpoint",
+            "use the same control plane endpoint in all kubeadm documents, or pass --endpoint",
         ),
     }
 }
@@ -378,7 +378,7 @@ fn skip_kubeadm_feature_gates(item: Option<InputValue>, state: &mut ImportState)
                 "for dual-stack, set an IPv4 and an IPv6 range in podSubnet and serviceSubnet"
             }
             _ => {
-                "if the gate is meant for a Kubernetes component, add it to feature-gates in extraArgs"
+                "if the feature gate is meant for a Kubernetes component, add it to feature-gates in extraArgs"
             }
         };
         state.skip_unless_default(

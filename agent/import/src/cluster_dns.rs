@@ -58,7 +58,7 @@ fn check_dns_address(text: &str, origin: &ValueOrigin, state: &mut ImportState) 
         let why = format!(
             "the clusterDNS address {text} is not imported: CoreDNS has an address only in the first service subnet"
         );
-        state.skip(origin, &why, "no action is needed");
+        state.skip(origin, &why, "no action is needed: pods use the CoreDNS address in the first service subnet");
         return false;
     }
     let is_usable =

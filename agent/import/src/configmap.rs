@@ -60,12 +60,12 @@ fn data(source: &InputFile, node: YamlNode, state: &mut ImportState) -> Vec<(Str
         }
         let (why, instead) = match name {
             KUBECONFIG_KEY => (
-                "machines generate their own kubeconfig files",
-                "no action is needed",
+                "this kubeconfig is not imported: machines generate their own kubeconfig files",
+                "no action is needed for the kubeconfig in the ConfigMap",
             ),
             _ => (
-                "this ConfigMap key is not a kubeadm document",
-                "remove this key from the ConfigMap",
+                "this ConfigMap key is not a kubeadm document, so it is not imported",
+                "remove this key from the ConfigMap that you import",
             ),
         };
         let origin = ValueOrigin::File {

@@ -41,12 +41,12 @@ const KINDS: [(&str, Option<&str>); 8] = [
 pub(super) fn skip_reason(kind: &str) -> (&'static str, &'static str) {
     match kind {
         STATUS_KIND => (
-            "is kubeadm's record of a running cluster, not configuration",
+            "is kubeadm's ClusterStatus record of a running cluster, not configuration to import",
             "no action is needed: etcd members are discovered automatically",
         ),
         component_files::ENCRYPTION_KIND => (
-            "Kubernetes Secrets are encrypted with the key in ClusterSecrets instead",
-            "no action is needed",
+            "the EncryptionConfiguration is not imported: Kubernetes Secrets are encrypted with the key in ClusterSecrets instead",
+            "no action is needed: Kubernetes Secrets are already encrypted at rest",
         ),
         _ => (
             "the document configures a kubeadm command that machines do not use",
@@ -77,7 +77,7 @@ impl KubeadmDocuments {
         let origin = file_origin(file, kind, DocumentPath::root(), node.place);
         if let Some((_, first)) = self.0.iter().find(|(found, _)| *found == kind) {
             let message = format!(
-                "duplicate document; the first one is at {}",
+                "duplicate document of this kind in the files to import; the first one is at {}",
                 first.origin.location()
             );
             let hint = "keep only one document of this kind: each run imports one machine";
@@ -319,7 +319,7 @@ fn check_kind(version: &str, kind: &str) -> Result<&'static str, (bool, ValueErr
         };
         return Err((
             true,
-            ValueError::new("the document has no apiVersion").hint(hint),
+            ValueError::new("the document to import has no apiVersion").hint(hint),
         ));
     }
     if version == machine_config::syntax::API_VERSION {
@@ -336,13 +336,13 @@ fn check_kind(version: &str, kind: &str) -> Result<&'static str, (bool, ValueErr
     let Some((kind, wanted)) = found else {
         let kinds = || KINDS.iter().map(|(name, _)| *name);
         let error = match kind {
-            "" => ValueError::new("the document has no kind"),
+            "" => ValueError::new("the document to import has no kind"),
             kind => ValueError::new(format!("unknown document kind {}", quote(kind))),
         };
         let hint = match closest_match(kind, kinds()) {
             Some(suggestion) => format!("did you mean {suggestion}?"),
             None => format!(
-                "set kind to one of {}",
+                "set the kubeadm document's kind to one of {}",
                 kinds().collect::<Vec<_>>().join(", ")
             ),
         };

@@ -39,9 +39,9 @@ pub(super) fn keep_last_duplicate(
                 }
                 let instead = if path.segments().len() == 1 && HEADER_KEYS.contains(&name.as_str())
                 {
-                    "separate the two documents with ---"
+                    "separate the two YAML documents with ---"
                 } else {
-                    "merge the duplicate keys"
+                    "merge the duplicate YAML keys"
                 };
                 let why = format!(
                     "the key is repeated on line {last}, and kubeadm uses only that last value"
@@ -76,11 +76,11 @@ pub(super) fn reject_duplicates(
                 };
                 let path = path.key(name);
                 if let Some(line) = lines.insert(name, key.place.line) {
-                    let message = format!("duplicate key; the first one is on line {line}");
+                    let message = format!("duplicate YAML key; the first one is on line {line}");
                     let origin = file_origin(file, "", path.clone(), key.place);
                     state.reject(
                         &origin,
-                        ValueError::new(message).hint("remove one of the duplicate keys"),
+                        ValueError::new(message).hint("remove one of the duplicate YAML keys"),
                     );
                 }
                 reject_duplicates(child, file, &path, state);

@@ -62,7 +62,7 @@ pub(super) fn import_etcd(section: &mut InputSection, state: &mut ImportState) {
         state.skip_unless_default(
             section.take("httpEndpoints"),
             &[],
-            "machines connect to etcd only over TLS",
+            "the HTTP endpoints of the external etcd are not imported: machines connect to etcd only over TLS",
             "use the etcd endpoints that require a client certificate",
         );
         for name in ["caFile", "certFile", "keyFile"] {

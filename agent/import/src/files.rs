@@ -90,7 +90,7 @@ pub(super) fn drop_inline_file_args(
         let why = format!(
             "the argument refers to a file, but the {kind} document in the input is used instead"
         );
-        state.skip(&arg.item.origin, &why, "no action is needed");
+        state.skip(&arg.item.origin, &why, "no action is needed: the imported document replaces the argument's file");
         false
     });
 }
@@ -103,11 +103,11 @@ pub(super) fn report_unused_files(state: &mut ImportState) {
         .cloned()
         .collect();
     for path in unused {
-        let why = format!("no argument in the input reads the file {path}");
+        let why = format!("no component argument in the imported config reads the file {path}");
         state.skip(
             &ValueOrigin::Flag("--file"),
             &why,
-            "remove this --file option",
+            "remove this unused --file option from the import command",
         );
     }
 }
@@ -161,7 +161,7 @@ pub(super) fn drop_values_needing_file(
             state.skip(
                 &arg.item.origin,
                 &why,
-                "configure this feature again, with a file under /var",
+                "after the import, add the argument value again, with its file under /var",
             );
             let rest = rest.join(",");
             arg.value = rest;

@@ -108,7 +108,7 @@ fn joining(join_config: InputValue, worker: bool, state: &mut ImportState) -> In
             cluster::set_endpoint(server, join_config.origin.clone(), state);
         }
         let why = "the document is for a control plane, but the imported machine is a worker";
-        state.skip(&join_config.origin, why, "no action is needed");
+        state.skip(&join_config.origin, why, "no action is needed: a worker does not use a control plane's JoinConfiguration");
     }
     InitOrJoin {
         init: None,
@@ -161,7 +161,7 @@ fn skip_init_config(init_config: &InputValue, state: &mut ImportState) {
         state.draft.set(enabled, false, init_config.origin.clone());
     }
     let why = "the document is for the cluster's first machine, but the imported machine joins an existing cluster";
-    state.skip(&init_config.origin, why, "no action is needed");
+    state.skip(&init_config.origin, why, "no action is needed: a joining machine does not need the InitConfiguration");
 }
 
 fn skip_join_config(join_config: &InputValue, state: &mut ImportState) {

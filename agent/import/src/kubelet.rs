@@ -115,7 +115,7 @@ fn import_field(field_name: &str, item: InputValue, to: &DocumentPath, state: &m
         return;
     }
     if field_name == "resolvConf" && text == Some("/etc/resolv.conf") {
-        let instead = "no action is needed: that file lists the same DNS servers";
+        let instead = "no action is needed: systemd-resolved's resolv.conf lists the same DNS servers";
         return state.skip(
             &item.origin,
             "kubelet's /etc/resolv.conf is replaced by the machine's /run/systemd/resolve/resolv.conf",
@@ -142,7 +142,7 @@ fn import_field(field_name: &str, item: InputValue, to: &DocumentPath, state: &m
             state.skip(
                 &item.origin,
                 "this value counts as unset for kubelet, so pods get the agent's default grace period at shutdown",
-                format!("set {field_name} in machine.kubelet.extraConfig to use a different period"),
+                format!("set {field_name} in machine.kubelet.extraConfig to use a different shutdown grace period"),
             );
         }
         return;
@@ -157,7 +157,7 @@ pub(super) fn copy_raw_value(item: InputValue, to: &DocumentPath, state: &mut Im
         Some(value) => state.draft.set_if_valid(to.clone(), value, item.origin),
         None => {
             let error = ValueError::new("contains a number that cannot be represented in JSON");
-            state.reject(&item.origin, error.hint("put the value in quotes"));
+            state.reject(&item.origin, error.hint("put the number in quotes to make it a string"));
         }
     }
 }

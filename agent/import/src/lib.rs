@@ -162,7 +162,7 @@ pub fn import_kubeadm(
             &format!(
                 "is missing from the input, so the cluster-wide settings are copied from {name}"
             ),
-            "add a ClusterConfiguration to use different settings",
+            "add a ClusterConfiguration to the input to use different cluster-wide settings",
         );
     }
     let existing_config = options.existing_config.as_ref().map(|(_, config)| config);

@@ -70,6 +70,6 @@ pub(super) fn correct_parent(
     };
     let document = owner(&TOP_LEVEL_FIELDS).map(|owner| (owner, "move the field to that document"));
     document.or_else(|| {
-        owner(&NESTED_FIELDS).map(|owner| (owner, "indent the field under that parent"))
+        owner(&NESTED_FIELDS).map(|owner| (owner, "indent the misplaced kubeadm field under its parent field"))
     })
 }

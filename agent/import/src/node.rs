@@ -28,7 +28,7 @@ const DEFAULT_TIMEOUTS: [(&str, &str); 7] = [
     ("upgradeManifests", "5m0s"),
 ];
 
-const NO_TOKEN_MESSAGE: &str = "is not needed: a machine joins with only its config and secrets";
+const NO_TOKEN_MESSAGE: &str = "is not needed: a machine joins with only its config and secrets, without kubeadm's tokens or discovery";
 const NO_UPLOAD_MESSAGE: &str =
     "is not needed: CA keys are in ClusterSecrets and are never uploaded to the cluster";
 
@@ -62,7 +62,7 @@ pub(super) fn import_machine(
         ));
         state.reject(
             origin,
-            error.hint("remove either the --role option or the document"),
+            error.hint("remove either the --role option or the kubeadm document that implies another role"),
         );
     }
     let option = options
@@ -124,7 +124,7 @@ pub(super) fn import_machine(
         state.skip_unless_default(
             section.take("caCertPath"),
             &["/etc/kubernetes/pki/ca.crt"],
-            "the cluster's CA certificate comes from ClusterSecrets",
+            "a custom CA certificate path is not imported: the cluster's CA certificate comes from ClusterSecrets",
             "remove this setting",
         );
     });
@@ -185,7 +185,7 @@ fn import_common_fields(
     state.skip_unless_default(
         dry_run,
         &["false"],
-        "a dry run is a command line option, not a config setting",
+        "is not imported from the kubeadm config: a dry run is a command line option, not a config setting",
         "use machinectl apply-config --dry-run",
     );
     let timeouts = section.take("timeouts");
@@ -260,7 +260,7 @@ fn import_node_registration(
     state.skip_unless_default(
         section.take("imagePullSerial"),
         &["true"],
-        "kubelet pulls the images; there is no separate pre-pull step",
+        "is not imported from the kubeadm config: kubelet pulls the images, with no separate pre-pull step",
         "use serializeImagePulls in machine.kubelet.extraConfig",
     );
 }
@@ -277,7 +277,7 @@ fn import_local_endpoint(item: Option<InputValue>, first: bool, state: &mut Impo
                 state.note(
                     &address.origin,
                     PLACEHOLDER_MESSAGE,
-                    "replace the placeholder with the machine's address, and import again",
+                    "replace the placeholder advertiseAddress with the machine's address, and import again",
                 );
             }
             if first && state.endpoint.is_none() {
@@ -323,7 +323,7 @@ fn import_discovery(section: &mut InputSection, state: &mut ImportState) {
         state.skip_unless_default(
             unsafely,
             &["false"],
-            "machines always verify the API server against the CA in their secrets",
+            "CA verification cannot be skipped: machines always verify the API server against the CA in their secrets",
             "remove this setting",
         );
     });

@@ -45,7 +45,7 @@ fn move_field_hint(sections: SectionTable, name: &str) -> Option<String> {
     let mut matching = sections.iter().filter(|(_, fields)| fields.contains(&name));
     match (matching.next(), matching.next()) {
         (Some(([], _)), None) => Some("move the field to the top level of extraConfig".to_owned()),
-        (Some((path, _)), None) => Some(format!("move the field under {}", path.join("."))),
+        (Some((path, _)), None) => Some(format!("move the field under {} in extraConfig", path.join("."))),
         _ => None,
     }
 }

@@ -55,7 +55,7 @@ pub(super) fn validate(
             let error = ValueError::new(format!(
                 "the pod subnet {pod} overlaps serviceSubnet {service}"
             ));
-            report.reject_value(&pods_at, error.hint("choose subnets that do not overlap"));
+            report.reject_value(&pods_at, error.hint("choose pod and service subnets that do not overlap"));
         }
     }
     let families = |ranges: &[IpNet]| -> Vec<bool> {
@@ -102,10 +102,10 @@ fn parse_subnets(text: &str, at: &DocumentPath, report: &mut ProblemReport<'_>) 
         _ => false,
     };
     if !dual {
-        let error = ValueError::new("has more than one range of the same address family");
+        let error = ValueError::new("has more than one pod or service subnet of the same address family");
         report.reject_subtree(
             at,
-            error.hint("use one range, or an IPv4 and an IPv6 range separated by a comma"),
+            error.hint("use one CIDR range, or an IPv4 and an IPv6 range separated by a comma"),
         );
         return Vec::new();
     }
@@ -127,7 +127,7 @@ fn is_reserved_range(range: &IpNet) -> bool {
 fn check_service_subnet_size(range: &IpNet) -> Result<(), ValueError> {
     let bits = range.max_prefix_len() - range.prefix_len();
     let (min_prefix, max_prefix) = (range.max_prefix_len() - 20, range.max_prefix_len() - 4);
-    let hint = format!("use a prefix length from /{min_prefix} to /{max_prefix}");
+    let hint = format!("use a prefix length from /{min_prefix} to /{max_prefix} for the service subnet");
     if bits > 20 {
         return Err(ValueError::new(format!(
             "the service subnet {range} has more than 20 host bits, which is the API server's limit"
@@ -216,7 +216,7 @@ fn check_pod_subnet_size(
             "the pod subnet {range} is smaller than the /{node_prefix} that each node gets"
         ));
         return Err(error.hint(format!(
-            "use a larger range, or set {flag} in controllerManager.extraArgs"
+            "use a larger pod subnet, or set {flag} in controllerManager.extraArgs"
         )));
     }
     if node_prefix - range.prefix_len() > 16 {
@@ -224,7 +224,7 @@ fn check_pod_subnet_size(
             "the pod subnet {range} has more than 65536 node subnets of size /{node_prefix}, which the controller manager does not support"
         ));
         return Err(error.hint(format!(
-            "use a prefix length of /{} or longer",
+            "use a prefix length of /{} or longer for the pod subnet",
             node_prefix.saturating_sub(16)
         )));
     }

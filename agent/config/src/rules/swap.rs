@@ -29,14 +29,14 @@ pub(super) fn validate(
     let (min, max) = SIZE_LIMITS;
     let error = match bytes {
         _ if size.is_none() => None,
-        None => Some(ValueError::new("must be an exact size, not a comparison")),
+        None => Some(ValueError::new("must be an exact swap size, not a comparison such as >= 8GiB")),
         Some(bytes) if !(min..=max).contains(&bytes) => Some(ValueError::new(
             "the swap size must be between 64MiB and 1TiB",
         )),
         Some(_) => None,
     };
     if let Some(error) = error {
-        report.reject_value(&at.key("size"), error.hint("use a size such as 8GiB"));
+        report.reject_value(&at.key("size"), error.hint("use a swap size such as 8GiB"));
     }
     if let Some(version) = version.filter(|version| !version.at_least(SWAP_SINCE)) {
         let error = ValueError::new(format!(
@@ -49,7 +49,7 @@ pub(super) fn validate(
         let at = machine.key("kubelet").key("extraConfig").key("failSwapOn");
         report.reject_value(
             &at,
-            conflict().hint("remove either this setting or machine.swap"),
+            conflict().hint("remove either kubelet's failSwapOn setting or machine.swap"),
         );
     }
     let mut flags = kubelet.extra_args.iter().enumerate();
@@ -59,7 +59,7 @@ pub(super) fn validate(
         let at = machine.key("kubelet").key("extraArgs").index(index);
         report.reject_value(
             &at.key("value"),
-            conflict().hint("remove either this argument or machine.swap"),
+            conflict().hint("remove either kubelet's fail-swap-on argument or machine.swap"),
         );
     }
     bytes.map(|bytes| bytes & !0xfff)

@@ -34,7 +34,7 @@ pub(super) fn validate(
             );
             report.reject_value(
                 &at.key("ca"),
-                error.hint("use the certificate of the CA that signed the server's certificate"),
+                error.hint("use the certificate of the CA that signed the syslog server's certificate"),
             );
         }
         ("tls", Some(_)) | (_, None) => {}
@@ -44,7 +44,7 @@ pub(super) fn validate(
             ));
             report.reject_value(
                 &at.key("ca"),
-                error.hint("use a tls:// server URL, or remove ca"),
+                error.hint("use a tls:// syslog server URL, or remove ca"),
             );
         }
     }
@@ -56,7 +56,7 @@ pub(super) fn validate(
 }
 
 fn parse_server_url(text: &str) -> Result<(&'static str, String), ValueError> {
-    const HINT: &str = "write the URL as tls://HOST:PORT, tcp://HOST:PORT or udp://HOST:PORT";
+    const HINT: &str = "write the syslog server URL as tls://HOST:PORT, tcp://HOST:PORT or udp://HOST:PORT";
     let parsed = PROTOCOLS.into_iter().find_map(|(protocol, port)| {
         let rest = text.strip_prefix(protocol)?.strip_prefix("://")?;
         Some((protocol, port, rest.trim_end_matches('/')))

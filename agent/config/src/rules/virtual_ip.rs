@@ -47,12 +47,12 @@ pub(super) fn validate(
     let id = id.filter(|id| ROUTER_IDS.contains(&u32::from(*id)));
     if id.is_none() {
         let error = ValueError::new("is not a valid VRRP router ID");
-        report.reject_value(&at.key("routerID"), error.hint("use an ID from 1 to 255"));
+        report.reject_value(&at.key("routerID"), error.hint("use a VRRP router ID from 1 to 255"));
     }
     let interval = section.advert_interval_milliseconds;
     if !ADVERT_INTERVALS_MS.contains(&interval) || !interval.is_multiple_of(10) {
         let error = ValueError::new("is not a valid VRRP advertisement interval");
-        let hint = "use a multiple of 10 from 10 to 40950 (milliseconds)";
+        let hint = "use a VRRP advertisement interval from 10 to 40950 milliseconds that is a multiple of 10";
         report.reject_value(&at.key("advertIntervalMilliseconds"), error.hint(hint));
     }
     Some(VirtualIp {
@@ -64,7 +64,7 @@ pub(super) fn validate(
 }
 
 fn parse_virtual_ip(text: &str, endpoint: Option<&Endpoint>) -> Result<IpAddr, ValueError> {
-    let example = "use an address such as 10.0.2.100 or fd00::100";
+    let example = "use a virtual IP such as 10.0.2.100 or fd00::100";
     let address: IpAddr = text
         .parse()
         .map_err(|_| ValueError::new("is not an IP address").hint(example))?;
@@ -82,7 +82,7 @@ fn parse_virtual_ip(text: &str, endpoint: Option<&Endpoint>) -> Result<IpAddr, V
         Some(other) if other != address => Err(ValueError::new(format!(
             "the virtual IP must match the address in controlPlaneEndpoint, which is {other}"
         ))
-        .hint("use the same address in both fields, or a DNS name in controlPlaneEndpoint")),
+        .hint("use the same address for the virtual IP and controlPlaneEndpoint, or a DNS name in controlPlaneEndpoint")),
         _ => Ok(address),
     }
 }

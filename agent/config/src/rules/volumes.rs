@@ -55,10 +55,10 @@ pub(super) fn validate(
         if let Err(error) = check_dns_label(&section.name) {
             report.reject_value(&at.key("name"), error);
         } else if RESERVED_VOLUME_NAMES.contains(&section.name.as_str()) {
-            let error = ValueError::new("the name is reserved for a volume that the agent adds");
+            let error = ValueError::new("the name is reserved for a volume that the agent adds to the static pod");
             report.reject_value(&at.key("name"), error.hint("choose another name"));
         } else if !names.insert(section.name.clone()) {
-            let error = ValueError::new("another volume has the same name");
+            let error = ValueError::new("another volume in extraVolumes has the same name");
             report.reject_value(&at.key("name"), error.hint("choose another name"));
         }
         for (key, path) in [
@@ -77,7 +77,7 @@ pub(super) fn validate(
             let hint = if section.host_path.contains("cert") {
                 "to trust extra CA certificates, use machine.trustedCAs"
             } else {
-                "use a directory under /var"
+                "use a directory under /var as the volume's hostPath"
             };
             report.reject_unless_stored(&at.key("hostPath"), error.hint(hint));
         }
@@ -86,7 +86,7 @@ pub(super) fn validate(
             let error = ValueError::new("the agent already mounts a volume at this path");
             report.reject_value(&at.key("mountPath"), error.hint("choose another path"));
         } else if !mounts.insert(mount) {
-            let error = ValueError::new("another volume is mounted at this path");
+            let error = ValueError::new("another volume in extraVolumes is mounted at this path");
             report.reject_value(&at.key("mountPath"), error.hint("choose another path"));
         }
         volumes.push(HostVolume {
@@ -108,16 +108,16 @@ fn check_absolute_path(path: &str) -> Result<(), ValueError> {
         || path.chars().any(char::is_control)
     {
         return Err(ValueError::new("must be an absolute path")
-            .hint("start the path with /, and do not use . or .. in it"));
+            .hint("start the volume path with /, and do not use . or .. in it"));
     }
     if path.contains(':') {
         return Err(ValueError::new(
-            "the path must not contain a colon, which Kubernetes rejects",
+            "the volume path must not contain a colon, which Kubernetes rejects",
         ));
     }
     if path.trim_end_matches('/').is_empty() {
         return Err(
-            ValueError::new("the path must not be the root directory").hint("use a subdirectory")
+            ValueError::new("the volume path must not be the root directory").hint("use a subdirectory")
         );
     }
     Ok(())

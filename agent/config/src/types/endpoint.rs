@@ -133,7 +133,7 @@ fn hint_for_url(url: &str) -> Option<String> {
     Some(if has_port {
         format!("write {endpoint} instead")
     } else {
-        format!("write {endpoint}, or use port 443 if the URL refers to the default HTTPS port")
+        format!("write the endpoint as {endpoint}, or use port 443 if the URL refers to the default HTTPS port")
     })
 }
 

@@ -79,7 +79,7 @@ pub fn check_dns_label(text: &str) -> Result<(), ValueError> {
     }
     if text.bytes().any(|byte| byte.is_ascii_uppercase()) {
         return Err(ValueError::new("must not contain upper-case letters")
-            .hint("write the name in lower case"));
+            .hint("write the name in lower case, as RFC 1123 labels in Kubernetes require"));
     }
     if text.starts_with('-') || text.ends_with('-') {
         return Err(ValueError::new("must not start or end with a hyphen").hint(HINT));

@@ -19,14 +19,14 @@ impl FromStr for SubjectAltName {
     type Err = ValueError;
 
     fn from_str(text: &str) -> Result<Self, ValueError> {
-        const FORMAT_HINT: &str = "write a DNS name or an IP address, without a port";
+        const FORMAT_HINT: &str = "write the certificate SAN as a DNS name or an IP address, without a port";
         if let Ok(ip) = text.parse() {
             return Ok(Self::Ip(ip));
         }
         if text.contains("://") {
             return Err(
                 ValueError::new("must be a DNS name or IP address, not a URL")
-                    .hint("write only the hostname, without https:// and the port"),
+                    .hint("write only the hostname as the certificate SAN, without https:// and the port"),
             );
         }
         let name = text.strip_prefix("*.").unwrap_or(text);

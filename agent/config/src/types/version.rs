@@ -87,7 +87,7 @@ impl FromStr for KubernetesVersion {
     fn from_str(text: &str) -> Result<Self, ValueError> {
         let format_error = || {
             ValueError::new("is not a valid Kubernetes version")
-                .hint(format!("write a version such as {}", Self::NEWEST))
+                .hint(format!("write a Kubernetes version such as {}", Self::NEWEST))
         };
         let numbers = text.strip_prefix('v').unwrap_or(text);
         // Suffixes such as `-rc.1` are rejected: pre-releases are short-lived, and checks by minor

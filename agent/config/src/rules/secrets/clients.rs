@@ -61,7 +61,7 @@ pub(super) fn validate_registries(
                 );
                 report.reject_value(
                     &at,
-                    error.hint("write certificate and key in PEM, each as a YAML block after |"),
+                    error.hint("write the registry client certificate and key in PEM, each as a YAML block after |"),
                 );
                 None
             }
@@ -125,7 +125,7 @@ pub(super) fn validate_backup_store(
         ("secretKey", section.secret_key.expose()),
     ] {
         if !plain(text) {
-            let error = ValueError::new("must be non-empty printable ASCII without spaces");
+            let error = ValueError::new("must be an S3 key of non-empty printable ASCII without spaces");
             report.reject_value(
                 &at.key(name),
                 error.hint("copy the key exactly as your S3 provider issued it"),

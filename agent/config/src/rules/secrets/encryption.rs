@@ -28,7 +28,7 @@ pub(super) fn validate(keys: &EncryptionKeys, role: Option<Role>, report: &mut P
         } else if let Some((other, _)) = seen.iter().find(|(_, other)| *other == key) {
             report.reject_value(
                 &at,
-                ValueError::new(format!("must be a different key than {other}")),
+                ValueError::new(format!("must be a different encryption key than {other}")),
             );
         }
         seen.push((name, key));
@@ -47,8 +47,8 @@ fn check_key(key: &Secret) -> Result<(), ValueError> {
     match BASE64.decode(key.expose().trim().as_bytes()) {
         Ok(bytes) if bytes.len() == 32 => Ok(()),
         _ => Err(
-            ValueError::new("the encryption key must be 32 bytes in base64")
-                .hint("machinectl gen secrets generates a key"),
+            ValueError::new("the encryption key for Kubernetes Secrets must be 32 bytes in base64")
+                .hint("machinectl gen secrets generates a valid encryption key for Kubernetes Secrets"),
         ),
     }
 }

@@ -42,7 +42,7 @@ pub(super) fn validate_presence(
                 );
                 report.reject_key(
                     &ca_at,
-                    error.hint("remove the field from this machine's secrets"),
+                    error.hint("remove the etcd CA from this machine's secrets"),
                 );
             }
             if !has_client {
@@ -60,7 +60,7 @@ pub(super) fn validate_presence(
             );
             report.reject_key(
                 &client_at,
-                error.hint("remove the field from this machine's secrets"),
+                error.hint("remove the external etcd credentials from this machine's secrets"),
             );
             if !present.0 {
                 report.reject_value(&ca_at, missing_for_role(Role::ControlPlane));

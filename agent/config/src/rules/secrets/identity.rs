@@ -24,8 +24,8 @@ pub(super) fn validate(
     if let Some(role @ (Role::ControlPlane | Role::Etcd)) = role {
         let error = ValueError::new("only a worker may have a machineIdentity");
         let hint = match role {
-            Role::Etcd => "remove the field; a machine of role etcd issues its own certificate",
-            _ => "remove the field; a control plane issues its own certificate",
+            Role::Etcd => "remove machineIdentity; a machine of role etcd issues its own certificate",
+            _ => "remove machineIdentity; a control plane issues its own certificate",
         };
         report.reject_key(&at, error.hint(hint));
     } else if let Err((field, error)) = check_identity(&section, ca_certificate, hostname) {
@@ -42,7 +42,7 @@ fn check_identity(
     ca_certificate: Option<&str>,
     hostname: Option<&str>,
 ) -> Result<(), (&'static str, ValueError)> {
-    const HINT: &str = "machinectl gen config generates a certificate for each worker";
+    const HINT: &str = "machinectl gen config generates a machineIdentity certificate for each worker";
     let certificate_error = |message: String| ("certificate", ValueError::new(message).hint(HINT));
     let pem = &section.certificate;
     check_single_pem_block(pem, "CERTIFICATE").map_err(|error| ("certificate", error))?;
