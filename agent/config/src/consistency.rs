@@ -131,7 +131,7 @@ fn describe_etcd(config: &MachineConfig) -> String {
             format!("external etcd at {}", urls.join(","))
         }
         (None, Some(_)) => "on dedicated etcd machines".to_owned(),
-        (None, None) => "on the control plane machines".to_owned(),
+        (None, None) => "stacked etcd on the control plane machines".to_owned(),
     }
 }
 

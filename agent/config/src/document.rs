@@ -38,11 +38,11 @@ pub(crate) const CLUSTER_SECRETS: &str = "ClusterSecrets";
 pub(crate) struct MachineDocument {
     /// Always `machined/v1`.
     #[schemars(extend("const" = API_VERSION))]
-    #[allow(dead_code, reason = "the field is validated before deserialization")]
+    #[allow(dead_code, reason = "apiVersion is validated before the MachineConfig is deserialized")]
     pub(crate) api_version: String,
     /// Always `MachineConfig`.
     #[schemars(extend("const" = MACHINE_CONFIG))]
-    #[allow(dead_code, reason = "the field is validated before deserialization")]
+    #[allow(dead_code, reason = "kind is validated before the MachineConfig is deserialized")]
     pub(crate) kind: String,
     /// Settings for this machine only.
     pub(crate) machine: MachineSection,

@@ -6,7 +6,7 @@ use crate::yaml::YamlNode;
 
 const TALOS_MESSAGE: &str = "the document is a Talos machine config";
 
-const TALOS_HINT: &str = "convert it to a MachineConfig with: machinectl import talos FILE";
+const TALOS_HINT: &str = "convert the Talos config to a MachineConfig with: machinectl import talos FILE";
 
 /// The hint for configs that have no importer.
 const GENERATE_HINT: &str = "generate a MachineConfig with: machinectl gen config";
@@ -26,7 +26,7 @@ const BY_API_VERSION: [(&str, &str, &str); 14] = [
     (
         "kubeadm.k8s.io/",
         "the document is a kubeadm config",
-        "convert it to a MachineConfig with: machinectl import kubeadm FILE",
+        "convert the kubeadm config to a MachineConfig with: machinectl import kubeadm FILE",
     ),
     (
         "kubelet.config.k8s.io/",
@@ -56,7 +56,7 @@ const BY_API_VERSION: [(&str, &str, &str); 14] = [
     (
         "machinectl/",
         "the document is machinectl's context file",
-        "list its contexts with: machinectl context list",
+        "list the contexts in the context file with: machinectl context list",
     ),
     ("v1alpha1", TALOS_MESSAGE, TALOS_HINT),
     (
@@ -71,22 +71,22 @@ const BY_API_VERSION: [(&str, &str, &str); 14] = [
     ),
     (
         "k0s.k0sproject.io/",
-        "the document is a k0s config",
+        "the document is a k0s config, which is not a supported config format",
         GENERATE_HINT,
     ),
     (
         "k0sctl.k0sproject.io/",
-        "the document is a k0s config",
+        "the document is a k0s config, which is not a supported config format",
         GENERATE_HINT,
     ),
     (
         "kops.k8s.io/",
-        "the document is a kOps config",
+        "the document is a kOps config, which is not a supported config format",
         GENERATE_HINT,
     ),
     (
         "kind.x-k8s.io/",
-        "the document is a kind cluster config",
+        "the document is a kind cluster config, which is not a supported config format",
         "create a local cluster with: machinectl cluster create",
     ),
 ];
@@ -134,7 +134,7 @@ const BY_TOP_LEVEL_KEY: [(&[&str], &str, &str); 7] = [
             "tls-san",
             "write-kubeconfig-mode",
         ],
-        "the document is a k3s or RKE2 config",
+        "the document is a k3s or RKE2 config, which is not a supported config format",
         GENERATE_HINT,
     ),
     (
@@ -185,7 +185,7 @@ pub fn identify(document: &YamlNode) -> Option<(ForeignKind, ValueError)> {
     if document.get("sops").is_some() {
         return error(
             "the document is encrypted with SOPS",
-            "decrypt it first with: sops --decrypt FILE",
+            "decrypt the SOPS-encrypted file first with: sops --decrypt FILE",
         );
     }
     if version == "v1" && text("kind") == Some("Config") {
@@ -213,7 +213,7 @@ pub fn identify(document: &YamlNode) -> Option<(ForeignKind, ValueError)> {
             of_kind(
                 ForeignKind::KubernetesObject,
                 "the document is a Kubernetes object",
-                "apply it with kubectl apply -f FILE, or put its text in cluster.extraManifests",
+                "apply the Kubernetes object with kubectl apply -f FILE, or put its text in cluster.extraManifests",
             )
         } else {
             None

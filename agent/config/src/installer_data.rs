@@ -112,7 +112,7 @@ impl InstallerData {
         match (specific.as_slice(), any.as_slice()) {
             ([one], _) | ([], [one]) => Ok(Some(&one.document)),
             ([], []) => Ok(None),
-            _ => Err("the installer image has several configs for this machine".to_owned()),
+            _ => Err("cannot choose a config: several configs on the installer image match this machine".to_owned()),
         }
     }
 }

@@ -63,7 +63,7 @@ impl Problems {
                 line: 0,
                 column: 0,
                 path: String::new(),
-                message: format!("{omitted} more problems are not listed"),
+                message: format!("{omitted} more config problems are not listed"),
                 hint: None,
                 conflicts_with_pod_subnet: false,
             });
@@ -106,7 +106,7 @@ impl Problems {
     #[must_use]
     #[allow(
         clippy::len_without_is_empty,
-        reason = "the list of problems is never empty"
+        reason = "the list of config problems is never empty"
     )]
     pub fn len(&self) -> usize {
         self.0.len()

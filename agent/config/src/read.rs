@@ -173,8 +173,8 @@ pub fn checked_text(bytes: &[u8]) -> Result<&str, Problems> {
             line: valid_prefix.matches('\n').count() + 1,
             column: line.chars().count() + 1,
             path: String::new(),
-            message: "the input is not valid UTF-8".to_owned(),
-            hint: Some("save the file as UTF-8".to_owned()),
+            message: "the config file is not valid UTF-8".to_owned(),
+            hint: Some("save the config file as UTF-8".to_owned()),
             conflicts_with_pod_subnet: false,
         };
         Problems::new(vec![problem], 0)
@@ -208,7 +208,7 @@ fn deserialize_document<T: DeserializeOwned>(
 
 fn unexplained_failure() -> Problems {
     Problems::for_whole_input(
-        "the config is invalid",
+        "the config failed validation for an unknown reason",
         "config validation gave no reason; please report this as a bug",
     )
 }

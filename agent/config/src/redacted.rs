@@ -64,7 +64,7 @@ pub(crate) fn redacted_secret_problems(node: &YamlNode, text: &str) -> Vec<Probl
         conflicts_with_pod_subnet: false,
     };
     if is_fully_redacted(node, text) {
-        let hint = "omit this document to keep the machine's current secrets; a new machine needs the real cluster secrets";
+        let hint = "omit the redacted ClusterSecrets document to keep the machine's current secrets; a new machine needs the real cluster secrets";
         return vec![problem(
             node,
             &DocumentPath::root(),
@@ -78,7 +78,7 @@ pub(crate) fn redacted_secret_problems(node: &YamlNode, text: &str) -> Vec<Probl
         problem(
             node,
             path,
-            "the secret is redacted, so it cannot be used",
+            "the secret in the ClusterSecrets is a <redacted> placeholder, so it cannot be used",
             hint,
         )
     })
@@ -94,7 +94,7 @@ pub(crate) fn report_redacted_values(node: &YamlNode, report: &mut ProblemReport
         ));
         report.reject_unless_stored(
             &path,
-            error.hint("restore the original value in place of the placeholder"),
+            error.hint("restore the original config value in place of the <redacted> placeholder"),
         );
     }
 }

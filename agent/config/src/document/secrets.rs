@@ -19,11 +19,11 @@ use super::{API_VERSION, CLUSTER_SECRETS};
 pub(crate) struct SecretsDocument {
     /// Always `machined/v1`.
     #[schemars(extend("const" = API_VERSION))]
-    #[allow(dead_code, reason = "the field is validated before deserialization")]
+    #[allow(dead_code, reason = "apiVersion is validated before the ClusterSecrets document is deserialized")]
     pub(crate) api_version: String,
     /// Always `ClusterSecrets`.
     #[schemars(extend("const" = CLUSTER_SECRETS))]
-    #[allow(dead_code, reason = "the field is validated before deserialization")]
+    #[allow(dead_code, reason = "kind is validated before the ClusterSecrets document is deserialized")]
     pub(crate) kind: String,
     /// The CA of the machine API's servers and clients.
     #[serde(rename = "machineCA")]

@@ -168,7 +168,7 @@ fn parse_single_mapping(name: &str, text: &str) -> Result<YamlNode, GenerateErro
         },
         (Some(root), true) if root.entries().iter().any(|entry| entry.get("op").is_some()) => {
             let error = ValueError::new("the file is a JSON patch (RFC 6902), which is not supported")
-                .hint("write the part of the config that changes, such as cluster: {name: test}; null removes a field");
+                .hint("write the patch as the part of the config that changes, such as cluster: {name: test}; null removes a field");
             Err(patch_error_at(name, root.place, "", error))
         }
         _ => Err(not_a_mapping_error(name)),
@@ -191,8 +191,8 @@ fn find_directive(node: &YamlNode) -> Option<SourcePosition> {
 
 fn not_a_mapping_error(name: &str) -> GenerateError {
     let error =
-        ValueError::new("the file must contain exactly one YAML mapping with MachineConfig fields")
-            .hint("write machine: or cluster:, with the fields to change below it");
+        ValueError::new("a config patch or base config must contain exactly one YAML mapping with MachineConfig fields")
+            .hint("start the config patch with machine: or cluster:, with the fields to change below it");
     patch_error_at(name, SourcePosition { line: 1, column: 1 }, "", error)
 }
 

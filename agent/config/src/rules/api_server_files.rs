@@ -59,7 +59,7 @@ fn check_plugin_file(
         quote(name)
     );
     Err(ValueError::new(message).hint(
-        "add the file to cluster.apiServer.files under that name, or replace path: with an inline configuration:",
+        "add the admission plugin's file to cluster.apiServer.files under that name, or replace path: with an inline configuration:",
     ))
 }
 
@@ -111,7 +111,7 @@ fn check_jwt_authenticator(authenticator: &YamlNode) -> Result<(), ValueError> {
     let text = |name: &str| own.and_then(|own| own.get(name)).and_then(YamlNode::text);
     if !text("url").unwrap_or_default().starts_with("https://") {
         return Err(error("must have an https:// url").hint(
-            "write the issuer like issuer: {url: https://sso.example, audiences: [kubernetes]}",
+            "write the JWT issuer like issuer: {url: https://sso.example, audiences: [kubernetes]}",
         ));
     }
     let audiences = own.and_then(|own| own.get("audiences"));
@@ -121,12 +121,12 @@ fn check_jwt_authenticator(authenticator: &YamlNode) -> Result<(), ValueError> {
     };
     if audiences == 0 {
         return Err(error("must have at least one audience").hint(
-            "list the client ID that the tokens are issued for, such as audiences: [kubernetes]",
+            "list the OIDC client ID that the tokens are issued for, such as audiences: [kubernetes]",
         ));
     }
     if audiences > 1 && text("audienceMatchPolicy") != Some("MatchAny") {
         return Err(
-            error("has several audiences, which requires a match policy")
+            error("has several JWT audiences, which requires an audienceMatchPolicy")
                 .hint("add audienceMatchPolicy: MatchAny"),
         );
     }
@@ -144,7 +144,7 @@ fn check_jwt_authenticator(authenticator: &YamlNode) -> Result<(), ValueError> {
         if claim && mapping_field("prefix").is_none_or(YamlNode::is_null) {
             let message = format!("has no prefix in the claim mapping for {name}");
             return Err(
-                error(&message).hint("set prefix: '' if you want no prefix for the claim's values")
+                error(&message).hint("set prefix: '' in the claim mapping if you want no prefix for the JWT claim's values")
             );
         }
     }

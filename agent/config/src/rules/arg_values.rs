@@ -88,7 +88,7 @@ pub(super) fn check_value(
 ) -> Result<(), ValueError> {
     if let Some(normalized) = normalized_list_value(name, value) {
         let message =
-            format!("{component} does not start if this list has spaces or empty entries");
+            format!("{component} does not start if the flag's comma-separated list has spaces or empty entries");
         return Err(ValueError::new(message).hint(format!("write the list as {normalized}")));
     }
     match (component, name) {
@@ -126,8 +126,8 @@ pub(super) fn check_value(
         (Etcd, "auto-compaction-retention")
             if value.parse::<u32>().is_err() && duration::parse(value).is_none() =>
         {
-            Err(ValueError::new("must be a number of hours or a duration")
-                .hint("use a value such as 8 or 30m"))
+            Err(ValueError::new("etcd's auto-compaction-retention must be a number of hours or a duration")
+                .hint("use a compaction retention such as 8 (hours) or 30m"))
         }
         _ => Ok(()),
     }
@@ -152,7 +152,7 @@ fn check_admission_plugin(plugin: &str, version: KubernetesVersion) -> Result<()
             // Do not echo text that does not look like a plugin name: it could be anything, even a
             // secret.
             let word = plugin.len() < 60 && plugin.bytes().all(|b| b.is_ascii_alphanumeric());
-            let named = if word { plugin } else { "an entry in the list" };
+            let named = if word { plugin } else { "an entry in the plugin list" };
             let error = ValueError::new(format!("{named} is not a known admission plugin"));
             Err(
                 match suggest::closest_match(plugin, ADMISSION_PLUGINS.into_iter()) {

@@ -117,7 +117,7 @@ pub(super) fn validate_file_args(
         if read && !is_managed_flag(component, name) && refers_to_missing_file(name, value, exists)
         {
             let error =
-                ValueError::new("refers to a file that will not exist when the component starts");
+                ValueError::new("the flag refers to a file that will not exist when the component starts");
             report.reject_unless_stored(&at.key("value"), error.hint(hint));
         }
     }
@@ -126,25 +126,25 @@ pub(super) fn validate_file_args(
 fn check_flag_name(name: &str) -> Result<(), ValueError> {
     let bare = name.trim_start_matches('-');
     if bare.is_empty() {
-        return Err(ValueError::new("the flag name is empty")
+        return Err(ValueError::new("the flag name in extraArgs is empty")
             .hint("write the flag's name without dashes, for example v"));
     }
     if bare != name {
         return Err(ValueError::new("the flag name must not start with dashes")
-            .hint(format!("write the name as {}", quote(bare))));
+            .hint(format!("write the flag name without leading dashes, as {}", quote(bare))));
     }
     if let Some((bare, _)) = name.split_once('=') {
-        let hint = format!("write name: {bare}, and put the text after = in value");
+        let hint = format!("split the flag: write name: {bare}, and put the text after = in value");
         return Err(ValueError::new("the flag name must not contain = and a value").hint(hint));
     }
     if name.contains('_') && !name.contains('-') {
-        let hint = format!("write the name as {}", name.replace('_', "-"));
+        let hint = format!("write the flag name with dashes, as {}", name.replace('_', "-"));
         return Err(ValueError::new("the flag name has underscores instead of dashes").hint(hint));
     }
     let allowed = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'.' | b'_');
     if name.len() > 100 || !name.bytes().all(allowed) {
         return Err(
-            ValueError::new("is not a valid flag name").hint("use only letters, digits and dashes")
+            ValueError::new("is not a valid flag name").hint("use only letters, digits and dashes in the flag name")
         );
     }
     Ok(())
@@ -242,17 +242,17 @@ fn check_flag_value(
     version: Option<KubernetesVersion>,
 ) -> Result<(), ValueError> {
     if arg.value.chars().any(char::is_control) {
-        return Err(ValueError::new("must not contain control characters")
-            .hint("write the value on one line"));
+        return Err(ValueError::new("the flag value must not contain control characters")
+            .hint("write the flag value on one line"));
     }
     if arg.value.len() > 16 * 1024 {
-        return Err(ValueError::new("must not be longer than 16 KiB"));
+        return Err(ValueError::new("the flag value must not be longer than 16 KiB"));
     }
     if component == ComponentKind::Kubelet && needs_systemd_quoting(&arg.value) {
         let hint =
-            "remove these characters from the kubelet argument, or use machine.kubelet.extraConfig";
+            "remove whitespace, quotes, backslashes and $ from the kubelet argument, or use machine.kubelet.extraConfig";
         return Err(
-            ValueError::new("must not contain whitespace, quotes, backslashes or $").hint(hint),
+            ValueError::new("a kubelet flag value must not contain whitespace, quotes, backslashes or $").hint(hint),
         );
     }
     let Some(version) = version else {

@@ -20,7 +20,7 @@ const INTERVAL_LIMITS: (Duration, Duration) = (
 /// The prefix of post-quantum `age` public keys.
 pub(crate) const AGE_POST_QUANTUM_PREFIX: &str = "age1pq1";
 
-const URL_HINT: &str = "write the URL as https://HOST or https://HOST:PORT";
+const URL_HINT: &str = "write the S3 endpoint URL as https://HOST or https://HOST:PORT";
 
 /// Validates `cluster.etcd.backup`.
 pub(super) fn validate(
@@ -43,7 +43,7 @@ pub(super) fn validate(
     if let Some(error) = error {
         report.reject_value(
             &at.key("interval"),
-            error.hint("use a duration such as 6h or 7d"),
+            error.hint("use a backup interval such as 6h or 7d"),
         );
     }
     let keep = validate_keep(section.keep, 100, &at.key("keep"), report);
@@ -64,7 +64,7 @@ fn validate_keep(
     report: &mut ProblemReport<'_>,
 ) -> usize {
     if !(1..=max).contains(&requested) {
-        let error = ValueError::new(format!("must be between 1 and {max}"));
+        let error = ValueError::new(format!("the number of etcd backups to keep must be between 1 and {max}"));
         report.reject_value(at, error.hint("set the number of backups to keep"));
     }
     usize::try_from(requested).unwrap_or(usize::MAX)
@@ -89,7 +89,7 @@ fn validate_store(
         let error = ValueError::new("is not a valid S3 region");
         report.reject_value(
             &at.key("region"),
-            error.hint("use a region such as eu-central-1"),
+            error.hint("use an S3 region such as eu-central-1"),
         );
     }
     if !is_bucket_name(&section.bucket) {
@@ -105,7 +105,7 @@ fn validate_store(
     let path = steps && prefix.bytes().all(plain);
     if !path && !prefix.is_empty() {
         let error = ValueError::new("is not a valid S3 object prefix");
-        let hint = "use a path such as backups/etcd, with only a-z, A-Z, 0-9, -, ., _ and /";
+        let hint = "use an S3 prefix such as backups/etcd, with only a-z, A-Z, 0-9, -, ., _ and /";
         report.reject_value(&at.key("prefix"), error.hint(hint));
     }
     for (index, recipient) in section.recipients.iter().enumerate() {
@@ -147,7 +147,7 @@ fn validate_store(
 fn check_endpoint(text: &str, encrypted: bool) -> Result<(), ValueError> {
     let (scheme, host) = text.split_once("://").unwrap_or_default();
     if host.contains('@') {
-        let hint = "put the credentials in backupStore in the ClusterSecrets";
+        let hint = "put the S3 credentials in backupStore in the ClusterSecrets";
         return Err(ValueError::new("the S3 endpoint URL must not contain credentials").hint(hint));
     }
     if !matches!(scheme, "https" | "http") || check_registry_host(host).is_err() {
@@ -188,7 +188,7 @@ fn check_age_recipient(text: &str) -> Result<(), ValueError> {
     if text.starts_with("AGE-SECRET-KEY-") {
         let error = ValueError::new("is an age private key, but a public key is required");
         return Err(error.hint(
-            "this private key is now exposed; generate a new key pair and use its public key",
+            "this age private key is now exposed in the config; generate a new key pair and use its public key",
         ));
     }
     let (key_prefix, data) = text.rsplit_once('1').unwrap_or_default();

@@ -194,8 +194,8 @@ fn validate_start_timeout(
         return DEFAULT_START_TIMEOUT;
     };
     parse_start_timeout(text).unwrap_or_else(|| {
-        let error = ValueError::new("must be a duration between 1m and 1h");
-        report.reject_value(at, error.hint("use a duration such as 4m0s or 600s"));
+        let error = ValueError::new("the control plane start timeout must be a duration between 1m and 1h");
+        report.reject_value(at, error.hint("use a control plane start timeout such as 4m0s or 600s"));
         DEFAULT_START_TIMEOUT
     })
 }
@@ -206,7 +206,7 @@ fn check_id(id: &str) -> Result<(), ValueError> {
         return Ok(());
     }
     Err(ValueError::new("is not a valid cluster ID")
-        .hint("use 8 to 64 characters of 0-9, a-f and -; machinectl gen config generates an ID"))
+        .hint("use 8 to 64 characters of 0-9, a-f and -; machinectl gen config generates a cluster ID"))
 }
 
 fn validate_network_addon(
@@ -219,7 +219,7 @@ fn validate_network_addon(
     match section.kind {
         NetworkAddonKind::Manifests => {
             if section.manifests.is_empty() && subtree_valid {
-                let error = ValueError::new("the type is manifests, but no manifests are listed");
+                let error = ValueError::new("the network add-on type is manifests, but no manifests are listed");
                 report.reject_value(
                     &at.key("type"),
                     error.hint("add manifests:, or set type: none to install no pod network"),
@@ -234,7 +234,7 @@ fn validate_network_addon(
                 );
                 report.reject_value(
                     &at.key("manifests"),
-                    error.hint("set type: manifests, or remove the manifests"),
+                    error.hint("set the network add-on to type: manifests, or remove its manifests"),
                 );
             }
             match other {
@@ -258,7 +258,7 @@ fn require_node_cidr_allocation(args: &[Arg], at: &DocumentPath, report: &mut Pr
             let error = ValueError::new(
                 "turns off the allocation of pod subnets to nodes, which the bridge network requires",
             );
-            let hint = "remove the argument, or choose another cluster.networkAddon";
+            let hint = "remove the controller manager argument, or choose another cluster.networkAddon";
             report.reject_value(&at.index(index).key("value"), error.hint(hint));
         }
     }

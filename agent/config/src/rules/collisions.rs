@@ -34,7 +34,7 @@ pub(super) fn validate(
                     "{ip} is inside {name} {range}, so its traffic would be routed into the cluster"
                 ));
                 error.conflicts_with_pod_subnet = name == "podSubnet";
-                error.hint(format!("change the address or cluster.networking.{name}"))
+                error.hint(format!("change the conflicting address or the subnet in cluster.networking.{name}"))
             })
     };
     let vip_conflict = |ip: IpAddr| {
@@ -76,7 +76,7 @@ pub(super) fn validate(
         let fixed = network.static_addresses().filter(|_| ip.is_ipv4());
         let is_foreign = fixed.is_some_and(|fixed| !fixed.contains(&ip));
         if is_foreign && report.is_subtree_valid(&machine.key("network")) {
-            let error = ValueError::new(format!("{ip} is not an address of this machine"));
+            let error = ValueError::new(format!("the node IP {ip} is not one of this machine's static addresses"));
             report.reject_unless_stored(
                 &at,
                 error.hint("use an address from machine.network.interfaces"),
@@ -91,7 +91,7 @@ pub(super) fn validate(
                 .any(|range| range.addr().is_ipv4() == ip.is_ipv4())
         {
             let error = ValueError::new(format!(
-                "has a different address family than podSubnet {first}"
+                "the node IP has a different address family than podSubnet {first}"
             ))
             .with_pod_subnet_conflict();
             report.reject_value(

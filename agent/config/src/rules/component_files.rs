@@ -117,12 +117,12 @@ pub(super) fn validate_and_add(
             report.reject_key(&at, error);
         } else if text.contains("PRIVATE KEY-----") {
             let error = ValueError::new(
-                "must not contain a private key, because anyone who may read the config can see it",
+                "a control plane component's file must not contain a private key, because anyone who may read the config can see it",
             );
             report.reject_value(
                 &at,
                 error.hint(
-                    "store the key in a Kubernetes Secret, and use it from a pod in the cluster",
+                    "store the private key in a Kubernetes Secret, and use it from a pod in the cluster",
                 ),
             );
         }
@@ -138,7 +138,7 @@ pub(super) fn validate_and_add(
         .filter(|_| has_files)
     {
         let error = ValueError::new(
-            "this path is reserved for the component's files, so a volume cannot be mounted there",
+            "this mount path is reserved for the control plane component's files, so an extra volume cannot be mounted there",
         );
         let at = at.key("extraVolumes").index(index).key("mountPath");
         report.reject_value(&at, error.hint("choose another path"));
@@ -159,7 +159,7 @@ pub(super) fn validate_and_add(
                 "--{} conflicts with the field {}, which sets the same flag",
                 spec.flag, spec.field
             ));
-            report.reject_value(&at, error.hint("remove either the argument or the field"));
+            report.reject_value(&at, error.hint("remove either the extraArgs entry or the config field that sets the same flag"));
         }
         let text = match validated_text(spec, &text, version) {
             Ok(text) => text,
@@ -329,8 +329,8 @@ fn check_file_name(name: &str) -> Result<(), ValueError> {
     {
         return Ok(());
     }
-    Err(ValueError::new("is not a valid file name")
-        .hint("use only letters, digits, dots and dashes, without a directory"))
+    Err(ValueError::new("is not a valid name for a control plane component's file")
+        .hint("use only letters, digits, dots and dashes in the file name, without a directory"))
 }
 
 /// Validates a configuration file, and returns the text to write for the component.
@@ -343,7 +343,7 @@ fn validated_text(
     let mut roots = yaml::parse_resolved(text, &mut problems);
     if let Some(problem) = problems.into_iter().next() {
         let message = format!(
-            "line {} of the embedded file: {}",
+            "line {} of the component's embedded configuration file: {}",
             problem.line, problem.message
         );
         let hint = problem.hint;
@@ -361,10 +361,10 @@ fn validated_text(
         )
     };
     let (Some(mut root), true) = (roots.pop(), roots.is_empty()) else {
-        return Err(ValueError::new("must contain exactly one YAML document").hint(expected()));
+        return Err(ValueError::new("the component's embedded configuration file must contain exactly one YAML document").hint(expected()));
     };
     if !matches!(root.body, YamlValue::Map(_)) {
-        let error = ValueError::new("must be the text of a configuration file");
+        let error = ValueError::new("must be the text of the component's configuration file, as a YAML mapping");
         return Err(error.hint("write the file's YAML as a block after |, or embed it with machinectl gen config --set-file"));
     }
     let get = |key| root.get(key).and_then(YamlNode::text).unwrap_or_default();
@@ -374,7 +374,7 @@ fn validated_text(
         .and_then(|rest| rest.strip_prefix('/'));
     if kind != spec.kind || file_version.is_none() {
         return Err(ValueError::new(format!(
-            "the document must be of kind {}, in that kind's API group",
+            "the component's embedded configuration file must be of kind {}, in that kind's API group",
             spec.kind
         ))
         .hint(expected()));
@@ -394,14 +394,14 @@ fn validated_text(
                 .find(is_supported)
                 .map(|(name, ..)| *name);
             let error = ValueError::new(format!(
-                "uses {api}, which Kubernetes {version} does not support"
+                "the component's configuration file uses apiVersion {api}, which Kubernetes {version} does not support"
             ));
             return Err(match supported {
                 Some(supported) => {
                     error.hint(format!("use apiVersion: {}/{supported}", spec.group))
                 }
                 None => {
-                    error.hint("this file requires a newer Kubernetes version; remove the field")
+                    error.hint("this component configuration file requires a newer Kubernetes version; remove the field")
                 }
             });
         }
@@ -436,11 +436,11 @@ fn check_audit_policy(root: &YamlNode) -> Result<(), ValueError> {
     const LEVELS: [&str; 4] = ["None", "Metadata", "Request", "RequestResponse"];
     let Some(YamlValue::List(rules)) = root.get("rules").map(|rules| &rules.body) else {
         return Err(ValueError::new("the audit policy has no rules")
-            .hint("add a rule; rules: [{level: Metadata}] logs who did what"));
+            .hint("add an audit rule; rules: [{level: Metadata}] logs who did what"));
     };
     if rules.is_empty() {
         return Err(ValueError::new("the audit policy has no rules")
-            .hint("add a rule; rules: [{level: Metadata}] logs who did what"));
+            .hint("add an audit rule; rules: [{level: Metadata}] logs who did what"));
     }
     for rule in rules {
         let level = rule

@@ -112,7 +112,7 @@ pub(super) fn validate_extra_config(
         {
             let path = at.key("plugins").key(LEGACY_CRI_PLUGIN).key(part);
             let error = ValueError::new(
-                "is a containerd 1.x setting, which has no effect under this plugin",
+                "is a containerd 1.x setting, which has no effect under the legacy CRI plugin",
             );
             report.reject_subtree(
                 &path,
@@ -166,16 +166,16 @@ fn validate_fields(
         match (field_type(field_path), value) {
             (_, Value::Null) => report.reject_value(
                 &at,
-                ValueError::new("has no value").hint("set a value, or remove the field"),
+                ValueError::new("has no value").hint("give the containerd setting a value, or remove it"),
             ),
             (Some("any"), _) => {}
             (Some(""), Value::Object(inner)) => validate_fields(inner, &at, field_path, report),
             (Some(""), _) => {
-                report.reject_value(&at, ValueError::new("must be a mapping of fields"))
+                report.reject_value(&at, ValueError::new("this containerd config section must be a mapping of fields"))
             }
             (Some(kind), value) if has_type(kind, value) => {}
             (Some(kind), _) => {
-                report.reject_value(&at, ValueError::new(format!("must be of type {kind}")))
+                report.reject_value(&at, ValueError::new(format!("the containerd setting must be of type {kind}")))
             }
             (None, _) => {
                 let error = ValueError::new("is not a containerd setting");

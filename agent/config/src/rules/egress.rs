@@ -28,12 +28,12 @@ pub(super) fn validate_trusted_cas(
 /// Checks that `text` is an Ed25519 public key in PEM, for verifying OS releases.
 pub(super) fn check_release_key(text: &str) -> Result<(), ValueError> {
     if text.contains("PRIVATE KEY") {
-        return Err(ValueError::new("must not contain a private key")
+        return Err(ValueError::new("a release verification key must be a public key, not a private key")
             .hint("extract the public key with: openssl pkey -pubout"));
     }
     let read = machine_pki::ReleasePublicKeys::from_pem(text.as_bytes());
     read.map(drop).map_err(|_| {
-        ValueError::new("is not an Ed25519 public key in PEM")
+        ValueError::new("the release verification key is not an Ed25519 public key in PEM")
             .hint("use the output of openssl pkey -pubout, starting at -----BEGIN PUBLIC KEY-----")
     })
 }
@@ -42,7 +42,7 @@ pub(super) fn check_release_key(text: &str) -> Result<(), ValueError> {
 /// company PKIs vary widely.
 pub(super) fn check_ca_bundle(text: &str) -> Result<(), ValueError> {
     if text.contains("PRIVATE KEY") {
-        return Err(ValueError::new("must not contain a private key")
+        return Err(ValueError::new("the CA certificate bundle must not contain a private key")
             .hint("include only the certificate, without its private key"));
     }
     let starts = text.match_indices("-----BEGIN CERTIFICATE-----");
@@ -111,10 +111,10 @@ pub(super) fn validate_proxy(
     for (index, exception) in exceptions.iter().enumerate() {
         let allowed = |byte: u8| byte.is_ascii_alphanumeric() || b".-:/[]*_".contains(&byte);
         if exception.is_empty() || !exception.bytes().all(allowed) {
-            let error = ValueError::new("is not a valid host, domain, address or subnet");
+            let error = ValueError::new("the proxy exception is not a valid host, domain, address or subnet");
             report.reject_value(
                 &at.key("exceptions").index(index),
-                error.hint("write one value per entry, such as .corp.example or 192.0.2.0/24"),
+                error.hint("write one proxy exception per entry, such as .corp.example or 192.0.2.0/24"),
             );
         } else if !is_valid_no_proxy_entry(exception) {
             let error = ValueError::new(
@@ -122,7 +122,7 @@ pub(super) fn validate_proxy(
             );
             report.reject_unless_stored(
                 &at.key("exceptions").index(index),
-                error.hint("for a range of addresses, use a subnet such as 192.168.0.0/16"),
+                error.hint("to bypass the proxy for a range of addresses, use a subnet such as 192.168.0.0/16"),
             );
         }
     }
@@ -166,7 +166,7 @@ fn check_proxy_url(url: &str) -> Result<(), ValueError> {
     if rest.contains('@') {
         return Err(
             ValueError::new("the proxy URL must not contain credentials")
-                .hint("put the credentials in proxy in the ClusterSecrets"),
+                .hint("put the proxy credentials under proxy in the ClusterSecrets"),
         );
     }
     check_registry_host(rest).map_err(|_| {

@@ -16,7 +16,7 @@ const MEMBER_HINT: &str = "use the IP address of a dedicated etcd machine, such 
 const CONTROL_PLANE_HINT: &str = "use the IP address of a control plane machine, such as 10.0.2.11";
 
 const ENDPOINT_HINT: &str =
-    "write the URL as https://host:port, for example https://10.0.2.21:2379";
+    "write the external etcd endpoint as https://host:port, for example https://10.0.2.21:2379";
 
 /// Validates `cluster.etcd.external` and returns its endpoints, or `None` if it is not set.
 pub(super) fn validate_external(
@@ -41,7 +41,7 @@ pub(super) fn validate_external(
             );
             report.reject_key(
                 &at.key(field),
-                error.hint("remove this field or cluster.etcd.external"),
+                error.hint("remove either this local etcd setting or cluster.etcd.external"),
             );
         }
     }
@@ -107,17 +107,17 @@ fn parse_machine_addresses(
     for (index, text) in texts.iter().enumerate() {
         let error = match text.parse::<IpAddr>() {
             Ok(ip) if ip.is_unspecified() || ip.is_multicast() || ip.is_loopback() => {
-                ValueError::new("must not be an unspecified, multicast or loopback address")
+                ValueError::new("an etcd or control plane machine's address must not be an unspecified, multicast or loopback address")
                     .hint(hint)
             }
             Ok(ip) if addresses.contains(&ip) => {
-                ValueError::new("the address is listed twice").hint("remove the duplicate")
+                ValueError::new("the etcd or control plane machine's address is listed twice").hint("remove the duplicate")
             }
             Ok(ip) => {
                 addresses.push(ip);
                 continue;
             }
-            Err(_) => ValueError::new("is not an IP address").hint(hint),
+            Err(_) => ValueError::new("the etcd or control plane machine's address is not a valid IP address").hint(hint),
         };
         report.reject_subtree(&at.index(index), error);
     }
@@ -146,7 +146,7 @@ pub(super) fn validate_etcd_role(
         );
     } else if cluster.etcd.members.is_empty() {
         let error = ValueError::new(
-            "is required, because dedicated etcd machines use this list to find each other",
+            "the etcd member list is required, because dedicated etcd machines use it to find each other",
         );
         report.reject_value(
             &at.key("members"),
@@ -222,7 +222,7 @@ pub(super) fn validate_metrics_urls(
     at: &DocumentPath,
     report: &mut ProblemReport<'_>,
 ) {
-    const HINT: &str = "write the URL as http://ADDRESS:PORT, for example http://0.0.0.0:2381";
+    const HINT: &str = "write the etcd metrics URL as http://ADDRESS:PORT, for example http://0.0.0.0:2381";
     for (index, arg) in args.iter().enumerate() {
         if arg.name != "listen-metrics-urls" {
             continue;
@@ -238,7 +238,7 @@ pub(super) fn validate_metrics_urls(
                 Some(Some(_)) => continue,
                 None if url.starts_with("https://") => {
                     let hint = "for metrics with client certificates, use https://ADDRESS:2379/metrics, which etcd always serves";
-                    ValueError::new("the metrics URL must use http, not https").hint(hint)
+                    ValueError::new("the etcd metrics URL must use http, not https").hint(hint)
                 }
                 _ => ValueError::new("is not a valid listen URL for etcd metrics").hint(HINT),
             };
@@ -303,19 +303,19 @@ pub(super) fn validate_run_as(
         let hint = if dedicated {
             "remove extraVolumes"
         } else {
-            "remove either extraVolumes or runAs: unit"
+            "remove either etcd's extraVolumes or runAs: unit"
         };
         report.reject_key(&at.key("extraVolumes"), error.hint(hint));
     }
     for (index, arg) in section.extra_args.iter().enumerate() {
         // Control characters are already rejected for every component.
         if args::needs_systemd_quoting(&arg.value) && !arg.value.chars().any(char::is_control) {
-            let error = ValueError::new("must not contain whitespace, quotes, backslashes or $");
+            let error = ValueError::new("a flag value must not contain whitespace, quotes, backslashes or $ if etcd runs as a systemd unit");
             let at = at.key("extraArgs").index(index).key("value");
             let hint = if dedicated {
-                "remove these characters from the value"
+                "remove whitespace, quotes, backslashes and $ from the etcd flag value"
             } else {
-                "remove these characters from the value, or remove runAs: unit so that etcd runs as a pod"
+                "remove whitespace, quotes, backslashes and $ from the value, or remove runAs: unit so that etcd runs as a pod"
             };
             report.reject_value(&at, error.hint(hint));
         }

@@ -86,19 +86,19 @@ fn check_type(kind: FieldType, value: &Value) -> Result<(), ValueError> {
         Bool => (
             value.is_boolean(),
             "true or false",
-            "write the value without quotes",
+            "write the boolean without quotes",
         ),
         Int => (
             value.is_i64() || value.is_u64(),
             "an integer",
-            "write the value without quotes",
+            "write the integer without quotes",
         ),
         Float => (
             value.is_number(),
             "a number",
-            "write the value without quotes",
+            "write the number without quotes",
         ),
-        Text => (value.is_string(), "text", "put the value in quotes"),
+        Text => (value.is_string(), "text", "put the value in quotes so that YAML reads it as a string"),
         Duration => (
             value
                 .as_str()
@@ -109,12 +109,12 @@ fn check_type(kind: FieldType, value: &Value) -> Result<(), ValueError> {
         List => (
             value.is_array(),
             "a list",
-            "write one value per line, each after \"- \"",
+            "write a YAML list: one value per line, each after \"- \"",
         ),
         Map | BoolMap | StringMap => (
             value.is_object(),
             "a map",
-            "write indented name: value lines",
+            "write a YAML map: indented name: value lines",
         ),
     };
     if is_valid || value.is_null() {
