@@ -110,7 +110,7 @@ impl StorageConnector {
         let connector = TlsConnector::from(Arc::clone(&self.tls));
         let stream = connector.connect(name, stream).await;
         Ok(Box::new(stream.with_context(|| {
-            format!("TLS handshake with {host} failed (to trust a private CA, add it to machine.trustedCAs)")
+            format!("TLS handshake with the S3 storage or proxy {host} failed (to trust a private CA, add it to machine.trustedCAs)")
         })?))
     }
 
@@ -123,7 +123,7 @@ impl StorageConnector {
         let (proxy_host, proxy_port) = host_and_port(proxy)?;
         let stream = TcpStream::connect((proxy_host.as_str(), proxy_port)).await;
         let stream = stream
-            .with_context(|| format!("cannot connect to the proxy {proxy_host}:{proxy_port}"))?;
+            .with_context(|| format!("cannot connect to the proxy {proxy_host}:{proxy_port} for the backup upload"))?;
         let mut stream: Box<dyn StorageStream> = Box::new(stream);
         match proxy.scheme_str() {
             Some("http") => {}
@@ -149,13 +149,13 @@ impl StorageConnector {
         while !response.ends_with(b"\r\n\r\n") {
             ensure!(
                 response.len() < MAX_PROXY_RESPONSE_BYTES,
-                "the response headers from the proxy {proxy_host} are too long"
+                "the proxy {proxy_host} answered the backup upload's CONNECT request with headers that are too long"
             );
             response.push(
                 stream
                     .read_u8()
                     .await
-                    .context("cannot read the proxy's response to the CONNECT request")?,
+                    .context("cannot read the proxy's response to the CONNECT request for the S3 storage")?,
             );
         }
         let response = String::from_utf8_lossy(&response);

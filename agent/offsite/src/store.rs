@@ -33,7 +33,7 @@ pub async fn upload_and_prune(job: &UploadRequest) -> anyhow::Result<()> {
     );
     let bucket = bucket::open(store)?;
     let file = File::open(&job.path)
-        .with_context(|| format!("cannot open the etcd backup {}", job.path))?;
+        .with_context(|| format!("cannot open the local etcd backup file {} for upload", job.path))?;
     let parts = UploadPartReader::new(file, &store.place.recipients)?;
     let suffix = if store.place.recipients.is_empty() {
         PLAIN_SUFFIX
@@ -64,7 +64,7 @@ pub fn report_progress(progress: &UploadProgress) {
 /// starts now.
 fn cancellation(seconds: u64) -> anyhow::Result<impl Future<Output = String>> {
     let mut sigterm =
-        signal(SignalKind::terminate()).context("cannot install the SIGTERM handler")?;
+        signal(SignalKind::terminate()).context("cannot install the SIGTERM handler that cancels the backup upload")?;
     let deadline = tokio::time::sleep(Duration::from_secs(seconds));
     Ok(async move {
         tokio::select! {

@@ -155,7 +155,7 @@ impl CertificateAuthority {
             ));
         }
         csr.verify_signature().map_err(|_| {
-            refuse("the request is not signed by the key that it asks to have certified".to_owned())
+            refuse("the CSR's signature does not match the public key in the CSR".to_owned())
         })?;
         let key = SubjectPublicKeyInfo::from_der(csr.certification_request_info.subject_pki.raw)
             .map_err(|error| refuse(error.to_string()))?;

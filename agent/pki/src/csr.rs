@@ -50,7 +50,7 @@ pub fn inspect_csr(pem: &str) -> Result<CsrFacts, PkiError> {
         .map_err(|error| invalid_csr(error.to_string()))?;
     if pem.trim_end() != encode_pem(&der) {
         return Err(invalid_csr(
-            "the request is not a single PEM block in canonical form",
+            "the CSR is not a single PEM block in canonical form",
         ));
     }
     let (rest, request) =
@@ -85,7 +85,7 @@ pub fn inspect_csr(pem: &str) -> Result<CsrFacts, PkiError> {
         [attribute] => facts.add_alt_names(attribute)?,
         _ => {
             return Err(invalid_csr(
-                "the request has more than one attribute, but only an extension request is allowed",
+                "the CSR has more than one attribute, but only an extension request is allowed",
             ));
         }
     }
@@ -96,7 +96,7 @@ impl CsrFacts {
     fn add_alt_names(&mut self, attribute: &X509CriAttribute<'_>) -> Result<(), PkiError> {
         let ParsedCriAttribute::ExtensionRequest(requested) = attribute.parsed_attribute() else {
             return Err(invalid_csr(
-                "the request has an attribute that is not an extension request",
+                "the CSR has an attribute that is not an extension request",
             ));
         };
         let [extension] = requested.extensions.as_slice() else {
@@ -133,7 +133,7 @@ impl CsrFacts {
             Ok(())
         } else {
             Err(invalid_csr(
-                "the request's alternative names are encoded ambiguously",
+                "the CSR's subject alternative names are not in canonical DER encoding",
             ))
         }
     }

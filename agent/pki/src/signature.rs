@@ -50,12 +50,12 @@ impl ReleasePublicKeys {
                 .strip_prefix(&ED25519_SPKI_PREFIX)
                 .filter(|key| key.len() == 32);
             keys.push(
-                key.ok_or_else(|| pem_error("the key is not an Ed25519 public key".to_owned()))?
+                key.ok_or_else(|| pem_error("only Ed25519 public keys can verify releases, and this key is of another type".to_owned()))?
                     .to_vec(),
             );
         }
         if keys.is_empty() {
-            Err(pem_error("the text contains no public key".to_owned()))
+            Err(pem_error("the PEM text contains no public key to verify releases with".to_owned()))
         } else {
             Ok(Self(keys))
         }
@@ -102,7 +102,7 @@ impl SignedManifest {
             ));
         }
         let serial = parse_key_list_serial(&self.keys).ok_or_else(|| {
-            refused("the serial number of the release's key list is not a number")
+            refused("the serial number of the release's list of signing keys is not a number")
         })?;
         if serial < min_serial {
             return Err(refused(&format!(

@@ -192,7 +192,7 @@ pub fn check_same_cas(old: &ConfigBundle, new: &ConfigBundle) -> Result<(), Conf
             let message = format!(
                 "the new config is refused because the {kind} CA differs from this cluster's CA: the secrets belong to another cluster"
             );
-            let hint = "omit the secrets to keep the current ones, or send this cluster's secrets";
+            let hint = "omit the ClusterSecrets from the new config to keep the current CAs, or send this cluster's secrets";
             return Err(conflict("ClusterSecrets", message, hint));
         }
     }
@@ -210,7 +210,7 @@ pub fn check_key_changes(
     let (Some(old), Some(new)) = (&old.secrets, &new.secrets) else {
         return Ok(());
     };
-    let hint = "omit the secrets to keep the current ones, or send this cluster's secrets";
+    let hint = "omit the ClusterSecrets from the new config to keep the current keys, or send this cluster's secrets";
     let (had, has) = (&old.encryption, &new.encryption);
     if !has.can_decrypt_writes_of(had) {
         let message = "cannot replace the encryption key: Kubernetes Secrets in etcd are encrypted with the current key, and would become unreadable";

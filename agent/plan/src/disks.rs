@@ -229,7 +229,7 @@ pub fn locate_volume<'a>(
     };
     let next = match disk.contents {
         DiskContents::Installation | DiskContents::DamagedInstallation => {
-            "choose another disk, or first wipe this disk on another system"
+            "this disk holds a machined installation: choose another disk for the volume, or first wipe this disk on another system"
         }
         _ => {
             "to erase all data on the disk, set erase: true and select the disk by its serial or wwn"
@@ -237,7 +237,7 @@ pub fn locate_volume<'a>(
     };
     Err(refusal_with_disk_list(
         disks,
-        &format!("cannot use {} for the volume: {why}", disk.path),
+        &format!("cannot create the data volume on disk {}: {why}", disk.path),
         next,
     ))
 }
@@ -247,7 +247,7 @@ pub fn any_disk_matches(disks: &[Disk], selector: &DiskSelector) -> bool {
     disks.iter().any(|disk| matches_selector(selector, disk))
 }
 
-const SELECT_DISK_HINT: &str = "select one disk, for example by its serial number";
+const SELECT_DISK_HINT: &str = "make the disk selector match exactly one disk, for example by its serial number";
 
 /// Returns the only disk that matches the selector. Fails if no disk or several disks match.
 pub(crate) fn find_single_disk<'a>(

@@ -129,7 +129,7 @@ impl Drainer {
         self.detaching_since.get_or_insert(now);
         if !volumes.is_empty() {
             self.report(format!(
-                "waiting for volumes to detach: {}",
+                "waiting for volumes to detach from the drained node: {}",
                 abbreviated(&volumes)
             ));
         }

@@ -166,7 +166,7 @@ impl ObservedEtcdCluster {
                 add_finding(
                     format!("etcd member {name} is still a learner"),
                     format!(
-                        "wait for the promotion to a voting member: machinectl status --wait -n {name}"
+                        "wait for the etcd learner's promotion to a voting member: machinectl status --wait -n {name}"
                     ),
                 );
             }

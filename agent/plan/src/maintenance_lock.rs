@@ -110,7 +110,7 @@ impl MaintenanceLock {
         match format.version {
             Self::VERSION => serde_json::from_slice(bytes).map_err(|e| e.to_string()),
             other => Err(format!(
-                "the lock record has format version {other}, but this agent supports only version {}",
+                "the maintenance lock record in etcd has format version {other}, but this agent supports only version {}",
                 Self::VERSION
             )),
         }

@@ -55,7 +55,7 @@ impl RecoveryPreflight {
                 Some("etcd has no data on this machine: recover from a snapshot".to_owned())
             }
             (RecoverySource::Data, Probe::Unreadable(why)) => Some(format!(
-                "cannot determine whether this machine has etcd data: {why}"
+                "cannot determine whether this machine has etcd data to recover from: {why}"
             )),
             (RecoverySource::Aside { order }, _) if !self.set_aside.contains(order) => {
                 Some(format!(
@@ -198,7 +198,7 @@ format!(
         }
         if !self.set_aside.is_empty() {
             lines.push(format!(
-                "older etcd data was set aside by {}: --from-backup restores it",
+                "older etcd data on this machine was set aside by operation {}: --from-backup restores it",
                 self.list_set_aside()
             ));
         }

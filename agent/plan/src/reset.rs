@@ -210,7 +210,7 @@ pub fn preview_reset(
                  or keep its data with --wipe state",
             ),
             Some(_) if holds_etcd && !preview.wipe.etcd => {
-                Some("the disk holds etcd data, which the selected --wipe scope keeps")
+                Some("the disk holds etcd data, and the reset's --wipe scope does not include etcd data")
             }
             Some(_) => unusable_reason,
         };

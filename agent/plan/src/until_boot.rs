@@ -53,13 +53,13 @@ pub fn changes_pending_reboot(
     for name in removed(&|config| render::sysctl_names(config, booted.memory)) {
         add(
             "machine.sysctls",
-            format!("sysctl {name} keeps its current value until the next reboot"),
+            format!("sysctl {name} was removed from the config, but keeps its current value until the next reboot"),
         );
     }
     for module in removed(&render::module_names) {
         add(
             "machine.kernelModules",
-            format!("kernel module {module} stays loaded until the next reboot"),
+            format!("kernel module {module} was removed from the config, but stays loaded until the next reboot"),
         );
     }
     for path in removed(&mount_paths) {
@@ -76,7 +76,7 @@ pub fn changes_pending_reboot(
     }
     for name in removed(&cert_san_names) {
         let description =
-            format!("the API server's certificate still includes {name} until the next reboot");
+            format!("the API server's certificate still includes the removed name {name} until the next reboot");
         add("cluster.apiServer.certSANs", description);
     }
     if !active.has_node_load_balancer()

@@ -326,7 +326,7 @@ pub async fn run_trial() -> anyhow::Result<()> {
             TrialProgress::Waiting(reason) if reason == record.waits => {}
             TrialProgress::Waiting(reason) => {
                 tracing::info!(
-                    "checking the health of {}: {reason}",
+                    "waiting for {} to pass its trial boot health checks: {reason}",
                     describe_entry(&entry)
                 );
                 record.waits = reason;
@@ -371,7 +371,7 @@ pub async fn run_trial() -> anyhow::Result<()> {
     Systemd::default()
         .reboot()
         .await
-        .context("cannot reboot to roll back")
+        .context("cannot reboot to roll back after the trial boot failed its health checks")
 }
 
 /// Ends a successful trial: restores the normal watchdog, and has the agent apply this version's

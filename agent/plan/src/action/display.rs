@@ -109,7 +109,7 @@ impl fmt::Display for Action {
                 };
                 write!(f, "record {object} as {role}")
             }
-            Self::PromoteMember { .. } => write!(f, "promote {object} from learner to voter"),
+            Self::PromoteMember { .. } => write!(f, "promote {object} from etcd learner to voter"),
             Self::UpdateMember { peer_url, .. } => {
                 write!(f, "set the peer URL of {object} to {peer_url}")
             }

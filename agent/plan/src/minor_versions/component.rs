@@ -120,7 +120,7 @@ impl FromStr for VersionedComponent {
             .into_iter()
             .find(|component| component.as_str() == name);
         found.ok_or_else(|| {
-            "unknown component: expected etcd, api-server, controllers or kubelet".to_owned()
+            "unknown component for a minor version upgrade: expected etcd, api-server, controllers or kubelet".to_owned()
         })
     }
 }

@@ -30,7 +30,7 @@ pub enum BootRefusal {
         "this machine's current boot has not passed its health checks yet: retry in a few minutes"
     )]
     OnTrial,
-    #[error("a release is being staged on this machine: retry when staging is done")]
+    #[error("a release is being written to this machine's inactive slot: retry booting another version when staging is done")]
     Staging,
     #[error("cannot boot version {version}: the minimum allowed version is {floor}")]
     BelowFloor {

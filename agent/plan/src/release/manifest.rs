@@ -157,7 +157,7 @@ impl ReleaseManifest {
     fn validate(&self) -> Result<(), String> {
         if self.architecture != ARCHITECTURE {
             return Err(format!(
-                "the release is built for {}, not for {ARCHITECTURE}",
+                "the release is built for CPU architecture {}, not for {ARCHITECTURE}",
                 self.architecture
             ));
         }

@@ -34,13 +34,13 @@ impl OsSlots {
     pub fn previous_version(&self) -> Result<OsVersion, String> {
         let running = self.running;
         let inactive = self.inactive.ok_or_else(|| {
-            format!("the inactive slot is empty: only version {running} is installed")
+            format!("the inactive slot has no version to roll back to: only version {running} is installed")
         })?;
         let trial = self.last_trial.as_ref();
         let failed = trial.filter(|trial| trial.to == inactive);
         if let Some(reason) = failed.and_then(|trial| trial.failure.as_ref()) {
             return Err(format!(
-                "the inactive slot's version {inactive} failed on this machine: {reason}"
+                "the inactive slot's version {inactive} failed its trial boot on this machine, so it is not a rollback target: {reason}"
             ));
         }
         let staged_last = self.last_staged == Some(inactive);

@@ -116,7 +116,7 @@ impl Rollout {
             }
             RolloutPhase::Stopped => "the failed machines are now healthy on the new version; continue with: machinectl rollout resume",
             RolloutPhase::Paused => "machinectl rollout resume",
-            RolloutPhase::Waiting => "if a machine is permanently gone, remove it with: kubectl delete node",
+            RolloutPhase::Waiting => "if the rollout is waiting for a machine that is permanently gone, remove that machine with: kubectl delete node",
             _ => "",
         }
         .to_owned()

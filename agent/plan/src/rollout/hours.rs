@@ -189,7 +189,7 @@ impl FromStr for MaintenanceWindow {
                 .collect::<Vec<_>>()
                 .join(" ");
             format!(
-                "{why}: for that zone's current offset, write \"{window} $(TZ={zone} date +%z)\""
+                "{why}: to give the maintenance window that time zone's current UTC offset, write \"{window} $(TZ={zone} date +%z)\""
             )
         })?;
         if let Some(word) = words.next() {

@@ -142,7 +142,7 @@ impl MachineStatusReport {
     pub(super) fn busy_reason(&self) -> Option<String> {
         match (&self.operation, &self.trial) {
             (Some(operation), _) if operation.progress.is_empty() => {
-                Some(format!("the machine is running operation {}", operation.id))
+                Some(format!("the machine is busy with operation {}, and the rollout waits for it to finish", operation.id))
             }
             (Some(operation), _) => Some(operation.progress.clone()),
             (_, TrialBootState::InProgress(checks)) if checks.is_empty() => {

@@ -124,7 +124,7 @@ impl RolloutSettings {
         ];
         let lists = lists.into_iter().filter(|(_, count)| *count > MAX_LIST_LEN);
         let lists = lists.map(|(name, count)| {
-            format!("{name} is given {count} times, but the limit is {MAX_LIST_LEN}")
+            format!("the rollout option {name} is given {count} times, but the limit is {MAX_LIST_LEN}")
         });
         times.chain(lists).collect()
     }

@@ -206,7 +206,7 @@ impl RolloutPlan {
                     self.needs_gate_check = true;
                     (
                         RolloutPhase::Held,
-                        "the rollout's gates have not been checked yet".to_owned(),
+                        "the rollout's --wait-for gates have not been checked yet".to_owned(),
                     )
                 }
                 Some(Err(why)) => (RolloutPhase::Held, why.clone()),
@@ -288,7 +288,7 @@ fn machines_ready_to_start(
     let unhealthy_reason = |entry: &MachineProgress| match observed.reports.get(&entry.name) {
         Some(Ok(report)) => report.unhealthy_reason(),
         Some(Err(why)) => Some(format!("the machine is not responding: {why}")),
-        None => Some("the machine's status has not been queried yet".to_owned()),
+        None => Some("the rollout leader has not queried the machine's status yet".to_owned()),
     };
     let critical = machines.iter().filter(|entry| !entry.is_worker());
     if let Some((entry, why)) = critical
@@ -327,7 +327,7 @@ fn machines_ready_to_start(
             ),
             _ if !rollout.current_step(next).needs_release() => (
                 RolloutPhase::Running,
-                format!("preparing {pending} for the minor version upgrade"),
+                format!("running the preflight checks and the etcd backup for the minor version upgrade of {pending}"),
             ),
             Some(why) => (
                 RolloutPhase::Held,

@@ -79,7 +79,7 @@ fn count_failed_prepare(machine: &mut MachineProgress, why: &str) -> Option<Prog
     machine.spent.tries += 1;
     machine.set_note(why);
     (machine.spent.tries >= MAX_PREPARE_ATTEMPTS)
-        .then(|| ProgressEvent::Failed(format!("cannot prepare the machine for the upgrade after {MAX_PREPARE_ATTEMPTS} attempts: {why}")))
+        .then(|| ProgressEvent::Failed(format!("the rollout cannot stage or preflight the upgrade on this machine after {MAX_PREPARE_ATTEMPTS} attempts: {why}")))
 }
 
 /// Updates the state of a machine that did not respond to the status query.

@@ -182,7 +182,7 @@ impl<R: FnMut(u64, usize) -> io::Result<Vec<u8>>> Database<R> {
         self.page_budget = self
             .page_budget
             .checked_sub(1 + u64::from(overflow))
-            .ok_or_else(|| io::Error::other("the database's pages form a cycle"))?;
+            .ok_or_else(|| io::Error::other("the etcd database is corrupt: its pages form a cycle"))?;
         if overflow > 0 {
             let overflow = size.saturating_mul(overflow as usize);
             bytes.extend((self.read)(offset + self.page_size, overflow)?);

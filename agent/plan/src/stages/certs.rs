@@ -44,17 +44,17 @@ fn reissue_reason(ctx: &StageContext<'_>, leaf: &LeafSpec) -> Option<String> {
             Some("the private key does not match the certificate".to_owned())
         }
         Some(Probe::Seen(current)) if !current.authority_matches => {
-            Some("the certificate was signed by a different CA".to_owned())
+            Some("the existing certificate was not signed by the CA in the machine's config".to_owned())
         }
         Some(Probe::Seen(current)) if current.server.as_deref() != leaf.kubeconfig_server() => {
-            Some("the kubeconfig points to a different API server".to_owned())
+            Some("the existing kubeconfig has a different API server URL than the config requires".to_owned())
         }
         Some(Probe::Seen(current)) => leaf
             .check_certificate(&current.facts, current.authority_ends, ctx.now)
             .err()
             .map(|w| w.to_string()),
         Some(Probe::Unreadable(why)) => Some(format!("cannot read the certificate: {why}")),
-        Some(Probe::Absent) | None => Some("the certificate does not exist".to_owned()),
+        Some(Probe::Absent) | None => Some("the certificate has not been issued on this machine yet".to_owned()),
     }
 }
 

@@ -28,9 +28,9 @@ pub(super) fn plan_bootstrap(ctx: &StageContext<'_>, manifest: &RenderedFile) ->
                     PEER_STARTUP_WAIT.as_secs()
                 ),
                 format!(
-                    "to skip the wait if no other machine was bootstrapped: cancel the request \
-                     with machinectl etcd join -n {name}, then run machinectl bootstrap -n {name} \
-                     again"
+                    "to skip the wait for an existing etcd cluster if no other machine was \
+                     bootstrapped: cancel the request with machinectl etcd join -n {name}, then \
+                     run machinectl bootstrap -n {name} again"
                 ),
             );
         }

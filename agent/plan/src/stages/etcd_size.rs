@@ -130,7 +130,7 @@ fn defragment_local_member(
     let Some(action) = defragment_action(local, false) else {
         return Verdict::Settled;
     };
-    let blocked_message = "cannot defragment etcd yet";
+    let blocked_message = "cannot defragment this machine's etcd member yet";
     match require_lock(
         ctx,
         LockPurpose::RestartEtcd,

@@ -159,7 +159,7 @@ pub(super) fn plan_ready(ctx: &StageContext<'_>) -> Verdict {
         // noticed only after 40 s.
         Ok(node) if node.ready => {
             if ctx.is_within(STABILIZATION_PERIOD, ctx.observed.kube.renewed) {
-                Verdict::waiting("waiting for the restarted components to stay up")
+                Verdict::waiting("the node is Ready; waiting to confirm that the restarted Kubernetes components stay up")
             } else {
                 Verdict::Settled
             }

@@ -49,7 +49,7 @@ pub(super) fn plan(ctx: &StageContext<'_>) -> Verdict {
             cancel_operation(open, reason)
         }
         _ if open.idle >= STEP_TIMEOUT => {
-            cancel_operation(open, "the operation's next step keeps failing".to_owned())
+            cancel_operation(open, "the next step in draining and stopping the machine kept failing until it timed out".to_owned())
         }
         verdict => verdict,
     }

@@ -72,7 +72,7 @@ pub(super) fn supervise(ctx: &StageContext<'_>, unit: &DesiredUnit, inputs: &str
         Some(Probe::Absent) | None => {
             return Verdict::needs_operator(
                 format!("systemd unit {} does not exist", unit.name),
-                "the OS image is missing this unit: boot a complete image",
+                "the OS image is missing this systemd unit: boot a complete image",
             );
         }
     };

@@ -97,7 +97,7 @@ async fn next_chunk(
 ) -> Result<Vec<u8>, Status> {
     let timed_out = |_| {
         Status::deadline_exceeded(format!(
-            "no release data was received for {} s",
+            "the transfer of the OS release to this machine timed out: no data was received for {} s",
             IDLE_TIMEOUT.as_secs()
         ))
     };

@@ -90,7 +90,7 @@ impl InactivePartition {
     /// Marks the partition as empty by giving it the empty name and a random UUID.
     pub async fn clear(&self) -> anyhow::Result<()> {
         let id = std::fs::read_to_string("/proc/sys/kernel/random/uuid")
-            .context("cannot generate a random partition UUID")?;
+            .context("cannot generate a random partition UUID to mark the inactive slot as empty")?;
         self.rename(EMPTY_SLOT_NAME, id.trim()).await
     }
 

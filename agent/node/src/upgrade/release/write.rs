@@ -43,7 +43,7 @@ pub async fn stage_release(dir: &Path) -> anyhow::Result<()> {
     )?;
     let running = cmdline::read();
     let usr = esp::usr_hash(&running).context(
-        "the kernel command line has no usrhash=, so the running system cannot be identified",
+        "the kernel command line has no usrhash=, so the active A/B slot cannot be identified",
     )?;
     ensure!(
         !manifest
@@ -79,7 +79,7 @@ pub async fn stage_release(dir: &Path) -> anyhow::Result<()> {
         let target_partition = slot::find_inactive_partition(&disk, &to.kind, usr).await?;
         ensure!(
             part.bytes <= target_partition.entry.size,
-            "release part {} has {} bytes, but its partition has only {}",
+            "release part {} has {} bytes, but its partition in the inactive slot has only {}",
             part.name,
             part.bytes,
             target_partition.entry.size
@@ -109,7 +109,7 @@ pub async fn stage_release(dir: &Path) -> anyhow::Result<()> {
         &serde_json::to_vec(&manifest)?,
         0o600,
     )
-    .context("cannot record that the release is staged")?;
+    .context("the release was written to the inactive slot, but the manifest file that marks it as staged cannot be saved")?;
     remove_if_exists(&dir.join(RECEIVED_MANIFEST_FILE))?;
     for part in &manifest.parts {
         remove_if_exists(&dir.join(&part.name))?;
@@ -264,7 +264,7 @@ fn verify_written(
     at: &Path,
     progress: &mut ProgressTracker,
 ) -> anyhow::Result<()> {
-    let read = || format!("cannot read {} back from {}", part.name, at.display());
+    let read = || format!("cannot read release part {} back from {} to verify its checksum", part.name, at.display());
     fadvise(target, 0, None, Advice::DontNeed).with_context(read)?;
     let (mut digest, mut chunk, mut offset) = (Sha256::new(), vec![0; CHUNK_SIZE], 0);
     while offset < part.bytes {
@@ -297,7 +297,7 @@ fn install_kernel_image(
 ) -> anyhow::Result<()> {
     let parent = to
         .parent()
-        .context("the kernel image path has no parent directory")?;
+        .context("cannot install the release's kernel image: its path on the EFI system partition has no parent directory")?;
     durable::make_directories(parent)
         .with_context(|| format!("cannot create directory {}", parent.display()))?;
     let partial_path = to.with_extension("part");

@@ -21,7 +21,7 @@ const SEAL_KEY: &str = "seal";
 #[derive(Debug, thiserror::Error)]
 pub enum RecordError {
     /// Another writer changed the record after it was read.
-    #[error("the rollout record was changed concurrently")]
+    #[error("cannot update the rollout's ConfigMap: another writer changed it after it was read")]
     Changed,
     /// The record cannot be parsed. It is left unchanged.
     #[error(

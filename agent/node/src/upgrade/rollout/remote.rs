@@ -93,14 +93,14 @@ impl RolloutClient {
     /// its own address. Machines with role `etcd` are verified by their configured address.
     async fn connect(&self, (name, role, address): MachineTarget<'_>) -> Result<Channel, String> {
         let address = address
-            .ok_or("cannot connect to the machine: the machine's Node has no InternalIP address")?
+            .ok_or("the rollout leader cannot connect to the machine: the machine's Node has no InternalIP address")?
             .to_string();
         let secrets = self
             .entry
             .bundle
             .secrets
             .as_ref()
-            .ok_or("cannot connect to the machine: this control plane machine's active config has no cluster secrets")?;
+            .ok_or("the rollout leader cannot connect to the machine: the leader's active config has no cluster secrets")?;
         let name = if role.is_kubernetes_node() {
             name
         } else {
@@ -260,7 +260,7 @@ impl RolloutClient {
                         Ok(RequestOutcome::Prepared(generation))
                     }
                     Ok(Some(_)) => continue,
-                    Ok(None) => Err("the response stream ended before staging finished".to_owned()),
+                    Ok(None) => Err("the machine closed its response stream before the release was fully written to its inactive slot".to_owned()),
                     Err(status) if status.code() == Code::FailedPrecondition => {
                         Ok(RequestOutcome::Refused(status_message(status)))
                     }
@@ -307,7 +307,7 @@ impl RolloutClient {
         match with_timeout(OPERATION_TIMEOUT, call).await {
             Ok(_) => RequestOutcome::Accepted,
             Err(why) => RequestOutcome::TransientFailure(format!(
-                "the machine did not accept the upgrade request: {why}"
+                "the machine did not accept the rollout's request to drain and reboot into the new OS version: {why}"
             )),
         }
     }
@@ -356,7 +356,7 @@ impl RolloutClient {
                     Ok((metadata, parts))
                 }
                 _ => Err(
-                    "the control plane machine sent a different release than the one requested"
+                    "the control plane that was asked for the rollout's cached release sent a different release"
                         .to_owned(),
                 ),
             }
@@ -444,7 +444,7 @@ async fn fetch_report(
         .into_inner();
     if status.hostname != name || status.role != role.as_str() {
         return Err(format!(
-            "a different machine responded at the expected machine's address: role {}, hostname {}",
+            "the rollout expected machine {name} at this address, but a different machine responded: role {}, hostname {}",
             status.role, status.hostname
         ));
     }
@@ -457,7 +457,7 @@ fn report_from_status(
 ) -> Result<MachineStatusReport, String> {
     let system = status
         .system
-        .ok_or("the machine's OS cannot be upgraded in place")?;
+        .ok_or("the machine reports no A/B slot status, so a rollout cannot upgrade its OS")?;
     let stage = |stage: Stage| status.stages.iter().find(|one| one.name == stage.as_str());
     let unsettled = |one: &&v1::Stage| one.verdict != StageVerdict::Settled;
     let mut unsettled_stage = STAGES_REQUIRED_FOR_HEALTH

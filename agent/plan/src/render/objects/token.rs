@@ -69,7 +69,7 @@ impl fmt::Display for InvalidTokenError {
             Self::InvalidDescription => {
                 write!(
                     f,
-                    "the token description must be one line of at most {MAX_DESCRIPTION_LEN} characters"
+                    "the bootstrap token's description must be one line of at most {MAX_DESCRIPTION_LEN} characters"
                 )
             }
         }

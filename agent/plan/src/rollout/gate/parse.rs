@@ -7,7 +7,7 @@ const MAX_GATE_BYTES: usize = 500;
 
 pub(super) fn parse_gate(text: &str) -> Result<Gate, String> {
     if text.len() > MAX_GATE_BYTES {
-        return Err(format!("the gate is longer than {MAX_GATE_BYTES} bytes"));
+        return Err(format!("the rollout gate expression is longer than {MAX_GATE_BYTES} bytes"));
     }
     // Older agents remove all quotes before they split the text, and gates that they stored must
     // still parse.
@@ -71,7 +71,7 @@ fn parse_args(words: &[String]) -> Result<GateArgs<'_>, String> {
         let mut value = || {
             given
                 .or_else(|| words.next())
-                .ok_or_else(|| format!("the gate option {flag} requires a value"))
+                .ok_or_else(|| format!("the option {flag} in the rollout gate requires a value"))
         };
         let (slot, value) = match flag {
             "-n" | "--namespace" => (&mut args.namespace, value()?),
@@ -111,7 +111,7 @@ fn from_words(text: String, words: &[String]) -> Result<Gate, String> {
         [kind, name] => (kind, Some(name)),
         _ => {
             return Err(
-                "a gate needs exactly one resource type, optionally followed by an object name"
+                "a rollout gate needs exactly one Kubernetes resource type, optionally followed by an object name"
                     .to_owned(),
             );
         }

@@ -87,12 +87,12 @@ impl Predicate {
                 values.replace(['|', ';'], ",")
             )
         } else if values.contains(['*', '(', '[', '{']) || values.starts_with(['~', '^']) {
-            "patterns are not supported in a gate. List the values, separated by commas".to_owned()
+            "wildcards and regular expressions are not supported in a rollout gate. List the values, separated by commas".to_owned()
         } else {
             return None;
         };
         Some(format!(
-            "{values:?} would be compared as one value, which leaves the gate always open: {hint}"
+            "{values:?} would be compared as one literal value, so the rollout gate would always pass: {hint}"
         ))
     }
 

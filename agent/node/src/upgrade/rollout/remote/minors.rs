@@ -111,7 +111,7 @@ impl RolloutClient {
             .await
             .unwrap_or_else(|why| {
                 RequestOutcome::TransientFailure(format!(
-                    "cannot prepare the machine for {upgrade}: {why}"
+                    "cannot complete the preflight checks and the etcd backup for {upgrade}: {why}"
                 ))
             })
     }
