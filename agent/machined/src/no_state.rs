@@ -47,7 +47,7 @@ pub async fn run() -> anyhow::Result<()> {
         match mount_and_resume_boot(&systemd).await {
             Ok(()) => break,
             Err(error) => {
-                tracing::info!("cannot mount the partitions and resume the boot yet: {error}")
+                tracing::info!("cannot mount the state and etcd partitions and resume the boot yet; retrying: {error}")
             }
         }
         tokio::time::sleep(MOUNT_RETRY_DELAY).await;
@@ -81,7 +81,7 @@ fn first_missing_mount(mounts: &str) -> (&'static str, &'static str) {
 }
 
 fn mount_failure_condition(mount_point: &str, log: Vec<String>) -> Condition {
-    let message = "the partition cannot be mounted, so the agent does not start";
+    let message = "the state or etcd partition cannot be mounted, so the agent does not start";
     let next_step = "attach the disk that the machine was installed on; if the file system is damaged beyond repair, wipe the partition, reboot and enrol the machine again";
     let skip = log.len().saturating_sub(QUOTED_LOG_LINES);
     let log = log.iter().skip(skip);

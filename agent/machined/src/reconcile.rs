@@ -92,7 +92,7 @@ impl Reconciler {
             {
                 // A reconcile pass would start the wrong versions on the data.
                 let message = format!(
-                    "reconciliation is paused: cannot store the minor versions of the etcd data: {error}"
+                    "reconciliation is paused: cannot record which Kubernetes and etcd minor versions the etcd data belongs to: {error}"
                 );
                 self.report_and_pause(ConditionKind::StateUnwritable, &message)
                     .await;
@@ -364,7 +364,7 @@ impl Reconciler {
                 for number in expired {
                     let previous = self.ledger.current().map_or(0, |e| e.generation.number);
                     let message = format!(
-                        "the config was not confirmed in time: reverted to generation {previous}"
+                        "the config applied in try mode was not confirmed in time: reverted to generation {previous}"
                     );
                     self.board
                         .emit_event("config", format!("generation {number}"), message);

@@ -140,7 +140,7 @@ impl ConditionKind {
                 "free up disk space: delete the pods that fill the disk, or enlarge it; for etcd's disk, run machinectl etcd defrag"
             }
             Self::DiskReadOnly => {
-                "the disk is damaged: check machinectl dmesg, then replace the disk"
+                "the file system is read-only because the disk is damaged: check machinectl dmesg, then replace the disk"
             }
             Self::StateUnreadable => {
                 "apply the config again; the damaged state files are not deleted"
@@ -167,7 +167,7 @@ impl ConditionKind {
                 "give etcd a dedicated disk: add a volume at /var/lib/etcd to machine.volumes"
             }
             Self::EndpointUnreachable => {
-                "check which host has the endpoint's address; if the cluster moved, correct cluster.controlPlaneEndpoint on every machine"
+                "check which host has the unreachable control plane endpoint's address; if the cluster moved, correct cluster.controlPlaneEndpoint on every machine"
             }
             Self::SecretsMissing => "apply the config again, together with its secrets",
             Self::SecretsLocked => {
@@ -185,28 +185,28 @@ impl ConditionKind {
                 "set cluster.kubernetesVersion to the image's Kubernetes version, and apply the config"
             }
             Self::KernelRefused => {
-                "all other settings are in effect; correct the rejected setting in the config's machine section, and apply the config"
+                "all other settings are in effect; correct the rejected kernel or hardware setting in the config's machine section, and apply the config"
             }
             Self::VolumeMissing => {
                 "correct machine.volumes or fix the disk; then run machinectl service restart machined-volumes"
             }
             Self::SettingsRefused => {
-                "correct the component's extra settings and apply the config to try them again"
+                "correct the extra settings that made the component crash, and apply the config to try them again"
             }
             Self::BackupFailed => {
-                "the backup is retried automatically; see machinectl logs machined-etcd-backup"
+                "the etcd backup is retried automatically; see machinectl logs machined-etcd-backup"
             }
             Self::UpgradeFailed => {
                 "the previous OS version is running; see machinectl logs machined-trial --boot=-1, and upgrade to a different version"
             }
             Self::DiskNotWiped => {
-                "the disk still has its data: reset again with --disk SERIAL, or erase it elsewhere"
+                "the reset did not wipe the disk, so it still has its data: reset again with --disk SERIAL, or erase it elsewhere"
             }
             Self::HostPathInMemory => {
                 "copy the data out, and move the host path below /var, /opt, /mnt, /srv or /home; or mount it read-only"
             }
             Self::StageFailed => {
-                "the failed action is retried automatically; see machinectl events"
+                "the failed reconcile action is retried automatically; see machinectl events"
             }
         }
     }

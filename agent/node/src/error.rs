@@ -65,10 +65,10 @@ pub enum NodeError {
         why: String,
     },
     /// The kernel did not remove a network interface.
-    #[error("cannot remove the interface {name}: {why}")]
+    #[error("cannot remove the network interface {name}: {why}")]
     Link { name: String, why: String },
     /// The action was planned for an operation that has since been cancelled.
-    #[error("the operation was cancelled")]
+    #[error("the machine operation was cancelled before this planned action ran")]
     Cancelled,
     /// A machine operation, such as a reboot or a reset, could not be completed.
     #[error("{0}")]

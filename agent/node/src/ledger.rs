@@ -468,7 +468,7 @@ fn read_versioned_json<T: serde::de::DeserializeOwned>(
     match record.as_ref().map(version) {
         Some(other) if other != supported => {
             let why = format!(
-                "the file has format version {other}, but this agent supports only version {supported}"
+                "the ledger file has format version {other}, but this agent supports only version {supported}"
             );
             Err(io_error("parse", &directory.join(file))(
                 std::io::Error::other(why),

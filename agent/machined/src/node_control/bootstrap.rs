@@ -37,7 +37,7 @@ impl NodeControl {
         }
         if let Ok(Some(membership)) = self.ledger.membership() {
             return Err(format!(
-                "this machine is already etcd member {} of a cluster: start another member, and this machine will rejoin",
+                "cannot bootstrap a new cluster, because this machine is already etcd member {} of a cluster: start another member, and this machine will rejoin",
                 membership.id
             ));
         }
@@ -54,7 +54,7 @@ impl NodeControl {
             Probe::Seen(()) => Err("this machine already has etcd data: it belongs to a cluster, and a bootstrap would create a second cluster"
                 .to_owned()),
             Probe::Unreadable(why) => Err(format!(
-                "cannot determine whether this machine has etcd data: {why}"
+                "cannot determine whether this machine has etcd data, so the bootstrap is refused: {why}"
             )),
         }
     }

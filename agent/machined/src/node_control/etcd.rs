@@ -272,7 +272,7 @@ impl NodeControl {
                 }
                 Err(refusal) => {
                     return Err(format!(
-                        "{}; use --force to proceed without waiting",
+                        "{}; use --force to proceed without waiting for the maintenance lock",
                         refusal.into_message()
                     ));
                 }
@@ -325,8 +325,8 @@ impl NodeControl {
         addresses.extend(self.other_member_addresses().await?);
         let (_, peer_url) = self
             .local_member_address()
-            .ok_or("this machine has no config")?;
-        let entry = self.ledger.current().ok_or("this machine has no config")?;
+            .ok_or("cannot run the etcd recovery's preflight checks: this machine has no config")?;
+        let entry = self.ledger.current().ok_or("cannot run the etcd recovery's preflight checks: this machine has no config")?;
         let config = &entry.bundle.config;
         let etcd = EtcdClient::default().observe(&addresses).await;
         // Even if no member is known, a cluster may exist behind the endpoint. This machine's own

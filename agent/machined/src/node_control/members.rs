@@ -79,7 +79,7 @@ impl EtcdMemberControl for NodeControl {
     fn defragment(&self, member: EtcdMember) -> BoxFuture<'_, Result<(), String>> {
         async move {
             let ip = cluster::member_address(&member)
-                .ok_or("the etcd member's IP address is unknown")?;
+                .ok_or("the IP address of the etcd member to defragment is unknown")?;
             EtcdClient::default().defragment(ip).await
         }
         .boxed()

@@ -24,7 +24,7 @@ impl PowerControl for NodeControl {
 
     fn power_down_now(&self, operation_id: String) -> BoxFuture<'_, Result<(), String>> {
         async move {
-            let entry = self.ledger.current().ok_or("this machine has no config")?;
+            let entry = self.ledger.current().ok_or("cannot reboot or power off: this machine has no config")?;
             self.node
                 .reboot_or_power_off(&entry, &operation_id)
                 .await
@@ -49,7 +49,7 @@ impl PowerControl for NodeControl {
 
     fn preview_drain(&self, max_grace: Duration) -> BoxFuture<'_, Result<DrainPreview, String>> {
         async move {
-            let entry = self.ledger.current().ok_or("this machine has no config")?;
+            let entry = self.ledger.current().ok_or("cannot preview the node drain: this machine has no config")?;
             Node::preview_drain(&entry, max_grace).await
         }
         .boxed()

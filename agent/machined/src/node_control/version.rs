@@ -68,12 +68,12 @@ async fn next_progress(
             () if now != *last => return Ok(now),
             () if ended => {
                 return Err(format!(
-                    "{RELEASE_WRITE_UNIT} exited without reporting a result: see machinectl logs {RELEASE_WRITE_UNIT}"
+                    "{RELEASE_WRITE_UNIT}, which writes the OS release to disk, exited without reporting a result: see machinectl logs {RELEASE_WRITE_UNIT}"
                 ));
             }
             () if tokio::time::Instant::now() >= deadline => {
                 return Err(format!(
-                    "{RELEASE_WRITE_UNIT} has made no progress for an hour: see machinectl logs {RELEASE_WRITE_UNIT}"
+                    "{RELEASE_WRITE_UNIT} has made no progress writing the OS release for an hour: see machinectl logs {RELEASE_WRITE_UNIT}"
                 ));
             }
             () => {}

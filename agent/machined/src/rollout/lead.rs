@@ -110,7 +110,7 @@ impl LeaderTerm {
             preparing: self.preparing.keys().cloned().collect(),
             release_error: release.is_none().then(|| {
                 fetch_error
-                    .unwrap_or("the release is being fetched from another control plane")
+                    .unwrap_or("the rollout leader is fetching the OS release from another control plane")
                     .to_owned()
             }),
             gates: None,
@@ -291,7 +291,7 @@ fn publish_changes(rollouts: &RolloutController, before: &Rollout, now: &Rollout
         rollouts.board.emit_event(
             "upgrade",
             "rollout",
-            format!("continuing with the next step: {step}"),
+            format!("continuing with the next rollout step: {step}"),
         );
     }
     if now.phase != before.phase {

@@ -156,7 +156,7 @@ impl RolloutController {
             tokio::time::timeout(RELEASE_CACHE_LOCK_TIMEOUT, self.release_cache.lock()).await;
         let cache_guard = cache_guard.map_err(|_| {
             Status::unavailable(
-                "this control plane is already receiving a release: try again when it has finished",
+                "this control plane is already receiving an OS release for a rollout: try again when it has finished",
             )
         })?;
         let (hostname, space_problem) = (
@@ -164,7 +164,7 @@ impl RolloutController {
             manifest.and_then(|manifest| cache_guard.space_shortage(manifest)),
         );
         refused.extend(space_problem.map(|why| {
-            format!("{hostname} cannot cache the release for the other machines: {why}")
+            format!("{hostname} cannot cache the rollout's OS release for the other machines: {why}")
         }));
         let Some(started) = started.filter(|_| refused.is_empty()) else {
             return Ok(RolloutStartOutcome::Refused(refused));

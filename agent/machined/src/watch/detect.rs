@@ -282,7 +282,7 @@ fn add_ledger_conditions(inputs: &ConditionInputs<'_>, conditions: &mut Vec<Cond
         };
         conditions.push(
             Condition::new(ConditionKind::StateUnreadable, "ledger", message).with_next_step(
-                "the last readable config generation is active; apply the config again. The damaged files are kept",
+                "the last readable config generation is active; apply the config again. The damaged ledger files are kept",
             ),
         );
     }

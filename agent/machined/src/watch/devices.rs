@@ -67,7 +67,7 @@ pub fn rejected_hardware_settings(
                 name: name.to_owned(),
                 why: last
                     .map_or(
-                        "the unit that applies this setting failed without logging a reason",
+                        "the systemd unit that applies this hardware setting failed without logging a reason",
                         |line| line,
                     )
                     .to_owned(),

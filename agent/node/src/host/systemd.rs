@@ -76,7 +76,7 @@ impl Systemd {
         let connected = tokio::time::timeout(CONNECT_TIMEOUT, connect).await;
         let connection = connected.unwrap_or_else(|_| {
             let message = format!(
-                "the system bus did not respond within {} s",
+                "the connection to systemd over the D-Bus system bus timed out after {} s",
                 CONNECT_TIMEOUT.as_secs()
             );
             Err(zbus::Error::Failure(message))

@@ -208,7 +208,7 @@ impl KubeApi {
                 || dropped.is_some_and(|removed| !observed.is_untouched_since(removed.since_ms))
             {
                 tracing::info!(
-                    "did not delete {}: someone else now manages it",
+                    "did not delete the Kubernetes object {}, which machined no longer needs: someone else now manages it",
                     object_name(object)
                 );
                 continue;

@@ -59,7 +59,7 @@ impl ApiServerConnector {
         identity: Option<&ClientIdentity>,
     ) -> Result<Self, String> {
         let name = ServerName::try_from(host.to_owned())
-            .map_err(|_| format!("{host} is not a valid DNS name or IP address"))?;
+            .map_err(|_| format!("the API server host {host} is not a valid DNS name or IP address"))?;
         let config = client_tls_config(ca_pem, identity)?;
         Ok(Self {
             host: host.to_owned(),
@@ -90,7 +90,7 @@ impl ApiServerConnector {
         let stream = match tokio::time::timeout(CONNECT_TIMEOUT, stream).await {
             Ok(stream) => stream.map_err(KubeError::Connect)?,
             Err(_) => {
-                let why = format!("connection timed out after {} s", CONNECT_TIMEOUT.as_secs());
+                let why = format!("the connection to the API server timed out after {} s", CONNECT_TIMEOUT.as_secs());
                 return Err(KubeError::Connect(io::Error::new(
                     io::ErrorKind::TimedOut,
                     why,
@@ -129,7 +129,7 @@ pub fn client_tls_config(
         .collect::<Result<_, _>>()
         .map_err(|e| format!("cannot parse the client certificate: {e}"))?;
     let key = PrivateKeyDer::from_pem_slice(identity.key.expose().as_bytes())
-        .map_err(|e| format!("cannot parse the client key: {e}"))?;
+        .map_err(|e| format!("cannot parse the TLS client certificate's private key: {e}"))?;
     builder
         .with_client_auth_cert(chain, key)
         .map_err(|e| format!("cannot use the client certificate with its key: {e}"))

@@ -143,7 +143,7 @@ impl<'a> ObjectApplier<'a> {
             Err(KubeError::Refused { code: 409, .. }) if !force => {
                 let object = object_name(&object);
                 tracing::info!(
-                    "did not apply {object}: another field manager owns conflicting fields"
+                    "did not apply the Kubernetes object {object}: another field manager owns conflicting fields"
                 );
             }
             done => done?,

@@ -61,7 +61,7 @@ impl Node {
             EtcdPeers::Others => match self.known_other_members(entry, own_url, own).await {
                 Some(others) => self.etcd.query_cluster(&others).await,
                 None => MembersReport::unreachable(
-                    "no API server has responded at the cluster's endpoint yet",
+                    "the other etcd members are unknown, because no API server has responded at the cluster's endpoint yet",
                 ),
             },
         }

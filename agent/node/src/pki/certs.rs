@@ -136,7 +136,7 @@ pub fn issue(leaf: &LeafSpec, bundle: &ConfigBundle, now: SystemTime) -> Result<
     let secrets = bundle
         .secrets
         .as_ref()
-        .ok_or_else(|| fail("this machine's config has no cluster secrets".into()))?;
+        .ok_or_else(|| fail("this machine's config has no cluster secrets, so there is no CA to sign the certificate".into()))?;
     let authority = load_ca(secrets, leaf.authority).map_err(fail)?;
     let issued = authority
         .issue(&leaf.request, now)

@@ -135,7 +135,7 @@ async fn find_state_partition(disk: &Path) -> anyhow::Result<PartitionEntry> {
     let mut entries = table::read_partitions(disk).await?.into_iter();
     let found =
         entries.find(|entry| [STATE_NAME, PENDING_WIPE_NAME].contains(&entry.name.as_str()));
-    found.with_context(|| format!("{} has no state partition", disk.display()))
+    found.with_context(|| format!("the system disk {} has no state partition to reset", disk.display()))
 }
 
 async fn rename_state_partition(disk: &Path, name: &str) -> anyhow::Result<()> {

@@ -82,7 +82,7 @@ pub async fn list_disks() -> anyhow::Result<Vec<Disk>> {
 /// may contain data.
 pub async fn list_disks_and_pod_volumes() -> anyhow::Result<(Vec<Disk>, Vec<String>)> {
     let devices = list_block_devices().await?;
-    let mounts = std::fs::read("/proc/self/mountinfo").context("cannot read the mount table")?;
+    let mounts = std::fs::read("/proc/self/mountinfo").context("cannot read the mount table to find the disks that pods use as volumes")?;
     let pod_volumes = pod_volumes::find_csi_disks(&devices, &String::from_utf8_lossy(&mounts));
     Ok((
         merge_multipath(devices.into_iter().map(to_disk).collect()),

@@ -85,7 +85,7 @@ fn remove_if_exists(file: &Path) -> anyhow::Result<()> {
 async fn create_and_enable(path: &Path, bytes: u64) -> anyhow::Result<()> {
     let dir = path.parent().unwrap_or(path);
     let stats =
-        statvfs(dir).with_context(|| format!("cannot read the free space of {}", dir.display()))?;
+        statvfs(dir).with_context(|| format!("cannot read the free space of {} before creating the swap file", dir.display()))?;
     let to_bytes = |blocks: u64| blocks.saturating_mul(stats.f_frsize);
     allocate_file(
         path,

@@ -57,7 +57,7 @@ pub async fn mount_volumes() -> anyhow::Result<()> {
     }
     let text = serde_json::to_vec(&missing)?;
     durable::replace(Path::new(MISSING_VOLUMES_PATH), &text, 0o644)
-        .context("cannot write the list of missing volumes")
+        .context("cannot write the list of configured volumes that failed to mount")
 }
 
 /// Parses the rendered list of volumes. The file does not exist if the config has no volumes.
@@ -74,7 +74,7 @@ fn parse_volumes(read: std::io::Result<String>) -> anyhow::Result<Vec<DataVolume
 async fn ensure_mounted(wanted: &DataVolume, deadline: Instant) -> anyhow::Result<()> {
     let mount_point = Path::new(&wanted.mount_path);
     let mounts =
-        std::fs::read_to_string("/proc/self/mounts").context("cannot read the mount table")?;
+        std::fs::read_to_string("/proc/self/mounts").context("cannot read the mount table to check whether the volume is already mounted")?;
     let is_etcd = wanted.mount_path == ETCD_DATA_DIR;
     let mut mounted = top_mount_source(&mounts, mount_point, is_etcd);
     if let Some(source) = mounted.filter(|source| *source != PLACEHOLDER_SOURCE) {
@@ -83,7 +83,7 @@ async fn ensure_mounted(wanted: &DataVolume, deadline: Instant) -> anyhow::Resul
         }
         // Detach lazily. Processes with open files keep their handles and get errors.
         unmount(mount_point, UnmountFlags::DETACH)
-            .with_context(|| format!("cannot unmount {source}, whose device has disappeared"))?;
+            .with_context(|| format!("cannot unmount the volume on {source}, whose device has disappeared"))?;
         mounted = None;
     }
     std::fs::create_dir_all(mount_point)
@@ -116,7 +116,7 @@ async fn ensure_mounted(wanted: &DataVolume, deadline: Instant) -> anyhow::Resul
         )
         .with_context(|| {
             format!(
-                "cannot mount a read-only placeholder on {}",
+                "cannot mount a read-only placeholder for the missing volume on {}",
                 mount_point.display()
             )
         })?;
@@ -175,7 +175,7 @@ async fn find_and_mount(wanted: &DataVolume, deadline: Instant) -> anyhow::Resul
         std::fs::set_permissions(mount_point, Permissions::from_mode(0o700)).with_context(
             || {
                 format!(
-                    "cannot restrict the permissions of {}",
+                    "cannot restrict the permissions of the etcd volume at {}",
                     mount_point.display()
                 )
             },

@@ -34,7 +34,7 @@ fn upload_error_hint(why: &str) -> &'static str {
     let has_code = |code: &str| why.contains(code);
     match () {
         () if has_code("RequestTimeTooSkewed") => {
-            "set this machine's clock, or configure machine.network.timeServers; the upload is retried automatically"
+            "S3 rejected the request because of clock skew: set this machine's clock, or configure machine.network.timeServers; the upload is retried automatically"
         }
         () if has_code("AuthorizationHeaderMalformed") || has_code("PermanentRedirect") => {
             "set cluster.etcd.backup.s3.region to the bucket's region"
@@ -65,7 +65,7 @@ impl BackupJobExecutor {
         let place = &store.place;
         let failed = |name: &str, why: String| BackupFailure {
             next: upload_error_hint(&why).to_owned(),
-            why: format!("cannot upload {name} to bucket {}: {why}", place.bucket),
+            why: format!("cannot upload etcd backup {name} to bucket {}: {why}", place.bucket),
         };
         let mut unpruned = None;
         loop {
@@ -88,7 +88,7 @@ impl BackupJobExecutor {
                 prune_error.map_err(|error| failed(&backup.name, format!("{error:#}")))?;
             unpruned = prune_error.map(|why| BackupFailure {
                 why: format!(
-                    "cannot delete old backups from bucket {}: {why}",
+                    "cannot delete old etcd backups from bucket {}: {why}",
                     place.bucket
                 ),
                 next: PRUNE_FAILED_HINT.to_owned(),
@@ -145,9 +145,9 @@ impl BackupJobExecutor {
             run_uploader(&program, request, on_progress),
         )
         .await;
-        done.with_context(|| format!("{UPLOADER_BINARY} did not exit in time"))??;
+        done.with_context(|| format!("the S3 backup uploader {UPLOADER_BINARY} did not exit in time"))??;
         tracing::info!(
-            "uploaded backup {} to bucket {}",
+            "uploaded etcd backup {} to bucket {}",
             backup.name,
             store.place.bucket
         );
@@ -195,7 +195,7 @@ async fn run_uploader(
     };
     let ((), (), errors, status) =
         tokio::join!(write_request, read_progress, read_stderr, child.wait());
-    let status = status.with_context(|| format!("cannot wait for {program} to exit"))?;
+    let status = status.with_context(|| format!("cannot wait for the S3 backup uploader {program} to exit"))?;
     if !status.success() {
         let errors = String::from_utf8_lossy(&errors);
         let last = errors.lines().rfind(|line| !line.trim().is_empty());

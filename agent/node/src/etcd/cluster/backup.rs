@@ -106,6 +106,6 @@ pub(super) fn parse_backup_record(stored: &[KeyValue]) -> Probe<ObservedBackupRe
             record,
             revision: stored.mod_revision(),
         }),
-        Err(why) => Probe::Unreadable(format!("cannot parse etcd key {BACKUP_RECORD_KEY}: {why}")),
+        Err(why) => Probe::Unreadable(format!("cannot parse the backup record in etcd key {BACKUP_RECORD_KEY}: {why}")),
     }
 }

@@ -25,7 +25,7 @@ const MEMBER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Part of etcd's error when its database has reached its quota.
 const ERR_NO_SPACE: &str = "database space exceeded";
-const NO_SPACE_HINT: &str = "run machinectl etcd defrag, then machinectl etcd alarm disarm";
+const NO_SPACE_HINT: &str = "to free space in etcd's full database, run machinectl etcd defrag, then machinectl etcd alarm disarm";
 
 /// The error message of a failed etcd connection or request.
 pub(super) type RequestError = String;

@@ -109,7 +109,7 @@ impl EtcdClient {
     // connection, whatever address it is listed under.
     async fn member_status(&self, member: &EtcdMember, voter: &Voter) -> Probe<StatusResponse> {
         let request = async {
-            let listed = member_address(member).ok_or("the etcd member's address is unknown");
+            let listed = member_address(member).ok_or("cannot query the etcd member's status: its address is unknown");
             let (ip, mut client) = if member.id == voter.id {
                 (voter.ip, voter.client.clone())
             } else {

@@ -102,7 +102,7 @@ pub(super) fn parse_lock(stored: &[KeyValue]) -> Probe<ObservedLock> {
             maintenance_lock,
             revision: stored.mod_revision(),
         }),
-        Err(why) => Probe::Unreadable(format!("cannot parse etcd key {LOCK_KEY}: {why}")),
+        Err(why) => Probe::Unreadable(format!("cannot parse the maintenance lock in etcd key {LOCK_KEY}: {why}")),
     }
 }
 

@@ -22,12 +22,12 @@ impl EtcdClient {
         let members = match self.members(addresses).await {
             Probe::Seen(members) => members,
             Probe::Unreadable(why) => return Err(format!("no etcd member responds: {why}")),
-            Probe::Absent => return Err("no etcd member is known".to_owned()),
+            Probe::Absent => return Err("no etcd member is known to take the snapshot from".to_owned()),
         };
         let chosen = choose_snapshot_source(&members, own_url);
         let ip = chosen
             .and_then(member_address)
-            .ok_or("no voting etcd member responds")?;
+            .ok_or("no voting etcd member responds, so none can provide the snapshot")?;
         let mut client = self.connect(ip).await?;
         let stream = with_timeout(client.snapshot()).await;
         let stream = stream.map_err(|e| describe_member_error(ip, e))?;

@@ -164,7 +164,7 @@ impl Node {
                 Err(why) => (self.operations.record_event)(
                     "etcd",
                     format!(
-                        "cannot transfer etcd leadership, so this machine may still be the leader: {why}"
+                        "cannot transfer etcd leadership before shutting down, so this machine may still be the leader: {why}"
                     ),
                 ),
             }
@@ -195,7 +195,7 @@ impl Node {
         let _gate = self.operations.gate.lock().await;
         let too_late = || {
             NodeError::Operation(format!(
-                "it is too late to cancel {id}: the machine is already shutting down"
+                "it is too late to cancel operation {id}: the machine is already shutting down"
             ))
         };
         self.abort_operation(

@@ -58,7 +58,7 @@ impl Reinstall {
             let partition = of_kind.pop().filter(|partition| partition.size >= new.size);
             let partition = partition.with_context(|| {
                 format!(
-                    "the disk has no suitable partition for {}: do a fresh install of the machine",
+                    "the disk has no partition of the right type and size to reinstall {} into: do a fresh install of the machine",
                     new.name
                 )
             })?;
@@ -195,7 +195,7 @@ impl Installer {
         });
         read.await
             .inspect_err(|error| {
-                tracing::warn!("cannot read the result of the last upgrade: {error:#}")
+                tracing::warn!("cannot read the result of the last OS upgrade from the installed disk's state partition: {error:#}")
             })
             .unwrap_or_default()
     }
@@ -204,7 +204,7 @@ impl Installer {
     /// already running.
     pub async fn reinstall(&self, disk: &Path) -> anyhow::Result<()> {
         let device = disk.display().to_string();
-        ensure!(self.try_claim(&device), "an install is already in progress");
+        ensure!(self.try_claim(&device), "an OS install is already in progress on this machine");
         match self.run_reinstall(disk, &device).await {
             Ok(()) => {
                 self.report(

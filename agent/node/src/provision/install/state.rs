@@ -64,9 +64,9 @@ pub fn with_mounted_state<T>(
 pub fn write_initial_state(var: &Path, accepted: ConfigSubmission) -> anyhow::Result<()> {
     let dir = paths::under_mount(var, paths::STATE_DIR);
     durable::make_directories(&var.join("lib"))
-        .context("cannot create the directories on the state partition")?;
+        .context("cannot create /var/lib on the newly installed state partition")?;
     durable::make_directory(&dir, 0o700)
-        .context("cannot create the directories on the state partition")?;
+        .context("cannot create the agent's state directory on the newly installed state partition")?;
     // The installed machine has a config, so it does not read the seed again.
     if let Ok(network) = std::fs::read(paths::SEED_NETWORK) {
         durable::replace(
@@ -81,7 +81,7 @@ pub fn write_initial_state(var: &Path, accepted: ConfigSubmission) -> anyhow::Re
     // The audit log records who requested the install, but so far it exists only in memory.
     if let Ok(written) = std::fs::read(paths::AUDIT_LOG) {
         durable::replace(&paths::under_mount(var, paths::AUDIT_LOG), &written, 0o600)
-            .context("cannot copy the audit log to the state partition")?;
+            .context("cannot copy the installer's audit log to the newly installed state partition")?;
     }
     Ok(())
 }

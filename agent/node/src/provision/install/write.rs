@@ -163,7 +163,7 @@ fn esp_reserved_area(source: &InstallSource, disk: &File) -> anyhow::Result<Vec<
 fn size_in_bytes(path: &Path) -> anyhow::Result<u64> {
     use std::io::{Seek, SeekFrom};
     let length = File::open(path).and_then(|mut file| file.seek(SeekFrom::End(0)));
-    length.with_context(|| format!("cannot read the size of {}", path.display()))
+    length.with_context(|| format!("cannot read the size of the installer's partition image {}", path.display()))
 }
 
 /// Creates and formats the etcd and state partitions. Uses the same `systemd-repart` definitions as
@@ -183,7 +183,7 @@ pub async fn create_state_partitions(disk: &Path, definitions: &Path) -> anyhow:
 pub fn drop_page_cache(partition: &Path) -> anyhow::Result<()> {
     File::open(partition)
         .and_then(|file| Ok(fadvise(&file, 0, None, Advice::DontNeed)?))
-        .with_context(|| format!("cannot drop the page cache of {}", partition.display()))
+        .with_context(|| format!("cannot drop the page cache of the install target {}", partition.display()))
 }
 
 /// Writes the boot block, which makes the disk bootable. This is the last step of an install.

@@ -43,8 +43,8 @@ pub(crate) async fn deregister_node(entry: &ConfigEntry, operation_id: &str) -> 
     };
     let result = tokio::time::timeout(API_TIMEOUT, result)
         .await
-        .unwrap_or_else(|_| Err("the Kubernetes API is not responding".to_owned()));
-    result.map_err(|why| format!("Node {name} may still be registered in the cluster: {why}"))
+        .unwrap_or_else(|_| Err("the request to deregister the Node from the Kubernetes API timed out".to_owned()));
+    result.map_err(|why| format!("Node {name} may still be registered in the cluster after the reset: {why}"))
 }
 
 /// Deletes a Node only if this reset operation annotated it. A newer Node with the same name is

@@ -67,7 +67,7 @@ pub(super) async fn run(disk: &Path) -> anyhow::Result<()> {
     let wipe = with_mounted_esp(read_wipe_request)
         .await
         .unwrap_or_else(|error| {
-            not_wiped.add(format!("everything except the state partition: {error:#}"));
+            not_wiped.add(format!("everything except the state partition was skipped, because the wipe request cannot be read: {error:#}"));
             WipeTargets::default()
         });
     if let Err(error) = release::remove_other_versions(disk).await {
@@ -124,7 +124,7 @@ async fn find_extra_disks(wipe: &WipeTargets, not_wiped: &mut SkippedDisks) -> V
         if missing.peek().is_none() || started.elapsed() >= DISK_WAIT_TIMEOUT {
             missing.for_each(|id| {
                 let names = format!("{} {}", id.serial, id.wwn);
-                not_wiped.add(format!("disk {} is missing or in use", names.trim()));
+                not_wiped.add(format!("disk {} was not wiped, because it is missing or in use", names.trim()));
             });
             return wipe.disks.iter().filter_map(found).cloned().collect();
         }

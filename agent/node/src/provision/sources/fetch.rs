@@ -64,7 +64,7 @@ pub async fn download_config(
     let body = tokio::time::timeout(DOWNLOAD_TIMEOUT, http_get(&uri, pin)).await;
     let body = body.with_context(|| {
         format!(
-            "{description} did not respond within {} s",
+            "the config download from {description} timed out after {} s",
             DOWNLOAD_TIMEOUT.as_secs()
         )
     })?;
@@ -72,10 +72,10 @@ pub async fn download_config(
     let actual = data_encoding::HEXLOWER.encode(&Sha256::digest(&body));
     ensure!(
         actual.eq_ignore_ascii_case(digest),
-        "the file from {description} has SHA-256 {actual}, but the kernel command line specifies {digest}"
+        "the config downloaded from {description} has SHA-256 {actual}, but the kernel command line specifies {digest}"
     );
     super::decode(body.into())
-        .with_context(|| format!("the file from {description} is not UTF-8 or UTF-16 text"))
+        .with_context(|| format!("the config downloaded from {description} is not UTF-8 or UTF-16 text"))
 }
 
 async fn http_get(uri: &Uri, pin: Option<&str>) -> anyhow::Result<Bytes> {
@@ -128,7 +128,7 @@ async fn request<S: AsyncRead + AsyncWrite + Unpin + Send + 'static>(
     let response = sender.send_request(request).await?;
     ensure!(
         response.status() == StatusCode::OK,
-        "the server returned HTTP status {}",
+        "the server of the machined.config= URL returned HTTP status {}",
         response.status()
     );
     let body = Limited::new(response.into_body(), machined_proto::DOCUMENT_LIMIT);

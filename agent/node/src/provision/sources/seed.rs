@@ -77,9 +77,9 @@ fn read_untrusted_file(path: &Path) -> anyhow::Result<Secret> {
     file.take(limit + 1).read_to_end(&mut bytes)?;
     ensure!(
         bytes.len() as u64 <= limit,
-        "the file is larger than {limit} bytes"
+        "the NoCloud seed file is larger than {limit} bytes"
     );
-    super::decode(bytes).context("the file is neither UTF-8 nor UTF-16 text")
+    super::decode(bytes).context("the NoCloud seed file is neither UTF-8 nor UTF-16 text")
 }
 
 fn is_cloud_init(text: &str) -> bool {

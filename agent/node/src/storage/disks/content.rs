@@ -39,7 +39,7 @@ async fn probe_device(device: &str, has_partitions: bool) -> anyhow::Result<Opti
     // disk.
     let first = tokio::time::timeout(COMMAND_TIMEOUT, read)
         .await
-        .context("reading the device timed out")???;
+        .context("reading the block device to check for existing data timed out")???;
     if first.starts_with(UNFINISHED_INSTALL_MARKER.as_bytes()) {
         return Ok(Some(UNFINISHED_INSTALL_MARKER.to_owned()));
     }

@@ -103,7 +103,7 @@ impl MountedEsp {
 pub fn parent_disk(partition: &Path) -> anyhow::Result<PathBuf> {
     let found = parent_disk_in_sysfs(partition)
         .and_then(|disk| Some(Path::new("/dev").join(disk.file_name()?)));
-    found.with_context(|| format!("cannot find the disk that contains {}", partition.display()))
+    found.with_context(|| format!("cannot find the disk that contains partition {}", partition.display()))
 }
 
 /// Returns the sysfs directory of the disk that contains a partition.
@@ -159,7 +159,7 @@ impl SmallSectorLoopDevice {
             Ok(ioctl_blksszget(&file)?)
         });
         let disk_sector_size = disk_sector_size
-            .with_context(|| format!("cannot read the sector size of {}", device.display()))?;
+            .with_context(|| format!("cannot read the sector size of the EFI system partition {}", device.display()))?;
         let fs_sector_size = u16::from_le_bytes(fs_sector_size);
         if u32::from(fs_sector_size) >= disk_sector_size {
             return Ok(None);

@@ -44,7 +44,7 @@ pub fn check_secure_boot_signer(image: &Path, running: &Path) -> anyhow::Result<
         .collect();
     let read = |path: &Path| {
         read_signatures(path)
-            .with_context(|| format!("cannot read the signatures of {}", path.display()))
+            .with_context(|| format!("cannot read the Secure Boot signatures of kernel image {}", path.display()))
     };
     let (new, running) = (read(image)?, read(running)?);
     let names: Vec<_> = trusted

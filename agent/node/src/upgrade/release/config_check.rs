@@ -87,7 +87,7 @@ pub(super) async fn check_inactive_slot() -> anyhow::Result<()> {
     let partitions =
         table::read_partitions(&esp::parent_disk(Path::new(esp::SYSTEM_ESP_DEVICE))?).await?;
     let usr = partitions.iter().find(|partition| partition.name == name);
-    let usr = usr.with_context(|| format!("the system disk has no partition {name}"))?;
+    let usr = usr.with_context(|| format!("the system disk has no partition {name} for the OS version in the inactive slot"))?;
     let refused = run_config_check(&usr.node, None).await?;
     Ok(files::set_note(
         Path::new(CHECK_RESULT),
@@ -159,7 +159,7 @@ async fn run_config_check(usr: &Path, kubernetes: Option<&str>) -> anyhow::Resul
 /// Returns the active config and, if it differs, the config of the next boot: a staged config, or
 /// the last confirmed config during a try.
 fn configs_to_check(ledger: &Ledger) -> anyhow::Result<Vec<Arc<ConfigEntry>>> {
-    let current = ledger.current().context("this machine has no config")?;
+    let current = ledger.current().context("this machine has no config to check against the other OS version")?;
     let survives_reboot = |(_, state): &(Generation, GenerationState)| {
         matches!(state, GenerationState::Confirmed | GenerationState::Staged)
     };
@@ -178,7 +178,7 @@ pub fn run_accepts_command() -> anyhow::Result<()> {
         .lock()
         .take(2 * machined_proto::DOCUMENT_LIMIT as u64)
         .read_to_end(&mut text)
-        .context("cannot read the config from standard input")?;
+        .context("machined accepts cannot read the config to check from standard input")?;
     // This binary runs from its own `/usr`, mounted at an arbitrary path on a machine that runs
     // another version.
     let mut args = std::env::args();
