@@ -7,7 +7,7 @@ use std::process::{Command, Output, Stdio};
 use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
-use machine_kvm::KvmProbeCache;
+use machine_kvm::KvmFailureCache;
 
 const QEMU: &str = "qemu-system-x86_64";
 
@@ -87,8 +87,9 @@ pub fn emulated() -> bool {
 }
 
 fn kvm_works(kernel: &Path) -> bool {
-    let host = KvmProbeCache::for_program(QEMU);
-    if !Path::new("/dev/kvm").exists() || host.as_ref().is_some_and(KvmProbeCache::is_known_broken)
+    let host = KvmFailureCache::for_qemu_binary(QEMU);
+    if !Path::new("/dev/kvm").exists()
+        || host.as_ref().is_some_and(KvmFailureCache::is_known_broken)
     {
         return false;
     }

@@ -23,7 +23,7 @@ pub struct ConfigBundle {
 impl ConfigBundle {
     /// Returns the original text, including comments, with every secret replaced by `<redacted>`.
     #[must_use]
-    pub fn redacted(&self) -> String {
+    pub fn redacted_yaml(&self) -> String {
         let source = self.source.expose();
         let mut text = String::with_capacity(source.len());
         let mut from = 0;

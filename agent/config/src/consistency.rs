@@ -8,7 +8,7 @@ use crate::types::{Endpoint, KubeProxySettings, NetworkAddon};
 /// Returns the cluster-wide settings that differ between two configs, each as (config path, first
 /// value, second value). The etcd and DNS settings are not compared if either machine is a worker.
 #[must_use]
-pub fn mismatched_settings(
+pub fn mismatched_cluster_settings(
     first: &MachineConfig,
     second: &MachineConfig,
 ) -> Vec<(&'static str, String, String)> {
@@ -41,7 +41,7 @@ pub fn mismatched_settings(
             "cluster.dns",
             both.map(|c| {
                 if both_hold_keys {
-                    c.has_dns().to_string()
+                    c.installs_coredns().to_string()
                 } else {
                     String::new()
                 }
@@ -51,7 +51,10 @@ pub fn mismatched_settings(
             "cluster.networkAddon",
             both.map(|c| addon_name(c.network_addon()).to_owned()),
         ),
-        ("cluster.proxy", both.map(|c| describe_proxy(c.proxy()))),
+        (
+            "cluster.proxy",
+            both.map(|c| describe_proxy(c.kube_proxy())),
+        ),
         (
             "cluster.etcd",
             both.map(|c| {
@@ -72,7 +75,7 @@ pub fn mismatched_settings(
 /// Returns the hostname and IP addresses that two configs share, although they must be unique in a
 /// cluster.
 #[must_use]
-pub fn duplicate_identifiers(first: &MachineConfig, second: &MachineConfig) -> Vec<String> {
+pub fn duplicate_hostname_and_ips(first: &MachineConfig, second: &MachineConfig) -> Vec<String> {
     let mut found = Vec::new();
     if first.hostname() == second.hostname() {
         found.push(format!("machine.hostname {}", first.hostname()));
@@ -125,7 +128,10 @@ fn describe_proxy(proxy: &KubeProxySettings) -> String {
 
 // Omits the member list, which grows with the cluster. Only the place where etcd runs must match.
 fn describe_etcd(config: &MachineConfig) -> String {
-    match (config.external_etcd(), config.etcd_members()) {
+    match (
+        config.external_etcd_endpoints(),
+        config.dedicated_etcd_addresses(),
+    ) {
         (Some(endpoints), _) => {
             let urls: Vec<_> = endpoints.iter().map(Endpoint::url).collect();
             format!("external etcd at {}", urls.join(","))
@@ -137,7 +143,7 @@ fn describe_etcd(config: &MachineConfig) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::{duplicate_identifiers, mismatched_settings};
+    use super::{duplicate_hostname_and_ips, mismatched_cluster_settings};
     use crate::machine::MachineConfig;
 
     fn config(role: &str, cluster: &str) -> MachineConfig {
@@ -146,7 +152,7 @@ mod tests {
              cluster:\n  name: demo\n  id: 0123456789abcdef\n  controlPlaneEndpoint: api.demo.example\n  \
              kubernetesVersion: v1.33.0\n{cluster}"
         );
-        crate::read(text.as_bytes()).unwrap().config
+        crate::parse_and_validate(text.as_bytes()).unwrap().config
     }
 
     #[test]
@@ -158,46 +164,53 @@ mod tests {
                  cluster:\n  name: demo\n  id: 0123456789abcdef\n  controlPlaneEndpoint: api.demo.example\n  \
                  kubernetesVersion: v1.33.0\n"
             );
-            crate::read(text.as_bytes()).unwrap().config
+            crate::parse_and_validate(text.as_bytes()).unwrap().config
         };
         let at =
             |ip: &str| format!("network: {{interfaces: [{{name: eth0, addresses: [{ip}/24]}}]}}");
         let one = machine("w1", &at("10.0.0.21"));
         assert_eq!(
-            duplicate_identifiers(&one, &machine("w2", &at("10.0.0.22"))),
+            duplicate_hostname_and_ips(&one, &machine("w2", &at("10.0.0.22"))),
             [""; 0]
         );
         let node = "kubelet: {nodeIP: 10.0.0.21}";
         assert_eq!(
-            duplicate_identifiers(&one, &machine("w2", node)),
+            duplicate_hostname_and_ips(&one, &machine("w2", node)),
             ["the IP address 10.0.0.21"]
         );
-        assert_eq!(duplicate_identifiers(&one, &one).len(), 2);
+        assert_eq!(duplicate_hostname_and_ips(&one, &one).len(), 2);
     }
 
     #[test]
     fn detects_cluster_settings_that_differ_between_machines() {
         let plain = config("controlplane", "");
-        assert_eq!(mismatched_settings(&plain, &config("worker", "")), []);
+        assert_eq!(
+            mismatched_cluster_settings(&plain, &config("worker", "")),
+            []
+        );
         let subnets = "  networking: {serviceSubnet: 172.30.0.0/16}\n";
-        let mismatches = mismatched_settings(&plain, &config("worker", subnets));
+        let mismatches = mismatched_cluster_settings(&plain, &config("worker", subnets));
         let services = ("10.96.0.0/12".to_owned(), "172.30.0.0/16".to_owned());
         let expected = ("cluster.networking.serviceSubnet", services.0, services.1);
         assert_eq!(mismatches, [expected]);
         let dedicated_etcd = "  etcd: {members: [10.0.2.21]}\n";
         assert_eq!(
-            mismatched_settings(&plain, &config("worker", dedicated_etcd)),
+            mismatched_cluster_settings(&plain, &config("worker", dedicated_etcd)),
             []
         );
         let no_dns = "  dns: false\n";
-        assert_eq!(mismatched_settings(&plain, &config("worker", no_dns)), []);
-        let mismatches = mismatched_settings(&plain, &config("controlplane", no_dns));
+        assert_eq!(
+            mismatched_cluster_settings(&plain, &config("worker", no_dns)),
+            []
+        );
+        let mismatches = mismatched_cluster_settings(&plain, &config("controlplane", no_dns));
         assert_eq!(mismatches[0].0, "cluster.dns");
-        let mismatches = mismatched_settings(&plain, &config("controlplane", dedicated_etcd));
+        let mismatches =
+            mismatched_cluster_settings(&plain, &config("controlplane", dedicated_etcd));
         assert_eq!(mismatches[0].0, "cluster.etcd");
         // Adding a machine to the etcd member list is not a mismatch.
         let grown = "  etcd: {members: [10.0.2.21, 10.0.2.22]}\n";
         let both = [dedicated_etcd, grown].map(|etcd| config("controlplane", etcd));
-        assert_eq!(mismatched_settings(&both[0], &both[1]), []);
+        assert_eq!(mismatched_cluster_settings(&both[0], &both[1]), []);
     }
 }

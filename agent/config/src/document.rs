@@ -27,9 +27,9 @@ pub(crate) use syslog::*;
 /// The `apiVersion` of every document that this build accepts.
 pub const API_VERSION: &str = "machined/v1";
 /// The `kind` of the machine config document, which has no secrets.
-pub const MACHINE_CONFIG: &str = "MachineConfig";
+pub const MACHINE_CONFIG_KIND: &str = "MachineConfig";
 /// The `kind` of the cluster secrets document.
-pub(crate) const CLUSTER_SECRETS: &str = "ClusterSecrets";
+pub(crate) const CLUSTER_SECRETS_KIND: &str = "ClusterSecrets";
 
 /// The desired state of one machine, without secrets.
 #[derive(Debug, Deserialize, JsonSchema)]
@@ -38,11 +38,17 @@ pub(crate) const CLUSTER_SECRETS: &str = "ClusterSecrets";
 pub(crate) struct MachineDocument {
     /// Always `machined/v1`.
     #[schemars(extend("const" = API_VERSION))]
-    #[allow(dead_code, reason = "apiVersion is validated before the MachineConfig is deserialized")]
+    #[allow(
+        dead_code,
+        reason = "apiVersion is validated before the MachineConfig is deserialized"
+    )]
     pub(crate) api_version: String,
     /// Always `MachineConfig`.
-    #[schemars(extend("const" = MACHINE_CONFIG))]
-    #[allow(dead_code, reason = "kind is validated before the MachineConfig is deserialized")]
+    #[schemars(extend("const" = MACHINE_CONFIG_KIND))]
+    #[allow(
+        dead_code,
+        reason = "kind is validated before the MachineConfig is deserialized"
+    )]
     pub(crate) kind: String,
     /// Settings for this machine only.
     pub(crate) machine: MachineSection,

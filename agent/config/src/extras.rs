@@ -9,7 +9,7 @@ impl MachineConfig {
     /// `other` is `None`. The component's remaining settings, such as certificate SANs and node
     /// labels, are unchanged.
     #[must_use]
-    pub fn with_extra_settings_from(
+    pub fn with_component_extras_from(
         mut self,
         component: ComponentKind,
         other: Option<&Self>,
@@ -55,7 +55,9 @@ mod tests {
     #[test]
     fn replacing_a_components_extra_args_keeps_all_other_settings() {
         let document = include_str!("../tests/documents/accepted/controlplane-with-secrets.yaml");
-        let own = crate::read(document.as_bytes()).unwrap().config;
+        let own = crate::parse_and_validate(document.as_bytes())
+            .unwrap()
+            .config;
         let arg = |value: &str| {
             vec![Arg {
                 name: "v".to_owned(),
@@ -78,7 +80,7 @@ mod tests {
         };
         let takes_flags = |program: &ComponentKind| *program != ComponentKind::Containerd;
         for program in ComponentKind::ALL.into_iter().filter(takes_flags) {
-            let mixed = with("2").with_extra_settings_from(program, Some(&with("9")));
+            let mixed = with("2").with_component_extras_from(program, Some(&with("9")));
             let args = |config: &MachineConfig, of| {
                 let mut config = config.clone();
                 let component = config.component_mut(of).map(std::mem::take);
@@ -92,7 +94,7 @@ mod tests {
                     "arguments of {of} after replacing those of {program}"
                 );
             }
-            let bare = with("2").with_extra_settings_from(program, None);
+            let bare = with("2").with_component_extras_from(program, None);
             assert_eq!(args(&bare, program), []);
             assert_eq!(bare.api_server.cert_sans, own.api_server.cert_sans);
             assert_eq!(bare.kubelet.labels, own.kubelet.labels);

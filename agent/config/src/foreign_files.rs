@@ -6,7 +6,8 @@ use crate::yaml::YamlNode;
 
 const TALOS_MESSAGE: &str = "the document is a Talos machine config";
 
-const TALOS_HINT: &str = "convert the Talos config to a MachineConfig with: machinectl import talos FILE";
+const TALOS_HINT: &str =
+    "convert the Talos config to a MachineConfig with: machinectl import talos FILE";
 
 /// The hint for configs that have no importer.
 const GENERATE_HINT: &str = "generate a MachineConfig with: machinectl gen config";
@@ -160,7 +161,7 @@ const KUBEADM_FAMILY: [&str; 5] = [
 
 /// The kinds of foreign documents that the importers treat differently.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum ForeignKind {
+pub enum ForeignDocumentKind {
     /// A config of kubeadm or of a Kubernetes component, or a kubeconfig.
     KubernetesConfig,
     /// A manifest for the cluster.
@@ -172,15 +173,15 @@ pub enum ForeignKind {
 /// Returns an error that names the tool to which a document belongs, or `None` if the document is
 /// not recognized.
 pub fn foreign_document_error(document: &YamlNode) -> Option<ValueError> {
-    identify(document).map(|(_, error)| error)
+    identify_foreign_document(document).map(|(_, error)| error)
 }
 
 /// Like [`foreign_document_error`], but also returns the document's kind.
-pub fn identify(document: &YamlNode) -> Option<(ForeignKind, ValueError)> {
+pub fn identify_foreign_document(document: &YamlNode) -> Option<(ForeignDocumentKind, ValueError)> {
     let text = |key| document.get(key).and_then(YamlNode::text);
     let of_kind =
-        |kind, message: &str, hint: &str| Some((kind, ValueError::new(message).hint(hint)));
-    let error = |message: &str, hint: &str| of_kind(ForeignKind::Other, message, hint);
+        |kind, message: &str, hint: &str| Some((kind, ValueError::new(message).with_hint(hint)));
+    let error = |message: &str, hint: &str| of_kind(ForeignDocumentKind::Other, message, hint);
     let version = text("apiVersion").unwrap_or_default();
     if document.get("sops").is_some() {
         return error(
@@ -190,7 +191,7 @@ pub fn identify(document: &YamlNode) -> Option<(ForeignKind, ValueError)> {
     }
     if version == "v1" && text("kind") == Some("Config") {
         return of_kind(
-            ForeignKind::KubernetesConfig,
+            ForeignDocumentKind::KubernetesConfig,
             "the document is a kubeconfig",
             "a kubeconfig is for kubectl and cannot configure a machine",
         );
@@ -203,7 +204,7 @@ pub fn identify(document: &YamlNode) -> Option<(ForeignKind, ValueError)> {
             .iter()
             .any(|prefix| version.starts_with(prefix))
         {
-            return of_kind(ForeignKind::KubernetesConfig, message, hint);
+            return of_kind(ForeignDocumentKind::KubernetesConfig, message, hint);
         }
         return error(message, hint);
     }
@@ -211,7 +212,7 @@ pub fn identify(document: &YamlNode) -> Option<(ForeignKind, ValueError)> {
         let object = document.get("metadata").is_some() && text("kind").is_some();
         return if object && !version.starts_with("machined/") {
             of_kind(
-                ForeignKind::KubernetesObject,
+                ForeignDocumentKind::KubernetesObject,
                 "the document is a Kubernetes object",
                 "apply the Kubernetes object with kubectl apply -f FILE, or put its text in cluster.extraManifests",
             )

@@ -16,14 +16,16 @@ use machine_pki::{PkiError, Secret, inspect_certificate};
 use crate::problem::Problems;
 use crate::secrets::ClusterSecrets;
 use crate::types::Role;
-use config::write_config;
-pub use encryption::{KeyRotationStep, replace_encryption_keys};
+use config::render_machine_config_yaml;
+pub use encryption::{KeyRotationStep, replace_encryption_keys_in_yaml};
 pub use patch::ConfigPatch;
 use secrets::{
-    control_plane_secrets, etcd_machine_secrets, issue_worker_identity, require_machine_ca,
-    worker_secrets,
+    control_plane_secrets, etcd_machine_secrets, issue_worker_identity,
+    machine_ca_if_secrets_complete, worker_secrets,
 };
-pub use secrets::{new_secrets, new_secrets_with_etcd, write_secrets};
+pub use secrets::{
+    generate_secrets_with_external_etcd, generate_secrets_yaml, render_secrets_yaml,
+};
 
 /// The input for generating a cluster's configs. A field that is `None` keeps the config's default.
 #[derive(Debug, Clone, PartialEq, Default)]
@@ -80,7 +82,7 @@ pub struct NodeDescription {
 
 /// The generated config and secrets of one machine.
 #[derive(Debug, Clone, PartialEq)]
-pub struct NodeDocuments {
+pub struct NodeConfigAndSecrets {
     pub hostname: String,
     pub role: Role,
     /// The text of the `MachineConfig` document, which has no secrets.
@@ -90,7 +92,7 @@ pub struct NodeDocuments {
     pub secrets: Secret,
 }
 
-impl NodeDocuments {
+impl NodeConfigAndSecrets {
     /// Returns both documents as one YAML stream, ready to send to the machine.
     #[must_use]
     pub fn to_yaml_stream(&self) -> Secret {
@@ -135,14 +137,14 @@ pub enum GenerateError {
 /// # Errors
 ///
 /// Fails if the description results in an invalid config.
-pub fn node_documents(
+pub fn generate_node_documents(
     cluster: &ClusterDescription,
     secrets: &ClusterSecrets,
     now: SystemTime,
-) -> Result<Vec<NodeDocuments>, GenerateError> {
-    let id = &cluster_id(secrets)?;
-    let machine_ca = require_machine_ca(secrets)?;
-    let control_plane_text = write_secrets(&control_plane_secrets(
+) -> Result<Vec<NodeConfigAndSecrets>, GenerateError> {
+    let id = &cluster_id_from_machine_ca(secrets)?;
+    let machine_ca = machine_ca_if_secrets_complete(secrets)?;
+    let control_plane_text = render_secrets_yaml(&control_plane_secrets(
         secrets,
         !cluster.etcd_endpoints.is_empty(),
     )?);
@@ -156,13 +158,14 @@ pub fn node_documents(
                 hostname: node.hostname.clone(),
             });
         }
-        let config = patch::apply_patches(write_config(cluster, node, id), cluster, node)?;
-        let documents = NodeDocuments {
+        let config =
+            patch::apply_patches(render_machine_config_yaml(cluster, node, id), cluster, node)?;
+        let documents = NodeConfigAndSecrets {
             hostname: node.hostname.clone(),
             role: node.role,
             secrets: match node.role {
                 Role::ControlPlane => control_plane_text.clone(),
-                Role::Etcd => write_secrets(&etcd_machine_secrets(secrets)?),
+                Role::Etcd => render_secrets_yaml(&etcd_machine_secrets(secrets)?),
                 Role::Worker => {
                     let sans = effective_sans(&config, cluster);
                     worker_subset.machine_identity = Some(issue_worker_identity(
@@ -171,7 +174,7 @@ pub fn node_documents(
                         &sans,
                         now,
                     )?);
-                    write_secrets(&worker_subset)
+                    render_secrets_yaml(&worker_subset)
                 }
             },
             config,
@@ -184,10 +187,14 @@ pub fn node_documents(
         } else {
             Secret::new(documents.config.clone())
         };
-        crate::read(stream.expose().as_bytes()).map_err(|problems| {
+        crate::parse_and_validate(stream.expose().as_bytes()).map_err(|problems| {
             GenerateError::InvalidConfig {
                 hostname: node.hostname.clone(),
-                problems: patch::add_patch_positions(problems.without_positions(), cluster, node),
+                problems: patch::add_patch_positions_to_problems(
+                    problems.without_positions(),
+                    cluster,
+                    node,
+                ),
             }
         })?;
         generated.push(documents);
@@ -198,11 +205,11 @@ pub fn node_documents(
 /// Returns the machine API's SANs from the patched config, or from the cluster description if that
 /// config is invalid.
 fn effective_sans(config: &str, cluster: &ClusterDescription) -> Vec<String> {
-    let read = crate::read(config.as_bytes());
+    let read = crate::parse_and_validate(config.as_bytes());
     let from_config = read.map(|bundle| {
         bundle
             .config
-            .cert_sans()
+            .machine_api_cert_sans()
             .iter()
             .map(ToString::to_string)
             .collect()
@@ -215,7 +222,7 @@ fn effective_sans(config: &str, cluster: &ClusterDescription) -> Vec<String> {
 /// # Errors
 ///
 /// Fails if the machine CA's certificate cannot be parsed.
-pub fn cluster_id(secrets: &ClusterSecrets) -> Result<String, PkiError> {
+pub fn cluster_id_from_machine_ca(secrets: &ClusterSecrets) -> Result<String, PkiError> {
     let mut digest = inspect_certificate(&secrets.machine_ca.certificate)?.spki_sha256;
     digest.truncate(32);
     Ok(digest)
@@ -226,41 +233,47 @@ pub fn cluster_id(secrets: &ClusterSecrets) -> Result<String, PkiError> {
 /// # Errors
 ///
 /// Fails if the config or the combined stream is invalid.
-pub fn attach_secrets(
+pub fn attach_secrets_for_role(
     config: String,
     secrets: &ClusterSecrets,
     now: SystemTime,
-) -> Result<NodeDocuments, GenerateError> {
-    let machine_ca = require_machine_ca(secrets)?;
+) -> Result<NodeConfigAndSecrets, GenerateError> {
+    let machine_ca = machine_ca_if_secrets_complete(secrets)?;
     let invalid_config = |hostname: &str| {
         let hostname = hostname.to_owned();
         move |problems| GenerateError::InvalidConfig { hostname, problems }
     };
-    let bundle = crate::read(config.as_bytes()).map_err(invalid_config("the machine"))?;
+    let bundle =
+        crate::parse_and_validate(config.as_bytes()).map_err(invalid_config("the machine"))?;
     let hostname = bundle.config.hostname().to_string();
     let role = bundle.config.role();
     let role_secrets = match role {
         Role::ControlPlane => {
-            let external = bundle.config.external_etcd().is_some();
-            write_secrets(&control_plane_secrets(secrets, external)?)
+            let external = bundle.config.external_etcd_endpoints().is_some();
+            render_secrets_yaml(&control_plane_secrets(secrets, external)?)
         }
-        Role::Etcd => write_secrets(&etcd_machine_secrets(secrets)?),
+        Role::Etcd => render_secrets_yaml(&etcd_machine_secrets(secrets)?),
         Role::Worker => {
-            let sans = bundle.config.cert_sans().iter().map(ToString::to_string);
+            let sans = bundle
+                .config
+                .machine_api_cert_sans()
+                .iter()
+                .map(ToString::to_string);
             let sans = sans.collect::<Vec<_>>();
             let mut worker_subset = worker_secrets(secrets);
             worker_subset.machine_identity =
                 Some(issue_worker_identity(&machine_ca, &hostname, &sans, now)?);
-            write_secrets(&worker_subset)
+            render_secrets_yaml(&worker_subset)
         }
     };
-    let documents = NodeDocuments {
+    let documents = NodeConfigAndSecrets {
         hostname,
         role,
         config,
         secrets: role_secrets,
     };
     let stream = documents.to_yaml_stream();
-    crate::read(stream.expose().as_bytes()).map_err(invalid_config(&documents.hostname))?;
+    crate::parse_and_validate(stream.expose().as_bytes())
+        .map_err(invalid_config(&documents.hostname))?;
     Ok(documents)
 }

@@ -16,7 +16,7 @@ use serde_json::json;
 pub const DATA_AREA_MARKERS: [&str; 2] = ["machined medium 1 disk\n", "machined medium 1 boot\n"];
 
 /// The size of the installer image's reserved area in bytes, including the marker.
-pub const DATA_AREA_SIZE: usize = 8 << 20;
+pub const DATA_AREA_SIZE_BYTES: usize = 8 << 20;
 
 /// The data that an operator has embedded in an installer image.
 #[derive(Debug, Default, Deserialize)]
@@ -50,7 +50,7 @@ impl InstallerData {
     /// Returns the JSON to write after the marker, or `None` if it does not fit in the reserved
     /// area.
     #[must_use]
-    pub fn to_json(&self) -> Option<Secret> {
+    pub fn to_json_if_it_fits(&self) -> Option<Secret> {
         let machines = self
             .machines
             .iter()
@@ -62,7 +62,7 @@ impl InstallerData {
             "downgrade": self.downgrade,
         });
         let text = Secret::new(text.to_string());
-        (text.expose().len() <= DATA_AREA_SIZE - DATA_AREA_MARKERS[0].len()).then_some(text)
+        (text.expose().len() <= DATA_AREA_SIZE_BYTES - DATA_AREA_MARKERS[0].len()).then_some(text)
     }
 
     /// Parses the reserved area, including its marker. Most images have an empty area, which gives
@@ -72,7 +72,7 @@ impl InstallerData {
     ///
     /// Fails if the marker is unknown or the JSON is invalid. The error never quotes the content,
     /// which has secrets.
-    pub fn read(area: &[u8]) -> Result<Self, String> {
+    pub fn parse_data_area(area: &[u8]) -> Result<Self, String> {
         let marked = DATA_AREA_MARKERS
             .iter()
             .find_map(|marker| area.strip_prefix(marker.as_bytes()));
@@ -96,7 +96,7 @@ impl InstallerData {
     /// # Errors
     ///
     /// Fails if several configs match.
-    pub fn config_for(&self, ids: &[String]) -> Result<Option<&Secret>, String> {
+    pub fn config_for_machine_ids(&self, ids: &[String]) -> Result<Option<&Secret>, String> {
         let matching = |specific: bool| {
             let fits = move |one: &&EmbeddedConfig| match &one.machine {
                 Some(machine) => {
@@ -112,7 +112,10 @@ impl InstallerData {
         match (specific.as_slice(), any.as_slice()) {
             ([one], _) | ([], [one]) => Ok(Some(&one.document)),
             ([], []) => Ok(None),
-            _ => Err("cannot choose a config: several configs on the installer image match this machine".to_owned()),
+            _ => Err(
+                "cannot choose a config: several configs on the installer image match this machine"
+                    .to_owned(),
+            ),
         }
     }
 }
@@ -162,7 +165,7 @@ mod tests {
 
     fn data_area(text: &str) -> Vec<u8> {
         let mut place = [DATA_AREA_MARKERS[1], text].concat().into_bytes();
-        place.resize(DATA_AREA_SIZE, 0);
+        place.resize(DATA_AREA_SIZE_BYTES, 0);
         place
     }
 
@@ -178,18 +181,20 @@ mod tests {
             renew: true,
             downgrade: true,
         };
-        let text = medium.to_json().unwrap();
-        let medium = InstallerData::read(&data_area(text.expose())).unwrap();
+        let text = medium.to_json_if_it_fits().unwrap();
+        let medium = InstallerData::parse_data_area(&data_area(text.expose())).unwrap();
         assert_eq!(medium.enrolment.as_ref().unwrap().expose(), "bundle\n");
         assert!(
             medium.renew
                 && medium.downgrade
-                && !InstallerData::read(&data_area("{}")).unwrap().renew
+                && !InstallerData::parse_data_area(&data_area("{}"))
+                    .unwrap()
+                    .renew
         );
         let of = |names: &[&str]| {
             let names: Vec<_> = names.iter().map(|name| (*name).to_owned()).collect();
             medium
-                .config_for(&names)
+                .config_for_machine_ids(&names)
                 .map(|found| found.unwrap().expose().to_owned())
         };
         assert_eq!(of(&["X", "52-54-00-12-34-56"]).unwrap(), "a");
@@ -197,8 +202,8 @@ mod tests {
         assert_eq!(of(&["s1"]).unwrap(), "b");
         assert_eq!(of(&["other"]).unwrap(), "any \u{1F600}");
         assert!(of(&["s1", "525400123456"]).is_err());
-        let none = InstallerData::read(&data_area("")).unwrap();
-        assert!(none.enrolment.is_none() && none.config_for(&[]).unwrap().is_none());
+        let none = InstallerData::parse_data_area(&data_area("")).unwrap();
+        assert!(none.enrolment.is_none() && none.config_for_machine_ids(&[]).unwrap().is_none());
     }
 
     #[test]
@@ -234,25 +239,32 @@ mod tests {
             ..InstallerData::default()
         };
         let names = ["to be filled by o.e.m.".to_owned(), "S-1".to_owned()];
-        assert!(medium.config_for(&names).unwrap().is_none());
+        assert!(medium.config_for_machine_ids(&names).unwrap().is_none());
         medium.machines.push(embedded_config(None, "any"));
-        assert_eq!(medium.config_for(&names).unwrap().unwrap().expose(), "any");
+        assert_eq!(
+            medium
+                .config_for_machine_ids(&names)
+                .unwrap()
+                .unwrap()
+                .expose(),
+            "any"
+        );
     }
 
     #[test]
     fn rejects_corrupt_or_oversized_installer_data_without_leaking_secrets() {
         for text in ["{\"enrolment\":\"secret", "[]", "secret"] {
-            let error = InstallerData::read(&data_area(text)).unwrap_err();
+            let error = InstallerData::parse_data_area(&data_area(text)).unwrap_err();
             assert!(
                 error.starts_with("the embedded data is corrupt") && !error.contains("secret"),
                 "{error}"
             );
         }
-        assert!(InstallerData::read(b"").is_err());
+        assert!(InstallerData::parse_data_area(b"").is_err());
         let large = InstallerData {
-            machines: vec![embedded_config(None, &"x".repeat(DATA_AREA_SIZE))],
+            machines: vec![embedded_config(None, &"x".repeat(DATA_AREA_SIZE_BYTES))],
             ..InstallerData::default()
         };
-        assert!(large.to_json().is_none());
+        assert!(large.to_json_if_it_fits().is_none());
     }
 }

@@ -47,31 +47,35 @@ mod write;
 mod yaml;
 
 pub use bundle::ConfigBundle;
-pub use consistency::{duplicate_identifiers, mismatched_settings};
+pub use consistency::{duplicate_hostname_and_ips, mismatched_cluster_settings};
 pub use encoding::decode_to_utf8;
 pub use ipnet::IpNet;
 pub use machine::MachineConfig;
 pub use minor_upgrade::minor_upgrade_problems;
 pub use problem::{Problem, Problems, ValueError};
-pub use read::{MAX_CONFIG_SIZE, has_only_secrets, read, read_secrets, read_stored};
-pub use redacted::without_redacted_secrets;
+pub use read::{
+    MAX_CONFIG_SIZE, has_only_secrets, parse_and_validate, parse_secrets_file, parse_stored_config,
+};
+pub use redacted::without_redacted_secrets_document;
 pub use reference::reference_markdown;
-pub use rules::{ETCD_FEATURE_GATES, RemovedApi, is_label_value, parse_go_duration, removed_apis};
+pub use rules::{
+    ETCD_FLAG_TO_FEATURE_GATE, RemovedApi, is_label_value, parse_go_duration, removed_apis,
+};
 pub use schema::json_schema;
 pub use scrubber::SecretScrubber;
 pub use secrets::{
-    CaPair, ClusterSecrets, EncryptionKeys, ExternalEtcdCredentials, MACHINE_GROUP,
-    MachineIdentity, RegistryCredentials, ServiceAccountKeyPair, UserCredentials,
+    CaPair, ClusterSecrets, EncryptionKeys, ExternalEtcdCredentials, MACHINE_CERT_ORGANIZATION,
+    RegistryCredentials, ServiceAccountKeyPair, UserCredentials, WorkerCertAndKey,
 };
-pub use seed_network::{is_seed_network, read_seed_network};
+pub use seed_network::{is_cloud_init_network_config, parse_cloud_init_network_config};
 pub use types::{
-    Arg, BackupStore, Bond, BondMode, COMPONENT_FILES_DIR, Cidr, ComponentKind, ComponentSettings,
-    ComponentSource, ContainerdSettings, DataVolume, DiskSelector, DiskSize, EMBEDDED_IMAGE,
-    Endpoint, EtcdBackupSettings, EtcdRunAs, FirewallSettings, HardwareSettings, HashPolicy,
-    HostVolume, Hostname, ImageVersions, IngressRule, Interface, InterfaceSelector,
+    Arg, Bond, BondMode, COMPONENT_FILES_DIR, Cidr, ComponentKind, ComponentSettings,
+    ComponentSource, ContainerdSettings, DataVolume, DiskSelector, DiskSizeRange,
+    EMBEDDED_CONTAINER_IMAGE_NAME, Endpoint, EtcdBackupSettings, EtcdRunAs, FirewallSettings,
+    HardwareSettings, HashPolicy, HostVolume, Hostname, IngressRule, Interface, InterfaceSelector,
     KubeProxySettings, KubeletSettings, KubernetesVersion, LacpRate, NetworkAddon, NetworkSettings,
     OutgoingProxy, PathType, ProxyMode, RegistryMirror, RegistryTlsSettings, Role, Route,
-    RoutingRule, SubjectAltName, SyslogSettings, Taint, TaintEffect, Transport, VirtualIp,
-    VirtualLink, WORKER_ROLE_LABEL, is_system_partition,
+    RoutingRule, RunningComponentVersions, S3BackupStore, SubjectAltName, SyslogSettings, Taint,
+    TaintEffect, Transport, VirtualIp, VirtualLink, WORKER_ROLE_LABEL, is_system_partition,
 };
 pub use warnings::{etcd_size_warning, warnings};

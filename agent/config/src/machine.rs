@@ -9,12 +9,12 @@ use ipnet::IpNet;
 
 use crate::types::{
     Cidr, ComponentSettings, ComponentSource, ContainerdSettings, DataVolume, DiskSelector,
-    Endpoint, EtcdBackupSettings, EtcdRunAs, HardwareSettings, Hostname, ImageVersions,
-    KubeProxySettings, KubeletSettings, KubernetesVersion, NetworkAddon, NetworkSettings,
-    OutgoingProxy, Role, SubjectAltName, SyslogSettings, VirtualIp,
+    Endpoint, EtcdBackupSettings, EtcdRunAs, HardwareSettings, Hostname, KubeProxySettings,
+    KubeletSettings, KubernetesVersion, NetworkAddon, NetworkSettings, OutgoingProxy, Role,
+    RunningComponentVersions, SubjectAltName, SyslogSettings, VirtualIp,
 };
 
-/// The validated desired state of one machine. Only [`crate::read`] creates it.
+/// The validated desired state of one machine. Only [`crate::parse_data_area`] creates it.
 #[derive(Debug, Clone, PartialEq)]
 pub struct MachineConfig {
     pub(crate) role: Role,
@@ -43,7 +43,7 @@ pub struct MachineConfig {
     pub(crate) start_timeout: Duration,
     pub(crate) kubernetes_version: KubernetesVersion,
     pub(crate) allows_any_patch: bool,
-    pub(crate) image_versions: Option<ImageVersions>,
+    pub(crate) image_versions: Option<RunningComponentVersions>,
     pub(crate) pod_subnets: Vec<IpNet>,
     pub(crate) service_subnets: Vec<IpNet>,
     pub(crate) dns_domain: String,
@@ -78,13 +78,13 @@ impl MachineConfig {
 
     /// Selects the disk on which the installer image installs the OS.
     #[must_use]
-    pub fn install_disk(&self) -> &DiskSelector {
+    pub fn install_disk_selector(&self) -> &DiskSelector {
         &self.install_disk
     }
 
     /// The data disks and their mount points.
     #[must_use]
-    pub fn volumes(&self) -> &[DataVolume] {
+    pub fn data_volumes(&self) -> &[DataVolume] {
         &self.volumes
     }
 
@@ -132,7 +132,7 @@ impl MachineConfig {
 
     /// Public keys that may sign OS releases, in addition to the keys that the image trusts.
     #[must_use]
-    pub fn release_keys(&self) -> &[String] {
+    pub fn extra_release_public_keys(&self) -> &[String] {
         &self.release_keys
     }
 
@@ -174,7 +174,7 @@ impl MachineConfig {
 
     /// Extra SANs for the machine API's certificate.
     #[must_use]
-    pub fn cert_sans(&self) -> &[SubjectAltName] {
+    pub fn machine_api_cert_sans(&self) -> &[SubjectAltName] {
         &self.cert_sans
     }
 
@@ -225,7 +225,7 @@ impl MachineConfig {
     /// override the configured version, because OS and Kubernetes upgrades do not change the
     /// config.
     #[must_use]
-    pub fn with_image_versions(self, running: ImageVersions) -> Self {
+    pub fn with_running_versions(self, running: RunningComponentVersions) -> Self {
         Self {
             image_versions: Some(running),
             ..self
@@ -233,15 +233,15 @@ impl MachineConfig {
     }
 
     /// The running component versions, if they were set with
-    /// [`MachineConfig::with_image_versions`].
+    /// [`MachineConfig::with_running_versions`].
     #[must_use]
-    pub fn image_versions(&self) -> Option<ImageVersions> {
+    pub fn running_component_versions(&self) -> Option<RunningComponentVersions> {
         self.image_versions
     }
 
     /// The Kubernetes version in `cluster.kubernetesVersion`.
     #[must_use]
-    pub fn configured_version(&self) -> KubernetesVersion {
+    pub fn configured_kubernetes_version(&self) -> KubernetesVersion {
         self.kubernetes_version
     }
 
@@ -254,9 +254,9 @@ impl MachineConfig {
     }
 
     /// The Kubernetes version of the controllers and add-ons. This is the configured version,
-    /// unless [`MachineConfig::with_image_versions`] has overridden it.
+    /// unless [`MachineConfig::with_running_versions`] has overridden it.
     #[must_use]
-    pub fn kubernetes_version(&self) -> &KubernetesVersion {
+    pub fn effective_kubernetes_version(&self) -> &KubernetesVersion {
         let running = self.image_versions.as_ref();
         running.map_or(&self.kubernetes_version, |running| &running.controllers)
     }
@@ -325,19 +325,19 @@ impl MachineConfig {
 
     /// The client endpoints of the external etcd, or `None` if the cluster runs its own etcd.
     #[must_use]
-    pub fn external_etcd(&self) -> Option<&[Endpoint]> {
+    pub fn external_etcd_endpoints(&self) -> Option<&[Endpoint]> {
         self.external_etcd.as_deref()
     }
 
     /// The control plane addresses that are known in advance. The list may be incomplete.
     #[must_use]
-    pub fn control_planes(&self) -> &[IpAddr] {
+    pub fn control_plane_addresses(&self) -> &[IpAddr] {
         &self.control_planes
     }
 
     /// The addresses of the dedicated etcd machines, or `None` if the cluster has none.
     #[must_use]
-    pub fn etcd_members(&self) -> Option<&[IpAddr]> {
+    pub fn dedicated_etcd_addresses(&self) -> Option<&[IpAddr]> {
         self.etcd_members.as_deref()
     }
 
@@ -371,13 +371,13 @@ impl MachineConfig {
 
     /// Whether the agent installs CoreDNS.
     #[must_use]
-    pub fn has_dns(&self) -> bool {
+    pub fn installs_coredns(&self) -> bool {
         self.dns
     }
 
     /// The settings for kube-proxy.
     #[must_use]
-    pub fn proxy(&self) -> &KubeProxySettings {
+    pub fn kube_proxy(&self) -> &KubeProxySettings {
         &self.proxy
     }
 
@@ -389,7 +389,7 @@ impl MachineConfig {
 
     /// The source of the control plane components: the OS image or a registry.
     #[must_use]
-    pub fn component_source(&self) -> &ComponentSource {
+    pub fn control_plane_image_source(&self) -> &ComponentSource {
         &self.component_source
     }
 

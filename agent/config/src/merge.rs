@@ -22,14 +22,14 @@ pub(crate) fn retain_fields(node: &mut YamlNode, keep: impl Fn(&str) -> bool) {
 }
 
 /// Recursively adds the fields of `defaults` that `node` lacks.
-pub(crate) fn fill_missing(node: &mut YamlNode, defaults: YamlNode) {
+pub(crate) fn fill_missing_fields(node: &mut YamlNode, defaults: YamlNode) {
     let YamlValue::Map(entries) = defaults.body else {
         return;
     };
     for (key, value) in entries {
         let name = key.text.clone().unwrap_or_default();
         match field_mut(node, &name) {
-            Some(existing) => fill_missing(existing, value),
+            Some(existing) => fill_missing_fields(existing, value),
             None => push_field(node, key, value),
         }
     }

@@ -1,11 +1,11 @@
 //! Finds the settings in a machine's config that a later Kubernetes minor version no longer
 //! supports.
 
-use crate::read::read_with_options;
+use crate::read::parse_config_with_options;
 use crate::rules::removed_apis;
 use crate::types::{KubernetesVersion, NetworkAddon};
 use crate::yaml::{self, YamlNode};
-use crate::{MachineConfig, Problem, read_stored};
+use crate::{MachineConfig, Problem, parse_stored_config};
 
 /// Returns the config problems that a Kubernetes upgrade from `from` to `to` would cause, each with
 /// its config path. Problems that also exist with `from` are omitted, because a machine may run
@@ -17,7 +17,7 @@ pub fn minor_upgrade_problems(
     to: KubernetesVersion,
 ) -> Vec<String> {
     let problems_at = |version| -> Vec<Problem> {
-        let problems = read_with_options(documents, false, Some(version)).err();
+        let problems = parse_config_with_options(documents, false, Some(version)).err();
         problems
             .iter()
             .flat_map(|all| all.iter().cloned())
@@ -34,7 +34,7 @@ pub fn minor_upgrade_problems(
         .filter(is_new)
         .map(|problem| problem.to_string())
         .collect();
-    if let Ok(bundle) = read_stored(documents)
+    if let Ok(bundle) = parse_stored_config(documents)
         && bundle.config.role().is_control_plane()
     {
         found.extend(

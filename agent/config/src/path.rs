@@ -37,7 +37,7 @@ impl DocumentPath {
     }
 
     /// Returns all ancestors of this path, starting at the root, and then the path itself.
-    pub fn prefixes(&self) -> impl Iterator<Item = DocumentPath> + '_ {
+    pub fn ancestors_and_self(&self) -> impl Iterator<Item = DocumentPath> + '_ {
         (0..=self.0.len()).map(|length| Self(self.0[..length].to_vec()))
     }
 
@@ -60,7 +60,7 @@ impl fmt::Display for DocumentPath {
                     }
                     f.write_str(key)?;
                 }
-                DocumentPathSegment::Key(key) => write!(f, "[{}]", quote(key))?,
+                DocumentPathSegment::Key(key) => write!(f, "[{}]", quote_and_truncate(key))?,
             }
         }
         Ok(())
@@ -77,7 +77,7 @@ fn is_plain_key(key: &str) -> bool {
 
 /// Quotes user input for a message. Escapes control characters and truncates the text to 60
 /// characters.
-pub fn quote(text: &str) -> String {
+pub fn quote_and_truncate(text: &str) -> String {
     const MAX_CHARS: usize = 60;
     let mut shown: String = text
         .chars()
@@ -111,7 +111,7 @@ mod tests {
 
     #[test]
     fn quote_truncates_long_values_and_escapes_control_characters() {
-        assert_eq!(quote("a\u{1b}[31m\n"), "\"a\\u{1b}[31m\\n\"");
-        assert!(quote(&"x".repeat(500)).chars().count() < 70);
+        assert_eq!(quote_and_truncate("a\u{1b}[31m\n"), "\"a\\u{1b}[31m\\n\"");
+        assert!(quote_and_truncate(&"x".repeat(500)).chars().count() < 70);
     }
 }

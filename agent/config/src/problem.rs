@@ -45,7 +45,7 @@ pub struct Problems(Vec<Problem>);
 impl Problems {
     /// The maximum number of problems that are listed. A megabyte of garbage can have tens of
     /// thousands, so a final entry reports how many were omitted.
-    pub const MAX_LISTED: usize = 200;
+    pub const MAX_LISTED_PROBLEMS: usize = 200;
 
     /// Sorts, deduplicates and truncates the problems. `unrecorded` is the number of further
     /// problems that were only counted.
@@ -56,9 +56,9 @@ impl Problems {
         );
         problems.sort();
         problems.dedup();
-        let omitted = problems.len().saturating_sub(Self::MAX_LISTED) + unrecorded;
+        let omitted = problems.len().saturating_sub(Self::MAX_LISTED_PROBLEMS) + unrecorded;
         if omitted > 0 {
-            problems.truncate(Self::MAX_LISTED);
+            problems.truncate(Self::MAX_LISTED_PROBLEMS);
             problems.push(Problem {
                 line: 0,
                 column: 0,
@@ -174,7 +174,7 @@ impl ValueError {
     }
 
     /// Adds a suggestion for fixing the value.
-    pub fn hint(mut self, hint: impl Into<String>) -> Self {
+    pub fn with_hint(mut self, hint: impl Into<String>) -> Self {
         self.hint = Some(hint.into());
         self
     }

@@ -6,7 +6,7 @@ use machine_pki::Secret;
 use serde::de::DeserializeOwned;
 
 use crate::bundle::ConfigBundle;
-use crate::document::{API_VERSION, CLUSTER_SECRETS, MACHINE_CONFIG};
+use crate::document::{API_VERSION, CLUSTER_SECRETS_KIND, MACHINE_CONFIG_KIND};
 use crate::document::{MachineDocument, SecretsDocument};
 use crate::machine::MachineConfig;
 use crate::path::DocumentPath;
@@ -16,7 +16,7 @@ use crate::report::ProblemReport;
 use crate::rules;
 use crate::secrets::ClusterSecrets;
 use crate::stream::DocumentStream;
-use crate::structure::{self, CheckedDocument};
+use crate::structure::{self, SchemaCheckedDocument};
 use crate::types::{KubernetesVersion, Role};
 use crate::yaml::YamlNode;
 
@@ -29,71 +29,72 @@ pub const MAX_CONFIG_SIZE: usize = 1024 * 1024;
 /// # Errors
 ///
 /// Returns all problems of the stream, sorted by line.
-pub fn read(bytes: &[u8]) -> Result<ConfigBundle, Problems> {
-    read_with_options(bytes, false, None)
+pub fn parse_and_validate(bytes: &[u8]) -> Result<ConfigBundle, Problems> {
+    parse_config_with_options(bytes, false, None)
 }
 
-/// Like [`read`], for a config that a machine has already accepted and stored. Skips the rules that
+/// Like [`parse_and_validate`], for a config that a machine has already accepted and stored. Skips the rules that
 /// were added in later releases.
 ///
 /// # Errors
 ///
 /// Returns all problems of the stream, sorted by line.
-pub fn read_stored(bytes: &[u8]) -> Result<ConfigBundle, Problems> {
-    read_with_options(bytes, true, None)
+pub fn parse_stored_config(bytes: &[u8]) -> Result<ConfigBundle, Problems> {
+    parse_config_with_options(bytes, true, None)
 }
 
 /// Parses and validates a document stream. If `version` is set, it overrides
 /// `cluster.kubernetesVersion`.
-pub(crate) fn read_with_options(
+pub(crate) fn parse_config_with_options(
     bytes: &[u8],
     stored: bool,
     version: Option<KubernetesVersion>,
 ) -> Result<ConfigBundle, Problems> {
-    let text = checked_text(bytes)?;
+    let text = checked_utf8_text(bytes)?;
     let mut stream = DocumentStream::parse(text);
     let (mut config, mut secrets, mut secret_ranges) = (None, None, Vec::new());
     let mut recipient = rules::SecretsRecipient::default();
-    let machine = stream.take(MACHINE_CONFIG);
+    let machine = stream.take_document_of_kind(MACHINE_CONFIG_KIND);
     if let Some(node) = &machine {
         let mut report = ProblemReport::new(node, stored);
         let mut found: (_, MachineDocument) =
-            deserialize_document(node, MACHINE_CONFIG, &mut report);
+            deserialize_document(node, MACHINE_CONFIG_KIND, &mut report);
         if let Some(version) = version {
             found.1.cluster.kubernetes_version = version.to_string();
         }
         redacted::report_redacted_values(node, &mut report);
         recipient = rules::SecretsRecipient {
-            role: rules::valid_role(&found.1, &report),
-            hostname: rules::valid_hostname(&found.1, &report),
+            role: rules::role_if_valid(&found.1, &report),
+            hostname: rules::hostname_if_valid(&found.1, &report),
             external_etcd: rules::uses_external_etcd(&found.1, &report),
-            uploads_backups: rules::uploads_backups(&found.1),
+            uploads_backups: rules::uploads_etcd_backups_to_s3(&found.1),
         };
         config = rules::validate_machine_config(found.1, &mut report);
-        stream.merge_report(report);
+        stream.add_problems_from_report(report);
     } else if stream.problems.is_empty() {
-        let hint =
-            format!("add a document with apiVersion: {API_VERSION} and kind: {MACHINE_CONFIG}");
+        let hint = format!(
+            "add a document with apiVersion: {API_VERSION} and kind: {MACHINE_CONFIG_KIND}"
+        );
         return Err(Problems::for_whole_input(
             "the input has no MachineConfig document",
             hint,
         ));
     }
-    if let Some(node) = stream.take(CLUSTER_SECRETS)
-        && stream.record_fatal_problems(redacted::redacted_secret_problems(&node, text))
+    if let Some(node) = stream.take_document_of_kind(CLUSTER_SECRETS_KIND)
+        && stream.record_problems_and_check_none(redacted::redacted_secret_problems(&node, text))
     {
         let mut report = ProblemReport::new(&node, stored);
-        let (structure, document): (CheckedDocument, SecretsDocument) =
-            deserialize_document(&node, CLUSTER_SECRETS, &mut report);
+        let (structure, document): (SchemaCheckedDocument, SecretsDocument) =
+            deserialize_document(&node, CLUSTER_SECRETS_KIND, &mut report);
         // The required secrets depend on the role, so they cannot be validated without a valid
         // role.
         if recipient.role.is_some() {
             secrets = rules::secrets(document, &recipient, &mut report);
         }
         secret_ranges.extend(structure.secrets);
-        stream.merge_report(report);
+        stream.add_problems_from_report(report);
     }
-    stream.finish()?;
+    stream.fail_if_any_problems()?;
     let (Some(config), Some(machine)) = (config, machine) else {
         return Err(unexplained_failure());
     };
@@ -113,52 +114,54 @@ pub(crate) fn read_with_options(
 /// # Errors
 ///
 /// Returns all problems of the stream, sorted by line.
-pub fn read_secrets(bytes: &[u8]) -> Result<ClusterSecrets, Problems> {
-    let text = checked_text(bytes)?;
+pub fn parse_secrets_file(bytes: &[u8]) -> Result<ClusterSecrets, Problems> {
+    let text = checked_utf8_text(bytes)?;
     let mut stream = DocumentStream::parse(text);
-    if let Some(other) = stream.take(MACHINE_CONFIG) {
+    if let Some(other) = stream.take_document_of_kind(MACHINE_CONFIG_KIND) {
         stream.add_problem(
             &other,
             ValueError::new("the cluster secrets file must not contain a MachineConfig"),
         );
     }
-    let Some(node) = stream.take(CLUSTER_SECRETS) else {
-        stream.finish()?;
-        let hint =
-            format!("add a document with apiVersion: {API_VERSION} and kind: {CLUSTER_SECRETS}");
+    let Some(node) = stream.take_document_of_kind(CLUSTER_SECRETS_KIND) else {
+        stream.fail_if_any_problems()?;
+        let hint = format!(
+            "add a document with apiVersion: {API_VERSION} and kind: {CLUSTER_SECRETS_KIND}"
+        );
         return Err(Problems::for_whole_input(
             "the input has no ClusterSecrets document",
             hint,
         ));
     };
-    if !stream.record_fatal_problems(redacted::redacted_secret_problems(&node, text)) {
-        stream.finish()?;
+    if !stream.record_problems_and_check_none(redacted::redacted_secret_problems(&node, text)) {
+        stream.fail_if_any_problems()?;
     }
     let mut report = ProblemReport::new(&node, false);
-    let (_, document): (CheckedDocument, SecretsDocument) =
-        deserialize_document(&node, CLUSTER_SECRETS, &mut report);
+    let (_, document): (SchemaCheckedDocument, SecretsDocument) =
+        deserialize_document(&node, CLUSTER_SECRETS_KIND, &mut report);
     let recipient = rules::SecretsRecipient {
         role: Some(Role::ControlPlane),
         ..rules::SecretsRecipient::default()
     };
     let secrets = rules::secrets(document, &recipient, &mut report);
-    stream.merge_report(report);
-    stream.finish()?;
+    stream.add_problems_from_report(report);
+    stream.fail_if_any_problems()?;
     secrets.ok_or_else(unexplained_failure)
 }
 
 /// Whether a stream has a `ClusterSecrets` document but no `MachineConfig`.
 #[must_use]
 pub fn has_only_secrets(bytes: &[u8]) -> bool {
-    let Ok(text) = checked_text(bytes) else {
+    let Ok(text) = checked_utf8_text(bytes) else {
         return false;
     };
     let mut stream = DocumentStream::parse(text);
-    stream.take(CLUSTER_SECRETS).is_some() && stream.take(MACHINE_CONFIG).is_none()
+    stream.take_document_of_kind(CLUSTER_SECRETS_KIND).is_some()
+        && stream.take_document_of_kind(MACHINE_CONFIG_KIND).is_none()
 }
 
 /// Returns the input as text. Fails if the input is too large, is not UTF-8, or is a script.
-pub fn checked_text(bytes: &[u8]) -> Result<&str, Problems> {
+pub fn checked_utf8_text(bytes: &[u8]) -> Result<&str, Problems> {
     if bytes.len() > MAX_CONFIG_SIZE {
         return Err(Problems::for_whole_input(
             "the input is larger than the limit of 1 MiB for a config",
@@ -196,7 +199,7 @@ fn deserialize_document<T: DeserializeOwned>(
     node: &YamlNode,
     kind: &str,
     report: &mut ProblemReport<'_>,
-) -> (CheckedDocument, T) {
+) -> (SchemaCheckedDocument, T) {
     let mut structure = structure::check_against_schema(node, kind, report);
     let value = std::mem::take(&mut structure.value);
     let document = serde_json::from_value(value);

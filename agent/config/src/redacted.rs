@@ -3,10 +3,10 @@
 
 use machine_pki::REDACTED;
 
-use crate::document::{CLUSTER_SECRETS, MACHINE_CONFIG};
+use crate::document::{CLUSTER_SECRETS_KIND, MACHINE_CONFIG_KIND};
 use crate::path::DocumentPath;
 use crate::problem::{Problem, ValueError};
-use crate::read::checked_text;
+use crate::read::checked_utf8_text;
 use crate::report::ProblemReport;
 use crate::stream::DocumentStream;
 use crate::structure;
@@ -16,11 +16,11 @@ use crate::yaml::{YamlNode, YamlValue};
 /// the machine keeps its current secrets. Line numbers are preserved. Returns `None` for any other
 /// stream.
 #[must_use]
-pub fn without_redacted_secrets(bytes: &[u8]) -> Option<String> {
-    let text = checked_text(bytes).ok()?;
+pub fn without_redacted_secrets_document(bytes: &[u8]) -> Option<String> {
+    let text = checked_utf8_text(bytes).ok()?;
     let mut stream = DocumentStream::parse(text);
-    stream.take(MACHINE_CONFIG)?;
-    let node = stream.take(CLUSTER_SECRETS)?;
+    stream.take_document_of_kind(MACHINE_CONFIG_KIND)?;
+    let node = stream.take_document_of_kind(CLUSTER_SECRETS_KIND)?;
     if !is_fully_redacted(&node, text) {
         return None;
     }
@@ -41,7 +41,7 @@ pub fn without_redacted_secrets(bytes: &[u8]) -> Option<String> {
 /// Whether the document has secrets and all of them are redacted.
 fn is_fully_redacted(node: &YamlNode, text: &str) -> bool {
     let mut report = ProblemReport::new(node, true);
-    let secrets = structure::check_against_schema(node, CLUSTER_SECRETS, &mut report).secrets;
+    let secrets = structure::check_against_schema(node, CLUSTER_SECRETS_KIND, &mut report).secrets;
     let is_redacted = |range: &std::ops::Range<usize>| {
         text.get(range.clone())
             .is_some_and(|text| text.contains(REDACTED))
@@ -92,9 +92,11 @@ pub(crate) fn report_redacted_values(node: &YamlNode, report: &mut ProblemReport
         let error = ValueError::new(format!(
             "contains {REDACTED}, the placeholder for a hidden secret"
         ));
-        report.reject_unless_stored(
+        report.reject_unless_stored_config(
             &path,
-            error.hint("restore the original config value in place of the <redacted> placeholder"),
+            error.with_hint(
+                "restore the original config value in place of the <redacted> placeholder",
+            ),
         );
     }
 }
@@ -127,14 +129,14 @@ mod tests {
 
     use super::*;
     use crate::generate::{self, ClusterDescription, NodeDescription};
-    use crate::{KubernetesVersion, Role, read};
+    use crate::{KubernetesVersion, Role, parse_and_validate};
 
     /// Returns a control plane's config and secrets, with `more` inserted into the `cluster`
     /// section.
     fn config(more: &str) -> String {
         let now = SystemTime::now();
-        let secrets = generate::new_secrets(now).unwrap();
-        let secrets = crate::read_secrets(secrets.expose().as_bytes()).unwrap();
+        let secrets = generate::generate_secrets_yaml(now).unwrap();
+        let secrets = crate::parse_secrets_file(secrets.expose().as_bytes()).unwrap();
         let node = NodeDescription {
             hostname: "cp1".to_owned(),
             role: Role::ControlPlane,
@@ -146,7 +148,7 @@ mod tests {
             nodes: vec![node],
             ..ClusterDescription::default()
         };
-        let generated = generate::node_documents(&cluster, &secrets, now).unwrap();
+        let generated = generate::generate_node_documents(&cluster, &secrets, now).unwrap();
         let config = generated[0]
             .config
             .replacen("cluster:\n", &format!("cluster:\n{more}"), 1);
@@ -155,13 +157,13 @@ mod tests {
 
     #[test]
     fn redacted_config_is_accepted_after_dropping_its_secrets_document() {
-        let whole = read(config("").as_bytes()).unwrap();
-        let shown = whole.redacted();
+        let whole = parse_and_validate(config("").as_bytes()).unwrap();
+        let shown = whole.redacted_yaml();
         let (machine, secrets) = shown.split_once("\n---\n").unwrap();
         // The two documents may come in either order. The config keeps its line numbers, so that
         // errors point to the right line.
         for text in [shown.clone(), format!("{secrets}\n---\n{machine}\n")] {
-            let problems = read(text.as_bytes()).unwrap_err();
+            let problems = parse_and_validate(text.as_bytes()).unwrap_err();
             assert_eq!(problems.iter().count(), 1, "{problems}");
             assert!(
                 problems
@@ -169,14 +171,14 @@ mod tests {
                     .contains("all secrets in this document are redacted"),
                 "{problems}"
             );
-            let kept = without_redacted_secrets(text.as_bytes()).unwrap();
-            let bundle = read(kept.as_bytes()).unwrap();
+            let kept = without_redacted_secrets_document(text.as_bytes()).unwrap();
+            let bundle = parse_and_validate(kept.as_bytes()).unwrap();
             assert_eq!((&bundle.config, bundle.secrets), (&whole.config, None));
             let line = |text: &str| text.lines().position(|line| line == "kind: MachineConfig");
             assert_eq!(line(&kept), line(&text));
         }
         assert_eq!(
-            without_redacted_secrets(config("").as_bytes()),
+            without_redacted_secrets_document(config("").as_bytes()),
             None,
             "real secrets must not be dropped"
         );
@@ -187,10 +189,12 @@ mod tests {
         let secret = "  extraManifests:\n  - |\n    apiVersion: v1\n    kind: Secret\n    metadata: {name: a, namespace: b}\n    \
                       stringData: {password: correct-horse}\n";
         let whole = config(secret);
-        let shown = read(whole.as_bytes()).unwrap().redacted();
+        let shown = parse_and_validate(whole.as_bytes())
+            .unwrap()
+            .redacted_yaml();
         assert!(!shown.contains("correct-horse"));
-        let kept = without_redacted_secrets(shown.as_bytes()).unwrap();
-        let problems = read(kept.as_bytes()).unwrap_err().to_string();
+        let kept = without_redacted_secrets_document(shown.as_bytes()).unwrap();
+        let problems = parse_and_validate(kept.as_bytes()).unwrap_err().to_string();
         assert!(
             problems.contains("cluster.extraManifests[0]")
                 && problems.contains("the placeholder for a hidden secret"),
@@ -209,8 +213,8 @@ mod tests {
         });
         let some = some.collect::<Vec<_>>().join("\n");
         assert!(some.contains(token) && some.starts_with(machine));
-        assert_eq!(without_redacted_secrets(some.as_bytes()), None);
-        let problems = read(some.as_bytes()).unwrap_err();
+        assert_eq!(without_redacted_secrets_document(some.as_bytes()), None);
+        let problems = parse_and_validate(some.as_bytes()).unwrap_err();
         assert_eq!(problems.iter().count(), 1, "{problems}");
         assert!(
             problems

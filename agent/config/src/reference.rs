@@ -4,15 +4,15 @@ use std::fmt::Write as _;
 
 use serde_json::Value;
 
-use crate::document::{CLUSTER_SECRETS, MACHINE_CONFIG};
-use crate::schema::{definitions, enum_values, resolve_ref};
+use crate::document::{CLUSTER_SECRETS_KIND, MACHINE_CONFIG_KIND};
+use crate::schema::{enum_values_with_descriptions, resolve_ref, schema_definitions};
 
 /// Returns the content of `docs/config-reference.md`, which lists every field with its type,
 /// default and description.
 #[must_use]
 pub fn reference_markdown() -> String {
     let mut out = String::from(INTRODUCTION);
-    for kind in [MACHINE_CONFIG, CLUSTER_SECRETS] {
+    for kind in [MACHINE_CONFIG_KIND, CLUSTER_SECRETS_KIND] {
         let mut sections = Vec::new();
         collect_sections("", kind, &mut sections);
         for section in &sections {
@@ -40,7 +40,7 @@ fn collect_sections(path: &str, definition: &str, sections: &mut Vec<ReferenceSe
             paths: vec![path.to_owned()],
         }),
     }
-    for (name, field) in fields(&definitions()[definition]) {
+    for (name, field) in fields(&schema_definitions()[definition]) {
         let below = if path.is_empty() {
             name.clone()
         } else {
@@ -97,7 +97,7 @@ A machine's config is a YAML stream with one `MachineConfig` document. The first
 ";
 
 fn write_section(out: &mut String, kind: &str, section: &ReferenceSection) {
-    let schema = &definitions()[&section.definition];
+    let schema = &schema_definitions()[&section.definition];
     let heading = match section.paths.as_slice() {
         [root] if root.is_empty() => format!("## {kind}"),
         [place] => format!("### {place}"),
@@ -136,7 +136,7 @@ fn type_of(field: &Value) -> String {
         return format!("`{only}`");
     }
     let inner = resolve_ref(field);
-    if let Some(words) = enum_values(inner) {
+    if let Some(words) = enum_values_with_descriptions(inner) {
         let words: Vec<String> = words.iter().map(|(word, _)| format!("`{word}`")).collect();
         return words.join(", ");
     }
@@ -170,7 +170,7 @@ fn description(field: &Value) -> String {
         .or_else(|| inner.get("description"));
     let own = own.and_then(Value::as_str).unwrap_or_default();
     let mut text = own.split_whitespace().collect::<Vec<_>>().join(" ");
-    for (word, about) in enum_values(inner).unwrap_or_default() {
+    for (word, about) in enum_values_with_descriptions(inner).unwrap_or_default() {
         if !about.is_empty() {
             let about = about.split_whitespace().collect::<Vec<_>>().join(" ");
             let _ = write!(text, " `{word}`: {}", lower_first(&about));

@@ -39,7 +39,7 @@ impl<'a> ProblemReport<'a> {
     }
 
     /// Returns the recorded problems, and the number of further problems that were only counted.
-    pub(crate) fn finish(self) -> (Vec<Problem>, usize) {
+    pub(crate) fn into_problems_and_omitted_count(self) -> (Vec<Problem>, usize) {
         (self.problems, self.omitted)
     }
 
@@ -51,15 +51,15 @@ impl<'a> ProblemReport<'a> {
     /// Reports an error at the position of the path's value, unless the path is already marked
     /// invalid.
     pub(crate) fn reject_value(&mut self, path: &DocumentPath, error: ValueError) {
-        if self.is_valid(path) {
+        if self.is_path_valid(path) {
             let position = self.position_of(path);
-            self.push(position, path, error);
+            self.push_problem(position, path, error);
         }
     }
 
     /// Reports an error for a rule that earlier releases did not have. Stored configs are exempt,
     /// so that a new rule never invalidates the config of a running machine.
-    pub(crate) fn reject_unless_stored(&mut self, path: &DocumentPath, error: ValueError) {
+    pub(crate) fn reject_unless_stored_config(&mut self, path: &DocumentPath, error: ValueError) {
         if !self.stored {
             self.reject_subtree(path, error);
         }
@@ -68,13 +68,13 @@ impl<'a> ProblemReport<'a> {
     /// Reports an error at the position of the path's last key, unless the path is already marked
     /// invalid.
     pub(crate) fn reject_key(&mut self, path: &DocumentPath, error: ValueError) {
-        if self.is_valid(path) {
+        if self.is_path_valid(path) {
             let position = if self.is_full() {
                 self.root.place
             } else {
                 self.locate(path).0
             };
-            self.push(position, path, error);
+            self.push_problem(position, path, error);
         }
     }
 
@@ -85,7 +85,7 @@ impl<'a> ProblemReport<'a> {
         path: &DocumentPath,
         error: ValueError,
     ) {
-        self.push(position, path, error);
+        self.push_problem(position, path, error);
         self.mark_invalid(path);
     }
 
@@ -98,11 +98,11 @@ impl<'a> ProblemReport<'a> {
     /// Marks a path invalid without reporting an error, because the error is reported elsewhere.
     pub(crate) fn mark_invalid(&mut self, path: &DocumentPath) {
         if self.invalid.insert(path.clone()) {
-            self.invalid_ancestors.extend(path.prefixes());
+            self.invalid_ancestors.extend(path.ancestors_and_self());
         }
     }
 
-    pub(crate) fn push(
+    pub(crate) fn push_problem(
         &mut self,
         position: SourcePosition,
         path: &DocumentPath,
@@ -132,18 +132,21 @@ impl<'a> ProblemReport<'a> {
     }
 
     /// Whether neither the path nor any of its ancestors is marked invalid.
-    pub(crate) fn is_valid(&self, path: &DocumentPath) -> bool {
-        self.invalid.is_empty() || !path.prefixes().any(|prefix| self.invalid.contains(&prefix))
+    pub(crate) fn is_path_valid(&self, path: &DocumentPath) -> bool {
+        self.invalid.is_empty()
+            || !path
+                .ancestors_and_self()
+                .any(|prefix| self.invalid.contains(&prefix))
     }
 
     /// Whether the path, its ancestors and everything below it are valid. Cross-field rules check
     /// this first.
     pub(crate) fn is_subtree_valid(&self, path: &DocumentPath) -> bool {
-        self.is_valid(path) && !self.invalid_ancestors.contains(path)
+        self.is_path_valid(path) && !self.invalid_ancestors.contains(path)
     }
 
     /// Parses the text of the value at a path. On failure, reports the error and returns `None`.
-    pub(crate) fn parse<T: FromStr<Err = ValueError>>(
+    pub(crate) fn parse_or_report<T: FromStr<Err = ValueError>>(
         &mut self,
         path: &DocumentPath,
         text: &str,
@@ -158,13 +161,13 @@ impl<'a> ProblemReport<'a> {
     }
 
     /// Parses each entry of a list. Invalid entries are reported and omitted from the result.
-    pub(crate) fn parse_all<T: FromStr<Err = ValueError>>(
+    pub(crate) fn parse_each_or_report<T: FromStr<Err = ValueError>>(
         &mut self,
         path: &DocumentPath,
         texts: &[String],
     ) -> Vec<T> {
         let each = texts.iter().enumerate();
-        each.filter_map(|(index, text)| self.parse(&path.index(index), text))
+        each.filter_map(|(index, text)| self.parse_or_report(&path.index(index), text))
             .collect()
     }
 

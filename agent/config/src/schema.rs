@@ -7,7 +7,9 @@ use schemars::SchemaGenerator;
 use schemars::generate::SchemaSettings;
 use serde_json::{Map, Value, json};
 
-use crate::document::{CLUSTER_SECRETS, MACHINE_CONFIG, MachineDocument, SecretsDocument};
+use crate::document::{
+    CLUSTER_SECRETS_KIND, MACHINE_CONFIG_KIND, MachineDocument, SecretsDocument,
+};
 
 /// The schema keyword for a mapping that may be written as a string. It names the field that the
 /// string sets, or a pattern of fields such as `key=value:effect`.
@@ -24,15 +26,15 @@ pub(crate) const MAP_SHORTHAND_KEYWORD: &str = "x-pair";
 /// editors.
 #[must_use]
 pub fn json_schema() -> Value {
-    let mut definitions = definitions().clone();
+    let mut definitions = schema_definitions().clone();
     definitions.sort_keys();
     definitions.values_mut().for_each(allow_short_forms);
     json!({
         "$schema": "https://json-schema.org/draft/2020-12/schema",
         "title": "machined/v1 document",
         "oneOf": [
-            { "$ref": format!("#/$defs/{MACHINE_CONFIG}") },
-            { "$ref": format!("#/$defs/{CLUSTER_SECRETS}") },
+            { "$ref": format!("#/$defs/{MACHINE_CONFIG_KIND}") },
+            { "$ref": format!("#/$defs/{CLUSTER_SECRETS_KIND}") },
         ],
         "$defs": definitions,
     })
@@ -40,7 +42,7 @@ pub fn json_schema() -> Value {
 
 /// Returns all named schema definitions. They are cached, because generating them takes about a
 /// millisecond.
-pub(crate) fn definitions() -> &'static Map<String, Value> {
+pub(crate) fn schema_definitions() -> &'static Map<String, Value> {
     static DEFINITIONS: OnceLock<Map<String, Value>> = OnceLock::new();
     DEFINITIONS.get_or_init(|| {
         let mut generator = SchemaGenerator::new(SchemaSettings::draft2020_12());
@@ -58,7 +60,7 @@ pub(crate) fn resolve_ref(schema: &Value) -> &Value {
         .get("$ref")
         .and_then(Value::as_str)
         .and_then(|name| name.rsplit('/').next());
-    match name.and_then(|name| definitions().get(name)) {
+    match name.and_then(|name| schema_definitions().get(name)) {
         Some(definition) => definition,
         None => schema,
     }
@@ -70,7 +72,7 @@ pub(crate) fn is_string_schema(schema: &Value) -> bool {
 }
 
 /// Returns an enum's values with their descriptions, or `None` if the schema is not an enum.
-pub(crate) fn enum_values(schema: &Value) -> Option<Vec<(&str, &str)>> {
+pub(crate) fn enum_values_with_descriptions(schema: &Value) -> Option<Vec<(&str, &str)>> {
     if let Some(words) = schema.get("enum").and_then(Value::as_array) {
         return Some(
             words

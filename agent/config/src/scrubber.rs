@@ -62,11 +62,11 @@ mod tests {
 
     #[test]
     fn scrubs_every_cluster_secret_from_log_text() {
-        let generated = crate::generate::new_secrets(SystemTime::now()).unwrap();
+        let generated = crate::generate::generate_secrets_yaml(SystemTime::now()).unwrap();
         let more = "registries:\n  registry.example:\n    username: ann\n    password: correct-horse\n\
                     proxy:\n  username: mill\n  password: battery-staple\n";
         let text = format!("{}\n{more}", generated.expose());
-        let secrets = crate::read_secrets(text.as_bytes()).unwrap();
+        let secrets = crate::parse_secrets_file(text.as_bytes()).unwrap();
         let scrubber = SecretScrubber::new([&secrets]);
         let values: Vec<_> = secrets.secret_values().collect();
         // The secrets are four CA keys, the service account key, the bootstrap token, the

@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use machine_pki::{CaKind, CertificateAuthority, Secret};
 
 /// The organization (`O=`) in a machine's own certificate. It is the same for all roles.
-pub const MACHINE_GROUP: &str = "machined:node";
+pub const MACHINE_CERT_ORGANIZATION: &str = "machined:node";
 
-/// The cluster secrets that one machine holds. Only [`crate::read`] and [`crate::read_secrets`]
+/// The cluster secrets that one machine holds. Only [`crate::parse_data_area`] and [`crate::parse_secrets_file`]
 /// construct this type.
 #[derive(Debug, Clone, PartialEq)]
 pub struct ClusterSecrets {
@@ -27,7 +27,7 @@ pub struct ClusterSecrets {
     /// The key pair that signs service account tokens. Only control planes have it.
     pub service_account: Option<ServiceAccountKeyPair>,
     /// A worker's initial machine API certificate and key. Other roles never have one.
-    pub machine_identity: Option<MachineIdentity>,
+    pub machine_identity: Option<WorkerCertAndKey>,
     /// The Kubernetes bootstrap token with which new nodes first authenticate to the cluster.
     pub bootstrap_token: Option<Secret>,
     /// The keys that encrypt Kubernetes Secrets at rest in etcd. Only control planes have them.
@@ -53,7 +53,7 @@ pub struct EncryptionKeys {
 
 impl EncryptionKeys {
     /// Returns every key that is used for decryption: the current, next and previous key.
-    pub fn all(&self) -> impl Iterator<Item = &Secret> {
+    pub fn all_decryption_keys(&self) -> impl Iterator<Item = &Secret> {
         [&self.key, &self.next, &self.previous]
             .into_iter()
             .flatten()
@@ -63,7 +63,7 @@ impl EncryptionKeys {
     #[must_use]
     pub fn can_decrypt_writes_of(&self, others: &Self) -> bool {
         let written = others.key.as_ref();
-        written.is_none_or(|key| self.all().any(|own| own == key))
+        written.is_none_or(|key| self.all_decryption_keys().any(|own| own == key))
     }
 }
 
@@ -106,7 +106,7 @@ pub struct ExternalEtcdCredentials {
 
 /// The certificate and private key that identify one worker on the machine API.
 #[derive(Debug, Clone, PartialEq)]
-pub struct MachineIdentity {
+pub struct WorkerCertAndKey {
     /// The certificate in PEM format. The worker uses it to serve the machine API and to call
     /// control planes.
     pub certificate: String,
@@ -163,7 +163,7 @@ impl ClusterSecrets {
         let clients = clients.filter_map(|client| Some(&client.certificate.as_ref()?.1));
         let passwords = self.user_credentials().map(|user| &user.password);
         keys.chain(others.into_iter().flatten())
-            .chain(self.encryption.all())
+            .chain(self.encryption.all_decryption_keys())
             .chain(clients)
             .chain(passwords)
     }

@@ -12,7 +12,7 @@ const USE_CONFIG: &str = "set the network in machine.network of the MachineConfi
 
 /// Whether the input looks like a cloud-init `network-config` of version 1.
 #[must_use]
-pub fn is_seed_network(bytes: &[u8]) -> bool {
+pub fn is_cloud_init_network_config(bytes: &[u8]) -> bool {
     parse(bytes).is_ok_and(|root| version(&root) == Some("1") && root.get("config").is_some())
 }
 
@@ -22,19 +22,20 @@ pub fn is_seed_network(bytes: &[u8]) -> bool {
 /// # Errors
 ///
 /// Returns the first value that is invalid or unsupported. A network is never applied partially.
-pub fn read_seed_network(bytes: &[u8]) -> Result<NetworkSettings, Problems> {
+pub fn parse_cloud_init_network_config(bytes: &[u8]) -> Result<NetworkSettings, Problems> {
     parse_network(&parse(bytes)?).map_err(|problem| Problems::new(vec![problem], 0))
 }
 
 fn parse(bytes: &[u8]) -> Result<YamlNode, Problems> {
     let mut problems = Vec::new();
-    let documents = yaml::parse_resolved(crate::read::checked_text(bytes)?, &mut problems);
+    let documents =
+        yaml::parse_expanding_aliases(crate::read::checked_utf8_text(bytes)?, &mut problems);
     if !problems.is_empty() {
         return Err(Problems::new(problems, 0));
     }
-    let root = documents
-        .first()
-        .ok_or_else(|| Problems::for_whole_input("the cloud-init network-config file is empty", USE_CONFIG))?;
+    let root = documents.first().ok_or_else(|| {
+        Problems::for_whole_input("the cloud-init network-config file is empty", USE_CONFIG)
+    })?;
     Ok(root.get("network").unwrap_or(root).clone())
 }
 

@@ -1,9 +1,9 @@
 //! Splits a multi-document YAML input by `kind`, and checks that each kind is known and occurs only
 //! once.
 
-use crate::document::{API_VERSION, CLUSTER_SECRETS, MACHINE_CONFIG};
+use crate::document::{API_VERSION, CLUSTER_SECRETS_KIND, MACHINE_CONFIG_KIND};
 use crate::foreign_files;
-use crate::path::quote;
+use crate::path::quote_and_truncate;
 use crate::problem::{Problem, Problems, ValueError};
 use crate::report::ProblemReport;
 use crate::suggest::closest_match;
@@ -40,7 +40,7 @@ impl DocumentStream {
                 node.describe_type()
             );
             let hint = format!("start the document with apiVersion: {API_VERSION}");
-            return self.add_problem(&node, ValueError::new(message).hint(hint));
+            return self.add_problem(&node, ValueError::new(message).with_hint(hint));
         }
         if let Some(error) = foreign_files::foreign_document_error(&node) {
             // If several documents belong to the same other tool, report only the first.
@@ -60,7 +60,7 @@ impl DocumentStream {
             .and_then(YamlNode::text)
             .unwrap_or_default()
             .to_owned();
-        let kinds = [MACHINE_CONFIG, CLUSTER_SECRETS];
+        let kinds = [MACHINE_CONFIG_KIND, CLUSTER_SECRETS_KIND];
         let known = kinds.into_iter().find(|known| *known == kind);
         // A document that only lacks `apiVersion` is still validated, and the schema walk reports
         // the missing key. A document with another `apiVersion` follows other rules and is skipped.
@@ -68,13 +68,16 @@ impl DocumentStream {
             let error = if version.is_empty() {
                 ValueError::new("the YAML document has no apiVersion")
             } else {
-                ValueError::new(format!("unsupported apiVersion {}", quote(version)))
+                ValueError::new(format!(
+                    "unsupported apiVersion {}",
+                    quote_and_truncate(version)
+                ))
             };
             let at = node.get("apiVersion").unwrap_or(&node);
             self.add_problem_at(
                 at,
                 "apiVersion",
-                error.hint(format!("the supported apiVersion is {API_VERSION}")),
+                error.with_hint(format!("the supported apiVersion is {API_VERSION}")),
             );
             if !version.is_empty() {
                 return;
@@ -82,14 +85,21 @@ impl DocumentStream {
         }
         let Some(known) = known else {
             let error = match kind.as_str() {
-                "" => ValueError::new("the YAML document has no kind")
-                    .hint(format!("set the YAML document's kind to one of {}", kinds.join(", "))),
-                kind => ValueError::new(format!("unknown document kind {}", quote(kind))).hint(
-                    match closest_match(kind, kinds.into_iter()) {
-                        Some(near) => format!("did you mean {near}?"),
-                        None => format!("set the YAML document's kind to one of {}", kinds.join(", ")),
-                    },
-                ),
+                "" => ValueError::new("the YAML document has no kind").with_hint(format!(
+                    "set the YAML document's kind to one of {}",
+                    kinds.join(", ")
+                )),
+                kind => ValueError::new(format!(
+                    "unknown document kind {}",
+                    quote_and_truncate(kind)
+                ))
+                .with_hint(match closest_match(kind, kinds.into_iter()) {
+                    Some(near) => format!("did you mean {near}?"),
+                    None => format!(
+                        "set the YAML document's kind to one of {}",
+                        kinds.join(", ")
+                    ),
+                }),
             };
             let at = node.get("kind").unwrap_or(&node);
             return self.add_problem_at(at, "kind", error);
@@ -101,13 +111,13 @@ impl DocumentStream {
             );
             return self.add_problem(
                 &node,
-                ValueError::new(message).hint("keep only one document of each kind"),
+                ValueError::new(message).with_hint("keep only one document of each kind"),
             );
         }
         self.documents.push((known, node));
     }
 
-    pub(crate) fn take(&mut self, kind: &str) -> Option<YamlNode> {
+    pub(crate) fn take_document_of_kind(&mut self, kind: &str) -> Option<YamlNode> {
         let index = self
             .documents
             .iter()
@@ -116,14 +126,14 @@ impl DocumentStream {
     }
 
     /// Records problems that make a document unusable. Returns `true` if there are none.
-    pub(crate) fn record_fatal_problems(&mut self, problems: Vec<Problem>) -> bool {
+    pub(crate) fn record_problems_and_check_none(&mut self, problems: Vec<Problem>) -> bool {
         let none = problems.is_empty();
         self.problems.extend(problems);
         none
     }
 
-    pub(crate) fn merge_report(&mut self, report: ProblemReport<'_>) {
-        let (problems, omitted) = report.finish();
+    pub(crate) fn add_problems_from_report(&mut self, report: ProblemReport<'_>) {
+        let (problems, omitted) = report.into_problems_and_omitted_count();
         self.problems.extend(problems);
         self.omitted_problems += omitted;
     }
@@ -143,7 +153,7 @@ impl DocumentStream {
         });
     }
 
-    pub(crate) fn finish(&mut self) -> Result<(), Problems> {
+    pub(crate) fn fail_if_any_problems(&mut self) -> Result<(), Problems> {
         if self.problems.is_empty() {
             return Ok(());
         }

@@ -11,7 +11,7 @@ mod short;
 use std::collections::HashMap;
 use std::ops::Range;
 
-use placeholder::placeholder;
+use placeholder::minimal_value_for_schema;
 use serde_json::{Map, Value, json};
 
 use crate::foreign_names;
@@ -19,7 +19,9 @@ use crate::path::DocumentPath;
 use crate::problem::ValueError;
 use crate::report::ProblemReport;
 use crate::scalar::parse_yaml12_scalar;
-use crate::schema::{MAP_SHORTHAND_KEYWORD, definitions, enum_values, resolve_ref};
+use crate::schema::{
+    MAP_SHORTHAND_KEYWORD, enum_values_with_descriptions, resolve_ref, schema_definitions,
+};
 use crate::suggest::{closest_match, section_of_field};
 use crate::typography;
 use crate::yaml::{SourcePosition, YamlKey, YamlNode, YamlValue};
@@ -28,7 +30,7 @@ use crate::yaml::{SourcePosition, YamlKey, YamlNode, YamlValue};
 const MAX_ENTRIES: usize = 1000;
 
 /// The result of checking a document against its schema.
-pub(crate) struct CheckedDocument {
+pub(crate) struct SchemaCheckedDocument {
     /// The document as JSON. Invalid values are replaced by placeholders, so it always
     /// deserializes.
     pub(crate) value: Value,
@@ -41,18 +43,18 @@ pub(crate) fn check_against_schema(
     node: &YamlNode,
     kind: &str,
     report: &mut ProblemReport<'_>,
-) -> CheckedDocument {
-    let holds_secrets = kind == crate::document::CLUSTER_SECRETS;
+) -> SchemaCheckedDocument {
+    let holds_secrets = kind == crate::document::CLUSTER_SECRETS_KIND;
     let mut walk = SchemaWalker {
         kind,
         report,
         holds_secrets,
         secrets: Vec::new(),
     };
-    let schema = &definitions()[kind];
+    let schema = &schema_definitions()[kind];
     let value = walk.value(node, schema, &DocumentPath::root());
-    let value = value.unwrap_or_else(|| placeholder(schema));
-    CheckedDocument {
+    let value = value.unwrap_or_else(|| minimal_value_for_schema(schema));
+    SchemaCheckedDocument {
         value,
         secrets: walk.secrets,
     }
@@ -80,11 +82,11 @@ impl SchemaWalker<'_, '_> {
         match schema.get("type").and_then(Value::as_str) {
             Some("object") => self.object(node, schema, path),
             Some("array") => self.array(node, schema, path),
-            Some("boolean") => self.boolean(node, path),
-            Some("integer") => self.integer(node, schema, path),
+            Some("boolean") => self.parse_boolean(node, path),
+            Some("integer") => self.parse_integer_in_range(node, schema, path),
             Some("string") => self.text(node, path).map(Value::String),
-            _ => match enum_values(schema) {
-                Some(words) => self.enum_value(node, &words, path),
+            _ => match enum_values_with_descriptions(schema) {
+                Some(words) => self.parse_enum_value(node, &words, path),
                 None => self.free_form_value(node, path),
             },
         }
@@ -101,7 +103,10 @@ impl SchemaWalker<'_, '_> {
         expected: &str,
         hint: &str,
     ) {
-        if let Some(error) = node.text().and_then(typography::check_pasted_chars) {
+        if let Some(error) = node
+            .text()
+            .and_then(typography::check_curly_quotes_and_invisibles)
+        {
             return self.report.reject_subtree_at(node.place, path, error);
         }
         let message = format!("must be {expected}, but is {}", node.describe_type());
@@ -111,7 +116,7 @@ impl SchemaWalker<'_, '_> {
             hint
         };
         self.report
-            .reject_subtree_at(node.place, path, ValueError::new(message).hint(hint));
+            .reject_subtree_at(node.place, path, ValueError::new(message).with_hint(hint));
     }
 
     fn object(&mut self, node: &YamlNode, schema: &Value, path: &DocumentPath) -> Option<Value> {
@@ -124,7 +129,12 @@ impl SchemaWalker<'_, '_> {
                     &short
                 }
                 None => {
-                    self.report_wrong_type(node, path, "a mapping", &short::mapping_hint(schema));
+                    self.report_wrong_type(
+                        node,
+                        path,
+                        "a mapping",
+                        &short::mapping_syntax_hint(schema),
+                    );
                     return None;
                 }
             },
@@ -153,7 +163,7 @@ impl SchemaWalker<'_, '_> {
                 let value = match others {
                     Some(schema @ Value::Object(_)) => {
                         let value = self.value(child, schema, &path);
-                        Some(value.unwrap_or_else(|| placeholder(schema)))
+                        Some(value.unwrap_or_else(|| minimal_value_for_schema(schema)))
                     }
                     _ => self.free_form_value(child, &path),
                 };
@@ -166,8 +176,8 @@ impl SchemaWalker<'_, '_> {
             }
             let child = path.key(name);
             let schema = &known[name];
-            let reported =
-                !self.report.is_valid(&child) || suggested_keys.iter().any(|word| word == name);
+            let reported = !self.report.is_path_valid(&child)
+                || suggested_keys.iter().any(|word| word == name);
             if reported {
                 self.report.mark_invalid(&child);
             } else {
@@ -176,10 +186,10 @@ impl SchemaWalker<'_, '_> {
                 self.report.reject_subtree_at(
                     place,
                     &child,
-                    ValueError::new("required field is missing").hint(summary),
+                    ValueError::new("required field is missing").with_hint(summary),
                 );
             }
-            object.insert(name.to_owned(), placeholder(schema));
+            object.insert(name.to_owned(), minimal_value_for_schema(schema));
         }
         Some(Value::Object(object))
     }
@@ -202,11 +212,12 @@ impl SchemaWalker<'_, '_> {
                     distinct.push((name, key.place, child));
                 }
                 Some(line) => {
-                    let error =
-                        ValueError::new(format!("duplicate YAML key; the first one is on line {line}"))
-                            .hint("remove one of the duplicate YAML keys");
+                    let error = ValueError::new(format!(
+                        "duplicate YAML key; the first one is on line {line}"
+                    ))
+                    .with_hint("remove one of the duplicate YAML keys");
                     let path = self.printable_path(name, path);
-                    self.report.push(key.place, &path, error);
+                    self.report.push_problem(key.place, &path, error);
                 }
             }
         }
@@ -223,7 +234,7 @@ impl SchemaWalker<'_, '_> {
     ) -> Option<String> {
         if self.report.is_full() {
             self.report
-                .push(place, path, ValueError::new("unknown field"));
+                .push_problem(place, path, ValueError::new("unknown field"));
             return None;
         }
         let names = || known.keys().map(String::as_str);
@@ -245,9 +256,9 @@ impl SchemaWalker<'_, '_> {
             format!("valid fields: {}", names().collect::<Vec<_>>().join(", "))
         };
         let path = self.printable_path(key, path);
-        let error = typography::check_pasted_chars(key);
-        let error = error.unwrap_or_else(|| ValueError::new("unknown field").hint(hint));
-        self.report.push(place, &path, error);
+        let error = typography::check_curly_quotes_and_invisibles(key);
+        let error = error.unwrap_or_else(|| ValueError::new("unknown field").with_hint(hint));
+        self.report.push_problem(place, &path, error);
         suggestion
     }
 
@@ -270,9 +281,11 @@ impl SchemaWalker<'_, '_> {
             let error = ValueError::new(format!(
                 "the list or mapping has too many entries: {entries}"
             ));
-            let hint = format!("at most {MAX_ENTRIES} entries are allowed in a YAML list or mapping");
+            let hint =
+                format!("at most {MAX_ENTRIES} entries are allowed in a YAML list or mapping");
             let place = self.report.position_of(path);
-            self.report.reject_subtree_at(place, path, error.hint(hint));
+            self.report
+                .reject_subtree_at(place, path, error.with_hint(hint));
         }
         entries <= MAX_ENTRIES
     }
@@ -300,7 +313,7 @@ impl SchemaWalker<'_, '_> {
             // Keep a placeholder for an invalid entry, so that later entries keep their indexes in
             // error paths.
             let value = self.value(entry, items, &path.index(index));
-            value.unwrap_or_else(|| placeholder(items))
+            value.unwrap_or_else(|| minimal_value_for_schema(items))
         });
         Some(Value::Array(entries.collect()))
     }
@@ -333,8 +346,8 @@ impl SchemaWalker<'_, '_> {
     fn text(&mut self, node: &YamlNode, path: &DocumentPath) -> Option<String> {
         match node.text() {
             Some(text) if !node.is_null() => {
-                if let Some(error) = typography::check_pasted_chars(text) {
-                    self.report.reject_unless_stored(path, error);
+                if let Some(error) = typography::check_curly_quotes_and_invisibles(text) {
+                    self.report.reject_unless_stored_config(path, error);
                 }
                 Some(text.to_owned())
             }
@@ -350,9 +363,11 @@ impl SchemaWalker<'_, '_> {
     fn free_form_value(&mut self, node: &YamlNode, path: &DocumentPath) -> Option<Value> {
         match &node.body {
             YamlValue::Unsupported => None,
-            YamlValue::Scalar { text, .. } if typography::check_pasted_chars(text).is_some() => {
-                if let Some(error) = typography::check_pasted_chars(text) {
-                    self.report.reject_unless_stored(path, error);
+            YamlValue::Scalar { text, .. }
+                if typography::check_curly_quotes_and_invisibles(text).is_some() =>
+            {
+                if let Some(error) = typography::check_curly_quotes_and_invisibles(text) {
+                    self.report.reject_unless_stored_config(path, error);
                 }
                 Some(Value::String(text.clone()))
             }
@@ -361,7 +376,7 @@ impl SchemaWalker<'_, '_> {
                 let value = parse_yaml12_scalar(text);
                 if value.is_none() {
                     let error = ValueError::new("this number cannot be represented in JSON")
-                        .hint("put the number in quotes to make it a string");
+                        .with_hint("put the number in quotes to make it a string");
                     self.report.reject_subtree_at(node.place, path, error);
                 }
                 value

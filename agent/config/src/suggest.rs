@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use crate::schema::{definitions, resolve_ref};
+use crate::schema::{resolve_ref, schema_definitions};
 
 /// Returns the candidate that is most similar to `word`, or `None` if none is similar enough.
 pub fn closest_match<'c>(word: &str, candidates: impl Iterator<Item = &'c str>) -> Option<&'c str> {
@@ -47,7 +47,7 @@ fn is_prefix_or_suffix(wanted: &str, candidate: &str) -> bool {
 /// has it.
 pub(crate) fn section_of_field(kind: &str, field: &str) -> Option<String> {
     let mut sections = Vec::new();
-    collect(&definitions()[kind], field, "", 0, &mut sections);
+    collect(&schema_definitions()[kind], field, "", 0, &mut sections);
     match sections.as_slice() {
         [place] if !place.is_empty() => Some(place.clone()),
         _ => None,

@@ -4,21 +4,21 @@
 
 use serde_json::Value;
 
-pub use crate::document::{API_VERSION, MACHINE_CONFIG};
-pub use crate::path::{DocumentPath, DocumentPathSegment, quote};
-pub use crate::read::checked_text;
+pub use crate::document::{API_VERSION, MACHINE_CONFIG_KIND};
+pub use crate::path::{DocumentPath, DocumentPathSegment, quote_and_truncate};
+pub use crate::read::checked_utf8_text;
 use crate::report::ProblemReport;
 pub use crate::scalar::parse_yaml11_scalar;
 use crate::stream::DocumentStream;
 use crate::structure;
 pub use crate::suggest::closest_match;
 pub use crate::write::YamlWriter;
-pub use crate::yaml::{SourcePosition, YamlKey, YamlNode, YamlValue, parse_resolved};
+pub use crate::yaml::{SourcePosition, YamlKey, YamlNode, YamlValue, parse_expanding_aliases};
 
 /// Returns the input's `MachineConfig` document as JSON with shorthand forms expanded. No
 /// validation rules are run.
 pub fn machine_config_as_json(text: &str) -> Option<Value> {
-    let node = DocumentStream::parse(text).take(MACHINE_CONFIG)?;
+    let node = DocumentStream::parse(text).take_document_of_kind(MACHINE_CONFIG_KIND)?;
     let mut report = ProblemReport::new(&node, true);
-    Some(structure::check_against_schema(&node, MACHINE_CONFIG, &mut report).value)
+    Some(structure::check_against_schema(&node, MACHINE_CONFIG_KIND, &mut report).value)
 }

@@ -22,7 +22,7 @@ const INVISIBLE_CHARS: [std::ops::RangeInclusive<char>; 9] = [
 /// Returns an error if `text` is enclosed in typographic quotes or contains an invisible character.
 /// Multi-line text and one-line objects are not checked, because they are embedded files that may
 /// contain anything.
-pub(crate) fn check_pasted_chars(text: &str) -> Option<ValueError> {
+pub(crate) fn check_curly_quotes_and_invisibles(text: &str) -> Option<ValueError> {
     if text.is_ascii() || text.contains(['\n', '{']) {
         return None;
     }
@@ -31,7 +31,7 @@ pub(crate) fn check_pasted_chars(text: &str) -> Option<ValueError> {
         let error = ValueError::new(
             "is enclosed in typographic quotes, which YAML treats as part of the value",
         );
-        return Some(error.hint("use straight quotes: \" or '"));
+        return Some(error.with_hint("use straight quotes: \" or '"));
     }
     let is_invisible = |c: &char| INVISIBLE_CHARS.iter().any(|range| range.contains(c));
     let (index, found) = text.chars().enumerate().find(|(_, c)| is_invisible(c))?;
@@ -44,12 +44,14 @@ pub(crate) fn check_pasted_chars(text: &str) -> Option<ValueError> {
         "contains {what} (U+{number:04X}) at position {}",
         index + 1
     ));
-    Some(error.hint("retype the text instead of pasting it, to remove the invisible character"))
+    Some(
+        error.with_hint("retype the text instead of pasting it, to remove the invisible character"),
+    )
 }
 
 #[cfg(test)]
 mod tests {
-    use super::check_pasted_chars;
+    use super::check_curly_quotes_and_invisibles;
 
     #[test]
     fn reports_typographic_quotes_and_invisible_characters() {
@@ -61,7 +63,7 @@ mod tests {
             ("\u{a0}\u{a0}role", "no-break space"),
             ("\u{feff}kind", "U+FEFF"),
         ] {
-            let message = check_pasted_chars(text)
+            let message = check_curly_quotes_and_invisibles(text)
                 .map(|fault| fault.message)
                 .unwrap_or_default();
             assert!(message.contains(part), "{text:?}: {message}");
@@ -75,7 +77,7 @@ mod tests {
             "",
             "{\"a\": \"\u{200d}\"}",
         ] {
-            assert_eq!(check_pasted_chars(text), None, "{text:?}");
+            assert_eq!(check_curly_quotes_and_invisibles(text), None, "{text:?}");
         }
     }
 }

@@ -21,9 +21,9 @@ use crate::types::{
 /// Returns a warning message for each setting in `config` that is valid but probably unintended.
 #[must_use]
 pub fn warnings(config: &MachineConfig) -> Vec<String> {
-    let endpoints = config.external_etcd().unwrap_or_default();
+    let endpoints = config.external_etcd_endpoints().unwrap_or_default();
     // A single endpoint is fine: it may be a load balancer, or a DNS name for all members.
-    let own = config.etcd_members().unwrap_or_default();
+    let own = config.dedicated_etcd_addresses().unwrap_or_default();
     let count = etcd_size_warning(endpoints.len() + own.len());
     let more = [
         etcd_machine_not_listed(config),
@@ -41,7 +41,7 @@ pub fn warnings(config: &MachineConfig) -> Vec<String> {
         unsupported_kubernetes_version(config),
         deprecated_ipvs_mode(config),
         weak_backup_encryption(config),
-        ranges::small_pod_subnet(config),
+        ranges::small_pod_subnet_warning(config),
     ];
     count
         .into_iter()
@@ -67,15 +67,19 @@ fn unreachable_endpoint(config: &MachineConfig) -> Option<String> {
         ));
     }
     let vip = config.virtual_ip().map(|vip| vip.address);
-    let fixed = config.network().static_addresses().unwrap_or_default();
+    let fixed = config
+        .network()
+        .static_addresses_if_no_dhcp()
+        .unwrap_or_default();
     let own = fixed.into_iter().chain(config.kubelet().node_ip);
     let own: Vec<_> = own.filter(|_| config.role().is_control_plane()).collect();
-    let is_control_plane_ip =
-        |ip: IpAddr| config.control_planes().contains(&ip) || vip == Some(ip) || own.contains(&ip);
-    (ip.is_some_and(is_control_plane_ip) && endpoint.port() != Endpoint::DEFAULT_PORT).then(|| {
+    let is_control_plane_ip = |ip: IpAddr| {
+        config.control_plane_addresses().contains(&ip) || vip == Some(ip) || own.contains(&ip)
+    };
+    (ip.is_some_and(is_control_plane_ip) && endpoint.port() != Endpoint::DEFAULT_KUBERNETES_API_PORT).then(|| {
         format!(
             "cluster.controlPlaneEndpoint {endpoint} has the wrong port: control planes serve the Kubernetes API only on port {}",
-            Endpoint::DEFAULT_PORT
+            Endpoint::DEFAULT_KUBERNETES_API_PORT
         )
     })
 }
@@ -84,7 +88,7 @@ fn unreachable_endpoint(config: &MachineConfig) -> Option<String> {
 /// does not have. This is not an error, because dual-stack control planes may be listed by only one
 /// address.
 fn ip_family_mismatch(config: &MachineConfig) -> Option<String> {
-    let control_planes = config.control_planes();
+    let control_planes = config.control_plane_addresses();
     let vip = config.virtual_ip().map(|vip| vip.address);
     let services = config.service_subnets().first().map(IpNet::addr);
     let is_other_family = |ip: &IpAddr| {
@@ -123,7 +127,7 @@ fn bridge_netfilter_disabled(config: &MachineConfig) -> Option<String> {
 /// there must be no router in between.
 fn nodes_in_several_subnets(config: &MachineConfig) -> Option<String> {
     let routes =
-        config.network_addon().routes_between_nodes() && config.role().is_kubernetes_node();
+        config.network_addon().agent_routes_between_nodes() && config.role().is_kubernetes_node();
     let several = [true, false].into_iter().any(|v4| {
         let nets = config.node_ip_subnets().iter();
         let in_family = nets.filter(|net| net.prefix_len() > 0 && net.addr().is_ipv4() == v4);
@@ -168,9 +172,9 @@ fn virtual_ip_in_cluster_subnet(config: &MachineConfig) -> Option<String> {
 
 /// Warns about kube-proxy's IPVS mode, which a later Kubernetes version will remove.
 fn deprecated_ipvs_mode(config: &MachineConfig) -> Option<String> {
-    let proxy = config.proxy();
+    let proxy = config.kube_proxy();
     let ipvs = proxy.enabled && proxy.mode == ProxyMode::Ipvs;
-    (ipvs && config.kubernetes_version().at_least(35)).then(|| {
+    (ipvs && config.effective_kubernetes_version().is_at_least_minor(35)).then(|| {
         "cluster.proxy.mode ipvs is deprecated since Kubernetes v1.35 and will be removed in a later version: use nftables instead"
             .to_owned()
     })
@@ -218,7 +222,8 @@ fn api_server_needs_host_file(config: &MachineConfig) -> Option<String> {
 }
 
 fn missing_dual_stack_gate(config: &MachineConfig) -> Option<String> {
-    let dual = config.service_subnets().len() > 1 && !config.kubernetes_version().at_least(21);
+    let dual = config.service_subnets().len() > 1
+        && !config.effective_kubernetes_version().is_at_least_minor(21);
     let gates = last_argument(config.api_server(), "feature-gates").filter(|_| dual)?;
     let gated = gates
         .split(',')
@@ -235,7 +240,7 @@ fn missing_shutdown_gate(config: &MachineConfig) -> Option<String> {
         .get("featureGates")
         .and_then(|gates| gates.get("GracefulNodeShutdown"))
         .is_some_and(|gate| gate.as_bool() == Some(true));
-    let early = !config.kubernetes_version().at_least(21) && !gated;
+    let early = !config.effective_kubernetes_version().is_at_least_minor(21) && !gated;
     let field = ["shutdownGracePeriod", "shutdownGracePeriodCriticalPods"]
         .into_iter()
         .find(|field| kubelet.contains_key(*field))
@@ -249,11 +254,11 @@ fn missing_shutdown_gate(config: &MachineConfig) -> Option<String> {
 /// image and must not be newer than the API server.
 fn unsupported_kubernetes_version(config: &MachineConfig) -> Option<String> {
     let (version, oldest) = (
-        config.configured_version(),
+        config.configured_kubernetes_version(),
         KubernetesVersion::OLDEST_SUPPORTED_MINOR,
     );
     let newest = KubernetesVersion::NEWEST_MINOR;
-    (config.role().is_kubernetes_node() && !version.at_least(oldest)).then(|| {
+    (config.role().is_kubernetes_node() && !version.is_at_least_minor(oldest)).then(|| {
         format!("cluster.kubernetesVersion {version} is not in any supported OS image: the images contain v1.{oldest} to v1.{newest}")
     })
 }
@@ -270,7 +275,7 @@ fn leader_election_disabled(config: &MachineConfig) -> Option<String> {
         elects.is_some_and(|elects| elects.eq_ignore_ascii_case("false"))
     };
     let (name, _) = components.iter().find(|(_, component)| off(component))?;
-    (config.control_planes().len() > 1).then(|| {
+    (config.control_plane_addresses().len() > 1).then(|| {
         format!("cluster.{name} sets leader-elect to false, but there are several control planes: all instances will be active at once")
     })
 }
@@ -278,8 +283,8 @@ fn leader_election_disabled(config: &MachineConfig) -> Option<String> {
 /// Warns if a machine with the role `etcd` is missing from `cluster.etcd.members`. Machines that
 /// use DHCP are not checked, because their address is unknown.
 fn etcd_machine_not_listed(config: &MachineConfig) -> Option<String> {
-    let listed = config.etcd_members()?;
-    let own = config.network().static_addresses();
+    let listed = config.dedicated_etcd_addresses()?;
+    let own = config.network().static_addresses_if_no_dhcp();
     let found = own.is_none_or(|own| own.iter().any(|ip| listed.contains(ip)));
     (config.role() == Role::Etcd && !found).then(|| {
         "cluster.etcd.members lists none of this machine's addresses: control planes will not connect to its etcd member"

@@ -10,7 +10,7 @@ pub struct YamlWriter(String);
 
 impl YamlWriter {
     /// Starts a document with the `apiVersion` of machined configs and the given `kind`.
-    pub fn document(kind: &str) -> Self {
+    pub fn with_header(kind: &str) -> Self {
         Self(format!("apiVersion: {API_VERSION}\nkind: {kind}\n"))
     }
 
@@ -93,49 +93,49 @@ impl YamlWriter {
     }
 
     /// Writes `key:` to start a nested mapping or list.
-    pub(crate) fn section(&mut self, indent: usize, key: &str) {
+    pub(crate) fn write_section_key(&mut self, indent: usize, key: &str) {
         self.line(indent, &format!("{key}:"));
     }
 
     /// Writes `key:` to start a nested mapping or list, and quotes the user-supplied key if
     /// necessary.
-    pub(crate) fn quoted_section(&mut self, indent: usize, key: &str) {
-        self.section(indent, &quote_if_needed(key));
+    pub(crate) fn write_quoted_section_key(&mut self, indent: usize, key: &str) {
+        self.write_section_key(indent, &quote_if_needed(key));
     }
 
     /// Writes `key: true`.
-    pub(crate) fn flag(&mut self, indent: usize, key: &str) {
+    pub(crate) fn write_true_field(&mut self, indent: usize, key: &str) {
         self.line(indent, &format!("{key}: true"));
     }
 
     /// Writes a key with a string value. Multi-line text such as PEM becomes a block scalar.
-    pub(crate) fn text(&mut self, indent: usize, key: &str, value: &str) {
+    pub(crate) fn write_string_field(&mut self, indent: usize, key: &str, value: &str) {
         self.write_string(indent, &format!("{key}:"), value);
     }
 
     /// Writes a key with a list of strings, or nothing if the list is empty.
-    pub(crate) fn list(&mut self, indent: usize, key: &str, values: &[String]) {
+    pub(crate) fn write_string_list(&mut self, indent: usize, key: &str, values: &[String]) {
         if values.is_empty() {
             return;
         }
-        self.section(indent, key);
+        self.write_section_key(indent, key);
         for value in values {
             self.line(indent + 2, &format!("- {}", quote_if_needed(value)));
         }
     }
 
     /// Writes a key with an arbitrary JSON value.
-    pub fn write_value(&mut self, indent: usize, key: &str, value: &Value) {
+    pub fn write_json_field(&mut self, indent: usize, key: &str, value: &Value) {
         let key = quote_if_needed(key);
         match value {
             Value::Object(fields) if !fields.is_empty() => {
-                self.section(indent, &key);
+                self.write_section_key(indent, &key);
                 for (name, value) in fields {
-                    self.write_value(indent + 2, name, value);
+                    self.write_json_field(indent + 2, name, value);
                 }
             }
             Value::Array(entries) if !entries.is_empty() => {
-                self.section(indent, &key);
+                self.write_section_key(indent, &key);
                 for entry in entries {
                     self.entry(indent + 2, entry);
                 }
@@ -156,7 +156,7 @@ impl YamlWriter {
         }
         let start = self.0.len();
         for (name, value) in value.as_object().into_iter().flatten() {
-            self.write_value(indent + 2, name, value);
+            self.write_json_field(indent + 2, name, value);
         }
         let dash = start + indent;
         self.0.replace_range(dash..=dash, "-");
@@ -230,10 +230,10 @@ mod tests {
             "x\n",
         ];
         for value in values {
-            let mut out = YamlWriter::document("Test");
-            out.section(0, "a");
-            out.text(2, "b", value);
-            out.list(2, "c", &[value.to_owned()]);
+            let mut out = YamlWriter::with_header("Test");
+            out.write_section_key(0, "a");
+            out.write_string_field(2, "b", value);
+            out.write_string_list(2, "c", &[value.to_owned()]);
             let text = out.finish();
             let mut problems = Vec::new();
             let roots = crate::yaml::parse(&text, &mut problems);
@@ -254,8 +254,8 @@ mod tests {
             "no": "no", "n": 1, "f": 1.5, "t": true, "null": null, "e": {}, "l": [], "a.b/c": "x",
             "list": [{ "name": "v", "value": "2", "deep": { "a": [[1], {}, { "b": [] }] } }, "x", 2],
         });
-        let mut out = YamlWriter::document("Test");
-        out.write_value(0, "v", &value);
+        let mut out = YamlWriter::with_header("Test");
+        out.write_json_field(0, "v", &value);
         let text = out.finish();
         let mut problems = Vec::new();
         let roots = crate::yaml::parse(&text, &mut problems);

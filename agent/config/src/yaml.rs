@@ -41,7 +41,7 @@ pub(crate) fn parse(text: &str, problems: &mut Vec<Problem>) -> Vec<YamlNode> {
 
 /// Parses all YAML documents in `text`, expanding aliases and merge keys. Appends errors to
 /// `problems`.
-pub fn parse_resolved(text: &str, problems: &mut Vec<Problem>) -> Vec<YamlNode> {
+pub fn parse_expanding_aliases(text: &str, problems: &mut Vec<Problem>) -> Vec<YamlNode> {
     read(text, Some(Anchors::default()), problems)
 }
 
@@ -217,7 +217,7 @@ impl TreeBuilder<'_> {
         let size = self
             .anchors
             .as_ref()
-            .and_then(|anchors| anchors.size(anchor));
+            .and_then(|anchors| anchors.anchored_node_count(anchor));
         self.values += size.unwrap_or(0);
         if self.values > MAX_VALUES {
             let message = format!("is a YAML alias that expands to more than {MAX_VALUES} values");
@@ -227,7 +227,7 @@ impl TreeBuilder<'_> {
         let node = self
             .anchors
             .as_ref()
-            .and_then(|anchors| anchors.resolve_at(anchor, place));
+            .and_then(|anchors| anchors.copy_for_alias(anchor, place));
         if node.is_none() {
             self.problem(
                 place,
@@ -321,7 +321,7 @@ impl TreeBuilder<'_> {
         let line = numbered(place.line - 1);
         let mut blank = line.chars().take_while(|c| c.is_whitespace());
         let describe_bad_char = |which: &str, line| {
-            typography::check_pasted_chars(line)
+            typography::check_curly_quotes_and_invisibles(line)
                 .map(|fault| format!("the line {which}{}", fault.message))
         };
         // If a bad character breaks a key's colon, the parser reports the error on the next line.

@@ -6,7 +6,10 @@
 
 use std::path::{Path, PathBuf};
 
-use machine_config::{Role, json_schema, read, read_secrets, read_stored, reference_markdown};
+use machine_config::{
+    Role, json_schema, parse_and_validate, parse_secrets_file, parse_stored_config,
+    reference_markdown,
+};
 
 fn corpus_files(folder: &str) -> Vec<PathBuf> {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR"))
@@ -47,7 +50,7 @@ fn assert_golden(path: &Path, actual: &str) {
 #[test]
 fn valid_example_configs_are_accepted() {
     for path in corpus_files("accepted") {
-        if let Err(problems) = read(&std::fs::read(&path).unwrap()) {
+        if let Err(problems) = parse_and_validate(&std::fs::read(&path).unwrap()) {
             panic!("{}:\n{problems}", path.display());
         }
     }
@@ -56,7 +59,7 @@ fn valid_example_configs_are_accepted() {
 #[test]
 fn invalid_example_configs_are_rejected_with_the_expected_errors() {
     for path in corpus_files("refused") {
-        let Err(problems) = read(&std::fs::read(&path).unwrap()) else {
+        let Err(problems) = parse_and_validate(&std::fs::read(&path).unwrap()) else {
             panic!("{} was accepted, but must be rejected", path.display());
         };
         assert_golden(&path.with_extension("problems"), &format!("{problems}\n"));
@@ -69,11 +72,11 @@ fn invalid_example_configs_are_rejected_with_the_expected_errors() {
 fn stored_configs_stay_readable_after_validation_gets_stricter() {
     for path in corpus_files("later") {
         let bytes = std::fs::read(&path).unwrap();
-        let Err(problems) = read(&bytes) else {
+        let Err(problems) = parse_and_validate(&bytes) else {
             panic!("{} was accepted, but must be rejected", path.display());
         };
         assert_golden(&path.with_extension("problems"), &format!("{problems}\n"));
-        read_stored(&bytes).unwrap_or_else(|p| panic!("{}:\n{p}", path.display()));
+        parse_stored_config(&bytes).unwrap_or_else(|p| panic!("{}:\n{p}", path.display()));
     }
 }
 
@@ -81,7 +84,8 @@ fn stored_configs_stay_readable_after_validation_gets_stricter() {
 #[test]
 fn released_v1_configs_parse_to_the_same_settings_and_defaults() {
     for path in corpus_files("frozen/v1") {
-        let bundle = read(&std::fs::read(&path).unwrap()).unwrap_or_else(|p| panic!("{p}"));
+        let bundle =
+            parse_and_validate(&std::fs::read(&path).unwrap()).unwrap_or_else(|p| panic!("{p}"));
         assert_golden(
             &path.with_extension("meaning"),
             &format!("{:#?}\n", bundle.config),
@@ -93,9 +97,9 @@ fn released_v1_configs_parse_to_the_same_settings_and_defaults() {
 fn secrets_file_parses_as_secrets_but_not_as_a_machine_config() {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/documents/secrets.yaml");
     let bytes = std::fs::read(path).unwrap();
-    let secrets = read_secrets(&bytes).unwrap();
+    let secrets = parse_secrets_file(&bytes).unwrap();
     assert!(secrets.etcd_ca.is_some_and(|ca| ca.key.is_some()));
-    let problems = read(&bytes).unwrap_err();
+    let problems = parse_and_validate(&bytes).unwrap_err();
     assert!(
         problems
             .to_string()
@@ -108,7 +112,9 @@ fn secrets_file_parses_as_secrets_but_not_as_a_machine_config() {
 fn worker_config_error_lists_every_forbidden_private_key() {
     let path = "tests/documents/refused/worker-with-keys.yaml";
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(path);
-    let problems = read(&std::fs::read(path).unwrap()).unwrap_err().to_string();
+    let problems = parse_and_validate(&std::fs::read(path).unwrap())
+        .unwrap_err()
+        .to_string();
     for field in [
         "machineCA.key",
         "kubernetesCA.key",
@@ -127,7 +133,7 @@ fn worker_config_error_lists_every_forbidden_private_key() {
 fn full_example_config_parses_into_the_expected_fields() {
     let path =
         Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/documents/accepted/everything.yaml");
-    let bundle = read(&std::fs::read(path).unwrap()).unwrap();
+    let bundle = parse_and_validate(&std::fs::read(path).unwrap()).unwrap();
     let config = bundle.config;
     assert_eq!(config.role(), Role::ControlPlane);
     assert_eq!(
@@ -140,9 +146,9 @@ fn full_example_config_parses_into_the_expected_fields() {
     assert_eq!(config.pod_subnets().len(), 2);
     assert_eq!(config.api_server().extra_args.len(), 4);
     assert_eq!(config.network().interfaces.len(), 3);
-    assert!(!config.has_dns() && config.proxy().enabled);
-    assert_eq!(config.proxy().mode, machine_config::ProxyMode::Ipvs);
-    assert_eq!(config.proxy().extra_config["ipvs"]["scheduler"], "lc");
+    assert!(!config.installs_coredns() && config.kube_proxy().enabled);
+    assert_eq!(config.kube_proxy().mode, machine_config::ProxyMode::Ipvs);
+    assert_eq!(config.kube_proxy().extra_config["ipvs"]["scheduler"], "lc");
 }
 
 #[test]

@@ -5,11 +5,12 @@
 use std::time::{Duration, Instant, SystemTime};
 
 use machine_config::generate::{
-    ClusterDescription, GenerateError, NodeDescription, new_secrets, new_secrets_with_etcd,
-    node_documents,
+    ClusterDescription, GenerateError, NodeDescription, generate_node_documents,
+    generate_secrets_with_external_etcd, generate_secrets_yaml,
 };
 use machine_config::{
-    CaPair, EtcdRunAs, KubernetesVersion, NetworkAddon, Role, read, read_secrets,
+    CaPair, EtcdRunAs, KubernetesVersion, NetworkAddon, Role, parse_and_validate,
+    parse_secrets_file,
 };
 
 fn demo(nodes: Vec<NodeDescription>) -> ClusterDescription {
@@ -31,8 +32,8 @@ fn node(hostname: &str, role: Role) -> NodeDescription {
 
 #[test]
 fn generated_configs_are_valid_and_workers_get_no_ca_keys() {
-    let text = new_secrets(SystemTime::now()).unwrap();
-    let cluster = read_secrets(text.expose().as_bytes()).unwrap();
+    let text = generate_secrets_yaml(SystemTime::now()).unwrap();
+    let cluster = parse_secrets_file(text.expose().as_bytes()).unwrap();
     let description = ClusterDescription {
         cert_sans: vec!["127.0.0.1".into(), "api.example".into()],
         pod_subnet: Some("10.1.0.0/16".into()),
@@ -44,11 +45,11 @@ fn generated_configs_are_valid_and_workers_get_no_ca_keys() {
             node("w1", Role::Worker),
         ])
     };
-    let generated = node_documents(&description, &cluster, SystemTime::now()).unwrap();
+    let generated = generate_node_documents(&description, &cluster, SystemTime::now()).unwrap();
     let [cp, worker] = generated.as_slice() else {
         panic!("expected 2 configs, got {}", generated.len())
     };
-    let cp_bundle = read(cp.to_yaml_stream().expose().as_bytes()).unwrap();
+    let cp_bundle = parse_and_validate(cp.to_yaml_stream().expose().as_bytes()).unwrap();
     assert_eq!(cp_bundle.secrets.as_ref(), Some(&cluster));
     assert_eq!(cp_bundle.config.network_addon(), &NetworkAddon::None);
     assert!(cp_bundle.config.allow_scheduling_on_control_planes());
@@ -61,7 +62,7 @@ fn generated_configs_are_valid_and_workers_get_no_ca_keys() {
         keys, 1,
         "a worker must have only the private key of its own certificate"
     );
-    let worker_bundle = read(worker.to_yaml_stream().expose().as_bytes()).unwrap();
+    let worker_bundle = parse_and_validate(worker.to_yaml_stream().expose().as_bytes()).unwrap();
     assert_eq!(
         worker_bundle.config.cluster_id(),
         cp_bundle.config.cluster_id()
@@ -81,7 +82,7 @@ fn generated_configs_are_valid_and_workers_get_no_ca_keys() {
         assert!(facts.dns.contains(name), "{facts:?}");
     }
     assert!(!facts.ips.is_empty(), "{facts:?}");
-    let again = node_documents(&description, &cluster, SystemTime::now()).unwrap();
+    let again = generate_node_documents(&description, &cluster, SystemTime::now()).unwrap();
     assert_eq!(
         again.first(),
         generated.first(),
@@ -93,8 +94,8 @@ fn generated_configs_are_valid_and_workers_get_no_ca_keys() {
 #[test]
 fn generates_configs_for_100_machines_within_10_seconds() {
     let started = Instant::now();
-    let text = new_secrets(SystemTime::now()).unwrap();
-    let cluster = read_secrets(text.expose().as_bytes()).unwrap();
+    let text = generate_secrets_yaml(SystemTime::now()).unwrap();
+    let cluster = parse_secrets_file(text.expose().as_bytes()).unwrap();
     let role = |n| {
         if n < 3 {
             Role::ControlPlane
@@ -106,7 +107,7 @@ fn generates_configs_for_100_machines_within_10_seconds() {
         .map(|n| node(&format!("node-{n}"), role(n)))
         .collect();
     assert_eq!(
-        node_documents(&demo(nodes), &cluster, SystemTime::now())
+        generate_node_documents(&demo(nodes), &cluster, SystemTime::now())
             .unwrap()
             .len(),
         100
@@ -122,14 +123,14 @@ fn generates_configs_for_100_machines_within_10_seconds() {
 
 #[test]
 fn generation_rejects_invalid_values_duplicate_names_and_missing_secrets() {
-    let text = new_secrets(SystemTime::now()).unwrap();
-    let cluster = read_secrets(text.expose().as_bytes()).unwrap();
+    let text = generate_secrets_yaml(SystemTime::now()).unwrap();
+    let cluster = parse_secrets_file(text.expose().as_bytes()).unwrap();
     let description = ClusterDescription {
         endpoint: "https://x".into(),
         ..demo(vec![node("CP", Role::Worker)])
     };
     let Err(GenerateError::InvalidConfig { problems, .. }) =
-        node_documents(&description, &cluster, SystemTime::now())
+        generate_node_documents(&description, &cluster, SystemTime::now())
     else {
         panic!("accepted")
     };
@@ -140,25 +141,25 @@ fn generation_rejects_invalid_values_duplicate_names_and_missing_secrets() {
     );
     let twice = demo(vec![node("a", Role::Worker), node("a", Role::Worker)]);
     assert!(matches!(
-        node_documents(&twice, &cluster, SystemTime::now()),
+        generate_node_documents(&twice, &cluster, SystemTime::now()),
         Err(GenerateError::DuplicateHostname { .. })
     ));
     let mut incomplete = cluster;
     incomplete.etcd_ca = None;
     assert!(matches!(
-        node_documents(&twice, &incomplete, SystemTime::now()),
+        generate_node_documents(&twice, &incomplete, SystemTime::now()),
         Err(GenerateError::IncompleteSecrets { .. })
     ));
 }
 
 #[test]
 fn worker_certificate_must_match_the_hostname_key_and_machine_ca() {
-    let text = new_secrets(SystemTime::now()).unwrap();
-    let cluster = read_secrets(text.expose().as_bytes()).unwrap();
-    let other = new_secrets(SystemTime::now()).unwrap();
-    let other = read_secrets(other.expose().as_bytes()).unwrap();
+    let text = generate_secrets_yaml(SystemTime::now()).unwrap();
+    let cluster = parse_secrets_file(text.expose().as_bytes()).unwrap();
+    let other = generate_secrets_yaml(SystemTime::now()).unwrap();
+    let other = parse_secrets_file(other.expose().as_bytes()).unwrap();
     let workers = demo(vec![node("w1", Role::Worker), node("w2", Role::Worker)]);
-    let of = |secrets| node_documents(&workers, secrets, SystemTime::now()).unwrap();
+    let of = |secrets| generate_node_documents(&workers, secrets, SystemTime::now()).unwrap();
     let (mine, foreign) = (of(&cluster), of(&other));
     let part = |text: &str, from: &str, to: &str| {
         let start = text.find(from).unwrap();
@@ -188,17 +189,17 @@ fn worker_certificate_must_match_the_hostname_key_and_machine_ca() {
     ];
     for (replacement, message) in cases {
         let text = whole.replace(&identity(&whole), &replacement);
-        let problems = read(text.as_bytes()).unwrap_err().to_string();
+        let problems = parse_and_validate(text.as_bytes()).unwrap_err().to_string();
         assert!(problems.contains(message), "{message}: {problems}");
         assert!(problems.contains("machineIdentity."), "{problems}");
     }
     let cp = demo(vec![node("cp1", Role::ControlPlane)]);
-    let cp = node_documents(&cp, &cluster, SystemTime::now()).unwrap();
+    let cp = generate_node_documents(&cp, &cluster, SystemTime::now()).unwrap();
     let stream = cp[0].to_yaml_stream();
     let text = stream
         .expose()
         .replace("bootstrapToken:", &(identity(&whole) + "bootstrapToken:"));
-    let problems = read(text.as_bytes()).unwrap_err().to_string();
+    let problems = parse_and_validate(text.as_bytes()).unwrap_err().to_string();
     assert!(
         problems.contains("machineIdentity: only a worker may have a machineIdentity"),
         "{problems}"
@@ -211,8 +212,8 @@ fn external_etcd_config_has_a_client_certificate_and_no_etcd_ca() {
         env!("CARGO_MANIFEST_DIR"),
         "/tests/documents/accepted/external-etcd.yaml"
     );
-    let bundle = read(&std::fs::read(path).unwrap()).unwrap();
-    let urls = bundle.config.external_etcd().unwrap().iter();
+    let bundle = parse_and_validate(&std::fs::read(path).unwrap()).unwrap();
+    let urls = bundle.config.external_etcd_endpoints().unwrap().iter();
     let urls: Vec<_> = urls.map(|endpoint| endpoint.url()).collect();
     assert_eq!(
         urls,
@@ -223,13 +224,13 @@ fn external_etcd_config_has_a_client_certificate_and_no_etcd_ca() {
         ]
     );
     let client = bundle.secrets.as_ref().unwrap().external_etcd.clone();
-    let redacted = bundle.redacted();
+    let redacted = bundle.redacted_yaml();
     let key = client.as_ref().unwrap().key.expose().to_owned();
     let line = key.lines().nth(1).unwrap();
     assert!(!redacted.contains(line) && redacted.contains("externalEtcd"));
 
-    let text = new_secrets_with_etcd(client.clone(), SystemTime::now()).unwrap();
-    let cluster = read_secrets(text.expose().as_bytes()).unwrap();
+    let text = generate_secrets_with_external_etcd(client.clone(), SystemTime::now()).unwrap();
+    let cluster = parse_secrets_file(text.expose().as_bytes()).unwrap();
     assert!(
         cluster.etcd_ca.is_some(),
         "the cluster secrets may have both an etcd CA and an external etcd client"
@@ -243,23 +244,23 @@ fn external_etcd_config_has_a_client_certificate_and_no_etcd_ca() {
         ..managed_etcd.clone()
     };
     for (description, external) in [(&managed_etcd, false), (&external_etcd, true)] {
-        let generated = node_documents(description, &cluster, SystemTime::now()).unwrap();
+        let generated = generate_node_documents(description, &cluster, SystemTime::now()).unwrap();
         let [cp, worker] = generated.as_slice() else {
             panic!("expected 2 configs, got {}", generated.len())
         };
-        let cp = read(cp.to_yaml_stream().expose().as_bytes()).unwrap();
-        assert_eq!(cp.config.external_etcd().is_some(), external);
+        let cp = parse_and_validate(cp.to_yaml_stream().expose().as_bytes()).unwrap();
+        assert_eq!(cp.config.external_etcd_endpoints().is_some(), external);
         let machine_secrets = cp.secrets.unwrap();
         assert_eq!(machine_secrets.etcd_ca.is_none(), external);
         assert_eq!(machine_secrets.external_etcd.is_some(), external);
-        let worker = read(worker.to_yaml_stream().expose().as_bytes()).unwrap();
+        let worker = parse_and_validate(worker.to_yaml_stream().expose().as_bytes()).unwrap();
         let machine_secrets = worker.secrets.unwrap();
         assert!(machine_secrets.etcd_ca.is_none() && machine_secrets.external_etcd.is_none());
     }
-    let without = new_secrets(SystemTime::now()).unwrap();
-    let without = read_secrets(without.expose().as_bytes()).unwrap();
+    let without = generate_secrets_yaml(SystemTime::now()).unwrap();
+    let without = parse_secrets_file(without.expose().as_bytes()).unwrap();
     assert!(matches!(
-        node_documents(&external_etcd, &without, SystemTime::now()),
+        generate_node_documents(&external_etcd, &without, SystemTime::now()),
         Err(GenerateError::IncompleteSecrets {
             missing: "externalEtcd"
         })
@@ -268,8 +269,8 @@ fn external_etcd_config_has_a_client_certificate_and_no_etcd_ca() {
 
 #[test]
 fn etcd_machines_get_the_machine_and_etcd_cas_but_no_kubernetes_secrets() {
-    let text = new_secrets(SystemTime::now()).unwrap();
-    let cluster = read_secrets(text.expose().as_bytes()).unwrap();
+    let text = generate_secrets_yaml(SystemTime::now()).unwrap();
+    let cluster = parse_secrets_file(text.expose().as_bytes()).unwrap();
     let description = ClusterDescription {
         etcd_members: vec!["10.0.2.21".into(), "fd00::22".into()],
         ..demo(vec![
@@ -278,14 +279,14 @@ fn etcd_machines_get_the_machine_and_etcd_cas_but_no_kubernetes_secrets() {
             node("w1", Role::Worker),
         ])
     };
-    let generated = node_documents(&description, &cluster, SystemTime::now()).unwrap();
+    let generated = generate_node_documents(&description, &cluster, SystemTime::now()).unwrap();
     let read_again = |index: usize| {
         let stream = generated[index].to_yaml_stream();
-        read(stream.expose().as_bytes()).unwrap()
+        parse_and_validate(stream.expose().as_bytes()).unwrap()
     };
     let [etcd, cp, worker] = [read_again(0), read_again(1), read_again(2)];
     for bundle in [&etcd, &cp, &worker] {
-        let members = bundle.config.etcd_members().unwrap();
+        let members = bundle.config.dedicated_etcd_addresses().unwrap();
         assert_eq!(members.len(), 2);
     }
     assert!(etcd.config.has_etcd_member() && !etcd.config.uses_remote_etcd());
@@ -307,8 +308,8 @@ fn etcd_machines_get_the_machine_and_etcd_cas_but_no_kubernetes_secrets() {
 
 #[test]
 fn config_lists_control_plane_addresses_only_if_other_machines_need_them() {
-    let text = new_secrets(SystemTime::now()).unwrap();
-    let cluster = read_secrets(text.expose().as_bytes()).unwrap();
+    let text = generate_secrets_yaml(SystemTime::now()).unwrap();
+    let cluster = parse_secrets_file(text.expose().as_bytes()).unwrap();
     let named = |nodes: &[&str], control_planes: &[&str], etcd_members: &[&str]| {
         let texts = |list: &[&str]| list.iter().map(|ip| (*ip).to_owned()).collect();
         let description = ClusterDescription {
@@ -316,10 +317,10 @@ fn config_lists_control_plane_addresses_only_if_other_machines_need_them() {
             etcd_members: texts(etcd_members),
             ..demo(nodes.iter().map(|n| node(n, Role::ControlPlane)).collect())
         };
-        let generated = node_documents(&description, &cluster, SystemTime::now()).unwrap();
+        let generated = generate_node_documents(&description, &cluster, SystemTime::now()).unwrap();
         let stream = generated[0].to_yaml_stream();
-        let bundle = read(stream.expose().as_bytes()).unwrap();
-        bundle.config.control_planes().len()
+        let bundle = parse_and_validate(stream.expose().as_bytes()).unwrap();
+        bundle.config.control_plane_addresses().len()
     };
     let two = ["cp1", "cp2"];
     assert_eq!(named(&two, &["10.0.2.11", "fd00::12"], &[]), 2);
@@ -342,8 +343,8 @@ fn config_lists_control_plane_addresses_only_if_other_machines_need_them() {
 
 #[test]
 fn etcd_run_as_is_written_only_if_specified() {
-    let text = new_secrets(SystemTime::now()).unwrap();
-    let cluster = read_secrets(text.expose().as_bytes()).unwrap();
+    let text = generate_secrets_yaml(SystemTime::now()).unwrap();
+    let cluster = parse_secrets_file(text.expose().as_bytes()).unwrap();
     for (run_as, expected) in [
         (None, EtcdRunAs::Pod),
         (Some("pod"), EtcdRunAs::Pod),
@@ -353,15 +354,15 @@ fn etcd_run_as_is_written_only_if_specified() {
             etcd_run_as: run_as.map(str::to_owned),
             ..demo(vec![node("cp1", Role::ControlPlane)])
         };
-        let generated = node_documents(&description, &cluster, SystemTime::now()).unwrap();
+        let generated = generate_node_documents(&description, &cluster, SystemTime::now()).unwrap();
         assert_eq!(generated[0].config.contains("runAs"), run_as.is_some());
-        let bundle = read(generated[0].config.as_bytes()).unwrap();
+        let bundle = parse_and_validate(generated[0].config.as_bytes()).unwrap();
         assert_eq!(bundle.config.etcd_run_as(), expected);
     }
     let wrong = ClusterDescription {
         etcd_run_as: Some("systemd".to_owned()),
         ..demo(vec![node("cp1", Role::ControlPlane)])
     };
-    let error = node_documents(&wrong, &cluster, SystemTime::now()).unwrap_err();
+    let error = generate_node_documents(&wrong, &cluster, SystemTime::now()).unwrap_err();
     assert!(error.to_string().contains("cluster.etcd.runAs"), "{error}");
 }

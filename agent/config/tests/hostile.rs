@@ -5,7 +5,7 @@ use std::path::Path;
 use std::sync::LazyLock;
 use std::time::Duration;
 
-use machine_config::{MAX_CONFIG_SIZE, read, read_secrets};
+use machine_config::{MAX_CONFIG_SIZE, parse_and_validate, parse_secrets_file};
 use proptest::prelude::*;
 
 fn document(name: &str) -> String {
@@ -29,7 +29,7 @@ static ACCEPTED: LazyLock<Vec<String>> = LazyLock::new(|| {
 /// The secrets of the corpus: every line of each private key, the bootstrap token and the
 /// encryption key.
 static SECRETS: LazyLock<Vec<String>> = LazyLock::new(|| {
-    let secrets = read_secrets(document("secrets.yaml").as_bytes()).unwrap();
+    let secrets = parse_secrets_file(document("secrets.yaml").as_bytes()).unwrap();
     let cas = [&secrets.machine_ca].into_iter();
     let cas = cas
         .chain(&secrets.kubernetes_ca)
@@ -44,7 +44,7 @@ static SECRETS: LazyLock<Vec<String>> = LazyLock::new(|| {
         .bootstrap_token
         .clone()
         .into_iter()
-        .chain(secrets.encryption.all().cloned());
+        .chain(secrets.encryption.all_decryption_keys().cloned());
     keys.chain(signing)
         .chain(single)
         .flat_map(|secret| {
@@ -167,13 +167,13 @@ proptest! {
 
     #[test]
     fn config_parser_never_panics_on_random_bytes(bytes in prop::collection::vec(any::<u8>(), 0..400)) {
-        let _ = read(&bytes);
-        let _ = read_secrets(&bytes);
+        let _ = parse_and_validate(&bytes);
+        let _ = parse_secrets_file(&bytes);
     }
 
     #[test]
     fn config_parser_never_panics_on_random_yaml_syntax(text in "[-a-c:?|>&*!%'\"{}\\[\\],# \\n\\t0-9~.é]{0,200}") {
-        let _ = read(text.as_bytes());
+        let _ = parse_and_validate(text.as_bytes());
     }
 
     #[test]
@@ -182,8 +182,8 @@ proptest! {
         damages in prop::collection::vec(damage(), 1..5),
     ) {
         let damaged = damages.iter().fold(ACCEPTED[which].clone(), |text, damage| apply(&text, damage));
-        let answer = match read(damaged.as_bytes()) {
-            Ok(bundle) => bundle.redacted(),
+        let answer = match parse_and_validate(damaged.as_bytes()) {
+            Ok(bundle) => bundle.redacted_yaml(),
             Err(problems) => {
                 prop_assert!(problems.len() > 0);
                 problems.to_string()
@@ -196,7 +196,7 @@ proptest! {
 #[test]
 fn redaction_hides_secrets_and_leaves_other_text_unchanged() {
     let text = document("accepted/everything.yaml");
-    let shown = read(text.as_bytes()).unwrap().redacted();
+    let shown = parse_and_validate(text.as_bytes()).unwrap().redacted_yaml();
     assert!(!shown.contains("do-not-show-this"), "{shown}");
     assert!(shown.contains("# a number is taken as written"));
     let from = text.find("apiVersion: v1\n      kind: Secret").unwrap();
@@ -207,10 +207,10 @@ fn redaction_hides_secrets_and_leaves_other_text_unchanged() {
     );
 
     let text = document("accepted/controlplane-with-secrets.yaml");
-    let bundle = read(text.as_bytes()).unwrap();
-    assert_no_secrets(&bundle.redacted());
+    let bundle = parse_and_validate(text.as_bytes()).unwrap();
+    assert_no_secrets(&bundle.redacted_yaml());
     assert_no_secrets(&format!("{bundle:?}"));
-    assert_eq!(bundle.redacted().matches("<redacted>").count(), 7);
+    assert_eq!(bundle.redacted_yaml().matches("<redacted>").count(), 7);
 }
 
 #[test]
@@ -226,9 +226,9 @@ fn redaction_finds_secrets_in_comments_and_folded_yaml_scalars() {
         .replace("\\u", "");
     let text = format!("{}---\n{folded}", document("accepted/least.yaml"))
         .replace("role: worker", "role: controlplane");
-    let shown = read(text.as_bytes())
+    let shown = parse_and_validate(text.as_bytes())
         .unwrap_or_else(|p| panic!("{p}"))
-        .redacted();
+        .redacted_yaml();
     assert_no_secrets(&shown);
     assert!(shown.contains("# the token is <redacted>"), "{shown}");
 }
@@ -279,9 +279,9 @@ fn huge_or_deeply_nested_configs_are_rejected_quickly() {
     ];
     for flood in floods {
         let before = cpu_time();
-        let problems = read(flood.as_bytes()).unwrap_err();
+        let problems = parse_and_validate(flood.as_bytes()).unwrap_err();
         let took = cpu_time() - before;
-        assert!(problems.len() <= machine_config::Problems::MAX_LISTED + 1);
+        assert!(problems.len() <= machine_config::Problems::MAX_LISTED_PROBLEMS + 1);
         assert!(problems.to_string().len() < 100_000);
         // The limit allows for a debug build; its purpose is to catch quadratic run time.
         assert!(
@@ -295,7 +295,7 @@ fn huge_or_deeply_nested_configs_are_rejected_quickly() {
 #[test]
 fn accepts_crlf_line_endings_and_a_byte_order_mark() {
     let text = ACCEPTED[0].replace('\n', "\r\n");
-    read(text.as_bytes()).unwrap_or_else(|p| panic!("{p}"));
+    parse_and_validate(text.as_bytes()).unwrap_or_else(|p| panic!("{p}"));
     let text = format!("\u{feff}{}", ACCEPTED[0]);
-    read(text.as_bytes()).unwrap_or_else(|p| panic!("{p}"));
+    parse_and_validate(text.as_bytes()).unwrap_or_else(|p| panic!("{p}"));
 }

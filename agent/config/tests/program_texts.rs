@@ -3,7 +3,7 @@
 
 #![allow(clippy::unwrap_used, reason = "a failed test may panic")]
 
-use machine_config::read;
+use machine_config::parse_and_validate;
 
 const MACHINE: &str = "apiVersion: machined/v1
 kind: MachineConfig
@@ -27,7 +27,7 @@ fn validation_errors(field: &str, kind: &str, text: &str) -> String {
     for line in text.lines() {
         config += &format!("      {line}\n");
     }
-    let read = read(config.as_bytes());
+    let read = parse_and_validate(config.as_bytes());
     read.map_or_else(|e| e.to_string(), |_| String::new())
 }
 
@@ -132,7 +132,11 @@ fn every_spelling_of_anonymous_auth_off_keeps_the_health_endpoints_open() {
     let (start, _) = MACHINE.split_once("    files:").unwrap();
     let api_server = |value: &str| {
         let text = format!("{start}    extraArgs: [{{name: anonymous-auth, value: '{value}'}}]\n");
-        read(text.as_bytes()).unwrap().config.api_server().clone()
+        parse_and_validate(text.as_bytes())
+            .unwrap()
+            .config
+            .api_server()
+            .clone()
     };
     assert_ne!(api_server("false"), api_server("true"));
     for value in ["0", "f", "F", "FALSE"] {

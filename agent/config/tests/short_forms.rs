@@ -3,7 +3,7 @@
 
 #![allow(clippy::unwrap_used, reason = "a failed test may panic")]
 
-use machine_config::read;
+use machine_config::parse_and_validate;
 
 const MACHINE: &str = "apiVersion: machined/v1
 kind: MachineConfig
@@ -26,7 +26,7 @@ fn config([disk, args, address]: [&str; 3]) -> Result<machine_config::MachineCon
         .replace("DISK", disk)
         .replace("ARGS", args)
         .replace("ADDRESS", address);
-    let read = read(text.as_bytes());
+    let read = parse_and_validate(text.as_bytes());
     read.map(|bundle| bundle.config).map_err(|e| e.to_string())
 }
 
@@ -118,7 +118,7 @@ fn worker(fields: &[(&str, &str)]) -> Result<machine_config::MachineConfig, Stri
     for (field, value) in fields.iter().chain(&long) {
         text = text.replacen(field, value, 1);
     }
-    let read = read(text.as_bytes());
+    let read = parse_and_validate(text.as_bytes());
     read.map(|bundle| bundle.config).map_err(|e| e.to_string())
 }
 
@@ -205,7 +205,7 @@ fn kubernetes_version_may_omit_the_patch_only_with_embedded_images() {
             .replace("ARGS", "{}")
             .replace("ADDRESS", "10.1.2.10")
             .replace("v1.37.3", &format!("{version}{more}"));
-        let read = read(text.as_bytes());
+        let read = parse_and_validate(text.as_bytes());
         read.map(|bundle| bundle.config).map_err(|e| e.to_string())
     };
     let wants = |config: &str, image: &str| {

@@ -53,7 +53,7 @@ fn accepts_only_supported_kubernetes_versions() {
     }
     let older: KubernetesVersion = "v1.20.15".parse().unwrap();
     let newer: KubernetesVersion = "v1.21.0".parse().unwrap();
-    assert!(older < newer && newer.at_least(21) && !older.at_least(21));
+    assert!(older < newer && newer.is_at_least_minor(21) && !older.is_at_least_minor(21));
 }
 
 /// The default Kubernetes version of a config must be the version that the OS image is built with.

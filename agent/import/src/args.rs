@@ -24,17 +24,17 @@ pub(super) struct InputArg {
 
 /// Reads `extraArgs`, which is a mapping up to kubeadm v1beta3 and a list of names and values since
 /// v1beta4.
-pub(super) fn read_args(item: Option<InputValue>, state: &mut ImportState) -> Vec<InputArg> {
+pub(super) fn read_extra_args(item: Option<InputValue>, state: &mut ImportState) -> Vec<InputArg> {
     let Some(item) = item else { return Vec::new() };
     if !matches!(item.node.body, machine_config::syntax::YamlValue::List(_)) {
-        let fields = state.fields(item);
+        let fields = state.expect_mapping(item);
         let mut written = Vec::new();
         for (name, item) in fields {
             // Talos uses a list of values for an argument that is repeated.
             let several = state.is_talos
                 && matches!(item.node.body, machine_config::syntax::YamlValue::List(_));
             let items = if several {
-                state.entries(Some(item))
+                state.expect_list(Some(item))
             } else {
                 vec![item]
             };
@@ -48,7 +48,7 @@ pub(super) fn read_args(item: Option<InputValue>, state: &mut ImportState) -> Ve
         return written;
     }
     let mut written = Vec::new();
-    for entry in state.entries(Some(item)) {
+    for entry in state.expect_list(Some(item)) {
         let part = |name: &str| {
             entry
                 .node
@@ -60,10 +60,10 @@ pub(super) fn read_args(item: Option<InputValue>, state: &mut ImportState) -> Ve
                 Ok(found) => {
                     let message = "has no name and value fields, so its content is imported as the argument's name and value";
                     let shape = "- {name: authorization-mode, value: \"Node,RBAC\"}";
-                    state.note(&entry.origin, message, shape);
+                    state.record_note(&entry.origin, message, shape);
                     written.extend(found);
                 }
-                Err(error) => state.reject(&entry.origin, error),
+                Err(error) => state.record_error(&entry.origin, error),
             }
             continue;
         };
@@ -81,7 +81,7 @@ pub(super) fn read_args(item: Option<InputValue>, state: &mut ImportState) -> Ve
                 },
             },
         };
-        state.with_section(Some(InputValue { origin, node }), |_, section| {
+        state.import_section_with(Some(InputValue { origin, node }), |_, section| {
             let _ = (section.take("name"), section.take("value"));
         });
         written.push(InputArg {
@@ -116,7 +116,7 @@ fn read_shorthand_arg(entry: &InputValue) -> Result<Vec<InputArg>, ValueError> {
     };
     let error = || {
         ValueError::new("is not a valid command line argument")
-            .hint("set the name and value fields of the argument")
+            .with_hint("set the name and value fields of the argument")
     };
     match &entry.node.body {
         machine_config::syntax::YamlValue::Map(fields) if !fields.is_empty() => {
@@ -145,14 +145,17 @@ fn read_shorthand_arg(entry: &InputValue) -> Result<Vec<InputArg>, ValueError> {
 fn value(item: &InputValue, state: &mut ImportState) -> Option<String> {
     if item.node.is_null() {
         let error = ValueError::new("the component's command line argument has no value");
-        state.reject(&item.origin, error.hint("write \"\" to pass an empty value to the argument"));
+        state.record_error(
+            &item.origin,
+            error.with_hint("write \"\" to pass an empty value to the argument"),
+        );
         return None;
     }
-    state.text(item)
+    state.expect_scalar(item)
 }
 
 /// Adds the arguments to the draft, except for those that machines already set to the same value.
-pub(super) fn import_args(
+pub(super) fn import_non_default_args(
     args: Vec<InputArg>,
     defaults: &[(&str, &str)],
     to: &DocumentPath,
@@ -162,28 +165,34 @@ pub(super) fn import_args(
         let bare = normalized_list_value(&name, &value);
         if bare.is_some() {
             let message = "the argument is imported without the spaces around commas, because the component would treat a space as part of a name";
-            state.note(&item.origin, message, "no action is needed: the argument is imported without the spaces");
+            state.record_note(
+                &item.origin,
+                message,
+                "no action is needed: the argument is imported without the spaces",
+            );
         }
         let value = bare.unwrap_or(value);
         if !defaults.contains(&(name.as_str(), value.as_str())) {
             let arg = json!({ "name": name, "value": value });
-            state.draft.add_if_valid(to.clone(), arg, item.origin);
+            state.draft.append_if_valid(to.clone(), arg, item.origin);
         }
     }
 }
 
 /// Imports the `extraArgs`, `extraVolumes` and `extraEnvs` of one control plane component.
-pub(super) fn import_component(
+pub(super) fn import_extra_args_volumes_envs(
     section: &mut InputSection,
     component: ComponentKind,
     defaults: &[(&str, &str)],
     to: &DocumentPath,
     state: &mut ImportState,
 ) {
-    let mut args = read_args(section.take("extraArgs"), state);
+    let mut args = read_extra_args(section.take("extraArgs"), state);
     args.retain(|arg| !subnets::absorb_subnet_arg(component, arg, state));
-    files::drop_inline_file_args(&mut args, component, state);
-    let written = args.iter().filter(|arg| files::is_output_path(&arg.name));
+    files::drop_args_replaced_by_documents(&mut args, component, state);
+    let written = args
+        .iter()
+        .filter(|arg| files::is_output_path_arg(&arg.name));
     let written: Vec<_> = written.map(|arg| arg.value.clone()).collect();
     // kubeadm has no `extraVolumes` for etcd.
     let mounted = (component != ComponentKind::Etcd).then(|| section.take("extraVolumes"));
@@ -194,7 +203,8 @@ pub(super) fn import_component(
     args.retain(|arg| {
         let given = defaults.contains(&(arg.name.as_str(), arg.value.as_str()));
         let inside = |path: &String| Path::new(&arg.value).starts_with(path);
-        let lost = !files::is_output_path(&arg.name) && volumes.skipped_mounts.iter().any(inside);
+        let lost =
+            !files::is_output_path_arg(&arg.name) && volumes.skipped_mounts.iter().any(inside);
         // Arguments that the agent sets are rejected later for that reason, whatever their path.
         let reads = !given
             && !is_managed_flag(component, &arg.name)
@@ -209,7 +219,7 @@ pub(super) fn import_component(
                     arg.value
                 )
             };
-            state.skip(
+            state.record_skipped(
                 &arg.item.origin,
                 "the argument refers to a file that exists only on the original machine",
                 instead,
@@ -218,20 +228,20 @@ pub(super) fn import_component(
         }
         !reads
     });
-    volumes.drop_unused(&skipped, &args, state);
+    volumes.drop_volumes_of_skipped_args(&skipped, &args, state);
     let names: Vec<_> = skipped.into_iter().map(|(name, _)| name).collect();
-    files::drop_values_needing_file(&mut args, &names, state);
-    import_args(args, defaults, &to.key("extraArgs"), state);
+    files::drop_values_needing_skipped_file(&mut args, &names, state);
+    import_non_default_args(args, defaults, &to.key("extraArgs"), state);
     for (volume, origin) in volumes.kept {
         state
             .draft
-            .add_if_valid(to.key("extraVolumes"), volume, origin);
+            .append_if_valid(to.key("extraVolumes"), volume, origin);
     }
     let environment = section.take("extraEnvs");
     let proxies = environment.as_ref().is_some_and(|item| {
         let names = item
             .node
-            .entries()
+            .list_entries()
             .iter()
             .filter_map(|one| one.get("name")?.text());
         names

@@ -36,12 +36,12 @@ pub(super) fn import_cluster_config(
         state.endpoint = Some((endpoint.clone(), ValueOrigin::Flag("--endpoint")));
     }
     let mut named = item.is_none() && options.existing_config.is_some();
-    state.with_section(item, |state, section| {
+    state.import_section_with(item, |state, section| {
         named = import_basics(section, options, state);
         import_networking(section, options, state);
         import_components(section, state);
         let part = section.take("etcd");
-        state.with_section(part, |state, section| etcd::import_etcd(section, state));
+        state.import_section_with(part, |state, section| etcd::import_etcd(section, state));
         import_addons(section, state);
         skip_certificate_settings(section, state);
         skip_kubeadm_feature_gates(section.take("featureGates"), state);
@@ -66,7 +66,7 @@ pub(super) fn import_cluster_config(
     for (field, option, flag) in fallbacks {
         let path = ["cluster", field];
         if let Some(option) = option
-            && state.draft.text(&path).is_none()
+            && state.draft.string_at(&path).is_none()
         {
             state
                 .draft
@@ -97,8 +97,8 @@ fn import_basics(
     state.copy_unless_overridden(name, path, options.name.as_deref(), "--name");
     import_version(section.take("kubernetesVersion"), options, state);
     if let Some(item) = section.take("controlPlaneEndpoint") {
-        let text = state.text(&item).filter(|text| !text.is_empty());
-        set_endpoint(text, item.origin, state);
+        let text = state.expect_scalar(&item).filter(|text| !text.is_empty());
+        set_endpoint_if_unset(text, item.origin, state);
     }
     import_image_repository(section.take("imageRepository"), options, state);
     named
@@ -106,7 +106,11 @@ fn import_basics(
 
 /// Sets the control plane endpoint if none is set yet. Otherwise, reports a differing endpoint as
 /// skipped.
-pub(super) fn set_endpoint(text: Option<String>, origin: ValueOrigin, state: &mut ImportState) {
+pub(super) fn set_endpoint_if_unset(
+    text: Option<String>,
+    origin: ValueOrigin,
+    state: &mut ImportState,
+) {
     let Some(text) = text else { return };
     let whole = |text: &str| {
         let endpoint = text.parse::<machine_config::Endpoint>();
@@ -119,7 +123,7 @@ pub(super) fn set_endpoint(text: Option<String>, origin: ValueOrigin, state: &mu
             let flag = *flag;
             state.skip_overridden(&origin, flag);
         }
-        Some(_) => state.skip(
+        Some(_) => state.record_skipped(
             &origin,
             "differs from the cluster's controlPlaneEndpoint, which machines use to reach the Kubernetes API",
             "use the same control plane endpoint in all kubeadm documents, or pass --endpoint",
@@ -154,7 +158,7 @@ fn import_version(item: Option<InputValue>, options: &ImportOptions, state: &mut
                 .set(path, option.as_str(), ValueOrigin::Flag(flag));
         }
         (None, Some(written), Some(item)) => state.draft.set(path, written, item.origin),
-        (None, None, Some(item)) => drop(state.text(&item)),
+        (None, None, Some(item)) => drop(state.expect_scalar(&item)),
         (None, _, None) => {}
     }
 }
@@ -177,7 +181,7 @@ fn import_image_repository(
         .and_then(InputValue::text)
         .is_some_and(|text| DEFAULT_REGISTRIES.contains(&text.trim_end_matches('/')));
     match item {
-        Some(item) if default && options.image.is_none() => state.skip(
+        Some(item) if default && options.image.is_none() => state.record_skipped(
             &item.origin,
             "is kubeadm's default registry; machines run the Kubernetes components from their OS image instead",
             "pass --image to pull the components from a registry",
@@ -191,7 +195,7 @@ fn import_image_repository(
 
 fn import_networking(section: &mut InputSection, options: &ImportOptions, state: &mut ImportState) {
     let networking = section.take("networking");
-    state.with_section(networking, |state, section| {
+    state.import_section_with(networking, |state, section| {
         for name in ["podSubnet", "serviceSubnet"] {
             let to = field_path(&["cluster", "networking", name]);
             let item = section.take(name);
@@ -208,9 +212,9 @@ fn import_networking(section: &mut InputSection, options: &ImportOptions, state:
 
 fn import_components(section: &mut InputSection, state: &mut ImportState) {
     let api_server = section.take("apiServer");
-    state.with_section(api_server, |state, section| {
+    state.import_section_with(api_server, |state, section| {
         let to = field_path(&["cluster", "apiServer"]);
-        args::import_component(
+        args::import_extra_args_volumes_envs(
             section,
             ComponentKind::ApiServer,
             API_SERVER_DEFAULT_ARGS,
@@ -218,7 +222,7 @@ fn import_components(section: &mut InputSection, state: &mut ImportState) {
             state,
         );
         state.copy_list(section.take("certSANs"), &to.key("certSANs"));
-        import_start_timeout(section.take("timeoutForControlPlane"), state);
+        import_api_server_start_timeout(section.take("timeoutForControlPlane"), state);
     });
     for (name, kind, defaults) in [
         (
@@ -233,8 +237,8 @@ fn import_components(section: &mut InputSection, state: &mut ImportState) {
         ),
     ] {
         let component = section.take(name);
-        state.with_section(component, |state, section| {
-            args::import_component(
+        state.import_section_with(component, |state, section| {
+            args::import_extra_args_volumes_envs(
                 section,
                 kind,
                 defaults,
@@ -246,24 +250,24 @@ fn import_components(section: &mut InputSection, state: &mut ImportState) {
 }
 
 /// Imports the API server's startup timeout, from either the older or the newer kubeadm field.
-pub(super) fn import_start_timeout(item: Option<InputValue>, state: &mut ImportState) {
+pub(super) fn import_api_server_start_timeout(item: Option<InputValue>, state: &mut ImportState) {
     let Some(item) = item.filter(|item| !item.is_empty()) else {
         return;
     };
     let path = field_path(&["cluster", "apiServer", "timeoutForControlPlane"]);
-    match state.text(&item) {
+    match state.expect_scalar(&item) {
         Some(text) if text.is_empty() || is_valid_start_timeout(&text) => {
             let keys = ["cluster", "apiServer", "timeoutForControlPlane"];
             let other = state
                 .draft
-                .text(&keys)
+                .string_at(&keys)
                 .is_some_and(|existing| existing != text);
             if let Some(before) = state
                 .draft
                 .origin(&keys)
                 .filter(|_| other && !text.is_empty())
             {
-                state.skip(
+                state.record_skipped(
                     &before,
                     "this API server startup timeout is overridden by the value in timeouts",
                     "remove this setting",
@@ -271,7 +275,7 @@ pub(super) fn import_start_timeout(item: Option<InputValue>, state: &mut ImportS
             }
             state.copy_string(Some(item), path);
         }
-        Some(_) => state.skip(
+        Some(_) => state.record_skipped(
             &item.origin,
             "the API server's startup timeout must be a duration between 1m and 1h",
             "set a valid duration in cluster.apiServer.timeoutForControlPlane",
@@ -288,7 +292,7 @@ pub(super) fn skip_image_overrides(
     instead: &str,
     state: &mut ImportState,
 ) {
-    let all = state.draft.text(&["cluster", "image"]);
+    let all = state.draft.string_at(&["cluster", "image"]);
     let all = all.unwrap_or_default().to_owned();
     state.skip_unless_default(
         section.take("imageRepository"),
@@ -301,7 +305,7 @@ pub(super) fn skip_image_overrides(
 
 fn import_addons(section: &mut InputSection, state: &mut ImportState) {
     let dns = section.take("dns");
-    state.with_section(dns, |state, section| {
+    state.import_section_with(dns, |state, section| {
         state.skip_unless_default(
             section.take("type"),
             &["CoreDNS"],
@@ -317,7 +321,7 @@ fn import_addons(section: &mut InputSection, state: &mut ImportState) {
         import_disabled_addon(section.take("disabled"), "dns", state);
     });
     let proxy = section.take("proxy");
-    state.with_section(proxy, |state, section| {
+    state.import_section_with(proxy, |state, section| {
         import_disabled_addon(section.take("disabled"), "proxy", state);
     });
 }
@@ -327,7 +331,7 @@ fn import_disabled_addon(item: Option<InputValue>, addon: &str, state: &mut Impo
     let Some(item) = item.filter(|item| !item.is_empty()) else {
         return;
     };
-    if state.boolean(&item) == Some(true) {
+    if state.expect_boolean(&item) == Some(true) {
         let enabled = field_path(&["cluster", addon, "enabled"]);
         state.draft.set(enabled, false, item.origin);
     }
@@ -364,10 +368,10 @@ fn skip_kubeadm_feature_gates(item: Option<InputValue>, state: &mut ImportState)
     let Some(item) = item else { return };
     let pods = state
         .draft
-        .text(&["cluster", "networking", "podSubnet"])
+        .string_at(&["cluster", "networking", "podSubnet"])
         .unwrap_or_default();
     let dual = if pods.contains(',') { "true" } else { "false" };
-    for (name, gate) in state.fields(item) {
+    for (name, gate) in state.expect_mapping(item) {
         let defaults = match name.as_str() {
             "IPv6DualStack" => dual,
             "CoreDNS" | "PublicKeysECDSA" => "true",

@@ -22,8 +22,8 @@ pub(super) fn import_cluster_dns(item: InputValue, to: &DocumentPath, state: &mu
     }
     let origin = item.origin.clone();
     let mut kept = Vec::new();
-    for entry in state.entries(Some(item)) {
-        if let Some(text) = state.text(&entry)
+    for entry in state.expect_list(Some(item)) {
+        if let Some(text) = state.expect_scalar(&entry)
             && check_dns_address(&text, &entry.origin, state)
         {
             kept.push(text);
@@ -58,7 +58,11 @@ fn check_dns_address(text: &str, origin: &ValueOrigin, state: &mut ImportState) 
         let why = format!(
             "the clusterDNS address {text} is not imported: CoreDNS has an address only in the first service subnet"
         );
-        state.skip(origin, &why, "no action is needed: pods use the CoreDNS address in the first service subnet");
+        state.record_skipped(
+            origin,
+            &why,
+            "no action is needed: pods use the CoreDNS address in the first service subnet",
+        );
         return false;
     }
     let is_usable =
@@ -70,14 +74,14 @@ fn check_dns_address(text: &str, origin: &ValueOrigin, state: &mut ImportState) 
             subnet_texts.join(",")
         );
         let instead = "no action is needed to use CoreDNS; for another DNS server, set clusterDNS in machine.kubelet.extraConfig";
-        state.skip(origin, &why, instead);
+        state.record_skipped(origin, &why, instead);
     }
     is_usable
 }
 
 fn service_subnets(state: &ImportState) -> Vec<IpNet> {
     let path = ["cluster", "networking", "serviceSubnet"];
-    let text = state.draft.text(&path).unwrap_or("10.96.0.0/12");
+    let text = state.draft.string_at(&path).unwrap_or("10.96.0.0/12");
     let ranges = text.split(',').map(|text| text.trim().parse());
     ranges.filter_map(Result::ok).collect()
 }

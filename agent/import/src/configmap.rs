@@ -25,7 +25,7 @@ pub(super) fn extract_documents(
 ) -> Vec<(String, YamlNode)> {
     let text = |key| node.get(key).and_then(YamlNode::text);
     let items = match (text("apiVersion"), text("kind")) {
-        (Some("v1"), Some("List")) => node.get("items").map(|items| items.entries().to_vec()),
+        (Some("v1"), Some("List")) => node.get("items").map(|items| items.list_entries().to_vec()),
         (Some("v1"), Some("ConfigMap")) => return data(source, node, state),
         _ => None,
     };
@@ -74,7 +74,7 @@ fn data(source: &InputFile, node: YamlNode, state: &mut ImportState) -> Vec<(Str
             path: super::draft::field_path(&["data", name]),
             place: key.place,
         };
-        state.skip(&origin, why, instead);
+        state.record_skipped(&origin, why, instead);
     }
     found
 }

@@ -23,7 +23,7 @@ pub struct ImportedCredentials {
 impl ImportedCredentials {
     /// Adds the credentials that `secrets` does not have yet. Returns the names of the fields that
     /// changed.
-    pub fn add_to(&self, secrets: &mut ClusterSecrets) -> Vec<&'static str> {
+    pub fn add_missing_to_secrets(&self, secrets: &mut ClusterSecrets) -> Vec<&'static str> {
         let mut fields = Vec::new();
         if secrets.proxy.is_none() && self.proxy.is_some() {
             secrets.proxy.clone_from(&self.proxy);
@@ -42,7 +42,7 @@ impl ImportedCredentials {
 
     /// Stores the credentials of a proxy URL, and returns the URL without them. Returns that URL as
     /// `Err` if the credentials are invalid or differ from those stored earlier.
-    pub(super) fn extract_proxy_user(&mut self, url: &str) -> Result<String, String> {
+    pub(super) fn take_proxy_url_credentials(&mut self, url: &str) -> Result<String, String> {
         let Some((scheme, rest)) = url.split_once("://") else {
             return Ok(url.to_owned());
         };
@@ -100,7 +100,7 @@ impl ImportedCredentials {
 
     /// Copies a mirror's credentials to the registry that it mirrors. Machines look up credentials
     /// by the registry in the image name.
-    pub(super) fn apply_mirror_credentials(&mut self, draft: &ConfigDraft) {
+    pub(super) fn copy_from_mirrors_to_registries(&mut self, draft: &ConfigDraft) {
         let mut more = Vec::new();
         for (host, url) in draft.mirrors() {
             let mirror = url.split_once("://").map_or(url, |(_, rest)| rest);

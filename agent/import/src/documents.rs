@@ -1,9 +1,9 @@
 //! Parses the input files into documents, and checks that each kubeadm document kind is known and
 //! occurs only once.
 
-use machine_config::foreign_files::ForeignKind;
+use machine_config::foreign_files::ForeignDocumentKind;
 use machine_config::syntax::{
-    self, DocumentPath, SourcePosition, YamlNode, YamlValue, closest_match, quote,
+    self, DocumentPath, SourcePosition, YamlNode, YamlValue, closest_match, quote_and_truncate,
 };
 use machine_config::{Problem, ValueError, foreign_files};
 
@@ -38,7 +38,7 @@ const KINDS: [(&str, Option<&str>); 8] = [
 ];
 
 /// Returns the message and hint for a document kind that is recognized but not imported.
-pub(super) fn skip_reason(kind: &str) -> (&'static str, &'static str) {
+pub(super) fn skip_reason_for_kind(kind: &str) -> (&'static str, &'static str) {
     match kind {
         STATUS_KIND => (
             "is kubeadm's ClusterStatus record of a running cluster, not configuration to import",
@@ -81,7 +81,7 @@ impl KubeadmDocuments {
                 first.origin.location()
             );
             let hint = "keep only one document of this kind: each run imports one machine";
-            state.reject(&origin, ValueError::new(message).hint(hint));
+            state.record_error(&origin, ValueError::new(message).with_hint(hint));
         } else {
             self.0.push((kind, InputValue { origin, node }));
         }
@@ -94,7 +94,10 @@ impl KubeadmDocuments {
 }
 
 /// Parses all input files. Records an error for each document that cannot be imported.
-pub(super) fn read_documents(sources: &[InputFile], state: &mut ImportState) -> KubeadmDocuments {
+pub(super) fn read_kubeadm_documents(
+    sources: &[InputFile],
+    state: &mut ImportState,
+) -> KubeadmDocuments {
     let mut documents = KubeadmDocuments::default();
     for source in sources {
         for node in parse_file(source, state) {
@@ -106,17 +109,17 @@ pub(super) fn read_documents(sources: &[InputFile], state: &mut ImportState) -> 
     // kubeadm ignores other Kubernetes objects next to its own documents.
     for (origin, error) in std::mem::take(&mut documents.1) {
         if documents.0.is_empty() {
-            state.reject(&origin, error)
+            state.record_error(&origin, error)
         } else {
-            state.skip(&origin, &error.message, error.hint.unwrap_or_default())
+            state.record_skipped(&origin, &error.message, error.hint.unwrap_or_default())
         }
     }
     if documents.0.is_empty() && state.problems.is_empty() {
         let origin = ValueOrigin::Implicit("");
         let hint = "provide a document such as apiVersion: kubeadm.k8s.io/v1beta4, kind: ClusterConfiguration";
-        state.reject(
+        state.record_error(
             &origin,
-            ValueError::new("the input contains no kubeadm document").hint(hint),
+            ValueError::new("the input contains no kubeadm document").with_hint(hint),
         );
     }
     documents
@@ -163,7 +166,7 @@ fn parse_spec(source: &InputFile, spec: &YamlNode, state: &mut ImportState) -> V
 }
 
 fn parse_file(source: &InputFile, state: &mut ImportState) -> Vec<YamlNode> {
-    match machine_config::syntax::checked_text(&source.bytes) {
+    match machine_config::syntax::checked_utf8_text(&source.bytes) {
         Ok(text) => parse(text, &source.name, state),
         Err(refused) => {
             record_problems(refused, &source.name, state);
@@ -175,7 +178,7 @@ fn parse_file(source: &InputFile, state: &mut ImportState) -> Vec<YamlNode> {
 /// Parses YAML text into documents. Records syntax errors and handles duplicate keys.
 pub(super) fn parse(text: &str, file: &str, state: &mut ImportState) -> Vec<YamlNode> {
     let mut problems = Vec::new();
-    let mut roots = syntax::parse_resolved(text, &mut problems);
+    let mut roots = syntax::parse_expanding_aliases(text, &mut problems);
     record_problems(problems, file, state);
     roots.retain(|node| !node.is_null());
     for node in &mut roots {
@@ -226,17 +229,17 @@ fn classify_document(
     }
     let whole = file_origin(file, "", DocumentPath::root(), node.place);
     // The code below has more specific errors for the configs of kubeadm and Kubernetes.
-    if let Some((kind, mut error)) = foreign_files::identify(&node)
-        && kind != ForeignKind::KubernetesConfig
+    if let Some((kind, mut error)) = foreign_files::identify_foreign_document(&node)
+        && kind != ForeignDocumentKind::KubernetesConfig
     {
         if embeds_kubeadm_config(&node) {
             error.hint =
                 Some("save the kubeadm config from the cloud-init write_files entry as a file, and import that file".to_owned());
         }
-        return if kind == ForeignKind::KubernetesObject {
+        return if kind == ForeignDocumentKind::KubernetesObject {
             documents.1.push((whole, error))
         } else {
-            state.reject(&whole, error)
+            state.record_error(&whole, error)
         };
     }
     let YamlValue::Map(entries) = &mut node.body else {
@@ -244,7 +247,7 @@ fn classify_document(
             "a YAML document must be a mapping, but this one is {}",
             node.describe_type()
         );
-        return state.reject(&whole, ValueError::new(message));
+        return state.record_error(&whole, ValueError::new(message));
     };
     let mut take_field = |name: &'static str| {
         let index = entries
@@ -261,14 +264,14 @@ fn classify_document(
     if kind.0 == KUBELET_KIND && read_as == "kubelet.config.k8s.io/v1" {
         read_as = "kubelet.config.k8s.io/v1beta1";
         let why = "kubelet has no such API version; the document is read as v1beta1";
-        state.skip(&version.1, why, format!("change apiVersion to {read_as}"));
+        state.record_skipped(&version.1, why, format!("change apiVersion to {read_as}"));
     }
     if let Some(right) = corrected_api_version(read_as, &kind.0) {
         let why = format!(
             "this apiVersion is kubeadm's API version, and kubeadm ignores a {} that uses it",
             kind.0
         );
-        return state.skip(&version.1, &why, format!("change apiVersion to {right}"));
+        return state.record_skipped(&version.1, &why, format!("change apiVersion to {right}"));
     }
     match check_kind(read_as, &kind.0) {
         Ok(kind) => documents.put(kind, node, file, state),
@@ -278,14 +281,14 @@ fn classify_document(
             } else {
                 &kind.1
             };
-            state.reject(origin, error);
+            state.record_error(origin, error);
         }
     }
 }
 
 /// Whether a cloud-init config has a kubeadm document in `write_files`.
 fn embeds_kubeadm_config(node: &YamlNode) -> bool {
-    let files = node.get("write_files").map(YamlNode::entries);
+    let files = node.get("write_files").map(YamlNode::list_entries);
     let mut texts = files.into_iter().flatten();
     texts.any(|file| {
         let text = file.get("content").and_then(YamlNode::text);
@@ -305,7 +308,7 @@ fn corrected_api_version(version: &str, kind: &str) -> Option<&'static str> {
 /// Returns the error for an input document that is already in machined's format.
 pub(super) fn already_imported_error() -> ValueError {
     let error = ValueError::new("the document is already a machined config and needs no import");
-    error.hint("pass the file to machinectl validate or apply-config")
+    error.with_hint("pass the file to machinectl validate or apply-config")
 }
 
 /// Returns the known kind, or an error and whether that error concerns `apiVersion` instead of
@@ -319,7 +322,7 @@ fn check_kind(version: &str, kind: &str) -> Result<&'static str, (bool, ValueErr
         };
         return Err((
             true,
-            ValueError::new("the document to import has no apiVersion").hint(hint),
+            ValueError::new("the document to import has no apiVersion").with_hint(hint),
         ));
     }
     if version == machine_config::syntax::API_VERSION {
@@ -329,15 +332,21 @@ fn check_kind(version: &str, kind: &str) -> Result<&'static str, (bool, ValueErr
     if let Some(number) = kubeadm_version
         && !KUBEADM_VERSIONS.contains(&number)
     {
-        let error = ValueError::new(format!("unsupported apiVersion {}", quote(version)));
+        let error = ValueError::new(format!(
+            "unsupported apiVersion {}",
+            quote_and_truncate(version)
+        ));
         let hint = "kubeadm API versions v1beta1 to v1beta4 are supported; convert older files with kubeadm config migrate";
-        return Err((true, error.hint(hint)));
+        return Err((true, error.with_hint(hint)));
     }
     let Some((kind, wanted)) = found else {
         let kinds = || KINDS.iter().map(|(name, _)| *name);
         let error = match kind {
             "" => ValueError::new("the document to import has no kind"),
-            kind => ValueError::new(format!("unknown document kind {}", quote(kind))),
+            kind => ValueError::new(format!(
+                "unknown document kind {}",
+                quote_and_truncate(kind)
+            )),
         };
         let hint = match closest_match(kind, kinds()) {
             Some(suggestion) => format!("did you mean {suggestion}?"),
@@ -346,7 +355,7 @@ fn check_kind(version: &str, kind: &str) -> Result<&'static str, (bool, ValueErr
                 kinds().collect::<Vec<_>>().join(", ")
             ),
         };
-        return Err((false, error.hint(hint)));
+        return Err((false, error.with_hint(hint)));
     };
     let right = match wanted {
         Some(wanted) => *wanted == version,
@@ -359,6 +368,9 @@ fn check_kind(version: &str, kind: &str) -> Result<&'static str, (bool, ValueErr
         Some(wanted) => format!("{kind} requires apiVersion {wanted}"),
         None => format!("{kind} requires apiVersion {KUBEADM_API_PREFIX}v1beta1 to v1beta4"),
     };
-    let error = ValueError::new(format!("unsupported apiVersion {}", quote(version)));
-    Err((true, error.hint(hint)))
+    let error = ValueError::new(format!(
+        "unsupported apiVersion {}",
+        quote_and_truncate(version)
+    ));
+    Err((true, error.with_hint(hint)))
 }

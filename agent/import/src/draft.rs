@@ -1,7 +1,7 @@
 //! The config under construction. Each value records its origin, so that validation errors can
 //! point to the imported file.
 
-use machine_config::syntax::{DocumentPath, DocumentPathSegment, MACHINE_CONFIG, YamlWriter};
+use machine_config::syntax::{DocumentPath, DocumentPathSegment, MACHINE_CONFIG_KIND, YamlWriter};
 use serde_json::{Map, Value, json};
 
 use super::input::ValueOrigin;
@@ -67,7 +67,7 @@ pub(super) struct ConfigDraft(pub(super) Vec<DraftEntry>);
 impl ConfigDraft {
     /// Sets a field. An invalid value fails the import.
     pub(super) fn set(&mut self, at: DocumentPath, value: impl Into<Value>, origin: ValueOrigin) {
-        self.put(at, false, value.into(), origin, OnInvalid::Fail);
+        self.push_entry(at, false, value.into(), origin, OnInvalid::Fail);
     }
 
     /// Sets a field. An invalid value is skipped instead of failing the import.
@@ -77,20 +77,20 @@ impl ConfigDraft {
         value: impl Into<Value>,
         origin: ValueOrigin,
     ) {
-        self.put(at, false, value.into(), origin, OnInvalid::Skip);
+        self.push_entry(at, false, value.into(), origin, OnInvalid::Skip);
     }
 
     /// Appends a value to a list. An invalid value fails the import.
-    pub(super) fn add(&mut self, at: DocumentPath, value: Value, origin: ValueOrigin) {
-        self.put(at, true, value, origin, OnInvalid::Fail);
+    pub(super) fn append(&mut self, at: DocumentPath, value: Value, origin: ValueOrigin) {
+        self.push_entry(at, true, value, origin, OnInvalid::Fail);
     }
 
     /// Appends a value to a list. An invalid value is skipped instead of failing the import.
-    pub(super) fn add_if_valid(&mut self, at: DocumentPath, value: Value, origin: ValueOrigin) {
-        self.put(at, true, value, origin, OnInvalid::Skip);
+    pub(super) fn append_if_valid(&mut self, at: DocumentPath, value: Value, origin: ValueOrigin) {
+        self.push_entry(at, true, value, origin, OnInvalid::Skip);
     }
 
-    pub(super) fn put(
+    pub(super) fn push_entry(
         &mut self,
         at: DocumentPath,
         appends: bool,
@@ -109,7 +109,12 @@ impl ConfigDraft {
 
     /// Whether the field at `path`, or any field nested in it, is set.
     pub(super) fn has(&self, path: &DocumentPath) -> bool {
-        let inside = |entry: &DraftEntry| entry.path.prefixes().any(|prefix| prefix == *path);
+        let inside = |entry: &DraftEntry| {
+            entry
+                .path
+                .ancestors_and_self()
+                .any(|prefix| prefix == *path)
+        };
         self.0.iter().any(inside)
     }
 
@@ -132,7 +137,7 @@ impl ConfigDraft {
     }
 
     /// Returns the value of a string field, if it is set.
-    pub(super) fn text(&self, keys: &[&str]) -> Option<&str> {
+    pub(super) fn string_at(&self, keys: &[&str]) -> Option<&str> {
         let path = field_path(keys);
         // The value that was set last wins.
         let entry = self.0.iter().rev().find(|entry| entry.path == path)?;
@@ -140,7 +145,7 @@ impl ConfigDraft {
     }
 
     /// Returns all values that were set or appended at a path.
-    pub(super) fn values(&self, keys: &[&str]) -> impl Iterator<Item = &Value> {
+    pub(super) fn values_at(&self, keys: &[&str]) -> impl Iterator<Item = &Value> {
         let path = field_path(keys);
         let own = self.0.iter().filter(move |entry| entry.path == path);
         own.map(|entry| &entry.value)
@@ -154,14 +159,14 @@ impl ConfigDraft {
     }
 
     /// Removes a field's current value and returns its origin.
-    pub(super) fn take(&mut self, keys: &[&str]) -> Option<ValueOrigin> {
+    pub(super) fn remove_field(&mut self, keys: &[&str]) -> Option<ValueOrigin> {
         let path = field_path(keys);
         let index = self.0.iter().rposition(|entry| entry.path == path)?;
         Some(self.0.remove(index).origin)
     }
 
     /// Returns a copy of the draft in which the entry at `index` has a different value.
-    pub(super) fn with_value(&self, index: usize, value: Value) -> Self {
+    pub(super) fn with_entry_replaced(&self, index: usize, value: Value) -> Self {
         let mut entries = self.0.clone();
         if let Some(entry) = entries.get_mut(index) {
             entry.value = value;
@@ -196,9 +201,9 @@ impl ConfigDraft {
             }
             entry_paths.push((path.to_string(), index));
         }
-        let mut out = YamlWriter::document(MACHINE_CONFIG);
+        let mut out = YamlWriter::with_header(MACHINE_CONFIG_KIND);
         for (key, value) in root.as_object().into_iter().flatten() {
-            out.write_value(0, key, value);
+            out.write_json_field(0, key, value);
         }
         (out.finish(), entry_paths)
     }

@@ -46,7 +46,7 @@ pub(super) fn keep_last_duplicate(
                 let why = format!(
                     "the key is repeated on line {last}, and kubeadm uses only that last value"
                 );
-                state.skip(&file_origin(file, "", path, key.place), &why, instead);
+                state.record_skipped(&file_origin(file, "", path, key.place), &why, instead);
                 false
             });
             entries.reverse();
@@ -78,9 +78,9 @@ pub(super) fn reject_duplicates(
                 if let Some(line) = lines.insert(name, key.place.line) {
                     let message = format!("duplicate YAML key; the first one is on line {line}");
                     let origin = file_origin(file, "", path.clone(), key.place);
-                    state.reject(
+                    state.record_error(
                         &origin,
-                        ValueError::new(message).hint("remove one of the duplicate YAML keys"),
+                        ValueError::new(message).with_hint("remove one of the duplicate YAML keys"),
                     );
                 }
                 reject_duplicates(child, file, &path, state);

@@ -18,7 +18,7 @@ const ETCD_DEFAULT_ARGS: &[(&str, &str)] = &[
 
 /// Whether any external etcd endpoint uses plain `http://`.
 fn has_plaintext_endpoint(external: &InputValue) -> bool {
-    let endpoints = external.node.get("endpoints").map(YamlNode::entries);
+    let endpoints = external.node.get("endpoints").map(YamlNode::list_entries);
     let mut texts = endpoints.into_iter().flatten().filter_map(YamlNode::text);
     texts.any(|text| text.starts_with("http://"))
 }
@@ -32,9 +32,9 @@ pub(super) fn import_etcd(section: &mut InputSection, state: &mut ImportState) {
         && item.node.get("endpoints").is_none_or(is_empty_node)
     {
         let error = ValueError::new("the external etcd has no endpoints");
-        state.reject(
+        state.record_error(
             &item.origin,
-            error.hint("add the endpoints, or remove etcd.external"),
+            error.with_hint("add the endpoints, or remove etcd.external"),
         );
     }
     let external = external.filter(|item| !item.is_empty());
@@ -46,7 +46,7 @@ pub(super) fn import_etcd(section: &mut InputSection, state: &mut ImportState) {
             "the external etcd has an http:// endpoint, but machines connect to etcd only over TLS",
         );
         let hint = "enable TLS on the external etcd, or remove etcd.external so that the control planes run etcd";
-        return state.reject(&item.origin, error.hint(hint));
+        return state.record_error(&item.origin, error.with_hint(hint));
     }
     if external.is_some() {
         state.skip_unless_default(
@@ -56,7 +56,7 @@ pub(super) fn import_etcd(section: &mut InputSection, state: &mut ImportState) {
             "remove either etcd.local or etcd.external",
         );
     }
-    state.with_section(external, |state, section| {
+    state.import_section_with(external, |state, section| {
         let endpoints = to.key("external").key("endpoints");
         state.copy_list(section.take("endpoints"), &endpoints);
         state.skip_unless_default(
@@ -75,8 +75,14 @@ pub(super) fn import_etcd(section: &mut InputSection, state: &mut ImportState) {
         }
     });
     let local = section.take("local");
-    state.with_section(local, |state, section| {
-        args::import_component(section, ComponentKind::Etcd, ETCD_DEFAULT_ARGS, &to, state);
+    state.import_section_with(local, |state, section| {
+        args::import_extra_args_volumes_envs(
+            section,
+            ComponentKind::Etcd,
+            ETCD_DEFAULT_ARGS,
+            &to,
+            state,
+        );
         for name in ["serverCertSANs", "peerCertSANs"] {
             state.copy_list(section.take(name), &to.key(name));
         }

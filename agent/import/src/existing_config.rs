@@ -18,7 +18,7 @@ const EXCLUDED_FIELDS: [&str; 2] = ["id", "controlPlaneEndpoint"];
 pub(super) fn copy_cluster_section(name: &str, config: &Secret, state: &mut ImportState) {
     let Some(document) = machine_config_as_json(config.expose()) else {
         let error = ValueError::new(format!("{name} contains no MachineConfig document"));
-        return state.reject(&origin(), error);
+        return state.record_error(&origin(), error);
     };
     let fields = document.get("cluster").and_then(Value::as_object);
     for (key, value) in fields.into_iter().flatten() {
@@ -42,7 +42,7 @@ pub(super) fn copy_endpoint(config: &Secret, state: &mut ImportState) {
 
 /// Copies the endpoint and the disabled add-ons. With kubeadm, these may appear only in the first
 /// machine's documents.
-pub(super) fn copy_init_settings(config: &Secret, state: &mut ImportState) {
+pub(super) fn copy_endpoint_and_disabled_addons(config: &Secret, state: &mut ImportState) {
     copy_endpoint(config, state);
     let document = machine_config_as_json(config.expose()).unwrap_or_default();
     for addon in ["dns", "proxy"] {

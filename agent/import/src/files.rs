@@ -2,7 +2,9 @@
 
 use std::path::Path;
 
-use machine_config::checks::{exists_on_machine, is_managed_flag, refers_to_missing_file};
+use machine_config::checks::{
+    is_managed_flag, is_os_provided_or_generated_path, refers_to_missing_file,
+};
 use machine_config::syntax::DocumentPath;
 use machine_config::{COMPONENT_FILES_DIR, ComponentKind};
 use serde_json::{Value, json};
@@ -49,7 +51,7 @@ pub(super) fn embed_provided_file(
     state: &mut ImportState,
 ) -> bool {
     let text = state.files.get(&arg.value).cloned();
-    let Some(text) = text.filter(|_| !is_output_path(&arg.name)) else {
+    let Some(text) = text.filter(|_| !is_output_path_arg(&arg.name)) else {
         return false;
     };
     state.used_files.insert(arg.value.clone());
@@ -65,18 +67,20 @@ pub(super) fn embed_provided_file(
         .set(to.key("files").key(name), text, origin.clone());
     let value = format!("{COMPONENT_FILES_DIR}/{name}");
     let arg = json!({ "name": arg.name, "value": value });
-    state.draft.add_if_valid(to.key("extraArgs"), arg, origin);
+    state
+        .draft
+        .append_if_valid(to.key("extraArgs"), arg, origin);
     true
 }
 
 /// Whether the argument names a path that the component writes to. Such a path does not need to
 /// exist or be imported.
-pub(super) fn is_output_path(name: &str) -> bool {
+pub(super) fn is_output_path_arg(name: &str) -> bool {
     !refers_to_missing_file(name, "/-", |_| false)
 }
 
 /// Removes arguments that refer to a file whose content is already a document of the input.
-pub(super) fn drop_inline_file_args(
+pub(super) fn drop_args_replaced_by_documents(
     args: &mut Vec<InputArg>,
     component: ComponentKind,
     state: &mut ImportState,
@@ -90,7 +94,11 @@ pub(super) fn drop_inline_file_args(
         let why = format!(
             "the argument refers to a file, but the {kind} document in the input is used instead"
         );
-        state.skip(&arg.item.origin, &why, "no action is needed: the imported document replaces the argument's file");
+        state.record_skipped(
+            &arg.item.origin,
+            &why,
+            "no action is needed: the imported document replaces the argument's file",
+        );
         false
     });
 }
@@ -104,7 +112,7 @@ pub(super) fn report_unused_files(state: &mut ImportState) {
         .collect();
     for path in unused {
         let why = format!("no component argument in the imported config reads the file {path}");
-        state.skip(
+        state.record_skipped(
             &ValueOrigin::Flag("--file"),
             &why,
             "remove this unused --file option from the import command",
@@ -133,13 +141,16 @@ pub(super) fn reads_missing_file(
                 ["hostPath", "mountPath"].map(|name| volume[name].as_str().unwrap_or_default());
             Path::new(from).join(path.strip_prefix(to).unwrap_or(Path::new("")))
         });
-        mounted.map_or_else(|| exists_on_machine(path), |path| exists_on_machine(&path))
+        mounted.map_or_else(
+            || is_os_provided_or_generated_path(path),
+            |path| is_os_provided_or_generated_path(&path),
+        )
     })
 }
 
 /// Removes argument values that depend on a skipped file argument. The component would not start
 /// without the file.
-pub(super) fn drop_values_needing_file(
+pub(super) fn drop_values_needing_skipped_file(
     args: &mut Vec<InputArg>,
     skipped: &[String],
     state: &mut ImportState,
@@ -158,7 +169,7 @@ pub(super) fn drop_values_needing_file(
                 "the argument value {} needs the file given by --{file}, which was not imported",
                 reading.join(",")
             );
-            state.skip(
+            state.record_skipped(
                 &arg.item.origin,
                 &why,
                 "after the import, add the argument value again, with its file under /var",

@@ -59,7 +59,7 @@ pub(super) fn select_document(
         (Some(init_config), None) if has_cluster_settings && worker => {
             if state.endpoint.is_none() {
                 let address = advertise_address(&init_config).map(str::to_owned);
-                cluster::set_endpoint(address, init_config.origin.clone(), state);
+                cluster::set_endpoint_if_unset(address, init_config.origin.clone(), state);
             }
             skip_init_config(&init_config, state);
             return InitOrJoin {
@@ -105,10 +105,14 @@ fn joining(join_config: InputValue, worker: bool, state: &mut ImportState) -> In
     if is_other_machine {
         if state.endpoint.is_none() {
             let server = discovery_endpoint(&join_config).map(str::to_owned);
-            cluster::set_endpoint(server, join_config.origin.clone(), state);
+            cluster::set_endpoint_if_unset(server, join_config.origin.clone(), state);
         }
         let why = "the document is for a control plane, but the imported machine is a worker";
-        state.skip(&join_config.origin, why, "no action is needed: a worker does not use a control plane's JoinConfiguration");
+        state.record_skipped(
+            &join_config.origin,
+            why,
+            "no action is needed: a worker does not use a control plane's JoinConfiguration",
+        );
     }
     InitOrJoin {
         init: None,
@@ -139,7 +143,7 @@ fn advertise_address(init_config: &InputValue) -> Option<&str> {
     let node = || {
         let args = args()?;
         let listed = args
-            .entries()
+            .list_entries()
             .iter()
             .find(|arg| arg.get("name").and_then(YamlNode::text) == Some("node-ip"));
         let value = listed.map_or_else(|| args.get("node-ip"), |arg| arg.get("value"));
@@ -151,7 +155,10 @@ fn advertise_address(init_config: &InputValue) -> Option<&str> {
 /// Reports the `InitConfiguration` as skipped. Add-ons that its `skipPhases` disables stay
 /// disabled, because they are cluster-wide.
 fn skip_init_config(init_config: &InputValue, state: &mut ImportState) {
-    let phases = init_config.node.get("skipPhases").map(YamlNode::entries);
+    let phases = init_config
+        .node
+        .get("skipPhases")
+        .map(YamlNode::list_entries);
     for addon in phases
         .into_iter()
         .flatten()
@@ -161,11 +168,15 @@ fn skip_init_config(init_config: &InputValue, state: &mut ImportState) {
         state.draft.set(enabled, false, init_config.origin.clone());
     }
     let why = "the document is for the cluster's first machine, but the imported machine joins an existing cluster";
-    state.skip(&init_config.origin, why, "no action is needed: a joining machine does not need the InitConfiguration");
+    state.record_skipped(
+        &init_config.origin,
+        why,
+        "no action is needed: a joining machine does not need the InitConfiguration",
+    );
 }
 
 fn skip_join_config(join_config: &InputValue, state: &mut ImportState) {
-    state.skip(
+    state.record_skipped(
         &join_config.origin,
         "the document is for machines that join, but the imported machine is the cluster's first",
         "import the file again for each joining machine, into the same directory and with --hostname",

@@ -7,7 +7,7 @@ use machine_config::syntax::{
 use machine_config::{Problem, ValueError};
 
 use super::finding::Finding;
-use super::misplaced::correct_parent;
+use super::misplaced::expected_parent_and_hint;
 use super::state::ImportState;
 
 /// Where an imported value came from, for use in findings.
@@ -27,7 +27,7 @@ pub(super) enum ValueOrigin {
 }
 
 impl ValueOrigin {
-    pub(super) fn finding(&self, error: ValueError) -> Finding {
+    pub(super) fn finding_for_error(&self, error: ValueError) -> Finding {
         let (file, path, place) = match self {
             Self::File {
                 file,
@@ -81,7 +81,7 @@ impl ValueOrigin {
     pub(super) fn location(&self) -> String {
         match self {
             Self::File { file, place, .. } => {
-                let (_, line) = super::talos::patches::decode_line(place.line);
+                let (_, line) = super::talos::patches::decode_file_and_line_number(place.line);
                 format!("{file}:{line}")
             }
             Self::Flag(name) | Self::Implicit(name) => (*name).to_owned(),
@@ -133,7 +133,7 @@ impl InputValue {
     }
 
     /// Splits a list into its entries. Returns the value unchanged as `Err` if it is not a list.
-    pub(super) fn into_entries(self) -> Result<Vec<InputValue>, Box<InputValue>> {
+    pub(super) fn into_list_entries(self) -> Result<Vec<InputValue>, Box<InputValue>> {
         let YamlValue::List(entries) = self.node.body else {
             return Err(Box::new(self));
         };
@@ -186,9 +186,9 @@ impl InputSection {
     /// Reports every non-empty field that was not taken as skipped.
     pub(super) fn report_unknown_fields(self, state: &mut ImportState) {
         for (name, item) in self.fields.into_iter().filter(|(_, item)| !item.is_empty()) {
-            if let Some((owner, instead)) = correct_parent(&item.origin, &name) {
+            if let Some((owner, instead)) = expected_parent_and_hint(&item.origin, &name) {
                 let why = format!("is a field of {owner}, and kubeadm ignores it at this position");
-                state.skip(&item.origin, &why, instead);
+                state.record_skipped(&item.origin, &why, instead);
                 continue;
             }
             // Stop computing suggestions after many findings: they are expensive and would not be
@@ -202,7 +202,7 @@ impl InputSection {
                 Some(suggestion) => format!("did you mean {suggestion}?"),
                 None => "the importer does not know this field; set the equivalent MachineConfig field manually".to_owned(),
             };
-            state.skip(&item.origin, state.unknown_field_message, instead);
+            state.record_skipped(&item.origin, state.unknown_field_message, instead);
         }
     }
 }

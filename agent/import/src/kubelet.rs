@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use machine_config::checks::{exists_on_machine, unknown_kubelet_field};
+use machine_config::checks::{is_os_provided_or_generated_path, unknown_kubelet_field_error};
 use machine_config::syntax::{DocumentPath, YamlNode, YamlValue, parse_yaml11_scalar};
 use machine_config::{ComponentKind, KubernetesVersion, TaintEffect, ValueError};
 use serde_json::{Map, Value, json};
@@ -76,14 +76,16 @@ const KUBELET_DEFAULT_ARGS: &[(&str, &str)] = &[
 pub(super) fn import_kubelet_config(item: Option<InputValue>, state: &mut ImportState) {
     let Some(item) = item else { return };
     let to = field_path(&["machine", "kubelet", "extraConfig"]);
-    let domain = state.draft.text(&["cluster", "networking", "dnsDomain"]);
+    let domain = state
+        .draft
+        .string_at(&["cluster", "networking", "dnsDomain"]);
     let domain = domain.unwrap_or("cluster.local").to_owned();
-    for (name, field) in state.fields(item) {
+    for (name, field) in state.expect_mapping(item) {
         if name == "registerWithTaints" {
             taints::import_taints(Some(field), None, state);
             continue;
         }
-        if let Some(error) = unknown_kubelet_field(&name) {
+        if let Some(error) = unknown_kubelet_field_error(&name) {
             state.skip_invalid(&field, error);
             continue;
         }
@@ -99,7 +101,7 @@ pub(super) fn import_kubelet_config(item: Option<InputValue>, state: &mut Import
 /// without its siblings.
 fn import_field(field_name: &str, item: InputValue, to: &DocumentPath, state: &mut ImportState) {
     if matches!(item.node.body, YamlValue::Map(_)) {
-        for (name, field) in state.fields(item) {
+        for (name, field) in state.expect_mapping(item) {
             import_field(
                 &format!("{field_name}.{name}"),
                 field,
@@ -115,8 +117,9 @@ fn import_field(field_name: &str, item: InputValue, to: &DocumentPath, state: &m
         return;
     }
     if field_name == "resolvConf" && text == Some("/etc/resolv.conf") {
-        let instead = "no action is needed: systemd-resolved's resolv.conf lists the same DNS servers";
-        return state.skip(
+        let instead =
+            "no action is needed: systemd-resolved's resolv.conf lists the same DNS servers";
+        return state.record_skipped(
             &item.origin,
             "kubelet's /etc/resolv.conf is replaced by the machine's /run/systemd/resolve/resolv.conf",
             instead,
@@ -125,21 +128,21 @@ fn import_field(field_name: &str, item: InputValue, to: &DocumentPath, state: &m
     let is_missing = |path: &str| {
         REQUIRED_FILE_FIELDS.contains(&field_name)
             && !path.is_empty()
-            && !exists_on_machine(std::path::Path::new(path))
+            && !is_os_provided_or_generated_path(std::path::Path::new(path))
             || field_name == "volumePluginDir" && path.starts_with("/usr/")
     };
     if text.is_some_and(is_missing) {
-        state.skip(&item.origin, MISSING_FILE_MESSAGE, "remove this setting");
+        state.record_skipped(&item.origin, MISSING_FILE_MESSAGE, "remove this setting");
         return;
     }
     if is_unset(field_name, &item.node) {
-        let version = state.draft.text(&["cluster", "kubernetesVersion"]);
+        let version = state.draft.string_at(&["cluster", "kubernetesVersion"]);
         let version = version.and_then(|text| text.parse::<KubernetesVersion>().ok());
         // Before Kubernetes 1.21, the agent does not set these fields either.
         if FIELDS_WITH_AGENT_DEFAULT.contains(&field_name)
-            && version.is_none_or(|version| version.at_least(21))
+            && version.is_none_or(|version| version.is_at_least_minor(21))
         {
-            state.skip(
+            state.record_skipped(
                 &item.origin,
                 "this value counts as unset for kubelet, so pods get the agent's default grace period at shutdown",
                 format!("set {field_name} in machine.kubelet.extraConfig to use a different shutdown grace period"),
@@ -157,7 +160,10 @@ pub(super) fn copy_raw_value(item: InputValue, to: &DocumentPath, state: &mut Im
         Some(value) => state.draft.set_if_valid(to.clone(), value, item.origin),
         None => {
             let error = ValueError::new("contains a number that cannot be represented in JSON");
-            state.reject(&item.origin, error.hint("put the number in quotes to make it a string"));
+            state.record_error(
+                &item.origin,
+                error.with_hint("put the number in quotes to make it a string"),
+            );
         }
     }
 }
@@ -200,7 +206,7 @@ fn to_json(node: &YamlNode) -> Option<Value> {
 /// Imports kubelet's command line arguments. Some of them become dedicated config fields.
 pub(super) fn import_kubelet_args(item: Option<InputValue>, state: &mut ImportState) {
     let mut rest = Vec::new();
-    for mut arg in args::read_args(item, state) {
+    for mut arg in args::read_extra_args(item, state) {
         let taken = match arg.name.as_str() {
             "node-ip" => import_node_ip(&arg, state),
             "cluster-dns" => cluster_dns::filter_cluster_dns_arg(&mut arg, state),
@@ -221,7 +227,9 @@ pub(super) fn import_kubelet_args(item: Option<InputValue>, state: &mut ImportSt
                 true
             }
             "cluster-domain" => {
-                let domain = state.draft.text(&["cluster", "networking", "dnsDomain"]);
+                let domain = state
+                    .draft
+                    .string_at(&["cluster", "networking", "dnsDomain"]);
                 arg.value == domain.unwrap_or("cluster.local")
             }
             _ => false,
@@ -237,7 +245,7 @@ pub(super) fn import_kubelet_args(item: Option<InputValue>, state: &mut ImportSt
         let is_missing =
             !is_default(arg) && files::reads_missing_file(ComponentKind::Kubelet, arg, &[]);
         if is_missing {
-            state.skip(
+            state.record_skipped(
                 &arg.item.origin,
                 MISSING_FILE_MESSAGE,
                 "remove this argument",
@@ -246,9 +254,9 @@ pub(super) fn import_kubelet_args(item: Option<InputValue>, state: &mut ImportSt
         }
         !is_missing
     });
-    files::drop_values_needing_file(&mut rest, &skipped, state);
+    files::drop_values_needing_skipped_file(&mut rest, &skipped, state);
     let to = field_path(&["machine", "kubelet", "extraArgs"]);
-    args::import_args(rest, KUBELET_DEFAULT_ARGS, &to, state);
+    args::import_non_default_args(rest, KUBELET_DEFAULT_ARGS, &to, state);
 }
 
 /// Imports `--node-ip`, which is one address or one for each IP family. Returns `false` if the
@@ -264,7 +272,7 @@ fn import_node_ip(arg: &InputArg, state: &mut ImportState) -> bool {
     let origin = &arg.item.origin;
     for (index, ip) in ips.iter().enumerate() {
         if ip.is_unspecified() {
-            state.skip(
+            state.record_skipped(
                 origin,
                 "node-ip is an unspecified address; the machine detects its node address automatically",
                 "if the machine has several addresses, select one with machine.nodeAddress.subnets",
@@ -276,7 +284,7 @@ fn import_node_ip(arg: &InputArg, state: &mut ImportState) -> bool {
             let why = format!(
                 "the node-ip {ip} is not imported: the node address of the second IP family is detected automatically"
             );
-            state.skip(
+            state.record_skipped(
                 origin,
                 &why,
                 "if the machine has several addresses, select one with machine.nodeAddress.subnets",
@@ -317,14 +325,14 @@ fn import_taints_arg(arg: &InputArg, state: &mut ImportState) -> bool {
     };
     for taint in taints {
         let to = field_path(&["machine", "kubelet", "taints"]);
-        state.draft.add(to, taint, arg.item.origin.clone());
+        state.draft.append(to, taint, arg.item.origin.clone());
     }
     true
 }
 
 fn import_hostname_override(arg: &InputArg, state: &mut ImportState) -> bool {
     let path = ["machine", "hostname"];
-    match state.draft.text(&path) {
+    match state.draft.string_at(&path) {
         Some(name) => name == arg.value,
         None => {
             let origin = arg.item.origin.clone();

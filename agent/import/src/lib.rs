@@ -40,7 +40,7 @@ pub use credentials::ImportedCredentials;
 pub use finding::Finding;
 pub use suggestions::to_valid_cluster_name;
 pub use talos::import_talos;
-pub use validation::KUBEADM_FLAGS;
+pub use validation::KUBEADM_IMPORT_OVERRIDE_FLAGS;
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -97,21 +97,21 @@ pub struct ImportOptions {
 /// The result of a successful import.
 #[derive(Debug, Clone, PartialEq)]
 pub struct ImportedConfig {
-    /// The generated `MachineConfig` document, which [`machine_config::read_documents`] accepts.
+    /// The generated `MachineConfig` document, which [`machine_config::read_kubeadm_documents`] accepts.
     pub config: String,
     /// The input values that were not imported, in input order.
     pub skipped: Vec<Finding>,
     /// Notes about values that were imported in a form that the user may not expect.
     pub notes: Vec<Finding>,
     /// The machine's cluster and role, and whether it bootstraps or joins the cluster.
-    pub membership: ClusterMembership,
+    pub membership: SecretsSelectionFacts,
     /// The credentials found in the input, which belong in the cluster secrets.
     pub credentials: ImportedCredentials,
 }
 
 /// The facts from the input that determine which cluster secrets the imported config needs.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct ClusterMembership {
+pub struct SecretsSelectionFacts {
     /// The cluster's name, converted to a valid name if necessary.
     pub cluster: Option<String>,
     /// The machine's role, if known.
@@ -129,7 +129,7 @@ pub struct ImportError {
     /// All problems, in input order. Never empty.
     pub problems: Vec<Finding>,
     /// The machine's cluster and role, as far as the input specifies them.
-    pub membership: ClusterMembership,
+    pub membership: SecretsSelectionFacts,
     /// A suggested pod subnet that overlaps no address in the input.
     pub suggested_pod_subnet: String,
 }
@@ -147,7 +147,7 @@ pub fn import_kubeadm(
     let mut state = ImportState::default();
     state.unknown_field_message = "is not a known kubeadm field";
     state.files.clone_from(&options.files);
-    let mut parsed = documents::read_documents(sources, &mut state);
+    let mut parsed = documents::read_kubeadm_documents(sources, &mut state);
     if !state.problems.is_empty() {
         return Err(state.into_error());
     }
@@ -157,7 +157,7 @@ pub fn import_kubeadm(
     let existing = options.existing_config.as_ref().filter(|_| !had_cluster);
     if let Some((name, config)) = existing {
         existing_config::copy_cluster_section(name, config, &mut state);
-        state.skip(
+        state.record_skipped(
             &ValueOrigin::Implicit(documents::CLUSTER_KIND),
             &format!(
                 "is missing from the input, so the cluster-wide settings are copied from {name}"
@@ -173,27 +173,27 @@ pub fn import_kubeadm(
     }
     let init = parsed.take(documents::INIT_KIND);
     let join = parsed.take(documents::JOIN_KIND);
-    state.joins = node::import_machine(init, join, options, had_cluster, &mut state);
+    state.joins = node::import_role_and_node_settings(init, join, options, had_cluster, &mut state);
     if let Some(config) = existing_config.filter(|_| state.joins || options.current_role.is_none())
     {
-        existing_config::copy_init_settings(config, &mut state);
+        existing_config::copy_endpoint_and_disabled_addons(config, &mut state);
     }
     if state.joins && !parsed.has(documents::KUBELET_KIND) {
-        state.skip(
+        state.record_skipped(
             &ValueOrigin::Implicit(documents::KUBELET_KIND),
             "is missing from the input, so kubelet keeps its defaults; kubeadm join would read this document from the cluster",
             "add the KubeletConfiguration from the ConfigMap kubelet-config in kube-system (kubelet-config-1.x before 1.24)",
         );
     }
     kubelet::import_kubelet_config(parsed.take(documents::KUBELET_KIND), &mut state);
-    proxy::import_proxy_config(parsed.take(documents::PROXY_KIND), &mut state);
-    subnets::default_pod_subnets(&mut state);
+    proxy::import_kube_proxy_config(parsed.take(documents::PROXY_KIND), &mut state);
+    subnets::set_default_pod_subnets_for_ipv6(&mut state);
     for (kind, item) in parsed.into_remaining() {
-        let (why, instead) = documents::skip_reason(kind);
-        state.skip(&item.origin, why, instead);
+        let (why, instead) = documents::skip_reason_for_kind(kind);
+        state.record_skipped(&item.origin, why, instead);
     }
     if !had_cluster && existing.is_none() {
-        state.skip(
+        state.record_skipped(
             &ValueOrigin::Implicit(documents::CLUSTER_KIND),
             "is missing from the input, so the cluster-wide settings keep their defaults",
             "add the ClusterConfiguration from the ConfigMap kubeadm-config in kube-system",
@@ -216,9 +216,9 @@ fn apply_options(options: &ImportOptions, state: &mut ImportState) {
     );
     let services = state
         .draft
-        .text(&["cluster", "networking", "serviceSubnet"]);
+        .string_at(&["cluster", "networking", "serviceSubnet"]);
     let pods = options.pod_subnet.as_ref().map(|option| match services {
-        Some(services) => subnets::complete_pod_subnets(option, services),
+        Some(services) => subnets::add_missing_pod_ip_families(option, services),
         None => option.clone(),
     });
     let fields: [(&[&str], _, _); 3] = [
@@ -241,7 +241,7 @@ fn apply_options(options: &ImportOptions, state: &mut ImportState) {
     for (path, option, flag) in fields {
         if let Some(option) = option {
             if let Some(origin @ ValueOrigin::File { .. }) = state.draft.origin(path)
-                && state.draft.text(path) != Some(option)
+                && state.draft.string_at(path) != Some(option)
             {
                 state.skip_overridden(&origin, flag);
             }
@@ -253,14 +253,14 @@ fn apply_options(options: &ImportOptions, state: &mut ImportState) {
     if let Some((endpoint, origin)) = state.endpoint.take() {
         // Like kubeadm, use the default Kubernetes API port if none is given.
         let whole = endpoint.parse::<Endpoint>();
-        let own = state.draft.text(&["machine", "kubelet", "nodeIP"]);
+        let own = state.draft.string_at(&["machine", "kubelet", "nodeIP"]);
         if let Ok(endpoint) = &whole
             && (own == Some(endpoint.host()) || is_loopback_endpoint(endpoint))
-            && endpoint.port() != Endpoint::DEFAULT_PORT
+            && endpoint.port() != Endpoint::DEFAULT_KUBERNETES_API_PORT
         {
             let error = ValueError::new(format!(
                 "the endpoint {endpoint} points to this machine's own API server, which always listens on port {}",
-                Endpoint::DEFAULT_PORT
+                Endpoint::DEFAULT_KUBERNETES_API_PORT
             ));
             let hint = if is_loopback_endpoint(endpoint) {
                 "pass --endpoint with the address of a control plane or its load balancer"
@@ -271,7 +271,7 @@ fn apply_options(options: &ImportOptions, state: &mut ImportState) {
                     endpoint.host()
                 )
             };
-            state.reject(&origin, error.hint(hint));
+            state.record_error(&origin, error.with_hint(hint));
         }
         let whole = whole.map_or(endpoint, |endpoint| endpoint.to_string());
         let path = field_path(&["cluster", "controlPlaneEndpoint"]);

@@ -90,8 +90,8 @@ fn validate_with_value(
     probes: &mut usize,
 ) -> Option<Option<ValueError>> {
     *probes = probes.checked_sub(1)?;
-    let (document, entry_paths) = draft.with_value(index, value).render();
-    let Err(refused) = machine_config::read(document.as_bytes()) else {
+    let (document, entry_paths) = draft.with_entry_replaced(index, value).render();
+    let Err(refused) = machine_config::parse_and_validate(document.as_bytes()) else {
         return Some(None);
     };
     let own = refused.into_iter().find(|problem| {
@@ -122,5 +122,5 @@ fn element_error(
     }
     let hint = error.hint.map(|hint| format!("{hint}; "));
     let hint = hint.unwrap_or_default() + "the other values in the list are imported";
-    ValueError::new(message).hint(hint)
+    ValueError::new(message).with_hint(hint)
 }

@@ -54,7 +54,7 @@ const NESTED_FIELDS: [(&str, &[&str]); 4] = [
 
 /// For a misplaced top-level field, returns the document kind or parent field that it belongs to,
 /// and a hint.
-pub(super) fn correct_parent(
+pub(super) fn expected_parent_and_hint(
     origin: &ValueOrigin,
     name: &str,
 ) -> Option<(&'static str, &'static str)> {
@@ -70,6 +70,11 @@ pub(super) fn correct_parent(
     };
     let document = owner(&TOP_LEVEL_FIELDS).map(|owner| (owner, "move the field to that document"));
     document.or_else(|| {
-        owner(&NESTED_FIELDS).map(|owner| (owner, "indent the misplaced kubeadm field under its parent field"))
+        owner(&NESTED_FIELDS).map(|owner| {
+            (
+                owner,
+                "indent the misplaced kubeadm field under its parent field",
+            )
+        })
     })
 }

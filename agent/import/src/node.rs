@@ -34,7 +34,7 @@ const NO_UPLOAD_MESSAGE: &str =
 
 /// Imports the machine's role, hostname and node settings. Returns whether the machine joins an
 /// existing cluster.
-pub(super) fn import_machine(
+pub(super) fn import_role_and_node_settings(
     init: Option<InputValue>,
     join: Option<InputValue>,
     options: &ImportOptions,
@@ -60,9 +60,11 @@ pub(super) fn import_machine(
         let error = ValueError::new(format!(
             "the document is for a machine with the role {role}, but --role is {option}"
         ));
-        state.reject(
+        state.record_error(
             origin,
-            error.hint("remove either the --role option or the kubeadm document that implies another role"),
+            error.with_hint(
+                "remove either the --role option or the kubeadm document that implies another role",
+            ),
         );
     }
     let option = options
@@ -79,7 +81,7 @@ pub(super) fn import_machine(
         let path = field_path(&["machine", "hostname"]);
         state.draft.set(path, hostname.as_str(), flag);
     }
-    state.with_section(init, |state, section| {
+    state.import_section_with(init, |state, section| {
         import_common_fields(section, role, options, state);
         let local = section.take("localAPIEndpoint");
         import_local_endpoint(local, true, state);
@@ -88,19 +90,19 @@ pub(super) fn import_machine(
         if state.endpoint.is_none()
             && let Some(origin) = state.draft.origin(&node)
         {
-            let text = state.draft.text(&node).map(str::to_owned);
-            cluster::set_endpoint(text, origin, state);
+            let text = state.draft.string_at(&node).map(str::to_owned);
+            cluster::set_endpoint_if_unset(text, origin, state);
         }
-        if is_other_machine && let Some(origin) = state.draft.take(&node) {
+        if is_other_machine && let Some(origin) = state.draft.remove_field(&node) {
             let why = "this node IP is the address of the cluster's first machine, not of the imported machine";
-            state.skip(
+            state.record_skipped(
                 &origin,
                 why,
                 "if the imported machine has several addresses, select one with machine.kubelet.nodeIP",
             );
         }
-        for token in state.entries(section.take("bootstrapTokens")) {
-            state.skip(
+        for token in state.expect_list(section.take("bootstrapTokens")) {
+            state.record_skipped(
                 &token.origin,
                 NO_TOKEN_MESSAGE,
                 "machines use the bootstrapToken in ClusterSecrets",
@@ -109,16 +111,16 @@ pub(super) fn import_machine(
         let key = section.take("certificateKey");
         state.skip_unless_default(key, &[], NO_UPLOAD_MESSAGE, "remove this setting");
     });
-    state.with_section(join, |state, section| {
+    state.import_section_with(join, |state, section| {
         import_common_fields(section, role, options, state);
         let control_plane = section.take("controlPlane");
-        state.with_section(control_plane, |state, section| {
+        state.import_section_with(control_plane, |state, section| {
             import_local_endpoint(section.take("localAPIEndpoint"), false, state);
             let key = section.take("certificateKey");
             state.skip_unless_default(key, &[], NO_UPLOAD_MESSAGE, "remove this setting");
         });
         let discovery = section.take("discovery");
-        state.with_section(discovery, |state, section| {
+        state.import_section_with(discovery, |state, section| {
             self::import_discovery(section, state)
         });
         state.skip_unless_default(
@@ -144,14 +146,14 @@ pub(super) fn addons_of_phase(phase: Option<&str>) -> &'static [&'static str] {
 /// Imports `skipPhases`. Skipping an add-on phase disables that add-on, and other phases have no
 /// equivalent.
 fn import_skip_phases(item: Option<InputValue>, state: &mut ImportState) {
-    for phase in state.entries(item) {
+    for phase in state.expect_list(item) {
         let addons = addons_of_phase(phase.text());
         for addon in addons {
             let enabled = field_path(&["cluster", addon, "enabled"]);
             state.draft.set(enabled, false, phase.origin.clone());
         }
         if addons.is_empty() {
-            state.skip(
+            state.record_skipped(
                 &phase.origin,
                 "this kubeadm phase cannot be skipped: the agent always applies the whole config",
                 "remove this entry",
@@ -168,12 +170,12 @@ fn import_common_fields(
     state: &mut ImportState,
 ) {
     let registration = section.take("nodeRegistration");
-    state.with_section(registration, |state, section| {
+    state.import_section_with(registration, |state, section| {
         self::import_node_registration(section, role, options, state);
     });
     import_skip_phases(section.take("skipPhases"), state);
     let patches = section.take("patches");
-    state.with_section(patches, |state, section| {
+    state.import_section_with(patches, |state, section| {
         state.skip_unless_default(
             section.take("directory"),
             &[],
@@ -189,10 +191,10 @@ fn import_common_fields(
         "use machinectl apply-config --dry-run",
     );
     let timeouts = section.take("timeouts");
-    state.with_section(timeouts, |state, section| {
+    state.import_section_with(timeouts, |state, section| {
         if role != Some(Role::Worker) {
             let start = section.take("controlPlaneComponentHealthCheck");
-            cluster::import_start_timeout(start, state);
+            cluster::import_api_server_start_timeout(start, state);
         }
         for (name, default) in DEFAULT_TIMEOUTS {
             state.skip_unless_default(
@@ -226,7 +228,7 @@ fn import_node_registration(
             Some(_) => {}
             None => {
                 if name.text() == Some("node") {
-                    state.note(
+                    state.record_note(
                         &name.origin,
                         PLACEHOLDER_MESSAGE,
                         "set the machine's name with --hostname",
@@ -268,13 +270,13 @@ fn import_node_registration(
 /// Imports `localAPIEndpoint` as the node's address. On the first machine, it is also the default
 /// for the control plane endpoint.
 fn import_local_endpoint(item: Option<InputValue>, first: bool, state: &mut ImportState) {
-    state.with_section(item, |state, section| {
+    state.import_section_with(item, |state, section| {
         if let Some(address) = section.take("advertiseAddress")
-            && let Some(text) = state.text(&address)
+            && let Some(text) = state.expect_scalar(&address)
             && !matches!(text.as_str(), "" | "0.0.0.0" | "::")
         {
             if text == "1.2.3.4" {
-                state.note(
+                state.record_note(
                     &address.origin,
                     PLACEHOLDER_MESSAGE,
                     "replace the placeholder advertiseAddress with the machine's address, and import again",
@@ -284,11 +286,11 @@ fn import_local_endpoint(item: Option<InputValue>, first: bool, state: &mut Impo
                 state.endpoint = Some((text.clone(), address.origin.clone()));
             }
             let node = ["machine", "kubelet", "nodeIP"];
-            let node_ip = state.draft.text(&node).map(str::to_owned);
+            let node_ip = state.draft.string_at(&node).map(str::to_owned);
             match node_ip {
                 None => state.draft.set(field_path(&node), text, address.origin),
                 Some(node_ip) if node_ip == text => {}
-                Some(_) => state.skip(
+                Some(_) => state.record_skipped(
                     &address.origin,
                     "advertiseAddress differs from kubelet's node-ip; the API server is always advertised at the node's address",
                     "use the same address for advertiseAddress and node-ip",
@@ -306,10 +308,10 @@ fn import_local_endpoint(item: Option<InputValue>, first: bool, state: &mut Impo
 
 fn import_discovery(section: &mut InputSection, state: &mut ImportState) {
     let token = section.take("bootstrapToken");
-    state.with_section(token, |state, section| {
+    state.import_section_with(token, |state, section| {
         if let Some(item) = section.take("apiServerEndpoint") {
-            let text = state.text(&item).filter(|text| !text.is_empty());
-            cluster::set_endpoint(text, item.origin, state);
+            let text = state.expect_scalar(&item).filter(|text| !text.is_empty());
+            cluster::set_endpoint_if_unset(text, item.origin, state);
         }
         for name in ["token", "caCertHashes"] {
             state.skip_unless_default(
@@ -328,7 +330,7 @@ fn import_discovery(section: &mut InputSection, state: &mut ImportState) {
         );
     });
     let file = section.take("file");
-    state.with_section(file, |state, section| {
+    state.import_section_with(file, |state, section| {
         state.skip_unless_default(
             section.take("kubeConfigPath"),
             &[],

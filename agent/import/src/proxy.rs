@@ -1,6 +1,6 @@
 //! Imports a `KubeProxyConfiguration`.
 
-use machine_config::checks::unknown_proxy_field;
+use machine_config::checks::unknown_kube_proxy_field_error;
 use machine_config::syntax::{DocumentPath, YamlNode, YamlValue};
 
 use super::draft::field_path;
@@ -31,13 +31,15 @@ const FIELDS_WITH_MEANINGFUL_ZERO: &[&str] = &[
     "oomScoreAdj",
 ];
 
-pub(super) fn import_proxy_config(item: Option<InputValue>, state: &mut ImportState) {
+pub(super) fn import_kube_proxy_config(item: Option<InputValue>, state: &mut ImportState) {
     let Some(item) = item else { return };
-    let pods = state.draft.text(&["cluster", "networking", "podSubnet"]);
+    let pods = state
+        .draft
+        .string_at(&["cluster", "networking", "podSubnet"]);
     let pods = pods.unwrap_or("10.244.0.0/16").to_owned();
     let to = field_path(&["cluster", "proxy"]);
-    for (name, field) in state.fields(item) {
-        if let Some(error) = unknown_proxy_field(&name) {
+    for (name, field) in state.expect_mapping(item) {
+        if let Some(error) = unknown_kube_proxy_field_error(&name) {
             state.skip_invalid(&field, error);
             continue;
         }
@@ -49,7 +51,7 @@ pub(super) fn import_proxy_config(item: Option<InputValue>, state: &mut ImportSt
             }
             "mode" if field.text() == Some("none") => {
                 let why = "none is not a valid kube-proxy mode, and kube-proxy would not start";
-                state.skip(
+                state.record_skipped(
                     &field.origin,
                     why,
                     "to run without kube-proxy, set cluster.proxy.enabled: false",
@@ -66,7 +68,7 @@ pub(super) fn import_proxy_config(item: Option<InputValue>, state: &mut ImportSt
 /// Imports a field recursively, one scalar or list at a time.
 fn import_field(field_name: &str, item: InputValue, to: &DocumentPath, state: &mut ImportState) {
     if matches!(item.node.body, YamlValue::Map(_)) {
-        for (name, field) in state.fields(item) {
+        for (name, field) in state.expect_mapping(item) {
             import_field(
                 &format!("{field_name}.{name}"),
                 field,

@@ -11,8 +11,8 @@ use super::credentials::ImportedCredentials;
 use super::draft::{ConfigDraft, field_path};
 use super::finding::Finding;
 use super::input::{InputSection, InputValue, ValueOrigin};
-use super::validation::ImportRequirements;
-use super::{ClusterMembership, ImportError, ImportedConfig, suggestions};
+use super::validation::RequiredFieldsAndFlags;
+use super::{ImportError, ImportedConfig, SecretsSelectionFacts, suggestions};
 
 /// The state of one import: the config built so far, the skipped values, the notes and the errors.
 #[derive(Default)]
@@ -45,22 +45,32 @@ pub(super) struct ImportState {
 
 impl ImportState {
     /// Records that an input value is not imported, with the reason and an alternative.
-    pub(super) fn skip(&mut self, origin: &ValueOrigin, why: &str, instead: impl Into<String>) {
-        let error = ValueError::new(why).hint(instead);
-        self.skipped.push(origin.finding(error));
+    pub(super) fn record_skipped(
+        &mut self,
+        origin: &ValueOrigin,
+        why: &str,
+        instead: impl Into<String>,
+    ) {
+        let error = ValueError::new(why).with_hint(instead);
+        self.skipped.push(origin.finding_for_error(error));
     }
 
     /// Records that `item` is not imported because of `error`. Empty values are ignored.
     pub(super) fn skip_invalid(&mut self, item: &InputValue, error: ValueError) {
         if !item.is_empty() {
-            self.skipped.push(item.origin.finding(error));
+            self.skipped.push(item.origin.finding_for_error(error));
         }
     }
 
     /// Records that an input value is imported in a different form.
-    pub(super) fn note(&mut self, origin: &ValueOrigin, message: &str, hint: impl Into<String>) {
-        let error = ValueError::new(message).hint(hint);
-        self.notes.push(origin.finding(error));
+    pub(super) fn record_note(
+        &mut self,
+        origin: &ValueOrigin,
+        message: &str,
+        hint: impl Into<String>,
+    ) {
+        let error = ValueError::new(message).with_hint(hint);
+        self.notes.push(origin.finding_for_error(error));
     }
 
     /// Whether 1000 or more values were skipped, which is more than anyone will read.
@@ -69,8 +79,8 @@ impl ImportState {
     }
 
     /// Records an error that makes the import fail.
-    pub(super) fn reject(&mut self, origin: &ValueOrigin, error: ValueError) {
-        self.problems.push(origin.finding(error));
+    pub(super) fn record_error(&mut self, origin: &ValueOrigin, error: ValueError) {
+        self.problems.push(origin.finding_for_error(error));
     }
 
     pub(super) fn into_error(mut self) -> ImportError {
@@ -83,11 +93,11 @@ impl ImportState {
         }
     }
 
-    fn membership(&self) -> ClusterMembership {
-        let role = self.draft.text(&["machine", "role"]);
-        let cluster = self.draft.text(&["cluster", "name"]);
+    fn membership(&self) -> SecretsSelectionFacts {
+        let role = self.draft.string_at(&["machine", "role"]);
+        let cluster = self.draft.string_at(&["cluster", "name"]);
         let roles = [Role::ControlPlane, Role::Worker];
-        ClusterMembership {
+        SecretsSelectionFacts {
             cluster: cluster.and_then(suggestions::to_valid_cluster_name),
             role: roles.into_iter().find(|known| role == Some(known.as_str())),
             joins: self.joins,
@@ -101,9 +111,9 @@ impl ImportState {
     /// OS image rejects any other patch version, and OS upgrades change that version.
     fn drop_patch_version(&mut self) {
         let path = ["cluster", "kubernetesVersion"];
-        let image = self.draft.text(&["cluster", "image"]);
+        let image = self.draft.string_at(&["cluster", "image"]);
         let (Some(written), Some(origin), None | Some("embedded")) =
-            (self.draft.text(&path), self.draft.origin(&path), image)
+            (self.draft.string_at(&path), self.draft.origin(&path), image)
         else {
             return;
         };
@@ -118,7 +128,7 @@ impl ImportState {
             let message = format!(
                 "the Kubernetes version is imported as {minor}, because the machine's OS image determines the patch version"
             );
-            self.note(&origin, &message, "no action is needed");
+            self.record_note(&origin, &message, "no action is needed");
         }
         self.draft.set(field_path(&path), minor, origin);
     }
@@ -126,15 +136,16 @@ impl ImportState {
     /// Validates the draft and returns the finished config, or all problems that were found.
     pub(super) fn finish(
         mut self,
-        requirements: &ImportRequirements,
+        requirements: &RequiredFieldsAndFlags,
     ) -> Result<ImportedConfig, ImportError> {
         let mut more = Vec::new();
         self.drop_patch_version();
-        self.credentials.apply_mirror_credentials(&self.draft);
+        self.credentials
+            .copy_from_mirrors_to_registries(&self.draft);
         let membership = self.membership();
         let config = self
             .draft
-            .validate_and_render(requirements, &mut self.skipped, &mut more);
+            .drop_invalid_and_render(requirements, &mut self.skipped, &mut more);
         self.problems.extend(more);
         match config {
             Some(config) if self.problems.is_empty() => {
@@ -156,25 +167,25 @@ impl ImportState {
 
     fn reject_wrong_type(&mut self, item: &InputValue, wanted: &str) {
         let message = format!("must be {wanted}, but is {}", item.node.describe_type());
-        self.reject(&item.origin, ValueError::new(message));
+        self.record_error(&item.origin, ValueError::new(message));
     }
 
     /// Runs `work` on the fields of a mapping, then reports the fields that `work` did not take as
     /// skipped.
-    pub(super) fn with_section(
+    pub(super) fn import_section_with(
         &mut self,
         item: Option<InputValue>,
         work: impl FnOnce(&mut Self, &mut InputSection),
     ) {
         let Some(item) = item else { return };
-        let mut section = InputSection::new(self.fields(item));
+        let mut section = InputSection::new(self.expect_mapping(item));
         work(self, &mut section);
         section.report_unknown_fields(self);
     }
 
     /// Returns the entries of a mapping with arbitrary keys. Records an error if `item` is not a
     /// mapping.
-    pub(super) fn fields(&mut self, item: InputValue) -> Vec<(String, InputValue)> {
+    pub(super) fn expect_mapping(&mut self, item: InputValue) -> Vec<(String, InputValue)> {
         item.into_fields().unwrap_or_else(|item| {
             self.reject_wrong_type(&item, "a mapping");
             Vec::new()
@@ -182,8 +193,8 @@ impl ImportState {
     }
 
     /// Returns the entries of a list. Records an error if `item` is not a list.
-    pub(super) fn entries(&mut self, item: Option<InputValue>) -> Vec<InputValue> {
-        let entries = item.map(InputValue::into_entries);
+    pub(super) fn expect_list(&mut self, item: Option<InputValue>) -> Vec<InputValue> {
+        let entries = item.map(InputValue::into_list_entries);
         match entries {
             None => Vec::new(),
             Some(Ok(entries)) => entries,
@@ -195,7 +206,7 @@ impl ImportState {
     }
 
     /// Returns the text of a scalar. Records an error if `item` is not a scalar.
-    pub(super) fn text(&mut self, item: &InputValue) -> Option<String> {
+    pub(super) fn expect_scalar(&mut self, item: &InputValue) -> Option<String> {
         let text = item.text().map(str::to_owned);
         if text.is_none() {
             self.reject_wrong_type(item, "a single value");
@@ -204,7 +215,7 @@ impl ImportState {
     }
 
     /// Returns the value of a boolean. Records an error if `item` is not a boolean.
-    pub(super) fn boolean(&mut self, item: &InputValue) -> Option<bool> {
+    pub(super) fn expect_boolean(&mut self, item: &InputValue) -> Option<bool> {
         let flag = item.text().and_then(parse_yaml11_scalar);
         let flag = flag.and_then(|value| value.as_bool());
         if flag.is_none() {
@@ -217,7 +228,7 @@ impl ImportState {
     /// kubeadm.
     pub(super) fn copy_string(&mut self, item: Option<InputValue>, to: DocumentPath) {
         let Some(item) = item else { return };
-        if let Some(text) = self.text(&item)
+        if let Some(text) = self.expect_scalar(&item)
             && !text.is_empty()
         {
             self.draft.set(to, text, item.origin);
@@ -247,7 +258,7 @@ impl ImportState {
     /// Records that an input value is skipped because a command line option overrides it.
     pub(super) fn skip_overridden(&mut self, origin: &ValueOrigin, flag: &str) {
         let why = format!("the value in the file is overridden by {flag}");
-        self.skip(
+        self.record_skipped(
             origin,
             &why,
             "omit the command line option to import the value from the file",
@@ -256,9 +267,10 @@ impl ImportState {
 
     /// Appends each string of an input list to the config list `to`.
     pub(super) fn copy_list(&mut self, item: Option<InputValue>, to: &DocumentPath) {
-        for entry in self.entries(item) {
-            if let Some(text) = self.text(&entry) {
-                self.draft.add(to.clone(), Value::from(text), entry.origin);
+        for entry in self.expect_list(item) {
+            if let Some(text) = self.expect_scalar(&entry) {
+                self.draft
+                    .append(to.clone(), Value::from(text), entry.origin);
             }
         }
     }
@@ -279,7 +291,7 @@ impl ImportState {
             .text()
             .is_some_and(|text| text.is_empty() || same.contains(&text));
         if !same {
-            self.skip(&item.origin, why, instead);
+            self.record_skipped(&item.origin, why, instead);
         }
     }
 }

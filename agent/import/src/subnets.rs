@@ -82,7 +82,7 @@ pub(super) fn import_subnet(item: Option<InputValue>, to: DocumentPath, state: &
     };
     let message =
         format!("the subnet is imported as {bare}, because Kubernetes ignores the host bits");
-    state.note(&item.origin, &message, "no action is needed");
+    state.record_note(&item.origin, &message, "no action is needed");
     state.draft.set(to, bare, item.origin.clone());
 }
 
@@ -96,7 +96,7 @@ fn set_or_match_subnet(
     let text = bare.as_deref().unwrap_or(text);
     let from_existing = state.draft.origin(&path[..2]).is_some();
     let mut ranges = text.split(',').map(|range| range.trim().parse::<IpNet>());
-    match state.draft.text(path) {
+    match state.draft.string_at(path) {
         Some(given) => given == text,
         // The networking section was copied from an existing config, and must match the cluster's
         // other machines.
@@ -110,12 +110,15 @@ fn set_or_match_subnet(
 
 /// Sets default pod subnets if services use IPv6 and no pod subnet is set. Pods need the same IP
 /// families as services, and the config's default is IPv4 only.
-pub(super) fn default_pod_subnets(state: &mut ImportState) {
-    let services = state.draft.text(&SERVICE_SUBNET_PATH).unwrap_or_default();
-    if state.draft.text(&POD_SUBNET_PATH).is_some() || !services.contains(':') {
+pub(super) fn set_default_pod_subnets_for_ipv6(state: &mut ImportState) {
+    let services = state
+        .draft
+        .string_at(&SERVICE_SUBNET_PATH)
+        .unwrap_or_default();
+    if state.draft.string_at(&POD_SUBNET_PATH).is_some() || !services.contains(':') {
         return;
     }
-    let ranges = complete_pod_subnets("", services);
+    let ranges = add_missing_pod_ip_families("", services);
     state.draft.set(
         field_path(&POD_SUBNET_PATH),
         ranges,
@@ -125,7 +128,7 @@ pub(super) fn default_pod_subnets(state: &mut ImportState) {
 
 /// Returns the given pod subnets, plus the default subnet for each other IP family of the service
 /// subnets.
-pub(super) fn complete_pod_subnets(given: &str, services: &str) -> String {
+pub(super) fn add_missing_pod_ip_families(given: &str, services: &str) -> String {
     let own = given.split(',').filter(|range| !range.is_empty());
     let own: Vec<_> = own.collect();
     let mut unmatched = own.clone();

@@ -9,7 +9,7 @@ use serde_json::Value;
 
 use super::draft::{ConfigDraft, field_path};
 use super::subnets::{POD_SUBNET_PATH, SERVICE_SUBNET_PATH};
-use super::validation::is_placeholder;
+use super::validation::has_template_placeholder;
 
 /// The maximum length of a cluster name.
 const MAX_CLUSTER_NAME_LENGTH: usize = 63;
@@ -21,7 +21,7 @@ pub fn to_valid_cluster_name(text: &str) -> Option<String> {
     if check_dns_label(text).is_ok() {
         return Some(text.to_owned());
     }
-    if is_placeholder(text) {
+    if has_template_placeholder(text) {
         return None;
     }
     let lower = text.to_ascii_lowercase();
@@ -39,9 +39,9 @@ pub fn to_valid_cluster_name(text: &str) -> Option<String> {
 /// Suggests one pod subnet per service IP family that overlaps neither the service subnets nor any
 /// address in the draft. If only one of two configured pod subnets conflicts, the other is kept.
 pub(super) fn suggest_pod_subnets(draft: &ConfigDraft) -> String {
-    let services = parse_subnets(draft.text(&SERVICE_SUBNET_PATH))
+    let services = parse_subnets(draft.string_at(&SERVICE_SUBNET_PATH))
         .unwrap_or_else(|| parse_subnets(Some(&default_service_subnet())).unwrap_or_default());
-    let written = parse_subnets(draft.text(&POD_SUBNET_PATH)).unwrap_or_default();
+    let written = parse_subnets(draft.string_at(&POD_SUBNET_PATH)).unwrap_or_default();
     let mut addresses = Vec::new();
     let others = draft
         .0

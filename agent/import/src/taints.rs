@@ -32,7 +32,7 @@ pub(super) fn import_taints(item: Option<InputValue>, role: Option<Role>, state:
     for (taint, origin) in written {
         let Some(key) = given.iter().find(|key| is_no_schedule_taint(&taint, key)) else {
             let to = field_path(&["machine", "kubelet", "taints"]);
-            state.draft.add(to, Value::Object(taint), origin);
+            state.draft.append(to, Value::Object(taint), origin);
             continue;
         };
         if let Some(target_taints) =
@@ -42,7 +42,7 @@ pub(super) fn import_taints(item: Option<InputValue>, role: Option<Role>, state:
                 "this taint is the default control plane taint, which the machine gets as {}",
                 target_taints.join(",")
             );
-            state.note(&origin, &message, "no action is needed");
+            state.record_note(&origin, &message, "no action is needed");
         }
     }
 }
@@ -52,12 +52,14 @@ fn read_taints(
     state: &mut ImportState,
 ) -> Vec<(Map<String, Value>, ValueOrigin)> {
     let mut written = Vec::new();
-    for entry in state.entries(Some(item)) {
+    for entry in state.expect_list(Some(item)) {
         let origin = entry.origin.clone();
         let mut taint = Map::new();
-        state.with_section(Some(entry), |state, section| {
+        state.import_section_with(Some(entry), |state, section| {
             for name in ["key", "value", "effect"] {
-                let text = section.take(name).and_then(|item| state.text(&item));
+                let text = section
+                    .take(name)
+                    .and_then(|item| state.expect_scalar(&item));
                 if let Some(text) = text.filter(|text| !text.is_empty()) {
                     taint.insert(name.to_owned(), Value::from(text));
                 }
@@ -106,7 +108,7 @@ fn is_no_schedule_taint(taint: &Map<String, Value>, key: &str) -> bool {
 
 /// Returns the Kubernetes minor version that the imported machine will run.
 fn target_minor(state: &ImportState) -> Option<u16> {
-    let version = state.draft.text(&["cluster", "kubernetesVersion"]);
+    let version = state.draft.string_at(&["cluster", "kubernetesVersion"]);
     let version = version.and_then(|text| text.parse::<KubernetesVersion>().ok());
     version.map(|version| version.minor())
 }

@@ -34,14 +34,14 @@ use machine_config::syntax::{YamlNode, YamlValue, YamlWriter};
 use super::draft::field_path;
 use super::input::{InputValue, ValueOrigin};
 use super::state::ImportState;
-use super::validation::ImportRequirements;
+use super::validation::RequiredFieldsAndFlags;
 use super::{
     ImportError, ImportOptions, ImportedConfig, InputFile, apply_options, existing_config,
 };
-use documents::CollectedSettings;
+use documents::CrossDocumentSettings;
 
 /// The fields that a config requires, and how to set them in a Talos config or on the command line.
-const TALOS_REQUIREMENTS: ImportRequirements = ImportRequirements {
+const TALOS_REQUIREMENTS: RequiredFieldsAndFlags = RequiredFieldsAndFlags {
     flags: &["--hostname", "--name", "--endpoint", "--kubernetes-version"],
     required_fields: &[
         (
@@ -77,7 +77,7 @@ pub fn import_talos(
     sources: &[InputFile],
     options: &ImportOptions,
 ) -> Result<ImportedConfig, ImportError> {
-    sources::resolve_file_names(convert(sources, options), sources)
+    sources::resolve_finding_locations(convert(sources, options), sources)
 }
 
 fn convert(sources: &[InputFile], options: &ImportOptions) -> Result<ImportedConfig, ImportError> {
@@ -92,18 +92,18 @@ fn convert(sources: &[InputFile], options: &ImportOptions) -> Result<ImportedCon
     if let Some(endpoint) = &options.endpoint {
         state.endpoint = Some((endpoint.clone(), ValueOrigin::Flag("--endpoint")));
     }
-    let mut collected = CollectedSettings::default();
+    let mut collected = CrossDocumentSettings::default();
     let mut machine = None;
-    state.with_section(config, |state, section| {
+    state.import_section_with(config, |state, section| {
         for name in ["version", "debug", "persist"] {
             let _ = section.take(name);
         }
         cluster::import_cluster(section.take("cluster"), options, state);
         machine = section.take("machine");
     });
-    documents.import_early(&mut collected, &mut state);
+    documents.import_prerequisite_documents(&mut collected, &mut state);
     machine::import_machine_section(machine, options, &mut collected.links, &mut state);
-    documents::import_deletions(deletions, &mut collected, &mut state);
+    documents::import_deletions_of_defaults(deletions, &mut collected, &mut state);
     documents.import_remaining(&mut collected, &mut state);
     // A worker's config lacks some cluster settings. Copy them from another machine's config in the
     // output directory.
@@ -111,7 +111,11 @@ fn convert(sources: &[InputFile], options: &ImportOptions) -> Result<ImportedCon
         existing_config::copy_cluster_section(name, config, &mut state);
     }
     apply_overrides(options, &mut state);
-    documents::import_collected(collected, options.network_addon.is_some(), &mut state);
+    documents::import_cross_document_settings(
+        collected,
+        options.network_addon.is_some(),
+        &mut state,
+    );
     apply_options(options, &mut state);
     state.finish(&TALOS_REQUIREMENTS)
 }
@@ -128,7 +132,10 @@ fn apply_overrides(options: &ImportOptions, state: &mut ImportState) {
     ];
     for (path, option, flag) in fields {
         let Some(option) = option else { continue };
-        let other = state.draft.text(&path).is_some_and(|text| text != option);
+        let other = state
+            .draft
+            .string_at(&path)
+            .is_some_and(|text| text != option);
         if let Some(origin @ ValueOrigin::File { .. }) = state.draft.origin(&path)
             && other
         {

@@ -14,7 +14,7 @@ use super::subnets::POD_SUBNET_PATH;
 
 /// The required fields of one input format, and the command line options that can override its
 /// values.
-pub(super) struct ImportRequirements {
+pub(super) struct RequiredFieldsAndFlags {
     /// Required config fields that the input may lack, as (config path, error message, hint).
     pub(super) required_fields: &'static [(&'static str, &'static str, &'static str)],
     /// The command line options that override values in the input.
@@ -22,7 +22,7 @@ pub(super) struct ImportRequirements {
 }
 
 /// The command line options that supply or override values of a kubeadm config.
-pub const KUBEADM_FLAGS: [&str; 6] = [
+pub const KUBEADM_IMPORT_OVERRIDE_FLAGS: [&str; 6] = [
     "--hostname",
     "--name",
     "--endpoint",
@@ -32,8 +32,8 @@ pub const KUBEADM_FLAGS: [&str; 6] = [
 ];
 
 /// The required fields and override options of a kubeadm import.
-pub(super) const KUBEADM_REQUIREMENTS: ImportRequirements = ImportRequirements {
-    flags: &KUBEADM_FLAGS,
+pub(super) const KUBEADM_REQUIREMENTS: RequiredFieldsAndFlags = RequiredFieldsAndFlags {
+    flags: &KUBEADM_IMPORT_OVERRIDE_FLAGS,
     required_fields: &[
         (
             "machine.role",
@@ -70,9 +70,9 @@ impl ConfigDraft {
     /// Validates the draft repeatedly, and removes invalid optional values until it passes. Returns
     /// the YAML text, or `None` if errors remain. Removed values are added to `skipped`, and errors
     /// to `problems`.
-    pub(super) fn validate_and_render(
+    pub(super) fn drop_invalid_and_render(
         &mut self,
-        requirements: &ImportRequirements,
+        requirements: &RequiredFieldsAndFlags,
         skipped: &mut Vec<Finding>,
         problems: &mut Vec<Finding>,
     ) -> Option<String> {
@@ -80,7 +80,7 @@ impl ConfigDraft {
         let mut probes = list_args::MAX_VALIDATION_PROBES;
         loop {
             let (document, entry_paths) = self.render();
-            let errors = match machine_config::read(document.as_bytes()) {
+            let errors = match machine_config::parse_and_validate(document.as_bytes()) {
                 Ok(_) => return Some(document),
                 Err(errors) => errors,
             };
@@ -110,7 +110,7 @@ impl ConfigDraft {
                                 && self.origin(&POD_SUBNET_PATH[..2]).is_none();
                         let fault =
                             suggest_option(requirements, moves, entry, problem_to_fault(problem));
-                        let mut reported = entry.origin.finding(fault);
+                        let mut reported = entry.origin.finding_for_error(fault);
                         // The fields of a list entry have the same names in the input.
                         if entry.appends && entry.value.is_object() && !reported.file.is_empty() {
                             reported.problem.path += &below.unwrap_or_default();
@@ -149,7 +149,13 @@ impl ConfigDraft {
         probes: &mut usize,
     ) -> Option<(EntryFix, Vec<Finding>)> {
         let below = below?;
-        let whole = || vec![entry.origin.finding(problem_to_fault(problem.clone()))];
+        let whole = || {
+            vec![
+                entry
+                    .origin
+                    .finding_for_error(problem_to_fault(problem.clone())),
+            ]
+        };
         match entry.on_invalid {
             OnInvalid::Fail => None,
             OnInvalid::Skip if below == ".value" => {
@@ -157,7 +163,9 @@ impl ConfigDraft {
                 Some(found.map_or_else(
                     || (EntryFix::Remove, whole()),
                     |(value, faults)| {
-                        let reported = faults.into_iter().map(|fault| entry.origin.finding(fault));
+                        let reported = faults
+                            .into_iter()
+                            .map(|fault| entry.origin.finding_for_error(fault));
                         (
                             value.map_or(EntryFix::Remove, EntryFix::Replace),
                             reported.collect(),
@@ -202,7 +210,7 @@ const FLOATING_VERSION_PREFIXES: [&str; 4] = ["stable", "latest", "ci/", "k8s-"]
 /// Extends an error's hint with the option that overrides the invalid value, because published
 /// example files are rarely complete. `moves` is whether the pod subnet can still be changed.
 fn suggest_option(
-    requirements: &ImportRequirements,
+    requirements: &RequiredFieldsAndFlags,
     moves: bool,
     entry: &DraftEntry,
     fault: ValueError,
@@ -231,7 +239,7 @@ fn suggest_option(
         && FLOATING_VERSION_PREFIXES
             .iter()
             .any(|word| text.starts_with(word));
-    let message = if is_placeholder(text) {
+    let message = if has_template_placeholder(text) {
         "looks like an unfilled template placeholder".to_owned()
     } else if moves {
         "is a floating version label, but a machine needs a specific Kubernetes version".to_owned()
@@ -243,7 +251,7 @@ fn suggest_option(
     } else {
         append_option_hint(fault.hint, flag)
     };
-    ValueError::new(message).hint(hint)
+    ValueError::new(message).with_hint(hint)
 }
 
 /// Returns an error if the entry's value contains an unexpanded shell or template variable.
@@ -252,7 +260,7 @@ fn placeholder_error(entry: &DraftEntry) -> Option<ValueError> {
     let marked = text.contains("${") || text.contains("{{");
     marked.then(|| {
         ValueError::new("looks like an unfilled template placeholder")
-            .hint("fill in the file's placeholders before importing it, with its template tool or envsubst")
+            .with_hint("fill in the file's placeholders before importing it, with its template tool or envsubst")
     })
 }
 
@@ -263,7 +271,7 @@ fn append_option_hint(hint: Option<String>, flag: &str) -> String {
     }
 }
 
-pub(super) fn is_placeholder(text: &str) -> bool {
+pub(super) fn has_template_placeholder(text: &str) -> bool {
     PLACEHOLDER_MARKERS.iter().any(|mark| text.contains(mark))
 }
 
@@ -304,14 +312,14 @@ pub(super) fn entry_for_path(
 }
 
 /// Converts a problem that matches no draft entry, usually a missing required field, to a finding.
-fn missing_value_finding(requirements: &ImportRequirements, problem: Problem) -> Finding {
+fn missing_value_finding(requirements: &RequiredFieldsAndFlags, problem: Problem) -> Finding {
     let needed = requirements
         .required_fields
         .iter()
         .find(|(path, ..)| *path == problem.path);
     match needed {
         Some((_, message, hint)) => {
-            ValueOrigin::Implicit("").finding(ValueError::new(*message).hint(*hint))
+            ValueOrigin::Implicit("").finding_for_error(ValueError::new(*message).with_hint(*hint))
         }
         None => {
             let pods = problem.path == field_path(&POD_SUBNET_PATH).to_string();

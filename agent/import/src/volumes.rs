@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use machine_config::checks::{RESERVED_VOLUME_NAMES, exists_on_machine};
+use machine_config::checks::{RESERVED_POD_VOLUME_NAMES, is_os_provided_or_generated_path};
 use serde_json::{Map, Value};
 
 use super::args::InputArg;
@@ -46,7 +46,7 @@ pub(super) struct ComponentVolumes {
 impl ComponentVolumes {
     /// Removes volumes that were mounted only for skipped arguments. `skipped` has the names and
     /// values of those arguments.
-    pub(super) fn drop_unused(
+    pub(super) fn drop_volumes_of_skipped_args(
         &mut self,
         skipped: &[(String, String)],
         args: &[InputArg],
@@ -65,7 +65,7 @@ impl ComponentVolumes {
             let reader = reader.filter(|_| !args.iter().any(|arg| inside(&arg.value)));
             if let Some((name, _)) = reader {
                 let why = format!("is a volume that is mounted only for the argument --{name}, which was not imported");
-                state.skip(origin, &why, "remove this extra volume together with the argument that uses it");
+                state.record_skipped(origin, &why, "remove this extra volume together with the argument that uses it");
             }
             reader.is_none()
         });
@@ -80,7 +80,7 @@ pub(super) fn read_volumes(
     state: &mut ImportState,
 ) -> ComponentVolumes {
     let mut volumes = ComponentVolumes::default();
-    for item in state.entries(item) {
+    for item in state.expect_list(item) {
         let origin = item.origin.clone();
         let fields = read_volume_fields(item, state);
         match convert_volume(fields, written, &origin, state) {
@@ -96,16 +96,18 @@ pub(super) fn read_volumes(
 
 fn read_volume_fields(item: InputValue, state: &mut ImportState) -> Map<String, Value> {
     let mut volume = Map::new();
-    state.with_section(Some(item), |state, section| {
+    state.import_section_with(Some(item), |state, section| {
         for name in ["name", "hostPath", "mountPath", "pathType"] {
-            let text = section.take(name).and_then(|item| state.text(&item));
+            let text = section
+                .take(name)
+                .and_then(|item| state.expect_scalar(&item));
             if let Some(text) = text.filter(|text| !text.is_empty()) {
                 volume.insert(name.to_owned(), Value::from(text));
             }
         }
         // Talos spells this field `readonly`.
         let flag = section.take("readOnly").or(section.take("readonly"));
-        if let Some(true) = flag.and_then(|item| state.boolean(&item)) {
+        if let Some(true) = flag.and_then(|item| state.expect_boolean(&item)) {
             volume.insert("readOnly".to_owned(), Value::Bool(true));
         }
     });
@@ -122,7 +124,9 @@ fn looks_like_ca_path(host: &str) -> bool {
 fn exists_on_all_machines(host: &str) -> bool {
     let host = Path::new(host);
     let system = SYSTEM_DIRS.iter().any(|path| host.starts_with(path));
-    system || EXISTING_PATHS.iter().any(|path| host == Path::new(path)) || exists_on_machine(host)
+    system
+        || EXISTING_PATHS.iter().any(|path| host == Path::new(path))
+        || is_os_provided_or_generated_path(host)
 }
 
 /// Converts a volume so that it works on the new machine. Returns its mount path as the error if it
@@ -146,7 +150,7 @@ fn convert_volume(
             "use a directory under /var instead of /usr for this extra volume"
         };
         let why = "mounts a path under /usr, which belongs to the read-only OS image and cannot be written to or mounted";
-        state.skip(origin, why, hint);
+        state.record_skipped(origin, why, hint);
         return Err(mount);
     }
     let is_certificate_dir = CERTIFICATE_DIRS
@@ -173,7 +177,7 @@ fn convert_volume(
                 true => "host files are not copied to the new machine: remove this volume",
                 false => MISSING_HOST_PATH_HINT,
             };
-            state.skip(
+            state.record_skipped(
                 origin,
                 "mounts a file or directory that exists only on the original machine",
                 hint,
@@ -182,7 +186,7 @@ fn convert_volume(
         return Err(mount);
     };
     let what = format!("is imported with pathType {kind}, so {host} is created if it is missing");
-    state.note(
+    state.record_note(
         origin,
         &what,
         "the control plane component writes to this volume, so its host path must exist",
@@ -221,7 +225,7 @@ fn ensure_volume_name(
     let written = written.map(str::to_owned);
     if written
         .as_ref()
-        .is_some_and(|name| !RESERVED_VOLUME_NAMES.contains(&name.as_str()))
+        .is_some_and(|name| !RESERVED_POD_VOLUME_NAMES.contains(&name.as_str()))
     {
         return;
     }
@@ -231,7 +235,7 @@ fn ensure_volume_name(
         None => path_to_label(mount.unwrap_or_default()),
     };
     let taken = |name: &String| {
-        RESERVED_VOLUME_NAMES.contains(&name.as_str())
+        RESERVED_POD_VOLUME_NAMES.contains(&name.as_str())
             || others
                 .iter()
                 .any(|(other, _)| other["name"] == name.as_str())
@@ -244,7 +248,7 @@ fn ensure_volume_name(
     if let Some(name) = written {
         let what =
             format!("is renamed to {free}, because the agent already has a volume named {name}");
-        state.note(origin, &what, "no action is needed");
+        state.record_note(origin, &what, "no action is needed");
     }
     volume.insert("name".to_owned(), free.into());
 }

@@ -4,7 +4,7 @@
 
 mod support;
 
-use machine_config::{MachineConfig, read};
+use machine_config::{MachineConfig, parse_and_validate};
 use machine_import::{ImportError, ImportOptions, ImportedConfig, import_kubeadm, import_talos};
 use support::{input_file, parse_options};
 
@@ -43,7 +43,9 @@ type Import =
 fn import_ok(import: Import, text: &str) -> (MachineConfig, String, String) {
     let imported = import(&[input_file("in.yaml", text)], &parse_options(""));
     let imported = imported.unwrap_or_else(|error| panic!("{}\n{text}", format_errors(&error)));
-    let config = read(imported.config.as_bytes()).unwrap().config;
+    let config = parse_and_validate(imported.config.as_bytes())
+        .unwrap()
+        .config;
     let report = format_report(&imported);
     (config, report, imported.config)
 }
@@ -469,8 +471,11 @@ fn imported_talos_worker_inherits_the_existing_cluster_settings() {
                   cluster: {controlPlane: {endpoint: \"https://10.5.0.11:6443\"}}\n";
     let worker = import_talos(&[input_file("w1.yaml", worker)], &options);
     let worker = worker.unwrap_or_else(|error| panic!("{}", format_errors(&error)));
-    let worker = read(worker.config.as_bytes()).unwrap().config;
-    assert_eq!(machine_config::mismatched_settings(&first, &worker), []);
+    let worker = parse_and_validate(worker.config.as_bytes()).unwrap().config;
+    assert_eq!(
+        machine_config::mismatched_cluster_settings(&first, &worker),
+        []
+    );
 }
 
 #[test]

@@ -8,7 +8,7 @@ mod support;
 
 use std::path::Path;
 
-use machine_config::{Role, read};
+use machine_config::{Role, parse_and_validate};
 use machine_import::{ImportError, ImportOptions, ImportedConfig, import_kubeadm, import_talos};
 use support::{corpus_files, import_file, input_file, parse_options};
 
@@ -49,7 +49,8 @@ fn kubeadm_examples_import_to_the_expected_configs() {
     for path in corpus_files("accepted") {
         let imported = import_file(&path)
             .unwrap_or_else(|r| panic!("{}\n{}", path.display(), format_errors(&r)));
-        read(imported.config.as_bytes()).unwrap_or_else(|p| panic!("{}\n{p}", path.display()));
+        parse_and_validate(imported.config.as_bytes())
+            .unwrap_or_else(|p| panic!("{}\n{p}", path.display()));
         let report = format_report(&imported);
         assert_golden(
             &path.with_extension("imported"),
@@ -70,7 +71,8 @@ fn talos_examples_import_to_the_expected_configs() {
         let imported = import_talos(&[input_file(&name, &text)], &options);
         let imported =
             imported.unwrap_or_else(|r| panic!("{}\n{}", path.display(), format_errors(&r)));
-        read(imported.config.as_bytes()).unwrap_or_else(|p| panic!("{}\n{p}", path.display()));
+        parse_and_validate(imported.config.as_bytes())
+            .unwrap_or_else(|p| panic!("{}\n{p}", path.display()));
         let skipped = format_report(&imported);
         assert!(
             !skipped.contains("c2VjcmV0") && !skipped.contains("abcdef"),
@@ -122,7 +124,7 @@ fn kubeadm_documents_from_several_files_are_imported_together() {
     };
     let sources = [input_file("a.yaml", init), input_file("b.yaml", cluster)];
     let imported = import_kubeadm(&sources, &options).unwrap();
-    let bundle = read(imported.config.as_bytes()).unwrap();
+    let bundle = parse_and_validate(imported.config.as_bytes()).unwrap();
     assert_eq!(bundle.config.role(), Role::ControlPlane);
     assert_eq!(bundle.config.cluster_id(), "0123456789abcdef");
     let places: Vec<_> = imported
@@ -151,7 +153,7 @@ fn machine_imported_into_an_existing_cluster_uses_the_join_configuration() {
                    networking: {podSubnet: 10.42.0.0/16}\n";
     let first = [input_file("a.yaml", both.to_owned() + cluster)];
     let first = import_kubeadm(&first, &parse_options("")).unwrap();
-    let config = read(first.config.as_bytes()).unwrap().config;
+    let config = parse_and_validate(first.config.as_bytes()).unwrap().config;
     assert_eq!(
         (config.hostname().as_str(), first.membership.joins),
         ("cp1", false)
@@ -166,13 +168,19 @@ fn machine_imported_into_an_existing_cluster_uses_the_join_configuration() {
         ..parse_options("# words: kubernetes_version=v1.37.1")
     };
     let later = import_kubeadm(&[input_file("a.yaml", both)], &later).unwrap();
-    let joined = read(later.config.as_bytes()).unwrap().config;
+    let joined = parse_and_validate(later.config.as_bytes()).unwrap().config;
     assert_eq!(
         (joined.hostname().as_str(), joined.role()),
         ("w1", Role::Worker)
     );
-    assert_eq!(machine_config::mismatched_settings(&config, &joined), []);
-    assert_eq!(joined.configured_version().to_string(), "v1.37.1");
+    assert_eq!(
+        machine_config::mismatched_cluster_settings(&config, &joined),
+        []
+    );
+    assert_eq!(
+        joined.configured_kubernetes_version().to_string(),
+        "v1.37.1"
+    );
     assert!(later.membership.joins);
 }
 
@@ -196,7 +204,9 @@ fn files_passed_with_the_file_option_are_embedded_in_the_config() {
         ..parse_options("# words: hostname=cp1 role=controlplane endpoint=10.0.0.10")
     };
     let imported = import_kubeadm(&[input_file("in.yaml", text)], &options).unwrap();
-    let config = read(imported.config.as_bytes()).unwrap().config;
+    let config = parse_and_validate(imported.config.as_bytes())
+        .unwrap()
+        .config;
     let files = &config.api_server().files;
     assert_eq!(files["audit-policy-file.yaml"], policy);
     assert_eq!(files["sso.crt"], "a certificate\n");

@@ -6,7 +6,7 @@ mod support;
 
 use std::sync::LazyLock;
 
-use machine_config::read;
+use machine_config::parse_and_validate;
 use machine_import::{ImportedConfig, import_kubeadm};
 use proptest::prelude::*;
 use serde_json::{Map, Value};
@@ -280,7 +280,7 @@ parse_options("# words: endpoint=api.example hostname=cp1")
                 return Err(TestCaseError::fail(format!("{problems:#?}\n{text}")));
             }
         };
-        prop_assert!(read(imported.config.as_bytes()).is_ok());
+        prop_assert!(parse_and_validate(imported.config.as_bytes()).is_ok());
         let lost = lost_paths(&documents, &imported);
         prop_assert!(lost.is_empty(), "values neither imported nor reported: {lost:#?}\n{text}\n{}", imported.config);
     }
@@ -339,7 +339,7 @@ proptest! {
             bytes = damaged(&bytes, kind, at, with);
         }
         match import_kubeadm(&[input_file("in.yaml", &bytes)], &parse_options("# words: hostname=cp1 endpoint=a.example")) {
-            Ok(imported) => prop_assert!(read(imported.config.as_bytes()).is_ok()),
+            Ok(imported) => prop_assert!(parse_and_validate(imported.config.as_bytes()).is_ok()),
             Err(refused) => prop_assert!(!refused.problems.is_empty()),
         }
     }

@@ -5,7 +5,7 @@
 mod support;
 
 use machine_config::generate;
-use machine_config::{read, read_secrets};
+use machine_config::{parse_and_validate, parse_secrets_file};
 use machine_import::{ImportedCredentials, import_talos};
 use support::{format_findings, input_file, parse_options};
 
@@ -36,7 +36,7 @@ fn import(files: &[&str]) -> ImportResult {
         .collect();
     let imported = import_talos(&sources, &parse_options(""))
         .map_err(|error| format_findings(&error.problems))?;
-    read(imported.config.as_bytes()).unwrap();
+    parse_and_validate(imported.config.as_bytes()).unwrap();
     let report = format_findings(imported.skipped.iter().chain(&imported.notes));
     Ok((imported.config, report, imported.credentials))
 }
@@ -337,7 +337,7 @@ fn imports_bonds_on_link_gateways_routing_rules_and_vlans() {
         + &document("LinkConfig", second);
     let text = control_plane_with(&(links.clone() + &rule("src: 198.51.100.0/24\ntable: \"100\"")));
     let (config, report, _) = import(&[&text]).unwrap();
-    let config = read(config.as_bytes()).unwrap().config;
+    let config = parse_and_validate(config.as_bytes()).unwrap().config;
     let interfaces = &config.network().interfaces;
     assert!(interfaces[0].rules.is_empty(), "{report}");
     let rule_made = &interfaces[1].rules[0];
@@ -391,11 +391,14 @@ fn proxy_and_registry_passwords_go_into_the_secrets_not_the_config() {
         "{report}"
     );
 
-    let new = generate::new_secrets(std::time::SystemTime::now()).unwrap();
-    let mut secrets = read_secrets(new.expose().as_bytes()).unwrap();
-    assert_eq!(credentials.add_to(&mut secrets), ["proxy", "registries"]);
-    let text = generate::write_secrets(&secrets);
-    let secrets = read_secrets(text.expose().as_bytes()).unwrap();
+    let new = generate::generate_secrets_yaml(std::time::SystemTime::now()).unwrap();
+    let mut secrets = parse_secrets_file(new.expose().as_bytes()).unwrap();
+    assert_eq!(
+        credentials.add_missing_to_secrets(&mut secrets),
+        ["proxy", "registries"]
+    );
+    let text = generate::render_secrets_yaml(&secrets);
+    let secrets = parse_secrets_file(text.expose().as_bytes()).unwrap();
     let proxy = secrets.proxy.as_ref().unwrap();
     assert_eq!(
         (proxy.username.as_str(), proxy.password.expose()),
@@ -409,7 +412,7 @@ fn proxy_and_registry_passwords_go_into_the_secrets_not_the_config() {
     );
     // Credentials that the secrets already contain are not overwritten.
     let mut again = secrets.clone();
-    assert!(credentials.add_to(&mut again).is_empty() && again == secrets);
+    assert!(credentials.add_missing_to_secrets(&mut again).is_empty() && again == secrets);
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! Caches the finding that this host's `/dev/kvm` cannot run virtual machines.
 //!
-//! Only a test boot reveals a broken `/dev/kvm`, and that takes twenty seconds. [`KvmProbeCache`]
+//! Only a test boot reveals a broken `/dev/kvm`, and that takes twenty seconds. [`KvmFailureCache`]
 //! stores the result until the host reboots, and shares it between `machinectl cluster create` and
 //! the QEMU tests.
 //!
@@ -28,18 +28,18 @@ static WRITE_COUNTER: AtomicU32 = AtomicU32::new(0);
 
 /// The cache file which records that KVM does not work on this host with a given QEMU binary.
 #[derive(Debug)]
-pub struct KvmProbeCache {
+pub struct KvmFailureCache {
     path: PathBuf,
     /// The expected content of the cache file. It identifies the boot, the device, the QEMU binary
     /// and the user, so a change to any of them invalidates the cache.
     fingerprint: String,
 }
 
-impl KvmProbeCache {
+impl KvmFailureCache {
     /// Returns the cache for the QEMU binary `program`, given by name or path. Returns `None` if
     /// the result cannot be cached on this host.
     #[must_use]
-    pub fn for_program(program: &str) -> Option<Self> {
+    pub fn for_qemu_binary(program: &str) -> Option<Self> {
         let boot = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;
         let program = find_in_path(program)?;
         // The device's ctime also changes when its permissions do.
@@ -138,10 +138,10 @@ mod tests {
 
     const FAST_EMULATED_BOOT: Duration = Duration::from_secs(9);
 
-    fn host(cache: &Path, boot: &str) -> KvmProbeCache {
+    fn host(cache: &Path, boot: &str) -> KvmFailureCache {
         // Any device will do.
         let device = Path::new("/dev/null").metadata().unwrap();
-        KvmProbeCache::in_directory(cache, boot, &device, &cache.join("qemu"))
+        KvmFailureCache::in_directory(cache, boot, &device, &cache.join("qemu"))
     }
 
     #[test]
@@ -158,7 +158,7 @@ mod tests {
         assert!(!host(cache, "b2").is_known_broken(), "another boot");
         let other = Path::new("/dev/zero").metadata().unwrap();
         assert!(
-            !KvmProbeCache::in_directory(cache, "b1", &other, &cache.join("qemu"))
+            !KvmFailureCache::in_directory(cache, "b1", &other, &cache.join("qemu"))
                 .is_known_broken(),
             "another device"
         );

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use clap::{Args, Parser, Subcommand, ValueEnum, ValueHint};
 
-use crate::time::{parse_duration, parse_lifetime, parse_timeout};
+use crate::time::{parse_certificate_lifetime, parse_duration, parse_timeout};
 
 mod apply;
 mod context;
@@ -34,13 +34,13 @@ pub use generate::{
     GenerateCommand,
 };
 pub use import::{ImportCommand, ImportKubeadmArgs, ImportTalosArgs, MachineRole};
-pub use install::{InstallArgs, MediaArgs};
+pub use install::{CreateInstallerImageArgs, InstallArgs};
 pub use logs::{EventsArgs, LogsArgs};
-pub use power::{DrainArgs, PowerArgs, RebootArgs, ShutdownArgs};
+pub use power::{DrainAndForceArgs, DrainArgs, RebootArgs, ShutdownArgs};
 pub use reset::{ResetArgs, WipeTarget};
 pub use rollout::{RolloutCommand, RolloutWaitArgs, StartRolloutArgs};
-pub use rotate::{EncryptionKeyArgs, RotateCommand};
-pub use support::SupportArgs;
+pub use rotate::{RotateCommand, RotateEncryptionKeyArgs};
+pub use support::SupportBundleArgs;
 pub use token::{CreateTokenArgs, TokenCommand, TokenUsage};
 pub use upgrade::{RollbackArgs, UpgradeArgs};
 
@@ -179,7 +179,7 @@ pub enum Command {
     /// Install a machine that has booted from the installer image. Without a config, list its disks.
     Install(InstallArgs),
     /// Create an installer image with an enrolment bundle or machine configs.
-    Media(MediaArgs),
+    Media(CreateInstallerImageArgs),
     /// Confirm a config that was applied with --mode try, so that it is not reverted.
     Confirm {
         /// Config generation to confirm. Defaults to the generation that awaits confirmation.
@@ -237,7 +237,7 @@ pub enum Command {
     /// Create a support bundle with the machines' status, logs and problems. Secrets are redacted.
     ///
     /// Logs are included for the operator and admin roles. Configs and kubectl output are included only for the admin role.
-    Support(SupportArgs),
+    Support(SupportBundleArgs),
     /// Manage etcd: members, health, backups and recovery.
     #[command(subcommand)]
     Etcd(EtcdCommand),
@@ -275,7 +275,7 @@ pub enum Command {
     Context(ContextCommand),
     /// Manage local clusters of QEMU virtual machines.
     #[command(subcommand)]
-    Cluster(crate::cluster::args::ClusterCommand),
+    Cluster(crate::cluster::args::LocalClusterCommand),
     /// Print a shell completion script.
     #[command(name = "completion", alias = "completions")]
     Completions {
@@ -414,7 +414,7 @@ pub struct KubeconfigArgs {
     #[arg(long, value_name = "URL")]
     pub server: Option<String>,
     /// Validity of the client certificate. Defaults to one year.
-    #[arg(long, value_name = "DURATION", value_parser = parse_lifetime)]
+    #[arg(long, value_name = "DURATION", value_parser = parse_certificate_lifetime)]
     pub lifetime: Option<Duration>,
     /// Overwrite another cluster's entries that have the same name.
     #[arg(long)]

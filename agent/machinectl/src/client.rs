@@ -27,7 +27,7 @@ use crate::context::Context;
 use crate::explain;
 use crate::failure::Failure;
 use crate::target::Target;
-use crate::tls::{self, AcceptedNames};
+use crate::tls::{self, AcceptedServerNames};
 use crate::tls_error::{ConnectionDiagnostics, ErrorRecordingStream};
 
 /// The maximum size of a metrics response. etcd's metrics are a few hundred KiB.
@@ -59,7 +59,7 @@ pub struct ApiConnection {
 pub async fn connect(
     target: &Target,
     context: &Context,
-    names: AcceptedNames,
+    names: AcceptedServerNames,
     timeouts: ClientTimeouts,
 ) -> Result<ApiConnection, Failure> {
     explain::check_client_certificate(context)?;
@@ -82,7 +82,7 @@ async fn open(
 ) -> Result<ApiConnection, Failure> {
     match tokio::time::timeout(timeouts.connect, handshake(target, config)).await {
         Ok(stream) => into_connection(target, stream?, timeouts).await,
-        Err(_) => Err(explain::connect_timeout(target, timeouts.connect)),
+        Err(_) => Err(explain::connect_timeout_failure(target, timeouts.connect)),
     }
 }
 
@@ -127,7 +127,7 @@ async fn into_connection(
 ) -> Result<ApiConnection, Failure> {
     let (_, session) = stream.get_ref();
     let exporter = session
-        .export_keying_material([0_u8; 32], tls::EXPORTER_LABEL, None)
+        .export_keying_material([0_u8; 32], tls::ENROLMENT_EXPORTER_LABEL, None)
         .map_err(|error| {
             Failure::failed(format!(
                 "{target}: cannot export keying material from the TLS session: {error}"
@@ -148,7 +148,7 @@ async fn into_connection(
     });
     let channel = Endpoint::from_static("http://machine")
         .user_agent(concat!("machinectl/", env!("CARGO_PKG_VERSION")))
-        .map_err(|error| explain::transport_error(target, &error, &diagnostics))?
+        .map_err(|error| explain::http2_setup_error(target, &error, &diagnostics))?
         // Without keepalives, a call would wait forever on a connection that the network has
         // silently dropped.
         .http2_keep_alive_interval(Duration::from_secs(10))
@@ -156,7 +156,7 @@ async fn into_connection(
         .keep_alive_while_idle(true)
         .connect_with_connector(connector)
         .await
-        .map_err(|error| explain::transport_error(target, &error, &diagnostics))?;
+        .map_err(|error| explain::http2_setup_error(target, &error, &diagnostics))?;
     Ok(ApiConnection {
         target: target.clone(),
         channel,
@@ -215,7 +215,7 @@ impl ApiConnection {
     }
 
     /// Awaits a gRPC response with the call timeout. `operation` names the call in error messages.
-    pub async fn call<T>(
+    pub async fn await_response<T>(
         &self,
         operation: &str,
         response: impl Future<Output = Result<tonic::Response<T>, tonic::Status>>,
@@ -223,7 +223,7 @@ impl ApiConnection {
         let response = async {
             let response = response
                 .await
-                .map_err(|status| self.explain_status(operation, &status))?;
+                .map_err(|status| self.grpc_status_to_failure(operation, &status))?;
             Ok(response.into_inner())
         };
         self.with_call_timeout(operation, response).await
@@ -237,7 +237,7 @@ impl ApiConnection {
     ) -> Result<T, Failure> {
         match tokio::time::timeout(self.timeouts.call, work).await {
             Ok(result) => result,
-            Err(_) => Err(explain::call_timeout(
+            Err(_) => Err(explain::call_timeout_failure(
                 &self.target,
                 operation,
                 self.timeouts.call,
@@ -256,7 +256,7 @@ impl ApiConnection {
         let fetch = async {
             let response = self.channel.clone().oneshot(request).await;
             let response = response.map_err(|error| {
-                explain::transport_error(&self.target, &error, &self.diagnostics)
+                explain::http2_setup_error(&self.target, &error, &self.diagnostics)
             })?;
             // An agent that does not know the path treats the request as a gRPC call.
             if response.headers().contains_key("grpc-status") {
@@ -280,7 +280,7 @@ impl ApiConnection {
     }
 
     /// Converts the gRPC status of a failed call into an error for the user.
-    pub fn explain_status(&self, operation: &str, status: &tonic::Status) -> Failure {
+    pub fn grpc_status_to_failure(&self, operation: &str, status: &tonic::Status) -> Failure {
         explain::grpc_error(&self.target, operation, status, &self.diagnostics)
     }
 }

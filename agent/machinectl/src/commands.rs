@@ -31,9 +31,11 @@ mod upgrade;
 mod validate;
 mod version;
 
-pub(crate) use bootstrap::is_bootstrapped;
+pub(crate) use bootstrap::is_bootstrap_done_or_requested;
 pub(crate) use etcd::maintenance::format_mebibytes;
-pub(crate) use rollout::display::{newest_rollout as latest_rollout, summary_line as rollout_line};
+pub(crate) use rollout::display::{
+    freshest_rollout_status as latest_rollout, summary_line as rollout_line,
+};
 
 use crate::args::{Cli, Command};
 use crate::dashboard;
@@ -45,18 +47,22 @@ pub async fn run(cli: Cli) -> Result<(), Failure> {
     match cli.command {
         Command::Gen(command) => generate::run(common, command),
         Command::Import(command) => import::run(command),
-        Command::Images { documents, output } => images::run(&documents, output),
+        Command::Images { documents, output } => {
+            images::print_required_container_images(&documents, output)
+        }
         Command::Rotate(command) => rotate::run(&command),
         Command::Validate { documents, output } => validate::run(&documents, output),
         Command::Render(args) => render::run(&args),
         Command::ApplyConfig(args) => apply::run(common, args).await,
         Command::Install(args) => install::run(common, args).await,
-        Command::Media(args) => media::run(&args),
-        Command::Confirm { generation } => config::confirm(common, generation).await,
+        Command::Media(args) => media::write_custom_installer_image(&args),
+        Command::Confirm { generation } => {
+            config::confirm_try_mode_config(common, generation).await
+        }
         Command::Config(command) => config::run(common, command).await,
         Command::Bootstrap { wait } => bootstrap::run(common, wait).await,
         Command::Status { output, wait } => status::run(common, output, wait).await,
-        Command::Plan(args) => plan::run(common, args).await,
+        Command::Plan(args) => plan::print_reconcile_plan_or_state(common, args).await,
         Command::Events(args) => events::run(common, args).await,
         Command::Services(args) => services::run(common, args).await,
         Command::Logs(args) => logs::run(common, args).await,
@@ -73,7 +79,9 @@ pub async fn run(cli: Cli) -> Result<(), Failure> {
         Command::Rollback(args) => upgrade::rollback::run(common, args).await,
         Command::Rollout(command) => Box::pin(rollout::run(common, command)).await,
         Command::Reset(args) => reset::run(common, args).await,
-        Command::Cancel { order } => power::cancel(common, order.unwrap_or_default()).await,
+        Command::Cancel { order } => {
+            power::cancel_pending_operation(common, order.unwrap_or_default()).await
+        }
         Command::Context(command) => context::run(common, command),
         Command::Cluster(command) => crate::cluster::run(common, command).await,
         Command::Completions { shell } => completions::print_completions(shell),

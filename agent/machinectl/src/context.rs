@@ -63,7 +63,7 @@ pub struct Contexts {
 
 /// Returns the path of the contexts file: `MACHINECTL_CONFIG`, or else `machinectl/config.yaml` in
 /// the user's config directory.
-pub fn default_path() -> Result<PathBuf, Failure> {
+pub fn contexts_file_path() -> Result<PathBuf, Failure> {
     if let Some(path) = std::env::var_os("MACHINECTL_CONFIG").filter(|path| !path.is_empty()) {
         return Ok(path.into());
     }
@@ -152,7 +152,7 @@ impl Contexts {
         let text = serde_saphyr::to_string(&file).map_err(|error| {
             Failure::failed(format!("cannot serialize the contexts file: {error}"))
         })?;
-        files::write(&self.path, text.as_bytes(), FileAccess::Owner)
+        files::write_atomically(&self.path, text.as_bytes(), FileAccess::Owner)
     }
 
     /// Returns the path of the contexts file.
@@ -166,14 +166,14 @@ impl Contexts {
     }
 
     /// Returns the name of the current context, which is used when `--context` is not given.
-    pub fn current(&self) -> Option<&str> {
+    pub fn current_name(&self) -> Option<&str> {
         self.current.as_deref()
     }
 
     /// Returns the requested context. If none is requested, returns the current context, or else
     /// the only context.
-    pub fn select(&self, requested: Option<&str>) -> Result<&Context, Failure> {
-        let Some(name) = requested.or(self.current()) else {
+    pub fn requested_or_current(&self, requested: Option<&str>) -> Result<&Context, Failure> {
+        let Some(name) = requested.or(self.current_name()) else {
             return match self.contexts.as_slice() {
                 [only] => Ok(only),
                 [] => Err(
@@ -207,7 +207,7 @@ impl Contexts {
     /// Adds a context. An existing context of the same name is replaced only if it has the same CA
     /// or `force` is set. With the same CA, the existing nodes are kept if the new context lists
     /// none.
-    pub fn add(&mut self, mut context: Context, force: bool) -> Result<(), Failure> {
+    pub fn add_or_replace(&mut self, mut context: Context, force: bool) -> Result<(), Failure> {
         if context.name.is_empty() {
             return Err(Failure::usage("the context name must not be empty"));
         }
@@ -227,7 +227,9 @@ impl Contexts {
                     "context {} already exists and belongs to another cluster",
                     context.name
                 ))
-                .with_next_step("choose another context name, or pass --force to replace the existing context"));
+                .with_next_step(
+                    "choose another context name, or pass --force to replace the existing context",
+                ));
             }
             None => self.contexts.push(context),
         }
@@ -236,16 +238,16 @@ impl Contexts {
 
     /// Sets the current context. Fails if no context has this name.
     pub fn make_current(&mut self, name: &str) -> Result<(), Failure> {
-        self.select(Some(name))?;
+        self.requested_or_current(Some(name))?;
         self.current = Some(name.to_owned());
         Ok(())
     }
 
     /// Removes the named context. If it was the current context, no context is current afterwards.
     pub fn remove(&mut self, name: &str) -> Result<(), Failure> {
-        self.select(Some(name))?;
+        self.requested_or_current(Some(name))?;
         self.contexts.retain(|context| context.name != name);
-        if self.current() == Some(name) {
+        if self.current_name() == Some(name) {
             self.current = None;
         }
         Ok(())
@@ -300,20 +302,33 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("deep/config.yaml");
         let mut contexts = Contexts::load(&path).unwrap();
-        contexts.add(context("no", "ca-1\nca-2\n"), false).unwrap();
+        contexts
+            .add_or_replace(context("no", "ca-1\nca-2\n"), false)
+            .unwrap();
         contexts.make_current("no").unwrap();
         contexts.save().unwrap();
         let again = Contexts::load(&path).unwrap();
-        assert_eq!((again.all(), again.current()), (contexts.all(), Some("no")));
+        assert_eq!(
+            (again.all(), again.current_name()),
+            (contexts.all(), Some("no"))
+        );
         assert!(!format!("{again:?}").contains("BEGIN PRIVATE"));
     }
 
     #[test]
     fn context_of_another_cluster_is_replaced_only_with_force() {
         let mut contexts = contexts_with(vec![context("demo", "one")]);
-        contexts.add(context("demo", "one\n"), false).unwrap();
-        assert!(contexts.add(context("demo", "two"), false).is_err());
-        contexts.add(context("demo", "two"), true).unwrap();
+        contexts
+            .add_or_replace(context("demo", "one\n"), false)
+            .unwrap();
+        assert!(
+            contexts
+                .add_or_replace(context("demo", "two"), false)
+                .is_err()
+        );
+        contexts
+            .add_or_replace(context("demo", "two"), true)
+            .unwrap();
         assert_eq!(contexts.find("demo").unwrap().ca, "two");
     }
 
@@ -322,10 +337,10 @@ mod tests {
         let mut contexts = contexts_with(vec![context("demo", "one")]);
         let mut renewed = context("demo", "one");
         renewed.nodes.clear();
-        contexts.add(renewed.clone(), true).unwrap();
+        contexts.add_or_replace(renewed.clone(), true).unwrap();
         assert_eq!(contexts.find("demo").unwrap().nodes.len(), 1);
         renewed.ca = "two".into();
-        contexts.add(renewed, true).unwrap();
+        contexts.add_or_replace(renewed, true).unwrap();
         assert!(contexts.find("demo").unwrap().nodes.is_empty());
     }
 
@@ -337,7 +352,9 @@ mod tests {
             let path = path.clone();
             std::thread::spawn(move || {
                 let mut contexts = Contexts::load_for_update(&path).unwrap();
-                contexts.add(context(&name, "ca"), false).unwrap();
+                contexts
+                    .add_or_replace(context(&name, "ca"), false)
+                    .unwrap();
                 contexts.save().unwrap();
             })
         };
@@ -351,22 +368,22 @@ mod tests {
         let mut contexts = contexts_with(Vec::new());
         assert!(
             contexts
-                .select(None)
+                .requested_or_current(None)
                 .unwrap_err()
                 .message
                 .contains("no context")
         );
-        contexts.add(context("one", "1"), false).unwrap();
-        assert_eq!(contexts.select(None).unwrap().name, "one");
-        contexts.add(context("two", "2"), false).unwrap();
-        assert!(contexts.select(None).is_err());
+        contexts.add_or_replace(context("one", "1"), false).unwrap();
+        assert_eq!(contexts.requested_or_current(None).unwrap().name, "one");
+        contexts.add_or_replace(context("two", "2"), false).unwrap();
+        assert!(contexts.requested_or_current(None).is_err());
         contexts.make_current("two").unwrap();
-        assert_eq!(contexts.select(None).unwrap().name, "two");
+        assert_eq!(contexts.requested_or_current(None).unwrap().name, "two");
         contexts.remove("two").unwrap();
-        assert_eq!(contexts.select(None).unwrap().name, "one");
+        assert_eq!(contexts.requested_or_current(None).unwrap().name, "one");
         assert!(
             contexts
-                .select(Some("three"))
+                .requested_or_current(Some("three"))
                 .unwrap_err()
                 .message
                 .contains("available: one")
@@ -377,7 +394,7 @@ mod tests {
     fn invalid_contexts_file_error_names_the_file_but_leaks_no_values() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("config.yaml");
-        files::write(
+        files::write_atomically(
             &path,
             "apiVersion: machinectl/v1\ncontexts:\n- name: a\n  kee: hunter2\n".as_bytes(),
             FileAccess::Owner,
@@ -386,7 +403,7 @@ mod tests {
         let failure = Contexts::load(&path).unwrap_err();
         assert!(failure.message.contains("config.yaml"), "{failure}");
         assert!(!failure.message.contains("hunter2"), "{failure}");
-        files::write(
+        files::write_atomically(
             &path,
             "apiVersion: machinectl/v9\n".as_bytes(),
             FileAccess::Owner,

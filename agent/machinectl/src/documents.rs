@@ -69,8 +69,9 @@ pub fn read_configs(
                     "{}: this is the network-config file of a NoCloud seed, not a machine config",
                     path.display()
                 );
-                return Err(Failure::refused(message)
-                    .with_next_step("put the network-config file on the NoCloud seed, beside user-data"));
+                return Err(Failure::refused(message).with_next_step(
+                    "put the network-config file on the NoCloud seed, beside user-data",
+                ));
             }
             Err(refusal) => refused.push(refusal),
         }
@@ -100,7 +101,7 @@ pub fn read_configs(
 }
 
 /// Replaces each directory in `paths` with the YAML files that it contains.
-pub fn expand_directories(paths: Vec<PathBuf>) -> Result<Vec<PathBuf>, Failure> {
+pub fn expand_dirs_to_yaml_files(paths: Vec<PathBuf>) -> Result<Vec<PathBuf>, Failure> {
     let mut all = Vec::new();
     for path in paths {
         if !path.is_dir() {
@@ -159,7 +160,8 @@ pub fn parse_files(
     paths: &[PathBuf],
     secrets: Option<&Path>,
 ) -> Result<Vec<Result<ParsedFile, InvalidFile>>, Failure> {
-    let secrets = secrets.map(|path| files::read(path).map(|bytes| (path, bytes)));
+    let secrets =
+        secrets.map(|path| files::read_up_to_config_limit(path).map(|bytes| (path, bytes)));
     let secrets = secrets.transpose()?;
     let secrets = secrets
         .as_ref()
@@ -173,21 +175,22 @@ fn parse_file(path: &Path, secrets: Option<(&Path, &[u8])>) -> Result<ParsedFile
         failure,
         problems,
     };
-    let own = files::read(path).map_err(|failure| refusal(failure, Vec::new()))?;
+    let own =
+        files::read_up_to_config_limit(path).map_err(|failure| refusal(failure, Vec::new()))?;
     let locate = |problems: Problems| locate_problems(&[(path, 0)], &problems);
-    if machine_config::is_seed_network(&own) {
-        return match machine_config::read_seed_network(&own).map_err(locate) {
+    if machine_config::is_cloud_init_network_config(&own) {
+        return match machine_config::parse_cloud_init_network_config(&own).map_err(locate) {
             Ok(_) => Ok(ParsedFile::SeedNetwork(path.to_owned())),
             Err(problems) => Err(refusal(problems_to_failure(path, &problems), problems)),
         };
     }
     if machine_config::has_only_secrets(&own) {
-        return match machine_config::read_secrets(&own).map_err(locate) {
+        return match machine_config::parse_secrets_file(&own).map_err(locate) {
             Ok(_) => Ok(ParsedFile::Secrets(path.to_owned())),
             Err(problems) => Err(refusal(problems_to_failure(path, &problems), problems)),
         };
     }
-    let own = match machine_config::without_redacted_secrets(&own) {
+    let own = match machine_config::without_redacted_secrets_document(&own) {
         Some(rest) => {
             if secrets.is_none() {
                 crate::tell!(
@@ -203,14 +206,15 @@ fn parse_file(path: &Path, secrets: Option<(&Path, &[u8])>) -> Result<ParsedFile
     // If the config itself is invalid, parse it alone. Its problems would otherwise be buried under
     // errors about cluster secrets that this machine may not hold.
     let only_config_invalid = |secrets: &[u8]| {
-        machine_config::read(&own).is_err() && machine_config::read_secrets(secrets).is_ok()
+        machine_config::parse_and_validate(&own).is_err()
+            && machine_config::parse_secrets_file(secrets).is_ok()
     };
     let bytes = match secrets.and_then(|(_, secrets)| with_role_secrets(&own, secrets)) {
         Some(stream) => stream,
         None if secrets.is_some_and(|(_, secrets)| only_config_invalid(secrets)) => own,
         None => append_secrets(own, secrets.map(|(_, bytes)| bytes)),
     };
-    let problems = match machine_config::read(&bytes) {
+    let problems = match machine_config::parse_and_validate(&bytes) {
         Ok(ConfigBundle { secrets: None, .. }) if secrets.is_some() => {
             let named = secrets.map_or(path, |(named, _)| named);
             vec![(
@@ -254,16 +258,19 @@ fn parse_file(path: &Path, secrets: Option<(&Path, &[u8])>) -> Result<ParsedFile
 pub fn read_secrets(path: &Path) -> Result<ClusterSecrets, Failure> {
     crate::context::warn_if_readable_by_others(path);
     let hint = "specify the cluster's secrets file, which `gen config` writes next to the configs: --secrets FOLDER/secrets.yaml";
-    let bytes = files::read(path).map_err(|failure| failure.with_next_step(hint))?;
-    machine_config::read_secrets(&bytes).map_err(|problems| match machine_config::read(&bytes) {
-        // A machine config holds at most the secrets that this one machine needs.
-        Ok(bundle) => Failure::refused(format!(
-            "{} is the config of machine {}, not a cluster secrets file",
-            path.display(),
-            bundle.config.hostname()
-        ))
-        .with_next_step(hint),
-        Err(_) => problems_to_failure(path, &locate_problems(&[(path, 0)], &problems)),
+    let bytes =
+        files::read_up_to_config_limit(path).map_err(|failure| failure.with_next_step(hint))?;
+    machine_config::parse_secrets_file(&bytes).map_err(|problems| {
+        match machine_config::parse_and_validate(&bytes) {
+            // A machine config holds at most the secrets that this one machine needs.
+            Ok(bundle) => Failure::refused(format!(
+                "{} is the config of machine {}, not a cluster secrets file",
+                path.display(),
+                bundle.config.hostname()
+            ))
+            .with_next_step(hint),
+            Err(_) => problems_to_failure(path, &locate_problems(&[(path, 0)], &problems)),
+        }
     })
 }
 
@@ -271,13 +278,13 @@ pub fn read_secrets(path: &Path) -> Result<ClusterSecrets, Failure> {
 /// Returns `None` for a control plane, a config that already has secrets, or secrets that are not a
 /// whole cluster's.
 fn with_role_secrets(own: &[u8], secrets: &[u8]) -> Option<Vec<u8>> {
-    let bundle = machine_config::read(own).ok()?;
+    let bundle = machine_config::parse_and_validate(own).ok()?;
     if bundle.secrets.is_some() || bundle.config.role().is_control_plane() {
         return None;
     }
-    let all = machine_config::read_secrets(secrets).ok()?;
+    let all = machine_config::parse_secrets_file(secrets).ok()?;
     let config = String::from_utf8(own.to_vec()).ok()?;
-    let combined = generate::attach_secrets(config, &all, SystemTime::now()).ok()?;
+    let combined = generate::attach_secrets_for_role(config, &all, SystemTime::now()).ok()?;
     Some(combined.to_yaml_stream().expose().as_bytes().to_vec())
 }
 

@@ -53,16 +53,16 @@ pub async fn connect_with_code(
         .with_next_step("an enrolment code is only for a machine's first config: omit --code to replace the existing config"));
     }
     let proof = code
-        .proof(ProofSender::Client, link.tls_exporter())
+        .compute_proof(ProofSender::Client, link.tls_exporter())
         .to_vec();
     let response = link
-        .call(
+        .await_response(
             "prove",
             link.enrolment_client().prove(ProveRequest { proof }),
         )
         .await;
     let response = response.map_err(|failure| explain_rejected_code(target, failure))?;
-    if !code.verify(ProofSender::Machine, link.tls_exporter(), &response.proof) {
+    if !code.verify_proof(ProofSender::Machine, link.tls_exporter(), &response.proof) {
         return Err(Failure::not_permitted(format!(
             "{target} could not prove that it knows the enrolment code; the config was not sent"
         ))
@@ -91,7 +91,7 @@ async fn send_config(link: &ApiConnection, document: &[u8], dry_run: bool) -> Re
         sent_ms: Timestamp::now().as_millisecond(),
     };
     Ok(link
-        .call("enrol", link.enrolment_client().enrol(request))
+        .await_response("enrol", link.enrolment_client().enrol(request))
         .await?
         .generation)
 }

@@ -52,13 +52,13 @@ pub fn check_client_certificate(context: &Context) -> Result<(), Failure> {
             "context {}: the client certificate for {} expired on {when}",
             context.name, facts.common_name
         ))
-        .with_next_step(identity::renewal_hint(context, &facts)));
+        .with_next_step(identity::client_certificate_renewal_hint(context, &facts)));
     }
     Ok(())
 }
 
 /// Returns the failure for a connection attempt that timed out.
-pub fn connect_timeout(target: &Target, waited: Duration) -> Failure {
+pub fn connect_timeout_failure(target: &Target, waited: Duration) -> Failure {
     Failure::unreachable(format!(
         "{target} did not respond to the connection attempt within {}",
         time::format_duration(waited)
@@ -67,7 +67,7 @@ pub fn connect_timeout(target: &Target, waited: Duration) -> Failure {
 }
 
 /// Returns the failure for an API call that timed out.
-pub fn call_timeout(target: &Target, verb: &str, waited: Duration) -> Failure {
+pub fn call_timeout_failure(target: &Target, verb: &str, waited: Duration) -> Failure {
     Failure::unreachable(format!(
         "{target}: {verb}: no response within {}",
         time::format_duration(waited)
@@ -236,13 +236,16 @@ fn connection_lost(
         ))
         .with_next_step("check that --context is the right one for this machine: machinectl context list");
     }
-    Failure::unreachable(format!("{target}: {operation}: the connection to the machine API was lost")).with_next_step(
+    Failure::unreachable(format!(
+        "{target}: {operation}: the connection to the machine API was lost"
+    ))
+    .with_next_step(
         "the machine or its agent may be restarting; check again with: machinectl status",
     )
 }
 
 /// Explains a failure to set up HTTP/2 on a TLS connection.
-pub fn transport_error(
+pub fn http2_setup_error(
     target: &Target,
     _error: &tonic::transport::Error,
     diagnostics: &ConnectionDiagnostics,

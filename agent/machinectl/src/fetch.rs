@@ -44,13 +44,13 @@ pub fn download(url: &str, folder: &Path) -> Result<PathBuf, Failure> {
         curl.args(["--silent", "--show-error"])
     };
     curl.args(["--speed-limit", "1000", "--speed-time", "60", "--output"]);
-    run_command(curl.arg(&file).arg("--").arg(url), "curl")?;
+    run_external_command(curl.arg(&file).arg("--").arg(url), "curl")?;
     Ok(file)
 }
 
 /// Runs an external command. If it fails, the last line of its standard error becomes the failure
 /// message.
-pub fn run_command(command: &mut Command, name: &str) -> Result<(), Failure> {
+pub fn run_external_command(command: &mut Command, name: &str) -> Result<(), Failure> {
     let output = command.output().map_err(|error| {
         Failure::failed(format!(
             "cannot run {name}: {}",

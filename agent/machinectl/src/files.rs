@@ -22,7 +22,7 @@ pub enum FileAccess {
 }
 
 /// Reads a file, or standard input for `-`, up to one byte more than the config size limit.
-pub fn read(path: &Path) -> Result<Vec<u8>, Failure> {
+pub fn read_up_to_config_limit(path: &Path) -> Result<Vec<u8>, Failure> {
     // One byte over the machine's limit is enough to report that the file is too large.
     let limit = u64::try_from(machined_proto::DOCUMENT_LIMIT).unwrap_or(u64::MAX) + 1;
     read_limited(limit, path)
@@ -92,7 +92,7 @@ fn resolve_write_path(path: &Path) -> Result<PathBuf, Failure> {
 
 /// Writes a file atomically and durably: temporary file, fsync, rename, then fsync of the
 /// directory.
-pub fn write(path: &Path, content: &[u8], access: FileAccess) -> Result<(), Failure> {
+pub fn write_atomically(path: &Path, content: &[u8], access: FileAccess) -> Result<(), Failure> {
     let mode = match access {
         FileAccess::Owner => 0o600,
         FileAccess::Everyone => 0o644,
@@ -115,14 +115,14 @@ pub fn write(path: &Path, content: &[u8], access: FileAccess) -> Result<(), Fail
 }
 
 /// Writes a file atomically. Fails if the file already exists, unless `force` is set.
-pub fn write_new(
+pub fn write_if_absent_or_forced(
     path: &Path,
     content: &[u8],
     access: FileAccess,
     force: bool,
 ) -> Result<(), Failure> {
     ensure_absent(path, force)?;
-    write(path, content, access)
+    write_atomically(path, content, access)
 }
 
 /// A file that is written incrementally and appears at its path only after [`AtomicFile::commit`].
@@ -136,7 +136,7 @@ pub struct AtomicFile {
 impl AtomicFile {
     /// Starts a new file that only its owner can read. Fails if the path already exists, unless
     /// `force` is set.
-    pub fn open(path: &Path, force: bool) -> Result<Self, Failure> {
+    pub fn create_owner_only(path: &Path, force: bool) -> Result<Self, Failure> {
         ensure_absent(path, force)?;
         let mut options = OpenOptions::new();
         let options = options.preserve_mode(false).mode(0o600);
@@ -177,14 +177,20 @@ pub fn back_up_if_changed(path: &Path, new: &[u8]) -> Result<(), Failure> {
         // A hard link keeps the original in place at all times and preserves its permissions.
         match std::fs::hard_link(&place, &name) {
             Ok(()) => {
-                crate::tell!("saved a backup of the file that is being replaced as {}", Path::new(&name).display());
+                crate::tell!(
+                    "saved a backup of the file that is being replaced as {}",
+                    Path::new(&name).display()
+                );
                 return Ok(());
             }
             Err(error) if error.kind() == std::io::ErrorKind::AlreadyExists => {}
             // The file system may not support hard links, so copy the file instead.
             Err(_) => {
-                write(Path::new(&name), &old, FileAccess::Owner)?;
-                crate::tell!("saved a backup of the file that is being replaced as {}", Path::new(&name).display());
+                write_atomically(Path::new(&name), &old, FileAccess::Owner)?;
+                crate::tell!(
+                    "saved a backup of the file that is being replaced as {}",
+                    Path::new(&name).display()
+                );
                 return Ok(());
             }
         }
@@ -268,7 +274,7 @@ pub fn create_dirs(path: &Path, access: FileAccess) -> Result<(), Failure> {
 }
 
 /// Writes text to standard output. A broken pipe, as with `| head`, is not an error.
-pub fn print(text: &str) -> Result<(), Failure> {
+pub fn print_to_stdout(text: &str) -> Result<(), Failure> {
     let mut out = std::io::stdout().lock();
     match out
         .write_all(printable(text).as_bytes())
@@ -290,7 +296,9 @@ pub fn print_to_stderr(text: std::fmt::Arguments<'_>) {
     let _ = writeln!(
         std::io::stderr(),
         "{}",
-        printable(&crate::name::adapt_commands(text.to_string()))
+        printable(&crate::name::insert_program_name_and_context(
+            text.to_string()
+        ))
     );
 }
 
@@ -350,11 +358,11 @@ mod tests {
     fn secret_file_is_owner_only_even_if_it_replaces_a_public_file() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("new/secrets.yaml");
-        write(&path, b"a", FileAccess::Owner).unwrap();
+        write_atomically(&path, b"a", FileAccess::Owner).unwrap();
         assert_eq!(mode(&path), 0o600);
         assert_eq!(mode(path.parent().unwrap()), 0o700);
         std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o666)).unwrap();
-        write(&path, b"b", FileAccess::Owner).unwrap();
+        write_atomically(&path, b"b", FileAccess::Owner).unwrap();
         assert_eq!(
             (mode(&path), std::fs::read(&path).unwrap()),
             (0o600, b"b".to_vec())
@@ -365,11 +373,12 @@ mod tests {
     fn an_existing_file_is_kept_unless_forced() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("secrets.yaml");
-        write_new(&path, b"first", FileAccess::Owner, false).unwrap();
-        let failure = write_new(&path, b"second", FileAccess::Owner, false).unwrap_err();
+        write_if_absent_or_forced(&path, b"first", FileAccess::Owner, false).unwrap();
+        let failure =
+            write_if_absent_or_forced(&path, b"second", FileAccess::Owner, false).unwrap_err();
         assert!(failure.message.contains("already exists"), "{failure}");
         assert_eq!(std::fs::read(&path).unwrap(), b"first");
-        write_new(&path, b"second", FileAccess::Owner, true).unwrap();
+        write_if_absent_or_forced(&path, b"second", FileAccess::Owner, true).unwrap();
         assert_eq!(std::fs::read(&path).unwrap(), b"second");
     }
 
@@ -377,9 +386,9 @@ mod tests {
     fn write_follows_symlinks_and_refuses_non_regular_files() {
         let dir = tempfile::tempdir().unwrap();
         let (file, link) = (dir.path().join("mine"), dir.path().join("link"));
-        write(&file, b"old", FileAccess::Owner).unwrap();
+        write_atomically(&file, b"old", FileAccess::Owner).unwrap();
         std::os::unix::fs::symlink("mine", &link).unwrap();
-        write(&link, b"new", FileAccess::Owner).unwrap();
+        write_atomically(&link, b"new", FileAccess::Owner).unwrap();
         assert!(link.symlink_metadata().unwrap().is_symlink());
         assert_eq!(std::fs::read(&file).unwrap(), b"new");
         let nowhere = dir.path().join("nowhere");
@@ -393,9 +402,10 @@ mod tests {
             (&nowhere, "a dangling symlink"),
             (dir.path(), "a directory"),
         ] {
-            let refused = write_new(path, b"new", FileAccess::Owner, true).unwrap_err();
+            let refused =
+                write_if_absent_or_forced(path, b"new", FileAccess::Owner, true).unwrap_err();
             assert!(refused.message.contains(why), "{refused}");
-            assert!(AtomicFile::open(path, true).is_err());
+            assert!(AtomicFile::create_owner_only(path, true).is_err());
         }
     }
 
@@ -412,7 +422,7 @@ mod tests {
 
     #[test]
     fn missing_file_error_includes_the_path() {
-        let failure = read(Path::new("/nowhere/at/all.yaml")).unwrap_err();
+        let failure = read_up_to_config_limit(Path::new("/nowhere/at/all.yaml")).unwrap_err();
         assert_eq!(
             failure.message,
             "cannot read /nowhere/at/all.yaml: no such file or directory"

@@ -27,11 +27,11 @@ pub async fn run_concurrently<T, F>(
 where
     F: Future<Output = Result<T, Failure>>,
 {
-    run_at_most(MAX_CONCURRENT_MACHINES, targets, work).await
+    run_with_concurrency_limit(MAX_CONCURRENT_MACHINES, targets, work).await
 }
 
 /// Like [`run_concurrently`], but with `limit` targets at a time.
-pub async fn run_at_most<T, F>(
+pub async fn run_with_concurrency_limit<T, F>(
     limit: usize,
     targets: Vec<Target>,
     work: impl Fn(Target) -> F,

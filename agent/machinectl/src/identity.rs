@@ -21,7 +21,7 @@ const DAY: Duration = Duration::from_secs(24 * 3600);
 
 /// The certificate name shared by all machines that boot from one installer image and wait for a
 /// config. It ends in `.invalid`, so no real host has it.
-pub const UNCONFIGURED_MACHINE_NAME: &str = "any-machine.machined.invalid";
+pub const SHARED_INSTALLER_CERT_NAME: &str = "any-machine.machined.invalid";
 
 /// The user, role and lifetime for a new client certificate.
 #[derive(Clone, Debug)]
@@ -49,7 +49,7 @@ impl ClientCertSpec {
 
 /// Returns the hint for renewing a context's client certificate. Non-admins are told to ask an
 /// admin, because only admins should have the cluster's secrets.
-pub fn renewal_hint(context: &Context, facts: &CertificateFacts) -> String {
+pub fn client_certificate_renewal_hint(context: &Context, facts: &CertificateFacts) -> String {
     let add = command!(
         "machinectl context add {} --secrets secrets.yaml",
         context.name
@@ -87,7 +87,7 @@ fn machine_ca(secrets: &ClusterSecrets) -> Result<CertificateAuthority, Failure>
 }
 
 /// Creates a context with a newly issued client certificate.
-pub fn new_context(
+pub fn new_context_with_client_cert(
     name: &str,
     nodes: Vec<ContextNode>,
     secrets: &ClusterSecrets,
@@ -96,7 +96,7 @@ pub fn new_context(
     let ca = machine_ca(secrets)?;
     let request = LeafCertificateSpec {
         common_name: client.user.clone(),
-        organizations: vec![client.role.organization()],
+        organizations: vec![client.role.x509_organization()],
         usage: TlsUsage::Client,
         dns: BTreeSet::new(),
         ips: BTreeSet::new(),
@@ -115,17 +115,17 @@ pub fn new_context(
 }
 
 /// Issues the enrolment bundle that is shared by all machines that boot from one installer image.
-pub fn installer_enrolment_bundle(
+pub fn issue_installer_enrolment_bundle(
     secrets: &ClusterSecrets,
     lifetime: Duration,
 ) -> Result<Secret, Failure> {
-    enrolment_bundle(secrets, UNCONFIGURED_MACHINE_NAME, &[], lifetime)
+    issue_enrolment_bundle(secrets, SHARED_INSTALLER_CERT_NAME, &[], lifetime)
 }
 
 /// Issues the PEM bundle that a machine authenticates with on first boot: its certificate, the
 /// machine CA and its private key. The bundle is short-lived and meant for one enrolment, so a
 /// later leak is harmless.
-pub fn enrolment_bundle(
+pub fn issue_enrolment_bundle(
     secrets: &ClusterSecrets,
     name: &str,
     ips: &[IpAddr],
@@ -162,14 +162,14 @@ mod tests {
     use super::*;
 
     fn context_with_certificate(role: ClientRole, days: u32) -> (Context, CertificateFacts) {
-        let text = machine_config::generate::new_secrets(SystemTime::now()).unwrap();
-        let secrets = machine_config::read_secrets(text.expose().as_bytes()).unwrap();
+        let text = machine_config::generate::generate_secrets_yaml(SystemTime::now()).unwrap();
+        let secrets = machine_config::parse_secrets_file(text.expose().as_bytes()).unwrap();
         let client = ClientCertSpec {
             user: "kim".to_owned(),
             role,
             lifetime: DAY * days,
         };
-        let context = new_context("demo", Vec::new(), &secrets, &client).unwrap();
+        let context = new_context_with_client_cert("demo", Vec::new(), &secrets, &client).unwrap();
         let facts = machine_pki::inspect_certificate(&context.certificate).unwrap();
         (context, facts)
     }
@@ -186,13 +186,13 @@ mod tests {
     #[test]
     fn renewal_hint_tells_non_admins_to_ask_for_a_new_certificate() {
         let (context, facts) = context_with_certificate(ClientRole::Reader, 30);
-        let hint = renewal_hint(&context, &facts);
+        let hint = client_certificate_renewal_hint(&context, &facts);
         assert!(
             hint.starts_with("ask whoever has the cluster's secrets")
                 && hint.ends_with("--role reader --user kim"),
             "{hint}"
         );
         let (context, facts) = context_with_certificate(ClientRole::Admin, 365);
-        assert!(renewal_hint(&context, &facts).starts_with("issue a new client certificate from the cluster's secrets: machinectl context add demo --secrets"));
+        assert!(client_certificate_renewal_hint(&context, &facts).starts_with("issue a new client certificate from the cluster's secrets: machinectl context add demo --secrets"));
     }
 }

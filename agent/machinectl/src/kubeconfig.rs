@@ -30,7 +30,10 @@ pub struct MergedKubeconfig {
 
 /// Returns the kubeconfig that a machine issued. For a local test cluster, rewrites the server
 /// address so that this computer can reach the API server.
-pub fn from_response(target: &Target, response: KubeconfigResponse) -> Result<String, Failure> {
+pub fn kubeconfig_text_from_response(
+    target: &Target,
+    response: KubeconfigResponse,
+) -> Result<String, Failure> {
     let text = String::from_utf8(response.kubeconfig).map_err(|_| {
         Failure::failed(format!(
             "{target}: the returned kubeconfig is not valid UTF-8"

@@ -4,7 +4,7 @@
 //! library, so that tests can use it.
 //!
 //! `println!` and `eprintln!` panic on a closed pipe, so they are forbidden; use [`tell!`] and
-//! [`files::print_rendered`].
+//! [`files::print_to_stdout`].
 #![deny(clippy::print_stdout, clippy::print_stderr)]
 
 pub mod args;

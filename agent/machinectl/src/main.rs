@@ -14,8 +14,9 @@ fn main() -> ExitCode {
             let arguments = command_line();
             let suggestion =
                 foreign_commands::suggest_equivalent(&error, arguments.iter().skip(1).cloned());
-            let suggestion = suggestion
-                .or_else(|| typos::suggest_correction(&error, &arguments, session::is_known_node));
+            let suggestion = suggestion.or_else(|| {
+                typos::suggest_correction(&error, &arguments, session::is_node_in_any_context)
+            });
             let Some(failure) = suggestion else {
                 error.exit()
             };

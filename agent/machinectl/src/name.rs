@@ -61,18 +61,18 @@ pub fn program_name() -> &'static str {
 
 /// Records the explicitly selected context, so that suggested commands include it and target the
 /// same cluster.
-pub fn set_selected_context(context: &str) {
+pub fn set_context_for_suggested_commands(context: &str) {
     let _ = SELECTED_CONTEXT.set(context.to_owned());
 }
 
 /// Whether a command contacts the machines of a context.
-pub fn uses_context(command: &str) -> bool {
+pub fn command_contacts_machines(command: &str) -> bool {
     CONTEXT_COMMANDS.contains(&command)
 }
 
 /// Rewrites each `machinectl` command in a message with the actual program name and the selected
 /// context.
-pub fn adapt_commands(text: String) -> String {
+pub fn insert_program_name_and_context(text: String) -> String {
     match (program_name(), SELECTED_CONTEXT.get()) {
         (DEFAULT_PROGRAM_NAME, None) => text,
         (name, context) => rewrite_commands(&text, name, context.map(String::as_str)),
@@ -85,7 +85,7 @@ fn rewrite_commands(text: &str, name: &str, context: Option<&str>) -> String {
     for rest in parts {
         rewritten.push_str(&format!("{name} "));
         let end = rest.find(|c: char| !c.is_ascii_lowercase() && c != '-');
-        let needs_context = uses_context(&rest[..end.unwrap_or(rest.len())]);
+        let needs_context = command_contacts_machines(&rest[..end.unwrap_or(rest.len())]);
         if let Some(context) = context.filter(|_| needs_context) {
             rewritten.push_str(&format!("-c {} ", shell_quote(context)));
         }

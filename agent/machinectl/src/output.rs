@@ -13,7 +13,10 @@ pub fn format_table(header: &[&str], rows: impl IntoIterator<Item = Vec<String>>
 }
 
 /// Formats a borderless table without wrapping, for output to a file.
-pub fn format_wide_table(header: &[&str], rows: impl IntoIterator<Item = Vec<String>>) -> String {
+pub fn format_unwrapped_table(
+    header: &[&str],
+    rows: impl IntoIterator<Item = Vec<String>>,
+) -> String {
     render_table(ContentArrangement::Disabled, header, rows)
 }
 
@@ -78,7 +81,7 @@ pub fn split_cause_and_next_step(message: &str, next: &str) -> (String, String) 
 
 /// Serializes a value as JSON or YAML. `OutputFormat::Table` produces YAML, because tables are built
 /// separately.
-pub fn encode(value: &Value, format: OutputFormat) -> Result<String, Failure> {
+pub fn to_json_or_yaml(value: &Value, format: OutputFormat) -> Result<String, Failure> {
     let to_failure =
         |error: String| Failure::failed(format!("cannot serialize the result: {error}"));
     match format {
@@ -101,8 +104,10 @@ pub fn print_result(
     table: impl FnOnce() -> String,
 ) -> Result<(), Failure> {
     match format {
-        OutputFormat::Table => files::print(&table()),
-        OutputFormat::Json | OutputFormat::Yaml => files::print(&encode(value, format)?),
+        OutputFormat::Table => files::print_to_stdout(&table()),
+        OutputFormat::Json | OutputFormat::Yaml => {
+            files::print_to_stdout(&to_json_or_yaml(value, format)?)
+        }
     }
 }
 
@@ -159,7 +164,7 @@ mod tests {
     #[test]
     fn yaml_output_preserves_strings_that_look_like_other_types() {
         let value = serde_json::json!({"a": "no", "b": "1", "c": "line\nline\n", "d": "null"});
-        let text = encode(&value, OutputFormat::Yaml).unwrap();
+        let text = to_json_or_yaml(&value, OutputFormat::Yaml).unwrap();
         assert_eq!(serde_saphyr::from_str::<Value>(&text).unwrap(), value);
     }
 }

@@ -11,7 +11,7 @@ use crate::failure::Failure;
 use crate::name;
 use crate::output;
 use crate::target::{self, ContextNode, Target};
-use crate::tls::AcceptedNames;
+use crate::tls::AcceptedServerNames;
 
 /// The default connect timeout. It includes the TLS handshake with a machine that may be emulated
 /// and busy.
@@ -50,16 +50,16 @@ pub fn requested_context(common: &GlobalArgs) -> Option<&str> {
 
 /// Loads the contexts file from its default path.
 pub fn load_contexts() -> Result<Contexts, Failure> {
-    Contexts::load(&context::default_path()?)
+    Contexts::load(&context::contexts_file_path()?)
 }
 
 /// Locks and loads the contexts file from its default path, for an update.
 pub fn load_contexts_for_update() -> Result<Contexts, Failure> {
-    Contexts::load_for_update(&context::default_path()?)
+    Contexts::load_for_update(&context::contexts_file_path()?)
 }
 
 /// Whether any context has a machine with this name.
-pub fn is_known_node(name: &str) -> bool {
+pub fn is_node_in_any_context(name: &str) -> bool {
     let contexts = load_contexts();
     let all = contexts.iter().flat_map(|contexts| contexts.all());
     all.flat_map(|context| &context.nodes)
@@ -69,9 +69,11 @@ pub fn is_known_node(name: &str) -> bool {
 impl Session {
     /// Opens a session for the context that the command line selects.
     pub fn open(common: &GlobalArgs) -> Result<Self, Failure> {
-        let context = load_contexts()?.select(requested_context(common))?.clone();
+        let context = load_contexts()?
+            .requested_or_current(requested_context(common))?
+            .clone();
         if let Some(name) = requested_context(common) {
-            name::set_selected_context(name);
+            name::set_context_for_suggested_commands(name);
         }
         Ok(Self {
             context,
@@ -102,8 +104,8 @@ impl Session {
 
     /// Returns the machines selected with `-n` for a disruptive command, which must not default to
     /// the whole cluster.
-    pub fn named_targets(&self, verb: &str) -> Result<Vec<Target>, Failure> {
-        target::resolve_named_targets(&self.node_args, &self.context.nodes, verb)
+    pub fn require_explicit_targets(&self, verb: &str) -> Result<Vec<Target>, Failure> {
+        target::resolve_explicit_targets(&self.node_args, &self.context.nodes, verb)
     }
 
     /// Returns the single selected machine, or an error if the selection is not exactly one
@@ -129,7 +131,7 @@ impl Session {
 
     /// Connects to a machine, whose certificate must be valid for the target's name.
     pub async fn connect(&self, target: &Target) -> Result<ApiConnection, Failure> {
-        self.connect_with_names(target, AcceptedNames::TargetOnly)
+        self.connect_with_names(target, AcceptedServerNames::TargetOnly)
             .await
     }
 
@@ -139,14 +141,14 @@ impl Session {
         &self,
         target: &Target,
     ) -> Result<ApiConnection, Failure> {
-        self.connect_with_names(target, AcceptedNames::TargetOrInstaller)
+        self.connect_with_names(target, AcceptedServerNames::TargetOrInstaller)
             .await
     }
 
     async fn connect_with_names(
         &self,
         target: &Target,
-        names: AcceptedNames,
+        names: AcceptedServerNames,
     ) -> Result<ApiConnection, Failure> {
         let connected = client::connect(target, &self.context, names, self.limits).await;
         connected.map_err(|failure| self.explain_unknown_node(target, failure))

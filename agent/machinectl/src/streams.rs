@@ -26,19 +26,21 @@ where
     let (open, line) = (&open, &line);
     // A stream with `--follow` never ends, so all machines must run at once: a machine queued
     // behind the concurrency limit would never start.
-    let outcomes = fleet::run_at_most(targets.len(), targets, |target| async move {
+    let outcomes = fleet::run_with_concurrency_limit(targets.len(), targets, |target| async move {
         let link = session.connect(&target).await?;
-        let mut stream = link.call(verb, open(link.machine_client())).await?;
+        let mut stream = link
+            .await_response(verb, open(link.machine_client()))
+            .await?;
         let node = several.then(|| target.label());
         loop {
             match stream.message().await {
                 Ok(Some(item)) => {
                     if let Some(text) = line(node, &item) {
-                        files::print(&text)?;
+                        files::print_to_stdout(&text)?;
                     }
                 }
                 Ok(None) => return Ok(()),
-                Err(status) => return Err(link.explain_status(verb, &status)),
+                Err(status) => return Err(link.grpc_status_to_failure(verb, &status)),
             }
         }
     })

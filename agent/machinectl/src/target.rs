@@ -84,11 +84,11 @@ impl FromStr for Target {
         check_host(host, text)?;
         let port = match port {
             None => machined_proto::PORT,
-            Some(port) => port
-                .parse()
-                .ok()
-                .filter(|port| *port != 0)
-                .ok_or_else(|| format!("the port `{port}` in the node address `{text}` is not a number from 1 to 65535"))?,
+            Some(port) => port.parse().ok().filter(|port| *port != 0).ok_or_else(|| {
+                format!(
+                    "the port `{port}` in the node address `{text}` is not a number from 1 to 65535"
+                )
+            })?,
         };
         Ok(Self {
             name: name.map(str::to_owned),
@@ -182,7 +182,7 @@ pub fn resolve_single_target(
 
 /// Resolves the targets of a disruptive command. If the context has several nodes, the targets must
 /// be named with `-n`.
-pub fn resolve_named_targets(
+pub fn resolve_explicit_targets(
     node_args: &[String],
     context_nodes: &[ContextNode],
     verb: &str,
@@ -292,15 +292,15 @@ mod tests {
         assert!(resolve_targets(&node_args(&["cp1", "cp1"]), &known).is_err());
         assert!(resolve_targets(&[], &[]).is_err());
         assert!(resolve_single_target(&[], &known, "bootstrap").is_err());
-        assert!(resolve_named_targets(&[], &known, "reboot").is_err());
+        assert!(resolve_explicit_targets(&[], &known, "reboot").is_err());
         assert_eq!(
-            resolve_named_targets(&[], &known[..1], "reboot")
+            resolve_explicit_targets(&[], &known[..1], "reboot")
                 .unwrap()
                 .len(),
             1
         );
         assert_eq!(
-            resolve_named_targets(&node_args(&["cp1", "w1"]), &known, "reboot")
+            resolve_explicit_targets(&node_args(&["cp1", "w1"]), &known, "reboot")
                 .unwrap()
                 .len(),
             2

@@ -35,7 +35,7 @@ pub fn parse_timeout(text: &str) -> Result<Duration, String> {
 
 /// Parses a certificate lifetime. It must be at least a minute, or the certificate would expire
 /// before it is used.
-pub fn parse_lifetime(text: &str) -> Result<Duration, String> {
+pub fn parse_certificate_lifetime(text: &str) -> Result<Duration, String> {
     let read = parse_duration(text)?;
     if read < Duration::from_secs(60) {
         Err(format!(
@@ -47,12 +47,13 @@ pub fn parse_lifetime(text: &str) -> Result<Duration, String> {
 }
 
 /// Parses an RFC 3339 time, or a duration before `now`, into milliseconds since the epoch.
-pub fn parse_since(text: &str, now: Timestamp) -> Result<i64, String> {
+pub fn parse_since_to_epoch_ms(text: &str, now: Timestamp) -> Result<i64, String> {
     if let Ok(timestamp) = text.parse::<Timestamp>() {
         return Ok(timestamp.as_millisecond());
     }
-    let ago = parse_duration(text)
-        .map_err(|_| format!("the --since time `{text}` is neither a duration such as 10m nor an RFC 3339 time"))?;
+    let ago = parse_duration(text).map_err(|_| {
+        format!("the --since time `{text}` is neither a duration such as 10m nor an RFC 3339 time")
+    })?;
     let ago = SignedDuration::try_from(ago)
         .map_err(|_| format!("the --since time `{text}` is too long ago"))?;
     let timestamp = now
@@ -113,18 +114,23 @@ mod tests {
         ] {
             assert!(parse_duration(text).is_err(), "{text}");
         }
-        assert!(parse_lifetime("0s").is_err() && parse_lifetime("59").is_err());
-        assert_eq!(parse_lifetime("1m"), Ok(Duration::from_secs(60)));
+        assert!(
+            parse_certificate_lifetime("0s").is_err() && parse_certificate_lifetime("59").is_err()
+        );
+        assert_eq!(
+            parse_certificate_lifetime("1m"),
+            Ok(Duration::from_secs(60))
+        );
     }
 
     #[test]
     fn relative_and_absolute_times_are_parsed_and_formatted() {
         let now: Timestamp = "2026-01-01T00:10:00Z".parse().unwrap();
         assert_eq!(
-            parse_since("10m", now),
-            parse_since("2026-01-01T00:00:00Z", now)
+            parse_since_to_epoch_ms("10m", now),
+            parse_since_to_epoch_ms("2026-01-01T00:00:00Z", now)
         );
-        assert!(parse_since("yesterday-ish", now).is_err());
+        assert!(parse_since_to_epoch_ms("yesterday-ish", now).is_err());
         assert_eq!(
             format_timestamp(now.as_millisecond()),
             "2026-01-01T00:10:00Z"

@@ -13,14 +13,14 @@ use rustls::{ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme
 
 use crate::context::Context;
 use crate::failure::Failure;
-use crate::identity::UNCONFIGURED_MACHINE_NAME;
+use crate::identity::SHARED_INSTALLER_CERT_NAME;
 
 /// The TLS exporter label that binds an enrolment code proof to one connection.
-pub const EXPORTER_LABEL: &[u8] = b"EXPORTER-machined-enrolment";
+pub const ENROLMENT_EXPORTER_LABEL: &[u8] = b"EXPORTER-machined-enrolment";
 
 /// Which names are accepted in a machine's server certificate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum AcceptedNames {
+pub enum AcceptedServerNames {
     /// Only the target's own name.
     TargetOnly,
     /// Also the shared name of machines that booted from an installer image. Anyone with the image
@@ -35,7 +35,10 @@ pub const INSTALLER_CERT_ERROR: &str =
 
 /// Builds a TLS 1.3 config that presents the context's client certificate and verifies the machine
 /// against the machine CA.
-pub fn mutual_tls_config(context: &Context, names: AcceptedNames) -> Result<ClientConfig, Failure> {
+pub fn mutual_tls_config(
+    context: &Context,
+    names: AcceptedServerNames,
+) -> Result<ClientConfig, Failure> {
     let load_failure = |what: &str| {
         Failure::usage(format!("context {}: cannot load {what}", context.name))
             .with_next_step("recreate the context: machinectl context add … --force")
@@ -111,7 +114,7 @@ fn private_key(key: &Secret) -> Option<PrivateKeyDer<'static>> {
 #[derive(Debug)]
 struct MachineCaVerifier {
     inner: Arc<WebPkiServerVerifier>,
-    names: AcceptedNames,
+    names: AcceptedServerNames,
 }
 
 impl ServerCertVerifier for MachineCaVerifier {
@@ -131,11 +134,11 @@ impl ServerCertVerifier for MachineCaVerifier {
         };
         match verify(server_name) {
             Err(error @ InvalidCertificate(NotValidForName | NotValidForNameContext { .. })) => {
-                let any = ServerName::try_from(UNCONFIGURED_MACHINE_NAME);
+                let any = ServerName::try_from(SHARED_INSTALLER_CERT_NAME);
                 match (any.ok().and_then(|any| verify(&any).ok()), self.names) {
                     (None, _) => Err(error),
-                    (Some(verified), AcceptedNames::TargetOrInstaller) => Ok(verified),
-                    (Some(_), AcceptedNames::TargetOnly) => {
+                    (Some(verified), AcceptedServerNames::TargetOrInstaller) => Ok(verified),
+                    (Some(_), AcceptedServerNames::TargetOnly) => {
                         Err(rustls::Error::General(INSTALLER_CERT_ERROR.to_owned()))
                     }
                 }

@@ -112,7 +112,7 @@ fn contacts_machines(words: &[String]) -> bool {
     let cli = examples::command_with_examples();
     let mut words = words.iter().skip(1);
     let command = words.find(|text| cli.find_subcommand(text).is_some());
-    command.is_some_and(|command| name::uses_context(command))
+    command.is_some_and(|command| name::command_contacts_machines(command))
 }
 
 /// Returns the word that the parser rejected, unless it is an option.

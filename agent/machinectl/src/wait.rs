@@ -12,7 +12,7 @@ use machine_plan::stable_text::WAITING_FOR_BOOTSTRAP;
 use machined_proto::v1::{Condition, Stage, StatusRequest, StatusResponse, VersionRequest};
 
 pub use boots::{until_down_for_reset, until_rebooted, until_rebooted_and_ready};
-pub use progress::Progress;
+pub use progress::ProgressPrinter;
 
 use crate::client::ApiConnection;
 use crate::failure::{Failure, FailureKind};
@@ -45,29 +45,29 @@ pub enum WaitOutcome {
 }
 
 /// Waits until the machine reaches the goal or the timeout expires, printing its progress.
-pub async fn until(
+pub async fn until_goal(
     session: &Session,
     target: &Target,
     goal: WaitGoal,
     timeout: Duration,
 ) -> Result<WaitOutcome, Failure> {
-    until_with_progress(
+    until_goal_with_printer(
         session,
         target,
         goal,
         timeout,
-        &mut Progress::new(target.label()),
+        &mut ProgressPrinter::new(target.label()),
     )
     .await
 }
 
 /// Waits like [`until_goal`], but prints progress through the caller's [`ProgressPrinter`].
-pub async fn until_with_progress(
+pub async fn until_goal_with_printer(
     session: &Session,
     target: &Target,
     goal: WaitGoal,
     timeout: Duration,
-    progress: &mut Progress,
+    progress: &mut ProgressPrinter,
 ) -> Result<WaitOutcome, Failure> {
     let mut last = None;
     let polling = poll_until_goal(session, target, goal, progress, &mut last);
@@ -80,7 +80,7 @@ pub async fn until_with_progress(
 /// Returns the ID of the machine's current boot.
 pub async fn fetch_boot_id(link: &ApiConnection) -> Result<String, Failure> {
     let version = link
-        .call("version", link.machine_client().version(VersionRequest {}))
+        .await_response("version", link.machine_client().version(VersionRequest {}))
         .await?;
     Ok(version.boot_id)
 }
@@ -89,18 +89,20 @@ async fn poll_until_goal(
     session: &Session,
     target: &Target,
     goal: WaitGoal,
-    progress: &mut Progress,
+    progress: &mut ProgressPrinter,
     last: &mut Option<StatusResponse>,
 ) -> Result<WaitOutcome, Failure> {
     let mut link = None;
     loop {
         let subject = waiting_for(last.as_ref().filter(|_| link.is_some()));
-        let answer =
-            progress.with_reminders(&subject, Box::pin(fetch_status(session, target, &mut link)));
+        let answer = progress.run_with_still_waiting_messages(
+            &subject,
+            Box::pin(fetch_status(session, target, &mut link)),
+        );
         match answer.await {
             Ok(status) => {
-                progress.update("connection", "up");
-                progress.update_from_status(&status);
+                progress.print_if_changed("connection", "up");
+                progress.print_status_changes(&status);
                 ensure_fully_applied(target, goal, &status)?;
                 if let Some(reached) = check_goal(goal, &status) {
                     return Ok(reached);
@@ -115,7 +117,7 @@ async fn poll_until_goal(
                     return Err(failure);
                 }
                 link = None;
-                progress.update("connection", &failure.message);
+                progress.print_if_changed("connection", &failure.message);
             }
         }
         tokio::time::sleep(POLL_INTERVAL).await;
@@ -156,7 +158,7 @@ async fn fetch_status(
         Some(open) => open,
         None => link.insert(session.connect(target).await?),
     };
-    open.call("status", open.machine_client().status(StatusRequest {}))
+    open.await_response("status", open.machine_client().status(StatusRequest {}))
         .await
 }
 

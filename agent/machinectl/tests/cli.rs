@@ -944,8 +944,10 @@ fn configs_in_a_directory_must_share_secrets_and_cluster_settings() {
     let (code, _, err) = run(&format!("{grown} --control-planes cp3=10.0.0.3"));
     assert_eq!(code, 0, "{err}");
     let last = std::fs::read_to_string(home.path().join("grown/cp3.yaml")).unwrap();
-    let config = machine_config::read(last.as_bytes()).unwrap().config;
-    assert_eq!(config.control_planes().len(), 3, "{last}");
+    let config = machine_config::parse_and_validate(last.as_bytes())
+        .unwrap()
+        .config;
+    assert_eq!(config.control_plane_addresses().len(), 3, "{last}");
     // The configs may hold the last copy of the cluster's keys, so they must not be replaced.
     let demo = home.path().join("demo");
     let original = std::fs::read(demo.join("cp1.yaml")).unwrap();

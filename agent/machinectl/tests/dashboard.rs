@@ -61,7 +61,7 @@ fn dashboard_restores_the_terminal_on_quit_and_on_signals() {
     };
     run("gen secrets");
     let secrets = std::fs::read(home.path().join("secrets.yaml")).unwrap();
-    let secrets = machine_config::read_secrets(&secrets).unwrap();
+    let secrets = machine_config::parse_secrets_file(&secrets).unwrap();
     let ca = secrets.signing_ca(CaKind::Machine).unwrap();
     let (port, _) = start(&ca, FakeMode::Configured);
     run(&format!(

@@ -13,7 +13,7 @@ use std::path::Path;
 
 use assert_cmd::Command;
 use fake::{FakeMode, start, start_as};
-use machine_config::installer_data::{DATA_AREA_MARKERS, DATA_AREA_SIZE, InstallerData};
+use machine_config::installer_data::{DATA_AREA_MARKERS, DATA_AREA_SIZE_BYTES, InstallerData};
 use machine_pki::{CaKind, CertificateAuthority};
 use sha2::{Digest, Sha256};
 
@@ -46,7 +46,7 @@ fn home() -> tempfile::TempDir {
 /// Returns the cluster's machine CA, with which machines and clients authenticate each other.
 fn machine_ca(home: &Path) -> CertificateAuthority {
     let secrets = std::fs::read(home.join("demo/secrets.yaml")).unwrap();
-    let secrets = machine_config::read_secrets(&secrets).unwrap();
+    let secrets = machine_config::parse_secrets_file(&secrets).unwrap();
     secrets.signing_ca(CaKind::Machine).unwrap()
 }
 
@@ -119,7 +119,7 @@ fn media_embeds_enrolment_credentials_and_configs_in_the_image() {
     let image = |marker: usize| {
         let mut image = vec![7; 5_000_001];
         image.extend_from_slice(DATA_AREA_MARKERS[marker].as_bytes());
-        image.resize(5_000_001 + DATA_AREA_SIZE, 0);
+        image.resize(5_000_001 + DATA_AREA_SIZE_BYTES, 0);
         image.extend_from_slice(&[9; 1000]);
         image
     };
@@ -138,11 +138,12 @@ fn media_embeds_enrolment_credentials_and_configs_in_the_image() {
     let written = std::fs::read(at("rack.iso")).unwrap();
     let (first, second) = written.split_at(image(1).len());
     assert!(first == image(1) && second.len() == image(0).len());
-    let medium = InstallerData::read(&second[5_000_001..][..DATA_AREA_SIZE]).unwrap();
+    let medium =
+        InstallerData::parse_data_area(&second[5_000_001..][..DATA_AREA_SIZE_BYTES]).unwrap();
     assert!(medium.enrolment.is_some());
     let document = |name: &str| {
         medium
-            .config_for(&[name.to_owned()])
+            .config_for_machine_ids(&[name.to_owned()])
             .unwrap()
             .unwrap()
             .expose()
@@ -201,7 +202,7 @@ fn network_boot_image_gets_keys_only_with_closed_network_flag() {
     let home = home();
     let mut image = vec![7; 5000];
     image.extend_from_slice(DATA_AREA_MARKERS[1].as_bytes());
-    image.resize(5000 + DATA_AREA_SIZE, 0);
+    image.resize(5000 + DATA_AREA_SIZE_BYTES, 0);
     std::fs::write(home.path().join("medium.efi"), image).unwrap();
     for secret in [
         "--secrets demo/secrets.yaml",

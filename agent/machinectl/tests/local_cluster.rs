@@ -44,7 +44,7 @@ impl InterruptedCluster {
         );
         assert_eq!(run(home.path(), &gen_command).0, 0);
         let text = std::fs::read(folder.join("secrets.yaml")).unwrap();
-        let secrets = machine_config::read_secrets(&text).unwrap();
+        let secrets = machine_config::parse_secrets_file(&text).unwrap();
         let ca = secrets.signing_ca(CaKind::Machine).unwrap();
         let (mut described, mut machines) = (Vec::new(), Vec::new());
         for name in names {

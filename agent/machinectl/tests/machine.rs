@@ -39,7 +39,7 @@ impl Workstation {
         ];
         assert_eq!(run(home.path(), &args).0, 0);
         let text = std::fs::read(home.path().join("demo/secrets.yaml")).unwrap();
-        let secrets = machine_config::read_secrets(&text).unwrap();
+        let secrets = machine_config::parse_secrets_file(&text).unwrap();
         let machine_ca = secrets.signing_ca(CaKind::Machine).unwrap();
         Self { home, machine_ca }
     }
@@ -199,7 +199,7 @@ fn rejected_client_certificate_is_reported_as_the_cause() {
     mixed.name = "mixed".into();
     mixed.certificate = other_contexts.find("demo").unwrap().certificate.clone();
     mixed.key = Secret::new(other_contexts.find("demo").unwrap().key.expose().to_owned());
-    contexts.add(mixed, false).unwrap();
+    contexts.add_or_replace(mixed, false).unwrap();
     contexts.save().unwrap();
     let node = format!("cp1=127.0.0.1:{port}");
     for _ in 0..5 {
@@ -479,7 +479,9 @@ fn redacted_config_can_be_applied_and_is_sent_without_secrets() {
     let (port, state) = start(&workstation.machine_ca, FakeMode::Configured);
     let node = format!("cp1=127.0.0.1:{port}");
     let own = std::fs::read(workstation.home.path().join("demo/cp1.yaml")).unwrap();
-    let shown = machine_config::read(&own).unwrap().redacted();
+    let shown = machine_config::parse_and_validate(&own)
+        .unwrap()
+        .redacted_yaml();
     assert!(shown.contains("<redacted>"));
     std::fs::write(workstation.home.path().join("x.yaml"), shown).unwrap();
     let (exit, _, err) = workstation.run(&["apply-config", "-n", &node, "-f", "x.yaml"]);
@@ -489,7 +491,7 @@ fn redacted_config_can_be_applied_and_is_sent_without_secrets() {
         "{err}"
     );
     let sent = state.documents.lock().unwrap().pop().unwrap();
-    let sent = machine_config::read(&sent).unwrap();
+    let sent = machine_config::parse_and_validate(&sent).unwrap();
     assert_eq!(sent.secrets, None);
     assert_eq!(sent.config.hostname().to_string(), "cp1");
 }

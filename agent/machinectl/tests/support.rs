@@ -88,7 +88,8 @@ impl Workstation {
         run(home.path(), "gen secrets");
         let text = std::fs::read_to_string(home.path().join("secrets.yaml")).unwrap();
         let secrets =
-            machine_config::read_secrets(format!("{text}\n{CREDENTIALS}").as_bytes()).unwrap();
+            machine_config::parse_secrets_file(format!("{text}\n{CREDENTIALS}").as_bytes())
+                .unwrap();
         Self { home, secrets }
     }
 

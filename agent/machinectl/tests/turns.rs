@@ -38,7 +38,7 @@ impl Workstation {
         let (exit, _, err) = run(home.path(), &[&name[..], &nodes].concat());
         assert_eq!(exit, 0, "{err}");
         let text = std::fs::read(home.path().join("demo/secrets.yaml")).unwrap();
-        let secrets = machine_config::read_secrets(&text).unwrap();
+        let secrets = machine_config::parse_secrets_file(&text).unwrap();
         let ca = secrets.signing_ca(CaKind::Machine).unwrap();
         let done = Arc::<Mutex<Vec<String>>>::default();
         let machine = |(name, mood): (&String, &FakeBehavior)| {

@@ -7,7 +7,7 @@
 
 use machine_config::ClusterSecrets;
 use machine_node::host::clock;
-use machine_node::ledger::{ConfigEntry, Generation};
+use machine_node::ledger::{ConfigEntry, GenerationMetadata};
 use machine_node::time::now_ms;
 use machine_pki::leaf::CertificateLifetime;
 
@@ -25,16 +25,16 @@ pub struct ClockAdjustment {
 
 /// The time at which a config was accepted, according to this machine's clock and to the client's.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct ConfigTimestamps {
+pub struct ConfigAcceptanceTimes {
     /// The time on this machine's clock, in Unix milliseconds.
     pub machine_ms: i64,
     /// The time on the client's clock, if the client sent it.
     pub client_ms: Option<i64>,
 }
 
-impl ConfigTimestamps {
+impl ConfigAcceptanceTimes {
     /// Returns the timestamps of a config generation.
-    pub fn from_generation(generation: &Generation) -> Self {
+    pub fn from_generation(generation: &GenerationMetadata) -> Self {
         Self {
             machine_ms: generation.accepted_ms,
             client_ms: generation.sent_ms,
@@ -66,7 +66,7 @@ pub struct ClockEvidence {
     /// The system clock, in Unix milliseconds.
     pub now_ms: i64,
     /// When the newest config generation was accepted.
-    pub newest_config: Option<ConfigTimestamps>,
+    pub newest_config: Option<ConfigAcceptanceTimes>,
     /// The start and end of the machine CA's validity, in Unix seconds.
     pub ca_validity: Option<(i64, i64)>,
     /// The clock adjustment that the agent made at startup, if any.
@@ -93,7 +93,9 @@ pub fn find_clock_problem(evidence: &ClockEvidence) -> Option<String> {
             ));
         }
     }
-    let past_times = evidence.newest_config.map(ConfigTimestamps::earliest_ms);
+    let past_times = evidence
+        .newest_config
+        .map(ConfigAcceptanceTimes::earliest_ms);
     if let Some(newest) = past_times.filter(|n| n.saturating_sub(DAY_MS) > evidence.now_ms) {
         let newest = format_date(newest);
         return Some(format!(
@@ -164,7 +166,7 @@ pub fn advance_if_behind(
 ) -> Result<Option<ClockAdjustment>, String> {
     let from_ms = now_ms();
     let newest_ms =
-        newest.map(|entry| ConfigTimestamps::from_generation(&entry.generation).earliest_ms());
+        newest.map(|entry| ConfigAcceptanceTimes::from_generation(&entry.generation).earliest_ms());
     let past_times = newest_ms.into_iter().chain(synchronized_ms);
     let secrets = newest.and_then(|entry| entry.bundle.secrets.as_ref());
     advance_clock(
@@ -192,16 +194,20 @@ fn advance_clock(
     let Some(to_ms) = clock_advance_target(from_ms, past_times, not_before) else {
         return Ok(None);
     };
-    clock::set_system_time(to_ms)
-        .map_err(|e| format!("cannot advance the system clock to {}: {e}", format_date(to_ms)))?;
+    clock::set_system_time(to_ms).map_err(|e| {
+        format!(
+            "cannot advance the system clock to {}: {e}",
+            format_date(to_ms)
+        )
+    })?;
     Ok(Some(ClockAdjustment { from_ms, to_ms }))
 }
 
 /// Whether a certificate issued at `issued_ms` must be renewed: half of its lifetime has passed, or
 /// the clock has been set back to before its `notBefore`.
 pub fn certificate_needs_renewal(issued_ms: i64, now_ms: i64, half_life_ms: i64) -> bool {
-    let not_before_ms =
-        issued_ms - i64::try_from(CertificateLifetime::CLOCK_SKEW.as_millis()).unwrap_or(0);
+    let not_before_ms = issued_ms
+        - i64::try_from(CertificateLifetime::CLOCK_SKEW_BACKDATE.as_millis()).unwrap_or(0);
     now_ms < not_before_ms || now_ms > issued_ms.saturating_add(half_life_ms)
 }
 
@@ -221,9 +227,9 @@ mod tests {
     const NOW: i64 = 1_763_700_000_000;
     const YEAR: i64 = 365 * DAY_MS;
 
-    fn accepted_at(here_ms: i64) -> Option<ConfigTimestamps> {
+    fn accepted_at(here_ms: i64) -> Option<ConfigAcceptanceTimes> {
         let there_ms = None;
-        Some(ConfigTimestamps {
+        Some(ConfigAcceptanceTimes {
             machine_ms: here_ms,
             client_ms: there_ms,
         })
@@ -298,7 +304,7 @@ mod tests {
         // The client's clock was correct when it sent the config, and the machine's clock was off
         // by `by` milliseconds. The machine's clock now reads `now_ms`.
         let diagnosis = |by: i64, now_ms: i64, synchronized: bool| {
-            let accepted = ConfigTimestamps {
+            let accepted = ConfigAcceptanceTimes {
                 machine_ms: NOW + by,
                 client_ms: Some(NOW),
             };
@@ -334,7 +340,7 @@ mod tests {
         for there_ms in [i64::MIN, 1, i64::MAX] {
             let here_ms = NOW;
             let there_ms = Some(there_ms);
-            let newest = Some(ConfigTimestamps {
+            let newest = Some(ConfigAcceptanceTimes {
                 machine_ms: here_ms,
                 client_ms: there_ms,
             });
@@ -351,7 +357,7 @@ mod tests {
 
     #[test]
     fn future_config_timestamp_does_not_advance_the_clock() {
-        let accepted = ConfigTimestamps {
+        let accepted = ConfigAcceptanceTimes {
             machine_ms: NOW + YEAR,
             client_ms: Some(NOW),
         };
@@ -360,7 +366,7 @@ mod tests {
             None
         );
         // The same holds if the client's clock was ahead.
-        let accepted = ConfigTimestamps {
+        let accepted = ConfigAcceptanceTimes {
             machine_ms: NOW,
             client_ms: Some(NOW + YEAR),
         };

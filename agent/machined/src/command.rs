@@ -80,19 +80,19 @@ impl Command {
             .context("cannot start the async runtime")?;
         match self {
             Self::Daemon => runtime.block_on(daemon::run()),
-            Self::NoState => runtime.block_on(no_state::run()),
-            Self::Readyz => runtime.block_on(readyz::run()),
-            Self::KubeletState => kubelet_state::run(),
+            Self::NoState => runtime.block_on(no_state::retry_mounts_then_start_agent()),
+            Self::Readyz => runtime.block_on(readyz::monitor_api_server_readiness()),
+            Self::KubeletState => kubelet_state::reset_stale_cpu_and_memory_state(),
             Self::Volumes => runtime.block_on(volumes::mount_volumes()),
-            Self::Swap => runtime.block_on(swap::apply_swap_config()),
+            Self::Swap => runtime.block_on(swap::reconcile_swap_file()),
             Self::KernelArguments => runtime.block_on(kernel_arguments::apply_kernel_arguments()),
             Self::Trial => runtime.block_on(trial::run_trial()),
-            Self::Release(step) => runtime.block_on(release::run(step)),
+            Self::Release(step) => runtime.block_on(release::run_release_step(step)),
             Self::Accepts => release::run_accepts_command(),
-            Self::Reset(step) => runtime.block_on(reset::run(step)),
+            Self::Reset(step) => runtime.block_on(reset::run_reset_step(step)),
             Self::EtcdBackup => runtime.block_on(backup::run_backup_job()),
             Self::EtcdSend => runtime.block_on(backup::run_upload_job()),
-            Self::Watchdog => runtime.block_on(hardware_watchdog::run()),
+            Self::Watchdog => runtime.block_on(hardware_watchdog::apply_configured_setting()),
         }
     }
 }

@@ -8,14 +8,14 @@ use std::time::Duration;
 use anyhow::Context;
 use machine_node::conditions::{Condition, ConditionKind, ConditionSource};
 use machine_node::host::clock::{is_synchronized, last_saved_time_ms};
-use machine_node::host::journal::Journal;
+use machine_node::host::journal::JournalReader;
 use machine_node::host::systemd::Systemd;
 use machine_node::host::{devices, image};
-use machine_node::kube::kubelet::CertificateRequestTracker;
+use machine_node::kube::kubelet::CertRequestFailureTracker;
 use machine_node::ledger::Ledger;
 use machine_node::node::operations::OperationStore;
 use machine_node::paths;
-use machine_node::paths::{LEAVING_MARKER, NOTES_DIR};
+use machine_node::paths::{PER_BOOT_NOTES_DIR, SHUTDOWN_MARKER_FILE};
 use machine_node::provision::reset::not_wiped;
 use machine_node::upgrade::rollout::ReleaseCache;
 use machine_node::upgrade::trial;
@@ -26,19 +26,19 @@ use tokio_util::sync::CancellationToken;
 
 use crate::api::{self, ApiContext, AuditLog, MaintenanceOutcome};
 use crate::clock::{self, ClockAdjustment};
-use crate::fallback::SettingsFallback;
-use crate::identity::ServerIdentity;
+use crate::fallback::CrashingSettingsFallback;
+use crate::identity::ApiCertificateRenewer;
 use crate::maintenance;
 use crate::minors::MinorVersionTracker;
 use crate::network_trial;
-use crate::node_control::NodeControl;
+use crate::node_control::RealNodeControl;
 use crate::reconcile::Reconciler;
 use crate::rollout::RolloutController;
 use crate::status::StatusBoard;
 use crate::triggers;
 use crate::wake::WakeSignal;
 use crate::watch::ConditionMonitor;
-use crate::watchdog::Watchdog;
+use crate::watchdog::ReconcilerWatchdog;
 
 /// The delay before retrying a startup step that failed for an external reason, such as a port in
 /// use or an unreadable partition.
@@ -54,22 +54,24 @@ const NTP_SYNC_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Runs the agent until it receives SIGTERM or SIGINT.
 pub async fn run() -> anyhow::Result<()> {
-    let board = Arc::new(StatusBoard::with_console(boot::write_to_consoles));
+    let board = Arc::new(StatusBoard::with_condition_console_output(
+        boot::write_to_consoles,
+    ));
     let stop = stop_on_signal()?;
-    let watchdog = Watchdog::default();
-    tokio::spawn(watchdog.clone().feed());
+    let watchdog = ReconcilerWatchdog::default();
+    tokio::spawn(watchdog.clone().feed_systemd_while_healthy());
     let opened = retry_until_stopped(
         &board,
         &stop,
         ConditionSource::Boot,
         ConditionKind::StateUnreadable,
         "ledger",
-        async || Ledger::open(Path::new(paths::LEDGER_DIR), boot::clock()),
+        async || Ledger::open(Path::new(paths::LEDGER_DIR), boot::ledger_clock_fn()),
     );
     let Some(ledger) = opened.await else {
         return Ok(());
     };
-    let ledger = Arc::new(ledger.with_image(image::running_image()));
+    let ledger = Arc::new(ledger.with_image(image::running_image_versions()));
     let mut clock_adjustment = advance_clock(&ledger, last_saved_time_ms());
     let audit = AuditLog::new(Path::new(paths::AUDIT_LOG), Arc::clone(&board));
 
@@ -79,13 +81,13 @@ pub async fn run() -> anyhow::Result<()> {
         is_synchronized,
     ));
     let mut listener = None;
-    if ledger.current().is_none() {
+    if ledger.active_config().is_none() {
         report_damaged_ledger(&ledger, &board);
         let Some(socket) = listen(&board, &stop).await else {
             return Ok(());
         };
         notify_ready("maintenance mode: waiting for a config");
-        let ended = Box::pin(maintenance::run(
+        let ended = Box::pin(maintenance::run_until_machine_has_config(
             Arc::clone(&socket),
             Arc::clone(&ledger),
             audit.clone(),
@@ -127,7 +129,7 @@ struct StartupState {
     ledger: Arc<Ledger>,
     board: Arc<StatusBoard>,
     audit: AuditLog,
-    watchdog: Watchdog,
+    watchdog: ReconcilerWatchdog,
     clock_adjustment: Option<ClockAdjustment>,
     /// The API socket that maintenance mode opened, if the agent started in maintenance mode.
     listener: Option<Arc<TcpListener>>,
@@ -144,10 +146,10 @@ async fn run_configured(startup: StartupState, stop: CancellationToken) -> anyho
         listener,
     } = startup;
     let entry = ledger
-        .current()
+        .active_config()
         .context("the ledger has no active config, although a config was just accepted")?;
-    let certificate_requests = Arc::<CertificateRequestTracker>::default();
-    let identity = ServerIdentity::new(
+    let certificate_requests = Arc::<CertRequestFailureTracker>::default();
+    let identity = ApiCertificateRenewer::new(
         &entry,
         Path::new(paths::IDENTITY_FILE),
         Arc::clone(&certificate_requests),
@@ -175,18 +177,18 @@ async fn run_configured(startup: StartupState, stop: CancellationToken) -> anyho
         certificate_requests,
         Arc::clone(&operations),
     ));
-    let control = NodeControl {
+    let control = RealNodeControl {
         node: Arc::clone(&node),
         systemd: systemd.clone(),
         ledger: Arc::clone(&ledger),
         board: Arc::clone(&board),
         wake: wake.clone(),
     };
-    let journal = Journal::default();
+    let journal = JournalReader::default();
     let rollouts = RolloutController::new(
         Arc::clone(&ledger),
         Arc::clone(&board),
-        ReleaseCache::new(Path::new(paths::ROLLOUT_RELEASE)),
+        ReleaseCache::new(Path::new(paths::ROLLOUT_RELEASE_DIR)),
     );
     let api_context = ApiContext {
         ledger: Arc::clone(&ledger),
@@ -205,7 +207,7 @@ async fn run_configured(startup: StartupState, stop: CancellationToken) -> anyho
         wake: wake.clone(),
         watchdog,
         watch: ConditionMonitor::new(journal, clock_adjustment),
-        fallback: SettingsFallback::new(
+        fallback: CrashingSettingsFallback::new(
             Arc::clone(&ledger),
             ledger.image().map(|image| image.kubernetes),
         ),
@@ -233,9 +235,9 @@ async fn run_configured(startup: StartupState, stop: CancellationToken) -> anyho
         () = triggers::watch_kubelet_serving_csrs(Arc::clone(&node), Arc::clone(&ledger), wake.clone()) => {}
         () = triggers::watch_nodes(node, Arc::clone(&ledger), wake.clone()) => {}
         () = identity.run_renewal_loop(Arc::clone(&ledger), Arc::clone(&board), wake.clone()) => {}
-        () = rollouts.run() => {}
+        () = rollouts.poll_and_lead_rollouts() => {}
         () = triggers::poll_host_state(wake.clone()) => {}
-        () = network_trial::verify_network_changes(Arc::clone(&ledger), Arc::clone(&board), wake.clone()) => {}
+        () = network_trial::confirm_or_revert_network_changes(Arc::clone(&ledger), Arc::clone(&board), wake.clone()) => {}
         () = triggers::watch_units(systemd, wake) => {}
     }
     Ok(())
@@ -250,18 +252,18 @@ fn load_operations(
         board.emit_event("order", object, message);
         wake.wake();
     });
-    let operations = OperationStore::new(Path::new(NOTES_DIR), ledger, notify);
-    if !operations.in_progress() {
+    let operations = OperationStore::new(Path::new(PER_BOOT_NOTES_DIR), ledger, notify);
+    if !operations.has_open_or_pending_operation() {
         // Remove a marker left by an operation that could not be stored. If this fails, the watcher
         // that acts on the marker reports it.
-        let _ = files::remove_note(Path::new(LEAVING_MARKER));
+        let _ = files::remove_per_boot_note(Path::new(SHUTDOWN_MARKER_FILE));
     }
     operations
 }
 
 async fn listen(board: &StatusBoard, stop: &CancellationToken) -> Option<Arc<TcpListener>> {
     let object = format!("port {}", machined_proto::PORT);
-    let bind = async || api::bind(machined_proto::PORT).await;
+    let bind = async || api::listen_on_all_addresses(machined_proto::PORT).await;
     retry_until_stopped(
         board,
         stop,
@@ -310,7 +312,10 @@ async fn retry_until_stopped<T, E: std::error::Error>(
 
 // Must run before any certificate is signed or verified, because both depend on the date.
 fn advance_clock(ledger: &Ledger, synchronized_ms: Option<i64>) -> Option<ClockAdjustment> {
-    match clock::advance_if_behind(ledger.get(0).ok().as_deref(), synchronized_ms) {
+    match clock::advance_if_behind(
+        ledger.generation_or_newest(0).ok().as_deref(),
+        synchronized_ms,
+    ) {
         Ok(clock_adjustment) => {
             if let Some(ClockAdjustment { from_ms, to_ms }) = clock_adjustment {
                 let (from, to) = (clock::format_date(from_ms), clock::format_date(to_ms));
@@ -348,7 +353,9 @@ fn report_damaged_ledger(ledger: &Ledger, board: &StatusBoard) {
 /// Reports, once after startup, the NICs and storage adapters that have no driver.
 async fn report_missing_drivers(board: Arc<StatusBoard>) {
     tokio::time::sleep(DRIVER_LOAD_DELAY).await;
-    for (address, device) in devices::find_without_driver(Path::new(devices::PCI_DEVICES_DIR)) {
+    for (address, device) in
+        devices::find_driverless_storage_and_nics(Path::new(devices::PCI_DEVICES_DIR))
+    {
         let why = format!(
             "no driver is bound to {device}: the OS image lacks its driver or its firmware"
         );
@@ -406,7 +413,11 @@ mod tests {
                 if is_synchronized { || true } else { || false },
             )
             .await;
-            assert_eq!(board.events_from(0).0.len(), events, "{is_synchronized}");
+            assert_eq!(
+                board.replay_events_and_subscribe(0).0.len(),
+                events,
+                "{is_synchronized}"
+            );
         }
     }
 
@@ -428,7 +439,7 @@ mod tests {
         let bound = retry_until_stopped(&board, &stop, source, kind, "port 1", bind).await;
         assert!(bound.is_some());
         assert_eq!(board.conditions(), []);
-        let (events, _) = board.events_from(0);
+        let (events, _) = board.replay_events_and_subscribe(0);
         assert!(events[0].message.starts_with("port-in-use: "), "{events:?}");
 
         stop.cancel();

@@ -11,7 +11,7 @@ use machine_config::{ComponentKind, KubernetesVersion, MachineConfig};
 use machine_node::boot::boot_id;
 use machine_node::conditions::{Condition, ConditionKind};
 use machine_node::ledger::{
-    ConfigEntry, ExtraSettingsHistory, Ledger, RefusedSettings, WorkingSettings,
+    ConfigEntry, CrashingExtraSettings, ExtraSettingsHistory, Ledger, WorkingExtraSettings,
 };
 use machine_plan::observed::{ObservedState, Probe};
 use machine_plan::stages::Stage;
@@ -21,7 +21,7 @@ use crate::status::{StageStatus, StageVerdict};
 use crate::watch::CrashingComponent;
 
 /// Tracks which extra settings each component has run with successfully, and which made it crash.
-pub struct SettingsFallback {
+pub struct CrashingSettingsFallback {
     ledger: Arc<Ledger>,
     kubernetes_version: Option<KubernetesVersion>,
     record: ExtraSettingsHistory,
@@ -43,7 +43,7 @@ struct Uptime {
 /// generation whose settings it uses instead.
 pub type FallbackComponents = Vec<(ComponentKind, Option<u64>)>;
 
-impl SettingsFallback {
+impl CrashingSettingsFallback {
     /// Loads the stored fallback state. `kubernetes_version` is the version in the running OS
     /// image.
     pub fn new(ledger: Arc<Ledger>, kubernetes_version: Option<KubernetesVersion>) -> Self {
@@ -61,7 +61,7 @@ impl SettingsFallback {
     /// crashed with them.
     pub fn components_in_fallback(&self, generation: u64) -> FallbackComponents {
         let is_in_fallback = |component: &ComponentKind| {
-            let refused = self.record.refused.get(component.name());
+            let refused = self.record.refused.get(component.binary_name());
             refused.is_some_and(|refused| refused.generation == generation)
         };
         let in_fallback = ComponentKind::ALL.into_iter().filter(is_in_fallback);
@@ -74,7 +74,7 @@ impl SettingsFallback {
 
     /// Returns the config to apply: the active config, with any extra settings that crashed a
     /// component replaced by their fallback.
-    pub fn effective_config(&self, entry: &ConfigEntry) -> MachineConfig {
+    pub fn config_with_fallback_settings(&self, entry: &ConfigEntry) -> MachineConfig {
         let in_fallback = self
             .components_in_fallback(entry.generation.number)
             .into_iter();
@@ -85,7 +85,7 @@ impl SettingsFallback {
     }
 
     /// Returns a condition for each component that is running with fallback settings.
-    pub fn conditions(&self, entry: &ConfigEntry) -> Vec<Condition> {
+    pub fn conditions_for_fallbacks(&self, entry: &ConfigEntry) -> Vec<Condition> {
         let number = entry.generation.number;
         let condition = |(component, fallback): (ComponentKind, Option<u64>)| {
             let fallback = match fallback {
@@ -97,11 +97,14 @@ impl SettingsFallback {
             );
             let next = format!(
                 "correct the extra settings in {} and apply the config to try again",
-                component.config_section()
+                component.config_section_path()
             );
-            let condition =
-                Condition::new(ConditionKind::SettingsRefused, component.name(), message);
-            let log = self.record.refused[component.name()].log.clone();
+            let condition = Condition::new(
+                ConditionKind::SettingsRefused,
+                component.binary_name(),
+                message,
+            );
+            let log = self.record.refused[component.binary_name()].log.clone();
             Condition { log, ..condition }.with_next_step(next)
         };
         self.components_in_fallback(number)
@@ -112,19 +115,19 @@ impl SettingsFallback {
 
     /// Returns the time until the next component has been up long enough for its settings to count
     /// as working.
-    pub fn next_check_in(&self, now: Instant) -> Option<Duration> {
+    pub fn time_until_settings_trial_ends(&self, now: Instant) -> Option<Duration> {
         let waits = self.uptimes.iter();
         let waits =
             waits.filter(|(component, up)| !self.settings_have_worked(**component, up.generation));
         let left = |up: &Uptime| {
-            TrialTimeouts::COMPONENT_SETTINGS
-                .time_remaining(&TrialEvidence::Passing, now.duration_since(up.since))
+            TrialTimeouts::COMPONENT_SETTINGS_TIMEOUTS
+                .time_until_decision(&TrialEvidence::Passing, now.duration_since(up.since))
         };
         waits.map(|(_, up)| left(up)).min()
     }
 
     /// Updates the state from a reconcile pass. Returns whether the effective config has changed.
-    pub fn update(
+    pub fn track_working_and_crashing_settings(
         &mut self,
         entry: &ConfigEntry,
         loops: &[CrashingComponent],
@@ -143,7 +146,7 @@ impl SettingsFallback {
             // Likewise, kubelet crashes while containerd is down.
             let looping = |component: ComponentKind| {
                 let is = move |one: &&CrashingComponent| {
-                    one.name.trim_end_matches(".service") == component.name()
+                    one.name.trim_end_matches(".service") == component.binary_name()
                 };
                 loops.iter().find(is)
             };
@@ -161,7 +164,7 @@ impl SettingsFallback {
             }
             if let Some(crash_loop) = looping(component) {
                 self.uptimes.remove(&component);
-                let verdict = TrialTimeouts::COMPONENT_SETTINGS.evaluate(
+                let verdict = TrialTimeouts::COMPONENT_SETTINGS_TIMEOUTS.result_if_decided(
                     &TrialEvidence::Failing(crash_loop.name.clone()),
                     Duration::ZERO,
                 );
@@ -192,13 +195,15 @@ impl SettingsFallback {
                 since,
             };
             self.uptimes.insert(component, up);
-            let verdict = TrialTimeouts::COMPONENT_SETTINGS
-                .evaluate(&TrialEvidence::Passing, now.duration_since(since));
+            let verdict = TrialTimeouts::COMPONENT_SETTINGS_TIMEOUTS
+                .result_if_decided(&TrialEvidence::Passing, now.duration_since(since));
             if verdict == Some(TrialResult::Healthy)
                 && !self.settings_have_worked(component, generation)
             {
-                let working = WorkingSettings::new(generation, self.kubernetes_version);
-                self.record.ran.insert(component.name().to_owned(), working);
+                let working = WorkingExtraSettings::new(generation, self.kubernetes_version);
+                self.record
+                    .ran
+                    .insert(component.binary_name().to_owned(), working);
             }
         }
         if self.record != before {
@@ -216,7 +221,7 @@ impl SettingsFallback {
         crash_loop: &CrashingComponent,
     ) {
         let generation = entry.generation.number;
-        let name = component.name();
+        let name = component.binary_name();
         let refused = self.record.refused.get(name);
         if refused.is_some_and(|refused| refused.generation == generation) {
             // The fallback settings crash too. If they have only worked on another Kubernetes
@@ -241,15 +246,18 @@ impl SettingsFallback {
                 != *active_config
         {
             let log = crash_loop.log.clone();
-            let refused = RefusedSettings { generation, log };
+            let refused = CrashingExtraSettings { generation, log };
             self.record.refused.insert(name.to_owned(), refused);
             self.changed.insert(component);
         }
     }
 
     fn settings_have_worked(&self, component: ComponentKind, generation: u64) -> bool {
-        self.record.ran.get(component.name())
-            == Some(&WorkingSettings::new(generation, self.kubernetes_version))
+        self.record.ran.get(component.binary_name())
+            == Some(&WorkingExtraSettings::new(
+                generation,
+                self.kubernetes_version,
+            ))
     }
 
     /// Returns the last config generation, other than `generation`, whose settings worked for the
@@ -259,9 +267,9 @@ impl SettingsFallback {
         component: ComponentKind,
         generation: u64,
     ) -> Option<Arc<ConfigEntry>> {
-        let working = self.record.ran.get(component.name())?.generation;
+        let working = self.record.ran.get(component.binary_name())?.generation;
         self.ledger
-            .get(working)
+            .generation_or_newest(working)
             .ok()
             .filter(|_| working != generation)
     }
@@ -273,7 +281,7 @@ impl SettingsFallback {
         generation: u64,
     ) -> MachineConfig {
         let fallback = self.fallback_generation(component, generation);
-        config.with_extra_settings_from(
+        config.with_component_extras_from(
             component,
             fallback.as_ref().map(|entry| &entry.bundle.config),
         )
@@ -288,11 +296,11 @@ fn create_initial_record(
     kubernetes_version: Option<KubernetesVersion>,
 ) -> ExtraSettingsHistory {
     let mut extras = ExtraSettingsHistory::default();
-    let current = ledger.current().map(|entry| entry.generation.clone());
+    let current = ledger.active_config().map(|entry| entry.generation.clone());
     if let Some(generation) = current.filter(|one| one.boot_id != boot_id()) {
-        let working = WorkingSettings::new(generation.number, kubernetes_version);
-        let all =
-            ComponentKind::ALL.map(|component| (component.name().to_owned(), working.clone()));
+        let working = WorkingExtraSettings::new(generation.number, kubernetes_version);
+        let all = ComponentKind::ALL
+            .map(|component| (component.binary_name().to_owned(), working.clone()));
         extras.ran = all.into();
     }
     store_record(ledger, &extras);
@@ -336,7 +344,7 @@ fn restarts_if_healthy(
     }
     let unit = format!("{component}.service");
     let unit = observed.host.units.get(&unit).and_then(Probe::seen);
-    let pod = observed.kube.static_pods.get(component.name());
+    let pod = observed.kube.static_pods.get(component.binary_name());
     unit.map(|unit| unit.restarts).or(pod.copied())
 }
 

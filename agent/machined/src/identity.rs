@@ -10,8 +10,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
-use machine_config::{ClusterSecrets, MachineIdentity, Role};
-use machine_node::kube::kubelet::{self, CertificateRequestTracker};
+use machine_config::{ClusterSecrets, Role, WorkerCertAndKey};
+use machine_node::kube::kubelet::{self, CertRequestFailureTracker};
 use machine_node::ledger::{ConfigEntry, Ledger};
 use machine_node::network::interfaces;
 use machine_node::pki::{certs, signer};
@@ -19,7 +19,7 @@ use machine_node::time::now_ms;
 use machine_pki::leaf::CertificateLifetime;
 use machine_pki::{CaKind, LeafCertificateSpec};
 use machine_plan::observed::Probe;
-use machine_plan::render::machine_api_leaf;
+use machine_plan::render::machine_api_leaf_spec;
 use tokio::net::TcpStream;
 
 use crate::api::{ServerCredentials, ServerTls};
@@ -39,7 +39,7 @@ const KUBELET_CERT_RETRY_INTERVAL: Duration = Duration::from_secs(5);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The machine API's server certificate, and the state needed to renew it.
-pub struct ServerIdentity {
+pub struct ApiCertificateRenewer {
     /// The TLS configuration that the API server uses. It is updated on each renewal.
     pub server_tls: Arc<ServerTls>,
     inputs: CertificateInputs,
@@ -50,7 +50,7 @@ pub struct ServerIdentity {
     identity_file: PathBuf,
     /// Records failed requests for kubelet's client certificate, so that the reconciler can report
     /// them.
-    kubelet_requests: Arc<CertificateRequestTracker>,
+    kubelet_requests: Arc<CertRequestFailureTracker>,
 }
 
 #[derive(PartialEq)]
@@ -58,15 +58,15 @@ struct CertificateInputs {
     request: LeafCertificateSpec,
     ca_pem: String,
     /// The certificate and key that a worker received with its secrets.
-    enrolled: Option<MachineIdentity>,
+    enrolled: Option<WorkerCertAndKey>,
 }
 
-impl ServerIdentity {
+impl ApiCertificateRenewer {
     /// Loads or issues the first certificate. `file` stores a certificate that a control plane has signed.
     pub fn new(
         entry: &ConfigEntry,
         file: &Path,
-        kubelet_requests: Arc<CertificateRequestTracker>,
+        kubelet_requests: Arc<CertRequestFailureTracker>,
         board: Arc<StatusBoard>,
     ) -> anyhow::Result<Self> {
         let inputs = CertificateInputs::from_config(entry)?;
@@ -103,7 +103,7 @@ impl ServerIdentity {
     ) {
         let mut last_error = String::new();
         loop {
-            if let Some(entry) = ledger.current() {
+            if let Some(entry) = ledger.active_config() {
                 match self.renew(&entry, &signing_hosts(&entry, &ledger)).await {
                     Ok(true) => {
                         tracing::info!("renewed the machine API's certificate");
@@ -121,7 +121,7 @@ impl ServerIdentity {
                     }
                 }
             }
-            let retry_soon = match ledger.current() {
+            let retry_soon = match ledger.active_config() {
                 Some(entry) if kubelet_needs_certificate(&entry) => {
                     self.request_kubelet_certificate(&entry, &signing_hosts(&entry, &ledger), &wake)
                         .await
@@ -170,7 +170,7 @@ impl ServerIdentity {
         refused
             && self
                 .kubelet_requests
-                .observe(pki_dir, node, SystemTime::now())
+                .probe_client_certificate(pki_dir, node, SystemTime::now())
                 == Probe::Absent
     }
 
@@ -190,16 +190,20 @@ impl ServerIdentity {
             if inputs != self.inputs {
                 // Accept clients of the new CA immediately, even if no control plane responds.
                 self.server_tls
-                    .replace(&worker::initial_credentials(entry, &self.identity_file)?)?;
+                    .replace_credentials(&worker::initial_credentials(
+                        entry,
+                        &self.identity_file,
+                    )?)?;
                 self.signed_ms = None;
                 self.inputs = CertificateInputs::from_config(entry)?;
             }
             try_each_host(signers, async |address| {
-                worker::fetch_server_certificate(entry, &self.identity_file, address).await
+                worker::fetch_server_cert_and_renew_identity(entry, &self.identity_file, address)
+                    .await
             })
             .await?
         };
-        self.server_tls.replace(&credentials)?;
+        self.server_tls.replace_credentials(&credentials)?;
         (self.inputs, self.signed_ms) = (inputs, Some(now_ms()));
         Ok(true)
     }
@@ -209,7 +213,7 @@ impl CertificateInputs {
     fn from_config(entry: &ConfigEntry) -> anyhow::Result<Self> {
         let secrets = secrets(entry)?;
         Ok(Self {
-            request: machine_api_leaf(&entry.bundle.config, &interfaces::addresses()),
+            request: machine_api_leaf_spec(&entry.bundle.config, &interfaces::host_addresses()),
             ca_pem: secrets.machine_ca.certificate.clone(),
             enrolled: secrets.machine_identity.clone(),
         })
@@ -221,8 +225,8 @@ impl CertificateInputs {
 fn signing_hosts(entry: &ConfigEntry, ledger: &Ledger) -> Vec<String> {
     let config = &entry.bundle.config;
     let endpoint = config.control_plane_endpoint().host().to_owned();
-    let known = config.control_planes().iter().copied();
-    let known = known.chain(ledger.control_planes());
+    let known = config.control_plane_addresses().iter().copied();
+    let known = known.chain(ledger.control_plane_addresses());
     let mut all = vec![endpoint];
     for host in known.map(|ip| ip.to_string()) {
         if !all.contains(&host) {
@@ -251,7 +255,9 @@ async fn try_each_host<T>(
         }
     }
     Err(first.unwrap_or_else(|| {
-        anyhow::anyhow!("cannot request a certificate for this worker: no control plane address is known")
+        anyhow::anyhow!(
+            "cannot request a certificate for this worker: no control plane address is known"
+        )
     }))
 }
 
@@ -266,7 +272,7 @@ async fn accepts_connections(host: &str) -> bool {
 // Whether this is a worker whose kubelet has no certificate.
 fn kubelet_needs_certificate(entry: &ConfigEntry) -> bool {
     entry.bundle.config.role() == Role::Worker
-        && !kubelet::has_certificate(
+        && !kubelet::has_valid_client_certificate(
             Path::new(kubelet::KUBELET_PKI_DIR),
             entry.bundle.config.hostname().as_str(),
             SystemTime::now(),

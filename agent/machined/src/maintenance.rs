@@ -20,7 +20,7 @@ use machine_pki::Secret;
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
-use crate::api::{self, AuditLog, MaintenanceOutcome, TrustAnchor};
+use crate::api::{self, AuditLog, EnrolmentAuthMethod, MaintenanceOutcome};
 use crate::clock;
 use crate::status::StatusBoard;
 
@@ -28,7 +28,7 @@ use crate::status::StatusBoard;
 const SOURCE_POLL_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Runs maintenance mode until the machine has a config or `stop` is cancelled.
-pub async fn run(
+pub async fn run_until_machine_has_config(
     socket: Arc<TcpListener>,
     ledger: Arc<Ledger>,
     audit: AuditLog,
@@ -41,7 +41,7 @@ pub async fn run(
         previous.emit_event("install", object, message);
     });
     let installer =
-        installer_image::install_source(dir).map(|source| Installer::new(source, report));
+        installer_image::install_source_paths(dir).map(|source| Installer::new(source, report));
     let settings = installer_image::read_operator_settings(dir);
     let settings = settings.unwrap_or_else(|error| {
         boot::write_to_consoles(&format!("machined: {error:#}"));
@@ -57,14 +57,14 @@ pub async fn run(
 
 async fn wait_for_config(
     socket: Arc<TcpListener>,
-    anchor: TrustAnchor,
+    anchor: EnrolmentAuthMethod,
     (ledger, audit, board): (Arc<Ledger>, AuditLog, Arc<StatusBoard>),
     (installer, settings): (Option<Arc<Installer>>, InstallerData),
     stop: CancellationToken,
 ) -> anyhow::Result<MaintenanceOutcome> {
-    let has_enrolment = matches!(anchor, TrustAnchor::Credential(_));
+    let has_enrolment = matches!(anchor, EnrolmentAuthMethod::Credential(_));
     if let Some(installer) = installer {
-        tokio::spawn(unattended::run(
+        tokio::spawn(unattended::run_unattended_install(
             Arc::clone(&installer),
             settings,
             has_enrolment,
@@ -155,7 +155,7 @@ async fn load_from_sources(
     };
     let accepted = api::validate_discovered_config(found).await?;
     let ledger = Arc::clone(ledger);
-    let stored = tokio::task::spawn_blocking(move || ledger.accept(accepted)).await?;
+    let stored = tokio::task::spawn_blocking(move || ledger.store_config(accepted)).await?;
     Ok(Some(stored?))
 }
 
@@ -164,7 +164,7 @@ async fn load_from_sources(
 fn choose_trust_anchor(
     embedded_bundle: Option<&Secret>,
     shown_code: &DisplayedCode,
-) -> anyhow::Result<TrustAnchor> {
+) -> anyhow::Result<EnrolmentAuthMethod> {
     let given = match embedded_bundle {
         Some(bundle) => Some((
             bundle.clone(),
@@ -175,9 +175,9 @@ fn choose_trust_anchor(
     let Some((bundle, description)) = given else {
         return Ok(console_code_anchor(shown_code));
     };
-    let anchor =
-        TrustAnchor::from_bundle(&bundle).with_context(|| format!("cannot use {description}"))?;
-    if let TrustAnchor::Credential(own) = &anchor {
+    let anchor = EnrolmentAuthMethod::from_bundle(&bundle)
+        .with_context(|| format!("cannot use {description}"))?;
+    if let EnrolmentAuthMethod::Credential(own) = &anchor {
         let certificates = own.client_ca_pem.iter().chain([&own.certificate_pem]);
         match clock::advance_for_certificates(certificates.map(String::as_str)) {
             Ok(None) => {}
@@ -191,26 +191,26 @@ fn choose_trust_anchor(
         }
     }
     boot::write_to_consoles(&boot::maintenance_banner(
-        &interfaces::addresses(),
+        &interfaces::host_addresses(),
         config_command(),
         None,
     ));
     Ok(anchor)
 }
 
-fn console_code_anchor(shown_code: &DisplayedCode) -> TrustAnchor {
+fn console_code_anchor(shown_code: &DisplayedCode) -> EnrolmentAuthMethod {
     let shown_code = Arc::clone(shown_code);
     let show = move |code: &machine_pki::code::EnrolmentCode| {
         let code = Secret::new(code.to_string());
         let text = boot::maintenance_banner(
-            &interfaces::addresses(),
+            &interfaces::host_addresses(),
             config_command(),
             Some(code.expose()),
         );
         *shown_code.lock().unwrap_or_else(PoisonError::into_inner) = Some(code);
         boot::write_to_consoles(&text);
     };
-    TrustAnchor::Code {
+    EnrolmentAuthMethod::Code {
         show: Box::new(show),
     }
 }
@@ -225,10 +225,10 @@ const ADDRESS_POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// Prints the banner again whenever the machine's addresses change. The network often comes up
 /// after the agent.
 async fn announce_addresses(shown_code: DisplayedCode) -> Infallible {
-    let mut previous = interfaces::addresses();
+    let mut previous = interfaces::host_addresses();
     loop {
         tokio::time::sleep(ADDRESS_POLL_INTERVAL).await;
-        let now = interfaces::addresses();
+        let now = interfaces::host_addresses();
         if now != previous && !now.is_empty() {
             let code = shown_code
                 .lock()

@@ -312,7 +312,7 @@ fn rollout_metrics(rollout: &Rollout) -> [Metric; 2] {
         ("version", rollout.version.to_string()),
         ("state", rollout.phase.as_str().to_owned()),
     ];
-    let machines = MachineUpgradeState::NAMES.map(|label| {
+    let machines = MachineUpgradeState::MACHINE_STATE_NAMES.map(|label| {
         let count = rollout
             .machines
             .iter()

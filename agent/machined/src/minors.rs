@@ -7,8 +7,8 @@ use std::time::{Duration, Instant, SystemTime};
 
 use machine_node::etcd::data::EtcdDataDir;
 use machine_node::ledger::{ConfigEntry, Ledger, LedgerError};
-use machine_plan::minor_versions::{PinnedVersions, api_server_evidence};
-use machine_plan::snapshot::DataVersions;
+use machine_plan::minor_versions::{PinnedVersions, upgraded_api_server_health};
+use machine_plan::snapshot::SnapshotMinorVersions;
 use machine_plan::trial_rules::{TrialEvidence, TrialResult, TrialTimeouts};
 
 use crate::status::{ReconcilePass, StatusBoard};
@@ -18,7 +18,7 @@ use crate::status::{ReconcilePass, StatusBoard};
 pub struct MinorVersionTracker {
     api_server_failing_since: Option<Instant>,
     /// The result of the last scan of etcd's database, and the database's modification time then.
-    scanned: Option<(SystemTime, DataVersions)>,
+    scanned: Option<(SystemTime, SnapshotMinorVersions)>,
 }
 
 impl MinorVersionTracker {
@@ -29,14 +29,18 @@ impl MinorVersionTracker {
         ledger: &Ledger,
         board: &StatusBoard,
     ) -> Result<(), LedgerError> {
-        let (Some(entry), Some(image)) = (ledger.current(), ledger.image()) else {
+        let (Some(entry), Some(image)) = (ledger.active_config(), ledger.image()) else {
             return Ok(());
         };
         let config = &entry.bundle.config;
         // A learner's database is being replaced by the cluster's, so a learner queries the API
         // server instead.
-        let is_learner = || matches!(ledger.membership(), Ok(Some(member)) if !member.voter);
-        if !ledger.pins().needs_data_versions(config) || is_learner() {
+        let is_learner = || matches!(ledger.etcd_membership(), Ok(Some(member)) if !member.voter);
+        if !ledger
+            .pinned_versions()
+            .needs_versions_from_etcd_data(config)
+            || is_learner()
+        {
             return Ok(());
         }
         let Some(modified) = EtcdDataDir::default().idle_since() else {
@@ -50,16 +54,17 @@ impl MinorVersionTracker {
                     .1
             }
         };
-        let adopt = |pins: PinnedVersions| pins.with_data_versions(versions, config, image);
-        let adopted = adopt(ledger.pins());
+        let adopt =
+            |pins: PinnedVersions| pins.with_versions_from_etcd_data(versions, config, image);
+        let adopted = adopt(ledger.pinned_versions());
         // Versions that would run anyway are left for `update` to store, because `update` tolerates
         // a full disk.
         let matters = adopted.kubernetes_of_data.is_some()
             || adopted
                 .resolve_versions(config.clone(), image)
-                .image_versions()
-                != config.image_versions();
-        if matters && ledger.change_pins(adopt)? {
+                .running_component_versions()
+                != config.running_component_versions();
+        if matters && ledger.update_pinned_versions(adopt)? {
             let message = "this machine had no stored Kubernetes and etcd minor versions, so it uses the versions that wrote the etcd data";
             board.emit_event("upgrade", "etcd data", message);
         }
@@ -67,7 +72,7 @@ impl MinorVersionTracker {
     }
 
     /// Updates the pinned minor versions from a reconcile pass. Returns whether they changed.
-    pub fn update(
+    pub fn update_pinned_minor_versions(
         &mut self,
         ledger: &Ledger,
         board: &StatusBoard,
@@ -78,7 +83,10 @@ impl MinorVersionTracker {
         // Pin nothing during a trial boot, which may be rolled back, or if a minor version was
         // upgraded after this pass began.
         if observed.host.on_trial
-            || ledger.resolve_config(config.clone()).image_versions() != config.image_versions()
+            || ledger
+                .resolve_config_versions(config.clone())
+                .running_component_versions()
+                != config.running_component_versions()
         {
             return false;
         }
@@ -88,35 +96,36 @@ impl MinorVersionTracker {
             observed.kube.node.seen().is_some()
         };
         let evidence = ledger
-            .pins()
+            .pinned_versions()
             .is_api_server_on_trial()
-            .then(|| api_server_evidence(&pass.desired, observed, &pass.plan));
+            .then(|| upgraded_api_server_health(&pass.desired, observed, &pass.plan));
         let fails = matches!(evidence, Some(TrialEvidence::Failing(_)));
         self.api_server_failing_since =
             fails.then(|| self.api_server_failing_since.unwrap_or_else(Instant::now));
         let failing = self
             .api_server_failing_since
             .map_or(Duration::ZERO, |since| since.elapsed());
-        let timeouts = TrialTimeouts::api_server(config.control_plane_start_timeout());
-        let trial_result = match evidence.and_then(|evidence| timeouts.evaluate(&evidence, failing))
-        {
-            Some(TrialResult::Healthy) => Some(None),
-            Some(TrialResult::Unhealthy(why)) => {
-                let why = format!(
-                    "kube-apiserver {} was not ready within {} s: {why}",
-                    config.api_server_version(),
-                    failing.as_secs()
-                );
-                board.emit_event(
-                    "upgrade",
-                    "kube-apiserver",
-                    format!("rolling back to the previous Kubernetes minor version: {why}"),
-                );
-                Some(Some(why))
-            }
-            Some(TrialResult::Inconclusive(_)) | None => None,
-        };
-        let changed = ledger.change_pins(|pins| {
+        let timeouts =
+            TrialTimeouts::api_server_upgrade_timeouts(config.control_plane_start_timeout());
+        let trial_result =
+            match evidence.and_then(|evidence| timeouts.result_if_decided(&evidence, failing)) {
+                Some(TrialResult::Healthy) => Some(None),
+                Some(TrialResult::Unhealthy(why)) => {
+                    let why = format!(
+                        "kube-apiserver {} was not ready within {} s: {why}",
+                        config.api_server_version(),
+                        failing.as_secs()
+                    );
+                    board.emit_event(
+                        "upgrade",
+                        "kube-apiserver",
+                        format!("rolling back to the previous Kubernetes minor version: {why}"),
+                    );
+                    Some(Some(why))
+                }
+                Some(TrialResult::Inconclusive(_)) | None => None,
+            };
+        let changed = ledger.update_pinned_versions(|pins| {
             let pins =
                 pins.pin_running_versions(config, in_cluster, observed.etcd.data.seen().is_some());
             trial_result
@@ -130,12 +139,15 @@ impl MinorVersionTracker {
 
 /// Reads from etcd's database which versions wrote it. An unreadable database yields no versions;
 /// etcd reports the damage when it starts.
-async fn scan_etcd_data(board: &StatusBoard) -> DataVersions {
-    let scanned = tokio::task::spawn_blocking(|| EtcdDataDir::default().versions()).await;
+async fn scan_etcd_data(board: &StatusBoard) -> SnapshotMinorVersions {
+    let scanned =
+        tokio::task::spawn_blocking(|| EtcdDataDir::default().read_database_versions()).await;
     let scanned = scanned.unwrap_or_else(|error| Err(error.to_string()));
     scanned.unwrap_or_else(|error| {
-        let message = format!("cannot read which etcd versions wrote this machine's etcd data directory: {error}");
+        let message = format!(
+            "cannot read which etcd versions wrote this machine's etcd data directory: {error}"
+        );
         board.emit_event("upgrade", "etcd data", message);
-        DataVersions::default()
+        SnapshotMinorVersions::default()
     })
 }

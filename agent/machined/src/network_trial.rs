@@ -20,7 +20,7 @@ use crate::wake::WakeSignal;
 const POLL_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Verifies each network change, and confirms or reverts its config. Never returns.
-pub async fn verify_network_changes(
+pub async fn confirm_or_revert_network_changes(
     ledger: Arc<Ledger>,
     board: Arc<StatusBoard>,
     wake: WakeSignal,
@@ -39,13 +39,13 @@ pub async fn verify_network_changes(
 
         // Wait before probing: a reply over the old network would refresh the kernel's cached state
         // for that network.
-        if !TrialTimeouts::NETWORK
-            .time_remaining(&TrialEvidence::Passing, started.elapsed())
+        if !TrialTimeouts::NETWORK_CONFIG_TIMEOUTS
+            .time_until_decision(&TrialEvidence::Passing, started.elapsed())
             .is_zero()
         {
             continue;
         }
-        let now = reachability::probe_peers(&ledger).await;
+        let now = reachability::probe_gateways_and_control_planes(&ledger).await;
         if confirm_or_revert(&ledger, &board, number, before, now, started.elapsed()) {
             wake.wake();
         }
@@ -63,12 +63,14 @@ fn confirm_or_revert(
     elapsed: Duration,
 ) -> bool {
     let object = format!("generation {number}");
-    let missing = match TrialTimeouts::NETWORK.evaluate(&now.compare_with(before), elapsed) {
+    let missing = match TrialTimeouts::NETWORK_CONFIG_TIMEOUTS
+        .result_if_decided(&now.find_reachability_regression(before), elapsed)
+    {
         None => return false,
         Some(TrialResult::Unhealthy(why) | TrialResult::Inconclusive(why)) => why,
         Some(TrialResult::Healthy) => {
             let message = "network change confirmed: the peers and gateways that responded before the change still respond";
-            match ledger.confirm(Some(number)) {
+            match ledger.confirm_pending_config(Some(number)) {
                 Ok(_) => drop(board.emit_event("config", object, message)),
                 Err(error) => tracing::warn!(
                     "cannot confirm config {object} after its network change passed the connectivity check: {error}"
@@ -77,7 +79,7 @@ fn confirm_or_revert(
             return false;
         }
     };
-    match ledger.revert(number) {
+    match ledger.mark_generation_reverted(number) {
         Ok(previous) => {
             let why = format!(
                 "{missing} after the network change: reverted to config generation {previous}"
@@ -111,10 +113,10 @@ mod tests {
 
     fn accept_network_change(ledger: &Ledger, comment: &str, responders: RespondingPeers) -> u64 {
         let text = format!("{}# {comment}\n", cluster().control_plane);
-        let bundle = machine_config::read(text.as_bytes()).unwrap();
+        let bundle = machine_config::parse_and_validate(text.as_bytes()).unwrap();
         let accepted = ConfigSubmission::new(text, bundle, "tester".to_owned());
         ledger
-            .accept_with_network_trial(accepted, responders)
+            .store_config_with_network_trial(accepted, responders)
             .unwrap()
     }
 
@@ -127,7 +129,7 @@ mod tests {
             let (number, before) = ledger.pending_network_trial().unwrap();
             confirm_or_revert(&ledger, &board, number, before, now, passed)
         };
-        let active_generation = || ledger.current().unwrap().generation.number;
+        let active_generation = || ledger.active_config().unwrap().generation.number;
 
         accept_network_change(&ledger, "good", GATEWAY_AND_PEER);
         let gateway_only = RespondingPeers {
@@ -143,7 +145,7 @@ mod tests {
 
         accept_network_change(&ledger, "bad", GATEWAY_AND_PEER);
         assert!(judge(gateway_only, TRIAL_TIMEOUT) && active_generation() == 2);
-        let (events, _) = board.events_from(0);
+        let (events, _) = board.replay_events_and_subscribe(0);
         let last = &events.last().unwrap().message;
         assert!(
             last.starts_with("no other control plane is responding after the network change")
@@ -162,7 +164,7 @@ mod tests {
             "no trial is possible without a peer or gateway to check"
         );
         accept_network_change(&ledger, "confirmed manually", GATEWAY_AND_PEER);
-        assert_eq!(ledger.confirm(None).unwrap(), 5);
+        assert_eq!(ledger.confirm_pending_config(None).unwrap(), 5);
         assert_eq!(ledger.pending_network_trial(), None);
     }
 
@@ -174,8 +176,8 @@ mod tests {
         drop(ledger);
         let again = machine_node::testing::cluster::ledger(directory.path());
         assert_eq!(again.pending_network_trial(), Some((2, GATEWAY_AND_PEER)));
-        assert_eq!(again.revert(2).unwrap(), 1);
+        assert_eq!(again.mark_generation_reverted(2).unwrap(), 1);
         let again = machine_node::testing::cluster::ledger(directory.path());
-        assert_eq!(again.current().unwrap().generation.number, 1);
+        assert_eq!(again.active_config().unwrap().generation.number, 1);
     }
 }

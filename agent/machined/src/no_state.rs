@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use machine_node::conditions::{Condition, ConditionKind};
-use machine_node::host::journal::Journal;
+use machine_node::host::journal::JournalReader;
 use machine_node::host::systemd::Systemd;
 use machine_node::{NodeError, boot};
 
@@ -36,23 +36,26 @@ const MOUNT_RETRY_DELAY: Duration = Duration::from_secs(20);
 const QUOTED_LOG_LINES: usize = 5;
 
 /// Retries the mounts until they succeed and the agent has been started.
-pub async fn run() -> anyhow::Result<()> {
+pub async fn retry_mounts_then_start_agent() -> anyhow::Result<()> {
     let mounts = std::fs::read_to_string("/proc/self/mounts").unwrap_or_default();
     let (mount_point, unit) = first_missing_mount(&mounts);
-    let condition = mount_failure_condition(mount_point, Journal::default().last_lines(unit).await);
-    boot::write_to_consoles(&condition.raised_message());
+    let condition =
+        mount_failure_condition(mount_point, JournalReader::default().last_lines(unit).await);
+    boot::write_to_consoles(&condition.console_text_when_raised());
     tracing::error!("{}: {}", condition.kind.identifier(), condition.message);
     let systemd = Systemd::default();
     loop {
         match mount_and_resume_boot(&systemd).await {
             Ok(()) => break,
             Err(error) => {
-                tracing::info!("cannot mount the state and etcd partitions and resume the boot yet; retrying: {error}")
+                tracing::info!(
+                    "cannot mount the state and etcd partitions and resume the boot yet; retrying: {error}"
+                )
             }
         }
         tokio::time::sleep(MOUNT_RETRY_DELAY).await;
     }
-    boot::write_to_consoles(&condition.resolved_message());
+    boot::write_to_consoles(&condition.console_text_when_resolved());
     Ok(())
 }
 
@@ -101,7 +104,7 @@ mod tests {
     #[test]
     fn console_shows_the_condition_mount_point_and_last_log_lines() {
         let log = (0..9).map(|n| format!("line {n}")).collect();
-        let console_text = mount_failure_condition("/var", log).raised_message();
+        let console_text = mount_failure_condition("/var", log).console_text_when_raised();
         assert_eq!(first_missing_mount("tmpfs / tmpfs\n").0, "/var");
         assert_eq!(
             first_missing_mount("/dev/a / x\n/dev/b /var ext4\n").0,

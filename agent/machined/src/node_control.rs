@@ -53,7 +53,7 @@ const KUBERNETES_SERVICES: [&str; 4] = [
 
 /// Performs the API's direct actions on the real machine, by implementing the traits in
 /// [`crate::api::control`].
-pub struct NodeControl {
+pub struct RealNodeControl {
     /// The reconciler's handle to the machine, for actions that do not wait for a reconcile pass.
     pub node: Arc<machine_node::Node>,
     /// Queries and restarts systemd units.
@@ -66,7 +66,7 @@ pub struct NodeControl {
     pub wake: WakeSignal,
 }
 
-impl NodeControl {
+impl RealNodeControl {
     async fn service_state(&self, name: &str) -> Result<ServiceState, String> {
         match self.systemd.unit_state(name).await {
             Probe::Seen(unit) => Ok(ServiceState {
@@ -85,7 +85,7 @@ impl NodeControl {
     }
 }
 
-impl ServiceControl for NodeControl {
+impl ServiceControl for RealNodeControl {
     fn list_services(&self) -> BoxFuture<'_, Result<Vec<ServiceState>, String>> {
         async {
             let states = MANAGED_SERVICES.iter().map(|name| self.service_state(name));
@@ -109,7 +109,7 @@ impl ServiceControl for NodeControl {
                     "cannot restart {service}: the managed services are {known}"
                 ));
             }
-            let entry = self.ledger.current();
+            let entry = self.ledger.active_config();
             let node = entry.is_none_or(|entry| entry.bundle.config.role().is_kubernetes_node());
             if !node && KUBERNETES_SERVICES.contains(&service.as_str()) {
                 return Err(format!(

@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use anyhow::Context;
 use machine_node::kube::{ApiServerConnector, KubeClient, KubeError};
-use machine_node::paths::LEAVING_MARKER;
-use machine_plan::render::{PKI_DIR, READYZ_ENV_FILE, UNREADY_FILE};
+use machine_node::paths::SHUTDOWN_MARKER_FILE;
+use machine_plan::render::{PKI_DIR, READYZ_ENV_FILE, READYZ_RESULT_FILE};
 use tokio::time::{Instant, timeout};
 
 /// The settings of the readiness check. They are reread from the unit's environment file, because
@@ -24,7 +24,7 @@ struct ReadyzOptions {
 }
 
 /// Checks kube-apiserver's readiness in a loop. If this process is stopped, keepalived stops too.
-pub async fn run() -> anyhow::Result<()> {
+pub async fn monitor_api_server_readiness() -> anyhow::Result<()> {
     let mut options = ReadyzOptions::read()?;
     let mut reported = None;
     let mut client = None;
@@ -43,13 +43,14 @@ pub async fn run() -> anyhow::Result<()> {
             Some(true) => latency.hang_timeout(&options),
             _ => options.timeout,
         };
-        let ready = !Path::new(LEAVING_MARKER).exists() && {
+        let ready = !Path::new(SHUTDOWN_MARKER_FILE).exists() && {
             let readiness =
                 probe_readiness(&options, &mut client, &mut latency, hang_timeout).await;
             debounce.is_ready(readiness, reported == Some(true), &options)
         };
         if reported != Some(ready) {
-            write_readiness_file(ready).with_context(|| format!("cannot write {UNREADY_FILE}"))?;
+            write_readiness_file(ready)
+                .with_context(|| format!("cannot write {READYZ_RESULT_FILE}"))?;
             let state = if ready { "ready" } else { "not ready" };
             tracing::info!("the API server at {} is {state}", options.server);
             reported = Some(ready);
@@ -67,7 +68,7 @@ pub async fn run() -> anyhow::Result<()> {
 // The file is written in place, because keepalived reacts when it is closed. It is on a tmpfs, so a
 // power cut leaves nothing behind.
 fn write_readiness_file(ready: bool) -> std::io::Result<()> {
-    let mut file = std::fs::File::create(UNREADY_FILE)?;
+    let mut file = std::fs::File::create(READYZ_RESULT_FILE)?;
     file.write_all(if ready { b"0" } else { b"1" })
 }
 
@@ -165,7 +166,7 @@ async fn probe_readiness(
         return Readiness::Unreachable;
     };
     let started = Instant::now();
-    let request = client.check("/readyz");
+    let request = client.check_get_succeeds("/readyz");
     tokio::pin!(request);
     let response = match timeout(hang_timeout, &mut request).await {
         Ok(response) => Some(response),
@@ -197,7 +198,7 @@ async fn probe_readiness(
 /// Whether kube-apiserver responds at all, with any status. `/version` is open to anonymous clients
 /// and does not depend on etcd.
 async fn is_responsive(client: &KubeClient, within: Duration) -> bool {
-    let request = timeout(within, client.check("/version")).await;
+    let request = timeout(within, client.check_get_succeeds("/version")).await;
     matches!(request, Ok(Ok(()) | Err(KubeError::Refused { .. })))
 }
 

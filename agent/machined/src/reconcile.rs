@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use futures_util::future::join_all;
-use machine_config::{ClusterSecrets, ImageVersions};
+use machine_config::{ClusterSecrets, RunningComponentVersions};
 use machine_node::conditions::{Condition, ConditionKind, ConditionSource};
 use machine_node::etcd::backup;
 use machine_node::ledger::{ConfigEntry, Ledger};
@@ -16,19 +16,19 @@ use machine_node::{Node, NodeError};
 use machine_plan::action::Action;
 use machine_plan::desired::DesiredState;
 use machine_plan::facts::HostFacts;
-use machine_plan::membership::Membership;
+use machine_plan::membership::EtcdMembershipRecord;
 use machine_plan::observed::ObservedState;
-use machine_plan::render::{EarlierConfig, TOKEN_LIFETIME};
+use machine_plan::render::{BOOTSTRAP_TOKEN_LIFETIME, EarlierConfig};
 use machine_plan::stable_text::with_next_step;
-use machine_plan::stages::{Stage, plan};
+use machine_plan::stages::{Stage, plan_all_stages};
 use machine_plan::verdict::{ReconcilePlan, Verdict};
 
-use crate::fallback::{FallbackComponents, SettingsFallback};
+use crate::fallback::{CrashingSettingsFallback, FallbackComponents};
 use crate::minors::MinorVersionTracker;
 use crate::status::{MachineStatus, ReconcilePass, StageStatus, StageVerdict, StatusBoard};
 use crate::wake::WakeSignal;
 use crate::watch::ConditionMonitor;
-use crate::watchdog::Watchdog;
+use crate::watchdog::ReconcilerWatchdog;
 use pace::{SETTLED_PAUSE, process_cpu_time, settled_pause, unsettled_pause};
 
 /// The reconcile loop, which makes the machine match its config.
@@ -42,11 +42,11 @@ pub struct Reconciler {
     /// Ends the pause between passes early.
     pub wake: WakeSignal,
     /// Receives a heartbeat on every pass, so that a hung loop is detected.
-    pub watchdog: Watchdog,
+    pub watchdog: ReconcilerWatchdog,
     /// Detects problems, such as crash loops, and reports them as conditions.
     pub watch: ConditionMonitor,
     /// Reverts extra settings that make a component crash.
-    pub fallback: SettingsFallback,
+    pub fallback: CrashingSettingsFallback,
     /// Pins the machine's Kubernetes and etcd minor versions.
     pub minors: MinorVersionTracker,
 }
@@ -56,10 +56,10 @@ pub struct Reconciler {
 struct DesiredInputs {
     generation: u64,
     in_fallback: FallbackComponents,
-    versions: Option<ImageVersions>,
+    versions: Option<RunningComponentVersions>,
     facts: HostFacts,
     token_expires: Option<SystemTime>,
-    membership: Option<Membership>,
+    membership: Option<EtcdMembershipRecord>,
 }
 
 /// The state that one reconcile pass leaves for the next.
@@ -98,7 +98,7 @@ impl Reconciler {
                     .await;
                 continue;
             }
-            let Some(entry) = self.ledger.current() else {
+            let Some(entry) = self.ledger.active_config() else {
                 self.sleep_or_wake(SETTLED_PAUSE).await;
                 continue;
             };
@@ -182,8 +182,9 @@ impl Reconciler {
         };
         let limits = [
             self.try_time_left(),
-            self.watch.max_pause(&self.board.conditions()),
-            self.fallback.next_check_in(Instant::now()),
+            self.watch
+                .max_pause_before_condition_check(&self.board.conditions()),
+            self.fallback.time_until_settings_trial_ends(Instant::now()),
         ];
         Some(limits.into_iter().flatten().fold(pause, Duration::min))
     }
@@ -195,24 +196,30 @@ impl Reconciler {
         pass: &ReconcilePass,
         stages: &[StageStatus],
     ) -> bool {
-        let mut conditions = self.fallback.conditions(entry);
+        let mut conditions = self.fallback.conditions_for_fallbacks(entry);
         conditions.extend(volumes::missing_volume_conditions(
-            entry.bundle.config.volumes(),
+            entry.bundle.config.data_volumes(),
         ));
         conditions.extend(backup::backup_conditions(&pass.observed.etcd.backups));
         let loops = self
             .watch
             .update_conditions(&self.board, &self.ledger, entry, pass, stages, conditions)
             .await;
-        let fell_back = self
-            .fallback
-            .update(entry, &loops, &pass.observed, stages, Instant::now());
-        self.minors.update(&self.ledger, &self.board, entry, pass) || fell_back
+        let fell_back = self.fallback.track_working_and_crashing_settings(
+            entry,
+            &loops,
+            &pass.observed,
+            stages,
+            Instant::now(),
+        );
+        self.minors
+            .update_pinned_minor_versions(&self.ledger, &self.board, entry, pass)
+            || fell_back
     }
 
     /// The time until an unconfirmed config in try mode is reverted.
     fn try_time_left(&self) -> Option<Duration> {
-        let (_, milliseconds) = self.ledger.pending_try()?;
+        let (_, milliseconds) = self.ledger.pending_try_and_remaining_ms()?;
         Some(Duration::from_millis(milliseconds + 1))
     }
 
@@ -231,10 +238,10 @@ impl Reconciler {
         cache: &mut Option<(DesiredInputs, Arc<DesiredState>)>,
     ) -> (ReconcilePlan, ObservedState, Arc<DesiredState>) {
         let now = unix_seconds();
-        let facts = self.node.facts(entry);
+        let facts = self.node.collect_host_facts(entry);
         let desired = self.desired_state(entry, secrets, &facts, cache);
         let observed = Box::pin(self.node.observe(entry, &desired, &facts)).await;
-        (plan(&desired, &observed, now), observed, desired)
+        (plan_all_stages(&desired, &observed, now), observed, desired)
     }
 
     // The same config and facts yield the same desired state, so it is cached. Rendering it on
@@ -248,12 +255,12 @@ impl Reconciler {
     ) -> Arc<DesiredState> {
         // An unreadable membership record is reported by the observation, and etcd is not started
         // without it.
-        let membership = self.ledger.membership().ok().flatten();
+        let membership = self.ledger.etcd_membership().ok().flatten();
         let number = entry.generation.number;
         let inputs = DesiredInputs {
             generation: number,
             in_fallback: self.fallback.components_in_fallback(number),
-            versions: entry.bundle.config.image_versions(),
+            versions: entry.bundle.config.running_component_versions(),
             facts: facts.clone(),
             token_expires: self.token_expires(),
             membership,
@@ -264,7 +271,7 @@ impl Reconciler {
             return Arc::clone(desired);
         }
         let desired = DesiredState::new(
-            &self.fallback.effective_config(entry),
+            &self.fallback.config_with_fallback_settings(entry),
             secrets,
             facts,
             inputs.token_expires,
@@ -278,7 +285,7 @@ impl Reconciler {
                 until_ms: one.until_ms,
             })
             .collect();
-        let desired = Arc::new(desired.with_earlier_configs(&earlier));
+        let desired = Arc::new(desired.with_dropped_objects(&earlier));
         *cached_inputs = Some((inputs, Arc::clone(&desired)));
         desired
     }
@@ -289,7 +296,7 @@ impl Reconciler {
         let request = self.ledger.bootstrap_operation().ok().flatten()?;
         let requested_at =
             UNIX_EPOCH + Duration::from_millis(u64::try_from(request.ordered_ms).ok()?);
-        Some(requested_at + TOKEN_LIFETIME).filter(|end| *end > SystemTime::now())
+        Some(requested_at + BOOTSTRAP_TOKEN_LIFETIME).filter(|end| *end > SystemTime::now())
     }
 
     // Stages with actions run concurrently: they are independent, because a stage is held until its
@@ -334,7 +341,7 @@ impl Reconciler {
                 {
                     self.board.emit_event(
                         "action",
-                        action.object(),
+                        action.target_name(),
                         format!("{action}: {failure}"),
                     );
                 }
@@ -349,7 +356,7 @@ impl Reconciler {
             }
             changed = true;
             self.board
-                .emit_event("action", action.object(), action.to_string());
+                .emit_event("action", action.target_name(), action.to_string());
         }
         StageOutcome {
             stage,
@@ -362,7 +369,10 @@ impl Reconciler {
         match self.ledger.mark_expired_tries() {
             Ok(expired) => {
                 for number in expired {
-                    let previous = self.ledger.current().map_or(0, |e| e.generation.number);
+                    let previous = self
+                        .ledger
+                        .active_config()
+                        .map_or(0, |e| e.generation.number);
                     let message = format!(
                         "the config applied in try mode was not confirmed in time: reverted to generation {previous}"
                     );
@@ -408,7 +418,7 @@ impl Reconciler {
                 .is_some_and(|node| node.ready),
             passes,
         };
-        self.board.publish(status, pass);
+        self.board.publish_reconcile_pass(status, pass);
     }
 }
 

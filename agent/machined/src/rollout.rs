@@ -74,13 +74,13 @@ impl RolloutController {
 
     /// Polls the rollout record, and leads the rollout when necessary. Does nothing on a worker.
     /// Never returns.
-    pub async fn run(self) {
+    pub async fn poll_and_lead_rollouts(self) {
         let (started, mut state, mut last_failure) =
             (Instant::now(), RolloutTaskState::default(), String::new());
         loop {
             if let Some(entry) = self
                 .ledger
-                .current()
+                .active_config()
                 .filter(|entry| entry.bundle.config.role().is_control_plane())
             {
                 let failure = Box::pin(self.reconcile(&entry, &mut state, started.elapsed()))
@@ -120,7 +120,7 @@ impl RolloutController {
     fn for_display(&self, stored: StoredRollout) -> Rollout {
         let untrusted = !stored.sealed && self.untrusted.load(Ordering::Relaxed);
         if untrusted && stored.rollout.needs_leader() {
-            trust::mark_untrusted(stored.rollout)
+            trust::mark_held_as_untrusted(stored.rollout)
         } else {
             stored.rollout
         }
@@ -136,7 +136,9 @@ impl RolloutController {
         // Lock the cache before reading the record, because a new rollout stores its release before
         // it writes its record.
         let cache_guard = self.release_cache.try_lock();
-        let stored = record::read(&client).await.map_err(|e| e.to_string())?;
+        let stored = record::read_rollout_record(&client)
+            .await
+            .map_err(|e| e.to_string())?;
         let trusted = state
             .verifier
             .is_trusted(entry, &client, stored.as_ref())
@@ -151,7 +153,7 @@ impl RolloutController {
         let needed = stored
             .as_ref()
             .map(|stored| &stored.rollout)
-            .filter(|rollout| !rollout.phase.has_ended() && rollout.has_release());
+            .filter(|rollout| !rollout.phase.has_ended() && rollout.installs_os_release());
         self.sync_release_cache(entry, state, needed, cache_guard);
 
         let Some(StoredRollout {
@@ -163,7 +165,10 @@ impl RolloutController {
             state.term = None;
             return Ok(());
         };
-        let term = state.term.take().filter(|term| term.is_for(&rollout));
+        let term = state
+            .term
+            .take()
+            .filter(|term| term.is_for_rollout(&rollout));
         let written = if rollout.leader == name {
             let term = state
                 .term
@@ -179,7 +184,7 @@ impl RolloutController {
             .await
         } else if state.follower.should_take_over(&revision, now) {
             let old_leader = std::mem::replace(&mut rollout.leader, name.to_owned());
-            record::write(&client, &rollout, Some(&revision))
+            record::seal_and_write_record(&client, &rollout, Some(&revision))
                 .await
                 .inspect(|()| {
                     self.board.emit_event(
@@ -212,7 +217,7 @@ impl RolloutController {
         }
         match (needed, cache_guard) {
             (Some(rollout), Some(cache_guard))
-                if self.release_cache.open(&rollout.digest).is_none() =>
+                if self.release_cache.find_by_digest(&rollout.digest).is_none() =>
             {
                 state.fetching.spawn(fetch_release(
                     Arc::clone(entry),

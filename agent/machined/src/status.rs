@@ -123,7 +123,7 @@ impl Default for StatusBoard {
 
 impl StatusBoard {
     /// Creates a board that also prints new and resolved conditions on the machine's console.
-    pub fn with_console(console: fn(&str)) -> Self {
+    pub fn with_condition_console_output(console: fn(&str)) -> Self {
         Self {
             console,
             ..Self::default()
@@ -147,7 +147,7 @@ impl StatusBoard {
                 continue;
             }
             condition.since_ms = now_ms();
-            (self.console)(&condition.raised_message());
+            (self.console)(&condition.console_text_when_raised());
             let (identifier, message) = (condition.kind.identifier(), &condition.message);
             self.emit_event(
                 "condition",
@@ -159,7 +159,7 @@ impl StatusBoard {
             .iter()
             .filter(|old| !found.iter().any(|c| c.is_same_problem(old)))
         {
-            (self.console)(&old.resolved_message());
+            (self.console)(&old.console_text_when_resolved());
             self.emit_event(
                 "condition",
                 &old.object,
@@ -186,7 +186,7 @@ impl StatusBoard {
     }
 
     /// Publishes the result of a reconcile pass.
-    pub fn publish(&self, status: MachineStatus, pass: ReconcilePass) {
+    pub fn publish_reconcile_pass(&self, status: MachineStatus, pass: ReconcilePass) {
         *lock(&self.outcomes)
             .entry(status.worst_verdict())
             .or_default() += 1;
@@ -240,7 +240,10 @@ impl StatusBoard {
 
     /// Returns the buffered events from sequence number `number` on, and a receiver for future
     /// events.
-    pub fn events_from(&self, number: u64) -> (Vec<Event>, broadcast::Receiver<Event>) {
+    pub fn replay_events_and_subscribe(
+        &self,
+        number: u64,
+    ) -> (Vec<Event>, broadcast::Receiver<Event>) {
         let ring = lock(&self.ring);
         let buffered = ring
             .events

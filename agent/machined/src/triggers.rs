@@ -34,7 +34,7 @@ pub async fn watch_kubelet_serving_csrs(node: Arc<Node>, ledger: Arc<Ledger>, wa
 /// Wakes the reconciler when a Node is added, removed or changed, which affects the routes to pods
 /// and this node's readiness.
 pub async fn watch_nodes(node: Arc<Node>, ledger: Arc<Ledger>, wake: WakeSignal) {
-    let start_watch = async |entry: &ConfigEntry| node.watch_nodes(entry).await;
+    let start_watch = async |entry: &ConfigEntry| node.watch_kubernetes_nodes(entry).await;
     run_watch(&ledger, &wake, Role::is_kubernetes_node, start_watch).await;
 }
 
@@ -48,7 +48,7 @@ async fn run_watch<News: Stream<Item = ()>>(
 ) {
     let mut was_connected = false;
     loop {
-        let entry = ledger.current();
+        let entry = ledger.active_config();
         let entry = entry.filter(|entry| applies_to(entry.bundle.config.role()));
         let stream = match &entry {
             Some(entry) => start_watch(entry).await.ok(),
@@ -78,7 +78,7 @@ async fn run_watch<News: Stream<Item = ()>>(
 /// Wakes the reconciler when a systemd unit finishes a job or fails.
 pub async fn watch_units(systemd: Systemd, wake: WakeSignal) {
     loop {
-        if let Ok(changes) = systemd.watch_units().await {
+        if let Ok(changes) = systemd.watch_finished_or_failed_units().await {
             // D-Bus may have been down. A reconcile pass clears that condition.
             wake.wake();
             let mut changes = std::pin::pin!(changes);

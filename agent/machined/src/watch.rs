@@ -13,22 +13,25 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use machine_node::conditions::{Condition, ConditionSource};
-use machine_node::host::journal::Journal;
+use machine_node::host::journal::JournalReader;
 use machine_node::host::{has_sysctl, is_module_loaded};
 use machine_node::kube::pods;
 use machine_node::ledger::{ConfigEntry, Ledger};
-use machine_node::storage::host_paths::HostPathCheck;
+use machine_node::storage::host_paths::InMemoryHostPathDetector;
 use machine_node::time::now_ms;
 use machine_plan::desired::DesiredState;
 use machine_plan::observed::{ObservedState, Probe};
 use machine_plan::render::LEADER_ELECTED_COMPONENTS;
 
-use crate::clock::{self, ClockAdjustment, ConfigTimestamps};
+use crate::clock::{self, ClockAdjustment, ConfigAcceptanceTimes};
 use crate::status::{ReconcilePass, StageStatus, StatusBoard};
 use crashes::{CrashLoopDetector, RestartCount};
 use detect::{ConditionInputs, ETCD_DOWN_GRACE_PERIOD, detect_conditions};
 pub use detect::{CrashingComponent, low_space_message};
-use kernel::{MODULES_LOAD_UNIT, RejectedKernelSetting, SYSCTL_UNIT, UnitLog, rejected_settings};
+use kernel::{
+    MODULES_LOAD_UNIT, RejectedKernelSetting, SYSCTL_UNIT, UnitResultAndLog,
+    rejected_sysctls_and_modules,
+};
 use quote::crash_excerpt;
 
 /// A crash-looping unit has recovered once it stays up for this long. systemd restarts a unit after
@@ -48,7 +51,7 @@ const LOG_EXCERPT_TTL: Duration = Duration::from_secs(30);
 
 /// Detects problems such as crash loops across reconcile passes, and reports them as conditions.
 pub struct ConditionMonitor {
-    journal: Journal,
+    journal: JournalReader,
     clock_adjustment: Option<ClockAdjustment>,
     started: Instant,
     crashes: CrashLoopDetector,
@@ -56,13 +59,13 @@ pub struct ConditionMonitor {
     last_exits: BTreeMap<String, String>,
     etcd_down_since: Option<Instant>,
     endpoint_unreachable: bool,
-    host_paths: HostPathCheck,
+    host_paths: InMemoryHostPathDetector,
 }
 
 impl ConditionMonitor {
     /// Creates the monitor. `clock_adjustment` is the change that the agent made to the clock at
     /// startup, if any.
-    pub fn new(journal: Journal, clock_adjustment: Option<ClockAdjustment>) -> Self {
+    pub fn new(journal: JournalReader, clock_adjustment: Option<ClockAdjustment>) -> Self {
         Self {
             journal,
             clock_adjustment,
@@ -72,7 +75,7 @@ impl ConditionMonitor {
             last_exits: BTreeMap::new(),
             etcd_down_since: None,
             endpoint_unreachable: false,
-            host_paths: HostPathCheck::default(),
+            host_paths: InMemoryHostPathDetector::default(),
         }
     }
 
@@ -110,14 +113,14 @@ impl ConditionMonitor {
         };
         let mut found = detect_conditions(&inputs);
         found.extend(other_conditions);
-        found.extend(self.host_paths.conditions());
+        found.extend(self.host_paths.in_memory_path_conditions());
         board.set_conditions(ConditionSource::Reconciler, found);
         loops
     }
 
     /// Returns the longest that the reconciler may pause before the conditions must be checked
     /// again, if there is a limit.
-    pub fn max_pause(&self, conditions: &[Condition]) -> Option<Duration> {
+    pub fn max_pause_before_condition_check(&self, conditions: &[Condition]) -> Option<Duration> {
         let etcd_deadline = self.etcd_down_since.map(|since| {
             let left = ETCD_DOWN_GRACE_PERIOD.saturating_sub(since.elapsed());
             left + Duration::from_millis(100)
@@ -147,7 +150,10 @@ impl ConditionMonitor {
                 up: unit.active_state == "active",
                 recovery_time: UNIT_RECOVERY_TIME,
             };
-            if let Some(crash_loop) = self.crashes.record(name, seen, now) {
+            if let Some(crash_loop) = self
+                .crashes
+                .record_restarts_and_detect_loop(name, seen, now)
+            {
                 let excerpt = self.log_excerpt(name).await;
                 let last_exit = self.last_exits.get(name).cloned();
                 loops.push(CrashingComponent {
@@ -169,7 +175,7 @@ impl ConditionMonitor {
             if observed.kube.api_server != Probe::Seen(())
                 && LEADER_ELECTED_COMPONENTS.iter().any(|(own, _)| own == name)
             {
-                self.crashes.forget(name);
+                self.crashes.forget_restart_history(name);
                 continue;
             }
             let seen = RestartCount {
@@ -177,7 +183,10 @@ impl ConditionMonitor {
                 up: true,
                 recovery_time: POD_RECOVERY_TIME,
             };
-            if let Some(crash_loop) = self.crashes.record(name, seen, now) {
+            if let Some(crash_loop) = self
+                .crashes
+                .record_restarts_and_detect_loop(name, seen, now)
+            {
                 pods.push((name, crash_loop));
             }
         }
@@ -219,9 +228,12 @@ impl ConditionMonitor {
         let modules = self
             .unit_log(MODULES_LOAD_UNIT, modules.exit_status != 0, loaded)
             .await;
-        let mut found = rejected_settings(config, &sysctl, &modules, has_sysctl);
-        let mut device_logs = <[UnitLog; 4]>::default();
-        for (unit, log) in devices::HARDWARE_UNITS.into_iter().zip(&mut device_logs) {
+        let mut found = rejected_sysctls_and_modules(config, &sysctl, &modules, has_sysctl);
+        let mut device_logs = <[UnitResultAndLog; 4]>::default();
+        for (unit, log) in devices::HARDWARE_SETTINGS_UNITS
+            .into_iter()
+            .zip(&mut device_logs)
+        {
             if let Some(seen) = configured(unit) {
                 *log = self.unit_log(unit, seen.exit_status != 0, true).await;
             }
@@ -232,13 +244,13 @@ impl ConditionMonitor {
 
     // Reading the journal spawns a process, so it is read only if the unit failed or a setting is
     // missing.
-    async fn unit_log(&self, unit: &str, failed: bool, complete: bool) -> UnitLog {
+    async fn unit_log(&self, unit: &str, failed: bool, complete: bool) -> UnitResultAndLog {
         let log = if failed || !complete {
             self.journal.last_lines(unit).await
         } else {
             Vec::new()
         };
-        UnitLog { failed, log }
+        UnitResultAndLog { failed, log }
     }
 
     // Reading the journal spawns a process, and a crash loop logs much the same lines each time, so
@@ -292,9 +304,9 @@ impl ConditionMonitor {
         clock::ClockEvidence {
             now_ms: now_ms(),
             newest_config: ledger
-                .get(0)
+                .generation_or_newest(0)
                 .ok()
-                .map(|e| ConfigTimestamps::from_generation(&e.generation)),
+                .map(|e| ConfigAcceptanceTimes::from_generation(&e.generation)),
             ca_validity: ca.map(|facts| (facts.not_before, facts.not_after)),
             adjustment: self.clock_adjustment,
             synchronized: machine_node::host::clock::is_synchronized(),

@@ -14,9 +14,9 @@ const MAX_PASS_DURATION: Duration = Duration::from_secs(1200);
 /// Detects a hung reconciler. Holds the time of its last heartbeat, which is `None` until the
 /// reconciler starts.
 #[derive(Clone, Default)]
-pub struct Watchdog(Arc<Mutex<Option<Instant>>>);
+pub struct ReconcilerWatchdog(Arc<Mutex<Option<Instant>>>);
 
-impl Watchdog {
+impl ReconcilerWatchdog {
     /// Records that a reconcile pass is starting.
     pub fn heartbeat(&self) {
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
@@ -29,7 +29,7 @@ impl Watchdog {
 
     /// Notifies systemd's watchdog periodically, as long as the reconciler is not hung. Never
     /// returns.
-    pub async fn feed(self) {
+    pub async fn feed_systemd_while_healthy(self) {
         loop {
             if self.is_healthy(Instant::now()) {
                 // The error is ignored, because there is no notification socket outside systemd.
@@ -51,7 +51,7 @@ mod tests {
 
     #[test]
     fn watchdog_is_not_fed_while_the_reconciler_hangs() {
-        let watchdog = Watchdog::default();
+        let watchdog = ReconcilerWatchdog::default();
         let now = Instant::now();
         assert!(
             watchdog.is_healthy(now + 10 * MAX_PASS_DURATION),

@@ -32,7 +32,7 @@ pub fn invocation_id() -> String {
 }
 
 /// Returns the clock function from which the ledger reads the current time.
-pub fn clock() -> impl Fn() -> ClockReading + Send + Sync + 'static {
+pub fn ledger_clock_fn() -> impl Fn() -> ClockReading + Send + Sync + 'static {
     let boot_id = boot_id();
     move || ClockReading {
         boot_id: boot_id.clone(),

@@ -270,7 +270,7 @@ impl Condition {
     }
 
     /// Returns the text that is printed on the console when the condition appears.
-    pub fn raised_message(&self) -> String {
+    pub fn console_text_when_raised(&self) -> String {
         let mut text = format!(
             "machined: {} {}: {}\nmachined:   next: {}",
             self.kind.identifier(),
@@ -285,7 +285,7 @@ impl Condition {
     }
 
     /// Returns the text that is printed on the console when the condition is resolved.
-    pub fn resolved_message(&self) -> String {
+    pub fn console_text_when_resolved(&self) -> String {
         format!(
             "machined: {} {} is resolved",
             self.kind.identifier(),

@@ -20,15 +20,15 @@ macro_rules! step {
 
 /// Replaces a file atomically: writes a temporary file in the same directory, fsyncs it, renames it
 /// and fsyncs the directory. The temporary file has `mode` before any data is written.
-pub fn replace(path: &Path, bytes: &[u8], mode: u32) -> io::Result<()> {
+pub fn write_atomically(path: &Path, bytes: &[u8], mode: u32) -> io::Result<()> {
     let directory = path.parent().ok_or(ErrorKind::InvalidInput)?;
     let temporary = temporary_path(path)?;
     let written = write_new(&temporary, bytes, mode).and_then(|()| {
-        rename(&temporary, path)?;
+        rename_without_sync(&temporary, path)?;
         sync(directory)
     });
     if written.is_err() {
-        let _ = remove(&temporary);
+        let _ = remove_without_sync(&temporary);
     }
     written
 }
@@ -55,26 +55,26 @@ pub fn sync_tree(directory: &Path) -> io::Result<()> {
 
 /// Renames a file or directory. The rename is durable only after both parent directories are
 /// synced.
-pub fn rename(from: &Path, to: &Path) -> io::Result<()> {
+pub fn rename_without_sync(from: &Path, to: &Path) -> io::Result<()> {
     step!(Rename(from, to));
     std::fs::rename(from, to)
 }
 
 /// Removes a file. The removal is durable only after the parent directory is synced.
-pub fn remove(path: &Path) -> io::Result<()> {
+pub fn remove_without_sync(path: &Path) -> io::Result<()> {
     step!(Remove(path));
     std::fs::remove_file(path)
 }
 
 /// Removes a directory and its contents. The removal is durable only after the parent directory is
 /// synced.
-pub fn remove_all(directory: &Path) -> io::Result<()> {
+pub fn remove_tree_without_sync(directory: &Path) -> io::Result<()> {
     for entry in std::fs::read_dir(directory)? {
         let entry = entry?;
         if entry.file_type()?.is_dir() {
-            remove_all(&entry.path())?
+            remove_tree_without_sync(&entry.path())?
         } else {
-            remove(&entry.path())?
+            remove_without_sync(&entry.path())?
         }
     }
     step!(Remove(directory));
@@ -112,10 +112,10 @@ fn create_and_sync_directory(directory: &Path, mode: u32) -> io::Result<()> {
 pub fn replace_symlink(path: &Path, target: &Path) -> io::Result<()> {
     let directory = path.parent().ok_or(ErrorKind::InvalidInput)?;
     let temporary = temporary_path(path)?;
-    let _ = remove(&temporary);
+    let _ = remove_without_sync(&temporary);
     step!(Link(temporary.as_path(), target));
     std::os::unix::fs::symlink(target, &temporary)?;
-    rename(&temporary, path)?;
+    rename_without_sync(&temporary, path)?;
     sync(directory)
 }
 
@@ -130,7 +130,7 @@ fn temporary_path(path: &Path) -> io::Result<PathBuf> {
 }
 
 fn write_new(path: &Path, bytes: &[u8], mode: u32) -> io::Result<()> {
-    let _ = remove(path);
+    let _ = remove_without_sync(path);
     step!(Create(path, mode));
     let mut file = std::fs::OpenOptions::new()
         .write(true)
@@ -155,7 +155,7 @@ mod tests {
         let before = nix::sys::stat::umask(nix::sys::stat::Mode::from_bits_truncate(0o077));
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("file");
-        replace(&path, b"text", 0o644).unwrap();
+        write_atomically(&path, b"text", 0o644).unwrap();
         nix::sys::stat::umask(before);
         let mode = std::fs::metadata(&path).unwrap().permissions().mode();
         assert_eq!(mode & 0o7777, 0o644);

@@ -56,7 +56,7 @@ pub async fn local_member_health(desired: &DesiredState, node_ip: IpAddr) -> Pro
 
 /// Checks whether any of the dedicated etcd machines accepts a TCP connection. A control plane uses
 /// this check before it has bootstrapped; actual requests are left to its API server.
-pub async fn probe_any_member(members: &[IpAddr]) -> Probe<()> {
+pub async fn probe_any_member_tcp_port(members: &[IpAddr]) -> Probe<()> {
     let mut connections: FuturesUnordered<_> = members
         .iter()
         .map(|ip| TcpStream::connect((*ip, ETCD_CLIENT_PORT)))
@@ -84,11 +84,11 @@ pub fn health_address(node_ip: IpAddr) -> SocketAddr {
 
 /// Sends one request to etcd's `/health` endpoint at `address`.
 pub async fn check_health(address: SocketAddr) -> Probe<()> {
-    http_check(address, "/health").await
+    check_http_health_endpoint(address, "/health").await
 }
 
 /// Requests a plain HTTP health endpoint. `Absent` means that nothing listens on the port.
-pub(crate) async fn http_check(address: SocketAddr, path: &str) -> Probe<()> {
+pub(crate) async fn check_http_health_endpoint(address: SocketAddr, path: &str) -> Probe<()> {
     match tokio::time::timeout(
         RESPONSE_TIMEOUT,
         http_get(&[address], path, MAX_HEALTH_BYTES),
@@ -172,13 +172,13 @@ mod tests {
 
     #[tokio::test]
     async fn member_is_absent_unless_its_client_port_is_open() {
-        assert_eq!(probe_any_member(&[]).await, Probe::Absent);
+        assert_eq!(probe_any_member_tcp_port(&[]).await, Probe::Absent);
         // Nothing else listens on etcd's client port at this loopback address.
         let free = "127.99.98.97".parse().unwrap();
-        assert_eq!(probe_any_member(&[free]).await, Probe::Absent);
+        assert_eq!(probe_any_member_tcp_port(&[free]).await, Probe::Absent);
         let at = (free, ETCD_CLIENT_PORT);
         let _listener = std::net::TcpListener::bind(at).unwrap();
-        assert_eq!(probe_any_member(&[free]).await, Probe::Seen(()));
+        assert_eq!(probe_any_member_tcp_port(&[free]).await, Probe::Seen(()));
     }
 
     #[tokio::test]

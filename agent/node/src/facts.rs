@@ -11,7 +11,9 @@ use machine_plan::facts::HostFacts;
 
 use super::NodeError;
 use crate::host::cmdline;
-use crate::network::interfaces::{default_route_interfaces, interfaces, mtu, nameservers};
+use crate::network::interfaces::{
+    default_route_interfaces, host_interface_addresses, mtu, upstream_dns_servers,
+};
 use crate::network::stable_address;
 
 /// Returns the kernel's hostname, or an empty string if it is not valid UTF-8.
@@ -37,16 +39,16 @@ pub fn set_hostname(name: &str) -> Result<(), NodeError> {
 pub fn observe_host(config: &MachineConfig) -> HostFacts {
     let virtual_ip = config.virtual_ip().map(|options| options.address);
     let is_not_virtual = |ip: IpAddr| config.virtual_ips().all(|other| other != ip);
-    let all = interfaces().filter(|(_, net)| is_not_virtual(net.addr()));
+    let all = host_interface_addresses().filter(|(_, net)| is_not_virtual(net.addr()));
     let mut all: Vec<(String, IpNet)> = all.collect();
     // Prefer an address on the interface with the default route, unless the config selects another.
     let default_routes = default_route_interfaces();
     let flags = stable_address::parse_ipv6_flags(
         &std::fs::read_to_string("/proc/net/if_inet6").unwrap_or_default(),
     );
-    let members = config.etcd_members().into_iter().flatten();
+    let members = config.dedicated_etcd_addresses().into_iter().flatten();
     let configured: Vec<_> = config
-        .control_planes()
+        .control_plane_addresses()
         .iter()
         .chain(members)
         .copied()
@@ -87,7 +89,7 @@ pub fn observe_host(config: &MachineConfig) -> HostFacts {
         addresses,
         subnets: subnets.into_iter().collect(),
         control_planes: Vec::new(),
-        nameservers: nameservers(),
+        nameservers: upstream_dns_servers(),
         seed_network: NetworkSettings::default(),
         memory: total_memory_kb(),
         kernel_arguments: cmdline::has_config_arguments(),

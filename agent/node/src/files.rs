@@ -19,7 +19,7 @@ use crate::durable;
 const ETCD_WAL_DIR: &str = "member/wal";
 
 /// Reads a file's digest and permission bits.
-pub fn observe_file(path: &str) -> Probe<ObservedFile> {
+pub fn probe_digest_and_mode(path: &str) -> Probe<ObservedFile> {
     let read = || -> std::io::Result<ObservedFile> {
         let mode = std::fs::metadata(path)?.permissions().mode() & 0o7777;
         Ok(ObservedFile {
@@ -52,7 +52,7 @@ pub fn expand_pattern(pattern: &str) -> Vec<String> {
 }
 
 /// Whether this is a containerd `hosts.toml` that the agent did not write.
-pub fn belongs_to_addon(path: &str) -> bool {
+pub fn is_foreign_hosts_toml(path: &str) -> bool {
     let has_marker = || {
         let mut start = [0; HOSTS_MARKER.len()];
         let read = std::fs::File::open(path).and_then(|mut file| file.read_exact(&mut start));
@@ -62,7 +62,7 @@ pub fn belongs_to_addon(path: &str) -> bool {
 }
 
 /// Reads at most 1 MiB of a file that add-ons edit too.
-pub fn read_shared_file(path: &str) -> Option<Secret> {
+pub fn read_file_shared_with_addons(path: &str) -> Option<Secret> {
     let mut text = String::new();
     let file = std::fs::File::open(path).ok()?;
     file.take(1 << 20).read_to_string(&mut text).ok()?;
@@ -71,7 +71,7 @@ pub fn read_shared_file(path: &str) -> Option<Secret> {
 
 /// Checks whether an etcd member has ever started on this machine, by looking for its write-ahead
 /// log.
-pub fn has_etcd_member() -> Probe<()> {
+pub fn probe_local_etcd_data() -> Probe<()> {
     has_etcd_data(Path::new(ETCD_DATA_DIR))
 }
 
@@ -107,7 +107,7 @@ pub fn has_wal_file(folder: &Path) -> Probe<()> {
 
 /// Writes a rendered file atomically and creates its directories with mode 0755. The immediate
 /// parent of a private file, such as a key or a manifest, gets 0700.
-pub fn write(file: &RenderedFile) -> Result<(), NodeError> {
+pub fn write_atomically(file: &RenderedFile) -> Result<(), NodeError> {
     let path = Path::new(&file.path);
     let failed = |source| NodeError::File {
         operation: "write",
@@ -115,12 +115,12 @@ pub fn write(file: &RenderedFile) -> Result<(), NodeError> {
         source,
     };
     make_parent(path, file.mode).map_err(failed)?;
-    durable::replace(path, file.content.expose().as_bytes(), file.mode).map_err(failed)
+    durable::write_atomically(path, file.content.expose().as_bytes(), file.mode).map_err(failed)
 }
 
 /// Removes a file. Succeeds if the file does not exist.
-pub fn remove(path: &str) -> Result<(), NodeError> {
-    match durable::remove(Path::new(path)) {
+pub fn remove_if_present(path: &str) -> Result<(), NodeError> {
+    match durable::remove_without_sync(Path::new(path)) {
         Err(source) if source.kind() != ErrorKind::NotFound => Err(NodeError::File {
             operation: "remove",
             path: path.to_owned(),
@@ -132,15 +132,15 @@ pub fn remove(path: &str) -> Result<(), NodeError> {
 
 /// Reads a note, a small file in `/run` that records something done in this boot. Returns `None` if
 /// it was not written.
-pub fn read_note(path: &Path) -> Option<String> {
+pub fn read_per_boot_note(path: &Path) -> Option<String> {
     std::fs::read_to_string(path).ok()
 }
 
 /// Writes a note that records something done in this boot. Notes are on tmpfs, so each boot starts
 /// without any.
-pub fn set_note(path: &Path, text: &str) -> Result<(), NodeError> {
-    let written =
-        make_parent(path, 0o600).and_then(|()| durable::replace(path, text.as_bytes(), 0o600));
+pub fn write_per_boot_note(path: &Path, text: &str) -> Result<(), NodeError> {
+    let written = make_parent(path, 0o600)
+        .and_then(|()| durable::write_atomically(path, text.as_bytes(), 0o600));
     let path = path.display().to_string();
     written.map_err(|source| NodeError::File {
         operation: "write",
@@ -150,13 +150,13 @@ pub fn set_note(path: &Path, text: &str) -> Result<(), NodeError> {
 }
 
 /// Empties a note, so that it still exists but no longer matches any expected content.
-pub fn invalidate_note(path: &Path) -> Result<(), NodeError> {
-    set_note(path, "")
+pub fn blank_per_boot_note(path: &Path) -> Result<(), NodeError> {
+    write_per_boot_note(path, "")
 }
 
 /// Removes a note, as if it had never been written.
-pub fn remove_note(path: &Path) -> Result<(), NodeError> {
-    remove(&path.display().to_string())
+pub fn remove_per_boot_note(path: &Path) -> Result<(), NodeError> {
+    remove_if_present(&path.display().to_string())
 }
 
 pub(super) fn make_parent(path: &Path, file_mode: u32) -> std::io::Result<()> {
@@ -186,11 +186,11 @@ mod tests {
     use crate::testing::Scratch;
 
     #[test]
-    fn path_pattern_expands_to_matching_files_only() {
+    fn path_pattern_expands_its_wildcard_without_checking_existence() {
         let scratch = Scratch::new();
         let root = scratch.path().display().to_string();
         for name in ["10-ours-0.network", "10-ours-a.network", "20-x.network"] {
-            durable::replace(&scratch.path().join(name), b"", 0o600).unwrap();
+            durable::write_atomically(&scratch.path().join(name), b"", 0o600).unwrap();
         }
         std::fs::create_dir(scratch.path().join("registry.example")).unwrap();
         let found = |shape: &str| {
@@ -218,8 +218,12 @@ mod tests {
             ("proxy.env", "", false),
         ] {
             let path = folder.path().join(name);
-            durable::replace(&path, text.as_bytes(), 0o644).unwrap();
-            assert_eq!(belongs_to_addon(path.to_str().unwrap()), expected, "{text}");
+            durable::write_atomically(&path, text.as_bytes(), 0o644).unwrap();
+            assert_eq!(
+                is_foreign_hosts_toml(path.to_str().unwrap()),
+                expected,
+                "{text}"
+            );
         }
     }
 }

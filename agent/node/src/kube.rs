@@ -33,7 +33,7 @@ use machine_config::MachineConfig;
 use machine_pki::Secret;
 use machine_plan::digest::digest;
 use machine_plan::observed::{ObservedNode, ObservedPeerNode, Probe};
-use machine_plan::render::{self, DNS_NOT_READY};
+use machine_plan::render::{self, DNS_NOT_READY_TAINT};
 use machine_plan::serving::KubeletServingCsr;
 use zeroize::Zeroizing;
 
@@ -43,7 +43,7 @@ pub use connector::{ApiServerConnector, ClientIdentity, client_tls_config, host_
 pub use error::KubeError;
 pub(crate) use objects::ObjectMeta;
 pub use objects::{NodeObject, ObjectList, Pod};
-pub use resource::{collection_path, eviction_version};
+pub use resource::{eviction_version, resolve_collection_path};
 use watch_cache::WatchCache;
 
 /// The API path of the Node collection.
@@ -76,16 +76,16 @@ impl ClusterAccess {
             };
         }
         Self {
-            kubeconfig: render::cluster_admin_kubeconfig(*config.kubernetes_version()),
+            kubeconfig: render::super_admin_kubeconfig_path(*config.effective_kubernetes_version()),
             server: Some(SocketAddr::new(node_ip, render::API_SERVER_PORT)),
         }
     }
 
     /// Uses a control plane's admin credentials at the cluster's endpoint instead of the local API
     /// server.
-    pub fn via_endpoint(config: &MachineConfig) -> Self {
+    pub fn admin_via_cluster_endpoint(config: &MachineConfig) -> Self {
         Self {
-            kubeconfig: render::cluster_admin_kubeconfig(*config.kubernetes_version()),
+            kubeconfig: render::super_admin_kubeconfig_path(*config.effective_kubernetes_version()),
             server: None,
         }
     }
@@ -94,7 +94,10 @@ impl ClusterAccess {
 #[cfg(test)]
 impl ClusterAccess {
     /// Uses the given kubeconfig and server, for tests.
-    pub(crate) const fn at(kubeconfig: String, server: Option<SocketAddr>) -> Self {
+    pub(crate) const fn with_kubeconfig_and_server(
+        kubeconfig: String,
+        server: Option<SocketAddr>,
+    ) -> Self {
         Self { kubeconfig, server }
     }
 }
@@ -106,17 +109,17 @@ pub struct KubeApi {
     client: Mutex<Option<(String, KubeClient)>>,
     node_cache: WatchCache<ObservedPeerNode>,
     csr_cache: WatchCache<KubeletServingCsr>,
-    reported_remarks: serving::ReportedRemarks,
+    reported_remarks: serving::ReportedCsrDeclineReasons,
 }
 
 impl KubeApi {
     /// Checks the API server's `/readyz` endpoint. Returns `Absent` if nothing listens on its port.
-    pub async fn probe_readiness(&self, access: &ClusterAccess) -> Probe<()> {
+    pub async fn probe_api_server_readiness(&self, access: &ClusterAccess) -> Probe<()> {
         let client = match self.client(access) {
             Ok(client) => client,
             Err(why) => return Probe::Unreadable(why),
         };
-        match client.check("/readyz").await {
+        match client.check_get_succeeds("/readyz").await {
             Ok(()) => Probe::Seen(()),
             Err(e) if e.is_connection_refused() => Probe::Absent,
             Err(e) => Probe::Unreadable(summarize_readyz(&e.to_string())),
@@ -132,7 +135,11 @@ impl KubeApi {
         match client.get::<NodeObject>(&node_path(name)).await {
             Ok(node) => {
                 let mut node = node.into_observed_node();
-                if node.taints.iter().any(|(key, ..)| key == DNS_NOT_READY) {
+                if node
+                    .taints
+                    .iter()
+                    .any(|(key, ..)| key == DNS_NOT_READY_TAINT)
+                {
                     node.dns = dns::probe_coredns(&client, name).await;
                 }
                 Probe::Seen(node)
@@ -143,7 +150,7 @@ impl KubeApi {
     }
 
     /// Returns all Nodes except this machine's.
-    pub async fn list_peers(
+    pub async fn list_other_nodes(
         &self,
         access: &ClusterAccess,
         own_name: &str,
@@ -154,7 +161,7 @@ impl KubeApi {
         };
         // The watch keeps the list current, so only check that the API server still responds.
         if let Some(others) = self.node_cache.all_except(own_name) {
-            return match client.check("/version").await {
+            return match client.check_get_succeeds("/version").await {
                 Ok(()) => Probe::Seen(others),
                 Err(e) => Probe::Unreadable(e.to_string()),
             };
@@ -173,7 +180,7 @@ impl KubeApi {
     }
 
     /// Returns the addresses of the other control plane Nodes.
-    pub async fn control_plane_addresses(
+    pub async fn other_control_plane_addresses(
         &self,
         access: &ClusterAccess,
         own_name: &str,
@@ -226,7 +233,7 @@ impl KubeApi {
         let own_name = own_name.to_owned();
         let watch = self
             .node_cache
-            .start(nodes.iter().map(NodeObject::to_observed_peer));
+            .fill_and_get_writer(nodes.iter().map(NodeObject::to_observed_peer));
         let changed = events.filter_map(move |event| {
             let (node, name) = (&event.object, &event.object.metadata.name);
             let changed = match event.kind.as_str() {

@@ -37,16 +37,16 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use machine_config::ConfigBundle;
-use machine_plan::minor_versions::{OsImage, PinnedVersions};
+use machine_plan::minor_versions::{OsImageVersions, PinnedVersions};
 
 use crate::boot::ClockReading;
 use crate::durable;
 
 pub use active::PreviousGeneration;
 pub use bootstrap::{BootstrapOperation, BootstrapState};
-pub use entry::{ActivationMode, ConfigEntry, Generation, GenerationState};
-pub use extras::{ExtraSettingsHistory, RefusedSettings, WorkingSettings};
-pub(crate) use image::read_pins;
+pub use entry::{ActivationMode, ConfigEntry, GenerationMetadata, GenerationState};
+pub use extras::{CrashingExtraSettings, ExtraSettingsHistory, WorkingExtraSettings};
+pub(crate) use image::read_pinned_versions;
 pub use network_trial::RespondingPeers;
 
 /// How many config generations are kept. The active and the last confirmed generation are kept even
@@ -158,7 +158,7 @@ pub struct Ledger {
     directory: PathBuf,
     clock: Box<dyn Fn() -> ClockReading + Send + Sync>,
     /// The Kubernetes and etcd versions in the running image, if known.
-    image: Option<OsImage>,
+    image: Option<OsImageVersions>,
     inner: Mutex<Inner>,
     /// The most recent write failure, until a write succeeds again.
     write_failure: Mutex<Option<WriteFailure>>,
@@ -184,14 +184,14 @@ impl Ledger {
         durable::make_directories(directory).map_err(io_error("create", directory))?;
         etcd::remove_orphaned_snapshots(directory);
         let (entries, mut unreadable, newest) = entry::read_all(directory)?;
-        let (pins, problem) = image::read(directory);
-        let copy_is_behind = problem.is_none() && image::files_differ(directory);
+        let (pins, problem) = image::read_pins_or_report_damage(directory);
+        let copy_is_behind = problem.is_none() && image::pin_file_copies_differ(directory);
         unreadable.extend(problem.map(|why| (u64::MAX, why)));
         let inner = Mutex::new(Inner {
             entries,
             unreadable,
             newest,
-            pins: pins.for_boot(&clock().boot_id),
+            pins: pins.with_pending_kubelet_upgrade(&clock().boot_id),
             copy_is_behind,
         });
         Ok(Self {
@@ -213,7 +213,7 @@ impl Ledger {
         failure.as_ref()?;
         let path = self.directory.join("trial");
         let test_write =
-            durable::replace(&path, b"machined", 0o600).map_err(io_error("write", &path));
+            durable::write_atomically(&path, b"machined", 0o600).map_err(io_error("write", &path));
         let _ = std::fs::remove_file(&path);
         *failure = test_write
             .err()
@@ -233,7 +233,7 @@ impl Ledger {
     }
 
     /// Returns the active config generation, if there is one.
-    pub fn current(&self) -> Option<Arc<ConfigEntry>> {
+    pub fn active_config(&self) -> Option<Arc<ConfigEntry>> {
         active::current(&self.lock().entries, &(self.clock)()).cloned()
     }
 
@@ -243,7 +243,7 @@ impl Ledger {
     }
 
     /// Returns the generation with this number, or the newest readable generation if `number` is 0.
-    pub fn get(&self, number: u64) -> Result<Arc<ConfigEntry>, LedgerError> {
+    pub fn generation_or_newest(&self, number: u64) -> Result<Arc<ConfigEntry>, LedgerError> {
         let inner = self.lock();
         let found = match number {
             0 => inner.entries.last(),
@@ -253,12 +253,12 @@ impl Ledger {
     }
 
     /// Lists all readable generations with their current state, oldest first.
-    pub fn list(&self) -> Vec<(Generation, GenerationState)> {
+    pub fn list_generations(&self) -> Vec<(GenerationMetadata, GenerationState)> {
         let (inner, now) = (self.lock(), (self.clock)());
         inner
             .entries
             .iter()
-            .map(|e| (e.generation.clone(), active::state(e, &now)))
+            .map(|e| (e.generation.clone(), active::generation_state(e, &now)))
             .collect()
     }
 
@@ -278,13 +278,13 @@ impl Ledger {
 
     /// Stores a config as a new generation and returns its number. The config is durable when this
     /// returns.
-    pub fn accept(&self, submission: ConfigSubmission) -> Result<u64, LedgerError> {
-        self.accept_with_network_trial(submission, RespondingPeers::default())
+    pub fn store_config(&self, submission: ConfigSubmission) -> Result<u64, LedgerError> {
+        self.store_config_with_network_trial(submission, RespondingPeers::default())
     }
 
     /// Stores a config like [`Ledger::store_config`], but with a network trial: the config is
     /// rolled back automatically unless `peers` still respond.
-    pub fn accept_with_network_trial(
+    pub fn store_config_with_network_trial(
         &self,
         submission: ConfigSubmission,
         peers: RespondingPeers,
@@ -298,11 +298,11 @@ impl Ledger {
         }
         let mut entry = ConfigEntry::new(inner.newest + 1, submission, &(self.clock)());
         entry.resolve_versions(self.image.as_ref(), &inner.pins);
-        entry.network_trial = Some(peers).filter(|peers| peers.any_reachable());
+        entry.network_trial = Some(peers).filter(|peers| peers.any_gateway_or_peer_reachable());
         if let Err(error) = self.track_write_failure(entry.write(&self.directory)) {
             // The file may be complete despite the error. Remove it, so that a config that was
             // reported as failed is not active after a restart.
-            entry::remove(&self.directory, entry.generation.number);
+            entry::remove_generation_files(&self.directory, entry.generation.number);
             // If the disk fails this too, nothing more can be done.
             let _ = durable::sync(&self.directory);
             return Err(error);
@@ -315,7 +315,7 @@ impl Ledger {
 
     /// Makes the config that is in `try` mode or in a network trial permanent. If `generation` is
     /// given, it must be the pending one.
-    pub fn confirm(&self, generation: Option<u64>) -> Result<u64, LedgerError> {
+    pub fn confirm_pending_config(&self, generation: Option<u64>) -> Result<u64, LedgerError> {
         let mut inner = self.lock();
         let now = (self.clock)();
         let in_network_trial =
@@ -326,7 +326,7 @@ impl Ledger {
             return Err(LedgerError::OtherTry { pending, requested });
         }
         self.track_write_failure(entry::write_marker(&self.directory, pending, "confirmed"))?;
-        entry::update_entry(&mut inner.entries, pending, |e| e.confirmed = true);
+        entry::update_entry_in_memory(&mut inner.entries, pending, |e| e.confirmed = true);
         Ok(pending)
     }
 
@@ -338,24 +338,24 @@ impl Ledger {
 
     /// Reverts a generation that failed its network trial. Returns the number of the generation
     /// that is then active, or 0 if there is none.
-    pub fn revert(&self, number: u64) -> Result<u64, LedgerError> {
+    pub fn mark_generation_reverted(&self, number: u64) -> Result<u64, LedgerError> {
         let mut inner = self.lock();
         self.track_write_failure(entry::write_marker(&self.directory, number, "reverted"))?;
-        entry::update_entry(&mut inner.entries, number, |e| e.reverted = true);
+        entry::update_entry_in_memory(&mut inner.entries, number, |e| e.reverted = true);
         let current = active::current(&inner.entries, &(self.clock)());
         Ok(current.map_or(0, |e| e.generation.number))
     }
 
     /// Returns the generation that is in `try` mode, and the milliseconds until it is rolled back
     /// automatically.
-    pub fn pending_try(&self) -> Option<(u64, u64)> {
+    pub fn pending_try_and_remaining_ms(&self) -> Option<(u64, u64)> {
         let (inner, now) = (self.lock(), (self.clock)());
         let number = active::pending_try(&inner.entries, &now)?;
         let entry = inner
             .entries
             .iter()
             .find(|e| e.generation.number == number)?;
-        Some((number, active::remaining_ms(entry, &now)))
+        Some((number, active::try_mode_remaining_ms(entry, &now)))
     }
 
     /// Marks expired `try` generations as reverted and returns their numbers. The mark is only
@@ -363,28 +363,28 @@ impl Ledger {
     pub fn mark_expired_tries(&self) -> Result<Vec<u64>, LedgerError> {
         let mut inner = self.lock();
         let now = (self.clock)();
-        let expired = active::expired(&inner.entries, &now);
+        let expired = active::unmarked_expired_tries(&inner.entries, &now);
         for number in &expired {
             self.track_write_failure(entry::write_marker(&self.directory, *number, "reverted"))?;
-            entry::update_entry(&mut inner.entries, *number, |e| e.reverted = true);
+            entry::update_entry_in_memory(&mut inner.entries, *number, |e| e.reverted = true);
         }
         Ok(expired)
     }
 
     /// Stores the config of an earlier generation again as the newest generation.
-    pub fn rollback(
+    pub fn roll_back_to_generation(
         &self,
         number: u64,
         expected: Option<u64>,
         by: String,
         peers: RespondingPeers,
     ) -> Result<u64, LedgerError> {
-        let old = self.get(number)?;
+        let old = self.generation_or_newest(number)?;
         let submission = ConfigSubmission {
             expected,
             ..ConfigSubmission::new(old.text.expose().to_owned(), old.bundle.clone(), by)
         };
-        self.accept_with_network_trial(submission, peers)
+        self.store_config_with_network_trial(submission, peers)
     }
 
     /// Records a request to bootstrap a new cluster on this machine. Repeating the request returns
@@ -427,7 +427,7 @@ impl Ledger {
             }
             // Errors are ignored: a leftover file costs a few kilobytes, and its removal is retried
             // later.
-            entry::remove(&self.directory, number);
+            entry::remove_generation_files(&self.directory, number);
             inner.entries.remove(0);
         }
     }
@@ -486,7 +486,7 @@ fn write_json(
 ) -> Result<(), LedgerError> {
     let path = directory.join(file);
     let bytes = serde_json::to_vec(record).map_err(|e| io_error("encode", &path)(e.into()))?;
-    durable::replace(&path, &bytes, 0o600).map_err(io_error("write", &path))
+    durable::write_atomically(&path, &bytes, 0o600).map_err(io_error("write", &path))
 }
 
 fn io_error(operation: &'static str, path: &Path) -> impl FnOnce(std::io::Error) -> LedgerError {

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicI64;
 
 use machine_plan::facts::HostFacts;
-use machine_plan::membership::Membership;
+use machine_plan::membership::EtcdMembershipRecord;
 use machine_plan::observed::Probe;
 
 use self::operations::OperationStore;
@@ -30,8 +30,8 @@ use crate::{etcd, facts, kube};
 pub struct Node {
     systemd: systemd::Systemd,
     kube: Arc<kube::KubeApi>,
-    leaves: certs::LeafCache,
-    certificate_requests: Arc<kubelet::CertificateRequestTracker>,
+    leaves: certs::LeafInspectionCache,
+    certificate_requests: Arc<kubelet::CertRequestFailureTracker>,
     ledger: Arc<Ledger>,
     /// The Kubernetes API at the cluster's endpoint, through which a machine that is not an etcd
     /// member finds the members.
@@ -40,7 +40,7 @@ pub struct Node {
     api_probes: api_access::PendingApiProbes,
     etcd: etcd::cluster::EtcdClient,
     etcd_data: etcd::data::EtcdDataDir,
-    etcd_history: etcd::memory::EtcdHistory,
+    etcd_history: etcd::memory::InMemoryEtcdHistory,
     locked_secrets: locked_secrets::LockedSecretsScanner,
     pub(crate) operations: Arc<OperationStore>,
     /// When the agent last restarted kubelet or replaced a static pod other than etcd, in Unix
@@ -54,7 +54,7 @@ impl Node {
     pub fn new(
         systemd: systemd::Systemd,
         ledger: Arc<Ledger>,
-        certificate_requests: Arc<kubelet::CertificateRequestTracker>,
+        certificate_requests: Arc<kubelet::CertRequestFailureTracker>,
         operations: Arc<OperationStore>,
     ) -> Self {
         let data = etcd::data::EtcdDataDir::default();
@@ -66,14 +66,14 @@ impl Node {
             systemd,
             certificate_requests,
             kube: Arc::default(),
-            leaves: certs::LeafCache::default(),
+            leaves: certs::LeafInspectionCache::default(),
             ledger,
             endpoint: Arc::default(),
             endpoint_monitor: endpoint::EndpointMonitor::default(),
             api_probes: api_access::PendingApiProbes::default(),
             etcd: etcd::cluster::EtcdClient::default(),
             etcd_data: data,
-            etcd_history: etcd::memory::EtcdHistory::default(),
+            etcd_history: etcd::memory::InMemoryEtcdHistory::default(),
             locked_secrets: locked_secrets::LockedSecretsScanner::default(),
             operations,
             last_restart: AtomicI64::new(0),
@@ -81,9 +81,9 @@ impl Node {
     }
 
     /// Collects the host facts that are needed to compute the desired state.
-    pub fn facts(&self, entry: &ConfigEntry) -> HostFacts {
+    pub fn collect_host_facts(&self, entry: &ConfigEntry) -> HostFacts {
         HostFacts {
-            control_planes: self.ledger.control_planes(),
+            control_planes: self.ledger.control_plane_addresses(),
             seed_network: sources::seed_network::stored_seed_network(),
             ..facts::observe_host(&entry.bundle.config)
         }
@@ -96,17 +96,19 @@ impl Node {
 
     /// Yields an item for each relevant change of a Kubernetes Node, until the API server ends the
     /// watch.
-    pub async fn watch_nodes(
+    pub async fn watch_kubernetes_nodes(
         &self,
         entry: &ConfigEntry,
     ) -> Result<impl futures_util::Stream<Item = ()> + use<>, String> {
         let name = entry.bundle.config.hostname().as_str();
-        self.kube.watch_nodes(&self.access(entry), name).await
+        self.kube
+            .watch_nodes(&self.default_cluster_access(entry), name)
+            .await
     }
 }
 
-fn probe_membership(ledger: &Ledger) -> Probe<Membership> {
-    match ledger.membership() {
+fn probe_membership(ledger: &Ledger) -> Probe<EtcdMembershipRecord> {
+    match ledger.etcd_membership() {
         Ok(Some(stored)) => Probe::Seen(stored),
         Ok(None) => Probe::Absent,
         Err(error) => Probe::Unreadable(crate::error::format_error_chain(&error)),

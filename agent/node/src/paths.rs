@@ -12,30 +12,30 @@ pub const AUDIT_LOG: &str = "/var/lib/machined/audit.log";
 /// The machine API certificate and key of a machine that does not have the CA's key.
 pub const IDENTITY_FILE: &str = "/var/lib/machined/identity.pem";
 /// The record of the last trial boot.
-pub const TRIAL_RECORD: &str = "/var/lib/machined/trial";
+pub const TRIAL_BOOT_RECORD_FILE: &str = "/var/lib/machined/trial";
 /// The directory that holds a received release until it is written to the inactive slot, and its
 /// manifest afterwards.
-pub const STAGED_RELEASE: &str = "/var/lib/machined/release";
+pub const STAGED_RELEASE_DIR: &str = "/var/lib/machined/release";
 /// The directory of the release that a control plane distributes during a rollout.
-pub const ROLLOUT_RELEASE: &str = "/var/lib/machined/rollout";
+pub const ROLLOUT_RELEASE_DIR: &str = "/var/lib/machined/rollout";
 /// The directory of verified etcd backups.
 pub const BACKUPS_DIR: &str = "/var/lib/machined/backups";
 /// The `network-config` of the NoCloud seed, as UTF-8.
-pub const SEED_NETWORK: &str = "/var/lib/machined/seed-network-config";
+pub const SEED_NETWORK_CONFIG_FILE: &str = "/var/lib/machined/seed-network-config";
 
 /// The directory of notes, which are files that last for one boot and record, for example, the
 /// inputs with which each unit was started.
-pub const NOTES_DIR: &str = "/run/machined";
+pub const PER_BOOT_NOTES_DIR: &str = "/run/machined";
 /// This file exists while the machine prepares to shut down, and makes it give up the virtual IP.
-pub const LEAVING_MARKER: &str = "/run/machined/leaving";
+pub const SHUTDOWN_MARKER_FILE: &str = "/run/machined/leaving";
 
 /// Translates a path below `/var` for a state partition that is mounted at `mount`, as it is during an install.
-pub fn under_mount(mount: &Path, path: &str) -> PathBuf {
+pub fn path_under_state_mount(mount: &Path, path: &str) -> PathBuf {
     mount.join(path.trim_start_matches("/var/"))
 }
 
 pub(crate) fn note_path(name: &str) -> PathBuf {
-    Path::new(NOTES_DIR).join(name)
+    Path::new(PER_BOOT_NOTES_DIR).join(name)
 }
 
 pub(crate) fn unit_note_path(unit: &str) -> PathBuf {

@@ -55,7 +55,7 @@ pub fn assert_docs_section(page: &str, section: &str, text: &str) {
     let (found, after) = rest.split_once("<!-- end -->").unwrap();
     if found != text && std::env::var_os("UPDATE").is_some() {
         let page = format!("{before}{begin}{text}<!-- end -->{after}");
-        return crate::durable::replace(&path, page.as_bytes(), 0o644).unwrap();
+        return crate::durable::write_atomically(&path, page.as_bytes(), 0o644).unwrap();
     }
     assert_eq!(
         found, text,
@@ -203,7 +203,7 @@ pub fn manifest(version: &str, usr: &[u8], kernel: &[u8]) -> Vec<u8> {
     let manifest = json!({
         "format": 1, "product": "machined", "architecture": "x86-64", "version": version,
         "kubernetes": kubernetes_version(),
-        "etcd": format!("v3.{}.1", machine_plan::render::EMBEDDED_ETCD_MINOR),
+        "etcd": format!("v3.{}.1", machine_plan::render::DEFAULT_EMBEDDED_ETCD_MINOR),
         "parts": [
             part("usr", usr, json!({ "partition": { "type": id, "name": "usr", "id": id } })),
             part("kernel.efi", kernel, json!({ "file": "EFI/machined/1.efi" })),

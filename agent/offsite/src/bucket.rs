@@ -39,7 +39,7 @@ pub struct Bucket {
 }
 
 /// Creates the clients for the configured S3 bucket. No request is sent yet.
-pub fn open(store: &S3Target) -> anyhow::Result<Bucket> {
+pub fn create_bucket_clients(store: &S3Target) -> anyhow::Result<Bucket> {
     let location = &store.place;
     let client = S3HttpClient {
         connector: StorageConnector::new(store)?,

@@ -80,7 +80,7 @@ impl StorageConnector {
     }
 
     /// Opens a connection to the host in the URL, with TLS if the scheme is `https`.
-    pub async fn open(&self, uri: &Uri) -> anyhow::Result<Box<dyn StorageStream>> {
+    pub async fn open_connection(&self, uri: &Uri) -> anyhow::Result<Box<dyn StorageStream>> {
         let opened = tokio::time::timeout(CONNECT_TIMEOUT, self.connect(uri)).await;
         opened.context("timed out after 30 s while connecting to the S3 storage")?
     }
@@ -122,8 +122,9 @@ impl StorageConnector {
     ) -> anyhow::Result<Box<dyn StorageStream>> {
         let (proxy_host, proxy_port) = host_and_port(proxy)?;
         let stream = TcpStream::connect((proxy_host.as_str(), proxy_port)).await;
-        let stream = stream
-            .with_context(|| format!("cannot connect to the proxy {proxy_host}:{proxy_port} for the backup upload"))?;
+        let stream = stream.with_context(|| {
+            format!("cannot connect to the proxy {proxy_host}:{proxy_port} for the backup upload")
+        })?;
         let mut stream: Box<dyn StorageStream> = Box::new(stream);
         match proxy.scheme_str() {
             Some("http") => {}
@@ -151,12 +152,9 @@ impl StorageConnector {
                 response.len() < MAX_PROXY_RESPONSE_BYTES,
                 "the proxy {proxy_host} answered the backup upload's CONNECT request with headers that are too long"
             );
-            response.push(
-                stream
-                    .read_u8()
-                    .await
-                    .context("cannot read the proxy's response to the CONNECT request for the S3 storage")?,
-            );
+            response.push(stream.read_u8().await.context(
+                "cannot read the proxy's response to the CONNECT request for the S3 storage",
+            )?);
         }
         let response = String::from_utf8_lossy(&response);
         let first = response.lines().next().unwrap_or_default();

@@ -76,7 +76,7 @@ impl S3HttpClient {
             .map_or("/", |path| path.as_str())
             .parse()?;
 
-        let stream = self.connector.open(&uri).await?;
+        let stream = self.connector.open_connection(&uri).await?;
         let (mut sender, connection) =
             hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
         tokio::spawn(connection);

@@ -31,9 +31,13 @@ pub async fn upload_and_prune(job: &UploadRequest) -> anyhow::Result<()> {
         is_backup_name(name),
         "{name} is not a valid etcd backup name"
     );
-    let bucket = bucket::open(store)?;
-    let file = File::open(&job.path)
-        .with_context(|| format!("cannot open the local etcd backup file {} for upload", job.path))?;
+    let bucket = bucket::create_bucket_clients(store)?;
+    let file = File::open(&job.path).with_context(|| {
+        format!(
+            "cannot open the local etcd backup file {} for upload",
+            job.path
+        )
+    })?;
     let parts = UploadPartReader::new(file, &store.place.recipients)?;
     let suffix = if store.place.recipients.is_empty() {
         PLAIN_SUFFIX
@@ -63,8 +67,8 @@ pub fn report_progress(progress: &UploadProgress) {
 /// Returns a future that resolves with the reason to cancel the upload: SIGTERM, or a timeout that
 /// starts now.
 fn cancellation(seconds: u64) -> anyhow::Result<impl Future<Output = String>> {
-    let mut sigterm =
-        signal(SignalKind::terminate()).context("cannot install the SIGTERM handler that cancels the backup upload")?;
+    let mut sigterm = signal(SignalKind::terminate())
+        .context("cannot install the SIGTERM handler that cancels the backup upload")?;
     let deadline = tokio::time::sleep(Duration::from_secs(seconds));
     Ok(async move {
         tokio::select! {

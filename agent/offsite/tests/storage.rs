@@ -14,7 +14,7 @@ mod storage {
         use std::process::{Child, Command, Output, Stdio};
         use std::time::{Duration, Instant};
 
-        use machine_config::BackupStore;
+        use machine_config::S3BackupStore;
         use machine_pki::Secret;
         use machine_plan::backup::{S3Target, UploadRequest, backup_name};
 
@@ -63,7 +63,7 @@ mod storage {
 
             fn store(&self) -> S3Target {
                 S3Target {
-                    place: BackupStore {
+                    place: S3BackupStore {
                         endpoint: format!("http://127.0.0.1:{}", self.port),
                         region: "us-east-1".to_owned(),
                         bucket: "backups".to_owned(),
@@ -172,7 +172,7 @@ mod storage {
             let error = upload_error(wrong_key, &names[0], &file);
             assert!(error.contains("SignatureDoesNotMatch"), "{error}");
             let missing_bucket = S3Target {
-                place: BackupStore {
+                place: S3BackupStore {
                     bucket: "missing".to_owned(),
                     ..server.store().place
                 },
@@ -194,7 +194,7 @@ mod storage {
             let proxy_address = proxy.local_addr().unwrap();
             let proxy_thread = std::thread::spawn(move || run_proxy(&proxy));
             let store = S3Target {
-                place: BackupStore {
+                place: S3BackupStore {
                     recipients: keys.iter().map(|key| key.to_public().to_string()).collect(),
                     ..server.store().place
                 },

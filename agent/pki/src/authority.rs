@@ -80,11 +80,10 @@ impl CertificateAuthority {
     /// Fails if `now` cannot be represented in a certificate, or key generation fails.
     pub fn generate(kind: CaKind, now: SystemTime) -> Result<Self, PkiError> {
         let common_name = kind.common_name();
-        let validity = ValidityPeriod::starting(now, CertificateLifetime::CA).ok_or_else(|| {
-            PkiError::DatesOutOfRange {
+        let validity = ValidityPeriod::from_now_with_clock_skew(now, CertificateLifetime::CA)
+            .ok_or_else(|| PkiError::DatesOutOfRange {
                 common_name: common_name.to_owned(),
-            }
-        })?;
+            })?;
         let pair = key::generate()?;
         let certificate = sign::ca_params(common_name, validity)?
             .self_signed(&*pair)
@@ -122,7 +121,7 @@ impl CertificateAuthority {
     ) -> Result<IssuedCertificate, PkiError> {
         let pair = key::generate()?;
         let certificate_pem =
-            self.sign(request, self.leaf_validity(request, now)?, &*pair, false)?;
+            self.sign_leaf_certificate(request, self.leaf_validity(request, now)?, &*pair, false)?;
         Ok(IssuedCertificate {
             certificate_pem,
             key: key::to_pem(&pair),
@@ -160,7 +159,7 @@ impl CertificateAuthority {
         let key = SubjectPublicKeyInfo::from_der(csr.certification_request_info.subject_pki.raw)
             .map_err(|error| refuse(error.to_string()))?;
         let rsa = is_rsa(key.algorithm());
-        self.sign(request, self.leaf_validity(request, now)?, &key, rsa)
+        self.sign_leaf_certificate(request, self.leaf_validity(request, now)?, &key, rsa)
     }
 
     /// Returns the validity period for a new leaf certificate: from shortly before `now` for the
@@ -173,7 +172,8 @@ impl CertificateAuthority {
         let date_error = || PkiError::DatesOutOfRange {
             common_name: request.common_name.clone(),
         };
-        let validity = ValidityPeriod::starting(now, request.lifetime).ok_or_else(date_error)?;
+        let validity = ValidityPeriod::from_now_with_clock_skew(now, request.lifetime)
+            .ok_or_else(date_error)?;
         let seconds = |time: SystemTime| {
             let since = time.duration_since(UNIX_EPOCH).ok()?;
             i64::try_from(since.as_secs()).ok()
@@ -202,7 +202,7 @@ impl CertificateAuthority {
         })
     }
 
-    pub(crate) fn sign(
+    pub(crate) fn sign_leaf_certificate(
         &self,
         request: &LeafCertificateSpec,
         validity: ValidityPeriod,

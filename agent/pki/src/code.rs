@@ -114,7 +114,7 @@ impl EnrolmentCode {
     /// Returns the HMAC with which `side` proves that it knows the code. `exporter` is the TLS
     /// session's exported keying material, which binds the proof to that session.
     #[must_use]
-    pub fn proof(&self, side: ProofSender, exporter: &[u8]) -> [u8; 32] {
+    pub fn compute_proof(&self, side: ProofSender, exporter: &[u8]) -> [u8; 32] {
         let tag = hmac::sign(&self.hmac_key(), &proof_message(side, exporter));
         let mut proof = [0_u8; 32];
         proof.copy_from_slice(tag.as_ref());
@@ -124,7 +124,7 @@ impl EnrolmentCode {
     /// Whether `proof` is the valid proof of `side` for this TLS session. The comparison takes
     /// constant time.
     #[must_use]
-    pub fn verify(&self, side: ProofSender, exporter: &[u8], proof: &[u8]) -> bool {
+    pub fn verify_proof(&self, side: ProofSender, exporter: &[u8], proof: &[u8]) -> bool {
         hmac::verify(&self.hmac_key(), &proof_message(side, exporter), proof).is_ok()
     }
 

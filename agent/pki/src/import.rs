@@ -31,7 +31,7 @@ impl CertificateAuthority {
             return Err(PkiError::MultipleCertificates { kind });
         }
         let der = inspect::first_certificate_der(certificate_pem)?;
-        let certificate = inspect::parse(&der)?;
+        let certificate = inspect::parse_certificate_der(&der)?;
         let facts = inspect::extract_facts(&certificate)?;
         let not_a_ca = |problem| PkiError::NotACa {
             kind,
@@ -79,12 +79,12 @@ impl CertificateAuthority {
             ips: BTreeSet::new(),
             lifetime: Duration::from_secs(1),
         };
-        let epoch = UNIX_EPOCH + CertificateLifetime::CLOCK_SKEW;
+        let epoch = UNIX_EPOCH + CertificateLifetime::CLOCK_SKEW_BACKDATE;
         let validity = ValidityPeriod {
             not_before: epoch,
             not_after: epoch,
         };
-        let leaf = self.sign(&request, validity, pair, false)?;
+        let leaf = self.sign_leaf_certificate(&request, validity, pair, false)?;
         if inspect::is_issued_by(&leaf, &self.certificate_pem) {
             Ok(())
         } else {

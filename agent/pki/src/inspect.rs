@@ -81,7 +81,7 @@ pub fn inspect_certificate_key(pem: &str) -> Result<CertificateKeyInfo, PkiError
         ("1.3.101.112", "ED25519"),
     ];
     let der = first_certificate_der(pem)?;
-    let certificate = parse(&der)?;
+    let certificate = parse_certificate_der(&der)?;
     let flags = match certificate.key_usage() {
         Ok(usage) => usage.map_or(0, |usage| usage.value.flags),
         Err(error) => {
@@ -108,12 +108,12 @@ pub fn inspect_certificate_key(pem: &str) -> Result<CertificateKeyInfo, PkiError
 ///
 /// Fails if the text has no certificate or the certificate is malformed. No input causes a panic.
 pub fn inspect_certificate(pem: &str) -> Result<CertificateFacts, PkiError> {
-    extract_facts(&parse(&first_certificate_der(pem)?)?)
+    extract_facts(&parse_certificate_der(&first_certificate_der(pem)?)?)
 }
 
 /// Whether the first certificate in the PEM text is within its validity period at `now`.
 #[must_use]
-pub fn is_valid_at(pem: &str, now: SystemTime) -> bool {
+pub fn is_within_validity_period(pem: &str, now: SystemTime) -> bool {
     let now = now.duration_since(UNIX_EPOCH).unwrap_or_default();
     let now = i64::try_from(now.as_secs()).unwrap_or(i64::MAX);
     inspect_certificate(pem).is_ok_and(|facts| facts.not_before <= now && now < facts.not_after)
@@ -125,14 +125,14 @@ pub fn is_valid_at(pem: &str, now: SystemTime) -> bool {
 ///
 /// Fails if the certificate is malformed. No input causes a panic.
 pub fn inspect_certificate_der(der: &[u8]) -> Result<CertificateFacts, PkiError> {
-    extract_facts(&parse(der)?)
+    extract_facts(&parse_certificate_der(der)?)
 }
 
 /// Returns a certificate's common name and its whole DER-encoded subject, in the form that
 /// certificates and signatures use to refer to it.
 #[must_use]
 pub fn certificate_subject(der: &[u8]) -> Option<(String, Vec<u8>)> {
-    let certificate = parse(der).ok()?;
+    let certificate = parse_certificate_der(der).ok()?;
     let name = certificate.subject();
     Some((
         attribute_text(name.iter_common_name().next()),
@@ -152,7 +152,7 @@ pub fn is_issued_by(certificate_pem: &str, ca_pem: &str) -> bool {
     ) else {
         return false;
     };
-    let (Ok(leaf), Ok(ca)) = (parse(&leaf), parse(&ca)) else {
+    let (Ok(leaf), Ok(ca)) = (parse_certificate_der(&leaf), parse_certificate_der(&ca)) else {
         return false;
     };
     ca.is_ca()
@@ -166,7 +166,7 @@ pub fn key_matches_certificate(certificate_pem: &str, key: &Secret) -> bool {
     let Ok(der) = first_certificate_der(certificate_pem) else {
         return false;
     };
-    let (Ok(certificate), Ok(pair)) = (parse(&der), key::from_pem(key)) else {
+    let (Ok(certificate), Ok(pair)) = (parse_certificate_der(&der), key::from_pem(key)) else {
         return false;
     };
     certificate.public_key().subject_public_key.data.as_ref() == pair.public_key_raw()
@@ -179,7 +179,7 @@ pub(crate) fn first_certificate_der(pem: &str) -> Result<CertificateDer<'static>
     })
 }
 
-pub(crate) fn parse(der: &[u8]) -> Result<X509Certificate<'_>, PkiError> {
+pub(crate) fn parse_certificate_der(der: &[u8]) -> Result<X509Certificate<'_>, PkiError> {
     let refuse = |problem: String| PkiError::Certificate { problem };
     let (rest, certificate) =
         x509_parser::parse_x509_certificate(der).map_err(|error| refuse(error.to_string()))?;

@@ -25,7 +25,7 @@ impl CertificateLifetime {
     /// soon expires.
     pub const MACHINE_API: Duration = Duration::from_secs(SECONDS_PER_DAY);
     /// How far every certificate is backdated, to allow for peers whose clock is slightly behind.
-    pub const CLOCK_SKEW: Duration = Duration::from_secs(5 * 60);
+    pub const CLOCK_SKEW_BACKDATE: Duration = Duration::from_secs(5 * 60);
 }
 
 /// Whether a certificate may authenticate a TLS server, a TLS client or both.

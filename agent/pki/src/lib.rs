@@ -30,7 +30,7 @@ pub use csr::{CsrFacts, inspect_csr};
 pub use error::PkiError;
 pub use inspect::{
     CertificateFacts, CertificateKeyInfo, certificate_subject, inspect_certificate,
-    inspect_certificate_der, inspect_certificate_key, is_issued_by, is_valid_at,
+    inspect_certificate_der, inspect_certificate_key, is_issued_by, is_within_validity_period,
     key_matches_certificate,
 };
 pub use leaf::{IssuedCertificate, LeafCertificateSpec, TlsUsage};

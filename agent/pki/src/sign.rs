@@ -24,9 +24,9 @@ pub(crate) struct ValidityPeriod {
 impl ValidityPeriod {
     /// Returns a validity period from shortly before `now` until `now + lifetime`, or `None` if
     /// X.509 cannot represent it.
-    pub(crate) fn starting(now: SystemTime, lifetime: Duration) -> Option<Self> {
+    pub(crate) fn from_now_with_clock_skew(now: SystemTime, lifetime: Duration) -> Option<Self> {
         let validity = Self {
-            not_before: now.checked_sub(CertificateLifetime::CLOCK_SKEW)?,
+            not_before: now.checked_sub(CertificateLifetime::CLOCK_SKEW_BACKDATE)?,
             not_after: now.checked_add(lifetime)?,
         };
         let fits = |time: SystemTime| {

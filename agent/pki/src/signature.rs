@@ -55,7 +55,9 @@ impl ReleasePublicKeys {
             );
         }
         if keys.is_empty() {
-            Err(pem_error("the PEM text contains no public key to verify releases with".to_owned()))
+            Err(pem_error(
+                "the PEM text contains no public key to verify releases with".to_owned(),
+            ))
         } else {
             Ok(Self(keys))
         }
@@ -63,7 +65,7 @@ impl ReleasePublicKeys {
 
     /// Whether any of `signatures` is a valid signature of `message` by any of these keys.
     #[must_use]
-    pub fn verifies_any(&self, message: &[u8], signatures: &[u8]) -> bool {
+    pub fn verifies_any_signature(&self, message: &[u8], signatures: &[u8]) -> bool {
         let is_valid = |key: &Vec<u8>, signature: &[u8]| {
             UnparsedPublicKey::new(&ED25519, key)
                 .verify(message, signature)
@@ -93,10 +95,10 @@ impl SignedManifest {
         let refused = |problem: &str| PkiError::Signature {
             problem: problem.to_owned(),
         };
-        if user_keys.verifies_any(&self.message, &self.signatures) {
+        if user_keys.verifies_any_signature(&self.message, &self.signatures) {
             return Ok(&self.message);
         }
-        if !roots.verifies_any(&self.keys, &self.keys_signatures) {
+        if !roots.verifies_any_signature(&self.keys, &self.keys_signatures) {
             return Err(refused(
                 "the release's key list is not signed by a root key that this machine trusts",
             ));
@@ -111,7 +113,9 @@ impl SignedManifest {
                  current key"
             )));
         }
-        if ReleasePublicKeys::from_pem(&self.keys)?.verifies_any(&self.message, &self.signatures) {
+        if ReleasePublicKeys::from_pem(&self.keys)?
+            .verifies_any_signature(&self.message, &self.signatures)
+        {
             Ok(&self.message)
         } else {
             Err(refused(

@@ -13,9 +13,9 @@ use serde_json::Value;
 use crate::etcd_operation::RecoverySource;
 use crate::files::RenderedFile;
 use crate::maintenance_lock::{MaintenanceLock, ObservedLock};
-use crate::membership::{MemberId, Membership};
-use crate::observed::{PodRoute, PodStopLevel};
-use crate::render::{ClusterOwnedObject, DroppedObject, LeafSpec, NodePatch};
+use crate::membership::{EtcdMembershipRecord, MemberId};
+use crate::observed::{ControlPlaneStopLevel, PodRoute};
+use crate::render::{LeafSpec, NodePatch, ObjectRemovedFromConfig, UserEditableObject};
 
 /// A single change to the machine or its cluster.
 #[derive(Debug, Clone, PartialEq, Serialize)]
@@ -88,13 +88,13 @@ pub enum Action {
         objects: Vec<Value>,
         /// The objects that belong to the cluster after their first apply, by name.
         #[serde(skip)]
-        kept: BTreeMap<String, ClusterOwnedObject>,
+        kept: BTreeMap<String, UserEditableObject>,
         /// The objects to delete, identified by kind and name.
         #[serde(serialize_with = "serialize_names_only")]
         unwanted: Vec<Value>,
         /// The objects that only an earlier config of this machine contained.
         #[serde(skip)]
-        left_out: Vec<DroppedObject>,
+        left_out: Vec<ObjectRemovedFromConfig>,
         /// The digest to record once all objects are applied.
         digest: String,
     },
@@ -166,7 +166,7 @@ pub enum Action {
     /// Stores this machine's etcd membership in the ledger.
     KeepMembership {
         /// The membership record to store.
-        membership: Membership,
+        membership: EtcdMembershipRecord,
     },
     /// Promotes an etcd learner that has caught up to a voting member.
     PromoteMember {
@@ -305,7 +305,7 @@ pub enum Action {
         /// The ID of the operation that this action is part of.
         order: String,
         /// The group of static pods to stop.
-        pods: PodStopLevel,
+        pods: ControlPlaneStopLevel,
         /// The paths of the static pod manifests to remove.
         manifests: Vec<String>,
     },
@@ -334,7 +334,7 @@ impl Action {
 
 /// Formats a Kubernetes object's identity as "Kind namespace/name", or "Kind name" if it has no
 /// namespace.
-pub fn object_name(object: &Value) -> String {
+pub fn format_kind_and_name(object: &Value) -> String {
     let text = |pointer| {
         object
             .pointer(pointer)
@@ -353,5 +353,5 @@ fn serialize_names_only<S: serde::Serializer>(
     objects: &[Value],
     out: S,
 ) -> Result<S::Ok, S::Error> {
-    out.collect_seq(objects.iter().map(object_name))
+    out.collect_seq(objects.iter().map(format_kind_and_name))
 }

@@ -31,7 +31,7 @@ pub fn choose_node_ip(config: &MachineConfig, addresses: &[IpAddr]) -> Option<Ip
 /// decide, as for the primary IP. Without them, an address on the primary IP's link is preferred,
 /// so that both families use the same path.
 #[must_use]
-pub fn choose_second_ip(config: &MachineConfig, facts: &HostFacts) -> Option<IpAddr> {
+pub fn choose_dual_stack_ip(config: &MachineConfig, facts: &HostFacts) -> Option<IpAddr> {
     let is_other_family = |ip: &IpAddr| ip.is_ipv4() != facts.node_ip.is_ipv4();
     let all = || facts.addresses.iter().copied();
     let usable = || all().filter(|ip| is_other_family(ip) && !is_link_local_or_loopback(*ip));
@@ -67,7 +67,9 @@ mod tests {
              cluster:\n  name: demo\n  id: 0123456789abcdef\n  \
              controlPlaneEndpoint: api.demo.example\n  kubernetesVersion: v1.33.0\n"
         );
-        let config = machine_config::read(text.as_bytes()).unwrap().config;
+        let config = machine_config::parse_and_validate(text.as_bytes())
+            .unwrap()
+            .config;
         let addresses = ["fe80::1", "2001:db8::1", "10.0.0.1", "fd00::1", "10.0.0.2"];
         let facts = HostFacts {
             addresses: addresses.map(|ip| ip.parse().unwrap()).into(),
@@ -76,7 +78,7 @@ mod tests {
                 .into(),
             ..HostFacts::with_node_ip("10.0.0.1".parse().unwrap())
         };
-        choose_second_ip(&config, &facts).map(|ip| ip.to_string())
+        choose_dual_stack_ip(&config, &facts).map(|ip| ip.to_string())
     }
 
     #[test]

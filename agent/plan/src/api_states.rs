@@ -22,7 +22,7 @@ pub enum StageVerdict {
 
 /// The result of a machine's last OS upgrade.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum UpgradeState {
+pub enum OsUpgradeState {
     /// The new version has not passed its health checks yet.
     Trying,
     /// The new version passed its health checks.
@@ -66,7 +66,7 @@ api_names!(StageVerdict {
     Failed = "failed"
 });
 
-api_names!(UpgradeState {
+api_names!(OsUpgradeState {
     Trying = "trying",
     Kept = "kept",
     RolledBack = "went-back"

@@ -33,7 +33,7 @@ const MAX_CLOCK_SKEW_SECS: i64 = 300;
 
 /// The backup state that all machines share, stored in one etcd key.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct BackupRecord {
+pub struct SharedBackupRecord {
     /// The format version of this record, currently 1.
     pub version: u32,
     /// The most recent verified backup.
@@ -62,7 +62,7 @@ pub struct BackupInProgress {
     pub since: i64,
 }
 
-impl BackupRecord {
+impl SharedBackupRecord {
     /// The format version that this agent reads and writes.
     pub const VERSION: u32 = 1;
 
@@ -86,7 +86,7 @@ impl BackupRecord {
 /// The backup record as read from etcd, with the revision that a conditional update needs.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct ObservedBackupRecord {
-    pub record: BackupRecord,
+    pub record: SharedBackupRecord,
     /// The etcd revision of the record's last change.
     pub revision: i64,
 }
@@ -98,17 +98,17 @@ pub struct ObservedBackups {
     /// The shared backup record, as read from a voting etcd member.
     pub record: Probe<ObservedBackupRecord>,
     /// This machine's runs that take a backup.
-    pub backup_runs: RunHistory,
+    pub backup_runs: LatestBackupRuns,
     /// This machine's runs that upload backups. They are tracked separately because an upload can
     /// take hours on a slow link and must not delay the next backup.
-    pub upload_runs: RunHistory,
+    pub upload_runs: LatestBackupRuns,
 }
 
 impl Serialize for ObservedBackups {
     /// Also writes `run` and `last_end`, from the latest run of either kind, for clients that know
     /// only those fields.
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let started = |runs: &RunHistory| runs.last.as_ref().map(|run| run.began);
+        let started = |runs: &LatestBackupRuns| runs.last.as_ref().map(|run| run.began);
         let last = if started(&self.upload_runs) > started(&self.backup_runs) {
             &self.upload_runs
         } else {
@@ -126,7 +126,7 @@ impl Serialize for ObservedBackups {
 
 /// The latest backup or upload runs in the current boot.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
-pub struct RunHistory {
+pub struct LatestBackupRuns {
     /// The most recently started run.
     pub last: Option<BackupRun>,
     /// The result of the latest run, or of the previous run while the latest is still in progress.
@@ -182,7 +182,7 @@ pub enum BackupTask {
 
 /// The current time, as both wall-clock time and uptime.
 #[derive(Debug, Clone, Copy)]
-pub struct CurrentTime {
+pub struct ClockAndUptime {
     /// This machine's wall-clock time in Unix seconds.
     pub clock: i64,
     /// The time since boot, which clock adjustments do not affect.
@@ -191,13 +191,13 @@ pub struct CurrentTime {
 
 /// Returns the backup task that this machine should start now, if any. `has_store` is whether S3
 /// storage is configured.
-pub fn due_task(
+pub fn due_backup_task(
     interval: Duration,
     has_store: bool,
     members: &[EtcdMember],
     own: MemberId,
     observed: &ObservedBackups,
-    now: CurrentTime,
+    now: ClockAndUptime,
 ) -> Option<BackupTask> {
     if is_backup_due(interval, members, own, observed, now) {
         return Some(BackupTask::Take);
@@ -216,7 +216,7 @@ fn is_backup_due(
     members: &[EtcdMember],
     own: MemberId,
     observed: &ObservedBackups,
-    now: CurrentTime,
+    now: ClockAndUptime,
 ) -> bool {
     if let Some(run) = &observed.backup_runs.last {
         let since = now.uptime.saturating_sub(Duration::from_secs(run.began));
@@ -258,7 +258,7 @@ fn is_backup_due(
 /// Whether this machine should upload backups now: after each backup, once per boot for backups
 /// left from the previous boot, and after a failed upload. The longer the failed upload ran, the
 /// later the retry.
-fn is_upload_due(observed: &ObservedBackups, now: CurrentTime) -> bool {
+fn is_upload_due(observed: &ObservedBackups, now: ClockAndUptime) -> bool {
     let taken = observed.backup_runs.last.as_ref();
     if taken.is_some_and(|run| run.ended.is_none()) {
         return false;
@@ -345,7 +345,7 @@ const WAL_RESERVE_BYTES: u64 = 192 << 20;
 /// Returns a failure if there is not enough disk space to back up a database of this size. The
 /// snapshot and its test restore must leave 10% of the file system free, because kubelet evicts
 /// pods below that.
-pub fn space_shortage(space: FileSystemSpace, database: u64) -> Option<BackupFailure> {
+pub fn disk_space_failure(space: FileSystemSpace, database: u64) -> Option<BackupFailure> {
     let needed = database.saturating_mul(2).saturating_add(WAL_RESERVE_BYTES);
     let reserve = space.bytes / 10;
     let mib = |bytes: u64| bytes.div_ceil(1 << 20);

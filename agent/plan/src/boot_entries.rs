@@ -80,7 +80,7 @@ pub struct BootEntry {
 
 impl BootEntry {
     /// Creates an entry for a trial boot that the boot loader prefers to all `entries`.
-    pub fn new_trial(
+    pub fn new_trial_entry(
         entries: &[Self],
         target: BootTarget,
         reachable_peers: ReachablePeers,
@@ -261,7 +261,7 @@ pub fn next_entry_to_boot(entries: &[BootEntry]) -> Option<&BootEntry> {
 
 /// Returns the kernel arguments that the config added in the newest good entry for `image`. An
 /// upgrade carries them over to the new version.
-pub fn verified_config_args<'a>(entries: &'a [BootEntry], image: &str) -> &'a str {
+pub fn last_good_config_kernel_args<'a>(entries: &'a [BootEntry], image: &str) -> &'a str {
     let kept =
         |entry: &&BootEntry| entry.status == BootEntryStatus::Good && entry.target.image == image;
     let newest = entries.iter().filter(kept).max_by_key(|entry| entry.number);
@@ -299,7 +299,7 @@ mod tests {
         };
         let version = Some("1.2.0".parse().unwrap());
         let arguments = Some(format!("quiet {CONFIG_ARGS_MARKER} a=1"));
-        let entry = BootEntry::new_trial(
+        let entry = BootEntry::new_trial_entry(
             &[],
             BootTarget {
                 version,
@@ -351,7 +351,7 @@ mod tests {
             entry.file_name().len(),
             entry.marked_failed().file_name().len()
         );
-        let second = BootEntry::new_trial(
+        let second = BootEntry::new_trial_entry(
             std::slice::from_ref(&entry),
             boot_target("EFI/Linux/machined-1.1.0.efi"),
             ReachablePeers::default(),
@@ -376,23 +376,26 @@ mod tests {
                 arguments,
                 ..boot_target("a")
             };
-            BootEntry::new_trial(entries, what, ReachablePeers::default())
+            BootEntry::new_trial_entry(entries, what, ReachablePeers::default())
         };
         let good = with(&[], "a=1 b").marked_good();
         let bad = with(std::slice::from_ref(&good), "c").marked_failed();
         let entries = [good, bad];
-        assert_eq!(verified_config_args(&entries, "a"), "a=1 b");
-        assert_eq!(verified_config_args(&entries, "b"), "");
-        assert_eq!(verified_config_args(&entries[1..], "a"), "");
+        assert_eq!(last_good_config_kernel_args(&entries, "a"), "a=1 b");
+        assert_eq!(last_good_config_kernel_args(&entries, "b"), "");
+        assert_eq!(last_good_config_kernel_args(&entries[1..], "a"), "");
         let none = with(&entries, "").marked_good();
-        assert_eq!(verified_config_args(&[entries[0].clone(), none], "a"), "");
+        assert_eq!(
+            last_good_config_kernel_args(&[entries[0].clone(), none], "a"),
+            ""
+        );
     }
 
     #[test]
     fn newest_boot_entry_that_has_not_failed_is_booted() {
-        let old =
-            BootEntry::new_trial(&[], boot_target("a"), ReachablePeers::default()).marked_good();
-        let new = BootEntry::new_trial(
+        let old = BootEntry::new_trial_entry(&[], boot_target("a"), ReachablePeers::default())
+            .marked_good();
+        let new = BootEntry::new_trial_entry(
             std::slice::from_ref(&old),
             boot_target("b"),
             ReachablePeers::default(),
@@ -403,7 +406,7 @@ mod tests {
             Some(&old)
         );
         assert_eq!(next_entry_to_boot(&[new.marked_failed()]), None);
-        let other = BootEntry::new_trial(
+        let other = BootEntry::new_trial_entry(
             &[old.clone(), new.clone()],
             boot_target("b"),
             ReachablePeers::default(),

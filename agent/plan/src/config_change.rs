@@ -3,7 +3,7 @@
 use machine_config::{ClusterSecrets, ConfigBundle, MachineConfig, minor_upgrade_problems};
 use machine_pki::CaKind;
 
-use crate::minor_versions::{OsImage, PinnedVersions};
+use crate::minor_versions::{OsImageVersions, PinnedVersions};
 use crate::render;
 
 /// A field of the new config that contradicts the machine's state.
@@ -28,7 +28,7 @@ fn conflict(field: &'static str, message: String, hint: &str) -> ConfigConflict 
 
 /// Refuses a change of the machine's role, cluster or etcd topology, because the data on the
 /// machine belongs to the current ones.
-pub fn check_role_and_cluster(
+pub fn check_same_role_and_cluster(
     old: &ConfigBundle,
     new: &ConfigBundle,
 ) -> Result<(), ConfigConflict> {
@@ -52,9 +52,10 @@ pub fn check_role_and_cluster(
         return Err(conflict("cluster.id", message, WIPE_HINT));
     }
     // Workers do not connect to etcd, so the change does not affect them.
-    let topology_changes = old.etcd_members().is_some() != new.etcd_members().is_some();
+    let topology_changes =
+        old.dedicated_etcd_addresses().is_some() != new.dedicated_etcd_addresses().is_some();
     if topology_changes && old.role().holds_ca_keys() {
-        let message = match old.etcd_members() {
+        let message = match old.dedicated_etcd_addresses() {
             Some(_) => "the cluster's data is stored on dedicated etcd machines",
             None => "the cluster's data is not stored on dedicated etcd machines",
         };
@@ -63,8 +64,8 @@ pub fn check_role_and_cluster(
         );
         return Err(conflict("cluster.etcd.members", message, WIPE_HINT));
     }
-    if old.external_etcd().is_some() != new.external_etcd().is_some() {
-        let message = match old.external_etcd() {
+    if old.external_etcd_endpoints().is_some() != new.external_etcd_endpoints().is_some() {
+        let message = match old.external_etcd_endpoints() {
             Some(_) => "the cluster's data is stored in an external etcd",
             None => "the cluster's data is stored in etcd on the control planes",
         };
@@ -85,7 +86,7 @@ pub fn check_role_and_cluster(
 
 /// Refuses an etcd downgrade, because etcd cannot open data written by a newer version. Also
 /// refuses an upgrade in try mode, because its rollback would be a downgrade.
-pub fn check_etcd_version(
+pub fn check_no_etcd_downgrade(
     old: &ConfigBundle,
     new: &ConfigBundle,
     try_mode: bool,
@@ -117,7 +118,7 @@ pub fn check_etcd_version(
 /// running version. `old` and `new` must be the configs as they would be run.
 pub fn check_kubernetes_version(
     pins: &PinnedVersions,
-    image: Option<&OsImage>,
+    image: Option<&OsImageVersions>,
     old: &MachineConfig,
     new: &MachineConfig,
     text: &str,
@@ -125,7 +126,7 @@ pub fn check_kubernetes_version(
     const FIELD: &str = "cluster.kubernetesVersion";
     let (has, configured, proposed) = (
         old.api_server_version(),
-        new.configured_version(),
+        new.configured_kubernetes_version(),
         new.api_server_version(),
     );
     if pins.is_kubernetes_pinned()
@@ -206,7 +207,7 @@ pub fn check_key_changes(
     new: &ConfigBundle,
     try_mode: bool,
 ) -> Result<(), ConfigConflict> {
-    let has_other_control_planes = new.config.control_planes().len() > 1;
+    let has_other_control_planes = new.config.control_plane_addresses().len() > 1;
     let (Some(old), Some(new)) = (&old.secrets, &new.secrets) else {
         return Ok(());
     };

@@ -13,19 +13,19 @@ use std::time::SystemTime;
 use machine_config::{ClusterSecrets, MachineConfig, Role};
 use serde::Serialize;
 
-use crate::address::choose_second_ip;
+use crate::address::choose_dual_stack_ip;
 use crate::digest::digest;
 use crate::facts::HostFacts;
 use crate::files::RenderedFile;
-use crate::membership::Membership;
+use crate::membership::EtcdMembershipRecord;
 use crate::render::{self, EarlierConfig, EtcdStartMode, LeafSpec};
 pub use etcd::DesiredEtcd;
-pub use node::DesiredNode;
-pub use objects::{DesiredObjects, objects_digest};
+pub use node::DesiredNodeMetadata;
+pub use objects::{DesiredClusterObjects, objects_digest};
 
 /// The path of the built-in pod network's CNI config. Its content depends on the pod CIDRs that the
 /// cluster assigned to this node.
-pub const CNI_FILE: &str = "/etc/cni/net.d/10-bridge.conflist";
+pub const BRIDGE_CNI_CONFIG_FILE: &str = "/etc/cni/net.d/10-bridge.conflist";
 
 /// The systemd unit of the node-local API server load balancer.
 pub const LOAD_BALANCER_UNIT: &str = "haproxy.service";
@@ -34,14 +34,14 @@ pub const ETCD_UNIT: &str = "etcd.service";
 /// The systemd unit that loads the firewall rules.
 pub const FIREWALL_UNIT: &str = "machined-firewall.service";
 /// The systemd unit that removes kube-proxy's rules.
-pub const PROXY_CLEANUP_UNIT: &str = "machined-proxy-cleanup.service";
+pub const KUBE_PROXY_CLEANUP_UNIT: &str = "machined-proxy-cleanup.service";
 /// The systemd unit that holds the virtual IP.
 pub const VIRTUAL_IP_UNIT: &str = "keepalived.service";
 
 /// Patterns of the paths that only the agent writes, where `*` matches any name. A matching file
 /// that is not desired is left over from an earlier config, and is removed. A `hosts.toml` counts
 /// only if it starts with [`render::HOSTS_MARKER`].
-pub const MANAGED_PATHS: [&str; 23] = [
+pub const MANAGED_PATH_PATTERNS: [&str; 23] = [
     render::TRUSTED_CAS_FILE,
     render::MODULE_PARAMETERS_FILE,
     "/etc/systemd/network/09-machined-*.network",
@@ -50,7 +50,7 @@ pub const MANAGED_PATHS: [&str; 23] = [
     "/etc/systemd/resolved.conf.d/90-machined.conf",
     "/etc/systemd/timesyncd.conf.d/90-machined.conf",
     render::UDEV_RULES_FILE,
-    render::WATCHDOG_FILE,
+    render::WATCHDOG_DROP_IN_FILE,
     render::ISCSI_INITIATOR_FILE,
     render::SWAP_SIZE_FILE,
     render::SYSLOG_FILES[0],
@@ -64,7 +64,7 @@ pub const MANAGED_PATHS: [&str; 23] = [
     render::VOLUMES_FILE,
     "/etc/keepalived/keepalived.conf",
     "/etc/keepalived/readyz.env",
-    CNI_FILE,
+    BRIDGE_CNI_CONFIG_FILE,
 ];
 
 /// A systemd unit and the rendered files that it reads.
@@ -139,10 +139,10 @@ pub struct DesiredState {
     pub etcd: DesiredEtcd,
     /// The Kubernetes objects that a control plane maintains in the cluster.
     #[serde(skip)]
-    pub objects: DesiredObjects,
+    pub objects: DesiredClusterObjects,
     /// The labels, annotations and taints of this machine's Node object.
     #[serde(flatten)]
-    pub node: DesiredNode,
+    pub node: DesiredNodeMetadata,
     /// The node IPs that this machine's kubelet is configured with.
     #[serde(skip)]
     node_ips: Vec<IpAddr>,
@@ -165,7 +165,7 @@ impl DesiredState {
         secrets: &ClusterSecrets,
         facts: &HostFacts,
         token_expires: Option<SystemTime>,
-        joined: Option<&Membership>,
+        joined: Option<&EtcdMembershipRecord>,
     ) -> Self {
         let hostname = config.hostname().to_string();
         let control_plane = config.role().is_control_plane();
@@ -196,7 +196,7 @@ impl DesiredState {
         let etcd = DesiredEtcd::new(config, facts, &etcd_start, || take_manifest("/etcd.yaml"));
         let api_server = take_manifest("/kube-apiserver.yaml");
         let may_join_etcd = has_etcd_member && joined.is_none_or(|joined| !joined.voter);
-        let (host, mut plain_files) = host::host_units(config, facts);
+        let (host, mut plain_files) = host::host_units_and_files(config, facts);
         plain_files.extend(render::dns_forward_file(config, facts));
         plain_files.extend(render::trusted_cas_file(config));
         let runtime = node.then(|| {
@@ -209,7 +209,7 @@ impl DesiredState {
         let mut authorities = render::ca_files(config, secrets);
         authorities.extend(encryption);
         authorities.extend(render::render_component_files(config));
-        let second = choose_second_ip(config, facts);
+        let second = choose_dual_stack_ip(config, facts);
         Self {
             node_ips: [Some(facts.node_ip), config.kubelet().node_ip, second]
                 .into_iter()
@@ -239,11 +239,11 @@ impl DesiredState {
             api_server,
             controllers: pods,
             objects: if control_plane {
-                DesiredObjects::new(config, secrets, token_expires)
+                DesiredClusterObjects::new(config, secrets, token_expires)
             } else {
-                DesiredObjects::default()
+                DesiredClusterObjects::default()
             },
-            node: DesiredNode::new(config),
+            node: DesiredNodeMetadata::new(config),
             mtu: facts.mtu,
             config: config.clone(),
             hostname,
@@ -253,9 +253,9 @@ impl DesiredState {
     /// Adds the cluster objects to remove because only this machine's earlier configs contained
     /// them. `earlier` is ordered oldest first.
     #[must_use]
-    pub fn with_earlier_configs(mut self, earlier: &[EarlierConfig<'_>]) -> Self {
+    pub fn with_dropped_objects(mut self, earlier: &[EarlierConfig<'_>]) -> Self {
         self.objects.dropped = if self.role.is_control_plane() {
-            render::dropped_objects(earlier, &self.objects.wanted)
+            render::objects_removed_from_config(earlier, &self.objects.wanted)
         } else {
             Vec::new()
         };
@@ -281,7 +281,7 @@ impl DesiredState {
     }
 
     /// Returns the name of every systemd unit that a reconcile pass observes.
-    pub fn unit_names(&self) -> impl Iterator<Item = &'static str> {
+    pub fn observed_unit_names(&self) -> impl Iterator<Item = &'static str> {
         let etcd = self.etcd.is_unit.then_some(ETCD_UNIT);
         self.units().map(|unit| unit.name).chain(etcd)
     }

@@ -7,10 +7,10 @@ use machine_config::{DataVolume, DiskSelector, is_system_partition};
 
 /// The minimum size of the install disk. It holds the boot loader, two OS slots, etcd's data and
 /// the machine's state.
-pub const MIN_DISK_BYTES: u64 = 11_000_000_000;
+pub const MIN_INSTALL_DISK_BYTES: u64 = 11_000_000_000;
 
 /// The reason why a disk with a mounted file system is unusable.
-pub const DISK_IN_USE: &str = "the disk is in use";
+pub const DISK_IN_USE_REASON: &str = "the disk is in use";
 
 /// A disk that was detected on the machine.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -141,7 +141,7 @@ pub fn choose_install_disk<'a>(
     selector: &DiskSelector,
 ) -> Result<&'a Disk, DiskRefusal> {
     let refusal = |why: String, next: &str| Err(refusal_with_disk_list(disks, &why, next));
-    let usable = |disk: &&Disk| disk.unusable.is_none() && disk.bytes >= MIN_DISK_BYTES;
+    let usable = |disk: &&Disk| disk.unusable.is_none() && disk.bytes >= MIN_INSTALL_DISK_BYTES;
     let disk = if selector.is_empty() {
         // Without a selector, never pick a USB drive or a disk that contains data.
         let free = |disk: &&Disk| usable(disk) && !disk.usb && disk.contents.is_free();
@@ -152,7 +152,7 @@ pub fn choose_install_disk<'a>(
                 return refusal(
                     format!(
                         "cannot choose an install disk: there is no empty disk of at least {}",
-                        DisplaySize(MIN_DISK_BYTES)
+                        DisplaySize(MIN_INSTALL_DISK_BYTES)
                     ),
                     SELECT_DISK_HINT,
                 );
@@ -176,15 +176,15 @@ pub fn choose_install_disk<'a>(
             "choose another disk",
         );
     }
-    if disk.bytes < MIN_DISK_BYTES {
+    if disk.bytes < MIN_INSTALL_DISK_BYTES {
         let why = format!(
             "install disk {} is smaller than the required {}",
             disk.path,
-            DisplaySize(MIN_DISK_BYTES)
+            DisplaySize(MIN_INSTALL_DISK_BYTES)
         );
         return refusal(why, "choose another disk");
     }
-    if !disk.contents.is_free() && !selector.has_unique_id() {
+    if !disk.contents.is_free() && !selector.has_serial_or_wwn() {
         let why = format!("install disk {} is not empty: {}", disk.path, disk.contents);
         return refusal(
             why,
@@ -221,7 +221,8 @@ pub fn locate_volume<'a>(
     if let Some(partition) = disk.partitions.iter().find(is_volume) {
         return Ok(VolumeLocation::Existing(partition));
     }
-    let may_erase = wanted.erase && wanted.disk.has_unique_id() && !disk.contents.is_installation();
+    let may_erase =
+        wanted.erase && wanted.disk.has_serial_or_wwn() && !disk.contents.is_installation();
     let why = match disk.unusable {
         Some(why) => why.to_owned(),
         None if disk.contents.is_free() || may_erase => return Ok(VolumeLocation::ToCreate(disk)),
@@ -247,7 +248,8 @@ pub fn any_disk_matches(disks: &[Disk], selector: &DiskSelector) -> bool {
     disks.iter().any(|disk| matches_selector(selector, disk))
 }
 
-const SELECT_DISK_HINT: &str = "make the disk selector match exactly one disk, for example by its serial number";
+const SELECT_DISK_HINT: &str =
+    "make the disk selector match exactly one disk, for example by its serial number";
 
 /// Returns the only disk that matches the selector. Fails if no disk or several disks match.
 pub(crate) fn find_single_disk<'a>(
@@ -359,7 +361,10 @@ pub(crate) mod tests {
             + gib(include_str!(
                 "../../../image/tree/usr/lib/repart.d/60-state.conf"
             ));
-        assert_eq!(MIN_DISK_BYTES, needed.next_multiple_of(1_000_000_000));
+        assert_eq!(
+            MIN_INSTALL_DISK_BYTES,
+            needed.next_multiple_of(1_000_000_000)
+        );
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! The rules of a node drain: which pods are evicted, and how long the machine waits for them.
 //!
-//! [`Drainer`] is a state machine without I/O. The adapter in `machine-node` reports the API
-//! server's responses, and the `order` stage acts on the resulting [`Drain`].
+//! [`DrainTracker`] is a state machine without I/O. The adapter in `machine-node` reports the API
+//! server's responses, and the `order` stage acts on the resulting [`DrainProgress`].
 
 mod limits;
 mod pod;
@@ -9,10 +9,10 @@ mod pod;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-pub use limits::{DEFAULT_MAX_GRACE, DETACH_TIMEOUT, DrainLimits, OnApiError};
+pub use limits::{DEFAULT_MAX_GRACE, DrainLimits, OnApiError, VOLUME_DETACH_TIMEOUT};
 pub use pod::{NodePod, PodId, drain_warnings};
 
-use crate::observed::Drain;
+use crate::observed::DrainProgress;
 
 /// Pods that reach the node this long after the first listing are still evicted, because the
 /// scheduler may not have seen the cordon yet. Later pods bypass the scheduler, and would come back.
@@ -20,7 +20,7 @@ const SCHEDULER_LAG: Duration = Duration::from_secs(10);
 
 /// The state of one drain. All times are counted from the start of the drain.
 #[derive(Debug, Clone)]
-pub struct Drainer {
+pub struct DrainTracker {
     limits: DrainLimits,
     first_listed: Option<Duration>,
     /// The pods that must be evicted and still exist.
@@ -42,7 +42,7 @@ enum EvictionState {
     Accepted { at: Duration },
 }
 
-impl Drainer {
+impl DrainTracker {
     /// Starts a drain.
     pub fn new(limits: DrainLimits) -> Self {
         Self {
@@ -58,7 +58,11 @@ impl Drainer {
     }
 
     /// Records the pods that are on the node now, and returns the pods to evict.
-    pub fn record_pods(&mut self, on_node: &[NodePod], now: Duration) -> Vec<PodId> {
+    pub fn track_and_select_pods_to_evict(
+        &mut self,
+        on_node: &[NodePod],
+        now: Duration,
+    ) -> Vec<PodId> {
         self.pods
             .retain(|(known, _)| on_node.iter().any(|pod| pod.id == known.id));
         let added: Vec<_> = on_node
@@ -119,7 +123,7 @@ impl Drainer {
     /// Whether the drain is done with the pods, so that only volumes are left to wait for.
     pub fn pods_are_done(&self, now: Duration) -> bool {
         self.pods.iter().all(|(pod, state)| match state {
-            EvictionState::Accepted { at } => now >= *at + self.limits.stop_timeout(pod.grace),
+            EvictionState::Accepted { at } => now >= *at + self.limits.pod_stop_timeout(pod.grace),
             EvictionState::NotTried | EvictionState::Refused(_) => false,
         })
     }
@@ -142,7 +146,7 @@ impl Drainer {
         result: Result<(), String>,
         started: Duration,
         now: Duration,
-    ) -> Drain {
+    ) -> DrainProgress {
         self.api_error = result.err().map(|error| {
             let since = self.api_error.as_ref().map_or(started, |(since, _)| *since);
             (since, error)
@@ -154,14 +158,14 @@ impl Drainer {
         drain
     }
 
-    fn state(&self, now: Duration) -> Drain {
+    fn state(&self, now: Duration) -> DrainProgress {
         let limits = &self.limits;
         let mut blockers = Vec::new();
         let mut deadlines = Vec::new();
         for (pod, state) in &self.pods {
             match state {
                 EvictionState::Accepted { at } => {
-                    deadlines.push(*at + limits.stop_timeout(pod.grace))
+                    deadlines.push(*at + limits.pod_stop_timeout(pod.grace))
                 }
                 EvictionState::Refused(refusal) => blockers.push(refusal.clone()),
                 EvictionState::NotTried => {
@@ -187,7 +191,9 @@ impl Drainer {
         }
         if blockers.is_empty() {
             match self.detaching_since {
-                Some(since) if !self.volumes.is_empty() => deadlines.push(since + DETACH_TIMEOUT),
+                Some(since) if !self.volumes.is_empty() => {
+                    deadlines.push(since + VOLUME_DETACH_TIMEOUT)
+                }
                 // The pods' time ran out during this pass, and the volumes have not been checked.
                 None if self.api_error.is_none() && !self.pods.is_empty() => {
                     deadlines.push(now + Duration::from_millis(1));
@@ -196,7 +202,7 @@ impl Drainer {
             }
         }
         let deadline = deadlines.into_iter().max().unwrap_or_default();
-        Drain {
+        DrainProgress {
             lasted: now,
             left: self
                 .pods
@@ -206,12 +212,12 @@ impl Drainer {
             held: blockers,
             volumes: self.volumes.clone(),
             deadline: limits
-                .hard_limit()
+                .hard_drain_timeout()
                 .map_or(deadline, |limit| deadline.min(limit)),
         }
     }
 
-    fn summary(&self, drain: &Drain) -> Option<String> {
+    fn summary(&self, drain: &DrainProgress) -> Option<String> {
         let error = self.api_error.as_ref().map(|(_, error)| error);
         if !drain.is_over() {
             return error
@@ -235,11 +241,11 @@ impl Drainer {
     }
 
     /// Ends a drain that has nothing to do, and reports why.
-    pub fn skip(&mut self, reason: &str, now: Duration) -> Drain {
+    pub fn skip_drain(&mut self, reason: &str, now: Duration) -> DrainProgress {
         self.report(format!("skipped: {reason}"));
-        Drain {
+        DrainProgress {
             lasted: now,
-            ..Drain::default()
+            ..DrainProgress::default()
         }
     }
 

@@ -3,7 +3,7 @@
 use serde::Serialize;
 
 use crate::maintenance_lock::ObservedLock;
-use crate::membership::{EtcdMember, MemberId, count_voters, quorum};
+use crate::membership::{EtcdMember, MemberId, count_total_and_responding_voters, quorum};
 use crate::observed::Probe;
 
 /// The status that an etcd member reports about itself.
@@ -54,7 +54,7 @@ pub struct ObservedEtcdCluster {
 
 /// One problem with the etcd cluster, and how to fix it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub struct EtcdFinding {
+pub struct EtcdProblem {
     /// A description of the problem.
     pub cause: String,
     /// The next safe step for the operator.
@@ -62,7 +62,7 @@ pub struct EtcdFinding {
 }
 
 /// The member ID that etcd uses for an alarm that concerns all members.
-pub const CLUSTER_ALARM_ID: MemberId = MemberId(0);
+pub const CLUSTER_WIDE_ALARM_MEMBER_ID: MemberId = MemberId(0);
 
 /// The name of the alarm that etcd raises when a database reaches its quota.
 pub const NOSPACE_ALARM: &str = "NOSPACE";
@@ -86,7 +86,7 @@ impl MemberStatus {
     }
 
     /// Whether the database file has reached half of its quota.
-    pub const fn is_half_full(&self) -> bool {
+    pub const fn is_at_least_half_full(&self) -> bool {
         self.db_bytes >= self.quota() / 2
     }
 
@@ -112,11 +112,11 @@ impl ObservedEtcdCluster {
     }
 
     /// Returns every problem with the etcd cluster, each with a suggested next step.
-    pub fn findings(&self) -> Vec<EtcdFinding> {
+    pub fn findings(&self) -> Vec<EtcdProblem> {
         let mut findings = Vec::new();
         let mut add_finding =
-            |cause: String, next: String| findings.push(EtcdFinding { cause, next });
-        let (voter_count, responding) = count_voters(&self.member_list());
+            |cause: String, next: String| findings.push(EtcdProblem { cause, next });
+        let (voter_count, responding) = count_total_and_responding_voters(&self.member_list());
         if let Probe::Unreadable(why) = &self.read {
             let (cause, next) = match voter_count {
                 0 => (
@@ -178,7 +178,7 @@ impl ObservedEtcdCluster {
             }
         }
         for (id, alarm) in &self.alarms_left {
-            if *id == CLUSTER_ALARM_ID {
+            if *id == CLUSTER_WIDE_ALARM_MEMBER_ID {
                 add_finding(
                     format!(
                         "the etcd members' data differs, and etcd cannot determine which member is wrong: {alarm}"
@@ -201,7 +201,7 @@ impl ObservedEtcdCluster {
 
     /// Returns notes that are not problems: advice on the number of voters, and who holds the
     /// maintenance lock.
-    pub fn advice(&self) -> Vec<String> {
+    pub fn voter_advice_and_lock_note(&self) -> Vec<String> {
         let lock_note = self
             .maintenance_lock
             .seen()
@@ -210,7 +210,7 @@ impl ObservedEtcdCluster {
     }
 
     fn size_advice(&self) -> Vec<String> {
-        let (voter_count, _) = count_voters(&self.member_list());
+        let (voter_count, _) = count_total_and_responding_voters(&self.member_list());
         let tolerance = voter_count.saturating_sub(quorum(voter_count));
         match voter_count {
             0 => Vec::new(),
@@ -233,7 +233,7 @@ impl ObservedEtcdCluster {
     }
 
     /// Whether etcd rejects writes because a NOSPACE alarm is active.
-    pub fn is_full(&self) -> bool {
+    pub fn has_nospace_alarm(&self) -> bool {
         let is_nospace = |alarm: &String| alarm == NOSPACE_ALARM;
         let members = self.members.iter().flat_map(|observed| &observed.alarms);
         let orphaned = self.alarms_left.iter().map(|(_, alarm)| alarm);
@@ -243,7 +243,7 @@ impl ObservedEtcdCluster {
     /// Returns why an alarm should not be disarmed yet, or `None` if its cause or its member no
     /// longer exists.
     pub fn disarm_refusal(&self, id: MemberId, alarm: &str) -> Option<String> {
-        if id == CLUSTER_ALARM_ID {
+        if id == CLUSTER_WIDE_ALARM_MEMBER_ID {
             return Some(format!(
                 "the {alarm} alarm concerns all etcd members, and the agent cannot verify that its cause is resolved"
             ));

@@ -72,7 +72,7 @@ impl RenderedFile {
 
     /// Creates a world-readable file (mode 0644).
     #[must_use]
-    pub fn public(path: impl Into<String>, text: impl Into<String>) -> Self {
+    pub fn world_readable(path: impl Into<String>, text: impl Into<String>) -> Self {
         Self {
             path: path.into(),
             mode: 0o644,
@@ -82,7 +82,7 @@ impl RenderedFile {
 
     /// Creates a root-only file (mode 0600) whose content may still be printed.
     #[must_use]
-    pub fn private(path: impl Into<String>, text: impl Into<String>) -> Self {
+    pub fn root_only(path: impl Into<String>, text: impl Into<String>) -> Self {
         Self {
             path: path.into(),
             mode: 0o600,

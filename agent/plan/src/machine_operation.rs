@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::maintenance_lock::LockPurpose;
 use crate::release::OsVersion;
-use crate::reset::WipeTargets;
+use crate::reset::ExtraWipeTargets;
 use crate::trial::HealthSnapshot;
 
 /// The kind of a machine operation, with its parameters.
@@ -26,7 +26,7 @@ pub enum MachineOperationKind {
         works: HealthSnapshot,
     },
     /// Reboot the machine and wipe the selected data.
-    Reset(WipeTargets),
+    Reset(ExtraWipeTargets),
 }
 
 /// The stored record of a requested reboot, shutdown, upgrade or reset. A release that changes this
@@ -73,7 +73,7 @@ impl MachineOperationKind {
     }
 
     /// Whether the operation permanently removes the machine from its etcd cluster.
-    pub const fn leaves_cluster(&self) -> bool {
+    pub const fn leaves_etcd_cluster(&self) -> bool {
         matches!(self, Self::Reset(wipe) if wipe.etcd)
     }
 
@@ -82,7 +82,7 @@ impl MachineOperationKind {
     pub const fn lock_purpose(&self) -> LockPurpose {
         match self {
             Self::Reboot | Self::Upgrade { .. } => LockPurpose::Reboot,
-            _ if self.leaves_cluster() => LockPurpose::Leave,
+            _ if self.leaves_etcd_cluster() => LockPurpose::Leave,
             Self::Shutdown | Self::Reset(_) => LockPurpose::Shutdown,
         }
     }

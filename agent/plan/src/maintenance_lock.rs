@@ -9,7 +9,8 @@ use crate::render::rfc3339;
 
 /// The reason reported by a machine that waits because it lost contact with etcd less than a minute
 /// ago.
-pub const ETCD_BRIEFLY_UNREACHABLE: &str = "etcd members stopped responding less than a minute ago";
+pub const ETCD_BRIEFLY_UNREACHABLE_REASON: &str =
+    "etcd members stopped responding less than a minute ago";
 
 /// The operation name stored in the lock while an etcd member is being defragmented.
 pub const DEFRAGMENT_OPERATION: &str = "defragment";
@@ -138,7 +139,7 @@ impl MaintenanceLock {
     }
 
     /// Returns a hint for an operator who is waiting for the lock.
-    pub fn next_step(&self) -> String {
+    pub fn hint_for_waiting_operator(&self) -> String {
         let name = &self.holder;
         format!(
             "machinectl status -n {name} shows what the lock holder is waiting for; if that machine is permanently gone, run: machinectl etcd remove-member {name}"
@@ -254,7 +255,7 @@ pub fn check_downtime_allowed<'a>(
             let why = format!(
                 "{}. {}",
                 maintenance_lock.describe_holder(),
-                maintenance_lock.next_step()
+                maintenance_lock.hint_for_waiting_operator()
             );
             Err(DowntimeRefusal::LockHeld(why))
         }
@@ -268,7 +269,7 @@ pub fn check_downtime_allowed<'a>(
 
 /// Returns the purpose to store in this machine's lock. If the machine already holds the lock in
 /// order to leave etcd, that purpose overrides `wanted`.
-pub fn effective_purpose(
+pub fn purpose_unless_already_leaving(
     wanted: LockPurpose,
     own: MemberId,
     existing: Option<&ObservedLock>,

@@ -81,7 +81,7 @@ impl EtcdMember {
 
     /// Whether a member of another cluster responds at this member's address, as happens after a
     /// recovery on that machine.
-    pub const fn is_superseded(&self) -> bool {
+    pub const fn is_replaced_by_other_cluster(&self) -> bool {
         matches!(self.applied, Probe::Absent)
     }
 }
@@ -119,7 +119,7 @@ pub fn peer_url_ip(peer_url: &str) -> Option<IpAddr> {
 /// This machine's stored record of its etcd membership. It is written durably before etcd starts,
 /// because etcd's initial cluster settings must not change until its first start has succeeded.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Membership {
+pub struct EtcdMembershipRecord {
     /// The format version of this record, currently 1.
     pub version: u32,
     /// This machine's etcd member ID.
@@ -135,7 +135,7 @@ pub struct Membership {
     pub boot: Option<String>,
 }
 
-impl Membership {
+impl EtcdMembershipRecord {
     /// The format version that this agent reads and writes.
     pub const VERSION: u32 = 1;
 
@@ -163,7 +163,7 @@ impl Membership {
 
     /// Returns the record with `boot` stored as the boot in which the member was added.
     #[must_use]
-    pub fn added_in_boot(self, boot: &str) -> Self {
+    pub fn with_added_in_boot(self, boot: &str) -> Self {
         Self {
             boot: Some(boot.to_owned()),
             ..self
@@ -186,7 +186,7 @@ pub const fn quorum(voters: usize) -> usize {
 }
 
 /// Returns the total number of voters and the number of voters that respond.
-pub fn count_voters(members: &[EtcdMember]) -> (usize, usize) {
+pub fn count_total_and_responding_voters(members: &[EtcdMember]) -> (usize, usize) {
     let voters = || members.iter().filter(|member| !member.learner);
     (
         voters().count(),
@@ -199,7 +199,7 @@ pub fn count_voters(members: &[EtcdMember]) -> (usize, usize) {
 /// plane before etcd receives the request.
 pub fn removal_refusal(members: &[EtcdMember], id: MemberId) -> Option<String> {
     let removed = members.iter().find(|member| member.id == id)?;
-    let (voter_count, responding) = count_voters(members);
+    let (voter_count, responding) = count_total_and_responding_voters(members);
     if responding < quorum(voter_count) {
         return Some(format!(
             "only {responding} of {voter_count} etcd voters respond, and a membership change needs a quorum of {}",
@@ -210,7 +210,7 @@ pub fn removal_refusal(members: &[EtcdMember], id: MemberId) -> Option<String> {
         return None;
     }
     let rest: Vec<EtcdMember> = members.iter().filter(|m| m.id != id).cloned().collect();
-    let (count, responding_count) = count_voters(&rest);
+    let (count, responding_count) = count_total_and_responding_voters(&rest);
     if count == 0 {
         return Some(format!("{} is the only etcd voter", removed.display_name()));
     }
@@ -227,7 +227,7 @@ pub fn removal_refusal(members: &[EtcdMember], id: MemberId) -> Option<String> {
 /// Also returns `None` for a learner or a sole voter, because no other member depends on them.
 pub fn downtime_refusal(members: &[EtcdMember], id: MemberId) -> Option<String> {
     let member_down = members.iter().find(|member| member.id == id)?;
-    let (count, responding_count) = count_voters(members);
+    let (count, responding_count) = count_total_and_responding_voters(members);
     if member_down.learner || count == 1 {
         return None;
     }
@@ -244,7 +244,7 @@ pub fn downtime_refusal(members: &[EtcdMember], id: MemberId) -> Option<String> 
 /// Returns why this member's data must not be discarded, or `None` if it is safe. Until the machine
 /// rejoins, the member counts as a voter that is down. A responding learner counts as a voter,
 /// because it may be promoted at any moment.
-pub fn discard_refusal(members: &[EtcdMember], id: MemberId) -> Option<String> {
+pub fn data_discard_refusal(members: &[EtcdMember], id: MemberId) -> Option<String> {
     let promoted = |member: &EtcdMember| EtcdMember {
         learner: member.learner && !(member.id == id && member.is_responding()),
         ..member.clone()
@@ -259,7 +259,7 @@ pub fn discard_refusal(members: &[EtcdMember], id: MemberId) -> Option<String> {
 /// always needs both, so waiting would never end. The restart is allowed, and the cluster is
 /// unavailable meanwhile, like a single-member cluster.
 pub fn restart_refusal(members: &[EtcdMember], id: MemberId) -> Option<String> {
-    match count_voters(members) {
+    match count_total_and_responding_voters(members) {
         (2, 2) => None,
         _ => downtime_refusal(members, id),
     }
@@ -269,7 +269,7 @@ pub fn restart_refusal(members: &[EtcdMember], id: MemberId) -> Option<String> {
 /// until it starts, so the responding voters must form a quorum of the enlarged cluster. A healthy
 /// single-member cluster is exempt.
 pub fn addition_refusal(members: &[EtcdMember]) -> Option<String> {
-    let (count, responding_count) = count_voters(members);
+    let (count, responding_count) = count_total_and_responding_voters(members);
     let needed = quorum(count + 1);
     (responding_count < needed && (count, responding_count) != (1, 1)).then(|| {
         format!("only {responding_count} of {count} etcd voters respond, and with one more voter a quorum needs {needed}")
@@ -344,7 +344,7 @@ mod tests {
             let each = (1..).zip(answer).map(|(id, answers)| (id, false, *answers));
             members(&each.collect::<Vec<_>>())
         };
-        let refused = |members: &[EtcdMember], id| discard_refusal(members, MemberId(id));
+        let refused = |members: &[EtcdMember], id| data_discard_refusal(members, MemberId(id));
         // One of two voters may be removed from the cluster, but must not just stop responding.
         assert_eq!(removal_refusal(&voters(&[true, true]), MemberId(1)), None);
         let why = refused(&voters(&[true, true]), 1).unwrap();

@@ -14,7 +14,7 @@ mod tests;
 mod trial;
 
 pub use component::{ComponentMinors, MinorUpgrade, MinorVersionStatus, VersionedComponent};
-pub use image::{BundledMinorVersions, OsImage, parse_minor_version};
+pub use image::{BundledMinorVersions, OsImageVersions, parse_minor_version};
 pub use pins::{PinnedVersions, VersionMismatch};
-pub use pre_upgrade_backup::{PreUpgradeBackup, pre_upgrade_backup_state};
-pub use trial::api_server_evidence;
+pub use pre_upgrade_backup::{PreUpgradeBackupState, pre_upgrade_backup_state};
+pub use trial::upgraded_api_server_health;

@@ -8,13 +8,17 @@ mod operations;
 use serde::Serialize;
 
 use crate::membership::{EtcdMember, MemberId};
-pub use etcd::{ObservedEtcd, SlowWrites};
-pub use host::{FileSystemSpace, ObservedFile, ObservedHost, ObservedLeaf, ObservedUnit, PodRoute};
+pub use etcd::{ObservedEtcd, SlowWalSyncStats};
+pub use host::{
+    FileSystemSpace, ObservedFile, ObservedHost, ObservedLeafCertificate, ObservedUnit, PodRoute,
+};
 pub use kube::{
     EndpointOutage, KubeProxyRemnants, NodeAddresses, ObservedKubernetes, ObservedNode,
     ObservedPeerNode,
 };
-pub use operations::{Drain, ObservedOperations, PendingOperation, PodStopLevel, RestoreProgress};
+pub use operations::{
+    ControlPlaneStopLevel, DrainProgress, EtcdRestoreProgress, ObservedOperations, PendingOperation,
+};
 
 /// The result of one probe. An unreachable peer is a value, not an error.
 #[derive(Debug, Clone, Default, PartialEq, Serialize)]
@@ -78,7 +82,7 @@ impl ObservedState {
     }
 
     /// Whether the file at `path` was observed with this digest and mode.
-    pub fn has_file(&self, path: &str, digest: &str, mode: u32) -> bool {
+    pub fn has_file_with_digest_and_mode(&self, path: &str, digest: &str, mode: u32) -> bool {
         let seen = self.host.files.get(path).and_then(Probe::seen);
         seen.is_some_and(|f| f.digest == digest && f.mode == mode)
     }

@@ -3,7 +3,7 @@
 
 use crate::etcd_health::ObservedEtcdCluster;
 use crate::etcd_operation::RecoverySource;
-use crate::membership::{MemberId, count_voters, quorum};
+use crate::membership::{MemberId, count_total_and_responding_voters, quorum};
 use crate::observed::Probe;
 
 /// The facts that are gathered before an etcd recovery, to check and explain it.
@@ -77,7 +77,7 @@ impl RecoveryPreflight {
     /// Returns why the recovery is unsafe, or `None` if it is safe. It is unsafe if the cluster
     /// still works or may work again. `--force` overrides this check.
     pub fn safety_refusal(&self, from: &RecoverySource) -> Option<String> {
-        let (voter_count, responding) = count_voters(&self.etcd.member_list());
+        let (voter_count, responding) = count_total_and_responding_voters(&self.etcd.member_list());
         let alone = self.other_members().next().is_none();
         // A member that was recovered from the wrong backup is serving again, but must still be
         // able to return to the data that it set aside.
@@ -132,7 +132,7 @@ impl RecoveryPreflight {
     }
 
     /// Explains the state of etcd and the consequences of the recovery, one statement per line.
-    pub fn explain(&self, from: &RecoverySource) -> Vec<String> {
+    pub fn describe_state_and_consequences(&self, from: &RecoverySource) -> Vec<String> {
         let mut lines = Vec::new();
         for observed in &self.etcd.members {
             let own_marker = if self.is_own(observed) {

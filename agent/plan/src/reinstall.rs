@@ -50,7 +50,7 @@ pub struct SlotHistory {
 }
 
 /// Returns the disk that contains an installed machine, if any. Fails if several disks do.
-pub fn find_installed_disk(disks: &[Disk]) -> Result<Option<&Disk>, String> {
+pub fn find_disk_with_installation(disks: &[Disk]) -> Result<Option<&Disk>, String> {
     let mut machines = disks.iter().filter(|disk| disk.contents.is_installation());
     match (machines.next(), machines.next()) {
         (Some(disk), Some(other)) => Err(format!(
@@ -125,7 +125,7 @@ mod tests {
                 formatted: true,
             }];
             assert_eq!(
-                find_installed_disk(&disks)
+                find_disk_with_installation(&disks)
                     .unwrap()
                     .map_or(Some(false), |disk| should_reinstall(
                         disk,
@@ -143,7 +143,7 @@ mod tests {
             DiskContents::DamagedInstallation,
         ]
         .map(|holds| disk("/dev/a", "1", 480, holds));
-        assert!(find_installed_disk(&two).is_err());
+        assert!(find_disk_with_installation(&two).is_err());
     }
 
     #[test]

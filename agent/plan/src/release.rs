@@ -11,6 +11,6 @@ pub use inactive_slot::{BootPreflight, BootRefusal};
 pub use manifest::{
     BootSpec, MANIFEST_FORMAT, PartDestination, ReleaseManifest, ReleasePart, TargetPartition,
 };
-pub use preflight::{PreflightContext, insufficient_space, preflight_failures};
+pub use preflight::{PreflightContext, insufficient_space_message, preflight_failures};
 pub use rollback::{LastTrial, OsSlots};
 pub use version::OsVersion;

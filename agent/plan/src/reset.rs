@@ -3,12 +3,12 @@
 use machine_config::DiskSelector;
 use serde::{Deserialize, Serialize};
 
-use crate::disks::{self, DISK_IN_USE, Disk};
+use crate::disks::{self, DISK_IN_USE_REASON, Disk};
 
 /// The data that a reset wipes in addition to the state partition, which is always wiped. The
 /// default value wipes nothing extra.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct WipeTargets {
+pub struct ExtraWipeTargets {
     /// Whether to wipe etcd's partition. If so, the machine leaves the etcd cluster first.
     pub etcd: bool,
     /// The additional disks to wipe entirely.
@@ -50,7 +50,7 @@ impl DiskId {
 
     /// Returns the disk with this identifier, or `None` unless exactly one disk matches. A disk
     /// with neither a serial number nor a WWN never matches.
-    pub fn find<'a>(&self, disks: &'a [Disk]) -> Option<&'a Disk> {
+    pub fn find_unique_disk<'a>(&self, disks: &'a [Disk]) -> Option<&'a Disk> {
         let named = !self.serial.is_empty() || !self.wwn.is_empty();
         let mut found = disks
             .iter()
@@ -92,7 +92,7 @@ pub struct StorageInventory {
 #[derive(Debug, Default)]
 pub struct ResetPreview {
     /// The wipe targets to store in the reset operation.
-    pub wipe: WipeTargets,
+    pub wipe: ExtraWipeTargets,
     /// Descriptions of the data that the reset erases.
     pub lost: Vec<String>,
     /// Descriptions of the data that the reset keeps.
@@ -106,7 +106,7 @@ pub struct ResetPreview {
 impl ResetPreview {
     /// Refuses the reset if it would wipe a disk that is not among the `confirmed`
     /// [tokens](DiskId::confirmation_token).
-    pub fn require_confirmed(&mut self, confirmed: &[String]) {
+    pub fn refuse_unconfirmed_disks(&mut self, confirmed: &[String]) {
         let tokens = self.wipe.disks.iter().map(DiskId::confirmation_token);
         self.refused.extend(tokens.filter(|token| !confirmed.contains(token)).map(|token| {
             format!("a disk has appeared since you confirmed the list of disks to wipe ({token}): run the command again to see the new list")
@@ -192,7 +192,7 @@ pub fn preview_reset(
             .push("the disk of the etcd volume, because that disk was not found".to_owned());
     }
     for disk in all.iter().filter(|disk| Some(*disk) != system_disk) {
-        let unusable_reason = disk.unusable.filter(|why| *why != DISK_IN_USE);
+        let unusable_reason = disk.unusable.filter(|why| *why != DISK_IN_USE_REASON);
         let holds_etcd = Some(disk) == etcd_disk;
         let mut paths = disk.other_paths.iter().chain([&disk.path]);
         let holds_pod_volume = paths.any(|path| storage.pod_volumes.contains(path));
@@ -203,15 +203,15 @@ pub fn preview_reset(
                 && !disk.usb
                 && !holds_pod_volume);
         let id = DiskId::from_disk(disk);
-        let refusal = match id.find(all) {
+        let refusal = match id.find_unique_disk(all) {
             None => Some(
                 "the disk has no unique serial number or WWN, so it could be confused with \
                  another disk after the reboot. Give the disk a serial number in the hypervisor, \
                  or keep its data with --wipe state",
             ),
-            Some(_) if holds_etcd && !preview.wipe.etcd => {
-                Some("the disk holds etcd data, and the reset's --wipe scope does not include etcd data")
-            }
+            Some(_) if holds_etcd && !preview.wipe.etcd => Some(
+                "the disk holds etcd data, and the reset's --wipe scope does not include etcd data",
+            ),
             Some(_) => unusable_reason,
         };
         match (selected, refusal) {
@@ -270,7 +270,7 @@ mod tests {
             name: "state".to_owned(),
             formatted: true,
         }];
-        disks[2].unusable = Some(DISK_IN_USE);
+        disks[2].unusable = Some(DISK_IN_USE_REASON);
         disks[3].usb = true;
         disks[4].unusable = Some("it is a network-attached disk");
         let etcd = DiskSelector {
@@ -428,7 +428,7 @@ mod tests {
         let confirmed: Vec<_> = listed.iter().map(DiskId::confirmation_token).collect();
         let refused = |storage: &StorageInventory| {
             let mut result = preview(storage, WipeScope::Everything, "");
-            result.require_confirmed(&confirmed);
+            result.refuse_unconfirmed_disks(&confirmed);
             result.refused
         };
         storage.disks.remove(2);

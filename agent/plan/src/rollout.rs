@@ -3,7 +3,7 @@
 //! A rollout is a list of [`RolloutStep`]s, which every machine goes through in order.
 //!
 //! The rollout record stores each machine's progress. One control plane, the leader, queries the
-//! machines, calls [`plan_rollout`], and writes the record unless someone else has changed it. Only
+//! machines, calls [`plan_rollout_pass`], and writes the record unless someone else has changed it. Only
 //! after that write does the leader send requests to the machines (docs/decisions/0024).
 
 mod commands;
@@ -23,7 +23,7 @@ mod tests;
 mod trust;
 
 pub use commands::RolloutControlCommand;
-pub use gate::{EXTENDED_GATES_FEATURE, Gate, GateState, GateTally};
+pub use gate::{EXTENDED_GATES_FEATURE, GateState, GateTally, RolloutGate};
 pub use hours::MaintenanceWindow;
 pub use leader::{LEADER_LEASE, LeaderMonitor};
 pub use minor_steps::TargetMinorVersions;
@@ -32,7 +32,7 @@ pub use observation::{
     RolloutObservation, STAGES_REQUIRED_FOR_HEALTH, TrialBootState,
 };
 pub use options::{MaxUnavailable, RolloutSettings};
-pub use plan::{RolloutEffect, RolloutPlan, plan_rollout};
+pub use plan::{RolloutEffect, RolloutPassPlan, plan_rollout_pass};
 pub use record::{MachineProgress, MachineUpgradeState, RollbackRecord, Rollout, RolloutPhase};
 pub use start::{PreflightReply, RolloutRequest};
 pub use step::RolloutStep;

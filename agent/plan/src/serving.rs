@@ -9,7 +9,7 @@ use machine_pki::CsrFacts;
 use serde::Serialize;
 
 use crate::observed::Probe;
-pub use cluster::{KnownCluster, KnownNode};
+pub use cluster::{CsrValidationContext, KnownNode};
 
 /// The Kubernetes signer name for kubelet serving certificates.
 pub const KUBELET_SERVING_SIGNER: &str = "kubernetes.io/kubelet-serving";
@@ -70,7 +70,7 @@ fn reject_for_now<T>(why: impl Into<String>) -> Result<T, CsrRejection> {
 impl KubeletServingCsr {
     /// Returns the name of the node that created the request, or `None` if the requester is not a
     /// node.
-    pub fn node_name(&self) -> Option<&str> {
+    pub fn requesting_node_name(&self) -> Option<&str> {
         let named = self.username.strip_prefix(NODE_USER_PREFIX);
         let named = named.filter(|name| !name.is_empty());
         named.filter(|_| self.groups.iter().any(|group| group == NODES_GROUP))
@@ -78,7 +78,7 @@ impl KubeletServingCsr {
 
     /// Returns the requester's name, sanitized for use in messages.
     pub fn display_requester(&self) -> String {
-        match self.node_name() {
+        match self.requesting_node_name() {
             Some(node) => format!("node {}", sanitize_for_display(node)),
             None => sanitize_for_display(&self.username),
         }
@@ -89,8 +89,11 @@ impl KubeletServingCsr {
     /// # Errors
     ///
     /// Returns the reason why the request must not be approved.
-    pub fn validate(&self, cluster: &KnownCluster<'_>) -> Result<&str, CsrRejection> {
-        let Some(name) = self.node_name() else {
+    pub fn validate_serving_csr(
+        &self,
+        cluster: &CsrValidationContext<'_>,
+    ) -> Result<&str, CsrRejection> {
+        let Some(name) = self.requesting_node_name() else {
             return reject_permanently("the certificate requester is not a node");
         };
         let requested = match &self.asks {
@@ -101,7 +104,7 @@ impl KubeletServingCsr {
             }
         };
         self.validate_form(requested)?;
-        let Some(node) = cluster.node(name) else {
+        let Some(node) = cluster.find_node(name) else {
             return reject_for_now("the requesting node does not exist");
         };
         for dns in &requested.dns {
@@ -156,7 +159,7 @@ impl KubeletServingCsr {
 }
 
 fn validate_dns_name(
-    cluster: &KnownCluster<'_>,
+    cluster: &CsrValidationContext<'_>,
     node: &KnownNode<'_>,
     dns: &str,
 ) -> Result<(), CsrRejection> {
@@ -192,7 +195,7 @@ fn validate_dns_name(
 }
 
 fn validate_ip_address(
-    cluster: &KnownCluster<'_>,
+    cluster: &CsrValidationContext<'_>,
     node: &KnownNode<'_>,
     ip: IpAddr,
 ) -> Result<(), CsrRejection> {

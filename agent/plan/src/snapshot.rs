@@ -7,14 +7,14 @@ mod versions;
 
 pub use encrypted::{EncryptedValue, sample_encrypted_values};
 use sha2::{Digest, Sha256};
-pub use versions::{DataVersions, read_data_versions};
+pub use versions::{SnapshotMinorVersions, read_snapshot_minor_versions};
 
 /// The length in bytes of the SHA-256 digest at the end of a snapshot.
 const DIGEST_LEN: usize = 32;
 
 /// Verifies the trailing checksum of an etcd snapshot while the snapshot is streamed.
 #[derive(Default)]
-pub struct SnapshotVerifier {
+pub struct SnapshotChecksumVerifier {
     file_hash: Sha256,
     /// The hash of all bytes received so far except `tail`.
     database_hash: Sha256,
@@ -23,9 +23,9 @@ pub struct SnapshotVerifier {
     size: u64,
 }
 
-impl SnapshotVerifier {
+impl SnapshotChecksumVerifier {
     /// Adds the next chunk of the snapshot. Chunks may have any length.
-    pub fn push(&mut self, chunk: &[u8]) {
+    pub fn hash_chunk(&mut self, chunk: &[u8]) {
         self.size += chunk.len() as u64;
         self.file_hash.update(chunk);
         self.tail.extend_from_slice(chunk);
@@ -41,7 +41,7 @@ impl SnapshotVerifier {
 
     /// Checks the snapshot's trailing digest, and returns the SHA-256 of the whole file in
     /// hexadecimal, as `sha256sum` prints it.
-    pub fn finish(self) -> Result<String, String> {
+    pub fn verify_and_return_sha256(self) -> Result<String, String> {
         let digest = self.database_hash.finalize();
         if self.size > DIGEST_LEN as u64 && self.tail[..] == digest[..] {
             Ok(data_encoding::HEXLOWER.encode(&self.file_hash.finalize()))
@@ -63,10 +63,12 @@ mod tests {
     }
 
     fn received(bytes: &[u8], chunk_size: usize) -> Result<String, String> {
-        let mut checked = SnapshotVerifier::default();
-        bytes.chunks(chunk_size).for_each(|part| checked.push(part));
+        let mut checked = SnapshotChecksumVerifier::default();
+        bytes
+            .chunks(chunk_size)
+            .for_each(|part| checked.hash_chunk(part));
         assert_eq!(checked.size(), bytes.len() as u64);
-        checked.finish()
+        checked.verify_and_return_sha256()
     }
 
     #[test]

@@ -13,7 +13,7 @@ pub fn with_next_step(reason: &str, next_step: &str) -> String {
 
 /// The event for an operation that ended without a reboot. Neither `verb` nor `outcome` may contain a colon.
 #[must_use]
-pub fn operation_ended(verb: &str, outcome: &str, reason: &str) -> String {
+pub fn operation_ended_message(verb: &str, outcome: &str, reason: &str) -> String {
     format!("{verb} {outcome}: {reason}")
 }
 
@@ -50,7 +50,7 @@ mod tests {
     #[test]
     fn upgrade_failure_event_stays_parsable_by_rollout_leader_8e6b4cd4() {
         let reason = "default/db-0: the eviction was refused";
-        let event = operation_ended("upgrade", "failed", reason);
+        let event = operation_ended_message("upgrade", "failed", reason);
         assert_eq!(event.split_once(": ").map(|parts| parts.1), Some(reason));
         assert_eq!(operation_end_reason(&event), Some(reason));
         assert!(is_failure_event(&event));

@@ -9,8 +9,8 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 
 pub use self::health::{
-    API_SERVER_CHECK, ETCD_CHECK, HealthSample, KUBELET_CHECK, MACHINE_API_CHECK, TrialHealthCheck,
-    TrialProgress,
+    API_SERVER_CHECK_NAME, ETCD_CHECK_NAME, HealthSample, KUBELET_CHECK_NAME,
+    MACHINE_API_CHECK_NAME, TrialHealthCheck, TrialProgress,
 };
 use crate::boot_entries::ReachablePeers;
 use crate::trial_rules::TrialEvidence;
@@ -37,7 +37,7 @@ pub struct HealthSnapshot {
 impl HealthSnapshot {
     /// Compares this snapshot with the one from `before` the reboot, and returns the evidence for
     /// the trial.
-    pub fn compare_with(&self, before: &Self) -> TrialEvidence {
+    pub fn find_health_regression(&self, before: &Self) -> TrialEvidence {
         let units: Vec<_> = before
             .units
             .difference(&self.units)
@@ -46,7 +46,7 @@ impl HealthSnapshot {
         let server = before.serves.difference(&self.serves).next();
         match (
             units.as_slice(),
-            self.heard.compare_with(before.heard),
+            self.heard.find_reachability_regression(before.heard),
             server,
         ) {
             ([], TrialEvidence::Passing, Some(server)) => {
@@ -66,13 +66,13 @@ impl HealthSnapshot {
 
 impl ReachablePeers {
     /// Whether any gateway or other control plane responds.
-    pub const fn any_reachable(self) -> bool {
+    pub const fn any_gateway_or_peer_reachable(self) -> bool {
         self.ipv4 || self.ipv6 || self.control_plane
     }
 
     /// Compares the responding gateways and peers with those from `before` the change, and returns
     /// the evidence for the trial.
-    pub fn compare_with(self, before: Self) -> TrialEvidence {
+    pub fn find_reachability_regression(self, before: Self) -> TrialEvidence {
         let reason = match () {
             () if before.ipv4 && !self.ipv4 => "no IPv4 gateway is responding",
             () if before.ipv6 && !self.ipv6 => "no IPv6 gateway is responding",
@@ -130,10 +130,13 @@ mod tests {
                 fails("etcd is not responding"),
             ),
         ] {
-            assert_eq!(now.compare_with(&before), evidence, "{now:?}");
+            assert_eq!(now.find_health_regression(&before), evidence, "{now:?}");
         }
         // A failure that predates the upgrade is no reason to roll back.
         let broken = health_snapshot(&[], &[], false);
-        assert_eq!(broken.compare_with(&broken), TrialEvidence::Passing);
+        assert_eq!(
+            broken.find_health_regression(&broken),
+            TrialEvidence::Passing
+        );
     }
 }

@@ -38,23 +38,23 @@ pub struct TrialTimeouts {
 impl TrialTimeouts {
     /// The timeouts for a new OS version. One healthy minute rules out a crash loop. Unresponsive
     /// peers get an hour, because a site's routers may be the last to return after a power cut.
-    pub const OS_VERSION: Self = Self::from_seconds(60, 600, 3600);
+    pub const OS_UPGRADE_TIMEOUTS: Self = Self::from_seconds(60, 600, 3600);
 
     /// The timeouts for new kernel arguments. These often change how hardware behaves, so a network
     /// that does not respond counts against them early.
-    pub const KERNEL_ARGUMENTS: Self = Self::from_seconds(0, 600, 240);
+    pub const KERNEL_ARGUMENT_TIMEOUTS: Self = Self::from_seconds(0, 600, 240);
 
     /// The timeouts for a new network config. Success counts only after the kernel's neighbour
     /// cache has dropped the entries from the old config. A switch can take almost a minute to
     /// enable a port, and twice as long for a bond.
-    pub const NETWORK: Self = Self::from_seconds(50, 240, 240);
+    pub const NETWORK_CONFIG_TIMEOUTS: Self = Self::from_seconds(50, 240, 240);
 
     /// The timeouts for a component's new settings. kubelet starts a crashing container three times
     /// within 70 s, so a crash loop that is observed has already lasted long enough to decide.
-    pub const COMPONENT_SETTINGS: Self = Self::from_seconds(180, 0, 0);
+    pub const COMPONENT_SETTINGS_TIMEOUTS: Self = Self::from_seconds(180, 0, 0);
 
     /// Returns the timeouts for a config that an operator must confirm within `timeout`.
-    pub const fn confirmation(timeout: Duration) -> Self {
+    pub const fn operator_confirmation_timeouts(timeout: Duration) -> Self {
         Self {
             passing: Duration::ZERO,
             failing: timeout,
@@ -65,7 +65,7 @@ impl TrialTimeouts {
     /// Returns the timeouts for an API server with a new minor version. It gets `start` to become
     /// ready, plus 90 s for kubelet to notice the manifest and stop the old API server. Waiting for
     /// the maintenance lock or for etcd never times out.
-    pub const fn api_server(start: Duration) -> Self {
+    pub const fn api_server_upgrade_timeouts(start: Duration) -> Self {
         Self {
             passing: Duration::ZERO,
             failing: start.saturating_add(Duration::from_secs(90)),
@@ -83,7 +83,11 @@ impl TrialTimeouts {
 
     /// Returns the time until this evidence decides the trial, given the time `elapsed` since the
     /// trial started.
-    pub const fn time_remaining(self, evidence: &TrialEvidence, elapsed: Duration) -> Duration {
+    pub const fn time_until_decision(
+        self,
+        evidence: &TrialEvidence,
+        elapsed: Duration,
+    ) -> Duration {
         let timeout = match evidence {
             TrialEvidence::Passing => self.passing,
             TrialEvidence::Failing(_) => self.failing,
@@ -93,8 +97,12 @@ impl TrialTimeouts {
     }
 
     /// Returns the trial's result, or `None` if it is too early to decide.
-    pub fn evaluate(self, evidence: &TrialEvidence, elapsed: Duration) -> Option<TrialResult> {
-        self.time_remaining(evidence, elapsed)
+    pub fn result_if_decided(
+        self,
+        evidence: &TrialEvidence,
+        elapsed: Duration,
+    ) -> Option<TrialResult> {
+        self.time_until_decision(evidence, elapsed)
             .is_zero()
             .then(|| match evidence {
                 TrialEvidence::Passing => TrialResult::Healthy,
@@ -120,38 +128,42 @@ mod tests {
             )
         };
         for (timeouts, (evidence, verdict), seconds) in [
-            (TrialTimeouts::OS_VERSION, passing(), 60),
-            (TrialTimeouts::OS_VERSION, failing(), 600),
-            (TrialTimeouts::OS_VERSION, no_response(), 3600),
-            (TrialTimeouts::KERNEL_ARGUMENTS, no_response(), 240),
+            (TrialTimeouts::OS_UPGRADE_TIMEOUTS, passing(), 60),
+            (TrialTimeouts::OS_UPGRADE_TIMEOUTS, failing(), 600),
+            (TrialTimeouts::OS_UPGRADE_TIMEOUTS, no_response(), 3600),
+            (TrialTimeouts::KERNEL_ARGUMENT_TIMEOUTS, no_response(), 240),
             (
-                TrialTimeouts::api_server(Duration::from_secs(240)),
+                TrialTimeouts::api_server_upgrade_timeouts(Duration::from_secs(240)),
                 passing(),
                 0,
             ),
             (
-                TrialTimeouts::api_server(Duration::from_secs(240)),
+                TrialTimeouts::api_server_upgrade_timeouts(Duration::from_secs(240)),
                 failing(),
                 330,
             ),
-            (TrialTimeouts::NETWORK, passing(), 50),
-            (TrialTimeouts::NETWORK, no_response(), 240),
-            (TrialTimeouts::COMPONENT_SETTINGS, passing(), 180),
-            (TrialTimeouts::COMPONENT_SETTINGS, failing(), 0),
+            (TrialTimeouts::NETWORK_CONFIG_TIMEOUTS, passing(), 50),
+            (TrialTimeouts::NETWORK_CONFIG_TIMEOUTS, no_response(), 240),
+            (TrialTimeouts::COMPONENT_SETTINGS_TIMEOUTS, passing(), 180),
+            (TrialTimeouts::COMPONENT_SETTINGS_TIMEOUTS, failing(), 0),
             (
-                TrialTimeouts::confirmation(Duration::from_secs(7)),
+                TrialTimeouts::operator_confirmation_timeouts(Duration::from_secs(7)),
                 no_response(),
                 7,
             ),
         ] {
             let elapsed = Duration::from_secs(seconds);
             assert_eq!(
-                timeouts.evaluate(&evidence, elapsed),
+                timeouts.result_if_decided(&evidence, elapsed),
                 Some(verdict),
                 "{timeouts:?}"
             );
             if let Some(early) = elapsed.checked_sub(Duration::from_millis(1)) {
-                assert_eq!(timeouts.evaluate(&evidence, early), None, "{timeouts:?}");
+                assert_eq!(
+                    timeouts.result_if_decided(&evidence, early),
+                    None,
+                    "{timeouts:?}"
+                );
             }
         }
     }

@@ -53,13 +53,17 @@ pub fn changes_pending_reboot(
     for name in removed(&|config| render::sysctl_names(config, booted.memory)) {
         add(
             "machine.sysctls",
-            format!("sysctl {name} was removed from the config, but keeps its current value until the next reboot"),
+            format!(
+                "sysctl {name} was removed from the config, but keeps its current value until the next reboot"
+            ),
         );
     }
-    for module in removed(&render::module_names) {
+    for module in removed(&render::kernel_modules_to_load) {
         add(
             "machine.kernelModules",
-            format!("kernel module {module} was removed from the config, but stays loaded until the next reboot"),
+            format!(
+                "kernel module {module} was removed from the config, but stays loaded until the next reboot"
+            ),
         );
     }
     for path in removed(&mount_paths) {
@@ -75,8 +79,9 @@ pub fn changes_pending_reboot(
         add("machine.udevRules", description);
     }
     for name in removed(&cert_san_names) {
-        let description =
-            format!("the API server's certificate still includes the removed name {name} until the next reboot");
+        let description = format!(
+            "the API server's certificate still includes the removed name {name} until the next reboot"
+        );
         add("cluster.apiServer.certSANs", description);
     }
     if !active.has_node_load_balancer()
@@ -104,7 +109,7 @@ pub fn changes_pending_reboot(
 }
 
 fn mount_paths(config: &MachineConfig) -> Vec<String> {
-    let volumes = config.volumes().iter();
+    let volumes = config.data_volumes().iter();
     volumes.map(|volume| volume.mount_path.clone()).collect()
 }
 

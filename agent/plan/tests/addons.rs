@@ -8,11 +8,13 @@ mod support;
 use std::collections::BTreeSet;
 
 use machine_config::MachineConfig;
-use machine_plan::action::{Action, object_name};
+use machine_plan::action::{Action, format_kind_and_name};
 use machine_plan::desired::DesiredState;
 use machine_plan::facts::HostFacts;
 use machine_plan::observed::{KubeProxyRemnants, ObservedState, Probe};
-use machine_plan::render::{IF_CHANGED_ANNOTATION, IF_CHANGED_KEEP, dns_forward_file};
+use machine_plan::render::{
+    CONFLICT_POLICY_ANNOTATION, CONFLICT_POLICY_KEEP_EDITS, dns_forward_file,
+};
 use machine_plan::stages::{Stage, plan_single_stage};
 use machine_plan::verdict::Verdict;
 use serde_json::{Value, json};
@@ -35,12 +37,14 @@ fn desired(config: &MachineConfig) -> DesiredState {
 }
 
 fn names(objects: &[Value]) -> BTreeSet<String> {
-    objects.iter().map(object_name).collect()
+    objects.iter().map(format_kind_and_name).collect()
 }
 
 fn find<'a>(desired: &'a DesiredState, name: &str) -> &'a Value {
     let mut objects = desired.objects.wanted.iter();
-    objects.find(|object| object_name(object) == name).unwrap()
+    objects
+        .find(|object| format_kind_and_name(object) == name)
+        .unwrap()
 }
 
 const DNS: [&str; 6] = [
@@ -78,7 +82,7 @@ fn coredns_runs_on_every_node_and_pods_prefer_the_local_instance() {
     for name in [DNS[3], DNS[5]] {
         let annotations = &find(&desired, name)["metadata"]["annotations"];
         assert_eq!(
-            annotations[IF_CHANGED_ANNOTATION], IF_CHANGED_KEEP,
+            annotations[CONFLICT_POLICY_ANNOTATION], CONFLICT_POLICY_KEEP_EDITS,
             "{name}"
         );
     }

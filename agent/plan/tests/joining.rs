@@ -117,7 +117,7 @@ fn objects(minor: u16) -> Vec<Value> {
 }
 
 fn versions() -> impl Iterator<Item = u16> {
-    KubernetesVersion::OLDEST_MINOR..=KubernetesVersion::NEWEST_MINOR
+    KubernetesVersion::OLDEST_ACCEPTED_MINOR..=KubernetesVersion::NEWEST_MINOR
 }
 
 fn subjects(binding: &Value) -> BTreeSet<&str> {

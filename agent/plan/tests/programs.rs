@@ -57,7 +57,7 @@ mod programs {
                     text.replacen(version_line, &now, 1)
                 });
                 // Some configs use settings that only other versions support.
-                if let Ok(bundle) = machine_config::read(text.as_bytes()) {
+                if let Ok(bundle) = machine_config::parse_and_validate(text.as_bytes()) {
                     configs.push((path.display().to_string(), bundle.config));
                 }
             }

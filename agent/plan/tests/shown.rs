@@ -7,7 +7,7 @@ mod support;
 use std::collections::BTreeMap;
 
 use machine_plan::action::Action;
-use machine_plan::backup::{BackupRun, BackupRunResult, ObservedBackups, RunHistory};
+use machine_plan::backup::{BackupRun, BackupRunResult, LatestBackupRuns, ObservedBackups};
 use machine_plan::desired::DesiredState;
 use machine_plan::observed::ObservedState;
 use machine_plan::render::NodePatch;
@@ -45,7 +45,7 @@ fn node_change_serializes_as_pairs_to_set_and_keys_to_remove() {
 
 #[test]
 fn backup_json_has_snapshot_runs_upload_runs_and_the_latest_run() {
-    let runs = |began, at| RunHistory {
+    let runs = |began, at| LatestBackupRuns {
         last: Some(BackupRun { began, ended: None }),
         end: Some(BackupRunResult {
             at,
@@ -55,7 +55,7 @@ fn backup_json_has_snapshot_runs_upload_runs_and_the_latest_run() {
     for (taking, sending, last) in [
         (runs(9, 1), runs(5, 2), (9, 1)),
         (runs(9, 1), runs(12, 2), (12, 2)),
-        (runs(9, 1), RunHistory::default(), (9, 1)),
+        (runs(9, 1), LatestBackupRuns::default(), (9, 1)),
     ] {
         let seen = ObservedBackups {
             backup_runs: taking,

@@ -9,9 +9,11 @@ use std::collections::BTreeSet;
 
 use machine_config::KubernetesVersion;
 use machine_plan::desired::DesiredState;
-use machine_plan::minor_versions::{MinorUpgrade, OsImage, PinnedVersions, VersionedComponent};
+use machine_plan::minor_versions::{
+    MinorUpgrade, OsImageVersions, PinnedVersions, VersionedComponent,
+};
 use machine_plan::release::OsVersion;
-use machine_plan::render::cluster_objects;
+use machine_plan::render::kubeadm_cluster_objects;
 
 const CONFIG: &str = include_str!("golden/v1.20.2-controlplane/config.yaml");
 
@@ -45,7 +47,7 @@ const REMOVED_FLAGS: &[(&str, &str, u16)] = &[
 
 #[test]
 fn removed_kubernetes_flags_are_not_rendered_for_newer_versions() {
-    for minor in KubernetesVersion::OLDEST_MINOR..=KubernetesVersion::NEWEST_MINOR {
+    for minor in KubernetesVersion::OLDEST_ACCEPTED_MINOR..=KubernetesVersion::NEWEST_MINOR {
         for image in ["embedded", "registry.example.org/k8s"] {
             for (flag, file, from) in REMOVED_FLAGS.iter().filter(|refused| refused.2 <= minor) {
                 let text = content(minor, image, file);
@@ -98,7 +100,7 @@ fn api_server_delays_shutdown_until_load_balancers_notice() {
 /// released with those versions.
 #[test]
 fn registry_etcd_image_avoids_versions_with_the_data_loss_bug() {
-    for minor in KubernetesVersion::OLDEST_MINOR..=KubernetesVersion::NEWEST_MINOR {
+    for minor in KubernetesVersion::OLDEST_ACCEPTED_MINOR..=KubernetesVersion::NEWEST_MINOR {
         let text = content(minor, "registry.example.org/k8s", "etcd.yaml");
         let image = text.lines().find(|line| line.contains("/etcd:")).unwrap();
         for lossy in ["3.5.0", "3.5.1-", "3.5.2-"] {
@@ -128,7 +130,7 @@ fn pod_logs_are_read_from_the_configured_kubelet_directory() {
 
 #[test]
 fn etcd_flags_match_the_etcd_version_in_use() {
-    for minor in KubernetesVersion::OLDEST_MINOR..=KubernetesVersion::NEWEST_MINOR {
+    for minor in KubernetesVersion::OLDEST_ACCEPTED_MINOR..=KubernetesVersion::NEWEST_MINOR {
         // The OS image's etcd is 3.7 whatever the Kubernetes version.
         let embedded = content(minor, "embedded", "etcd.yaml");
         assert!(
@@ -259,7 +261,7 @@ fn workers_may_read_nodes_with_any_network_addon() {
             &format!("cluster:\n  networkAddon: {{type: {network}}}\n"),
             1,
         );
-        let objects = cluster_objects(&support::config(&text), &support::secrets(), None);
+        let objects = kubeadm_cluster_objects(&support::config(&text), &support::secrets(), None);
         let reads = objects
             .iter()
             .any(|object| object["metadata"]["name"] == "machined:read-nodes");
@@ -287,7 +289,7 @@ fn dollar_signs_in_extra_args_are_escaped_in_static_pods() {
 #[test]
 fn older_components_use_versioned_paths_but_kube_proxy_uses_default_path() {
     let image = |kubernetes, etcd| {
-        OsImage::from_os_release(&format!(
+        OsImageVersions::from_os_release(&format!(
             "MACHINED_KUBERNETES={kubernetes}\nMACHINED_ETCD={etcd}\n"
         ))
         .unwrap()

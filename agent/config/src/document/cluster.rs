@@ -40,7 +40,7 @@ pub(crate) struct ClusterSection {
          full version such as `{}`. Supported versions: {}.",
         KubernetesVersion::NEWEST.to_minor_string(),
         KubernetesVersion::NEWEST,
-        KubernetesVersion::known_range()
+        KubernetesVersion::accepted_range_text()
     ))]
     pub(crate) kubernetes_version: String,
     /// The cluster's address ranges and domain.

@@ -6,7 +6,7 @@ use machine_pki::Secret;
 use schemars::JsonSchema;
 use serde::Deserialize;
 
-use super::{API_VERSION, CLUSTER_SECRETS};
+use super::{API_VERSION, CLUSTER_SECRETS_KIND};
 
 /// The cluster's secrets. Store this document apart from the `MachineConfig`. The API never returns it.
 ///
@@ -19,11 +19,17 @@ use super::{API_VERSION, CLUSTER_SECRETS};
 pub(crate) struct SecretsDocument {
     /// Always `machined/v1`.
     #[schemars(extend("const" = API_VERSION))]
-    #[allow(dead_code, reason = "apiVersion is validated before the ClusterSecrets document is deserialized")]
+    #[allow(
+        dead_code,
+        reason = "apiVersion is validated before the ClusterSecrets document is deserialized"
+    )]
     pub(crate) api_version: String,
     /// Always `ClusterSecrets`.
-    #[schemars(extend("const" = CLUSTER_SECRETS))]
-    #[allow(dead_code, reason = "kind is validated before the ClusterSecrets document is deserialized")]
+    #[schemars(extend("const" = CLUSTER_SECRETS_KIND))]
+    #[allow(
+        dead_code,
+        reason = "kind is validated before the ClusterSecrets document is deserialized"
+    )]
     pub(crate) kind: String,
     /// The CA of the machine API's servers and clients.
     #[serde(rename = "machineCA")]

@@ -44,7 +44,7 @@ impl EncryptionKeys {
     /// Returns the keys as they were before the last rotation step, or `None` if no rotation is in
     /// progress.
     #[must_use]
-    pub fn before_last_step(&self) -> Option<Self> {
+    pub fn keys_before_last_rotation_step(&self) -> Option<Self> {
         let (key, next) = match (&self.next, &self.previous) {
             (Some(_), _) => (&self.key, None),
             (None, Some(previous)) => (&Some(previous.clone()), self.key.clone()),
@@ -59,7 +59,9 @@ impl EncryptionKeys {
 }
 
 /// Returns the keys that are set, each with its field name in the `ClusterSecrets` document.
-pub(super) fn named_keys(keys: &EncryptionKeys) -> impl Iterator<Item = (&'static str, &Secret)> {
+pub(super) fn keys_with_field_names(
+    keys: &EncryptionKeys,
+) -> impl Iterator<Item = (&'static str, &Secret)> {
     let fields = [
         ("encryptionKey", &keys.key),
         ("nextEncryptionKey", &keys.next),
@@ -74,7 +76,7 @@ pub(super) fn named_keys(keys: &EncryptionKeys) -> impl Iterator<Item = (&'stati
 /// caller must parse the result to verify it, because a key that is not on its own line is not
 /// found.
 #[must_use]
-pub fn replace_encryption_keys(text: &Secret, keys: &EncryptionKeys) -> Secret {
+pub fn replace_encryption_keys_in_yaml(text: &Secret, keys: &EncryptionKeys) -> Secret {
     let names = [
         "encryptionKey:",
         "nextEncryptionKey:",
@@ -85,7 +87,7 @@ pub fn replace_encryption_keys(text: &Secret, keys: &EncryptionKeys) -> Secret {
     let line_ending = if text.contains("\r\n") { "\r\n" } else { "\n" };
     let kind = |line: &str| {
         let value = line.strip_prefix("kind:").unwrap_or_default();
-        value.trim().trim_matches(['"', '\'']) == crate::document::CLUSTER_SECRETS
+        value.trim().trim_matches(['"', '\'']) == crate::document::CLUSTER_SECRETS_KIND
     };
     // Insert the keys where the old ones were, or else after the `kind` line.
     let insert_at = text
@@ -102,7 +104,7 @@ pub fn replace_encryption_keys(text: &Secret, keys: &EncryptionKeys) -> Secret {
             }
         }
         if Some(number) == insert_at {
-            for (name, key) in named_keys(keys) {
+            for (name, key) in keys_with_field_names(keys) {
                 for part in [name, ": \"", key.expose().trim(), "\"", line_ending] {
                     new.push_str(part);
                 }

@@ -3,7 +3,7 @@
 use machine_pki::Secret;
 
 use super::{ClusterDescription, GenerateError, NodeDescription};
-use crate::merge::{apply_merge_patch, field_mut, fill_missing, retain_fields};
+use crate::merge::{apply_merge_patch, field_mut, fill_missing_fields, retain_fields};
 use crate::path::DocumentPath;
 use crate::problem::{Problem, Problems, ValueError};
 use crate::write::YamlWriter;
@@ -53,7 +53,7 @@ pub(super) fn apply_patches(
             retain_fields(machine, |key| INHERITED_MACHINE_FIELDS.contains(&key));
         }
         retain_fields(&mut base, |key| matches!(key, "machine" | "cluster"));
-        fill_missing(&mut document, base);
+        fill_missing_fields(&mut document, base);
     }
     for patch in patches {
         // A templated patch may be empty.
@@ -70,7 +70,7 @@ pub(super) fn apply_patches(
 }
 
 /// Prefixes each problem that a patch caused with the patch's file name, line and column.
-pub(super) fn add_patch_positions(
+pub(super) fn add_patch_positions_to_problems(
     problems: Problems,
     cluster: &ClusterDescription,
     node: &NodeDescription,
@@ -161,14 +161,19 @@ fn parse_single_mapping(name: &str, text: &str) -> Result<YamlNode, GenerateErro
         {
             Some(place) => {
                 let error = ValueError::new("this Kubernetes and Talos patch directive is not supported")
-                    .hint("in a config patch, use null to remove a field; any value other than a mapping replaces the existing value");
+                    .with_hint("in a config patch, use null to remove a field; any value other than a mapping replaces the existing value");
                 Err(patch_error_at(name, place, PATCH_DIRECTIVE, error))
             }
             None => Ok(root),
         },
-        (Some(root), true) if root.entries().iter().any(|entry| entry.get("op").is_some()) => {
+        (Some(root), true)
+            if root
+                .list_entries()
+                .iter()
+                .any(|entry| entry.get("op").is_some()) =>
+        {
             let error = ValueError::new("the file is a JSON patch (RFC 6902), which is not supported")
-                .hint("write the patch as the part of the config that changes, such as cluster: {name: test}; null removes a field");
+                .with_hint("write the patch as the part of the config that changes, such as cluster: {name: test}; null removes a field");
             Err(patch_error_at(name, root.place, "", error))
         }
         _ => Err(not_a_mapping_error(name)),
@@ -192,7 +197,7 @@ fn find_directive(node: &YamlNode) -> Option<SourcePosition> {
 fn not_a_mapping_error(name: &str) -> GenerateError {
     let error =
         ValueError::new("a config patch or base config must contain exactly one YAML mapping with MachineConfig fields")
-            .hint("start the config patch with machine: or cluster:, with the fields to change below it");
+            .with_hint("start the config patch with machine: or cluster:, with the fields to change below it");
     patch_error_at(name, SourcePosition { line: 1, column: 1 }, "", error)
 }
 
@@ -251,7 +256,7 @@ mod tests {
     #[test]
     fn fill_adds_missing_fields_and_keeps_existing_values() {
         let mut base = parse_single_mapping("a", "one: {two: 1}\n").unwrap();
-        fill_missing(
+        fill_missing_fields(
             &mut base,
             parse_single_mapping("b", "one: {two: 2, three: 3}\nfour: [4]\n").unwrap(),
         );

@@ -12,8 +12,8 @@ use machine_pki::{
 
 use super::{GenerateError, encryption};
 use crate::secrets::{
-    CaPair, ClusterSecrets, EncryptionKeys, ExternalEtcdCredentials, MACHINE_GROUP,
-    MachineIdentity, ServiceAccountKeyPair,
+    CaPair, ClusterSecrets, EncryptionKeys, ExternalEtcdCredentials, MACHINE_CERT_ORGANIZATION,
+    ServiceAccountKeyPair, WorkerCertAndKey,
 };
 use crate::write::YamlWriter;
 
@@ -23,17 +23,17 @@ use crate::write::YamlWriter;
 ///
 /// Fails if the operating system provides no random bytes, or if `now` is out of range for a
 /// certificate.
-pub fn new_secrets(now: SystemTime) -> Result<Secret, GenerateError> {
-    new_secrets_with_etcd(None, now)
+pub fn generate_secrets_yaml(now: SystemTime) -> Result<Secret, GenerateError> {
+    generate_secrets_with_external_etcd(None, now)
 }
 
-/// Like [`new_secrets`], and includes the client credentials for an external etcd if they are
+/// Like [`generate_secrets_yaml`], and includes the client credentials for an external etcd if they are
 /// given.
 ///
 /// # Errors
 ///
-/// The same as for [`new_secrets`].
-pub fn new_secrets_with_etcd(
+/// The same as for [`generate_secrets_yaml`].
+pub fn generate_secrets_with_external_etcd(
     external_etcd: Option<ExternalEtcdCredentials>,
     now: SystemTime,
 ) -> Result<Secret, GenerateError> {
@@ -45,7 +45,7 @@ pub fn new_secrets_with_etcd(
         })
     };
     let signing = ServiceAccountKey::generate()?;
-    Ok(write_secrets(&ClusterSecrets {
+    Ok(render_secrets_yaml(&ClusterSecrets {
         machine_ca: ca(CaKind::Machine)?,
         kubernetes_ca: Some(ca(CaKind::Kubernetes)?),
         etcd_ca: Some(ca(CaKind::Etcd)?),
@@ -68,7 +68,7 @@ pub fn new_secrets_with_etcd(
 }
 
 /// Returns the machine CA, or an error if the secrets lack any required key.
-pub(super) fn require_machine_ca(
+pub(super) fn machine_ca_if_secrets_complete(
     secrets: &ClusterSecrets,
 ) -> Result<CertificateAuthority, GenerateError> {
     if let Some(missing) = first_missing_key(secrets) {
@@ -107,10 +107,10 @@ pub(super) fn issue_worker_identity(
     hostname: &str,
     sans: &[String],
     now: SystemTime,
-) -> Result<MachineIdentity, PkiError> {
+) -> Result<WorkerCertAndKey, PkiError> {
     let mut request = LeafCertificateSpec {
         common_name: hostname.to_owned(),
-        organizations: vec![MACHINE_GROUP.to_owned()],
+        organizations: vec![MACHINE_CERT_ORGANIZATION.to_owned()],
         usage: TlsUsage::Both,
         dns: [hostname.to_owned()].into(),
         ips: [Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into()].into(),
@@ -124,7 +124,7 @@ pub(super) fn issue_worker_identity(
         }
     }
     let issued = ca.issue(&request, now)?;
-    Ok(MachineIdentity {
+    Ok(WorkerCertAndKey {
         certificate: issued.certificate_pem,
         key: issued.key,
     })
@@ -199,8 +199,8 @@ pub(super) fn worker_secrets(secrets: &ClusterSecrets) -> ClusterSecrets {
 
 /// Serializes the secrets as a `ClusterSecrets` document.
 #[must_use]
-pub fn write_secrets(secrets: &ClusterSecrets) -> Secret {
-    let mut out = YamlWriter::document(crate::document::CLUSTER_SECRETS);
+pub fn render_secrets_yaml(secrets: &ClusterSecrets) -> Secret {
+    let mut out = YamlWriter::with_header(crate::document::CLUSTER_SECRETS_KIND);
     let cas = [
         ("machineCA", Some(&secrets.machine_ca)),
         ("kubernetesCA", secrets.kubernetes_ca.as_ref()),
@@ -209,59 +209,59 @@ pub fn write_secrets(secrets: &ClusterSecrets) -> Secret {
     ];
     for (name, ca) in cas {
         let Some(ca) = ca else { continue };
-        out.section(0, name);
-        out.text(2, "certificate", &ca.certificate);
+        out.write_section_key(0, name);
+        out.write_string_field(2, "certificate", &ca.certificate);
         if let Some(key) = &ca.key {
-            out.text(2, "key", key.expose());
+            out.write_string_field(2, "key", key.expose());
         }
     }
     if let Some(client) = &secrets.external_etcd {
-        out.section(0, "externalEtcd");
-        out.text(2, "ca", &client.ca);
-        out.text(2, "certificate", &client.certificate);
-        out.text(2, "key", client.key.expose());
+        out.write_section_key(0, "externalEtcd");
+        out.write_string_field(2, "ca", &client.ca);
+        out.write_string_field(2, "certificate", &client.certificate);
+        out.write_string_field(2, "key", client.key.expose());
     }
     if let Some(pair) = &secrets.service_account {
-        out.section(0, "serviceAccount");
+        out.write_section_key(0, "serviceAccount");
         if let Some(key) = &pair.key {
-            out.text(2, "key", key.expose());
+            out.write_string_field(2, "key", key.expose());
         }
-        out.text(2, "public", &pair.public);
+        out.write_string_field(2, "public", &pair.public);
     }
     if let Some(identity) = &secrets.machine_identity {
-        out.section(0, "machineIdentity");
-        out.text(2, "certificate", &identity.certificate);
-        out.text(2, "key", identity.key.expose());
+        out.write_section_key(0, "machineIdentity");
+        out.write_string_field(2, "certificate", &identity.certificate);
+        out.write_string_field(2, "key", identity.key.expose());
     }
     if let Some(token) = &secrets.bootstrap_token {
-        out.text(0, "bootstrapToken", token.expose());
+        out.write_string_field(0, "bootstrapToken", token.expose());
     }
-    for (name, key) in encryption::named_keys(&secrets.encryption) {
-        out.text(0, name, key.expose());
+    for (name, key) in encryption::keys_with_field_names(&secrets.encryption) {
+        out.write_string_field(0, name, key.expose());
     }
     if !secrets.registries.is_empty() {
-        out.section(0, "registries");
+        out.write_section_key(0, "registries");
     }
     for (host, client) in &secrets.registries {
-        out.quoted_section(2, host);
+        out.write_quoted_section_key(2, host);
         if let Some(user) = &client.user {
-            out.text(4, "username", &user.username);
-            out.text(4, "password", user.password.expose());
+            out.write_string_field(4, "username", &user.username);
+            out.write_string_field(4, "password", user.password.expose());
         }
         if let Some((certificate, key)) = &client.certificate {
-            out.text(4, "certificate", certificate);
-            out.text(4, "key", key.expose());
+            out.write_string_field(4, "certificate", certificate);
+            out.write_string_field(4, "key", key.expose());
         }
     }
     if let Some(user) = &secrets.proxy {
-        out.section(0, "proxy");
-        out.text(2, "username", &user.username);
-        out.text(2, "password", user.password.expose());
+        out.write_section_key(0, "proxy");
+        out.write_string_field(2, "username", &user.username);
+        out.write_string_field(2, "password", user.password.expose());
     }
     if let Some(user) = &secrets.backup_store {
-        out.section(0, "backupStore");
-        out.text(2, "accessKey", &user.username);
-        out.text(2, "secretKey", user.password.expose());
+        out.write_section_key(0, "backupStore");
+        out.write_string_field(2, "accessKey", &user.username);
+        out.write_string_field(2, "secretKey", user.password.expose());
     }
     Secret::new(out.finish())
 }

@@ -3,31 +3,31 @@
 
 use std::collections::BTreeMap;
 
-use super::component_files::{ADMISSION_CONFIG, AUTHENTICATION_CONFIG, ConfigFileSpec};
-use crate::path::quote;
+use super::component_files::{ADMISSION_FILE_SPEC, AUTHENTICATION_FILE_SPEC, ConfigFileSpec};
+use crate::path::quote_and_truncate;
 use crate::problem::ValueError;
 use crate::types::COMPONENT_FILES_DIR;
 use crate::yaml::{self, YamlNode, YamlValue};
 
 /// Checks the content of one configuration file. `files` has the component's other files, by name.
-pub(super) fn check_content(
+pub(super) fn check_config_file_content(
     spec: &ConfigFileSpec,
     text: &str,
     files: &BTreeMap<String, String>,
 ) -> Result<(), ValueError> {
-    let roots = yaml::parse_resolved(text, &mut Vec::new());
+    let roots = yaml::parse_expanding_aliases(text, &mut Vec::new());
     let root = roots.iter().find(|root| !root.is_null());
     let entries = |root: &YamlNode, name: &str| match root.get(name).map(|node| &node.body) {
         Some(YamlValue::List(entries)) => entries.clone(),
         _ => Vec::new(),
     };
     let Some(root) = root else { return Ok(()) };
-    if spec.field == ADMISSION_CONFIG.field {
+    if spec.field == ADMISSION_FILE_SPEC.field {
         for plugin in entries(root, "plugins") {
             check_plugin_file(&plugin, files)?;
             check_pod_security(&plugin)?;
         }
-    } else if spec.field == AUTHENTICATION_CONFIG.field {
+    } else if spec.field == AUTHENTICATION_FILE_SPEC.field {
         for authenticator in entries(root, "jwt") {
             check_jwt_authenticator(&authenticator)?;
         }
@@ -56,9 +56,9 @@ fn check_plugin_file(
     let message = format!(
         "line {} of the admission configuration refers to {}, which does not exist",
         path.place.line,
-        quote(name)
+        quote_and_truncate(name)
     );
-    Err(ValueError::new(message).hint(
+    Err(ValueError::new(message).with_hint(
         "add the admission plugin's file to cluster.apiServer.files under that name, or replace path: with an inline configuration:",
     ))
 }
@@ -92,9 +92,9 @@ fn check_pod_security(plugin: &YamlNode) -> Result<(), ValueError> {
         let line = value.place.line;
         let message = format!(
             "line {line} of the admission configuration has an invalid value for {name}: {}",
-            quote(text)
+            quote_and_truncate(text)
         );
-        return Err(ValueError::new(message).hint(hint));
+        return Err(ValueError::new(message).with_hint(hint));
     }
     Ok(())
 }
@@ -110,7 +110,7 @@ fn check_jwt_authenticator(authenticator: &YamlNode) -> Result<(), ValueError> {
     let own = authenticator.get("issuer");
     let text = |name: &str| own.and_then(|own| own.get(name)).and_then(YamlNode::text);
     if !text("url").unwrap_or_default().starts_with("https://") {
-        return Err(error("must have an https:// url").hint(
+        return Err(error("must have an https:// url").with_hint(
             "write the JWT issuer like issuer: {url: https://sso.example, audiences: [kubernetes]}",
         ));
     }
@@ -120,14 +120,14 @@ fn check_jwt_authenticator(authenticator: &YamlNode) -> Result<(), ValueError> {
         _ => 0,
     };
     if audiences == 0 {
-        return Err(error("must have at least one audience").hint(
+        return Err(error("must have at least one audience").with_hint(
             "list the OIDC client ID that the tokens are issued for, such as audiences: [kubernetes]",
         ));
     }
     if audiences > 1 && text("audienceMatchPolicy") != Some("MatchAny") {
         return Err(
             error("has several JWT audiences, which requires an audienceMatchPolicy")
-                .hint("add audienceMatchPolicy: MatchAny"),
+                .with_hint("add audienceMatchPolicy: MatchAny"),
         );
     }
     let mappings = authenticator.get("claimMappings");
@@ -137,14 +137,14 @@ fn check_jwt_authenticator(authenticator: &YamlNode) -> Result<(), ValueError> {
         let is_set = |field| mapping_field(field).is_some_and(|node| !node.is_null());
         let (claim, expression) = (is_set("claim"), is_set("expression"));
         if !claim && !expression && name == "username" {
-            return Err(error("has no claim mapping for the username").hint(
+            return Err(error("has no claim mapping for the username").with_hint(
                 "add a mapping such as claimMappings: {username: {claim: email, prefix: 'sso:'}}",
             ));
         }
         if claim && mapping_field("prefix").is_none_or(YamlNode::is_null) {
             let message = format!("has no prefix in the claim mapping for {name}");
             return Err(
-                error(&message).hint("set prefix: '' in the claim mapping if you want no prefix for the JWT claim's values")
+                error(&message).with_hint("set prefix: '' in the claim mapping if you want no prefix for the JWT claim's values")
             );
         }
     }

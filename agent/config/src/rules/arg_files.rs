@@ -84,7 +84,7 @@ pub fn refers_to_missing_file(name: &str, value: &str, exists: impl Fn(&Path) ->
 }
 
 /// Whether the OS image provides this path, or the agent generates it.
-pub fn exists_on_machine(path: &Path) -> bool {
+pub fn is_os_provided_or_generated_path(path: &Path) -> bool {
     let kubernetes = path.strip_prefix("/etc/kubernetes").ok();
     let generated = kubernetes.and_then(Path::to_str);
     path.starts_with("/usr") && !path.starts_with("/usr/local")

@@ -3,7 +3,7 @@
 
 use super::args::ComponentKind::{self, ApiServer, Etcd, Kubelet};
 use super::duration;
-use crate::path::quote;
+use crate::path::quote_and_truncate;
 use crate::problem::ValueError;
 use crate::suggest;
 use crate::types::KubernetesVersion;
@@ -80,16 +80,17 @@ pub fn normalized_list_value(name: &str, value: &str) -> Option<String> {
 }
 
 /// Checks that the component would start with this value for the flag.
-pub(super) fn check_value(
+pub(super) fn check_component_accepts_value(
     component: ComponentKind,
     name: &str,
     value: &str,
     version: KubernetesVersion,
 ) -> Result<(), ValueError> {
     if let Some(normalized) = normalized_list_value(name, value) {
-        let message =
-            format!("{component} does not start if the flag's comma-separated list has spaces or empty entries");
-        return Err(ValueError::new(message).hint(format!("write the list as {normalized}")));
+        let message = format!(
+            "{component} does not start if the flag's comma-separated list has spaces or empty entries"
+        );
+        return Err(ValueError::new(message).with_hint(format!("write the list as {normalized}")));
     }
     match (component, name) {
         (ApiServer, "enable-admission-plugins" | "disable-admission-plugins") => {
@@ -113,21 +114,23 @@ pub(super) fn check_value(
             unknown_mode.map_or(Ok(()), |mode| {
                 let error = ValueError::new(format!(
                     "{component} has no authorization mode {}",
-                    quote(mode)
+                    quote_and_truncate(mode)
                 ));
-                Err(error.hint(modes.join(", ")))
+                Err(error.with_hint(modes.join(", ")))
             })
         }
         // An empty value is the same as no issuer.
         (ApiServer, "oidc-issuer-url") if !value.is_empty() && !value.starts_with("https://") => {
             Err(ValueError::new("must be an https:// URL")
-                .hint("the API server trusts an OIDC issuer only over HTTPS"))
+                .with_hint("the API server trusts an OIDC issuer only over HTTPS"))
         }
         (Etcd, "auto-compaction-retention")
             if value.parse::<u32>().is_err() && duration::parse(value).is_none() =>
         {
-            Err(ValueError::new("etcd's auto-compaction-retention must be a number of hours or a duration")
-                .hint("use a compaction retention such as 8 (hours) or 30m"))
+            Err(ValueError::new(
+                "etcd's auto-compaction-retention must be a number of hours or a duration",
+            )
+            .with_hint("use a compaction retention such as 8 (hours) or 30m"))
         }
         _ => Ok(()),
     }
@@ -141,23 +144,27 @@ fn check_admission_plugin(plugin: &str, version: KubernetesVersion) -> Result<()
         .iter()
         .find(|(name, _)| *name == plugin);
     match removed {
-        Some((_, removed_in)) if !version.at_least(*removed_in) => Ok(()),
+        Some((_, removed_in)) if !version.is_at_least_minor(*removed_in) => Ok(()),
         Some((_, removed_in)) => {
             let error = ValueError::new(format!(
                 "the admission plugin {plugin} was removed in v1.{removed_in}"
             ));
-            Err(error.hint("remove the plugin from the list of admission plugins"))
+            Err(error.with_hint("remove the plugin from the list of admission plugins"))
         }
         None => {
             // Do not echo text that does not look like a plugin name: it could be anything, even a
             // secret.
             let word = plugin.len() < 60 && plugin.bytes().all(|b| b.is_ascii_alphanumeric());
-            let named = if word { plugin } else { "an entry in the plugin list" };
+            let named = if word {
+                plugin
+            } else {
+                "an entry in the plugin list"
+            };
             let error = ValueError::new(format!("{named} is not a known admission plugin"));
             Err(
                 match suggest::closest_match(plugin, ADMISSION_PLUGINS.into_iter()) {
-                    Some(suggestion) => error.hint(format!("did you mean {suggestion}?")),
-                    None => error.hint("kube-apiserver --help lists the admission plugins"),
+                    Some(suggestion) => error.with_hint(format!("did you mean {suggestion}?")),
+                    None => error.with_hint("kube-apiserver --help lists the admission plugins"),
                 },
             )
         }
@@ -171,7 +178,8 @@ mod tests {
     #[test]
     fn rejects_flag_values_that_would_crash_a_component() {
         let error = |program, name, value, version: &str| {
-            let result = check_value(program, name, value, version.parse().unwrap());
+            let result =
+                check_component_accepts_value(program, name, value, version.parse().unwrap());
             let message = |fault: ValueError| {
                 format!("{} ({})", fault.message, fault.hint.unwrap_or_default())
             };

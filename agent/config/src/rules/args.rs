@@ -1,14 +1,14 @@
 //! Validates the extra command line arguments of kubelet, etcd and the control plane components.
 
-use super::arg_files::{exists_on_machine, refers_to_missing_file};
+use super::arg_files::{is_os_provided_or_generated_path, refers_to_missing_file};
 use super::arg_values;
 use super::flag_tables::{
     FLAG_VALUE_RULES, FLAG_VERSIONS, FlagVersionRange, MANAGED_FLAGS, ManagedFlags,
 };
 use super::known::{self, ArgError};
-use super::newer_flag_tables::{NEWER_FLAG_VERSIONS, NEWER_MANAGED_FLAGS};
+use super::newer_flag_tables::{FLAGS_CONFLICTING_WITH_MANAGED, MORE_FLAG_VERSION_RANGES};
 use crate::document::ArgSection;
-use crate::path::{DocumentPath, quote};
+use crate::path::{DocumentPath, quote_and_truncate};
 use crate::problem::ValueError;
 use crate::report::ProblemReport;
 pub(crate) use crate::types::ComponentKind;
@@ -19,7 +19,7 @@ const OLDEST_MINOR: u16 = 20;
 
 /// Validates a component's `extraArgs`. `version` is `None` if the Kubernetes version is invalid;
 /// the version-specific checks are then skipped.
-pub(super) fn validate(
+pub(super) fn validate_extra_args(
     args: Vec<ArgSection>,
     component: ComponentKind,
     at: &DocumentPath,
@@ -45,23 +45,25 @@ pub(super) fn validate(
         if let Err(error) = checked {
             report.reject_value(&at.key("value"), error);
         }
-        let newer_rules = check_versions(NEWER_FLAG_VERSIONS)
-            .and_then(|()| check_not_managed(flag, component, NEWER_MANAGED_FLAGS));
-        let has = |version| known::check_arg(component, flag, &arg.value, version);
+        let newer_rules = check_versions(MORE_FLAG_VERSION_RANGES)
+            .and_then(|()| check_not_managed(flag, component, FLAGS_CONFLICTING_WITH_MANAGED));
+        let has =
+            |version| known::check_kubernetes_component_arg(component, flag, &arg.value, version);
         let known = version.map_or(Ok(()), has);
         match (newer_rules, known) {
             (Err(error), _) | (_, Err(ArgError::Name(error))) => {
-                report.reject_unless_stored(&at.key("name"), error)
+                report.reject_unless_stored_config(&at.key("name"), error)
             }
             (_, Err(ArgError::Value(error))) => {
-                report.reject_unless_stored(&at.key("value"), error)
+                report.reject_unless_stored_config(&at.key("value"), error)
             }
             _ if !value_is_valid => {}
             _ => {
-                let checked =
-                    |version| arg_values::check_value(component, flag, &arg.value, version);
+                let checked = |version| {
+                    arg_values::check_component_accepts_value(component, flag, &arg.value, version)
+                };
                 if let Some(Err(error)) = version.map(checked) {
-                    report.reject_unless_stored(&at.key("value"), error);
+                    report.reject_unless_stored_config(&at.key("value"), error);
                 }
             }
         }
@@ -74,7 +76,7 @@ pub(super) fn validate(
 /// The API server flag that allows requests without credentials.
 pub(super) const ANONYMOUS_AUTH_FLAG: &str = "anonymous-auth";
 /// The first Kubernetes minor version that can limit anonymous access to specific paths.
-pub(super) const ANONYMOUS_PATHS_SINCE: u16 = 32;
+pub(super) const ANONYMOUS_AUTH_PATHS_SINCE_MINOR: u16 = 32;
 
 /// The suffixes of flags whose value is a file that the component reads at startup.
 const FILE_FLAG_SUFFIXES: [&str; 5] = ["-certfile", "-config", "-file", "-keyfile", "config"];
@@ -94,7 +96,7 @@ const ALWAYS_PRESENT_PATHS: [&str; 7] = [
 /// Checks that the files named in arguments will exist, because a component does not start without
 /// them. `exists` accepts paths in addition to the machine's standard files, and `hint` is shown
 /// for a missing file.
-pub(super) fn validate_file_args(
+pub(super) fn validate_arg_files_exist(
     args: &[Arg],
     component: ComponentKind,
     at: &DocumentPath,
@@ -106,19 +108,20 @@ pub(super) fn validate_file_args(
         let at = at.index(index);
         let exists = |path: &std::path::Path| {
             exists(path)
-                || exists_on_machine(path)
+                || is_os_provided_or_generated_path(path)
                 || ALWAYS_PRESENT_PATHS
                     .iter()
                     .any(|known| path.starts_with(known))
         };
         // Skip the file check if the flag's name is invalid.
         let read = FILE_FLAG_SUFFIXES.iter().any(|end| name.ends_with(end))
-            && report.is_valid(&at.key("name"));
+            && report.is_path_valid(&at.key("name"));
         if read && !is_managed_flag(component, name) && refers_to_missing_file(name, value, exists)
         {
-            let error =
-                ValueError::new("the flag refers to a file that will not exist when the component starts");
-            report.reject_unless_stored(&at.key("value"), error.hint(hint));
+            let error = ValueError::new(
+                "the flag refers to a file that will not exist when the component starts",
+            );
+            report.reject_unless_stored_config(&at.key("value"), error.with_hint(hint));
         }
     }
 }
@@ -127,25 +130,35 @@ fn check_flag_name(name: &str) -> Result<(), ValueError> {
     let bare = name.trim_start_matches('-');
     if bare.is_empty() {
         return Err(ValueError::new("the flag name in extraArgs is empty")
-            .hint("write the flag's name without dashes, for example v"));
+            .with_hint("write the flag's name without dashes, for example v"));
     }
     if bare != name {
-        return Err(ValueError::new("the flag name must not start with dashes")
-            .hint(format!("write the flag name without leading dashes, as {}", quote(bare))));
+        return Err(
+            ValueError::new("the flag name must not start with dashes").with_hint(format!(
+                "write the flag name without leading dashes, as {}",
+                quote_and_truncate(bare)
+            )),
+        );
     }
     if let Some((bare, _)) = name.split_once('=') {
         let hint = format!("split the flag: write name: {bare}, and put the text after = in value");
-        return Err(ValueError::new("the flag name must not contain = and a value").hint(hint));
+        return Err(
+            ValueError::new("the flag name must not contain = and a value").with_hint(hint),
+        );
     }
     if name.contains('_') && !name.contains('-') {
-        let hint = format!("write the flag name with dashes, as {}", name.replace('_', "-"));
-        return Err(ValueError::new("the flag name has underscores instead of dashes").hint(hint));
+        let hint = format!(
+            "write the flag name with dashes, as {}",
+            name.replace('_', "-")
+        );
+        return Err(
+            ValueError::new("the flag name has underscores instead of dashes").with_hint(hint),
+        );
     }
     let allowed = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'.' | b'_');
     if name.len() > 100 || !name.bytes().all(allowed) {
-        return Err(
-            ValueError::new("is not a valid flag name").hint("use only letters, digits and dashes in the flag name")
-        );
+        return Err(ValueError::new("is not a valid flag name")
+            .with_hint("use only letters, digits and dashes in the flag name"));
     }
     Ok(())
 }
@@ -170,19 +183,19 @@ fn check_flag_versions(
         rule.components.contains(&component) && rule.flags.contains(&name)
     };
     for rule in rules.iter().filter(applies) {
-        if version.at_least(rule.removed) {
+        if version.is_at_least_minor(rule.removed) {
             let message = format!(
                 "{component} no longer supports --{name} (removed in v1.{})",
                 rule.removed
             );
-            return Err(ValueError::new(message).hint(rule.hint));
+            return Err(ValueError::new(message).with_hint(rule.hint));
         }
-        if !version.at_least(rule.since) {
+        if !version.is_at_least_minor(rule.since) {
             let message = format!(
                 "{component} {version} does not support --{name} (added in v1.{})",
                 rule.since
             );
-            return Err(ValueError::new(message).hint(rule.hint));
+            return Err(ValueError::new(message).with_hint(rule.hint));
         }
     }
     Ok(())
@@ -199,7 +212,7 @@ fn check_flag_allowed(
     let minor = version.map_or(0, KubernetesVersion::minor);
     if component == ComponentKind::Etcd && minor >= 37 && name.starts_with("experimental-") {
         let message = format!("etcd 3.7 no longer supports --{name}");
-        return Err(ValueError::new(message).hint(
+        return Err(ValueError::new(message).with_hint(
             "drop the experimental- prefix from the etcd flag, or use the equivalent feature gate",
         ));
     }
@@ -219,7 +232,7 @@ fn check_not_managed(
         Err(ValueError::new(format!(
             "--{name} is managed by the agent and cannot be set"
         ))
-        .hint(managed.hint))
+        .with_hint(managed.hint))
     })
 }
 
@@ -242,28 +255,32 @@ fn check_flag_value(
     version: Option<KubernetesVersion>,
 ) -> Result<(), ValueError> {
     if arg.value.chars().any(char::is_control) {
-        return Err(ValueError::new("the flag value must not contain control characters")
-            .hint("write the flag value on one line"));
+        return Err(
+            ValueError::new("the flag value must not contain control characters")
+                .with_hint("write the flag value on one line"),
+        );
     }
     if arg.value.len() > 16 * 1024 {
-        return Err(ValueError::new("the flag value must not be longer than 16 KiB"));
+        return Err(ValueError::new(
+            "the flag value must not be longer than 16 KiB",
+        ));
     }
     if component == ComponentKind::Kubelet && needs_systemd_quoting(&arg.value) {
-        let hint =
-            "remove whitespace, quotes, backslashes and $ from the kubelet argument, or use machine.kubelet.extraConfig";
-        return Err(
-            ValueError::new("a kubelet flag value must not contain whitespace, quotes, backslashes or $").hint(hint),
-        );
+        let hint = "remove whitespace, quotes, backslashes and $ from the kubelet argument, or use machine.kubelet.extraConfig";
+        return Err(ValueError::new(
+            "a kubelet flag value must not contain whitespace, quotes, backslashes or $",
+        )
+        .with_hint(hint));
     }
     let Some(version) = version else {
         return Ok(());
     };
     let rule = FLAG_VALUE_RULES.iter().find(|rule| {
         let applies = rule.component == component && rule.flag == arg.name;
-        let allowed_by_path =
-            rule.flag == ANONYMOUS_AUTH_FLAG && version.at_least(ANONYMOUS_PATHS_SINCE);
+        let allowed_by_path = rule.flag == ANONYMOUS_AUTH_FLAG
+            && version.is_at_least_minor(ANONYMOUS_AUTH_PATHS_SINCE_MINOR);
         applies
-            && version.at_least(rule.since)
+            && version.is_at_least_minor(rule.since)
             && !allowed_by_path
             && (rule.is_rejected)(&arg.value)
     });
@@ -274,7 +291,7 @@ fn check_flag_value(
                 ..=OLDEST_MINOR => rule.message.to_owned(),
                 _ => format!("{} in Kubernetes {version}", rule.message),
             };
-            Err(ValueError::new(message).hint(rule.hint))
+            Err(ValueError::new(message).with_hint(rule.hint))
         }
         None => Ok(()),
     }

@@ -8,7 +8,7 @@ use crate::document::{BackupStoreSection, EtcdBackupSection};
 use crate::path::DocumentPath;
 use crate::problem::ValueError;
 use crate::report::ProblemReport;
-use crate::types::{BackupStore, EtcdBackupSettings};
+use crate::types::{EtcdBackupSettings, S3BackupStore};
 
 /// The shortest and longest backup interval. Each backup uses disk and CPU for a while, and a
 /// backup older than a month is of little use.
@@ -43,7 +43,7 @@ pub(super) fn validate(
     if let Some(error) = error {
         report.reject_value(
             &at.key("interval"),
-            error.hint("use a backup interval such as 6h or 7d"),
+            error.with_hint("use a backup interval such as 6h or 7d"),
         );
     }
     let keep = validate_keep(section.keep, 100, &at.key("keep"), report);
@@ -64,8 +64,10 @@ fn validate_keep(
     report: &mut ProblemReport<'_>,
 ) -> usize {
     if !(1..=max).contains(&requested) {
-        let error = ValueError::new(format!("the number of etcd backups to keep must be between 1 and {max}"));
-        report.reject_value(at, error.hint("set the number of backups to keep"));
+        let error = ValueError::new(format!(
+            "the number of etcd backups to keep must be between 1 and {max}"
+        ));
+        report.reject_value(at, error.with_hint("set the number of backups to keep"));
     }
     usize::try_from(requested).unwrap_or(usize::MAX)
 }
@@ -75,7 +77,7 @@ fn validate_store(
     keep: usize,
     at: &DocumentPath,
     report: &mut ProblemReport<'_>,
-) -> BackupStore {
+) -> S3BackupStore {
     let endpoint = section.endpoint.trim_end_matches('/').to_owned();
     if let Err(error) = check_endpoint(&endpoint, !section.recipients.is_empty()) {
         report.reject_value(&at.key("endpoint"), error);
@@ -89,13 +91,13 @@ fn validate_store(
         let error = ValueError::new("is not a valid S3 region");
         report.reject_value(
             &at.key("region"),
-            error.hint("use an S3 region such as eu-central-1"),
+            error.with_hint("use an S3 region such as eu-central-1"),
         );
     }
     if !is_bucket_name(&section.bucket) {
         let error = ValueError::new("is not a valid S3 bucket name");
         let hint = "write only the bucket's name, without URL or path: 3 to 63 characters of a-z, 0-9, - and .";
-        report.reject_value(&at.key("bucket"), error.hint(hint));
+        report.reject_value(&at.key("bucket"), error.with_hint(hint));
     }
     let prefix = section.prefix.trim_matches('/');
     let plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-._/".contains(&byte);
@@ -106,7 +108,7 @@ fn validate_store(
     if !path && !prefix.is_empty() {
         let error = ValueError::new("is not a valid S3 object prefix");
         let hint = "use an S3 prefix such as backups/etcd, with only a-z, A-Z, 0-9, -, ., _ and /";
-        report.reject_value(&at.key("prefix"), error.hint(hint));
+        report.reject_value(&at.key("prefix"), error.with_hint(hint));
     }
     for (index, recipient) in section.recipients.iter().enumerate() {
         if let Err(error) = check_age_recipient(recipient) {
@@ -121,9 +123,9 @@ fn validate_store(
         let error =
             ValueError::new("mixes post-quantum and classic keys, which age does not support");
         let hint = "use only keys that start with age1pq1 (post-quantum age keys), or only keys that do not";
-        report.reject_value(&at.key("recipients"), error.hint(hint));
+        report.reject_value(&at.key("recipients"), error.with_hint(hint));
     }
-    BackupStore {
+    S3BackupStore {
         endpoint,
         prefix: match prefix {
             "" => String::new(),
@@ -148,10 +150,12 @@ fn check_endpoint(text: &str, encrypted: bool) -> Result<(), ValueError> {
     let (scheme, host) = text.split_once("://").unwrap_or_default();
     if host.contains('@') {
         let hint = "put the S3 credentials in backupStore in the ClusterSecrets";
-        return Err(ValueError::new("the S3 endpoint URL must not contain credentials").hint(hint));
+        return Err(
+            ValueError::new("the S3 endpoint URL must not contain credentials").with_hint(hint),
+        );
     }
     if !matches!(scheme, "https" | "http") || check_registry_host(host).is_err() {
-        return Err(ValueError::new("is not a valid S3 endpoint URL").hint(URL_HINT));
+        return Err(ValueError::new("is not a valid S3 endpoint URL").with_hint(URL_HINT));
     }
     if scheme == "https" || encrypted {
         Ok(())
@@ -159,7 +163,7 @@ fn check_endpoint(text: &str, encrypted: bool) -> Result<(), ValueError> {
         Err(ValueError::new(
             "unencrypted backups over HTTP would expose every Kubernetes Secret on the network",
         )
-        .hint("use an https:// URL, or set recipients to encrypt the backups"))
+        .with_hint("use an https:// URL, or set recipients to encrypt the backups"))
     }
 }
 
@@ -187,7 +191,7 @@ fn check_age_recipient(text: &str) -> Result<(), ValueError> {
     ];
     if text.starts_with("AGE-SECRET-KEY-") {
         let error = ValueError::new("is an age private key, but a public key is required");
-        return Err(error.hint(
+        return Err(error.with_hint(
             "this age private key is now exposed in the config; generate a new key pair and use its public key",
         ));
     }
@@ -197,7 +201,7 @@ fn check_age_recipient(text: &str) -> Result<(), ValueError> {
         .map(|byte| BECH32_ALPHABET.iter().position(|l| *l == byte));
     let data: Option<Vec<_>> = data.collect();
     let (true, Some(data)) = (matches!(key_prefix, "age" | "age1pq"), data) else {
-        return Err(ValueError::new("is not a valid age public key").hint(HINT));
+        return Err(ValueError::new("is not a valid age public key").with_hint(HINT));
     };
     let key_prefix = key_prefix.bytes().map(u32::from);
     let high = key_prefix.clone().map(|byte| byte >> 5);
@@ -221,6 +225,6 @@ fn check_age_recipient(text: &str) -> Result<(), ValueError> {
         _ => Err(ValueError::new(
             "the age public key has a wrong checksum, probably because of a typo",
         )
-        .hint(HINT)),
+        .with_hint(HINT)),
     }
 }

@@ -55,11 +55,11 @@ pub(super) fn validate(
     if let Err(error) = check_id(&section.id) {
         report.reject_value(&at.key("id"), error);
     }
-    let endpoint = report.parse(
+    let endpoint = report.parse_or_report(
         &at.key("controlPlaneEndpoint"),
         &section.control_plane_endpoint,
     );
-    let control_planes = etcd::validate_control_planes(&section, &at, report);
+    let control_planes = etcd::validate_control_plane_addresses(&section, &at, report);
     let virtual_ip = section.virtual_ip.and_then(|section| {
         virtual_ip::validate(&section, endpoint.as_ref(), &at.key("virtualIP"), report)
     });
@@ -83,8 +83,8 @@ pub(super) fn validate(
     let etcd_at = at.key("etcd");
     let etcd_section = section.etcd;
     let external_etcd = etcd::validate_external(&etcd_section, &etcd_at, report);
-    let etcd_members = etcd::validate_members(&etcd_section, &etcd_at, report);
-    let etcd_run_as = etcd::validate_run_as(&etcd_section, &etcd_at, report);
+    let etcd_members = etcd::validate_dedicated_etcd_addresses(&etcd_section, &etcd_at, report);
+    let etcd_run_as = etcd::validate_run_as_pod_or_unit(&etcd_section, &etcd_at, report);
     let etcd_backup = backup::validate(etcd_section.backup, &etcd_at.key("backup"), report);
     let etcd_component = components::validate_etcd(
         etcd_section.extra_args,
@@ -97,7 +97,7 @@ pub(super) fn validate(
     );
 
     let built_in = matches!(section.network_addon.kind, NetworkAddonKind::Bridge);
-    let (pod_subnets, service_subnets) = subnets::validate(
+    let (pod_subnets, service_subnets) = subnets::validate_pod_and_service_subnets(
         &section.networking,
         &controller_manager.extra_args,
         built_in,
@@ -109,7 +109,7 @@ pub(super) fn validate(
     // From Kubernetes 1.37 on, the registry's etcd is the same version as the embedded one.
     let uses_embedded_etcd =
         component_source == Some(ComponentSource::Embedded) || etcd_run_as == EtcdRunAs::Unit;
-    if uses_embedded_etcd || version.is_some_and(|version| version.at_least(37)) {
+    if uses_embedded_etcd || version.is_some_and(|version| version.is_at_least_minor(37)) {
         etcd::validate_known_flags(
             &etcd_component.extra_args,
             &etcd_at.key("extraArgs"),
@@ -121,10 +121,10 @@ pub(super) fn validate(
     let dns = section.dns.enabled;
     let dns =
         dns.unwrap_or_else(|| !own_manifests.any(|text| manifests::defines_dns_service(text)));
-    let proxy = proxy::validate(section.proxy, &at.key("proxy"), version, report);
+    let proxy = proxy::validate_kube_proxy(section.proxy, &at.key("proxy"), version, report);
     let network_addon =
         validate_network_addon(section.network_addon, &at.key("networkAddon"), report);
-    if network_addon.needs_node_subnets() {
+    if network_addon.needs_per_node_pod_cidrs() {
         let at = at.key("controllerManager").key("extraArgs");
         require_node_cidr_allocation(&controller_manager.extra_args, &at, report);
     }
@@ -194,8 +194,12 @@ fn validate_start_timeout(
         return DEFAULT_START_TIMEOUT;
     };
     parse_start_timeout(text).unwrap_or_else(|| {
-        let error = ValueError::new("the control plane start timeout must be a duration between 1m and 1h");
-        report.reject_value(at, error.hint("use a control plane start timeout such as 4m0s or 600s"));
+        let error =
+            ValueError::new("the control plane start timeout must be a duration between 1m and 1h");
+        report.reject_value(
+            at,
+            error.with_hint("use a control plane start timeout such as 4m0s or 600s"),
+        );
         DEFAULT_START_TIMEOUT
     })
 }
@@ -205,8 +209,9 @@ fn check_id(id: &str) -> Result<(), ValueError> {
     if (8..=64).contains(&id.len()) && id.bytes().all(allowed) {
         return Ok(());
     }
-    Err(ValueError::new("is not a valid cluster ID")
-        .hint("use 8 to 64 characters of 0-9, a-f and -; machinectl gen config generates a cluster ID"))
+    Err(ValueError::new("is not a valid cluster ID").with_hint(
+        "use 8 to 64 characters of 0-9, a-f and -; machinectl gen config generates a cluster ID",
+    ))
 }
 
 fn validate_network_addon(
@@ -219,10 +224,12 @@ fn validate_network_addon(
     match section.kind {
         NetworkAddonKind::Manifests => {
             if section.manifests.is_empty() && subtree_valid {
-                let error = ValueError::new("the network add-on type is manifests, but no manifests are listed");
+                let error = ValueError::new(
+                    "the network add-on type is manifests, but no manifests are listed",
+                );
                 report.reject_value(
                     &at.key("type"),
-                    error.hint("add manifests:, or set type: none to install no pod network"),
+                    error.with_hint("add manifests:, or set type: none to install no pod network"),
                 );
             }
             NetworkAddon::Manifests(section.manifests)
@@ -234,7 +241,9 @@ fn validate_network_addon(
                 );
                 report.reject_value(
                     &at.key("manifests"),
-                    error.hint("set the network add-on to type: manifests, or remove its manifests"),
+                    error.with_hint(
+                        "set the network add-on to type: manifests, or remove its manifests",
+                    ),
                 );
             }
             match other {
@@ -258,8 +267,9 @@ fn require_node_cidr_allocation(args: &[Arg], at: &DocumentPath, report: &mut Pr
             let error = ValueError::new(
                 "turns off the allocation of pod subnets to nodes, which the bridge network requires",
             );
-            let hint = "remove the controller manager argument, or choose another cluster.networkAddon";
-            report.reject_value(&at.index(index).key("value"), error.hint(hint));
+            let hint =
+                "remove the controller manager argument, or choose another cluster.networkAddon";
+            report.reject_value(&at.index(index).key("value"), error.with_hint(hint));
         }
     }
 }

@@ -11,7 +11,7 @@ use crate::types::{KubeletSettings, NetworkSettings};
 
 /// Checks that no machine address or endpoint is inside the pod or service subnets, because its
 /// traffic would be routed into the cluster. Also checks that no machine address is the virtual IP.
-pub(super) fn validate(
+pub(super) fn reject_address_collisions(
     network: &NetworkSettings,
     kubelet: &KubeletSettings,
     cluster: &ValidatedCluster,
@@ -34,7 +34,9 @@ pub(super) fn validate(
                     "{ip} is inside {name} {range}, so its traffic would be routed into the cluster"
                 ));
                 error.conflicts_with_pod_subnet = name == "podSubnet";
-                error.hint(format!("change the conflicting address or the subnet in cluster.networking.{name}"))
+                error.with_hint(format!(
+                    "change the conflicting address or the subnet in cluster.networking.{name}"
+                ))
             })
     };
     let vip_conflict = |ip: IpAddr| {
@@ -43,7 +45,7 @@ pub(super) fn validate(
             ValueError::new(format!(
                 "{ip} is the virtual IP, which moves between machines and cannot be a machine's own address"
             ))
-            .hint("use the machine's own address; the virtual IP is added automatically to the control plane that holds it")
+            .with_hint("use the machine's own address; the virtual IP is added automatically to the control plane that holds it")
         })
     };
     let machine = DocumentPath::root().key("machine");
@@ -67,19 +69,23 @@ pub(super) fn validate(
     {
         if let Some(error) = subnet_conflict(*ip) {
             let hint = "use an upstream DNS server; the cluster DNS is for pods and forwards to these servers";
-            report.reject_unless_stored(&at.index(index), error.hint(hint));
+            report.reject_unless_stored_config(&at.index(index), error.with_hint(hint));
         }
     }
     check_address_family(network, kubelet, cluster, report);
     if let Some(ip) = kubelet.node_ip {
         let at = machine.key("kubelet").key("nodeIP");
-        let fixed = network.static_addresses().filter(|_| ip.is_ipv4());
+        let fixed = network
+            .static_addresses_if_no_dhcp()
+            .filter(|_| ip.is_ipv4());
         let is_foreign = fixed.is_some_and(|fixed| !fixed.contains(&ip));
         if is_foreign && report.is_subtree_valid(&machine.key("network")) {
-            let error = ValueError::new(format!("the node IP {ip} is not one of this machine's static addresses"));
-            report.reject_unless_stored(
+            let error = ValueError::new(format!(
+                "the node IP {ip} is not one of this machine's static addresses"
+            ));
+            report.reject_unless_stored_config(
                 &at,
-                error.hint("use an address from machine.network.interfaces"),
+                error.with_hint("use an address from machine.network.interfaces"),
             );
         }
         if let Some(error) = subnet_conflict(ip).or_else(|| vip_conflict(ip)) {
@@ -96,7 +102,7 @@ pub(super) fn validate(
             .with_pod_subnet_conflict();
             report.reject_value(
                 &at,
-                error.hint("use IPv4 for both nodeIP and podSubnet, or IPv6 for both"),
+                error.with_hint("use IPv4 for both nodeIP and podSubnet, or IPv6 for both"),
             );
         }
     }
@@ -163,7 +169,7 @@ fn check_address_family(
         .with_pod_subnet_conflict();
         report.reject_value(
             &at,
-            error.hint("add an address of that family (IPv4 or IPv6) to an interface, or change cluster.networking"),
+            error.with_hint("add an address of that family (IPv4 or IPv6) to an interface, or change cluster.networking"),
         );
     }
 }

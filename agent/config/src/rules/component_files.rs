@@ -30,7 +30,7 @@ pub(super) struct ConfigFileSpec {
 
 const NOT_REMOVED: u16 = u16::MAX;
 
-pub(super) const AUDIT_POLICY: ConfigFileSpec = ConfigFileSpec {
+pub(super) const AUDIT_POLICY_FILE_SPEC: ConfigFileSpec = ConfigFileSpec {
     component: ComponentKind::ApiServer,
     field: "auditPolicy",
     flag: "audit-policy-file",
@@ -38,7 +38,7 @@ pub(super) const AUDIT_POLICY: ConfigFileSpec = ConfigFileSpec {
     group: "audit.k8s.io",
     versions: &[("v1", 0, NOT_REMOVED)],
 };
-pub(super) const ADMISSION_CONFIG: ConfigFileSpec = ConfigFileSpec {
+pub(super) const ADMISSION_FILE_SPEC: ConfigFileSpec = ConfigFileSpec {
     component: ComponentKind::ApiServer,
     field: "admissionConfiguration",
     flag: "admission-control-config-file",
@@ -46,7 +46,7 @@ pub(super) const ADMISSION_CONFIG: ConfigFileSpec = ConfigFileSpec {
     group: "apiserver.config.k8s.io",
     versions: &[("v1", 0, NOT_REMOVED)],
 };
-pub(super) const AUTHENTICATION_CONFIG: ConfigFileSpec = ConfigFileSpec {
+pub(super) const AUTHENTICATION_FILE_SPEC: ConfigFileSpec = ConfigFileSpec {
     component: ComponentKind::ApiServer,
     field: "authenticationConfiguration",
     flag: "authentication-config",
@@ -54,7 +54,7 @@ pub(super) const AUTHENTICATION_CONFIG: ConfigFileSpec = ConfigFileSpec {
     group: "apiserver.config.k8s.io",
     versions: &[("v1", 34, NOT_REMOVED), ("v1beta1", 30, NOT_REMOVED)],
 };
-pub(super) const AUTHORIZATION_CONFIG: ConfigFileSpec = ConfigFileSpec {
+pub(super) const AUTHORIZATION_FILE_SPEC: ConfigFileSpec = ConfigFileSpec {
     component: ComponentKind::ApiServer,
     field: "authorizationConfiguration",
     flag: "authorization-config",
@@ -62,7 +62,7 @@ pub(super) const AUTHORIZATION_CONFIG: ConfigFileSpec = ConfigFileSpec {
     group: "apiserver.config.k8s.io",
     versions: &[("v1", 32, NOT_REMOVED), ("v1beta1", 30, NOT_REMOVED)],
 };
-pub(super) const TRACING_CONFIG: ConfigFileSpec = ConfigFileSpec {
+pub(super) const TRACING_FILE_SPEC: ConfigFileSpec = ConfigFileSpec {
     component: ComponentKind::ApiServer,
     field: "tracingConfiguration",
     flag: "tracing-config-file",
@@ -74,7 +74,7 @@ pub(super) const TRACING_CONFIG: ConfigFileSpec = ConfigFileSpec {
         ("v1alpha1", 22, NOT_REMOVED),
     ],
 };
-pub(super) const SCHEDULER_CONFIG: ConfigFileSpec = ConfigFileSpec {
+pub(super) const SCHEDULER_FILE_SPEC: ConfigFileSpec = ConfigFileSpec {
     component: ComponentKind::Scheduler,
     field: "config",
     flag: "config",
@@ -103,7 +103,7 @@ const AUDIT_LOG_DEFAULTS: [(&str, &str); 4] = [
 
 /// Validates a component's files and adds them to `component`, whose other settings are already
 /// validated.
-pub(super) fn validate_and_add(
+pub(super) fn validate_and_add_files(
     component: &mut ComponentSettings,
     files: BTreeMap<String, String>,
     specs: Vec<(&ConfigFileSpec, Option<String>)>,
@@ -121,7 +121,7 @@ pub(super) fn validate_and_add(
             );
             report.reject_value(
                 &at,
-                error.hint(
+                error.with_hint(
                     "store the private key in a Kubernetes Secret, and use it from a pod in the cluster",
                 ),
             );
@@ -141,11 +141,11 @@ pub(super) fn validate_and_add(
             "this mount path is reserved for the control plane component's files, so an extra volume cannot be mounted there",
         );
         let at = at.key("extraVolumes").index(index).key("mountPath");
-        report.reject_value(&at, error.hint("choose another path"));
+        report.reject_value(&at, error.with_hint("choose another path"));
     }
     let is_api_server = specs
         .iter()
-        .any(|(spec, _)| spec.field == AUDIT_POLICY.field);
+        .any(|(spec, _)| spec.field == AUDIT_POLICY_FILE_SPEC.field);
     for (spec, text) in specs {
         let Some(text) = text else { continue };
         let field_at = at.key(spec.field);
@@ -159,7 +159,12 @@ pub(super) fn validate_and_add(
                 "--{} conflicts with the field {}, which sets the same flag",
                 spec.flag, spec.field
             ));
-            report.reject_value(&at, error.hint("remove either the extraArgs entry or the config field that sets the same flag"));
+            report.reject_value(
+                &at,
+                error.with_hint(
+                    "remove either the extraArgs entry or the config field that sets the same flag",
+                ),
+            );
         }
         let text = match validated_text(spec, &text, version) {
             Ok(text) => text,
@@ -168,15 +173,17 @@ pub(super) fn validate_and_add(
                 continue;
             }
         };
-        if let Err(error) = api_server_files::check_content(spec, &text, &component.files) {
-            report.reject_unless_stored(&field_at, error);
+        if let Err(error) =
+            api_server_files::check_config_file_content(spec, &text, &component.files)
+        {
+            report.reject_unless_stored_config(&field_at, error);
         }
         let name = format!("{}.yaml", spec.flag);
         component
             .extra_args
             .push(arg(spec.flag, &format!("{COMPONENT_FILES_DIR}/{name}")));
         component.files.insert(name, text);
-        if spec.field == AUDIT_POLICY.field {
+        if spec.field == AUDIT_POLICY_FILE_SPEC.field {
             add_default_audit_log(component);
         }
     }
@@ -205,15 +212,20 @@ fn anonymous_limited_version(
         .rev()
         .find(|arg| arg.name == args::ANONYMOUS_AUTH_FLAG);
     let off = off.is_some_and(|arg| {
-        arg.value.eq_ignore_ascii_case("false") || super::flag_tables::is_false(&arg.value)
+        arg.value.eq_ignore_ascii_case("false")
+            || super::flag_tables::is_false_flag_value(&arg.value)
     });
-    version.filter(|version| off && version.at_least(args::ANONYMOUS_PATHS_SINCE))
+    version
+        .filter(|version| off && version.is_at_least_minor(args::ANONYMOUS_AUTH_PATHS_SINCE_MINOR))
 }
 
 /// Removes `anonymous-auth=false`, which the authentication configuration replaces, and the empty
 /// `oidc-*` flags, which conflict with that configuration. Call this last, because errors in other
 /// arguments are reported by index.
-pub(super) fn remove_anonymous_auth_flag(args: &mut Vec<Arg>, version: Option<KubernetesVersion>) {
+pub(super) fn remove_anonymous_and_oidc_flags(
+    args: &mut Vec<Arg>,
+    version: Option<KubernetesVersion>,
+) {
     if anonymous_limited_version(args, version).is_some() {
         args.retain(|arg| arg.name != args::ANONYMOUS_AUTH_FLAG && !arg.name.starts_with("oidc-"));
     }
@@ -222,7 +234,7 @@ pub(super) fn remove_anonymous_auth_flag(args: &mut Vec<Arg>, version: Option<Ku
 /// Returns the text of the authentication configuration. With `anonymous-auth=false`, adds a
 /// section that allows anonymous access only to `ANONYMOUS_PATHS`, because the flag itself would
 /// fail kubelet's health probes.
-pub(super) fn limit_anonymous_access(
+pub(super) fn authn_config_with_anonymous_paths(
     args: &[Arg],
     text: Option<String>,
     at: &DocumentPath,
@@ -238,11 +250,11 @@ pub(super) fn limit_anonymous_access(
         let error = ValueError::new("oidc-* flags cannot be combined with anonymous-auth=false");
         report.reject_value(
             &at,
-            error.hint("configure the OIDC issuer in authenticationConfiguration"),
+            error.with_hint("configure the OIDC issuer in authenticationConfiguration"),
         );
         return text;
     }
-    let api = if version.at_least(34) {
+    let api = if version.is_at_least_minor(34) {
         "v1"
     } else {
         "v1beta1"
@@ -258,13 +270,13 @@ pub(super) fn limit_anonymous_access(
     let Some(text) = text else {
         return Some(generated);
     };
-    let mut roots = yaml::parse_resolved(&text, &mut Vec::new());
+    let mut roots = yaml::parse_expanding_aliases(&text, &mut Vec::new());
     // If the text is not a single document, the file's validation reports that.
     let [root] = roots.as_mut_slice() else {
         return Some(text);
     };
     for generated in yaml::parse(&generated, &mut Vec::new()) {
-        merge::fill_missing(root, generated);
+        merge::fill_missing_fields(root, generated);
     }
     let mut out = YamlWriter::empty();
     out.write_document(root);
@@ -329,8 +341,11 @@ fn check_file_name(name: &str) -> Result<(), ValueError> {
     {
         return Ok(());
     }
-    Err(ValueError::new("is not a valid name for a control plane component's file")
-        .hint("use only letters, digits, dots and dashes in the file name, without a directory"))
+    Err(
+        ValueError::new("is not a valid name for a control plane component's file").with_hint(
+            "use only letters, digits, dots and dashes in the file name, without a directory",
+        ),
+    )
 }
 
 /// Validates a configuration file, and returns the text to write for the component.
@@ -340,7 +355,7 @@ fn validated_text(
     version: Option<KubernetesVersion>,
 ) -> Result<String, ValueError> {
     let mut problems = Vec::new();
-    let mut roots = yaml::parse_resolved(text, &mut problems);
+    let mut roots = yaml::parse_expanding_aliases(text, &mut problems);
     if let Some(problem) = problems.into_iter().next() {
         let message = format!(
             "line {} of the component's embedded configuration file: {}",
@@ -361,11 +376,16 @@ fn validated_text(
         )
     };
     let (Some(mut root), true) = (roots.pop(), roots.is_empty()) else {
-        return Err(ValueError::new("the component's embedded configuration file must contain exactly one YAML document").hint(expected()));
+        return Err(ValueError::new(
+            "the component's embedded configuration file must contain exactly one YAML document",
+        )
+        .with_hint(expected()));
     };
     if !matches!(root.body, YamlValue::Map(_)) {
-        let error = ValueError::new("must be the text of the component's configuration file, as a YAML mapping");
-        return Err(error.hint("write the file's YAML as a block after |, or embed it with machinectl gen config --set-file"));
+        let error = ValueError::new(
+            "must be the text of the component's configuration file, as a YAML mapping",
+        );
+        return Err(error.with_hint("write the file's YAML as a block after |, or embed it with machinectl gen config --set-file"));
     }
     let get = |key| root.get(key).and_then(YamlNode::text).unwrap_or_default();
     let (api, kind) = (get("apiVersion"), get("kind"));
@@ -377,7 +397,7 @@ fn validated_text(
             "the component's embedded configuration file must be of kind {}, in that kind's API group",
             spec.kind
         ))
-        .hint(expected()));
+        .with_hint(expected()));
     }
     let found = spec
         .versions
@@ -385,7 +405,7 @@ fn validated_text(
         .find(|(name, ..)| Some(*name) == file_version);
     if let Some(version) = version {
         let is_supported = |(_, since, removed_in): &&(&str, u16, u16)| {
-            version.at_least(*since) && !version.at_least(*removed_in)
+            version.is_at_least_minor(*since) && !version.is_at_least_minor(*removed_in)
         };
         if found.filter(is_supported).is_none() {
             let supported = spec
@@ -398,16 +418,16 @@ fn validated_text(
             ));
             return Err(match supported {
                 Some(supported) => {
-                    error.hint(format!("use apiVersion: {}/{supported}", spec.group))
+                    error.with_hint(format!("use apiVersion: {}/{supported}", spec.group))
                 }
                 None => {
-                    error.hint("this component configuration file requires a newer Kubernetes version; remove the field")
+                    error.with_hint("this component configuration file requires a newer Kubernetes version; remove the field")
                 }
             });
         }
         args::check_flag_supported(spec.flag, spec.component, version)?;
     }
-    if spec.field == AUDIT_POLICY.field {
+    if spec.field == AUDIT_POLICY_FILE_SPEC.field {
         check_audit_policy(&root)?;
     }
     let anonymous = root
@@ -417,9 +437,9 @@ fn validated_text(
         let error = ValueError::new(
             "turns off anonymous access, which kubelet needs to probe the API server's health",
         );
-        return Err(error.hint("allow the health endpoints with anonymous: {enabled: true, conditions: [{path: /livez}, {path: /readyz}, {path: /healthz}]}"));
+        return Err(error.with_hint("allow the health endpoints with anonymous: {enabled: true, conditions: [{path: /livez}, {path: /readyz}, {path: /healthz}]}"));
     }
-    if spec.field != SCHEDULER_CONFIG.field {
+    if spec.field != SCHEDULER_FILE_SPEC.field {
         return Ok(text.to_owned());
     }
     for generated in yaml::parse(SCHEDULER_OVERRIDES, &mut Vec::new()) {
@@ -436,11 +456,11 @@ fn check_audit_policy(root: &YamlNode) -> Result<(), ValueError> {
     const LEVELS: [&str; 4] = ["None", "Metadata", "Request", "RequestResponse"];
     let Some(YamlValue::List(rules)) = root.get("rules").map(|rules| &rules.body) else {
         return Err(ValueError::new("the audit policy has no rules")
-            .hint("add an audit rule; rules: [{level: Metadata}] logs who did what"));
+            .with_hint("add an audit rule; rules: [{level: Metadata}] logs who did what"));
     };
     if rules.is_empty() {
         return Err(ValueError::new("the audit policy has no rules")
-            .hint("add an audit rule; rules: [{level: Metadata}] logs who did what"));
+            .with_hint("add an audit rule; rules: [{level: Metadata}] logs who did what"));
     }
     for rule in rules {
         let level = rule
@@ -452,7 +472,7 @@ fn check_audit_policy(root: &YamlNode) -> Result<(), ValueError> {
                 "the rule on line {} of the audit policy has no valid level",
                 rule.place.line
             ));
-            return Err(error.hint(format!("use one of {}", LEVELS.join(", "))));
+            return Err(error.with_hint(format!("use one of {}", LEVELS.join(", "))));
         }
     }
     Ok(())

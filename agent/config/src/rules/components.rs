@@ -26,8 +26,8 @@ pub(super) fn validate_api_server(
         version,
         report,
     );
-    api_server.cert_sans = report.parse_all(&at.key("certSANs"), &api.cert_sans);
-    let authentication = component_files::limit_anonymous_access(
+    api_server.cert_sans = report.parse_each_or_report(&at.key("certSANs"), &api.cert_sans);
+    let authentication = component_files::authn_config_with_anonymous_paths(
         &api_server.extra_args,
         api.authentication_configuration,
         at,
@@ -35,19 +35,22 @@ pub(super) fn validate_api_server(
         report,
     );
     let config_files = vec![
-        (&component_files::AUDIT_POLICY, api.audit_policy),
+        (&component_files::AUDIT_POLICY_FILE_SPEC, api.audit_policy),
         (
-            &component_files::ADMISSION_CONFIG,
+            &component_files::ADMISSION_FILE_SPEC,
             api.admission_configuration,
         ),
-        (&component_files::AUTHENTICATION_CONFIG, authentication),
+        (&component_files::AUTHENTICATION_FILE_SPEC, authentication),
         (
-            &component_files::AUTHORIZATION_CONFIG,
+            &component_files::AUTHORIZATION_FILE_SPEC,
             api.authorization_configuration,
         ),
-        (&component_files::TRACING_CONFIG, api.tracing_configuration),
+        (
+            &component_files::TRACING_FILE_SPEC,
+            api.tracing_configuration,
+        ),
     ];
-    component_files::validate_and_add(
+    component_files::validate_and_add_files(
         &mut api_server,
         api.files,
         config_files,
@@ -73,7 +76,7 @@ pub(super) fn validate_controller_manager(
         version,
         report,
     );
-    component_files::validate_and_add(
+    component_files::validate_and_add_files(
         &mut controller_manager,
         manager.files,
         Vec::new(),
@@ -99,10 +102,10 @@ pub(super) fn validate_scheduler(
         version,
         report,
     );
-    component_files::validate_and_add(
+    component_files::validate_and_add_files(
         &mut scheduler,
         section.files,
-        vec![(&component_files::SCHEDULER_CONFIG, section.config)],
+        vec![(&component_files::SCHEDULER_FILE_SPEC, section.config)],
         at,
         version,
         report,
@@ -129,9 +132,9 @@ pub(super) fn validate_etcd(
         report,
     );
     etcd::validate_metrics_urls(&member.extra_args, &at.key("extraArgs"), report);
-    etcd::validate_timeouts(&member.extra_args, &at.key("extraArgs"), report);
-    member.server_cert_sans = report.parse_all(&at.key("serverCertSANs"), server_sans);
-    member.peer_cert_sans = report.parse_all(&at.key("peerCertSANs"), peer_sans);
+    etcd::validate_heartbeat_and_election(&member.extra_args, &at.key("extraArgs"), report);
+    member.server_cert_sans = report.parse_each_or_report(&at.key("serverCertSANs"), server_sans);
+    member.peer_cert_sans = report.parse_each_or_report(&at.key("peerCertSANs"), peer_sans);
     member
 }
 
@@ -146,8 +149,13 @@ fn validate_component(
 ) -> ComponentSettings {
     let args_at = at.key("extraArgs");
     let component = ComponentSettings {
-        extra_args: args::validate(args, kind, &args_at, version, report),
-        extra_volumes: volumes::validate(volumes, kind, &at.key("extraVolumes"), report),
+        extra_args: args::validate_extra_args(args, kind, &args_at, version, report),
+        extra_volumes: volumes::validate_component_extra_volumes(
+            volumes,
+            kind,
+            &at.key("extraVolumes"),
+            report,
+        ),
         ..ComponentSettings::default()
     };
     let is_available = |path: &std::path::Path| {
@@ -160,7 +168,7 @@ fn validate_component(
                 .any(|name| path == std::path::Path::new(COMPONENT_FILES_DIR).join(name))
     };
     let hint = "put the file's text in this component's files, and refer to it as /etc/kubernetes/files/NAME";
-    args::validate_file_args(
+    args::validate_arg_files_exist(
         &component.extra_args,
         kind,
         &args_at,

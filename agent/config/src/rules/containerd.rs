@@ -96,7 +96,7 @@ pub(super) fn validate_extra_config(
                 .fold(at.clone(), |path, field| path.key(field));
             report.reject_key(
                 &path,
-                ValueError::new("is managed by the agent and cannot be set").hint(*hint),
+                ValueError::new("is managed by the agent and cannot be set").with_hint(*hint),
             );
         }
     }
@@ -116,7 +116,7 @@ pub(super) fn validate_extra_config(
             );
             report.reject_subtree(
                 &path,
-                error.hint(format!(
+                error.with_hint(format!(
                     "move the setting under the containerd plugin {new_plugin}"
                 )),
             );
@@ -138,7 +138,7 @@ pub(super) fn validate_extra_config(
             report.reject_value(
                 &path,
                 ValueError::new("is not the name of a configured container runtime")
-                    .hint("use runc, or a runtime that is defined in runtimes"),
+                    .with_hint("use runc, or a runtime that is defined in runtimes"),
             );
         }
     }
@@ -159,24 +159,27 @@ fn validate_fields(
 ) {
     for (field, value) in config {
         let at = at.key(field);
-        if !report.is_valid(&at) {
+        if !report.is_path_valid(&at) {
             continue;
         }
         field_path.push(field.clone());
         match (field_type(field_path), value) {
             (_, Value::Null) => report.reject_value(
                 &at,
-                ValueError::new("has no value").hint("give the containerd setting a value, or remove it"),
+                ValueError::new("has no value")
+                    .with_hint("give the containerd setting a value, or remove it"),
             ),
             (Some("any"), _) => {}
             (Some(""), Value::Object(inner)) => validate_fields(inner, &at, field_path, report),
-            (Some(""), _) => {
-                report.reject_value(&at, ValueError::new("this containerd config section must be a mapping of fields"))
-            }
+            (Some(""), _) => report.reject_value(
+                &at,
+                ValueError::new("this containerd config section must be a mapping of fields"),
+            ),
             (Some(kind), value) if has_type(kind, value) => {}
-            (Some(kind), _) => {
-                report.reject_value(&at, ValueError::new(format!("the containerd setting must be of type {kind}")))
-            }
+            (Some(kind), _) => report.reject_value(
+                &at,
+                ValueError::new(format!("the containerd setting must be of type {kind}")),
+            ),
             (None, _) => {
                 let error = ValueError::new("is not a containerd setting");
                 let siblings = child_field_names(&field_path[..field_path.len() - 1]);
@@ -184,8 +187,10 @@ fn validate_fields(
                 report.reject_key(
                     &at,
                     match suggestion {
-                        Some(suggestion) => error.hint(format!("did you mean {suggestion}?")),
-                        None => error.hint("list all settings with: containerd config default"),
+                        Some(suggestion) => error.with_hint(format!("did you mean {suggestion}?")),
+                        None => {
+                            error.with_hint("list all settings with: containerd config default")
+                        }
                     },
                 );
             }

@@ -26,15 +26,19 @@ pub(super) fn validate_trusted_cas(
 }
 
 /// Checks that `text` is an Ed25519 public key in PEM, for verifying OS releases.
-pub(super) fn check_release_key(text: &str) -> Result<(), ValueError> {
+pub(super) fn check_release_public_key(text: &str) -> Result<(), ValueError> {
     if text.contains("PRIVATE KEY") {
-        return Err(ValueError::new("a release verification key must be a public key, not a private key")
-            .hint("extract the public key with: openssl pkey -pubout"));
+        return Err(ValueError::new(
+            "a release verification key must be a public key, not a private key",
+        )
+        .with_hint("extract the public key with: openssl pkey -pubout"));
     }
     let read = machine_pki::ReleasePublicKeys::from_pem(text.as_bytes());
     read.map(drop).map_err(|_| {
         ValueError::new("the release verification key is not an Ed25519 public key in PEM")
-            .hint("use the output of openssl pkey -pubout, starting at -----BEGIN PUBLIC KEY-----")
+            .with_hint(
+                "use the output of openssl pkey -pubout, starting at -----BEGIN PUBLIC KEY-----",
+            )
     })
 }
 
@@ -42,27 +46,29 @@ pub(super) fn check_release_key(text: &str) -> Result<(), ValueError> {
 /// company PKIs vary widely.
 pub(super) fn check_ca_bundle(text: &str) -> Result<(), ValueError> {
     if text.contains("PRIVATE KEY") {
-        return Err(ValueError::new("the CA certificate bundle must not contain a private key")
-            .hint("include only the certificate, without its private key"));
+        return Err(
+            ValueError::new("the CA certificate bundle must not contain a private key")
+                .with_hint("include only the certificate, without its private key"),
+        );
     }
     let starts = text.match_indices("-----BEGIN CERTIFICATE-----");
     let mut parts = starts
         .map(|(at, _)| text.get(at..).unwrap_or_default())
         .peekable();
     if parts.peek().is_none() {
-        return Err(ValueError::new("is not a PEM certificate").hint(PEM_HINT));
+        return Err(ValueError::new("is not a PEM certificate").with_hint(PEM_HINT));
     }
     for part in parts {
         let end = part.find("-----END CERTIFICATE-----").map(|end| end + 25);
         let one = end.and_then(|end| part.get(..end)).unwrap_or_default();
         if machine_pki::inspect_certificate(&format!("{one}\n")).is_err() {
-            return Err(ValueError::new("is not a PEM certificate").hint(PEM_HINT));
+            return Err(ValueError::new("is not a PEM certificate").with_hint(PEM_HINT));
         }
     }
     Ok(())
 }
 
-pub(super) fn validate_registries(
+pub(super) fn validate_registry_tls(
     sections: BTreeMap<String, RegistrySection>,
     at: &DocumentPath,
     report: &mut ProblemReport<'_>,
@@ -104,25 +110,29 @@ pub(super) fn validate_proxy(
         report.reject_value(
             at,
             ValueError::new("has no proxy URL")
-                .hint("set a URL, for example https: http://proxy.example:3128"),
+                .with_hint("set a URL, for example https: http://proxy.example:3128"),
         );
         return None;
     }
     for (index, exception) in exceptions.iter().enumerate() {
         let allowed = |byte: u8| byte.is_ascii_alphanumeric() || b".-:/[]*_".contains(&byte);
         if exception.is_empty() || !exception.bytes().all(allowed) {
-            let error = ValueError::new("the proxy exception is not a valid host, domain, address or subnet");
+            let error = ValueError::new(
+                "the proxy exception is not a valid host, domain, address or subnet",
+            );
             report.reject_value(
                 &at.key("exceptions").index(index),
-                error.hint("write one proxy exception per entry, such as .corp.example or 192.0.2.0/24"),
+                error.with_hint(
+                    "write one proxy exception per entry, such as .corp.example or 192.0.2.0/24",
+                ),
             );
         } else if !is_valid_no_proxy_entry(exception) {
             let error = ValueError::new(
                 "the proxy exception would never match: a subnet must be valid CIDR, and * is allowed only alone or before a domain",
             );
-            report.reject_unless_stored(
+            report.reject_unless_stored_config(
                 &at.key("exceptions").index(index),
-                error.hint("to bypass the proxy for a range of addresses, use a subnet such as 192.168.0.0/16"),
+                error.with_hint("to bypass the proxy for a range of addresses, use a subnet such as 192.168.0.0/16"),
             );
         }
     }
@@ -159,17 +169,16 @@ fn check_proxy_url(url: &str) -> Result<(), ValueError> {
         .iter()
         .find_map(|scheme| url.strip_prefix(scheme));
     let Some(rest) = rest.map(|rest| rest.trim_end_matches('/')) else {
-        return Err(
-            ValueError::new("is not a valid proxy URL").hint("write the URL as http://HOST:PORT")
-        );
+        return Err(ValueError::new("is not a valid proxy URL")
+            .with_hint("write the URL as http://HOST:PORT"));
     };
     if rest.contains('@') {
         return Err(
             ValueError::new("the proxy URL must not contain credentials")
-                .hint("put the proxy credentials under proxy in the ClusterSecrets"),
+                .with_hint("put the proxy credentials under proxy in the ClusterSecrets"),
         );
     }
     check_registry_host(rest).map_err(|_| {
-        ValueError::new("is not a valid proxy URL").hint("write the URL as http://HOST:PORT")
+        ValueError::new("is not a valid proxy URL").with_hint("write the URL as http://HOST:PORT")
     })
 }

@@ -7,13 +7,13 @@ use super::cluster::ValidatedCluster;
 use crate::path::DocumentPath;
 use crate::problem::ValueError;
 use crate::report::ProblemReport;
-use crate::types::{ComponentSource, EMBEDDED_IMAGE, KubeletSettings};
+use crate::types::{ComponentSource, EMBEDDED_CONTAINER_IMAGE_NAME, KubeletSettings};
 
 const ADMISSION_PLUGINS_FLAG: &str = "enable-admission-plugins";
 const PULL_POLICY_FIELD: &str = "imagePullCredentialsVerificationPolicy";
 const ALLOWLIST_FIELD: &str = "preloadedImagesVerificationAllowlist";
 
-pub(super) fn validate(
+pub(super) fn reject_embedded_image_conflicts(
     kubelet: &KubeletSettings,
     cluster: &ValidatedCluster,
     report: &mut ProblemReport<'_>,
@@ -33,7 +33,8 @@ pub(super) fn validate(
             let error = ValueError::new(
                 "the admission plugin AlwaysPullImages prevents the embedded kube-proxy and CoreDNS from starting",
             );
-            report.reject_unless_stored(&at.index(index).key("value"), error.hint(hint));
+            report
+                .reject_unless_stored_config(&at.index(index).key("value"), error.with_hint(hint));
         }
     }
     let at = DocumentPath::root()
@@ -45,23 +46,23 @@ pub(super) fn validate(
         Some("AlwaysVerify") => ValueError::new(
             "this image verification policy prevents all embedded control plane pods from starting",
         )
-        .hint(hint),
+        .with_hint(hint),
         Some("NeverVerifyAllowlistedImages")
             if !allows_embedded_image(config.get(ALLOWLIST_FIELD)) =>
         {
             let hint = format!("add {} to {ALLOWLIST_FIELD}", embedded_image_name());
-            ValueError::new("this image verification policy prevents all embedded control plane pods from starting").hint(hint)
+            ValueError::new("this image verification policy prevents all embedded control plane pods from starting").with_hint(hint)
         }
         _ => return,
     };
-    report.reject_unless_stored(&at.key(PULL_POLICY_FIELD), error);
+    report.reject_unless_stored_config(&at.key(PULL_POLICY_FIELD), error);
 }
 
 /// Returns the embedded image's name without its tag, because allowlist entries have no tags.
 fn embedded_image_name() -> &'static str {
-    EMBEDDED_IMAGE
+    EMBEDDED_CONTAINER_IMAGE_NAME
         .split_once(':')
-        .map_or(EMBEDDED_IMAGE, |(name, _)| name)
+        .map_or(EMBEDDED_CONTAINER_IMAGE_NAME, |(name, _)| name)
 }
 
 /// Whether the allowlist includes the embedded image, by name or by a `prefix/*` pattern.

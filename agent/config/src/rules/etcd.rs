@@ -41,7 +41,7 @@ pub(super) fn validate_external(
             );
             report.reject_key(
                 &at.key(field),
-                error.hint("remove either this local etcd setting or cluster.etcd.external"),
+                error.with_hint("remove either this local etcd setting or cluster.etcd.external"),
             );
         }
     }
@@ -49,7 +49,7 @@ pub(super) fn validate_external(
     if external.endpoints.is_empty() {
         report.reject_value(
             &at,
-            ValueError::new("must list at least one etcd endpoint").hint(ENDPOINT_HINT),
+            ValueError::new("must list at least one etcd endpoint").with_hint(ENDPOINT_HINT),
         );
     }
     let mut endpoints = Vec::new();
@@ -57,7 +57,7 @@ pub(super) fn validate_external(
         match parse_endpoint(text) {
             Ok(endpoint) if endpoints.contains(&endpoint) => {
                 let error = ValueError::new("the etcd endpoint is listed twice")
-                    .hint("remove the duplicate");
+                    .with_hint("remove the duplicate");
                 report.reject_value(&at.index(index), error);
             }
             Ok(endpoint) => endpoints.push(endpoint),
@@ -68,7 +68,7 @@ pub(super) fn validate_external(
 }
 
 /// Validates and returns the addresses of the dedicated etcd machines, or `None` if there are none.
-pub(super) fn validate_members(
+pub(super) fn validate_dedicated_etcd_addresses(
     section: &EtcdSection,
     at: &DocumentPath,
     report: &mut ProblemReport<'_>,
@@ -86,7 +86,7 @@ pub(super) fn validate_members(
 }
 
 /// Validates and returns the addresses in `cluster.controlPlanes`.
-pub(super) fn validate_control_planes(
+pub(super) fn validate_control_plane_addresses(
     section: &ClusterSection,
     at: &DocumentPath,
     report: &mut ProblemReport<'_>,
@@ -108,16 +108,16 @@ fn parse_machine_addresses(
         let error = match text.parse::<IpAddr>() {
             Ok(ip) if ip.is_unspecified() || ip.is_multicast() || ip.is_loopback() => {
                 ValueError::new("an etcd or control plane machine's address must not be an unspecified, multicast or loopback address")
-                    .hint(hint)
+                    .with_hint(hint)
             }
             Ok(ip) if addresses.contains(&ip) => {
-                ValueError::new("the etcd or control plane machine's address is listed twice").hint("remove the duplicate")
+                ValueError::new("the etcd or control plane machine's address is listed twice").with_hint("remove the duplicate")
             }
             Ok(ip) => {
                 addresses.push(ip);
                 continue;
             }
-            Err(_) => ValueError::new("the etcd or control plane machine's address is not a valid IP address").hint(hint),
+            Err(_) => ValueError::new("the etcd or control plane machine's address is not a valid IP address").with_hint(hint),
         };
         report.reject_subtree(&at.index(index), error);
     }
@@ -126,13 +126,13 @@ fn parse_machine_addresses(
 
 /// For a machine of role `etcd`, checks that the required settings are present and that no
 /// Kubernetes settings are used.
-pub(super) fn validate_etcd_role(
+pub(super) fn validate_dedicated_etcd_machine(
     machine: &MachineSection,
     cluster: &ClusterSection,
     report: &mut ProblemReport<'_>,
 ) {
     let root = DocumentPath::root();
-    if machine.role != Role::Etcd || !report.is_valid(&root.key("machine").key("role")) {
+    if machine.role != Role::Etcd || !report.is_path_valid(&root.key("machine").key("role")) {
         return;
     }
     let at = root.key("cluster").key("etcd");
@@ -142,7 +142,7 @@ pub(super) fn validate_etcd_role(
         );
         report.reject_key(
             &at.key("external"),
-            error.hint("remove cluster.etcd.external, or give the machine another role"),
+            error.with_hint("remove cluster.etcd.external, or give the machine another role"),
         );
     } else if cluster.etcd.members.is_empty() {
         let error = ValueError::new(
@@ -150,7 +150,7 @@ pub(super) fn validate_etcd_role(
         );
         report.reject_value(
             &at.key("members"),
-            error.hint("list the addresses of all dedicated etcd machines"),
+            error.with_hint("list the addresses of all dedicated etcd machines"),
         );
     }
     let kubelet = &machine.kubelet;
@@ -185,14 +185,18 @@ pub(super) fn validate_etcd_role(
         let error = ValueError::new(
             "is not allowed: it has no effect, because a machine of role etcd does not run Kubernetes",
         );
-        report.reject_key(&at, error.hint("remove the field"));
+        report.reject_key(&at, error.with_hint("remove the field"));
     }
 }
 
 /// Checks etcd's timing flags. etcd does not start if the election timeout is less than five
 /// heartbeat intervals or more than 50 s. The values are in milliseconds, and default to 100
 /// (heartbeat) and 1000 (election).
-pub(super) fn validate_timeouts(args: &[Arg], at: &DocumentPath, report: &mut ProblemReport<'_>) {
+pub(super) fn validate_heartbeat_and_election(
+    args: &[Arg],
+    at: &DocumentPath,
+    report: &mut ProblemReport<'_>,
+) {
     let flag_value = |name: &str, fallback: u64| {
         let mut args = args.iter().enumerate().rev();
         let last = args.find(|(_, arg)| arg.name == name);
@@ -211,7 +215,7 @@ pub(super) fn validate_timeouts(args: &[Arg], at: &DocumentPath, report: &mut Pr
             "etcd would not start with this heartbeat interval and election timeout",
         );
         let hint = "election-timeout must be at least 5 times heartbeat-interval, and at most 50000 (milliseconds)";
-        report.reject_value(&at.index(index).key("value"), error.hint(hint));
+        report.reject_value(&at.index(index).key("value"), error.with_hint(hint));
     }
 }
 
@@ -222,7 +226,8 @@ pub(super) fn validate_metrics_urls(
     at: &DocumentPath,
     report: &mut ProblemReport<'_>,
 ) {
-    const HINT: &str = "write the etcd metrics URL as http://ADDRESS:PORT, for example http://0.0.0.0:2381";
+    const HINT: &str =
+        "write the etcd metrics URL as http://ADDRESS:PORT, for example http://0.0.0.0:2381";
     for (index, arg) in args.iter().enumerate() {
         if arg.name != "listen-metrics-urls" {
             continue;
@@ -234,13 +239,13 @@ pub(super) fn validate_metrics_urls(
                     "port {} cannot be used for etcd metrics",
                     at.port()
                 ))
-                .hint(HINT),
+                .with_hint(HINT),
                 Some(Some(_)) => continue,
                 None if url.starts_with("https://") => {
                     let hint = "for metrics with client certificates, use https://ADDRESS:2379/metrics, which etcd always serves";
-                    ValueError::new("the etcd metrics URL must use http, not https").hint(hint)
+                    ValueError::new("the etcd metrics URL must use http, not https").with_hint(hint)
                 }
-                _ => ValueError::new("is not a valid listen URL for etcd metrics").hint(HINT),
+                _ => ValueError::new("is not a valid listen URL for etcd metrics").with_hint(HINT),
             };
             report.reject_value(&at.index(index).key("value"), error);
             break;
@@ -255,15 +260,15 @@ pub(super) fn validate_known_flags(
     report: &mut ProblemReport<'_>,
 ) {
     for (index, arg) in args.iter().enumerate() {
-        if !report.is_valid(&at.index(index).key("name")) {
+        if !report.is_path_valid(&at.index(index).key("name")) {
             continue;
         }
         match known::check_etcd_arg(arg) {
             Err(ArgError::Name(error)) => {
-                report.reject_unless_stored(&at.index(index).key("name"), error)
+                report.reject_unless_stored_config(&at.index(index).key("name"), error)
             }
             Err(ArgError::Value(error)) => {
-                report.reject_unless_stored(&at.index(index).key("value"), error)
+                report.reject_unless_stored_config(&at.index(index).key("value"), error)
             }
             Ok(()) => {}
         }
@@ -272,7 +277,7 @@ pub(super) fn validate_known_flags(
 
 /// Returns whether etcd runs as a static pod or as a systemd unit. For a unit, rejects extra
 /// volumes and arguments that would need quoting.
-pub(super) fn validate_run_as(
+pub(super) fn validate_run_as_pod_or_unit(
     section: &EtcdSection,
     at: &DocumentPath,
     report: &mut ProblemReport<'_>,
@@ -286,7 +291,7 @@ pub(super) fn validate_run_as(
         let error = ValueError::new(
             "cannot be pod, because dedicated etcd machines have no kubelet to run etcd as a static pod",
         );
-        report.reject_value(&at.key("runAs"), error.hint("remove runAs"));
+        report.reject_value(&at.key("runAs"), error.with_hint("remove runAs"));
     }
     let run_as = if dedicated {
         EtcdRunAs::Unit
@@ -305,19 +310,21 @@ pub(super) fn validate_run_as(
         } else {
             "remove either etcd's extraVolumes or runAs: unit"
         };
-        report.reject_key(&at.key("extraVolumes"), error.hint(hint));
+        report.reject_key(&at.key("extraVolumes"), error.with_hint(hint));
     }
     for (index, arg) in section.extra_args.iter().enumerate() {
         // Control characters are already rejected for every component.
         if args::needs_systemd_quoting(&arg.value) && !arg.value.chars().any(char::is_control) {
-            let error = ValueError::new("a flag value must not contain whitespace, quotes, backslashes or $ if etcd runs as a systemd unit");
+            let error = ValueError::new(
+                "a flag value must not contain whitespace, quotes, backslashes or $ if etcd runs as a systemd unit",
+            );
             let at = at.key("extraArgs").index(index).key("value");
             let hint = if dedicated {
                 "remove whitespace, quotes, backslashes and $ from the etcd flag value"
             } else {
                 "remove whitespace, quotes, backslashes and $ from the value, or remove runAs: unit so that etcd runs as a pod"
             };
-            report.reject_value(&at, error.hint(hint));
+            report.reject_value(&at, error.with_hint(hint));
         }
     }
     run_as
@@ -326,7 +333,7 @@ pub(super) fn validate_run_as(
 fn parse_endpoint(text: &str) -> Result<Endpoint, ValueError> {
     let Some(rest) = text.strip_prefix("https://") else {
         // Anyone who can reach etcd without authentication can read every Secret.
-        return Err(ValueError::new("the etcd endpoint must use https").hint(ENDPOINT_HINT));
+        return Err(ValueError::new("the etcd endpoint must use https").with_hint(ENDPOINT_HINT));
     };
     let rest = rest.strip_suffix('/').unwrap_or(rest);
     // The API server assumes no port for etcd, and the default port of `Endpoint` is not etcd's.
@@ -336,8 +343,10 @@ fn parse_endpoint(text: &str) -> Result<Endpoint, ValueError> {
             && port.bytes().all(|byte| byte.is_ascii_digit())
     });
     if !port {
-        return Err(ValueError::new("the etcd endpoint must include a port").hint(ENDPOINT_HINT));
+        return Err(
+            ValueError::new("the etcd endpoint must include a port").with_hint(ENDPOINT_HINT)
+        );
     }
     let endpoint: Result<Endpoint, ValueError> = rest.parse();
-    endpoint.map_err(|error| ValueError::new(error.message).hint(ENDPOINT_HINT))
+    endpoint.map_err(|error| ValueError::new(error.message).with_hint(ENDPOINT_HINT))
 }

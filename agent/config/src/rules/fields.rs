@@ -8,7 +8,7 @@ use crate::problem::ValueError;
 use crate::suggest;
 
 /// A component's configuration fields, grouped by type.
-pub(super) type FieldTable = &'static [(FieldType, &'static [&'static str])];
+pub(super) type FieldNamesByType = &'static [(FieldType, &'static [&'static str])];
 
 /// The type of a field in a component's configuration.
 #[derive(Clone, Copy)]
@@ -31,8 +31,8 @@ use FieldType::{Bool, BoolMap, Duration, Float, Int, List, Map, StringMap, Text}
 
 /// Checks a field's capitalization and the type of its value. An error in a map entry includes the
 /// entry's key. `component` is the name to use in messages.
-pub(super) fn check_field(
-    known: FieldTable,
+pub(super) fn check_field_case_and_type(
+    known: FieldNamesByType,
     component: &str,
     field: &str,
     value: &Value,
@@ -63,7 +63,7 @@ pub(super) fn check_field(
 /// Returns an error if no version of the component has this field. The component would silently
 /// ignore it.
 pub(super) fn unknown_field_error(
-    known: FieldTable,
+    known: FieldNamesByType,
     managed: &[(&[&str], &str)],
     component: &str,
     field: &str,
@@ -76,8 +76,8 @@ pub(super) fn unknown_field_error(
     }
     let error = ValueError::new(format!("is not a {component} setting and would be ignored"));
     Some(match suggest::closest_match(field, all.into_iter()) {
-        Some(suggestion) => error.hint(format!("did you mean {suggestion}?")),
-        None => error.hint("remove the field"),
+        Some(suggestion) => error.with_hint(format!("did you mean {suggestion}?")),
+        None => error.with_hint("remove the field"),
     })
 }
 
@@ -98,7 +98,11 @@ fn check_type(kind: FieldType, value: &Value) -> Result<(), ValueError> {
             "a number",
             "write the number without quotes",
         ),
-        Text => (value.is_string(), "text", "put the value in quotes so that YAML reads it as a string"),
+        Text => (
+            value.is_string(),
+            "text",
+            "put the value in quotes so that YAML reads it as a string",
+        ),
         Duration => (
             value
                 .as_str()
@@ -120,13 +124,17 @@ fn check_type(kind: FieldType, value: &Value) -> Result<(), ValueError> {
     if is_valid || value.is_null() {
         Ok(())
     } else {
-        Err(ValueError::new(format!("must be {expected}")).hint(hint))
+        Err(ValueError::new(format!("must be {expected}")).with_hint(hint))
     }
 }
 
 /// Rejects a field that differs from a known field only in case, because field names are
 /// case-sensitive.
-fn check_capitalization(known: FieldTable, component: &str, field: &str) -> Result<(), ValueError> {
+fn check_capitalization(
+    known: FieldNamesByType,
+    component: &str,
+    field: &str,
+) -> Result<(), ValueError> {
     let all = known.iter().flat_map(|(_, fields)| fields.iter());
     match all
         .into_iter()
@@ -135,7 +143,7 @@ fn check_capitalization(known: FieldTable, component: &str, field: &str) -> Resu
         Some(known) => Err(ValueError::new(format!(
             "is not a {component} setting: field names are case-sensitive"
         ))
-        .hint(format!("did you mean {known}?"))),
+        .with_hint(format!("did you mean {known}?"))),
         None => Ok(()),
     }
 }

@@ -30,7 +30,7 @@ pub(super) fn validate(
             let error = ValueError::new("an earlier ingress rule has the same name");
             report.reject_value(
                 &at.key("name"),
-                error.hint("give each ingress rule a unique name"),
+                error.with_hint("give each ingress rule a unique name"),
             );
         }
         // Skip the overlap check for a rule whose errors are already reported.
@@ -63,7 +63,7 @@ fn validate_rule(
         let error = ValueError::new("an ingress rule must list at least one port");
         report.reject_value(
             &ports_at,
-            error.hint("use a port such as 9100, or a range such as 5000-5010"),
+            error.with_hint("use a port such as 9100, or a range such as 5000-5010"),
         );
     }
     let subnets_at = at.key("subnets");
@@ -79,7 +79,10 @@ fn validate_rule(
                         "overlaps the earlier port entry {} of this ingress rule",
                         format_port_range(other)
                     ));
-                    report.reject_value(&at, error.hint("list each port only once in an ingress rule"));
+                    report.reject_value(
+                        &at,
+                        error.with_hint("list each port only once in an ingress rule"),
+                    );
                 }
                 ports.push(range);
             }
@@ -94,12 +97,14 @@ fn validate_rule(
             .copied()
             .find(|other| subnets_overlap(other, subnet))
         {
-            let error = ValueError::new(format!("overlaps the earlier subnet {other} of this ingress rule"));
+            let error = ValueError::new(format!(
+                "overlaps the earlier subnet {other} of this ingress rule"
+            ));
             // Invalid subnets are dropped, so the indexes match the document only if all subnets
             // are valid.
             if report.is_subtree_valid(&subnets_at) {
                 let hint = "use subnets that do not overlap within an ingress rule";
-                report.reject_value(&subnets_at.index(index), error.hint(hint));
+                report.reject_value(&subnets_at.index(index), error.with_hint(hint));
             }
         }
     }
@@ -116,7 +121,7 @@ fn check_list_length(count: usize, at: &DocumentPath, report: &mut ProblemReport
         let error = ValueError::new(format!("this firewall list has too many entries ({count})"));
         report.reject_value(
             at,
-            error.hint(format!(
+            error.with_hint(format!(
                 "the limit is {MAX_ENTRIES}; combine entries into ranges of ports or larger subnets"
             )),
         );
@@ -137,9 +142,9 @@ fn parse_port_range(text: &str) -> Result<RangeInclusive<u16>, ValueError> {
     match bounds {
         Some((first, last)) if first <= last => Ok(first..=last),
         Some((first, last)) => Err(ValueError::new("the port range ends before it starts")
-            .hint(format!("write the port range as {last}-{first}"))),
+            .with_hint(format!("write the port range as {last}-{first}"))),
         None => Err(ValueError::new("is not a valid port or port range")
-            .hint("use ports from 1 to 65535, such as 9100 or 5000-5010")),
+            .with_hint("use ports from 1 to 65535, such as 9100 or 5000-5010")),
     }
 }
 
@@ -163,7 +168,7 @@ fn overlap_error(earlier: &IngressRule, later: &IngressRule) -> Option<ValueErro
         "allows {traffic}, which the rule {} already allows; ingress rules must not overlap",
         earlier.name
     ));
-    Some(error.hint("list these ports in only one ingress rule"))
+    Some(error.with_hint("list these ports in only one ingress rule"))
 }
 
 fn ports_overlap(a: &RangeInclusive<u16>, b: &RangeInclusive<u16>) -> bool {

@@ -18,7 +18,7 @@ pub(super) struct FlagVersionRange {
     pub(super) hint: &'static str,
 }
 
-pub(super) const NOT_REMOVED: u16 = u16::MAX;
+pub(super) const NEVER_REMOVED_MINOR: u16 = u16::MAX;
 pub(super) const KUBERNETES_COMPONENTS: &[ComponentKind] =
     &[ApiServer, ControllerManager, Scheduler, Kubelet];
 
@@ -85,15 +85,15 @@ pub(super) const FLAG_VERSIONS: &[FlagVersionRange] = &[
             "storage-driver-table", "storage-driver-user"] },
     FlagVersionRange { components: &[ControllerManager], since: 0, removed: 37, hint: "remove the flag",
         flags: &["concurrent-service-syncs"] },
-    FlagVersionRange { components: &[ApiServer], since: 29, removed: NOT_REMOVED, hint: "use the flag authorization-mode instead of authorization-config",
+    FlagVersionRange { components: &[ApiServer], since: 29, removed: NEVER_REMOVED_MINOR, hint: "use the flag authorization-mode instead of authorization-config",
         flags: &["authorization-config"] },
-    FlagVersionRange { components: &[ApiServer], since: 29, removed: NOT_REMOVED, hint: "use the oidc-* flags",
+    FlagVersionRange { components: &[ApiServer], since: 29, removed: NEVER_REMOVED_MINOR, hint: "use the oidc-* flags",
         flags: &["authentication-config"] },
-    FlagVersionRange { components: &[ApiServer, ControllerManager, Scheduler], since: 31, removed: NOT_REMOVED, hint: "remove the flag",
+    FlagVersionRange { components: &[ApiServer, ControllerManager, Scheduler], since: 31, removed: NEVER_REMOVED_MINOR, hint: "remove the flag",
         flags: &["emulated-version"] },
-    FlagVersionRange { components: &[ApiServer], since: 32, removed: NOT_REMOVED, hint: "remove the flag",
+    FlagVersionRange { components: &[ApiServer], since: 32, removed: NEVER_REMOVED_MINOR, hint: "remove the flag",
         flags: &["service-account-signing-endpoint"] },
-    FlagVersionRange { components: &[ApiServer, ControllerManager, Scheduler], since: 35, removed: NOT_REMOVED, hint: "remove the flag",
+    FlagVersionRange { components: &[ApiServer, ControllerManager, Scheduler], since: 35, removed: NEVER_REMOVED_MINOR, hint: "remove the flag",
         flags: &["min-compatibility-version"] },
 ];
 
@@ -141,7 +141,7 @@ fn is_invalid_port_range(value: &str) -> bool {
     first.zip(last).is_none_or(|(first, last)| first > last)
 }
 
-pub(super) fn is_false(value: &str) -> bool {
+pub(super) fn is_false_flag_value(value: &str) -> bool {
     matches!(value, "false" | "False" | "FALSE" | "f" | "F" | "0")
 }
 
@@ -164,7 +164,7 @@ pub(super) const FLAG_VALUE_RULES: &[FlagValueRule] = &[
         component: ApiServer,
         flag: "anonymous-auth",
         since: 20,
-        is_rejected: is_false,
+        is_rejected: is_false_flag_value,
         message: "kubelet's health probes are anonymous, so they would fail and kubelet would restart the API server if anonymous-auth is false",
         hint: "remove the flag; from v1.32 on anonymous-auth=false is supported, and the health endpoints stay open",
     },
@@ -242,14 +242,14 @@ pub(super) struct ManagedFlags {
     pub(super) hint: &'static str,
 }
 
-pub(super) const CERTIFICATES_HINT: &str = "the agent manages certificates and kubeconfigs";
+pub(super) const MANAGED_CERTIFICATES_HINT: &str = "the agent manages certificates and kubeconfigs";
 
 /// The flags that the agent manages, by component.
 #[rustfmt::skip]
 pub(super) const MANAGED_FLAGS: &[ManagedFlags] = &[
     ManagedFlags { components: &[ApiServer], hint: "the agent configures the etcd connection; for an external etcd, use cluster.etcd.external",
         flags: &["etcd-servers", "etcd-cafile", "etcd-certfile", "etcd-keyfile"] },
-    ManagedFlags { components: &[ApiServer], hint: CERTIFICATES_HINT,
+    ManagedFlags { components: &[ApiServer], hint: MANAGED_CERTIFICATES_HINT,
         flags: &["client-ca-file", "tls-cert-file", "tls-private-key-file", "kubelet-client-certificate",
             "kubelet-client-key", "proxy-client-cert-file", "proxy-client-key-file", "requestheader-client-ca-file",
             "service-account-key-file", "service-account-signing-key-file"] },
@@ -265,9 +265,9 @@ pub(super) const MANAGED_FLAGS: &[ManagedFlags] = &[
         flags: &["secure-port"] },
     ManagedFlags { components: &[ApiServer], hint: "use encryptionKey in ClusterSecrets",
         flags: &["encryption-provider-config"] },
-    ManagedFlags { components: &[ControllerManager, Scheduler], hint: CERTIFICATES_HINT,
+    ManagedFlags { components: &[ControllerManager, Scheduler], hint: MANAGED_CERTIFICATES_HINT,
         flags: &["kubeconfig", "authentication-kubeconfig", "authorization-kubeconfig"] },
-    ManagedFlags { components: &[ControllerManager], hint: CERTIFICATES_HINT,
+    ManagedFlags { components: &[ControllerManager], hint: MANAGED_CERTIFICATES_HINT,
         flags: &["client-ca-file", "root-ca-file", "cluster-signing-cert-file", "cluster-signing-key-file",
             "service-account-private-key-file", "requestheader-client-ca-file"] },
     ManagedFlags { components: &[ControllerManager], hint: "use cluster.networking.podSubnet",
@@ -283,12 +283,12 @@ pub(super) const MANAGED_FLAGS: &[ManagedFlags] = &[
     ManagedFlags { components: &[Etcd], hint: "use machine.nodeAddress or machine.kubelet.nodeIP",
         flags: &["listen-client-urls", "advertise-client-urls", "listen-peer-urls",
             "initial-advertise-peer-urls"] },
-    ManagedFlags { components: &[Etcd], hint: CERTIFICATES_HINT,
+    ManagedFlags { components: &[Etcd], hint: MANAGED_CERTIFICATES_HINT,
         flags: &["cert-file", "key-file", "trusted-ca-file", "client-cert-auth", "auto-tls", "peer-cert-file",
             "peer-key-file", "peer-trusted-ca-file", "peer-client-cert-auth", "peer-auto-tls"] },
     ManagedFlags { components: &[Kubelet], hint: "use machine.kubelet.extraConfig",
         flags: &["config", "config-dir", "dynamic-config-dir"] },
-    ManagedFlags { components: &[Kubelet], hint: CERTIFICATES_HINT,
+    ManagedFlags { components: &[Kubelet], hint: MANAGED_CERTIFICATES_HINT,
         flags: &["kubeconfig", "bootstrap-kubeconfig", "cert-dir", "client-ca-file", "tls-cert-file",
             "tls-private-key-file"] },
     ManagedFlags { components: &[Kubelet], hint: "use machine.hostname",
@@ -328,11 +328,11 @@ pub(super) const MANAGED_KUBELET_FIELDS: &[(&[&str], &str)] = &[
     ),
     (
         &["authentication", "x509", "clientCAFile"],
-        CERTIFICATES_HINT,
+        MANAGED_CERTIFICATES_HINT,
     ),
-    (&["tlsCertFile"], CERTIFICATES_HINT),
-    (&["tlsPrivateKeyFile"], CERTIFICATES_HINT),
-    (&["rotateCertificates"], CERTIFICATES_HINT),
+    (&["tlsCertFile"], MANAGED_CERTIFICATES_HINT),
+    (&["tlsPrivateKeyFile"], MANAGED_CERTIFICATES_HINT),
+    (&["rotateCertificates"], MANAGED_CERTIFICATES_HINT),
     (
         &["cgroupDriver"],
         "containerd is configured for the systemd cgroup driver",
@@ -363,7 +363,7 @@ pub(super) const MANAGED_KUBELET_FIELDS: &[(&[&str], &str)] = &[
 
 /// `KubeletConfiguration` fields, by the minor version that added them. An older kubelet silently
 /// ignores them. No field has ever been removed.
-pub(super) const KUBELET_FIELDS_SINCE: &[(u16, &[&str])] = &[
+pub(super) const KUBELET_FIELDS_BY_FIRST_MINOR: &[(u16, &[&str])] = &[
     (21, &["memoryManagerPolicy", "reservedMemory"]),
     (22, &["seccompDefault"]),
     (25, &["tracing", "localStorageCapacityIsolation"]),
@@ -379,9 +379,9 @@ pub(super) const KUBELET_FIELDS_SINCE: &[(u16, &[&str])] = &[
     (36, &["tlsCurvePreferences", "memoryReservationPolicy"]),
 ];
 
-/// Like `KUBELET_FIELDS_SINCE`, for fields that earlier agent releases did not check. Stored
+/// Like `KUBELET_FIELDS_BY_FIRST_MINOR`, for fields that earlier agent releases did not check. Stored
 /// configs are exempt.
-pub(super) const NEWER_KUBELET_FIELDS_SINCE: &[(u16, &[&str])] = &[
+pub(super) const MORE_KUBELET_FIELDS_BY_FIRST_MINOR: &[(u16, &[&str])] = &[
     (21, &["enableDebugFlagsHandler", "enableProfilingHandler"]),
     (
         22,

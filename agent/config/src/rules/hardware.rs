@@ -42,17 +42,23 @@ pub(super) fn validate_udev_rules(
             )),
             _ => continue,
         };
-        report.reject_value(&at.index(index), error.hint(HINT));
+        report.reject_value(&at.index(index), error.with_hint(HINT));
     }
 }
 
 /// The prefixes of kernel arguments that the OS image reserves, each with the reason.
 const RESERVED_KERNEL_ARGS: [(&str, &str); 9] = [
     ("usrhash=", "usrhash selects the OS version that boots"),
-    ("root=", "the OS image creates the root file system, so root= cannot select one"),
+    (
+        "root=",
+        "the OS image creates the root file system, so root= cannot select one",
+    ),
     ("init=", "the OS image determines the init process"),
     ("rdinit=", "the OS image determines the init process"),
-    ("initrd=", "the initrd is part of the kernel image, so initrd= cannot select another one"),
+    (
+        "initrd=",
+        "the initrd is part of the kernel image, so initrd= cannot select another one",
+    ),
     (
         "rd.",
         "the OS image's initrd has no settings that rd.* kernel arguments could change",
@@ -91,15 +97,15 @@ pub(super) fn validate_kernel_arguments(
             Some((name, reason)) => ValueError::new(format!(
                 "kernel arguments that start with {name} are reserved by the OS image"
             ))
-            .hint(*reason),
+            .with_hint(*reason),
             None if argument.is_empty() => {
-                ValueError::new("a kernel argument must not be empty").hint(HINT)
+                ValueError::new("a kernel argument must not be empty").with_hint(HINT)
             }
             None if argument.contains(' ') => {
-                ValueError::new("a kernel argument must not contain spaces").hint(HINT)
+                ValueError::new("a kernel argument must not contain spaces").with_hint(HINT)
             }
             None if !argument.bytes().all(plain) => {
-                ValueError::new("is not a valid kernel argument").hint(HINT)
+                ValueError::new("is not a valid kernel argument").with_hint(HINT)
             }
             None => continue,
         };
@@ -127,7 +133,10 @@ pub(super) fn validate_watchdog(
         Some(_) => ValueError::new("the watchdog timeout must be between 10s and 10m"),
         None => ValueError::new("the watchdog timeout is not a valid duration"),
     };
-    report.reject_value(&at.key("timeout"), error.hint("use a watchdog timeout such as 1m"));
+    report.reject_value(
+        &at.key("timeout"),
+        error.with_hint("use a watchdog timeout such as 1m"),
+    );
     None
 }
 
@@ -143,11 +152,12 @@ pub(super) fn validate_iscsi(
     if let Some(Err(error)) = configured.as_deref().map(check_initiator_name) {
         report.reject_value(&at.key("initiatorName"), error);
     } else if configured.is_some() && !section.enabled {
-        let error =
-            ValueError::new("the initiator name has no effect unless iSCSI is enabled, and is not allowed without it");
-        report.reject_unless_stored(
+        let error = ValueError::new(
+            "the initiator name has no effect unless iSCSI is enabled, and is not allowed without it",
+        );
+        report.reject_unless_stored_config(
             &at.key("initiatorName"),
-            error.hint("add enabled: true, or remove initiatorName"),
+            error.with_hint("add enabled: true, or remove initiatorName"),
         );
     }
     let id: String = cluster
@@ -177,7 +187,7 @@ fn check_initiator_name(name: &str) -> Result<(), ValueError> {
         return Err(ValueError::new(
             "the iSCSI initiator name must not contain upper-case letters",
         )
-        .hint("write the iSCSI initiator name in lower case; storage systems compare it case-sensitively"));
+        .with_hint("write the iSCSI initiator name in lower case; storage systems compare it case-sensitively"));
     }
     let month = |rest: &str| {
         let (month, domain) = rest.split_once('.')?;
@@ -198,6 +208,6 @@ fn check_initiator_name(name: &str) -> Result<(), ValueError> {
     if well_formed && name.len() <= 223 && name.bytes().all(allowed) {
         Ok(())
     } else {
-        Err(ValueError::new("is not a valid iSCSI initiator name").hint(HINT))
+        Err(ValueError::new("is not a valid iSCSI initiator name").with_hint(HINT))
     }
 }

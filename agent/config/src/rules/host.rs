@@ -27,14 +27,20 @@ pub(super) fn validate_sysctls(
         let plain = value.chars().all(|c| !c.is_control() || c == '\t');
         if value.trim().is_empty() || !plain || value.len() > 1024 {
             let error = ValueError::new("is not a valid sysctl value");
-            report.reject_value(&at, error.hint("write the sysctl value as one line of at most 1024 characters"));
+            report.reject_value(
+                &at,
+                error.with_hint("write the sysctl value as one line of at most 1024 characters"),
+            );
         }
         let fixed = REQUIRED_SYSCTLS
             .iter()
             .find(|(fixed, _)| *fixed == name.replace('/', "."));
         if let Some((_, wanted)) = fixed.filter(|(_, wanted)| value.trim() != *wanted) {
             let error = ValueError::new("this sysctl value would break pod-to-pod networking");
-            report.reject_value(&at, error.hint(format!("the value of this sysctl must be {wanted}")));
+            report.reject_value(
+                &at,
+                error.with_hint(format!("the value of this sysctl must be {wanted}")),
+            );
         }
     }
 }
@@ -55,7 +61,7 @@ fn check_sysctl_name(name: &str) -> Result<(), ValueError> {
     let parts: Vec<&str> = name.split(separator).collect();
     let has_empty_part = name.split(['.', '/']).any(str::is_empty);
     if name.len() > 200 || parts.len() < 2 || has_empty_part || !name.bytes().all(allowed) {
-        return Err(ValueError::new("is not a valid sysctl name").hint(HINT));
+        return Err(ValueError::new("is not a valid sysctl name").with_hint(HINT));
     }
     const ROOTS: &[&str] = &[
         "abi", "crypto", "debug", "dev", "fs", "kernel", "net", "sunrpc", "user", "vm",
@@ -65,7 +71,7 @@ fn check_sysctl_name(name: &str) -> Result<(), ValueError> {
             "the sysctl name must start with one of {}",
             ROOTS.join(", ")
         );
-        return Err(ValueError::new("is not a valid sysctl name").hint(hint));
+        return Err(ValueError::new("is not a valid sysctl name").with_hint(hint));
     }
     Ok(())
 }
@@ -89,7 +95,7 @@ pub(super) fn validate_kernel_modules(
                 "write each parameter as name=value, for example nf_conntrack hashsize=131072";
             report.reject_value(
                 &at,
-                ValueError::new("has an invalid kernel module parameter").hint(hint),
+                ValueError::new("has an invalid kernel module parameter").with_hint(hint),
             );
         }
         if !module_params.is_empty() {
@@ -102,12 +108,13 @@ pub(super) fn validate_kernel_modules(
                 "use only letters, digits, _ and -, without a path, for example br_netfilter";
             report.reject_value(
                 &at,
-                ValueError::new("is not a valid kernel module name").hint(hint),
+                ValueError::new("is not a valid kernel module name").with_hint(hint),
             );
         } else if !seen.insert(module.replace('-', "_")) {
             report.reject_value(
                 &at,
-                ValueError::new("the kernel module is listed twice").hint("remove the duplicate"),
+                ValueError::new("the kernel module is listed twice")
+                    .with_hint("remove the duplicate"),
             );
         }
     }

@@ -6,7 +6,7 @@ use crate::document::{DataVolumeSection, DiskSection};
 use crate::path::DocumentPath;
 use crate::problem::ValueError;
 use crate::report::ProblemReport;
-use crate::types::{DataVolume, DiskSelector, DiskSize, check_dns_label, is_system_partition};
+use crate::types::{DataVolume, DiskSelector, DiskSizeRange, check_dns_label, is_system_partition};
 
 pub(super) fn validate_disk_selector(
     section: DiskSection,
@@ -30,7 +30,9 @@ pub(super) fn validate_disk_selector(
             let error = ValueError::new(format!("is not a valid disk {key}"));
             report.reject_value(
                 &at.key(key),
-                error.hint("copy the serial, WWN or model that machinectl install shows for the disk"),
+                error.with_hint(
+                    "copy the serial, WWN or model that machinectl install shows for the disk",
+                ),
             );
         }
     }
@@ -43,11 +45,12 @@ pub(super) fn validate_disk_selector(
             let error = ValueError::new("is not a valid disk device path under /dev");
             report.reject_value(
                 &at.key("path"),
-                error.hint("use a path such as /dev/nvme0n1"),
+                error.with_hint("use a path such as /dev/nvme0n1"),
             );
         }
     }
-    let size = size.and_then(|text| report.parse::<DiskSize>(&at.key("size"), &text));
+    let size =
+        size.and_then(|text| report.parse_or_report::<DiskSizeRange>(&at.key("size"), &text));
     DiskSelector {
         serial,
         wwn,
@@ -74,7 +77,7 @@ const RESERVED_MOUNT_PATHS: [&str; 4] = [
 
 /// Validates `machine.volumes`. If `may_run_etcd` is true, a volume may be mounted at etcd's data
 /// directory.
-pub(super) fn validate_volumes(
+pub(super) fn validate_data_volumes(
     sections: Vec<DataVolumeSection>,
     may_run_etcd: bool,
     at: &DocumentPath,
@@ -92,13 +95,14 @@ pub(super) fn validate_volumes(
                 report.reject_value(
                     &name,
                     ValueError::new("the volume name is too long")
-                        .hint("use a volume name of at most 30 characters"),
+                        .with_hint("use a volume name of at most 30 characters"),
                 );
             }
             Ok(()) if !names.insert(section.name.clone()) => {
                 report.reject_value(
                     &name,
-                    ValueError::new("another volume has the same name").hint("choose another name"),
+                    ValueError::new("another volume has the same name")
+                        .with_hint("choose another name"),
                 );
             }
             Ok(()) => {}
@@ -111,7 +115,7 @@ pub(super) fn validate_volumes(
             let error = ValueError::new(
                 "the name is reserved for a system partition and cannot be used for a volume",
             );
-            report.reject_unless_stored(&name, error.hint("choose another name"));
+            report.reject_unless_stored_config(&name, error.with_hint("choose another name"));
         }
         let path = at.key("mountPath");
         let error = mount_path_error(&mount_path);
@@ -121,7 +125,7 @@ pub(super) fn validate_volumes(
             report.reject_value(
                 &path,
                 ValueError::new("another volume is mounted at this path")
-                    .hint("choose another path"),
+                    .with_hint("choose another path"),
             );
         }
         let disk = validate_disk_selector(section.disk, &at.key("disk"), report);
@@ -129,25 +133,25 @@ pub(super) fn validate_volumes(
             let error = ValueError::new("the disk selector is empty");
             report.reject_value(
                 &at.key("disk"),
-                error.hint("select a disk, for example {serial: S64GNX0T123456}"),
+                error.with_hint("select a disk, for example {serial: S64GNX0T123456}"),
             );
         }
-        if section.erase && !disk.has_unique_id() && report.is_subtree_valid(&at.key("disk")) {
+        if section.erase && !disk.has_serial_or_wwn() && report.is_subtree_valid(&at.key("disk")) {
             let error = ValueError::new(
                 "erasing a disk requires a selector that identifies exactly one disk",
             );
             report.reject_value(
                 &at.key("erase"),
-                error.hint("add the disk's serial or wwn to the disk selector"),
+                error.with_hint("add the disk's serial or wwn to the disk selector"),
             );
         }
         let size = section
             .size
-            .and_then(|text| report.parse::<DiskSize>(&at.key("size"), &text));
-        let bytes = size.as_ref().and_then(DiskSize::exact_bytes);
+            .and_then(|text| report.parse_or_report::<DiskSizeRange>(&at.key("size"), &text));
+        let bytes = size.as_ref().and_then(DiskSizeRange::exact_bytes);
         if size.is_some() && bytes.is_none() {
             let error = ValueError::new("the volume size must be an exact size, not a comparison")
-                .hint("use a volume size such as 200GB");
+                .with_hint("use a volume size such as 200GB");
             report.reject_value(&at.key("size"), error);
         }
         DataVolume {
@@ -173,10 +177,12 @@ fn mount_path_error(path: &str) -> Option<ValueError> {
             .any(|parent| path.starts_with(parent))
     {
         let hint = format!("use a directory under {}", ALLOWED_MOUNT_PARENTS.join(", "));
-        return Some(ValueError::new("is not an allowed mount path for a volume").hint(hint));
+        return Some(ValueError::new("is not an allowed mount path for a volume").with_hint(hint));
     }
     let inside = |reserved: &&str| path == *reserved || path.starts_with(&format!("{reserved}/"));
     let reserved = RESERVED_MOUNT_PATHS.into_iter().find(inside)?;
-    let error = ValueError::new(format!("the volume's mount path is inside {reserved}, which the OS reserves"));
-    Some(error.hint("use a mount path such as /var/mnt/data"))
+    let error = ValueError::new(format!(
+        "the volume's mount path is inside {reserved}, which the OS reserves"
+    ));
+    Some(error.with_hint("use a mount path such as /var/mnt/data"))
 }

@@ -26,7 +26,7 @@ const UNLOCKED: &str = "free";
 
 /// etcd's `experimental-…` flags that became feature gates in 3.6, each with its gate's name. All
 /// other experimental flags only lost the prefix.
-pub const ETCD_FEATURE_GATES: [(&str, &str); 6] = [
+pub const ETCD_FLAG_TO_FEATURE_GATE: [(&str, &str); 6] = [
     ("compact-hash-check-enabled", "CompactHashCheck"),
     ("enable-lease-checkpoint", "LeaseCheckpoint"),
     ("enable-lease-checkpoint-persist", "LeaseCheckpointPersist"),
@@ -79,7 +79,7 @@ fn is_in_tables(version: KubernetesVersion) -> bool {
 
 /// Checks that the component accepts the argument in this Kubernetes version. etcd's arguments are
 /// not checked here.
-pub(super) fn check_arg(
+pub(super) fn check_kubernetes_component_arg(
     component: ComponentKind,
     name: &str,
     value: &str,
@@ -105,7 +105,10 @@ pub(super) fn check_arg(
 /// Checks that the etcd in the OS image accepts the argument.
 pub(super) fn check_etcd_arg(Arg { name, value }: &Arg) -> Result<(), ArgError> {
     let name = name.strip_prefix("experimental-").unwrap_or(name);
-    if ETCD_FEATURE_GATES.iter().any(|(flag, _)| *flag == name) {
+    if ETCD_FLAG_TO_FEATURE_GATE
+        .iter()
+        .any(|(flag, _)| *flag == name)
+    {
         check_value_type("bool", value)
     } else {
         check_flag("etcd 3.7", "etcd", name, value, |_| true)
@@ -166,7 +169,7 @@ fn check_value_type(flag_type: &str, value: &str) -> Result<(), ArgError> {
         Ok(())
     } else {
         Err(ArgError::Value(
-            ValueError::new(format!("must be {expected}")).hint(hint),
+            ValueError::new(format!("must be {expected}")).with_hint(hint),
         ))
     }
 }
@@ -185,8 +188,8 @@ fn with_suggestion<'c>(
     all: impl Iterator<Item = &'c str>,
 ) -> ValueError {
     match suggest::closest_match(name, all) {
-        Some(suggestion) => error.hint(format!("did you mean {suggestion}?")),
-        None => error.hint("remove the flag or feature gate from the config"),
+        Some(suggestion) => error.with_hint(format!("did you mean {suggestion}?")),
+        None => error.with_hint("remove the flag or feature gate from the config"),
     }
 }
 
@@ -204,7 +207,9 @@ pub(super) fn check_feature_gates_flag(
         let pair = pair.and_then(|(name, word)| Some((name, parse_go_bool(word.trim())?)));
         let Some((name, on)) = pair else {
             let error = ValueError::new("is not a valid list of feature gates");
-            return Err(error.hint("write the list like NodeSwap=true,UserNamespacesSupport=false"));
+            return Err(
+                error.with_hint("write the list like NodeSwap=true,UserNamespacesSupport=false")
+            );
         };
         check_feature_gate(name.trim(), on, version)?;
     }
@@ -221,7 +226,7 @@ pub(super) fn validate_feature_gates(
     let gates = config.get("featureGates").and_then(Value::as_object);
     for (name, on) in gates.into_iter().flatten() {
         if let Some(Err(error)) = on.as_bool().map(|on| check_feature_gate(name, on, version)) {
-            report.reject_unless_stored(&at.key("featureGates").key(name), error);
+            report.reject_unless_stored_config(&at.key("featureGates").key(name), error);
         }
     }
 }
@@ -244,7 +249,7 @@ fn check_feature_gate(name: &str, on: bool, version: KubernetesVersion) -> Resul
             let error = ValueError::new(format!(
                 "the feature gate {name} is locked to {lock} in Kubernetes {version}"
             ));
-            Err(error.hint("remove the feature gate"))
+            Err(error.with_hint("remove the feature gate"))
         }
         None => {
             let error = ValueError::new(format!("Kubernetes {version} has no feature gate {name}"));

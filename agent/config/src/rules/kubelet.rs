@@ -7,7 +7,7 @@ use serde_json::{Map, Value};
 
 use super::args::{self, ComponentKind};
 use super::flag_tables::{
-    KUBELET_FIELDS_SINCE, MANAGED_KUBELET_FIELDS, NEWER_KUBELET_FIELDS_SINCE,
+    KUBELET_FIELDS_BY_FIRST_MINOR, MANAGED_KUBELET_FIELDS, MORE_KUBELET_FIELDS_BY_FIRST_MINOR,
 };
 use super::{fields, known, kubelet_fields, kubelet_values, labels, sections};
 use crate::document::{ArgSection, KubeletSection, TaintSection};
@@ -33,7 +33,7 @@ pub(super) fn validate(
         let named = ["kube-reserved", "system-reserved", "reserved-cpus"];
         named.contains(&arg.name.as_str()) && !arg.value.is_empty()
     };
-    kubelet_values::validate(
+    kubelet_values::validate_extra_config_values(
         &section.extra_config,
         section.extra_args.iter().any(reserves_resources),
         &at.key("extraConfig"),
@@ -60,7 +60,7 @@ pub(super) fn validate(
         text => validate_node_ip(text, &at.key("nodeIP"), report),
     };
     let args_at = at.key("extraArgs");
-    let extra_args = args::validate(
+    let extra_args = args::validate_extra_args(
         section.extra_args,
         ComponentKind::Kubelet,
         &args_at,
@@ -68,7 +68,7 @@ pub(super) fn validate(
         report,
     );
     let is_persistent = |path: &std::path::Path| path.starts_with("/var");
-    args::validate_file_args(
+    args::validate_arg_files_exist(
         &extra_args,
         ComponentKind::Kubelet,
         &args_at,
@@ -108,7 +108,10 @@ fn validate_annotations(
         let error = ValueError::new(format!(
             "the annotations total {total_bytes} bytes, which is too large: they share a node's limit of 256 KiB with those from other sources"
         ));
-        report.reject_value(at, error.hint("use at most 128 KiB of node annotations"));
+        report.reject_value(
+            at,
+            error.with_hint("use at most 128 KiB of node annotations"),
+        );
     }
 }
 
@@ -126,7 +129,7 @@ fn validate_node_ip(
     };
     report.reject_value(
         at,
-        error.hint("set the node IP to one of the machine's addresses, such as 10.0.2.15"),
+        error.with_hint("set the node IP to one of the machine's addresses, such as 10.0.2.15"),
     );
     None
 }
@@ -150,7 +153,7 @@ fn validate_taints(
             let error = ValueError::new(format!(
                 "another taint has the same key and the effect {effect}"
             ));
-            report.reject_value(&at, error.hint("remove the duplicate"));
+            report.reject_value(&at, error.with_hint("remove the duplicate"));
         }
         taints.push(Taint { key, value, effect });
     }
@@ -174,23 +177,26 @@ fn validate_extra_config(
         if value.is_some() {
             report.reject_key(
                 &path,
-                ValueError::new("is managed by the agent and cannot be set").hint(*hint),
+                ValueError::new("is managed by the agent and cannot be set").with_hint(*hint),
             );
         }
     }
     for (field, value) in config {
-        if let Err((entry, error)) =
-            fields::check_field(kubelet_fields::KUBELET_FIELDS, "kubelet", field, value)
-        {
+        if let Err((entry, error)) = fields::check_field_case_and_type(
+            kubelet_fields::KUBELET_FIELDS,
+            "kubelet",
+            field,
+            value,
+        ) {
             let at = at.key(field);
             let at = entry.map_or(at.clone(), |entry| at.key(&entry));
             report.reject_value(&at, error);
-        } else if let Some(error) = kubelet_fields::unknown_kubelet_field(field) {
-            report.reject_unless_stored(&at.key(field), error);
+        } else if let Some(error) = kubelet_fields::unknown_kubelet_field_error(field) {
+            report.reject_unless_stored_config(&at.key(field), error);
         }
     }
     sections::reject_unknown_fields(
-        kubelet_fields::KUBELET_SECTIONS,
+        kubelet_fields::KUBELET_NESTED_FIELDS,
         "kubelet",
         config,
         at,
@@ -203,17 +209,19 @@ fn validate_extra_config(
         let fields = table
             .iter()
             .flat_map(|(since, fields)| fields.iter().map(|field| (*since, *field)));
-        fields.filter(|(since, field)| !version.at_least(*since) && config.contains_key(*field))
+        fields.filter(|(since, field)| {
+            !version.is_at_least_minor(*since) && config.contains_key(*field)
+        })
     };
     let error = |since: u16| {
         let message =
             format!("kubelet {version} does not support this field (added in v1.{since})");
-        ValueError::new(message).hint("remove the field")
+        ValueError::new(message).with_hint("remove the field")
     };
-    for (since, field) in too_new(KUBELET_FIELDS_SINCE) {
+    for (since, field) in too_new(KUBELET_FIELDS_BY_FIRST_MINOR) {
         report.reject_key(&at.key(field), error(since));
     }
-    for (since, field) in too_new(NEWER_KUBELET_FIELDS_SINCE) {
-        report.reject_unless_stored(&at.key(field), error(since));
+    for (since, field) in too_new(MORE_KUBELET_FIELDS_BY_FIRST_MINOR) {
+        report.reject_unless_stored_config(&at.key(field), error(since));
     }
 }

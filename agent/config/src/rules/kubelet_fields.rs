@@ -1,9 +1,9 @@
 //! The fields of `KubeletConfiguration` and their types.
 
 use super::fields::FieldType::{Bool, BoolMap, Duration, Float, Int, List, Map, StringMap, Text};
-use super::fields::{self, FieldTable};
+use super::fields::{self, FieldNamesByType};
 use super::flag_tables::MANAGED_KUBELET_FIELDS;
-use super::sections::SectionTable;
+use super::sections::FieldNamesBySectionPath;
 use crate::problem::ValueError;
 
 /// Whether `KubeletConfiguration` has a field of that name.
@@ -15,7 +15,7 @@ pub(crate) fn is_kubelet_field(name: &str) -> bool {
 
 /// The top-level fields of `kubelet.config.k8s.io/v1beta1`, grouped by type.
 #[rustfmt::skip]
-pub(super) const KUBELET_FIELDS: FieldTable = &[
+pub(super) const KUBELET_FIELDS: FieldNamesByType = &[
     (Bool, &["failSwapOn", "serializeImagePulls", "protectKernelDefaults", "makeIPTablesUtilChains",
         "enableControllerAttachDetach", "enableContentionProfiling", "enableDebuggingHandlers", "enableServer",
         "enableSystemLogHandler", "enableSystemLogQuery", "enableProfilingHandler", "enableDebugFlagsHandler",
@@ -53,7 +53,7 @@ pub(super) const KUBELET_FIELDS: FieldTable = &[
 
 /// The nested fields of `KubeletConfiguration`. `logging` is omitted, because its fields differ in
 /// each version.
-pub(super) const KUBELET_SECTIONS: SectionTable = &[
+pub(super) const KUBELET_NESTED_FIELDS: FieldNamesBySectionPath = &[
     (&["authentication"], &["x509", "webhook", "anonymous"]),
     (&["authentication", "webhook"], &["enabled", "cacheTTL"]),
     (&["authentication", "anonymous"], &["enabled"]),
@@ -74,7 +74,7 @@ pub(super) const KUBELET_SECTIONS: SectionTable = &[
 ];
 
 /// Returns an error if `KubeletConfiguration` has no field of this name.
-pub fn unknown_kubelet_field(field: &str) -> Option<ValueError> {
+pub fn unknown_kubelet_field_error(field: &str) -> Option<ValueError> {
     fields::unknown_field_error(KUBELET_FIELDS, MANAGED_KUBELET_FIELDS, "kubelet", field)
 }
 
@@ -82,7 +82,7 @@ pub fn unknown_kubelet_field(field: &str) -> Option<ValueError> {
 mod tests {
     use serde_json::json;
 
-    use super::super::fields::check_field;
+    use super::super::fields::check_field_case_and_type;
     use super::*;
 
     #[test]
@@ -111,7 +111,7 @@ mod tests {
             ("tlsMinVersion", json!(12)),
         ] {
             assert!(
-                check_field(KUBELET_FIELDS, "kubelet", field, &value).is_err(),
+                check_field_case_and_type(KUBELET_FIELDS, "kubelet", field, &value).is_err(),
                 "{field}: {value}"
             );
         }
@@ -124,7 +124,7 @@ mod tests {
             ("clusterDNS", json!(null)),
         ] {
             assert!(
-                check_field(KUBELET_FIELDS, "kubelet", field, &value).is_ok(),
+                check_field_case_and_type(KUBELET_FIELDS, "kubelet", field, &value).is_ok(),
                 "{field}: {value}"
             );
         }

@@ -56,7 +56,7 @@ type KubeletFieldError = (&'static str, Option<String>, ValueError);
 
 /// Validates the values in kubelet's `extraConfig`. `reserved_by_flags` is true if kubelet's
 /// arguments reserve CPUs.
-pub(super) fn validate(
+pub(super) fn validate_extra_config_values(
     config: &Map<String, Value>,
     reserved_by_flags: bool,
     at: &DocumentPath,
@@ -72,17 +72,19 @@ pub(super) fn validate(
     for (field, entry, error) in errors {
         let at = at.key(field);
         let at = entry.map_or(at.clone(), |entry| at.key(&entry));
-        report.reject_unless_stored(&at, error);
+        report.reject_unless_stored_config(&at, error);
     }
     let servers = config.get("clusterDNS").and_then(Value::as_array);
     for (index, server) in servers.into_iter().flatten().enumerate() {
         let address = server.as_str().and_then(|text| text.parse::<IpAddr>().ok());
         if address.is_none() {
-            let error = ValueError::new("the cluster DNS server is not an IP address, so pods could not resolve names");
-            let error = error.hint(
+            let error = ValueError::new(
+                "the cluster DNS server is not an IP address, so pods could not resolve names",
+            );
+            let error = error.with_hint(
                 "use an address such as 169.254.20.10, or remove the field to use the cluster DNS",
             );
-            report.reject_unless_stored(&at.key("clusterDNS").index(index), error);
+            report.reject_unless_stored_config(&at.key("clusterDNS").index(index), error);
         }
     }
 }
@@ -100,9 +102,10 @@ fn pod_errors(config: &Map<String, Value>) -> Vec<KubeletFieldError> {
     let mut errors = Vec::new();
     let field = "maxPods";
     if config.get(field).and_then(Value::as_i64) == Some(0) {
-        let error =
-            ValueError::new("the pod limit must not be 0: no pods could run, including the control plane's");
-        errors.push((field, None, error.hint("use a limit such as 110 pods")));
+        let error = ValueError::new(
+            "the pod limit must not be 0: no pods could run, including the control plane's",
+        );
+        errors.push((field, None, error.with_hint("use a limit such as 110 pods")));
     }
     let field = "resolvConf";
     let exists = |path: &str| {
@@ -113,7 +116,7 @@ fn pod_errors(config: &Map<String, Value>) -> Vec<KubeletFieldError> {
             "kubelet's resolvConf is a file that does not exist on machines, so pods would not start",
         );
         let hint = "use /run/systemd/resolve/resolv.conf, or a file under /var";
-        errors.push((field, None, error.hint(hint)));
+        errors.push((field, None, error.with_hint(hint)));
     }
     errors
 }
@@ -140,7 +143,7 @@ fn authorization_error(config: &Map<String, Value>) -> Option<KubeletFieldError>
     let is_unknown = !["", "AlwaysAllow", "Webhook"].contains(&mode);
     is_unknown.then(|| {
         let error = ValueError::new("is not a valid kubelet authorization mode")
-            .hint("use AlwaysAllow or Webhook");
+            .with_hint("use AlwaysAllow or Webhook");
         ("authorization", Some(name.clone()), error)
     })
 }
@@ -150,7 +153,7 @@ fn enum_errors(config: &Map<String, Value>) -> Vec<KubeletFieldError> {
         // An empty string selects the default.
         let word = string_field(config, field).filter(|word| !word.is_empty())?;
         let error = ValueError::new("is not a value that kubelet supports");
-        let error = error.hint(format!("use one of {}", words.join(", ")));
+        let error = error.with_hint(format!("use one of {}", words.join(", ")));
         (!words.contains(&word)).then_some((field, None, error))
     });
     checked.collect()
@@ -168,17 +171,19 @@ fn eviction_errors(config: &Map<String, Value>) -> Vec<KubeletFieldError> {
         for (signal, value) in string_entries(config, field) {
             let error = if !EVICTION_SIGNALS.contains(&signal.as_str()) {
                 let error = ValueError::new("is not a kubelet eviction signal");
-                error.hint(format!("use one of {}", EVICTION_SIGNALS.join(", ")))
+                error.with_hint(format!("use one of {}", EVICTION_SIGNALS.join(", ")))
             } else if field != GRACE && !is_percentage(value) && !is_quantity(value) {
-                ValueError::new("an eviction threshold or minimum reclaim must be a quantity or a percentage")
-                    .hint("use an eviction value such as 500Mi or 10%")
+                ValueError::new(
+                    "an eviction threshold or minimum reclaim must be a quantity or a percentage",
+                )
+                .with_hint("use an eviction value such as 500Mi or 10%")
             } else if field == "evictionSoft"
                 && string_entries(config, GRACE).all(|(known, _)| known != signal)
             {
                 let error = ValueError::new(format!(
                     "the soft eviction threshold has no grace period in {GRACE}"
                 ));
-                error.hint(format!("add {signal}: 1m to {GRACE}"))
+                error.with_hint(format!("add {signal}: 1m to {GRACE}"))
             } else {
                 continue;
             };
@@ -190,13 +195,13 @@ fn eviction_errors(config: &Map<String, Value>) -> Vec<KubeletFieldError> {
 
 fn quantity_errors(config: &Map<String, Value>) -> Vec<KubeletFieldError> {
     let invalid_quantity =
-        || ValueError::new("is not a valid Kubernetes quantity").hint(QUANTITY_HINT);
+        || ValueError::new("is not a valid Kubernetes quantity").with_hint(QUANTITY_HINT);
     let mut errors = Vec::new();
     for field in ["systemReserved", "kubeReserved"] {
         for (name, value) in string_entries(config, field) {
             let error = if !RESERVABLE_RESOURCES.contains(&name.as_str()) {
                 let error = ValueError::new("is not a resource that kubelet can reserve");
-                error.hint(format!("use one of {}", RESERVABLE_RESOURCES.join(", ")))
+                error.with_hint(format!("use one of {}", RESERVABLE_RESOURCES.join(", ")))
             } else if !is_quantity(value) {
                 invalid_quantity()
             } else {
@@ -219,7 +224,8 @@ fn cpu_reservation_error(
     const RESERVED: &str = "reservedSystemCPUs";
     let set = string_field(config, RESERVED).unwrap_or_default();
     if !set.is_empty() && !is_cpu_set(set) {
-        let error = ValueError::new("is not a valid CPU set").hint("use a CPU list such as 0-3,8");
+        let error =
+            ValueError::new("is not a valid CPU set").with_hint("use a CPU list such as 0-3,8");
         return Some((RESERVED, None, error));
     }
     let reserves_cpu = |field: &str| {
@@ -233,7 +239,11 @@ fn cpu_reservation_error(
     let field = "cpuManagerPolicy";
     (string_field(config, field) == Some("static") && !reserves_cpu).then(|| {
         let error = ValueError::new("the static CPU manager policy requires reserved CPUs");
-        (field, None, error.hint("add kubeReserved: {cpu: 200m}"))
+        (
+            field,
+            None,
+            error.with_hint("add kubeReserved: {cpu: 200m}"),
+        )
     })
 }
 
@@ -248,7 +258,7 @@ fn image_gc_threshold_error(config: &Map<String, Value>) -> Option<KubeletFieldE
             "the low image garbage collection threshold must be less than the high threshold",
         );
         let hint = "the defaults are 80 for the low threshold and 85 for the high threshold of image garbage collection";
-        (field, None, error.hint(hint))
+        (field, None, error.with_hint(hint))
     })
 }
 

@@ -13,12 +13,15 @@ pub(super) fn check_key(key: &str) -> Result<(), ValueError> {
     if let Some(prefix) = prefix
         && let Err(error) = check_dns_subdomain(prefix)
     {
-        let message = format!("the domain prefix of the label, annotation or taint key is invalid: {}", error.message);
-        return Err(ValueError::new(message).hint(HINT));
+        let message = format!(
+            "the domain prefix of the label, annotation or taint key is invalid: {}",
+            error.message
+        );
+        return Err(ValueError::new(message).with_hint(HINT));
     }
     if name.is_empty() || !is_label_name(name) {
         let message = "the name in a label, annotation or taint key must be 1 to 63 letters, digits, -, _ and ., starting and ending with a letter or digit";
-        return Err(ValueError::new(message).hint(HINT));
+        return Err(ValueError::new(message).with_hint(HINT));
     }
     Ok(())
 }
@@ -29,7 +32,7 @@ pub(super) fn check_value(value: &str) -> Result<(), ValueError> {
         return Ok(());
     }
     let message = "is not a valid label value";
-    Err(ValueError::new(message).hint(
+    Err(ValueError::new(message).with_hint(
         "in a label or taint value, use at most 63 letters, digits, -, _ and ., starting and ending with a letter or digit",
     ))
 }
@@ -66,12 +69,12 @@ pub(super) fn check_node_label_allowed(key: &str, role: Role) -> Result<(), Valu
         let message = "a node may not assign this role label to itself";
         return match name {
             "control-plane" | "master" => {
-                Err(ValueError::new(message).hint("the agent labels control plane machines automatically"))
+                Err(ValueError::new(message).with_hint("the agent labels control plane machines automatically"))
             }
             // A control plane's agent can label any node. It applies the roles in its own config,
             // and the worker role to workers.
             _ if role.is_control_plane() || key == WORKER_ROLE_LABEL => Ok(()),
-            _ => Err(ValueError::new(message).hint(format!(
+            _ => Err(ValueError::new(message).with_hint(format!(
                 "after the node has joined, run kubectl label node NAME {key}=; the only role label that a worker's config may set is {WORKER_ROLE_LABEL}"
             ))),
         };
@@ -80,7 +83,7 @@ pub(super) fn check_node_label_allowed(key: &str, role: Role) -> Result<(), Valu
         "kubernetes.io/hostname" => {
             return Err(
                 ValueError::new("kubelet sets this label, so the config cannot set it")
-                    .hint("use machine.hostname"),
+                    .with_hint("use machine.hostname"),
             );
         }
         "kubernetes.io/os"
@@ -89,7 +92,7 @@ pub(super) fn check_node_label_allowed(key: &str, role: Role) -> Result<(), Valu
         | "beta.kubernetes.io/arch" => {
             return Err(
                 ValueError::new("kubelet sets this label, so the config cannot set it")
-                    .hint("remove the label"),
+                    .with_hint("remove the label"),
             );
         }
         "beta.kubernetes.io/instance-type"
@@ -106,7 +109,7 @@ pub(super) fn check_node_label_allowed(key: &str, role: Role) -> Result<(), Valu
         return Err(ValueError::new(
             "a node may not set its own labels under kubernetes.io or k8s.io",
         )
-        .hint("use the prefix node.kubernetes.io/ or your own domain for the label"));
+        .with_hint("use the prefix node.kubernetes.io/ or your own domain for the label"));
     }
     Ok(())
 }

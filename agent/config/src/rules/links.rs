@@ -1,6 +1,6 @@
 //! Validates interface selectors and virtual interfaces: bonds, VLANs, bridges and VRFs.
 
-use super::network::shadowing_pattern;
+use super::network::shadowing_interface_pattern;
 use crate::document::{InterfaceSection, MemberSection};
 use crate::path::DocumentPath;
 use crate::problem::ValueError;
@@ -11,12 +11,13 @@ use crate::types::{Bond, BondMode, Interface, InterfaceSelector, VirtualLink};
 const DEFAULT_MTU: u32 = 1500;
 
 /// Validates an interface selector, which must set exactly one of name, MAC address and driver.
-pub(super) fn validate_selector(
+pub(super) fn validate_interface_selector(
     selectors: [&Option<String>; 3],
     at: &DocumentPath,
     report: &mut ProblemReport<'_>,
 ) -> Option<InterfaceSelector> {
-    const HINT: &str = "to select the interface, set exactly one of name, hardwareAddress and driver";
+    const HINT: &str =
+        "to select the interface, set exactly one of name, hardwareAddress and driver";
     match selectors.iter().filter(|choice| choice.is_some()).count() {
         1 => {}
         // A selector may be present but invalid, which is already reported.
@@ -24,14 +25,14 @@ pub(super) fn validate_selector(
         0 => {
             report.reject_value(
                 at,
-                ValueError::new("does not select an interface").hint(HINT),
+                ValueError::new("does not select an interface").with_hint(HINT),
             );
             return None;
         }
         _ => {
             report.reject_value(
                 at,
-                ValueError::new("has more than one interface selector").hint(HINT),
+                ValueError::new("has more than one interface selector").with_hint(HINT),
             );
             return None;
         }
@@ -48,7 +49,7 @@ pub(super) fn validate_selector(
             let error = ValueError::new("is not a valid interface name");
             report.reject_value(
                 &at.key("name"),
-                error.hint("use an interface name of 1 to 15 characters, for example eth0"),
+                error.with_hint("use an interface name of 1 to 15 characters, for example eth0"),
             );
         }
         return Some(InterfaceSelector::Name(name.clone()));
@@ -60,7 +61,7 @@ pub(super) fn validate_selector(
             let error = ValueError::new("is not a valid MAC address");
             report.reject_value(
                 &at.key("hardwareAddress"),
-                error.hint("write the address like 52:54:00:12:34:56"),
+                error.with_hint("write the address like 52:54:00:12:34:56"),
             );
         } else if address == "00:00:00:00:00:00"
             || u8::from_str_radix(parts[0], 16).is_ok_and(|first| first & 1 == 1)
@@ -68,7 +69,7 @@ pub(super) fn validate_selector(
             let error = ValueError::new("must not be an all-zero or multicast MAC address");
             report.reject_value(
                 &at.key("hardwareAddress"),
-                error.hint("use the NIC's own address, as ip link shows it"),
+                error.with_hint("use the NIC's own address, as ip link shows it"),
             );
         }
         return Some(InterfaceSelector::HardwareAddress(
@@ -81,7 +82,7 @@ pub(super) fn validate_selector(
         let error = ValueError::new("is not a valid NIC driver name");
         report.reject_value(
             &at.key("driver"),
-            error.hint("use a kernel driver such as virtio_net"),
+            error.with_hint("use a kernel driver such as virtio_net"),
         );
     }
     Some(InterfaceSelector::Driver(driver.clone()))
@@ -115,7 +116,10 @@ pub(super) fn validate_virtual_interface(
     }
     if type_count > 1 {
         let error = ValueError::new("has more than one virtual interface type");
-        report.reject_value(at, error.hint("set only one of bond, vlan, bridge and vrf"));
+        report.reject_value(
+            at,
+            error.with_hint("set only one of bond, vlan, bridge and vrf"),
+        );
         return None;
     }
     let plain = |name: &String| {
@@ -126,7 +130,9 @@ pub(super) fn validate_virtual_interface(
         let error = ValueError::new("a virtual interface needs a valid name");
         report.reject_value(
             at,
-            error.hint("set the virtual interface's name, using only letters, digits, -, _ and ."),
+            error.with_hint(
+                "set the virtual interface's name, using only letters, digits, -, _ and .",
+            ),
         );
     }
     if let Some(bond) = bond {
@@ -148,7 +154,7 @@ pub(super) fn validate_virtual_interface(
                 ));
                 report.reject_value(
                     &at.key(key),
-                    error.hint("remove the field, or use bond mode 802.3ad"),
+                    error.with_hint("remove the field, or use bond mode 802.3ad"),
                 );
             }
         }
@@ -169,7 +175,7 @@ pub(super) fn validate_virtual_interface(
     }
     if let Some(vrf) = vrf {
         let at = at.key("vrf");
-        validate_routing_table(vrf.table, &at, report);
+        reject_reserved_routing_table(vrf.table, &at, report);
         return Some(VirtualLink::Vrf {
             table: vrf.table,
             interfaces: validate_members(&vrf.interfaces, &at, report),
@@ -180,7 +186,7 @@ pub(super) fn validate_virtual_interface(
         let error = ValueError::new(format!("{} is not a valid VLAN ID", vlan.id));
         report.reject_value(
             &at.key("vlan").key("id"),
-            error.hint("use a VLAN ID from 1 to 4094"),
+            error.with_hint("use a VLAN ID from 1 to 4094"),
         );
     }
     let link = if vlan.link.contains(':') {
@@ -192,7 +198,7 @@ pub(super) fn validate_virtual_interface(
 }
 
 /// Rejects routing table 0 and the kernel's reserved tables: default, main and local (253 to 255).
-pub(super) fn validate_routing_table(
+pub(super) fn reject_reserved_routing_table(
     table: u32,
     at: &DocumentPath,
     report: &mut ProblemReport<'_>,
@@ -201,7 +207,7 @@ pub(super) fn validate_routing_table(
         let error = ValueError::new(format!("routing table {table} is reserved by the kernel"));
         report.reject_value(
             &at.key("table"),
-            error.hint("use another routing table, such as 100"),
+            error.with_hint("use another routing table, such as 100"),
         );
     }
 }
@@ -233,7 +239,7 @@ fn reject_undefined_virtual(name: Option<&str>, at: &DocumentPath, report: &mut 
     let error = ValueError::new(
         "the name looks like a virtual interface (a bond, bridge or VLAN), but the entry does not create one",
     );
-    report.reject_unless_stored(&at.key("name"), error.hint(hint));
+    report.reject_unless_stored_config(&at.key("name"), error.with_hint(hint));
 }
 
 fn validate_members(
@@ -246,7 +252,7 @@ fn validate_members(
         let error = ValueError::new("a bond, bridge or VRF must list at least one interface");
         report.reject_value(
             &at,
-            error.hint("list the member interfaces, for example - name: eth0"),
+            error.with_hint("list the member interfaces, for example - name: eth0"),
         );
     }
     let listed = listed.iter().enumerate();
@@ -260,7 +266,7 @@ fn validate_member(
     report: &mut ProblemReport<'_>,
 ) -> Option<InterfaceSelector> {
     let selectors = [&section.name, &section.hardware_address, &section.driver];
-    validate_selector(selectors, at, report)
+    validate_interface_selector(selectors, at, report)
 }
 
 /// Validates the relationships between interfaces: VLAN parents, membership in bonds, bridges and
@@ -274,7 +280,9 @@ pub(super) fn validate_topology(
     for (interface, at) in all.iter().zip(paths) {
         let is_used = all.iter().any(|other| match &other.virtual_link {
             Some(VirtualLink::Vlan { link, .. }) => *link == interface.selector,
-            Some(virtual_link) => virtual_link.members().contains(&interface.selector),
+            Some(virtual_link) => virtual_link
+                .member_interfaces()
+                .contains(&interface.selector),
             None => false,
         });
         let unaddressed = !interface.dhcp && interface.addresses.is_empty();
@@ -284,7 +292,7 @@ pub(super) fn validate_topology(
         );
         if unaddressed && !is_used && !may_be_unaddressed && report.is_subtree_valid(at) {
             let error = ValueError::new("the interface has neither dhcp nor addresses");
-            report.reject_value(at, error.hint("set dhcp: true, or list addresses"));
+            report.reject_value(at, error.with_hint("set dhcp: true, or list addresses"));
         }
         let Some(virtual_link) = &interface.virtual_link else {
             continue;
@@ -293,12 +301,12 @@ pub(super) fn validate_topology(
             validate_vlan_parent(interface, link, all, at, report);
             if vlans.contains(&(id, link)) {
                 let error = ValueError::new("another entry creates the same VLAN")
-                    .hint("use one entry for each VLAN ID on a parent interface");
+                    .with_hint("use one entry for each VLAN ID on a parent interface");
                 report.reject_value(&at.key("vlan"), error);
             }
             vlans.push((id, link));
         }
-        for member in virtual_link.members() {
+        for member in virtual_link.member_interfaces() {
             let is_vrf = matches!(virtual_link, VirtualLink::Vrf { .. });
             match membership_error(member, all, &claimed, is_vrf) {
                 Some(error) => report.reject_value(at, error),
@@ -306,8 +314,10 @@ pub(super) fn validate_topology(
             }
         }
         if has_cycle(interface, all) {
-            let error = ValueError::new("the interface depends on itself through VLAN parents or member interfaces")
-                .hint("remove the cycle in vlan.link and interfaces");
+            let error = ValueError::new(
+                "the interface depends on itself through VLAN parents or member interfaces",
+            )
+            .with_hint("remove the cycle in vlan.link and interfaces");
             report.reject_value(at, error);
         }
     }
@@ -328,20 +338,20 @@ fn validate_vlan_parent(
         let error = ValueError::new("the VLAN's parent must not contain wildcards");
         report.reject_value(
             &below,
-            error.hint("name exactly one interface as the VLAN's parent"),
+            error.with_hint("name exactly one interface as the VLAN's parent"),
         );
     } else if parent.is_none() && report.is_subtree_valid(at) {
         let error =
             ValueError::new("the VLAN's parent is not an entry in machine.network.interfaces");
         let hint = "add an entry with this name or hardwareAddress to machine.network.interfaces";
-        report.reject_value(&below, error.hint(hint));
+        report.reject_value(&below, error.with_hint(hint));
     } else if vlan.mtu.is_some_and(|mtu| mtu > parent_mtu) {
         let error = ValueError::new(format!(
             "the VLAN's MTU exceeds the parent interface's MTU of {parent_mtu}"
         ));
         report.reject_value(
             &at.key("mtu"),
-            error.hint("raise the parent interface's mtu too"),
+            error.with_hint("raise the parent interface's mtu too"),
         );
     }
 }
@@ -356,11 +366,14 @@ fn membership_error(
     if claimed.contains(&member) {
         let error =
             ValueError::new("a member interface already belongs to another bond, bridge or VRF");
-        return Some(error.hint("add each interface to only one bond, bridge or VRF"));
+        return Some(error.with_hint("add each interface to only one bond, bridge or VRF"));
     }
     let same = |other: &&Interface| match other.virtual_link {
         Some(_) => other.selector == *member,
-        None => other.selector == *member || shadowing_pattern(member, &other.selector).is_some(),
+        None => {
+            other.selector == *member
+                || shadowing_interface_pattern(member, &other.selector).is_some()
+        }
     };
     let own_entry = all.iter().find(same);
     if is_vrf {
@@ -368,7 +381,7 @@ fn membership_error(
             || ValueError::new("a member of the VRF has no entry in machine.network.interfaces");
         return match own_entry {
             Some(_) => None,
-            None => Some(error().hint(
+            None => Some(error().with_hint(
                 "add an entry for the VRF member, with its addresses, to machine.network.interfaces",
             )),
         };
@@ -378,13 +391,13 @@ fn membership_error(
         let error = ValueError::new(
             "a member NIC also has its own entry in interfaces, which is not allowed in a bond or bridge",
         );
-        return Some(error.hint(
+        return Some(error.with_hint(
             "remove the NIC's entry, and move its settings to this entry for the bond or bridge",
         ));
     }
     (own_entry.dhcp || !own_entry.addresses.is_empty()).then(|| {
         ValueError::new("a member interface has its own addresses or uses DHCP, which is not allowed in a bond or bridge")
-            .hint("configure addresses on the top-level interface only (the bond or bridge)")
+            .with_hint("configure addresses on the top-level interface only (the bond or bridge)")
     })
 }
 
@@ -395,7 +408,7 @@ fn has_cycle(from: &Interface, all: &[Interface]) -> bool {
     while let Some(virtual_link) = pending.pop().and_then(|entry| entry.virtual_link.as_ref()) {
         let link = match virtual_link {
             VirtualLink::Vlan { link, .. } => std::slice::from_ref(link),
-            other => other.members(),
+            other => other.member_interfaces(),
         };
         for below in link {
             if *below == from.selector {

@@ -10,7 +10,7 @@ use crate::yaml::{self, YamlNode};
 pub(super) fn validate(manifests: &[String], at: &DocumentPath, report: &mut ProblemReport<'_>) {
     for (index, manifest) in manifests.iter().enumerate() {
         let at = at.index(index);
-        if !report.is_valid(&at) {
+        if !report.is_path_valid(&at) {
             continue;
         }
         for error in manifest_errors(manifest) {
@@ -37,7 +37,7 @@ fn manifest_errors(manifest: &str) -> Vec<ValueError> {
     if objects.is_empty() {
         return vec![
             ValueError::new("the manifest contains no objects")
-                .hint("write the manifest's YAML as a block after \"|\""),
+                .with_hint("write the manifest's YAML as a block after \"|\""),
         ];
     }
     if let [only] = objects.as_slice()
@@ -65,7 +65,7 @@ fn not_a_manifest_error(text: &str) -> ValueError {
         "is plain text, not a manifest"
     };
     ValueError::new(message)
-        .hint("write the manifest's YAML as a block after |, or embed a file with machinectl gen config --manifest FILE")
+        .with_hint("write the manifest's YAML as a block after |, or embed a file with machinectl gen config --manifest FILE")
 }
 
 fn check_required_fields(object: &YamlNode) -> Result<(), ValueError> {
@@ -89,7 +89,7 @@ fn check_required_fields(object: &YamlNode) -> Result<(), ValueError> {
     Err(ValueError::new(format!(
         "the object on line {line} of the manifest has no {missing}"
     ))
-    .hint("every object in a manifest needs apiVersion, kind and metadata.name"))
+    .with_hint("every object in a manifest needs apiVersion, kind and metadata.name"))
 }
 
 /// Whether a manifest defines the cluster DNS Service, `kube-system/kube-dns`.

@@ -43,22 +43,22 @@ mod virtual_ip;
 mod volumes;
 
 pub use apis::{RemovedApi, removed_apis};
-pub use arg_files::{exists_on_machine, refers_to_missing_file};
+pub use arg_files::{is_os_provided_or_generated_path, refers_to_missing_file};
 pub use arg_values::normalized_list_value;
 pub use args::is_managed_flag;
 pub(crate) use backup::AGE_POST_QUANTUM_PREFIX;
 pub use cluster::is_valid_start_timeout;
 pub use duration::parse as parse_go_duration;
-pub use known::ETCD_FEATURE_GATES;
+pub use known::ETCD_FLAG_TO_FEATURE_GATE;
 pub(crate) use kubelet_fields::is_kubelet_field;
-pub use kubelet_fields::unknown_kubelet_field;
+pub use kubelet_fields::unknown_kubelet_field_error;
 pub use labels::is_label_value;
 pub(crate) use manifests::contains_secret;
-pub use proxy::unknown_proxy_field;
+pub use proxy::unknown_kube_proxy_field_error;
 pub use runtime::check_registry_host;
 pub use secrets::is_pem_certificate_and_key;
 pub(crate) use secrets::{SecretsRecipient, validate as secrets};
-pub use volumes::RESERVED_VOLUME_NAMES;
+pub use volumes::RESERVED_POD_VOLUME_NAMES;
 
 use crate::document::MachineDocument;
 use crate::machine::MachineConfig;
@@ -68,19 +68,22 @@ use crate::report::ProblemReport;
 use crate::types::{ComponentSource, HardwareSettings, Hostname, KubernetesVersion, Role};
 
 /// Returns the machine's role, or `None` if that field is invalid.
-pub(crate) fn valid_role(document: &MachineDocument, report: &ProblemReport<'_>) -> Option<Role> {
+pub(crate) fn role_if_valid(
+    document: &MachineDocument,
+    report: &ProblemReport<'_>,
+) -> Option<Role> {
     let path = DocumentPath::root().key("machine").key("role");
-    report.is_valid(&path).then_some(document.machine.role)
+    report.is_path_valid(&path).then_some(document.machine.role)
 }
 
 /// Returns the machine's hostname, or `None` if that field is invalid.
-pub(crate) fn valid_hostname(
+pub(crate) fn hostname_if_valid(
     document: &MachineDocument,
     report: &ProblemReport<'_>,
 ) -> Option<String> {
     let path = DocumentPath::root().key("machine").key("hostname");
     let name = &document.machine.hostname;
-    report.is_valid(&path).then(|| name.clone())
+    report.is_path_valid(&path).then(|| name.clone())
 }
 
 /// Returns whether the config uses an external etcd, or `None` if that field is invalid.
@@ -93,12 +96,12 @@ pub(crate) fn uses_external_etcd(
         .key("etcd")
         .key("external");
     report
-        .is_valid(&path)
+        .is_path_valid(&path)
         .then_some(document.cluster.etcd.external.is_some())
 }
 
 /// Whether the machine uploads etcd backups to S3, and therefore needs S3 credentials.
-pub(crate) fn uploads_backups(document: &MachineDocument) -> bool {
+pub(crate) fn uploads_etcd_backups_to_s3(document: &MachineDocument) -> bool {
     let etcd = &document.cluster.etcd;
     let has_member = match document.machine.role {
         Role::ControlPlane => etcd.members.is_empty() && etcd.external.is_none(),
@@ -121,15 +124,15 @@ pub(crate) fn validate_machine_config(
     let MachineDocument {
         machine, cluster, ..
     } = document;
-    etcd::validate_etcd_role(&machine, &cluster, report);
+    etcd::validate_dedicated_etcd_machine(&machine, &cluster, report);
     let at = DocumentPath::root().key("machine");
-    let hostname = report.parse::<Hostname>(&at.key("hostname"), &machine.hostname);
+    let hostname = report.parse_or_report::<Hostname>(&at.key("hostname"), &machine.hostname);
     let install_disk = install::validate_disk_selector(
         machine.install.disk,
         &at.key("install").key("disk"),
         report,
     );
-    let volumes = install::validate_volumes(
+    let volumes = install::validate_data_volumes(
         machine.volumes,
         machine.role != Role::Worker,
         &at.key("volumes"),
@@ -141,11 +144,12 @@ pub(crate) fn validate_machine_config(
         &at.key("nodeAddress").key("subnets"),
         report,
     );
-    let containerd = runtime::validate(machine.containerd, &at.key("containerd"), report);
+    let containerd =
+        runtime::validate_containerd(machine.containerd, &at.key("containerd"), report);
     let trusted_cas =
         egress::validate_trusted_cas(machine.trusted_cas, &at.key("trustedCAs"), report);
     for (index, key) in machine.release_keys.iter().enumerate() {
-        if let Err(error) = egress::check_release_key(key) {
+        if let Err(error) = egress::check_release_public_key(key) {
             report.reject_value(&at.key("releaseKeys").index(index), error);
         }
     }
@@ -170,11 +174,12 @@ pub(crate) fn validate_machine_config(
         &at.key("iscsi"),
         report,
     );
-    let cert_sans = report.parse_all(&at.key("certSANs"), &machine.cert_sans);
+    let cert_sans = report.parse_each_or_report(&at.key("certSANs"), &machine.cert_sans);
 
     let version_at = DocumentPath::root().key("cluster").key("kubernetesVersion");
-    let minor = KubernetesVersion::parse_minor(&cluster.kubernetes_version);
-    let version = minor.or_else(|| report.parse(&version_at, &cluster.kubernetes_version));
+    let minor = KubernetesVersion::parse_without_patch(&cluster.kubernetes_version);
+    let version =
+        minor.or_else(|| report.parse_or_report(&version_at, &cluster.kubernetes_version));
     let kubelet = kubelet::validate(
         machine.kubelet,
         &at.key("kubelet"),
@@ -190,18 +195,18 @@ pub(crate) fn validate_machine_config(
         iscsi_initiator,
     };
     let mut cluster = cluster::validate(cluster, version, report);
-    collisions::validate(&network, &kubelet, &cluster, report);
-    embedded::validate(&kubelet, &cluster, report);
+    collisions::reject_address_collisions(&network, &kubelet, &cluster, report);
+    embedded::reject_embedded_image_conflicts(&kubelet, &cluster, report);
     if let (Some(version), Some(ComponentSource::Registry(_))) = (minor, &cluster.component_source)
     {
         let error =
             ValueError::new("must include the patch version if the images come from a registry");
-        report.reject_unless_stored(
+        report.reject_unless_stored_config(
             &version_at,
-            error.hint(format!("use a full Kubernetes version such as {version}")),
+            error.with_hint(format!("use a full Kubernetes version such as {version}")),
         );
     }
-    component_files::remove_anonymous_auth_flag(&mut cluster.api_server.extra_args, version);
+    component_files::remove_anonymous_and_oidc_flags(&mut cluster.api_server.extra_args, version);
 
     Some(MachineConfig {
         role: machine.role,

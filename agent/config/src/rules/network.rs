@@ -34,20 +34,20 @@ pub(super) fn validate(
             let error = ValueError::new("an earlier entry selects the same interface");
             report.reject_value(
                 &at,
-                error.hint("put all settings of an interface in one entry"),
+                error.with_hint("put all settings of an interface in one entry"),
             );
         }
         let earlier = interfaces.iter().map(|i: &Interface| &i.selector);
         if let Some(pattern) = earlier
             .into_iter()
-            .find_map(|e| shadowing_pattern(e, &interface.selector))
+            .find_map(|e| shadowing_interface_pattern(e, &interface.selector))
         {
             let error = ValueError::new(format!(
                 "the entry is never used, because the earlier pattern {pattern} already matches this interface"
             ));
             report.reject_value(
                 &at,
-                error.hint(format!(
+                error.with_hint(format!(
                     "move this entry above {pattern} in machine.network.interfaces"
                 )),
             );
@@ -57,7 +57,10 @@ pub(super) fn validate(
                 let at = at.key("addresses").index(index);
                 report.reject_value(
                     &at,
-                    ValueError::new("the IP address is assigned twice in machine.network.interfaces").hint("remove the duplicate"),
+                    ValueError::new(
+                        "the IP address is assigned twice in machine.network.interfaces",
+                    )
+                    .with_hint("remove the duplicate"),
                 );
             }
         }
@@ -72,7 +75,7 @@ pub(super) fn validate(
             let error = ValueError::new("the time server is not a valid DNS name or IP address");
             report.reject_value(
                 &at.key("timeServers").index(index),
-                error.hint("use an NTP server such as pool.example"),
+                error.with_hint("use an NTP server such as pool.example"),
             );
         }
     }
@@ -97,7 +100,7 @@ pub(super) fn validate(
 
 /// Returns the earlier name pattern if it also matches the later name. The first matching entry
 /// wins, so the later entry would be unused.
-pub(super) fn shadowing_pattern<'a>(
+pub(super) fn shadowing_interface_pattern<'a>(
     earlier: &'a InterfaceSelector,
     later: &InterfaceSelector,
 ) -> Option<&'a str> {
@@ -114,7 +117,7 @@ fn validate_interface(
 ) -> Option<Interface> {
     let addresses = parse_interface_addresses(&section.addresses, &at.key("addresses"), report);
     let selector_fields = [&section.name, &section.hardware_address, &section.driver];
-    let selector = links::validate_selector(selector_fields, at, report);
+    let selector = links::validate_interface_selector(selector_fields, at, report);
     let virtual_link = links::validate_virtual_interface(&section, at, report);
     let options = &section.dhcp_options;
     if !section.dhcp && (!options.ipv6 || options.route_metric.is_some()) {
@@ -122,7 +125,7 @@ fn validate_interface(
             ValueError::new("has no effect unless dhcp is on, and is not allowed without it");
         report.reject_value(
             &at.key("dhcpOptions"),
-            error.hint("add dhcp: true, or remove dhcpOptions"),
+            error.with_hint("add dhcp: true, or remove dhcpOptions"),
         );
     }
     if let Some(mtu) = section.mtu {
@@ -135,7 +138,7 @@ fn validate_interface(
             let error = ValueError::new(format!("{mtu} is not a valid MTU{suffix}"));
             report.reject_value(
                 &at.key("mtu"),
-                error.hint(format!("use an MTU from {min_mtu} to 65535, usually 1500")),
+                error.with_hint(format!("use an MTU from {min_mtu} to 65535, usually 1500")),
             );
         }
     }
@@ -185,7 +188,7 @@ fn validate_routing_rule(
     at: &DocumentPath,
     report: &mut ProblemReport<'_>,
 ) -> Option<RoutingRule> {
-    links::validate_routing_table(section.table, at, report);
+    links::reject_reserved_routing_table(section.table, at, report);
     // An invalid range is reported when it is parsed.
     let mut side = |key: &str, text: &Option<String>| match text {
         Some(text) => validate_cidr(text, &at.key(key), report).map(Some),
@@ -195,11 +198,11 @@ fn validate_routing_rule(
     let error = match (&from, &to) {
         (None, None) => {
             ValueError::new("the routing rule would match every packet, which is not allowed")
-                .hint("set from, to or both in the routing rule")
+                .with_hint("set from, to or both in the routing rule")
         }
         (Some(from), Some(to)) if from.addr().is_ipv4() != to.addr().is_ipv4() => {
             ValueError::new("the routing rule's from and to have different address families")
-                .hint("use IPv4 for both from and to in the routing rule, or IPv6 for both")
+                .with_hint("use IPv4 for both from and to in the routing rule, or IPv6 for both")
         }
         _ => {
             return Some(RoutingRule {
@@ -219,7 +222,7 @@ fn validate_dns_name(text: &str, at: &DocumentPath, report: &mut ProblemReport<'
     let address = text.parse::<IpAddr>().is_ok();
     if address || text.starts_with("*.") || text.parse::<SubjectAltName>().is_err() {
         let error = ValueError::new("is not a valid DNS name");
-        report.reject_value(at, error.hint("use a DNS name such as example.com"));
+        report.reject_value(at, error.with_hint("use a DNS name such as example.com"));
     }
 }
 
@@ -229,8 +232,8 @@ fn validate_host_entry(
     report: &mut ProblemReport<'_>,
 ) -> Option<(IpAddr, Vec<String>)> {
     if host.names.is_empty() {
-        let error =
-            ValueError::new("the hosts entry has no names").hint("list at least one host name");
+        let error = ValueError::new("the hosts entry has no names")
+            .with_hint("list at least one host name");
         report.reject_value(&at.key("names"), error);
     }
     for (index, text) in host.names.iter().enumerate() {
@@ -259,7 +262,7 @@ fn validate_route(
     };
     let to = to?;
     if let Some(table) = section.table {
-        links::validate_routing_table(table, at, report);
+        links::reject_reserved_routing_table(table, at, report);
     }
     let route = Route {
         to,
@@ -271,7 +274,10 @@ fn validate_route(
     let Some(gateway) = via else {
         if to.prefix_len() == 0 && report.is_subtree_valid(at) {
             let error = ValueError::new("a default route needs a gateway");
-            report.reject_value(at, error.hint("add via: with the gateway's address to the default route"));
+            report.reject_value(
+                at,
+                error.with_hint("add via: with the gateway's address to the default route"),
+            );
         }
         return Some(route);
     };
@@ -282,15 +288,18 @@ fn validate_route(
     let is_own_address = addresses.iter().any(|address| address.addr() == gateway);
     let error = if gateway.is_ipv4() != to.addr().is_ipv4() {
         ValueError::new("the route's gateway has a different address family than its destination")
-            .hint("use IPv4 for both the route's gateway and its destination, or IPv6 for both")
+            .with_hint(
+                "use IPv4 for both the route's gateway and its destination, or IPv6 for both",
+            )
     } else if is_own_address {
-        ValueError::new("the gateway is the machine's own address").hint("use the router's address")
+        ValueError::new("the gateway is the machine's own address")
+            .with_hint("use the router's address")
     } else if !dhcp && !reachable && !link_local && !section.on_link && report.is_subtree_valid(at)
     {
         ValueError::new(format!(
             "the gateway {gateway} is not in any subnet of this interface"
         ))
-        .hint("use a gateway in one of the interface's subnets, or set onLink: true if it is directly on the link")
+        .with_hint("use a gateway in one of the interface's subnets, or set onLink: true if it is directly on the link")
     } else {
         return Some(route);
     };
@@ -309,18 +318,21 @@ fn parse_interface_addresses(
         let net: IpNet = match text.parse() {
             Ok(net) => net,
             Err(_) if text.parse::<IpAddr>().is_ok() => {
-                return Err(ValueError::new("the interface address has no prefix length").hint(HINT));
+                return Err(
+                    ValueError::new("the interface address has no prefix length").with_hint(HINT),
+                );
             }
             Err(_) => {
                 return Err(
-                    ValueError::new("is not a valid IP address with a prefix length").hint(HINT),
+                    ValueError::new("is not a valid IP address with a prefix length")
+                        .with_hint(HINT),
                 );
             }
         };
         let ip = net.addr();
         if is_unusable_address(ip) || ip.is_loopback() || net.prefix_len() == 0 {
             return Err(
-                ValueError::new("the address cannot be assigned to an interface: it is a loopback, multicast or other special address, or its prefix length is 0").hint(HINT),
+                ValueError::new("the address cannot be assigned to an interface: it is a loopback, multicast or other special address, or its prefix length is 0").with_hint(HINT),
             );
         }
         // Point-to-point links of /31 and /32 (IPv6 /127, /128) have no network address.
@@ -330,7 +342,7 @@ fn parse_interface_addresses(
             return Err(ValueError::new(
                 "is the subnet's network or broadcast address, not a host address",
             )
-            .hint(HINT));
+            .with_hint(HINT));
         }
         Ok(net)
     };
@@ -381,15 +393,15 @@ pub(super) fn parse_cidr(text: &str) -> Result<IpNet, ValueError> {
         .is_none_or(|(ip, _)| ip.parse::<IpAddr>().is_ok());
     let net: IpNet = match text.parse() {
         Ok(net) if strict => net,
-        Ok(_) => return Err(ValueError::new("is not a valid CIDR range").hint(HINT)),
+        Ok(_) => return Err(ValueError::new("is not a valid CIDR range").with_hint(HINT)),
         Err(_) if text.parse::<IpAddr>().is_ok() => {
-            return Err(ValueError::new("the CIDR range has no prefix length").hint(HINT));
+            return Err(ValueError::new("the CIDR range has no prefix length").with_hint(HINT));
         }
-        Err(_) => return Err(ValueError::new("is not a valid CIDR range").hint(HINT)),
+        Err(_) => return Err(ValueError::new("is not a valid CIDR range").with_hint(HINT)),
     };
     if net.trunc() != net {
         let error = ValueError::new(format!("the CIDR range {net} has host bits set"));
-        return Err(error.hint(format!("write the CIDR range as {}", net.trunc())));
+        return Err(error.with_hint(format!("write the CIDR range as {}", net.trunc())));
     }
     Ok(net)
 }
@@ -422,13 +434,13 @@ fn validate_ip(text: &str, at: &DocumentPath, report: &mut ProblemReport<'_>) ->
                 ValueError::new(
                     "must not be a broadcast, unspecified, multicast or IPv4-mapped address",
                 )
-                .hint("use a host's unicast address"),
+                .with_hint("use a host's unicast address"),
             );
             None
         }
         Err(_) => {
             let hint = "write the address without a port or prefix length, for example 10.0.2.3";
-            report.reject_subtree(at, ValueError::new("is not an IP address").hint(hint));
+            report.reject_subtree(at, ValueError::new("is not an IP address").with_hint(hint));
             None
         }
     }

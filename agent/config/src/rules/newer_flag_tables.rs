@@ -3,7 +3,8 @@
 
 use super::args::ComponentKind::{ApiServer, ControllerManager, Etcd, Kubelet, Scheduler};
 use super::flag_tables::{
-    CERTIFICATES_HINT, FlagVersionRange, KUBERNETES_COMPONENTS, ManagedFlags, NOT_REMOVED,
+    FlagVersionRange, KUBERNETES_COMPONENTS, MANAGED_CERTIFICATES_HINT, ManagedFlags,
+    NEVER_REMOVED_MINOR,
 };
 
 const REMOVE_HINT: &str = "remove the flag";
@@ -11,7 +12,7 @@ const REMOVE_HINT: &str = "remove the flag";
 /// More version limits for flags: first the removed flags, then the added flags, each sorted by
 /// version.
 #[rustfmt::skip]
-pub(super) const NEWER_FLAG_VERSIONS: &[FlagVersionRange] = &[
+pub(super) const MORE_FLAG_VERSION_RANGES: &[FlagVersionRange] = &[
     FlagVersionRange { components: &[Kubelet], since: 0, removed: 21, hint: REMOVE_HINT,
         flags: &["enable-cadvisor-json-endpoints"] },
     FlagVersionRange { components: &[ApiServer], since: 0, removed: 22, hint: REMOVE_HINT,
@@ -47,58 +48,58 @@ pub(super) const NEWER_FLAG_VERSIONS: &[FlagVersionRange] = &[
         flags: &["enable-v2", "experimental-enable-v2v3", "proxy-failure-wait", "proxy-refresh-interval",
             "proxy-dial-timeout", "proxy-write-timeout", "proxy-read-timeout"] },
 
-    FlagVersionRange { components: &[ApiServer], since: 21, removed: NOT_REMOVED, hint: REMOVE_HINT,
+    FlagVersionRange { components: &[ApiServer], since: 21, removed: NEVER_REMOVED_MINOR, hint: REMOVE_HINT,
         flags: &["allow-metric-labels", "disabled-metrics", "permit-address-sharing",
             "strict-transport-security-directives", "lease-reuse-duration-seconds"] },
-    FlagVersionRange { components: &[Kubelet], since: 21, removed: NOT_REMOVED, hint: REMOVE_HINT,
+    FlagVersionRange { components: &[Kubelet], since: 21, removed: NEVER_REMOVED_MINOR, hint: REMOVE_HINT,
         flags: &["memory-manager-policy", "reserved-memory"] },
-    FlagVersionRange { components: &[ApiServer], since: 22, removed: NOT_REMOVED, hint: REMOVE_HINT,
+    FlagVersionRange { components: &[ApiServer], since: 22, removed: NEVER_REMOVED_MINOR, hint: REMOVE_HINT,
         flags: &["tracing-config-file", "shutdown-send-retry-after"] },
-    FlagVersionRange { components: &[Kubelet], since: 22, removed: NOT_REMOVED, hint: REMOVE_HINT,
+    FlagVersionRange { components: &[Kubelet], since: 22, removed: NEVER_REMOVED_MINOR, hint: REMOVE_HINT,
         flags: &["seccomp-default"] },
-    FlagVersionRange { components: &[ApiServer], since: 25, removed: NOT_REMOVED, hint: REMOVE_HINT,
+    FlagVersionRange { components: &[ApiServer], since: 25, removed: NEVER_REMOVED_MINOR, hint: REMOVE_HINT,
         flags: &["aggregator-reject-forwarding-redirect"] },
-    FlagVersionRange { components: &[Kubelet], since: 25, removed: NOT_REMOVED, hint: REMOVE_HINT,
+    FlagVersionRange { components: &[Kubelet], since: 25, removed: NEVER_REMOVED_MINOR, hint: REMOVE_HINT,
         flags: &["local-storage-capacity-isolation"] },
-    FlagVersionRange { components: &[ApiServer], since: 26, removed: NOT_REMOVED, hint: REMOVE_HINT,
+    FlagVersionRange { components: &[ApiServer], since: 26, removed: NEVER_REMOVED_MINOR, hint: REMOVE_HINT,
         flags: &["encryption-provider-config-automatic-reload"] },
-    FlagVersionRange { components: &[ControllerManager], since: 26, removed: NOT_REMOVED, hint: REMOVE_HINT,
+    FlagVersionRange { components: &[ControllerManager], since: 26, removed: NEVER_REMOVED_MINOR, hint: REMOVE_HINT,
         flags: &["concurrent-horizontal-pod-autoscaler-syncs"] },
-    FlagVersionRange { components: &[Kubelet], since: 26, removed: NOT_REMOVED, hint: REMOVE_HINT,
+    FlagVersionRange { components: &[Kubelet], since: 26, removed: NEVER_REMOVED_MINOR, hint: REMOVE_HINT,
         flags: &["topology-manager-policy-options"] },
-    FlagVersionRange { components: &[ApiServer], since: 27, removed: NOT_REMOVED, hint: REMOVE_HINT,
+    FlagVersionRange { components: &[ApiServer], since: 27, removed: NEVER_REMOVED_MINOR, hint: REMOVE_HINT,
         flags: &["debug-socket-path", "shutdown-watch-termination-grace-period"] },
-    FlagVersionRange { components: &[ApiServer], since: 28, removed: NOT_REMOVED, hint: REMOVE_HINT,
+    FlagVersionRange { components: &[ApiServer], since: 28, removed: NEVER_REMOVED_MINOR, hint: REMOVE_HINT,
         flags: &["peer-ca-file", "peer-advertise-ip", "peer-advertise-port"] },
-    FlagVersionRange { components: &[ControllerManager], since: 28, removed: NOT_REMOVED, hint: REMOVE_HINT,
+    FlagVersionRange { components: &[ControllerManager], since: 28, removed: NEVER_REMOVED_MINOR, hint: REMOVE_HINT,
         flags: &["concurrent-job-syncs", "concurrent-cron-job-syncs", "legacy-service-account-token-clean-up-period"] },
-    FlagVersionRange { components: &[ApiServer], since: 29, removed: NOT_REMOVED, hint: REMOVE_HINT,
+    FlagVersionRange { components: &[ApiServer], since: 29, removed: NEVER_REMOVED_MINOR, hint: REMOVE_HINT,
         flags: &["allow-metric-labels-manifest"] },
-    FlagVersionRange { components: &[ControllerManager], since: 30, removed: NOT_REMOVED, hint: REMOVE_HINT,
+    FlagVersionRange { components: &[ControllerManager], since: 30, removed: NEVER_REMOVED_MINOR, hint: REMOVE_HINT,
         flags: &["disable-force-detach-on-timeout"] },
-    FlagVersionRange { components: &[ApiServer], since: 31, removed: NOT_REMOVED, hint: REMOVE_HINT,
+    FlagVersionRange { components: &[ApiServer], since: 31, removed: NEVER_REMOVED_MINOR, hint: REMOVE_HINT,
         flags: &["disable-http2-serving", "storage-initialization-timeout"] },
-    FlagVersionRange { components: &[Kubelet], since: 31, removed: NOT_REMOVED, hint: REMOVE_HINT,
+    FlagVersionRange { components: &[Kubelet], since: 31, removed: NEVER_REMOVED_MINOR, hint: REMOVE_HINT,
         flags: &["fail-cgroupv1"] },
-    FlagVersionRange { components: &[ApiServer], since: 32, removed: NOT_REMOVED, hint: REMOVE_HINT,
+    FlagVersionRange { components: &[ApiServer], since: 32, removed: NEVER_REMOVED_MINOR, hint: REMOVE_HINT,
         flags: &["requestheader-uid-headers"] },
-    FlagVersionRange { components: &[ControllerManager], since: 32, removed: NOT_REMOVED, hint: REMOVE_HINT,
+    FlagVersionRange { components: &[ControllerManager], since: 32, removed: NEVER_REMOVED_MINOR, hint: REMOVE_HINT,
         flags: &["concurrent-daemonset-syncs"] },
-    FlagVersionRange { components: &[ApiServer], since: 34, removed: NOT_REMOVED, hint: REMOVE_HINT,
+    FlagVersionRange { components: &[ApiServer], since: 34, removed: NEVER_REMOVED_MINOR, hint: REMOVE_HINT,
         flags: &["coordinated-leadership-lease-duration", "coordinated-leadership-renew-deadline",
             "coordinated-leadership-retry-period"] },
-    FlagVersionRange { components: &[ApiServer], since: 36, removed: NOT_REMOVED, hint: REMOVE_HINT,
+    FlagVersionRange { components: &[ApiServer], since: 36, removed: NEVER_REMOVED_MINOR, hint: REMOVE_HINT,
         flags: &["tls-curve-preferences"] },
 ];
 
 /// Flags that the component does not accept together with flags that the agent sets.
 #[rustfmt::skip]
-pub(super) const NEWER_MANAGED_FLAGS: &[ManagedFlags] = &[
-    ManagedFlags { components: &[ControllerManager], hint: CERTIFICATES_HINT,
+pub(super) const FLAGS_CONFLICTING_WITH_MANAGED: &[ManagedFlags] = &[
+    ManagedFlags { components: &[ControllerManager], hint: MANAGED_CERTIFICATES_HINT,
         flags: &["cluster-signing-kubelet-serving-cert-file", "cluster-signing-kubelet-serving-key-file",
             "cluster-signing-kubelet-client-cert-file", "cluster-signing-kubelet-client-key-file",
             "cluster-signing-kube-apiserver-client-cert-file", "cluster-signing-kube-apiserver-client-key-file",
             "cluster-signing-legacy-unknown-cert-file", "cluster-signing-legacy-unknown-key-file"] },
-    ManagedFlags { components: &[ApiServer], hint: CERTIFICATES_HINT,
+    ManagedFlags { components: &[ApiServer], hint: MANAGED_CERTIFICATES_HINT,
         flags: &["service-account-signing-endpoint"] },
 ];

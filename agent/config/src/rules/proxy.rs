@@ -3,8 +3,8 @@
 use serde_json::{Map, Value};
 
 use super::fields::FieldType::{Bool, BoolMap, Duration, Float, Int, List, Map as Section, Text};
-use super::fields::{self, FieldTable};
-use super::sections::{self, SectionTable};
+use super::fields::{self, FieldNamesByType};
+use super::sections::{self, FieldNamesBySectionPath};
 use super::{known, proxy_values};
 use crate::document::ProxySection;
 use crate::path::DocumentPath;
@@ -15,7 +15,7 @@ use crate::types::{KubeProxySettings, KubernetesVersion, ProxyMode};
 /// The fields of `kubeproxy.config.k8s.io/v1alpha1`, grouped by type. Nested fields are included,
 /// because fields of the same name always have the same type.
 #[rustfmt::skip]
-const PROXY_FIELDS: FieldTable = &[
+const PROXY_FIELDS: FieldNamesByType = &[
     (Bool, &["bindAddressHardFail", "enableProfiling", "masqueradeAll", "localhostNodePorts", "strictARP",
         "tcpBeLiberal", "windowsRunAsService"]),
     (Float, &["qps"]),
@@ -32,7 +32,7 @@ const PROXY_FIELDS: FieldTable = &[
 
 /// The sections of `KubeProxyConfiguration`, each with its fields.
 #[rustfmt::skip]
-const PROXY_SECTIONS: SectionTable = &[
+const PROXY_SECTIONS: FieldNamesBySectionPath = &[
     (
         &[],
         &[
@@ -91,17 +91,17 @@ const MANAGED_FIELDS: &[(&[&str], &str)] = &[
 const NFTABLES_SINCE: u16 = 31;
 
 /// Returns an error if `KubeProxyConfiguration` has no field of this name.
-pub fn unknown_proxy_field(field: &str) -> Option<ValueError> {
+pub fn unknown_kube_proxy_field_error(field: &str) -> Option<ValueError> {
     fields::unknown_field_error(PROXY_FIELDS, MANAGED_FIELDS, "kube-proxy", field)
 }
 
-pub(super) fn validate(
+pub(super) fn validate_kube_proxy(
     section: ProxySection,
     at: &DocumentPath,
     version: Option<KubernetesVersion>,
     report: &mut ProblemReport<'_>,
 ) -> KubeProxySettings {
-    if let Some(version) = version.filter(|version| !version.at_least(NFTABLES_SINCE))
+    if let Some(version) = version.filter(|version| !version.is_at_least_minor(NFTABLES_SINCE))
         && section.mode == ProxyMode::Nftables
     {
         let error = ValueError::new(format!(
@@ -110,7 +110,7 @@ pub(super) fn validate(
         let hint = format!(
             "nftables requires v1.{NFTABLES_SINCE} or later; use iptables as the kube-proxy mode"
         );
-        report.reject_value(&at.key("mode"), error.hint(hint));
+        report.reject_value(&at.key("mode"), error.with_hint(hint));
     }
     let extra = at.key("extraConfig");
     validate_extra_config(&section.extra_config, &extra, report);
@@ -138,7 +138,7 @@ fn validate_extra_config(
             let at = path.iter().fold(at.clone(), |at, field| at.key(field));
             report.reject_key(
                 &at,
-                ValueError::new("is managed by the agent and cannot be set").hint(*hint),
+                ValueError::new("is managed by the agent and cannot be set").with_hint(*hint),
             );
         }
     }
@@ -166,11 +166,13 @@ fn validate_extra_config(
         already_reported,
         report,
     );
-    proxy_values::validate(config, at, report);
+    proxy_values::validate_kube_proxy_config_values(config, at, report);
 }
 
 fn validate_field(field: &str, value: &Value, at: &DocumentPath, report: &mut ProblemReport<'_>) {
-    if let Err((entry, error)) = fields::check_field(PROXY_FIELDS, "kube-proxy", field, value) {
+    if let Err((entry, error)) =
+        fields::check_field_case_and_type(PROXY_FIELDS, "kube-proxy", field, value)
+    {
         let at = entry.map_or_else(|| at.clone(), |entry| at.key(&entry));
         report.reject_value(&at, error);
     }

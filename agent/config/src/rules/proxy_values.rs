@@ -23,13 +23,13 @@ const IPVS_SCHEDULERS: [&str; 14] = [
 ];
 
 /// Validates the values in kube-proxy's `extraConfig`.
-pub(super) fn validate(
+pub(super) fn validate_kube_proxy_config_values(
     config: &Map<String, Value>,
     at: &DocumentPath,
     report: &mut ProblemReport<'_>,
 ) {
     let mut reject = |path: DocumentPath, message: &str, hint: &str| {
-        report.reject_unless_stored(&path, ValueError::new(message).hint(hint));
+        report.reject_unless_stored_config(&path, ValueError::new(message).with_hint(hint));
     };
     let text = |map: &Map<String, Value>, field: &str| {
         let text = map.get(field).and_then(Value::as_str);
@@ -124,8 +124,16 @@ pub(super) fn validate(
     for (section, at, field, range) in ranges {
         let number = section.and_then(|section| section.get(field)?.as_i64());
         if number.is_some_and(|number| !range.contains(&number)) {
-            let hint = format!("set this kube-proxy field to a value from {} to {}", range.start(), range.end());
-            reject(at.key(field), "the value is out of range for this kube-proxy field", &hint);
+            let hint = format!(
+                "set this kube-proxy field to a value from {} to {}",
+                range.start(),
+                range.end()
+            );
+            reject(
+                at.key(field),
+                "the value is out of range for this kube-proxy field",
+                &hint,
+            );
         }
     }
 }

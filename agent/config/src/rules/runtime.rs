@@ -7,9 +7,11 @@ use crate::document::ContainerdSection;
 use crate::path::DocumentPath;
 use crate::problem::ValueError;
 use crate::report::ProblemReport;
-use crate::types::{ContainerdSettings, EMBEDDED_IMAGE, RegistryMirror, check_dns_subdomain};
+use crate::types::{
+    ContainerdSettings, EMBEDDED_CONTAINER_IMAGE_NAME, RegistryMirror, check_dns_subdomain,
+};
 
-pub(super) fn validate(
+pub(super) fn validate_containerd(
     section: ContainerdSection,
     at: &DocumentPath,
     report: &mut ProblemReport<'_>,
@@ -27,7 +29,7 @@ pub(super) fn validate(
             let error = ValueError::new("must list at least one mirror endpoint");
             report.reject_value(
                 &at,
-                error.hint("add an endpoint, or remove the registry from registryMirrors"),
+                error.with_hint("add an endpoint, or remove the registry from registryMirrors"),
             );
         }
         for (index, endpoint) in mirror.endpoints.iter().enumerate() {
@@ -43,9 +45,10 @@ pub(super) fn validate(
             },
         );
     }
-    let registries = egress::validate_registries(section.registries, &at.key("registries"), report);
+    let registries =
+        egress::validate_registry_tls(section.registries, &at.key("registries"), report);
     let sandbox_image = match section.sandbox_image.as_str() {
-        "" => EMBEDDED_IMAGE.to_owned(),
+        "" => EMBEDDED_CONTAINER_IMAGE_NAME.to_owned(),
         image => {
             if let Err(error) = check_image_reference(image) {
                 report.reject_value(&at.key("sandboxImage"), error);
@@ -81,29 +84,31 @@ pub fn check_registry_host(text: &str) -> Result<(), ValueError> {
     if host && port.is_none_or(number) {
         return Ok(());
     }
-    Err(ValueError::new("is not a valid registry host").hint(HINT))
+    Err(ValueError::new("is not a valid registry host").with_hint(HINT))
 }
 
 /// Checks a mirror URL. Errors never quote the URL, because it may contain a password.
 fn check_mirror_url(text: &str) -> Result<(), ValueError> {
-    const HINT: &str =
-        "write the registry mirror's URL as http://host or https://host, with a port and path if needed";
+    const HINT: &str = "write the registry mirror's URL as http://host or https://host, with a port and path if needed";
     let rest = text
         .strip_prefix("https://")
         .or_else(|| text.strip_prefix("http://"));
     let Some(rest) = rest else {
-        return Err(ValueError::new("a registry mirror endpoint must be an http:// or https:// URL").hint(HINT));
+        return Err(ValueError::new(
+            "a registry mirror endpoint must be an http:// or https:// URL",
+        )
+        .with_hint(HINT));
     };
     let (host, path) = rest.split_once('/').unwrap_or((rest, ""));
     if host.contains('@') {
         return Err(
             ValueError::new("the registry mirror URL must not contain credentials")
-                .hint("put the mirror's credentials under registries in the ClusterSecrets"),
+                .with_hint("put the mirror's credentials under registries in the ClusterSecrets"),
         );
     }
     let plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-._~/%:".contains(&byte);
     if check_registry_host(host).is_err() || !path.bytes().all(plain) {
-        return Err(ValueError::new("is not a valid registry URL").hint(HINT));
+        return Err(ValueError::new("is not a valid registry URL").with_hint(HINT));
     }
     Ok(())
 }
@@ -113,12 +118,14 @@ pub(super) fn check_registry_prefix(text: &str) -> Result<(), ValueError> {
     const HINT: &str = "use embedded, or a registry prefix such as registry.example/k8s";
     if text.contains("://") {
         return Err(ValueError::new("must be a registry prefix, not a URL")
-            .hint("remove the scheme, such as https://, from the registry prefix"));
+            .with_hint("remove the scheme, such as https://, from the registry prefix"));
     }
     let (host, path) = text.split_once('/').unwrap_or((text, ""));
     let looks_like_host = host.contains('.') || host.contains(':') || host == "localhost";
     if !looks_like_host || check_registry_host(host).is_err() {
-        return Err(ValueError::new("the registry prefix must start with a registry host").hint(HINT));
+        return Err(
+            ValueError::new("the registry prefix must start with a registry host").with_hint(HINT),
+        );
     }
     if !path.is_empty() && !path.split('/').all(is_path_component) {
         let tagged = path.contains([':', '@']);
@@ -127,7 +134,7 @@ pub(super) fn check_registry_prefix(text: &str) -> Result<(), ValueError> {
         } else {
             "is not a valid registry prefix"
         };
-        return Err(ValueError::new(message).hint(HINT));
+        return Err(ValueError::new(message).with_hint(HINT));
     }
     Ok(())
 }
@@ -135,7 +142,7 @@ pub(super) fn check_registry_prefix(text: &str) -> Result<(), ValueError> {
 /// Checks an image reference of the form `host/path:tag` or `host/path@sha256:…`.
 fn check_image_reference(text: &str) -> Result<(), ValueError> {
     const HINT: &str = "write the image as host/path:tag, for example registry.example/pause:3.10";
-    let invalid = |message: &str| Err(ValueError::new(message).hint(HINT));
+    let invalid = |message: &str| Err(ValueError::new(message).with_hint(HINT));
     let (name, digest) = match text.split_once('@') {
         Some((name, digest)) => (name, Some(digest)),
         None => (text, None),

@@ -47,9 +47,9 @@ pub(crate) fn validate(
 ) -> Option<ClusterSecrets> {
     let root = DocumentPath::root();
     let (role, hostname) = (recipient.role, recipient.hostname.as_deref());
-    etcd::validate_presence(&document, recipient, report);
+    etcd::require_etcd_ca_or_client_cert(&document, recipient, report);
     let external_etcd = document.external_etcd.map(|section| {
-        etcd::validate_client(&section, report);
+        etcd::validate_external_etcd_credentials(&section, report);
         ExternalEtcdCredentials {
             ca: section.ca,
             certificate: section.certificate,
@@ -59,7 +59,7 @@ pub(crate) fn validate(
     let mut seen = HashMap::new();
     let mut ca = |section: Option<CaSection>, kind: CaKind, report: &mut ProblemReport<'_>| {
         let at = root.key(ca_field_name(kind));
-        // `etcd::validate_presence` checks whether the etcd CA may be missing.
+        // `etcd::require_etcd_ca_or_client_cert` checks whether the etcd CA may be missing.
         if (kind != CaKind::Etcd || section.is_some())
             && !check_ca_presence(section.is_some(), kind, role, &at, report)
         {
@@ -77,7 +77,7 @@ pub(crate) fn validate(
                     ));
                     report.reject_value(
                         &at.key("certificate"),
-                        error.hint("use a separate key for each CA"),
+                        error.with_hint("use a separate key for each CA"),
                     );
                 }
                 None => {
@@ -97,7 +97,7 @@ pub(crate) fn validate(
     let service_account = validate_service_account(document.service_account, role, report);
     let machine_identity = document.machine_identity.map(|section| {
         let ca_certificate = machine_ca.as_ref().map(|ca| ca.certificate.as_str());
-        identity::validate(section, ca_certificate, role, hostname, report)
+        identity::validate_worker_cert_and_key(section, ca_certificate, role, hostname, report)
     });
     let can_join = machine_identity.is_some() || document.bootstrap_token.is_some();
     if role == Some(Role::Worker) && !can_join {
@@ -106,7 +106,7 @@ pub(crate) fn validate(
         );
         report.reject_value(
             &root.key("machineIdentity"),
-            error.hint(WORKER_SECRETS_HINT),
+            error.with_hint(WORKER_SECRETS_HINT),
         );
     }
     if let Some(token) = &document.bootstrap_token {
@@ -123,9 +123,10 @@ pub(crate) fn validate(
         previous: document.previous_encryption_key,
     };
     encryption::validate(&encryption, role, report);
-    let registries = clients::validate_registries(document.registries, role, report);
-    let proxy = clients::validate_proxy(document.proxy, report);
-    let backup_store = clients::validate_backup_store(document.backup_store, recipient, report);
+    let registries = clients::validate_registry_credentials(document.registries, role, report);
+    let proxy = clients::validate_proxy_credentials(document.proxy, report);
+    let backup_store =
+        clients::validate_backup_s3_credentials(document.backup_store, recipient, report);
     Some(ClusterSecrets {
         registries,
         proxy,
@@ -158,11 +159,11 @@ const WORKER_SECRETS_HINT: &str =
 
 fn forbidden_for_role(role: Role) -> ValueError {
     match role {
-        Role::Etcd => ValueError::new("a machine of role etcd must not have this secret").hint(
+        Role::Etcd => ValueError::new("a machine of role etcd must not have this secret").with_hint(
             "machinectl gen config generates the subset of the secrets that an etcd machine needs",
         ),
         Role::Worker | Role::ControlPlane => {
-            ValueError::new("a worker must not have this secret").hint(WORKER_SECRETS_HINT)
+            ValueError::new("a worker must not have this secret").with_hint(WORKER_SECRETS_HINT)
         }
     }
 }
@@ -190,20 +191,23 @@ fn check_ca_presence(
         }
         // All remaining roles trust these two CAs, and the cluster's secrets file must have them
         // too.
-        (_, Machine | Kubernetes) if !present => {
-            report.reject_value(at, ValueError::new("this required CA is missing from the ClusterSecrets"))
-        }
+        (_, Machine | Kubernetes) if !present => report.reject_value(
+            at,
+            ValueError::new("this required CA is missing from the ClusterSecrets"),
+        ),
         _ => return present,
     }
     false
 }
 
 fn missing_for_role(role: Role) -> ValueError {
-    let error = ValueError::new("this secret is required for the machine's role, but is missing from the ClusterSecrets");
+    let error = ValueError::new(
+        "this secret is required for the machine's role, but is missing from the ClusterSecrets",
+    );
     match role {
-        Role::Etcd => error.hint("a machine of role etcd needs this secret"),
+        Role::Etcd => error.with_hint("a machine of role etcd needs this secret"),
         Role::ControlPlane | Role::Worker => {
-            error.hint("a control plane machine needs this secret")
+            error.with_hint("a control plane machine needs this secret")
         }
     }
 }
@@ -226,7 +230,7 @@ fn validate_ca(
     match (&section.key, role) {
         (Some(_), Some(Role::Worker)) => {
             let fault = ValueError::new("a worker must not have CA private keys");
-            report.reject_key(&key_at, fault.hint(WORKER_SECRETS_HINT));
+            report.reject_key(&key_at, fault.with_hint(WORKER_SECRETS_HINT));
         }
         (None, Some(role @ (Role::ControlPlane | Role::Etcd))) => {
             report.reject_value(&key_at, missing_for_role(role));
@@ -255,8 +259,9 @@ fn validate_ca(
 }
 
 fn invalid_key_error() -> ValueError {
-    ValueError::new("is not a valid private key in PEM")
-        .hint("write the private key as a YAML block after \"|\", including its BEGIN and END lines")
+    ValueError::new("is not a valid private key in PEM").with_hint(
+        "write the private key as a YAML block after \"|\", including its BEGIN and END lines",
+    )
 }
 
 fn check_ca_certificate(pem: &str) -> Result<CertificateFacts, ValueError> {
@@ -264,15 +269,15 @@ fn check_ca_certificate(pem: &str) -> Result<CertificateFacts, ValueError> {
     if pem.contains("PRIVATE KEY") {
         return Err(
             ValueError::new("the certificate field must not contain a private key")
-                .hint("put the private key in the key field"),
+                .with_hint("put the private key in the key field"),
         );
     }
     check_single_pem_block(pem, "CERTIFICATE")?;
     let facts = inspect_certificate(pem)
-        .map_err(|_| ValueError::new("is not a PEM certificate").hint(HINT))?;
+        .map_err(|_| ValueError::new("is not a PEM certificate").with_hint(HINT))?;
     if !facts.is_ca {
         let error = ValueError::new("is not a CA certificate");
-        return Err(error.hint("the certificate's basic constraints must have CA:TRUE"));
+        return Err(error.with_hint("the certificate's basic constraints must have CA:TRUE"));
     }
     Ok(facts)
 }
@@ -285,14 +290,13 @@ fn check_single_pem_block(pem: &str, label: &str) -> Result<(), ValueError> {
         format!("-----END {label}-----"),
     );
     if pem.matches(&begin).count() > 1 {
-        return Err(
-            ValueError::new("contains several PEM blocks").hint("include exactly one PEM block")
-        );
+        return Err(ValueError::new("contains several PEM blocks")
+            .with_hint("include exactly one PEM block"));
     }
     let text = pem.trim();
     if text.contains(&begin) && !(text.starts_with(&begin) && text.ends_with(&end)) {
         let error = ValueError::new("contains text outside of the PEM block");
-        return Err(error.hint(format!("include only the lines from {begin} to {end}")));
+        return Err(error.with_hint(format!("include only the lines from {begin} to {end}")));
     }
     Ok(())
 }
@@ -323,7 +327,7 @@ fn validate_service_account(
                 ValueError::new("the public key does not match the service account's private key");
             report.reject_value(
                 &at.key("public"),
-                error.hint("use the PUBLIC KEY block in PEM that matches the service account's private key"),
+                error.with_hint("use the PUBLIC KEY block in PEM that matches the service account's private key"),
             );
         }
         Some(Err(_)) => report.reject_value(&at.key("key"), invalid_key_error()),
@@ -348,6 +352,6 @@ fn check_token(token: &Secret) -> Result<(), ValueError> {
     match token.expose().split_once('.') {
         Some((id, secret)) if word(id, 6) && word(secret, 16) => Ok(()),
         _ => Err(ValueError::new("is not a valid bootstrap token")
-            .hint("a bootstrap token is 6 characters, a dot and 16 characters, all of a-z and 0-9; machinectl gen secrets generates one")),
+            .with_hint("a bootstrap token is 6 characters, a dot and 16 characters, all of a-z and 0-9; machinectl gen secrets generates one")),
     }
 }

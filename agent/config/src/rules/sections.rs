@@ -10,12 +10,13 @@ use crate::suggest;
 
 /// Each section's path from the top level, with the fields that it has in any version. For a list,
 /// these are the fields of its entries.
-pub(super) type SectionTable = &'static [(&'static [&'static str], &'static [&'static str])];
+pub(super) type FieldNamesBySectionPath =
+    &'static [(&'static [&'static str], &'static [&'static str])];
 
 /// Reports each field that its section does not have, unless `already_reported` returns true for
 /// it.
 pub(super) fn reject_unknown_fields(
-    sections: SectionTable,
+    sections: FieldNamesBySectionPath,
     component: &str,
     config: &Map<String, Value>,
     at: &DocumentPath,
@@ -34,18 +35,21 @@ pub(super) fn reject_unknown_fields(
                     None => move_field_hint(sections, name)
                         .unwrap_or_else(|| "remove the field".to_owned()),
                 };
-                report.reject_unless_stored(&at.key(name), error.hint(hint));
+                report.reject_unless_stored_config(&at.key(name), error.with_hint(hint));
             }
         }
     }
 }
 
 /// Returns a hint to move the field, if exactly one section has a field of this name.
-fn move_field_hint(sections: SectionTable, name: &str) -> Option<String> {
+fn move_field_hint(sections: FieldNamesBySectionPath, name: &str) -> Option<String> {
     let mut matching = sections.iter().filter(|(_, fields)| fields.contains(&name));
     match (matching.next(), matching.next()) {
         (Some(([], _)), None) => Some("move the field to the top level of extraConfig".to_owned()),
-        (Some((path, _)), None) => Some(format!("move the field under {} in extraConfig", path.join("."))),
+        (Some((path, _)), None) => Some(format!(
+            "move the field under {} in extraConfig",
+            path.join(".")
+        )),
         _ => None,
     }
 }

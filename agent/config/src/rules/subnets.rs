@@ -12,7 +12,7 @@ use crate::types::{Arg, KubernetesVersion, check_dns_subdomain};
 /// Validates and returns the pod subnets and the service subnets. A service subnet may be inside a
 /// pod subnet only with the built-in network, which uses the controller manager's allocations.
 /// Other networks would assign service addresses to pods.
-pub(super) fn validate(
+pub(super) fn validate_pod_and_service_subnets(
     section: &NetworkingSection,
     manager_args: &[Arg],
     built_in: bool,
@@ -32,9 +32,9 @@ pub(super) fn validate(
         }
     }
     let family_flags_allowed =
-        version.is_none_or(|version| version.at_least(FAMILY_MASK_FLAGS_SINCE));
+        version.is_none_or(|version| version.is_at_least_minor(FAMILY_MASK_FLAGS_SINCE));
     if let Err(error) = check_mask_flags(&pods, family_flags_allowed, manager_args) {
-        report.reject_unless_stored(&pods_at, error);
+        report.reject_unless_stored_config(&pods_at, error);
     }
     for range in &pods {
         if let Err(error) =
@@ -43,7 +43,7 @@ pub(super) fn validate(
             report.reject_value(&pods_at, error);
         }
     }
-    if !report.is_valid(&pods_at) || !report.is_valid(&services_at) {
+    if !report.is_path_valid(&pods_at) || !report.is_path_valid(&services_at) {
         return (pods, services);
     }
     for pod in &pods {
@@ -55,7 +55,10 @@ pub(super) fn validate(
             let error = ValueError::new(format!(
                 "the pod subnet {pod} overlaps serviceSubnet {service}"
             ));
-            report.reject_value(&pods_at, error.hint("choose pod and service subnets that do not overlap"));
+            report.reject_value(
+                &pods_at,
+                error.with_hint("choose pod and service subnets that do not overlap"),
+            );
         }
     }
     let families = |ranges: &[IpNet]| -> Vec<bool> {
@@ -66,7 +69,7 @@ pub(super) fn validate(
             .with_pod_subnet_conflict();
         report.reject_value(
             &services_at,
-            error.hint(
+            error.with_hint(
                 "list the same address families in the same order in podSubnet and serviceSubnet",
             ),
         );
@@ -85,7 +88,7 @@ fn parse_subnets(text: &str, at: &DocumentPath, report: &mut ProblemReport<'_>) 
                 ));
                 report.reject_subtree(
                     at,
-                    error.hint("use a range such as 10.244.0.0/16 or fd00:10:244::/56"),
+                    error.with_hint("use a range such as 10.244.0.0/16 or fd00:10:244::/56"),
                 );
                 return Vec::new();
             }
@@ -102,10 +105,12 @@ fn parse_subnets(text: &str, at: &DocumentPath, report: &mut ProblemReport<'_>) 
         _ => false,
     };
     if !dual {
-        let error = ValueError::new("has more than one pod or service subnet of the same address family");
+        let error =
+            ValueError::new("has more than one pod or service subnet of the same address family");
         report.reject_subtree(
             at,
-            error.hint("use one CIDR range, or an IPv4 and an IPv6 range separated by a comma"),
+            error
+                .with_hint("use one CIDR range, or an IPv4 and an IPv6 range separated by a comma"),
         );
         return Vec::new();
     }
@@ -127,18 +132,19 @@ fn is_reserved_range(range: &IpNet) -> bool {
 fn check_service_subnet_size(range: &IpNet) -> Result<(), ValueError> {
     let bits = range.max_prefix_len() - range.prefix_len();
     let (min_prefix, max_prefix) = (range.max_prefix_len() - 20, range.max_prefix_len() - 4);
-    let hint = format!("use a prefix length from /{min_prefix} to /{max_prefix} for the service subnet");
+    let hint =
+        format!("use a prefix length from /{min_prefix} to /{max_prefix} for the service subnet");
     if bits > 20 {
         return Err(ValueError::new(format!(
             "the service subnet {range} has more than 20 host bits, which is the API server's limit"
         ))
-        .hint(hint));
+        .with_hint(hint));
     }
     if bits < 4 {
         return Err(ValueError::new(format!(
             "the service subnet {range} has fewer than 16 addresses, which is the minimum"
         ))
-        .hint(hint));
+        .with_hint(hint));
     }
     Ok(())
 }
@@ -176,7 +182,7 @@ fn check_mask_flags(
     let error = ValueError::new(format!(
         "the cluster is single-stack, so the controller manager would not start with {invalid_flag}"
     ));
-    Err(error.hint(format!(
+    Err(error.with_hint(format!(
         "set only {MASK_FLAG} in controllerManager.extraArgs"
     )))
 }
@@ -204,7 +210,7 @@ fn check_pod_subnet_size(
         let error = ValueError::new(format!(
             "the cluster is dual-stack, but {MASK_FLAG} is only for single-stack clusters"
         ));
-        return Err(error.hint(format!("use {MASK_FLAG_IPV4} and {MASK_FLAG_IPV6} instead")));
+        return Err(error.with_hint(format!("use {MASK_FLAG_IPV4} and {MASK_FLAG_IPV6} instead")));
     }
     let configured = manager_args.iter().rev().find(|arg| arg.name == flag);
     let configured = configured.and_then(|arg| arg.value.parse().ok());
@@ -215,7 +221,7 @@ fn check_pod_subnet_size(
         let error = ValueError::new(format!(
             "the pod subnet {range} is smaller than the /{node_prefix} that each node gets"
         ));
-        return Err(error.hint(format!(
+        return Err(error.with_hint(format!(
             "use a larger pod subnet, or set {flag} in controllerManager.extraArgs"
         )));
     }
@@ -223,7 +229,7 @@ fn check_pod_subnet_size(
         let error = ValueError::new(format!(
             "the pod subnet {range} has more than 65536 node subnets of size /{node_prefix}, which the controller manager does not support"
         ));
-        return Err(error.hint(format!(
+        return Err(error.with_hint(format!(
             "use a prefix length of /{} or longer for the pod subnet",
             node_prefix.saturating_sub(16)
         )));

@@ -6,7 +6,7 @@ use crate::document::SwapSection;
 use crate::path::DocumentPath;
 use crate::problem::ValueError;
 use crate::report::ProblemReport;
-use crate::types::{DiskSize, KubeletSettings, KubernetesVersion};
+use crate::types::{DiskSizeRange, KubeletSettings, KubernetesVersion};
 
 /// The first Kubernetes minor version in which pods can use swap without a feature gate.
 const SWAP_SINCE: u16 = 30;
@@ -24,32 +24,37 @@ pub(super) fn validate(
     report: &mut ProblemReport<'_>,
 ) -> Option<u64> {
     let (section, at) = (section?, machine.key("swap"));
-    let size = report.parse::<DiskSize>(&at.key("size"), &section.size);
-    let bytes = size.as_ref().and_then(DiskSize::exact_bytes);
+    let size = report.parse_or_report::<DiskSizeRange>(&at.key("size"), &section.size);
+    let bytes = size.as_ref().and_then(DiskSizeRange::exact_bytes);
     let (min, max) = SIZE_LIMITS;
     let error = match bytes {
         _ if size.is_none() => None,
-        None => Some(ValueError::new("must be an exact swap size, not a comparison such as >= 8GiB")),
+        None => Some(ValueError::new(
+            "must be an exact swap size, not a comparison such as >= 8GiB",
+        )),
         Some(bytes) if !(min..=max).contains(&bytes) => Some(ValueError::new(
             "the swap size must be between 64MiB and 1TiB",
         )),
         Some(_) => None,
     };
     if let Some(error) = error {
-        report.reject_value(&at.key("size"), error.hint("use a swap size such as 8GiB"));
+        report.reject_value(
+            &at.key("size"),
+            error.with_hint("use a swap size such as 8GiB"),
+        );
     }
-    if let Some(version) = version.filter(|version| !version.at_least(SWAP_SINCE)) {
+    if let Some(version) = version.filter(|version| !version.is_at_least_minor(SWAP_SINCE)) {
         let error = ValueError::new(format!(
             "kubelet {version} does not support swap for pods (added in v1.{SWAP_SINCE})"
         ));
-        report.reject_key(&at, error.hint("remove machine.swap"));
+        report.reject_key(&at, error.with_hint("remove machine.swap"));
     }
     let conflict = || ValueError::new("prevents kubelet from starting while machine.swap is set");
     if kubelet.extra_config.get("failSwapOn") == Some(&Value::Bool(true)) {
         let at = machine.key("kubelet").key("extraConfig").key("failSwapOn");
         report.reject_value(
             &at,
-            conflict().hint("remove either kubelet's failSwapOn setting or machine.swap"),
+            conflict().with_hint("remove either kubelet's failSwapOn setting or machine.swap"),
         );
     }
     let mut flags = kubelet.extra_args.iter().enumerate();
@@ -59,7 +64,7 @@ pub(super) fn validate(
         let at = machine.key("kubelet").key("extraArgs").index(index);
         report.reject_value(
             &at.key("value"),
-            conflict().hint("remove either kubelet's fail-swap-on argument or machine.swap"),
+            conflict().with_hint("remove either kubelet's fail-swap-on argument or machine.swap"),
         );
     }
     bytes.map(|bytes| bytes & !0xfff)

@@ -34,7 +34,9 @@ pub(super) fn validate(
             );
             report.reject_value(
                 &at.key("ca"),
-                error.hint("use the certificate of the CA that signed the syslog server's certificate"),
+                error.with_hint(
+                    "use the certificate of the CA that signed the syslog server's certificate",
+                ),
             );
         }
         ("tls", Some(_)) | (_, None) => {}
@@ -44,7 +46,7 @@ pub(super) fn validate(
             ));
             report.reject_value(
                 &at.key("ca"),
-                error.hint("use a tls:// syslog server URL, or remove ca"),
+                error.with_hint("use a tls:// syslog server URL, or remove ca"),
             );
         }
     }
@@ -56,16 +58,17 @@ pub(super) fn validate(
 }
 
 fn parse_server_url(text: &str) -> Result<(&'static str, String), ValueError> {
-    const HINT: &str = "write the syslog server URL as tls://HOST:PORT, tcp://HOST:PORT or udp://HOST:PORT";
+    const HINT: &str =
+        "write the syslog server URL as tls://HOST:PORT, tcp://HOST:PORT or udp://HOST:PORT";
     let parsed = PROTOCOLS.into_iter().find_map(|(protocol, port)| {
         let rest = text.strip_prefix(protocol)?.strip_prefix("://")?;
         Some((protocol, port, rest.trim_end_matches('/')))
     });
-    let (protocol, port, rest) =
-        parsed.ok_or_else(|| ValueError::new("is not a valid syslog server URL").hint(HINT))?;
+    let (protocol, port, rest) = parsed
+        .ok_or_else(|| ValueError::new("is not a valid syslog server URL").with_hint(HINT))?;
     let server: Endpoint = rest
         .parse()
-        .map_err(|_| ValueError::new("is not a valid syslog server URL").hint(HINT))?;
+        .map_err(|_| ValueError::new("is not a valid syslog server URL").with_hint(HINT))?;
     let host = match server.host() {
         host if host.contains(':') => format!("[{host}]"),
         host => host.to_owned(),

@@ -35,7 +35,7 @@ pub(super) fn validate(
                 Err(ValueError::new(
                     "must have a different address family than the first virtual IP",
                 )
-                .hint(hint))
+                .with_hint(hint))
             }
             _ => Ok(second),
         });
@@ -47,13 +47,16 @@ pub(super) fn validate(
     let id = id.filter(|id| ROUTER_IDS.contains(&u32::from(*id)));
     if id.is_none() {
         let error = ValueError::new("is not a valid VRRP router ID");
-        report.reject_value(&at.key("routerID"), error.hint("use a VRRP router ID from 1 to 255"));
+        report.reject_value(
+            &at.key("routerID"),
+            error.with_hint("use a VRRP router ID from 1 to 255"),
+        );
     }
     let interval = section.advert_interval_milliseconds;
     if !ADVERT_INTERVALS_MS.contains(&interval) || !interval.is_multiple_of(10) {
         let error = ValueError::new("is not a valid VRRP advertisement interval");
         let hint = "use a VRRP advertisement interval from 10 to 40950 milliseconds that is a multiple of 10";
-        report.reject_value(&at.key("advertIntervalMilliseconds"), error.hint(hint));
+        report.reject_value(&at.key("advertIntervalMilliseconds"), error.with_hint(hint));
     }
     Some(VirtualIp {
         address: address?,
@@ -67,7 +70,7 @@ fn parse_virtual_ip(text: &str, endpoint: Option<&Endpoint>) -> Result<IpAddr, V
     let example = "use a virtual IP such as 10.0.2.100 or fd00::100";
     let address: IpAddr = text
         .parse()
-        .map_err(|_| ValueError::new("is not an IP address").hint(example))?;
+        .map_err(|_| ValueError::new("is not an IP address").with_hint(example))?;
     let link_local = match address {
         IpAddr::V4(ip) => ip.is_link_local() || ip.is_broadcast(),
         IpAddr::V6(ip) => ip.is_unicast_link_local(),
@@ -76,13 +79,13 @@ fn parse_virtual_ip(text: &str, endpoint: Option<&Endpoint>) -> Result<IpAddr, V
         return Err(ValueError::new(
             "a virtual IP must not be an unspecified, loopback, multicast or link-local address",
         )
-        .hint(example));
+        .with_hint(example));
     }
     match endpoint.and_then(Endpoint::ip) {
         Some(other) if other != address => Err(ValueError::new(format!(
             "the virtual IP must match the address in controlPlaneEndpoint, which is {other}"
         ))
-        .hint("use the same address for the virtual IP and controlPlaneEndpoint, or a DNS name in controlPlaneEndpoint")),
+        .with_hint("use the same address for the virtual IP and controlPlaneEndpoint, or a DNS name in controlPlaneEndpoint")),
         _ => Ok(address),
     }
 }

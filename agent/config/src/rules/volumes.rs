@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::arg_files::exists_on_machine;
+use super::arg_files::is_os_provided_or_generated_path;
 use super::args::ComponentKind;
 use crate::document::VolumeSection;
 use crate::path::DocumentPath;
@@ -11,7 +11,7 @@ use crate::report::ProblemReport;
 use crate::types::{HostVolume, check_dns_label};
 
 /// The volume names that the agent uses in its static pods, which extra volumes must not reuse.
-pub const RESERVED_VOLUME_NAMES: &[&str] = &[
+pub const RESERVED_POD_VOLUME_NAMES: &[&str] = &[
     "k8s-certs",
     "ca-certs",
     "kubeconfig",
@@ -41,7 +41,7 @@ const fn reserved_mount_paths(component: ComponentKind) -> &'static [&'static st
     }
 }
 
-pub(super) fn validate(
+pub(super) fn validate_component_extra_volumes(
     sections: Vec<VolumeSection>,
     component: ComponentKind,
     at: &DocumentPath,
@@ -54,12 +54,14 @@ pub(super) fn validate(
         let at = at.index(index);
         if let Err(error) = check_dns_label(&section.name) {
             report.reject_value(&at.key("name"), error);
-        } else if RESERVED_VOLUME_NAMES.contains(&section.name.as_str()) {
-            let error = ValueError::new("the name is reserved for a volume that the agent adds to the static pod");
-            report.reject_value(&at.key("name"), error.hint("choose another name"));
+        } else if RESERVED_POD_VOLUME_NAMES.contains(&section.name.as_str()) {
+            let error = ValueError::new(
+                "the name is reserved for a volume that the agent adds to the static pod",
+            );
+            report.reject_value(&at.key("name"), error.with_hint("choose another name"));
         } else if !names.insert(section.name.clone()) {
             let error = ValueError::new("another volume in extraVolumes has the same name");
-            report.reject_value(&at.key("name"), error.hint("choose another name"));
+            report.reject_value(&at.key("name"), error.with_hint("choose another name"));
         }
         for (key, path) in [
             ("hostPath", &section.host_path),
@@ -70,7 +72,7 @@ pub(super) fn validate(
             }
         }
         let host = std::path::Path::new(&section.host_path);
-        if host.starts_with("/usr") && !exists_on_machine(host) {
+        if host.starts_with("/usr") && !is_os_provided_or_generated_path(host) {
             let error = ValueError::new(
                 "the path does not exist on the machine, and /usr is read-only, so the volume cannot be mounted",
             );
@@ -79,15 +81,15 @@ pub(super) fn validate(
             } else {
                 "use a directory under /var as the volume's hostPath"
             };
-            report.reject_unless_stored(&at.key("hostPath"), error.hint(hint));
+            report.reject_unless_stored_config(&at.key("hostPath"), error.with_hint(hint));
         }
         let mount = section.mount_path.trim_end_matches('/').to_owned();
         if reserved_mount_paths(component).contains(&mount.as_str()) {
             let error = ValueError::new("the agent already mounts a volume at this path");
-            report.reject_value(&at.key("mountPath"), error.hint("choose another path"));
+            report.reject_value(&at.key("mountPath"), error.with_hint("choose another path"));
         } else if !mounts.insert(mount) {
             let error = ValueError::new("another volume in extraVolumes is mounted at this path");
-            report.reject_value(&at.key("mountPath"), error.hint("choose another path"));
+            report.reject_value(&at.key("mountPath"), error.with_hint("choose another path"));
         }
         volumes.push(HostVolume {
             name: section.name,
@@ -108,7 +110,7 @@ fn check_absolute_path(path: &str) -> Result<(), ValueError> {
         || path.chars().any(char::is_control)
     {
         return Err(ValueError::new("must be an absolute path")
-            .hint("start the volume path with /, and do not use . or .. in it"));
+            .with_hint("start the volume path with /, and do not use . or .. in it"));
     }
     if path.contains(':') {
         return Err(ValueError::new(
@@ -117,7 +119,8 @@ fn check_absolute_path(path: &str) -> Result<(), ValueError> {
     }
     if path.trim_end_matches('/').is_empty() {
         return Err(
-            ValueError::new("the volume path must not be the root directory").hint("use a subdirectory")
+            ValueError::new("the volume path must not be the root directory")
+                .with_hint("use a subdirectory"),
         );
     }
     Ok(())

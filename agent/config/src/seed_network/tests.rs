@@ -23,7 +23,7 @@ fn config_network(section: &str) -> NetworkSettings {
         "apiVersion: machined/v1\nkind: MachineConfig\nmachine: {{role: worker, hostname: w1, network: {section}}}\n\
          cluster: {{name: demo, id: 0123456789abcdef, controlPlaneEndpoint: 192.0.2.10, kubernetesVersion: v1.37.0}}\n"
     );
-    crate::read(text.as_bytes())
+    crate::parse_and_validate(text.as_bytes())
         .unwrap()
         .config
         .network()
@@ -44,9 +44,9 @@ fn proxmox_network_config_equals_the_matching_machine_config() {
         &with_bom,
         &PROXMOX.replace("'255.255.255.0'", "24"),
     ] {
-        assert!(is_seed_network(text.as_bytes()), "{text}");
+        assert!(is_cloud_init_network_config(text.as_bytes()), "{text}");
         assert_eq!(
-            read_seed_network(text.as_bytes()).unwrap(),
+            parse_cloud_init_network_config(text.as_bytes()).unwrap(),
             expected,
             "{text}"
         );
@@ -71,7 +71,10 @@ config:
          routes: [{to: default, via: 198.51.100.1, onLink: true}, {to: '2001:db8:1::/48', via: '2001:db8::1', metric: 5}]}], \
          nameservers: [198.51.100.53]}",
     );
-    assert_eq!(read_seed_network(seed.as_bytes()).unwrap(), expected);
+    assert_eq!(
+        parse_cloud_init_network_config(seed.as_bytes()).unwrap(),
+        expected
+    );
 }
 
 #[test]
@@ -96,23 +99,25 @@ fn invalid_network_config_value_is_rejected_with_line_and_column() {
         ),
     ] {
         let text = PROXMOX.replacen(old, new, 1);
-        let error = read_seed_network(text.as_bytes()).unwrap_err().to_string();
+        let error = parse_cloud_init_network_config(text.as_bytes())
+            .unwrap_err()
+            .to_string();
         assert!(error.contains(expected), "{error}");
     }
-    assert!(read_seed_network(b"").is_err());
+    assert!(parse_cloud_init_network_config(b"").is_err());
 }
 
 #[test]
 fn machine_config_takes_precedence_over_cloud_init_network_config() {
-    let seed = read_seed_network(PROXMOX.as_bytes()).unwrap();
-    assert_eq!(config_network("{}").with_seed_fallback(&seed), seed);
+    let seed = parse_cloud_init_network_config(PROXMOX.as_bytes()).unwrap();
+    assert_eq!(config_network("{}").with_cloud_init_fallback(&seed), seed);
     let own_dns = config_network("{nameservers: [192.0.2.53], timeServers: [192.0.2.9]}");
-    let merged = own_dns.with_seed_fallback(&seed);
+    let merged = own_dns.with_cloud_init_fallback(&seed);
     assert_eq!(merged.interfaces, seed.interfaces);
     assert_eq!(
         (&merged.nameservers, &merged.time_servers),
         (&own_dns.nameservers, &own_dns.time_servers)
     );
     let own_interface = config_network("{interfaces: [{name: eth0, dhcp: true}]}");
-    assert_eq!(own_interface.with_seed_fallback(&seed), own_interface);
+    assert_eq!(own_interface.with_cloud_init_fallback(&seed), own_interface);
 }

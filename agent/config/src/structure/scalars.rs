@@ -4,7 +4,7 @@ use serde_json::Value;
 
 use super::SchemaWalker;
 use crate::foreign_names;
-use crate::path::{DocumentPath, quote};
+use crate::path::{DocumentPath, quote_and_truncate};
 use crate::problem::ValueError;
 use crate::scalar;
 use crate::suggest::closest_match;
@@ -12,7 +12,7 @@ use crate::typography;
 use crate::yaml::{YamlNode, YamlValue};
 
 impl SchemaWalker<'_, '_> {
-    pub(super) fn enum_value(
+    pub(super) fn parse_enum_value(
         &mut self,
         node: &YamlNode,
         choices: &[(&str, &str)],
@@ -22,7 +22,7 @@ impl SchemaWalker<'_, '_> {
         if choices.iter().any(|(word, _)| *word == text) {
             return Some(Value::String(text));
         }
-        if let Some(error) = typography::check_pasted_chars(&text) {
+        if let Some(error) = typography::check_curly_quotes_and_invisibles(&text) {
             self.report.reject_subtree_at(node.place, path, error);
             return None;
         }
@@ -35,7 +35,10 @@ impl SchemaWalker<'_, '_> {
         let suggestion = foreign_names::equivalent_value(&text, known())
             .or_else(|| closest_match(&text, known()));
         let error = ValueError {
-            message: format!("invalid value {}; expected one of {all}", quote(&text)),
+            message: format!(
+                "invalid value {}; expected one of {all}",
+                quote_and_truncate(&text)
+            ),
             hint: suggestion.map(|suggestion| format!("did you mean {suggestion}?")),
             conflicts_with_pod_subnet: false,
         };
@@ -43,7 +46,7 @@ impl SchemaWalker<'_, '_> {
         None
     }
 
-    pub(super) fn boolean(&mut self, node: &YamlNode, path: &DocumentPath) -> Option<Value> {
+    pub(super) fn parse_boolean(&mut self, node: &YamlNode, path: &DocumentPath) -> Option<Value> {
         let written = match &node.body {
             YamlValue::Scalar { text, plain: true } => scalar::parse_yaml12_scalar(text),
             _ => None,
@@ -62,7 +65,7 @@ impl SchemaWalker<'_, '_> {
         }
     }
 
-    pub(super) fn integer(
+    pub(super) fn parse_integer_in_range(
         &mut self,
         node: &YamlNode,
         schema: &Value,

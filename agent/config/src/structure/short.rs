@@ -76,7 +76,7 @@ fn entry(at: &YamlNode, name: &str, text: &str, plain: bool) -> (YamlKey, YamlNo
 
 /// Returns a hint on how to write the mapping. The hint lists the fields if there are at most
 /// eight.
-pub(super) fn mapping_hint(schema: &Value) -> String {
+pub(super) fn mapping_syntax_hint(schema: &Value) -> String {
     const MAX_LISTED_FIELDS: usize = 8;
     let properties = resolve_ref(schema)
         .get("properties")

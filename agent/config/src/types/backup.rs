@@ -12,12 +12,12 @@ pub struct EtcdBackupSettings {
     /// The number of backups that each machine keeps locally.
     pub keep: usize,
     /// The S3 bucket that backups are also uploaded to, if any.
-    pub store: Option<BackupStore>,
+    pub store: Option<S3BackupStore>,
 }
 
 /// An S3-compatible bucket that stores etcd backups.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct BackupStore {
+pub struct S3BackupStore {
     /// The URL of the S3 service, without the bucket and without a trailing slash.
     pub endpoint: String,
     /// The S3 region of the bucket.

@@ -120,7 +120,7 @@ impl NetworkAddon {
     /// Whether the agent maintains routes to the pods of other nodes. This requires all nodes to be
     /// on the same layer 2 network.
     #[must_use]
-    pub const fn routes_between_nodes(&self) -> bool {
+    pub const fn agent_routes_between_nodes(&self) -> bool {
         match self {
             Self::Bridge => true,
             Self::None | Self::Manifests(_) => false,
@@ -130,7 +130,7 @@ impl NetworkAddon {
     /// Whether the agent masquerades (SNATs) pod traffic that leaves the cluster to the node's
     /// address.
     #[must_use]
-    pub const fn masquerades(&self) -> bool {
+    pub const fn agent_masquerades_pod_traffic(&self) -> bool {
         match self {
             Self::Bridge => true,
             Self::None | Self::Manifests(_) => false,
@@ -139,7 +139,7 @@ impl NetworkAddon {
 
     /// Whether the controller manager must allocate a pod CIDR to each node.
     #[must_use]
-    pub const fn needs_node_subnets(&self) -> bool {
+    pub const fn needs_per_node_pod_cidrs(&self) -> bool {
         match self {
             Self::Bridge => true,
             Self::None | Self::Manifests(_) => false,

@@ -32,7 +32,7 @@ impl ComponentKind {
 
     /// Returns the name of the component's binary, such as `kube-apiserver`.
     #[must_use]
-    pub const fn name(self) -> &'static str {
+    pub const fn binary_name(self) -> &'static str {
         match self {
             Self::Containerd => "containerd",
             Self::Kubelet => "kubelet",
@@ -45,7 +45,7 @@ impl ComponentKind {
 
     /// Returns the path of the component's config section, such as `cluster.apiServer`.
     #[must_use]
-    pub const fn config_section(self) -> &'static str {
+    pub const fn config_section_path(self) -> &'static str {
         match self {
             Self::Containerd => "machine.containerd",
             Self::Kubelet => "machine.kubelet",
@@ -59,6 +59,6 @@ impl ComponentKind {
 
 impl fmt::Display for ComponentKind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.name())
+        f.write_str(self.binary_name())
     }
 }

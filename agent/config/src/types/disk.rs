@@ -18,7 +18,7 @@ pub struct DiskSelector {
     /// The disk's model name. May contain the wildcards `*` and `?`.
     pub model: Option<String>,
     /// The disk's size, or a lower or upper limit for the size.
-    pub size: Option<DiskSize>,
+    pub size: Option<DiskSizeRange>,
     /// The path of the block device, or of a symlink to it.
     pub path: Option<String>,
 }
@@ -26,7 +26,7 @@ pub struct DiskSelector {
 impl DiskSelector {
     /// Whether the selector has a globally unique identifier: a serial number or a WWN.
     #[must_use]
-    pub fn has_unique_id(&self) -> bool {
+    pub fn has_serial_or_wwn(&self) -> bool {
         self.serial.is_some() || self.wwn.is_some()
     }
 
@@ -93,7 +93,7 @@ pub fn is_system_partition(name: &str) -> bool {
 /// A disk size such as `480GB`, or a size limit such as `>= 1TB`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
-pub struct DiskSize {
+pub struct DiskSizeRange {
     text: String,
     /// The smallest matching disk size in bytes.
     least: u64,
@@ -116,7 +116,7 @@ const UNITS: [(&str, u64); 8] = [
     ("ti", 1 << 40),
 ];
 
-impl DiskSize {
+impl DiskSizeRange {
     /// Returns the size in bytes, or `None` if this is a limit such as `>= 1TB`.
     #[must_use]
     pub fn exact_bytes(&self) -> Option<u64> {
@@ -131,7 +131,7 @@ impl DiskSize {
     }
 }
 
-impl TryFrom<String> for DiskSize {
+impl TryFrom<String> for DiskSizeRange {
     type Error = ValueError;
 
     fn try_from(text: String) -> Result<Self, ValueError> {
@@ -139,19 +139,19 @@ impl TryFrom<String> for DiskSize {
     }
 }
 
-impl From<DiskSize> for String {
-    fn from(size: DiskSize) -> Self {
+impl From<DiskSizeRange> for String {
+    fn from(size: DiskSizeRange) -> Self {
         size.text
     }
 }
 
-impl FromStr for DiskSize {
+impl FromStr for DiskSizeRange {
     type Err = ValueError;
 
     fn from_str(text: &str) -> Result<Self, ValueError> {
         let invalid_size = || {
             ValueError::new("is not a valid disk size")
-                .hint("write a size such as 480GB, 8GiB or \">= 1TB\"")
+                .with_hint("write a size such as 480GB, 8GiB or \">= 1TB\"")
         };
         let rest = text.trim_start_matches(['<', '>', '=']);
         let operator = &text[..text.len() - rest.len()];
@@ -192,7 +192,7 @@ impl FromStr for DiskSize {
     }
 }
 
-impl fmt::Display for DiskSize {
+impl fmt::Display for DiskSizeRange {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.text)
     }
@@ -217,7 +217,7 @@ mod tests {
             ("<= 1TB", 1_000_000_000_000, true),
         ] {
             assert_eq!(
-                text.parse::<DiskSize>().unwrap().matches_size(bytes),
+                text.parse::<DiskSizeRange>().unwrap().matches_size(bytes),
                 fits,
                 "{text} {bytes}"
             );
@@ -236,7 +236,7 @@ mod tests {
             "1 T B",
             "½TB",
         ] {
-            assert!(text.parse::<DiskSize>().is_err(), "{text}");
+            assert!(text.parse::<DiskSizeRange>().is_err(), "{text}");
         }
     }
 }

@@ -16,7 +16,7 @@ pub struct Endpoint {
 
 impl Endpoint {
     /// The Kubernetes API port that is used if the config specifies none.
-    pub const DEFAULT_PORT: u16 = 6443;
+    pub const DEFAULT_KUBERNETES_API_PORT: u16 = 6443;
 
     /// Returns the DNS name or IP address. An IPv6 address has no brackets.
     #[must_use]
@@ -49,28 +49,31 @@ impl FromStr for Endpoint {
         const FORMAT_HINT: &str = "write host:port, for example 10.0.2.15:6443 or [fd00::1]:6443";
         if text.contains("://") || text.contains('/') {
             let hint = hint_for_url(text).unwrap_or_else(|| FORMAT_HINT.to_owned());
-            return Err(ValueError::new("must be host:port, not a URL").hint(hint));
+            return Err(ValueError::new("must be host:port, not a URL").with_hint(hint));
         }
         let (host, port) = if let Some(rest) = text.strip_prefix('[') {
             let (host, after) = rest.split_once(']').ok_or_else(|| {
-                ValueError::new("has no closing bracket after the IPv6 address").hint(FORMAT_HINT)
+                ValueError::new("has no closing bracket after the IPv6 address")
+                    .with_hint(FORMAT_HINT)
             })?;
             host.parse::<Ipv6Addr>().map_err(|_| {
                 ValueError::new("must have a valid IPv6 address between the brackets")
-                    .hint(FORMAT_HINT)
+                    .with_hint(FORMAT_HINT)
             })?;
             match after.strip_prefix(':') {
                 Some(port) => (host, Some(port)),
                 None if after.is_empty() => (host, None),
                 None => {
-                    return Err(ValueError::new("must have the form host:port").hint(FORMAT_HINT));
+                    return Err(
+                        ValueError::new("must have the form host:port").with_hint(FORMAT_HINT)
+                    );
                 }
             }
         } else if text.parse::<Ipv6Addr>().is_ok() {
             // Ambiguous: the last group could be part of the address or the port.
             if text.ends_with(":6443") {
                 return Err(
-                    ValueError::new("is an IPv6 address without brackets").hint(FORMAT_HINT)
+                    ValueError::new("is an IPv6 address without brackets").with_hint(FORMAT_HINT)
                 );
             }
             (text, None)
@@ -81,35 +84,35 @@ impl FromStr for Endpoint {
             }
         };
         let port = match port {
-            None => Self::DEFAULT_PORT,
+            None => Self::DEFAULT_KUBERNETES_API_PORT,
             Some(port) => port
                 .parse()
                 .ok()
                 .filter(|number| *number > 0 && port.bytes().all(|byte| byte.is_ascii_digit()))
                 .ok_or_else(|| {
-                    ValueError::new("has an invalid port").hint("use a port between 1 and 65535")
+                    ValueError::new("has an invalid port")
+                        .with_hint("use a port between 1 and 65535")
                 })?,
         };
         let host = match host.parse::<IpAddr>() {
             Ok(IpAddr::V6(ip)) if ip.to_ipv4_mapped().is_some() => {
-                return Err(
-                    ValueError::new("must not be an IPv4-mapped IPv6 address").hint(FORMAT_HINT)
-                );
+                return Err(ValueError::new("must not be an IPv4-mapped IPv6 address")
+                    .with_hint(FORMAT_HINT));
             }
             Ok(ip) if ip.is_unspecified() || ip.is_multicast() || ip == Ipv4Addr::BROADCAST => {
                 return Err(ValueError::new(
                     "must not be an unspecified, multicast or broadcast address",
                 )
-                .hint(FORMAT_HINT));
+                .with_hint(FORMAT_HINT));
             }
             Ok(ip) => ip.to_string(),
             Err(_) if looks_like_ipv4(host) => {
-                return Err(ValueError::new("is not a valid IPv4 address").hint(FORMAT_HINT));
+                return Err(ValueError::new("is not a valid IPv4 address").with_hint(FORMAT_HINT));
             }
             Err(_) => {
                 check_dns_subdomain(host).map_err(|error| {
                     ValueError::new(format!("has a hostname that {}", error.message))
-                        .hint(FORMAT_HINT)
+                        .with_hint(FORMAT_HINT)
                 })?;
                 host.to_owned()
             }
@@ -133,7 +136,9 @@ fn hint_for_url(url: &str) -> Option<String> {
     Some(if has_port {
         format!("write {endpoint} instead")
     } else {
-        format!("write the endpoint as {endpoint}, or use port 443 if the URL refers to the default HTTPS port")
+        format!(
+            "write the endpoint as {endpoint}, or use port 443 if the URL refers to the default HTTPS port"
+        )
     })
 }
 

@@ -28,17 +28,16 @@ impl FromStr for Hostname {
                 "is too long for a hostname: {} characters",
                 text.len()
             ))
-            .hint("a hostname can have at most 63 characters"));
+            .with_hint("a hostname can have at most 63 characters"));
         }
         check_dns_subdomain(text)?;
         if text.parse::<std::net::IpAddr>().is_ok() {
             return Err(ValueError::new("must be a hostname, not an IP address")
-                .hint("use a hostname such as cp1"));
+                .with_hint("use a hostname such as cp1"));
         }
         if text == "localhost" {
-            return Err(
-                ValueError::new("must not be localhost").hint("use a unique hostname such as cp1")
-            );
+            return Err(ValueError::new("must not be localhost")
+                .with_hint("use a unique hostname such as cp1"));
         }
         Ok(Self(text.to_owned()))
     }
@@ -62,7 +61,7 @@ pub fn check_dns_label(text: &str) -> Result<(), ValueError> {
     const HINT: &str =
         "use 1 to 63 characters from a-z, 0-9 and -, starting and ending with a letter or digit";
     if text.is_empty() {
-        return Err(ValueError::new("must not be empty").hint(HINT));
+        return Err(ValueError::new("must not be empty").with_hint(HINT));
     }
     let invalid_char = text
         .chars()
@@ -75,14 +74,16 @@ pub fn check_dns_label(text: &str) -> Result<(), ValueError> {
             }
             _ => String::new(),
         };
-        return Err(ValueError::new(format!("is not a valid RFC 1123 label{detail}")).hint(HINT));
+        return Err(
+            ValueError::new(format!("is not a valid RFC 1123 label{detail}")).with_hint(HINT),
+        );
     }
     if text.bytes().any(|byte| byte.is_ascii_uppercase()) {
         return Err(ValueError::new("must not contain upper-case letters")
-            .hint("write the name in lower case, as RFC 1123 labels in Kubernetes require"));
+            .with_hint("write the name in lower case, as RFC 1123 labels in Kubernetes require"));
     }
     if text.starts_with('-') || text.ends_with('-') {
-        return Err(ValueError::new("must not start or end with a hyphen").hint(HINT));
+        return Err(ValueError::new("must not start or end with a hyphen").with_hint(HINT));
     }
     Ok(())
 }
@@ -97,7 +98,7 @@ pub(crate) fn check_dns_subdomain(text: &str) -> Result<(), ValueError> {
     if !text.is_empty() && text.split('.').any(str::is_empty) {
         let error =
             ValueError::new("must not start or end with a dot, or contain two dots in a row");
-        return Err(error.hint("write DNS names without the trailing dot"));
+        return Err(error.with_hint("write DNS names without the trailing dot"));
     }
     text.split('.').try_for_each(check_dns_label)
 }

@@ -6,7 +6,7 @@ use super::KubernetesVersion;
 /// The Kubernetes components have different versions while a rollout upgrades them one after
 /// another.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct ImageVersions {
+pub struct RunningComponentVersions {
     /// The version of kube-apiserver.
     pub api_server: KubernetesVersion,
     /// The version of the controller manager, the scheduler and the add-ons in the cluster.

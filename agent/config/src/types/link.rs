@@ -34,7 +34,7 @@ impl VirtualLink {
     /// Returns the member interfaces of a bond, bridge or VRF. Only members of a VRF can have their
     /// own addresses.
     #[must_use]
-    pub fn members(&self) -> &[InterfaceSelector] {
+    pub fn member_interfaces(&self) -> &[InterfaceSelector] {
         match self {
             Self::Bond(bond) => &bond.interfaces,
             Self::Bridge(interfaces) | Self::Vrf { interfaces, .. } => interfaces,

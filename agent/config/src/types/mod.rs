@@ -21,18 +21,18 @@ mod syslog;
 mod version;
 mod virtual_ip;
 
-pub use backup::{BackupStore, EtcdBackupSettings};
+pub use backup::{EtcdBackupSettings, S3BackupStore};
 pub use component::{
     Arg, COMPONENT_FILES_DIR, ComponentSettings, HostVolume, NetworkAddon, PathType,
 };
 pub use component_kind::ComponentKind;
-pub use disk::{DataVolume, DiskSelector, DiskSize, is_system_partition};
+pub use disk::{DataVolume, DiskSelector, DiskSizeRange, is_system_partition};
 pub use endpoint::Endpoint;
 pub use etcd::EtcdRunAs;
 pub use firewall::{FirewallSettings, IngressRule, Transport};
 pub use hardware::HardwareSettings;
 pub use hostname::Hostname;
-pub use image_versions::ImageVersions;
+pub use image_versions::RunningComponentVersions;
 pub use kubelet::{KubeletSettings, Taint, TaintEffect, WORKER_ROLE_LABEL};
 pub use link::{Bond, BondMode, HashPolicy, LacpRate, VirtualLink};
 pub use network::is_link_local;
@@ -40,8 +40,8 @@ pub use network::{Cidr, Interface, InterfaceSelector, NetworkSettings, Route, Ro
 pub use proxy::{KubeProxySettings, ProxyMode};
 pub use role::Role;
 pub use runtime::{
-    ComponentSource, ContainerdSettings, EMBEDDED_IMAGE, OutgoingProxy, RegistryMirror,
-    RegistryTlsSettings,
+    ComponentSource, ContainerdSettings, EMBEDDED_CONTAINER_IMAGE_NAME, OutgoingProxy,
+    RegistryMirror, RegistryTlsSettings,
 };
 pub use san::SubjectAltName;
 pub use syslog::SyslogSettings;

@@ -37,7 +37,7 @@ impl NetworkSettings {
     /// Returns these settings, with the network of a NoCloud seed filled in if no interface is
     /// configured. Configured DNS settings take precedence over the seed's.
     #[must_use]
-    pub fn with_seed_fallback(&self, seed: &Self) -> Self {
+    pub fn with_cloud_init_fallback(&self, seed: &Self) -> Self {
         let mut merged = self.clone();
         if self.interfaces.is_empty() {
             merged.interfaces.clone_from(&seed.interfaces);
@@ -54,7 +54,7 @@ impl NetworkSettings {
     /// Returns the machine's static addresses, or `None` if there are none or any interface uses
     /// DHCP.
     #[must_use]
-    pub fn static_addresses(&self) -> Option<Vec<IpAddr>> {
+    pub fn static_addresses_if_no_dhcp(&self) -> Option<Vec<IpAddr>> {
         let all = self.interfaces.iter().flat_map(|i| &i.addresses);
         let all: Vec<_> = all.map(IpNet::addr).collect();
         let known = !all.is_empty() && self.interfaces.iter().all(|i| !i.dhcp);

@@ -6,7 +6,7 @@ use serde_json::{Map, Value};
 
 /// The name of the container image that is embedded in the OS image. It contains only the OS
 /// image's verified binaries.
-pub const EMBEDDED_IMAGE: &str = "localhost/machined/embedded:1";
+pub const EMBEDDED_CONTAINER_IMAGE_NAME: &str = "localhost/machined/embedded:1";
 
 /// The containerd settings from the config, which are applied on top of the defaults.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -15,7 +15,7 @@ pub struct ContainerdSettings {
     pub registry_mirrors: BTreeMap<String, RegistryMirror>,
     /// The TLS verification settings of registries and mirrors, by host.
     pub registries: BTreeMap<String, RegistryTlsSettings>,
-    /// The pod sandbox (pause) image. Defaults to [`EMBEDDED_IMAGE`].
+    /// The pod sandbox (pause) image. Defaults to [`EMBEDDED_CONTAINER_IMAGE_NAME`].
     pub sandbox_image: String,
     /// Whether containerd confines containers with AppArmor.
     pub app_armor: bool,
@@ -28,7 +28,7 @@ impl Default for ContainerdSettings {
         Self {
             registry_mirrors: BTreeMap::new(),
             registries: BTreeMap::new(),
-            sandbox_image: EMBEDDED_IMAGE.to_owned(),
+            sandbox_image: EMBEDDED_CONTAINER_IMAGE_NAME.to_owned(),
             app_armor: false,
             extra_config: Map::new(),
         }

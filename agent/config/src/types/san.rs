@@ -19,23 +19,25 @@ impl FromStr for SubjectAltName {
     type Err = ValueError;
 
     fn from_str(text: &str) -> Result<Self, ValueError> {
-        const FORMAT_HINT: &str = "write the certificate SAN as a DNS name or an IP address, without a port";
+        const FORMAT_HINT: &str =
+            "write the certificate SAN as a DNS name or an IP address, without a port";
         if let Ok(ip) = text.parse() {
             return Ok(Self::Ip(ip));
         }
         if text.contains("://") {
             return Err(
-                ValueError::new("must be a DNS name or IP address, not a URL")
-                    .hint("write only the hostname as the certificate SAN, without https:// and the port"),
+                ValueError::new("must be a DNS name or IP address, not a URL").with_hint(
+                    "write only the hostname as the certificate SAN, without https:// and the port",
+                ),
             );
         }
         let name = text.strip_prefix("*.").unwrap_or(text);
         if looks_like_ipv4(name) {
-            return Err(ValueError::new("is not a valid IPv4 address").hint(FORMAT_HINT));
+            return Err(ValueError::new("is not a valid IPv4 address").with_hint(FORMAT_HINT));
         }
         check_dns_subdomain(name).map_err(|error| {
             ValueError::new(error.message)
-                .hint(error.hint.unwrap_or_else(|| FORMAT_HINT.to_owned()))
+                .with_hint(error.hint.unwrap_or_else(|| FORMAT_HINT.to_owned()))
         })?;
         Ok(Self::Dns(text.to_owned()))
     }

@@ -16,7 +16,7 @@ pub struct KubernetesVersion {
 
 impl KubernetesVersion {
     /// The oldest Kubernetes minor version (1.20) that this build can generate configuration for.
-    pub const OLDEST_MINOR: u16 = 20;
+    pub const OLDEST_ACCEPTED_MINOR: u16 = 20;
     /// The newest Kubernetes minor version (1.37) that this build can generate configuration for.
     pub const NEWEST_MINOR: u16 = 37;
     /// The oldest supported minor version. Like upstream Kubernetes, this project supports the
@@ -33,7 +33,7 @@ impl KubernetesVersion {
     /// Parses a version without a patch number, such as `v1.37`. The patch number is that of
     /// [`Self::NEWEST`] for the newest minor version, and 0 otherwise.
     #[must_use]
-    pub fn parse_minor(text: &str) -> Option<Self> {
+    pub fn parse_without_patch(text: &str) -> Option<Self> {
         let minor = text.strip_prefix("v1.")?;
         if minor.is_empty() || !minor.bytes().all(|byte| byte.is_ascii_digit()) {
             return None;
@@ -53,8 +53,12 @@ impl KubernetesVersion {
     }
 
     /// Returns the range of accepted versions as text for messages.
-    pub(crate) fn known_range() -> String {
-        format!("v1.{} to v1.{}", Self::OLDEST_MINOR, Self::NEWEST_MINOR)
+    pub(crate) fn accepted_range_text() -> String {
+        format!(
+            "v1.{} to v1.{}",
+            Self::OLDEST_ACCEPTED_MINOR,
+            Self::NEWEST_MINOR
+        )
     }
 
     /// Returns the major version, which is always 1.
@@ -76,7 +80,7 @@ impl KubernetesVersion {
 
     /// Whether this version is 1.`minor` or newer. Version-dependent behavior uses this check.
     #[must_use]
-    pub fn at_least(self, minor: u16) -> bool {
+    pub fn is_at_least_minor(self, minor: u16) -> bool {
         self.minor >= minor
     }
 }
@@ -86,8 +90,10 @@ impl FromStr for KubernetesVersion {
 
     fn from_str(text: &str) -> Result<Self, ValueError> {
         let format_error = || {
-            ValueError::new("is not a valid Kubernetes version")
-                .hint(format!("write a Kubernetes version such as {}", Self::NEWEST))
+            ValueError::new("is not a valid Kubernetes version").with_hint(format!(
+                "write a Kubernetes version such as {}",
+                Self::NEWEST
+            ))
         };
         let numbers = text.strip_prefix('v').unwrap_or(text);
         // Suffixes such as `-rc.1` are rejected: pre-releases are short-lived, and checks by minor
@@ -110,14 +116,17 @@ impl FromStr for KubernetesVersion {
         };
         if !text.starts_with('v') {
             return Err(ValueError::new("the Kubernetes version must start with v")
-                .hint(format!("write v{numbers}")));
+                .with_hint(format!("write v{numbers}")));
         }
-        let known = Self::OLDEST_MINOR..=Self::NEWEST_MINOR;
+        let known = Self::OLDEST_ACCEPTED_MINOR..=Self::NEWEST_MINOR;
         if version.major != 1 || !known.contains(&version.minor) {
             return Err(ValueError::new(format!(
                 "Kubernetes {version} is not supported by this build"
             ))
-            .hint(format!("use a version from {}", Self::known_range())));
+            .with_hint(format!(
+                "use a version from {}",
+                Self::accepted_range_text()
+            )));
         }
         Ok(version)
     }

@@ -25,7 +25,7 @@ pub(super) fn host_warnings(config: &MachineConfig) -> impl Iterator<Item = Stri
 /// Warns if the machine has no DNS server. DNS servers come only from DHCP or the config.
 fn missing_nameservers(config: &MachineConfig) -> Option<String> {
     let network = config.network();
-    let none = network.nameservers.is_empty() && network.static_addresses().is_some();
+    let none = network.nameservers.is_empty() && network.static_addresses_if_no_dhcp().is_some();
     none.then(|| {
         "machine.network has static addresses but no nameservers: the hostnames of registries and time servers cannot be resolved"
             .to_owned()
@@ -34,7 +34,7 @@ fn missing_nameservers(config: &MachineConfig) -> Option<String> {
 
 fn missing_default_route(config: &MachineConfig) -> Option<String> {
     let network = config.network();
-    network.static_addresses()?;
+    network.static_addresses_if_no_dhcp()?;
     let mut routes = network.interfaces.iter().flat_map(|i| &i.routes);
     (!routes.any(|route| route.to.prefix_len() == 0)).then(|| {
         "machine.network has static addresses but no default route: the machine can reach only its local networks"
@@ -43,7 +43,7 @@ fn missing_default_route(config: &MachineConfig) -> Option<String> {
 }
 
 fn no_matching_node_address(config: &MachineConfig) -> Option<String> {
-    let fixed = config.network().static_addresses()?;
+    let fixed = config.network().static_addresses_if_no_dhcp()?;
     let none = !fixed.iter().any(|ip| config.is_allowed_node_ip(*ip));
     (none && config.kubelet().node_ip.is_none()).then(|| {
         "machine.nodeAddress.subnets matches none of the machine's addresses: the node will have no IP address".to_owned()
@@ -148,7 +148,8 @@ mod tests {
                  cluster:\n  name: demo\n  id: 0123456789abcdef\n  controlPlaneEndpoint: 10.0.0.10\n  \
                  kubernetesVersion: v1.37.3\n"
             );
-            super::super::warnings(&crate::read(text.as_bytes()).unwrap().config).join("\n")
+            super::super::warnings(&crate::parse_and_validate(text.as_bytes()).unwrap().config)
+                .join("\n")
         };
         let network = |more: &str, other: &str| {
             format!(

@@ -30,7 +30,7 @@ pub(super) fn network_warnings(config: &MachineConfig) -> impl Iterator<Item = S
 /// Warns if the machine has no time server. Time servers come only from DHCP or the config.
 fn missing_time_servers(config: &MachineConfig) -> Option<String> {
     let network = config.network();
-    let none = network.time_servers.is_empty() && network.static_addresses().is_some();
+    let none = network.time_servers.is_empty() && network.static_addresses_if_no_dhcp().is_some();
     none.then(|| {
         "machine.network has static addresses but no timeServers: the machine's clock will not be synchronized"
             .to_owned()
@@ -61,7 +61,7 @@ fn cluster_on_other_interface(config: &MachineConfig) -> Option<String> {
     let (network, ipv4) = (config.network(), nodes_use_ipv4(config));
     let vip = config.virtual_ip().map(|vip| vip.address);
     let endpoint = config.control_plane_endpoint().ip();
-    let others = config.control_planes().iter().copied();
+    let others = config.control_plane_addresses().iter().copied();
     let mut known = vip.into_iter().chain(endpoint).chain(others);
     let cluster =
         known.find(|ip| ip.is_ipv4() == ipv4 && !ip.is_loopback() && !is_link_local(*ip))?;
@@ -91,7 +91,7 @@ fn dhcp_with_generated_mac(config: &MachineConfig) -> Option<String> {
         .filter(|interface| interface.dhcp)
         .find_map(|interface| {
             let virtual_link = interface.virtual_link.as_ref()?;
-            let first = virtual_link.members().first().filter(is_nic)?;
+            let first = virtual_link.member_interfaces().first().filter(is_nic)?;
             let known = matches!(first, InterfaceSelector::HardwareAddress(_));
             (!known && !matches!(virtual_link, VirtualLink::Vrf { .. }))
                 .then_some((&interface.selector, first))
@@ -138,7 +138,9 @@ fn is_in_vrf(interface: &Interface, network: &NetworkSettings) -> bool {
         .filter_map(|one| one.virtual_link.as_ref());
     virtual_link.any(|virtual_link| {
         matches!(virtual_link, VirtualLink::Vrf { .. })
-            && virtual_link.members().contains(&interface.selector)
+            && virtual_link
+                .member_interfaces()
+                .contains(&interface.selector)
     })
 }
 
@@ -216,7 +218,7 @@ fn firewalled_metrics_ports(config: &MachineConfig) -> Option<String> {
 }
 
 fn proxy_metrics_port(config: &MachineConfig) -> Option<u16> {
-    let proxy = config.proxy();
+    let proxy = config.kube_proxy();
     let configured = proxy.extra_config.get("metricsBindAddress")?.as_str()?;
     let address = configured.parse::<SocketAddr>().ok();
     let address = address.or_else(|| Some(SocketAddr::new(configured.parse().ok()?, 10249)))?;
@@ -242,7 +244,8 @@ mod tests {
              machine:\n  role: {role}\n  hostname: n1\n  network: {{timeServers: [10.0.0.1]{network}}}\n\
              cluster:\n  name: demo\n  id: 0123456789abcdef\n  kubernetesVersion: v1.37.3\n  {cluster}\n"
         );
-        super::super::warnings(&crate::read(text.as_bytes()).unwrap().config).join("\n")
+        super::super::warnings(&crate::parse_and_validate(text.as_bytes()).unwrap().config)
+            .join("\n")
     }
 
     #[test]

@@ -10,7 +10,7 @@ const MIN_EXPECTED_NODES: u32 = 8;
 
 /// Warns if the pod subnet has space for only a few nodes. Each node needs its own pod CIDR from
 /// the subnet to run pods.
-pub(super) fn small_pod_subnet(config: &MachineConfig) -> Option<String> {
+pub(super) fn small_pod_subnet_warning(config: &MachineConfig) -> Option<String> {
     let args = &config.controller_manager().extra_args;
     let allocates = !args
         .iter()
@@ -52,8 +52,10 @@ mod tests {
                  cluster:\n  name: demo\n  id: 0123456789abcdef\n  controlPlaneEndpoint: api.example\n  \
                  kubernetesVersion: v1.37.3\n  {cluster}\n"
             );
-            super::small_pod_subnet(&crate::read(text.as_bytes()).unwrap().config)
-                .unwrap_or_default()
+            super::small_pod_subnet_warning(
+                &crate::parse_and_validate(text.as_bytes()).unwrap().config,
+            )
+            .unwrap_or_default()
         };
         let range = |range: &str| {
             let services = if range.contains(',') {

@@ -19,7 +19,7 @@ fn warns_if_an_etcd_machine_is_missing_from_the_etcd_member_list() {
              controlPlaneEndpoint: api.demo.example\n  kubernetesVersion: v1.37.3\n  \
              etcd: {{members: [10.0.2.21]}}\n"
         );
-        let bundle = crate::read(text.as_bytes()).unwrap();
+        let bundle = crate::parse_and_validate(text.as_bytes()).unwrap();
         let mut messages = super::warnings(&bundle.config);
         messages.retain(|text| text.contains("etcd"));
         messages
@@ -48,7 +48,7 @@ fn warns_about_unreachable_endpoints_and_risky_component_settings() {
              cluster:\n  name: demo\n  id: 0123456789abcdef\n  kubernetesVersion: v1.37.3\n  \
              controlPlaneEndpoint: {endpoint}\n"
         );
-        super::warnings(&crate::read(text.as_bytes()).unwrap().config).join("\n")
+        super::warnings(&crate::parse_and_validate(text.as_bytes()).unwrap().config).join("\n")
     };
     let two = "10.0.2.11\n  controlPlanes: [10.0.2.11, 10.0.2.12]";
     assert_eq!(warned(two, ""), "");
@@ -79,7 +79,7 @@ fn warns_about_unreachable_endpoints_and_risky_component_settings() {
              cluster:\n  name: demo\n  id: 0123456789abcdef\n  kubernetesVersion: v1.20.2\n  \
              controlPlaneEndpoint: api.example\n{more}"
         );
-        old_version_warnings(&crate::read(text.as_bytes()).unwrap().config)
+        old_version_warnings(&crate::parse_and_validate(text.as_bytes()).unwrap().config)
     };
     let dual = "  networking: {podSubnet: '10.244.0.0/16,fd00:10:244::/56', \
                 serviceSubnet: '10.96.0.0/16,fd00:10:96::/112'}\n";
@@ -92,7 +92,7 @@ fn warns_about_unreachable_endpoints_and_risky_component_settings() {
              cluster:\n  name: demo\n  id: 0123456789abcdef\n  kubernetesVersion: v1.20.2\n  \
              controlPlaneEndpoint: api.example\n"
         );
-        old_version_warnings(&crate::read(text.as_bytes()).unwrap().config)
+        old_version_warnings(&crate::parse_and_validate(text.as_bytes()).unwrap().config)
     };
     assert!(kubelet("").contains("kubelet 1.20 will not start unless"));
     assert_eq!(kubelet(", featureGates: {GracefulNodeShutdown: true}"), "");
@@ -118,7 +118,7 @@ fn warns_if_leader_election_is_off_with_several_control_planes() {
              controlPlanes: [{control_planes}]\n  \
              scheduler: {{extraArgs: [{{name: leader-elect, value: \"false\"}}]}}\n"
         );
-        super::warnings(&crate::read(text.as_bytes()).unwrap().config)
+        super::warnings(&crate::parse_and_validate(text.as_bytes()).unwrap().config)
     };
     assert!(warned("10.0.2.11, 10.0.2.12")[0].contains("cluster.scheduler"));
     assert_eq!(warned("10.0.2.11"), [""; 0]);
@@ -161,7 +161,7 @@ fn warns_if_s3_backups_are_unencrypted_or_not_post_quantum_secure() {
              kubernetesVersion: v1.37.3\n  \
              etcd: {{backup: {{s3: {{endpoint: https://s3.example, bucket: demo{recipients}}}}}}}\n"
         );
-        super::warnings(&crate::read(text.as_bytes()).unwrap().config)
+        super::warnings(&crate::parse_and_validate(text.as_bytes()).unwrap().config)
     };
     assert!(warned("")[0].contains("every Secret"));
     let classic_key = "age1ql3z7hjy54pw3hyww5ayyfg7zqgvc7w3j2elw8zmrj2kg5sfn9aqmcac8p";

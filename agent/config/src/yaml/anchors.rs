@@ -19,12 +19,12 @@ impl Anchors {
 
     /// Returns the number of values under an anchor, or `None` if the anchored value is incomplete,
     /// as with a recursive alias.
-    pub(super) fn size(&self, anchor: usize) -> Option<usize> {
+    pub(super) fn anchored_node_count(&self, anchor: usize) -> Option<usize> {
         self.0.get(&anchor).map(size)
     }
 
     /// Returns a copy of the anchored value, with `place` as its source position.
-    pub(super) fn resolve_at(&self, anchor: usize, place: SourcePosition) -> Option<YamlNode> {
+    pub(super) fn copy_for_alias(&self, anchor: usize, place: SourcePosition) -> Option<YamlNode> {
         let node = self.0.get(&anchor)?.clone();
         Some(YamlNode { place, ..node })
     }

@@ -109,7 +109,7 @@ impl YamlNode {
     }
 
     /// Returns the list's entries, or an empty slice if this is not a list.
-    pub fn entries(&self) -> &[YamlNode] {
+    pub fn list_entries(&self) -> &[YamlNode] {
         match &self.body {
             YamlValue::List(entries) => entries,
             _ => &[],

@@ -8,7 +8,7 @@ use super::super::draft::field_path;
 use super::super::input::{InputSection, InputValue, ValueOrigin};
 use super::super::state::ImportState;
 use super::link::positive_integer;
-use super::machine::skip_keys;
+use super::machine::skip_talos_secrets;
 use super::{components, field_text};
 
 pub(super) fn import_cluster(
@@ -17,7 +17,7 @@ pub(super) fn import_cluster(
     state: &mut ImportState,
 ) {
     let to = field_path(&["cluster"]);
-    state.with_section(item, |state, section| {
+    state.import_section_with(item, |state, section| {
         for name in [
             "id",
             "secret",
@@ -29,39 +29,39 @@ pub(super) fn import_cluster(
             "aescbcEncryptionSecret",
             "secretboxEncryptionSecret",
         ] {
-            skip_keys(section.take(name), state);
+            skip_talos_secrets(section.take(name), state);
         }
         state.copy_string(section.take("clusterName"), to.key("name"));
         let control = section.take("controlPlane");
-        state.with_section(control, |state, section| {
+        state.import_section_with(control, |state, section| {
             import_endpoint(section.take("endpoint"), state);
-            skip_api_port(section.take("localAPIServerPort"), state);
+            skip_custom_api_server_port(section.take("localAPIServerPort"), state);
         });
         let net = section.take("network");
-        state.with_section(net, |state, section| {
-            import_subnets(section, state);
+        state.import_section_with(net, |state, section| {
+            import_subnets_and_dns_domain(section, state);
             import_cni(section.take("cni"), options, state);
         });
         components::import_components(section, state);
         for name in ["allowSchedulingOnControlPlanes", "allowSchedulingOnMasters"] {
             if let Some(item) = section.take(name)
-                && state.boolean(&item) == Some(true)
+                && state.expect_boolean(&item) == Some(true)
             {
                 let path = to.key("allowSchedulingOnControlPlanes");
                 state.draft.set(path, true, item.origin);
             }
         }
-        for manifest in state.entries(section.take("inlineManifests")) {
-            state.with_section(Some(manifest), |state, section| {
+        for manifest in state.expect_list(section.take("inlineManifests")) {
+            state.import_section_with(Some(manifest), |state, section| {
                 let _ = section.take("name");
-                self::import_manifest(section.take("contents"), state);
+                self::import_inline_manifest(section.take("contents"), state);
             });
         }
-        for url in state.entries(section.take("extraManifests")) {
+        for url in state.expect_list(section.take("extraManifests")) {
             skip_manifest_url(Some(url), state);
         }
         let provider = section.take("externalCloudProvider");
-        state.with_section(provider, |state, section| {
+        state.import_section_with(provider, |state, section| {
             skip_cloud_provider(section, state)
         });
         for (name, why, instead) in [
@@ -89,7 +89,7 @@ pub(super) fn import_cluster(
 /// Imports the control plane endpoint. Talos uses a URL, so a missing port means 443.
 pub(super) fn import_endpoint(item: Option<InputValue>, state: &mut ImportState) {
     let Some(item) = item else { return };
-    let Some(text) = state.text(&item).filter(|text| !text.is_empty()) else {
+    let Some(text) = state.expect_scalar(&item).filter(|text| !text.is_empty()) else {
         return;
     };
     if let Some((_, ValueOrigin::Flag(flag))) = &state.endpoint {
@@ -110,7 +110,7 @@ pub(super) fn import_endpoint(item: Option<InputValue>, state: &mut ImportState)
         let message = format!(
             "the control plane endpoint is a URL without a port, so it is imported with the HTTPS default as {whole}"
         );
-        state.note(
+        state.record_note(
             &item.origin,
             &message,
             "pass --endpoint HOST:6443 to use the default Kubernetes API port",
@@ -121,15 +121,14 @@ pub(super) fn import_endpoint(item: Option<InputValue>, state: &mut ImportState)
     }
 }
 
-pub(super) fn skip_api_port(item: Option<InputValue>, state: &mut ImportState) {
+pub(super) fn skip_custom_api_server_port(item: Option<InputValue>, state: &mut ImportState) {
     let why = "the API server always listens on port 6443";
-    let instead =
-        "point your load balancer at API server port 6443; the control plane endpoint can use another port";
+    let instead = "point your load balancer at API server port 6443; the control plane endpoint can use another port";
     state.skip_unless_default(item, &["6443", "0"], why, instead);
 }
 
 /// Imports the pod and service subnets, the node CIDR mask sizes and the DNS domain.
-pub(super) fn import_subnets(section: &mut InputSection, state: &mut ImportState) {
+pub(super) fn import_subnets_and_dns_domain(section: &mut InputSection, state: &mut ImportState) {
     let to = field_path(&["cluster", "networking"]);
     state.copy_string(section.take("dnsDomain"), to.key("dnsDomain"));
     for (talos_field, config_field) in [
@@ -140,8 +139,11 @@ pub(super) fn import_subnets(section: &mut InputSection, state: &mut ImportState
             continue;
         };
         let origin = list.origin.clone();
-        let entries = state.entries(Some(list));
-        let texts: Vec<_> = entries.iter().filter_map(|one| state.text(one)).collect();
+        let entries = state.expect_list(Some(list));
+        let texts: Vec<_> = entries
+            .iter()
+            .filter_map(|one| state.expect_scalar(one))
+            .collect();
         state
             .draft
             .set(to.key(config_field), texts.join(","), origin);
@@ -156,7 +158,7 @@ pub(super) fn import_subnets(section: &mut InputSection, state: &mut ImportState
         if let (Some(size), Some(origin)) = (size, origin) {
             let to = field_path(&["cluster", "controllerManager", "extraArgs"]);
             let arg = json!({ "name": flag, "value": size.to_string() });
-            state.draft.add_if_valid(to, arg, origin);
+            state.draft.append_if_valid(to, arg, origin);
         }
     }
 }
@@ -172,7 +174,7 @@ fn import_cni(item: Option<InputValue>, options: &ImportOptions, state: &mut Imp
         );
     }
     if kind == "custom" {
-        state.skip(
+        state.record_skipped(
             &cni.origin,
             "machines do not download CNI manifests",
             "install the pod network with kubectl or cluster.extraManifests",
@@ -183,7 +185,7 @@ fn import_cni(item: Option<InputValue>, options: &ImportOptions, state: &mut Imp
 }
 
 pub(super) fn skip_flannel(item: &InputValue, state: &mut ImportState) {
-    state.skip(
+    state.record_skipped(
         &item.origin,
         "Flannel is replaced by the built-in pod network",
         "pass --network-addon none if you install another pod network",
@@ -191,11 +193,14 @@ pub(super) fn skip_flannel(item: &InputValue, state: &mut ImportState) {
 }
 
 /// Adds an inline manifest to `cluster.extraManifests`.
-pub(super) fn import_manifest(item: Option<InputValue>, state: &mut ImportState) {
+pub(super) fn import_inline_manifest(item: Option<InputValue>, state: &mut ImportState) {
     let Some(item) = item else { return };
-    if let Some(text) = state.text(&item).filter(|text| !text.trim().is_empty()) {
+    if let Some(text) = state
+        .expect_scalar(&item)
+        .filter(|text| !text.trim().is_empty())
+    {
         let to = field_path(&["cluster", "extraManifests"]);
-        state.draft.add_if_valid(to, text.into(), item.origin);
+        state.draft.append_if_valid(to, text.into(), item.origin);
     }
 }
 
@@ -214,7 +219,7 @@ fn skip_cloud_provider(section: &mut InputSection, state: &mut ImportState) {
         "an external cloud provider must be configured on each component",
         "add cloud-provider: external to extraArgs of machine.kubelet and cluster.controllerManager",
     );
-    for url in state.entries(section.take("manifests")) {
+    for url in state.expect_list(section.take("manifests")) {
         skip_manifest_url(Some(url), state);
     }
 }

@@ -9,25 +9,25 @@ use super::super::draft::field_path;
 use super::super::input::{InputSection, InputValue};
 use super::super::state::ImportState;
 use super::super::{args, proxy};
-use super::images::{import_version_from_tag, skip_component_image};
-use super::machine::skip_keys;
+use super::images::{import_kubernetes_version_from_tag, skip_component_image};
+use super::machine::skip_talos_secrets;
 use super::mapping_to_yaml;
 
 pub(super) fn import_components(section: &mut InputSection, state: &mut ImportState) {
     let item = section.take("apiServer");
-    state.with_section(item, |state, section| import_api_server(section, state));
+    state.import_section_with(item, |state, section| import_api_server(section, state));
     let item = section.take("controllerManager");
-    state.with_section(item, |state, section| {
+    state.import_section_with(item, |state, section| {
         import_controller_manager(section, state)
     });
     let item = section.take("scheduler");
-    state.with_section(item, |state, section| import_scheduler(section, state));
+    state.import_section_with(item, |state, section| import_scheduler(section, state));
     let item = section.take("etcd");
-    state.with_section(item, |state, section| import_etcd(section, state));
+    state.import_section_with(item, |state, section| import_etcd(section, state));
     let item = section.take("proxy");
-    state.with_section(item, |state, section| import_kube_proxy(section, state));
+    state.import_section_with(item, |state, section| import_kube_proxy(section, state));
     let item = section.take("coreDNS");
-    state.with_section(item, |state, section| import_core_dns(section, state));
+    state.import_section_with(item, |state, section| import_core_dns(section, state));
 }
 
 pub(super) fn import_api_server(section: &mut InputSection, state: &mut ImportState) {
@@ -67,7 +67,7 @@ pub(super) fn import_api_server(section: &mut InputSection, state: &mut ImportSt
         "startup probes cannot be disabled for control plane pods",
         instead,
     );
-    super::cluster::skip_api_port(section.take("apiPort"), state);
+    super::cluster::skip_custom_api_server_port(section.take("apiPort"), state);
 }
 
 pub(super) fn import_controller_manager(section: &mut InputSection, state: &mut ImportState) {
@@ -103,9 +103,9 @@ pub(super) fn import_scheduler(section: &mut InputSection, state: &mut ImportSta
 
 pub(super) fn import_etcd(section: &mut InputSection, state: &mut ImportState) {
     skip_component_image(section.take("image"), state);
-    skip_keys(section.take("ca"), state);
+    skip_talos_secrets(section.take("ca"), state);
     let to = field_path(&["cluster", "etcd"]);
-    args::import_component(section, ComponentKind::Etcd, &[], &to, state);
+    args::import_extra_args_volumes_envs(section, ComponentKind::Etcd, &[], &to, state);
     for name in ["subnet", "advertisedSubnets", "listenSubnets"] {
         let instead = "machine.nodeAddress.subnets";
         state.skip_unless_default(
@@ -122,14 +122,15 @@ pub(super) fn import_kube_proxy(section: &mut InputSection, state: &mut ImportSt
     let to = field_path(&["cluster", "proxy"]);
     import_disabled_flag(section, to.clone(), state);
     state.copy_string(section.take("mode"), to.key("mode"));
-    let instead = "replace the kube-proxy arguments with the equivalent fields in cluster.proxy.extraConfig";
+    let instead =
+        "replace the kube-proxy arguments with the equivalent fields in cluster.proxy.extraConfig";
     state.skip_unless_default(
         section.take("extraArgs"),
         &[],
         "kube-proxy is configured by its config file, not by arguments",
         instead,
     );
-    proxy::import_proxy_config(section.take("config"), state);
+    proxy::import_kube_proxy_config(section.take("config"), state);
     skip_resources(section, state);
 }
 
@@ -145,8 +146,8 @@ fn import_common_settings(
     to: &DocumentPath,
     state: &mut ImportState,
 ) {
-    import_version_from_tag(section.take("image"), state);
-    args::import_component(section, component, &[], to, state);
+    import_kubernetes_version_from_tag(section.take("image"), state);
+    args::import_extra_args_volumes_envs(section, component, &[], to, state);
     state.skip_unless_default(
         section.take("env"),
         &[],
@@ -166,7 +167,7 @@ fn skip_resources(section: &mut InputSection, state: &mut ImportState) {
 fn import_disabled_flag(section: &mut InputSection, to: DocumentPath, state: &mut ImportState) {
     for (name, off_value) in [("disabled", true), ("enabled", false)] {
         if let Some(item) = section.take(name)
-            && state.boolean(&item) == Some(off_value)
+            && state.expect_boolean(&item) == Some(off_value)
         {
             state.draft.set(to.key("enabled"), false, item.origin);
         }
@@ -184,7 +185,7 @@ fn import_embedded_file(item: Option<InputValue>, to: DocumentPath, state: &mut 
 /// Starts an `AdmissionConfiguration` document, to which the caller adds the plugins.
 pub(super) fn admission_config_writer() -> YamlWriter {
     let mut out = YamlWriter::empty();
-    out.write_value(0, "apiVersion", &Value::from("apiserver.config.k8s.io/v1"));
-    out.write_value(0, "kind", &Value::from("AdmissionConfiguration"));
+    out.write_json_field(0, "apiVersion", &Value::from("apiserver.config.k8s.io/v1"));
+    out.write_json_field(0, "kind", &Value::from("AdmissionConfiguration"));
     out
 }

@@ -15,7 +15,7 @@ use super::{network_documents, registries, rules, storage, system};
 
 /// Settings that are collected from several documents and imported together at the end.
 #[derive(Default)]
-pub(super) struct CollectedSettings {
+pub(super) struct CrossDocumentSettings {
     pub(super) links: InterfaceDrafts,
     /// The admission plugin configs, one per document.
     pub(super) plugins: Vec<InputValue>,
@@ -27,13 +27,13 @@ pub(super) struct CollectedSettings {
     flannel_deletion: Option<ValueOrigin>,
 }
 
-type DocumentImporter = fn(&mut InputSection, &mut CollectedSettings, &mut ImportState);
+type DocumentImporter = fn(&mut InputSection, &mut CrossDocumentSettings, &mut ImportState);
 
 /// Document kinds that are imported first, because other documents depend on them.
 const EARLY_IMPORTERS: [(&str, DocumentImporter); 2] = [
     ("KubeClusterConfig", kubernetes::import_cluster_document),
     ("KubeNetworkConfig", |section, _, account| {
-        cluster::import_subnets(section, account);
+        cluster::import_subnets_and_dns_domain(section, account);
     }),
 ];
 
@@ -58,7 +58,7 @@ const IMPORTERS: [(&str, DocumentImporter); 43] = [
     ("TimeSyncConfig", network_documents::import_time_sync),
     (
         "NetworkDefaultActionConfig",
-        network_documents::import_default_action,
+        network_documents::import_firewall_default_action,
     ),
     ("NetworkRuleConfig", network_documents::import_firewall_rule),
     ("RegistryMirrorConfig", |section, _, account| {
@@ -76,7 +76,7 @@ const IMPORTERS: [(&str, DocumentImporter); 43] = [
     ("TrustedRootsConfig", system::import_trusted_roots),
     ("WatchdogTimerConfig", system::import_watchdog),
     ("EnvironmentConfig", |section, _, account| {
-        environment::import_env_vars(section.take("variables"), account);
+        environment::import_proxy_env_vars(section.take("variables"), account);
     }),
     ("KernelModuleConfig", |section, _, account| {
         machine::import_kernel_module(section, account);
@@ -123,7 +123,7 @@ const IMPORTERS: [(&str, DocumentImporter); 43] = [
     ),
     ("KubeInlineManifestConfig", |section, _, account| {
         let _ = section.take("name");
-        cluster::import_manifest(section.take("manifest"), account);
+        cluster::import_inline_manifest(section.take("manifest"), account);
     }),
     ("KubeExternalManifestConfig", |section, _, account| {
         let _ = section.take("name");
@@ -144,9 +144,9 @@ impl TalosDocuments {
     }
 
     /// Imports the documents that all other settings depend on.
-    pub(super) fn import_early(
+    pub(super) fn import_prerequisite_documents(
         &mut self,
-        collected: &mut CollectedSettings,
+        collected: &mut CrossDocumentSettings,
         state: &mut ImportState,
     ) {
         if let Some((_, item)) = self.0.iter().find(|(kind, _)| kind == "KubeNetworkConfig") {
@@ -159,7 +159,7 @@ impl TalosDocuments {
     /// Imports all remaining documents, and reports those without an equivalent as skipped.
     pub(super) fn import_remaining(
         mut self,
-        collected: &mut CollectedSettings,
+        collected: &mut CrossDocumentSettings,
         state: &mut ImportState,
     ) {
         self.0.retain(|(kind, item)| {
@@ -183,7 +183,7 @@ impl TalosDocuments {
     fn run_importers(
         &mut self,
         importers: &[(&'static str, DocumentImporter)],
-        collected: &mut CollectedSettings,
+        collected: &mut CrossDocumentSettings,
         state: &mut ImportState,
     ) {
         for (name, read) in importers {
@@ -193,7 +193,7 @@ impl TalosDocuments {
             self.0 = others;
             let own: Vec<(String, InputValue)> = own;
             for (_, item) in own {
-                state.with_section(Some(item.with_kind(name)), |state, section| {
+                state.import_section_with(Some(item.with_kind(name)), |state, section| {
                     let _ = (section.take("apiVersion"), section.take("kind"));
                     read(section, collected, state);
                 });
@@ -204,12 +204,12 @@ impl TalosDocuments {
 
 /// Handles patches that delete Talos defaults. Each deletion is converted to a setting or reported
 /// as skipped.
-pub(super) fn import_deletions(
+pub(super) fn import_deletions_of_defaults(
     deletions: Vec<UnmatchedDeletion>,
-    collected: &mut CollectedSettings,
+    collected: &mut CrossDocumentSettings,
     state: &mut ImportState,
 ) {
-    let is_control_plane = state.draft.text(&["machine", "role"]) == Some("controlplane");
+    let is_control_plane = state.draft.string_at(&["machine", "role"]) == Some("controlplane");
     for UnmatchedDeletion { kind, path, origin } in deletions {
         let keys = path.segments().iter().rev().map(|step| match step {
             DocumentPathSegment::Key(key) => key.as_str(),
@@ -223,7 +223,7 @@ pub(super) fn import_deletions(
                 let path = field_path(&["cluster", "allowSchedulingOnControlPlanes"]);
                 state.draft.set(path, true, origin);
             }
-            (EXCLUDE_FROM_LB_LABEL, _) if is_control_plane => state.skip(
+            (EXCLUDE_FROM_LB_LABEL, _) if is_control_plane => state.record_skipped(
                 &origin,
                 "control planes always have this label, so cloud load balancers and MetalLB exclude them",
                 "for MetalLB, set ignoreExcludeLB in the Helm chart's values",
@@ -235,7 +235,7 @@ kind
 path.to_string()
 };
                 let why = format!("the Talos patch deletes {what}, which the imported config does not contain");
-                state.skip(&origin, &why, "no action is needed");
+                state.record_skipped(&origin, &why, "no action is needed");
             }
         }
     }
@@ -243,18 +243,20 @@ path.to_string()
 
 /// Takes the document's `name` field. Returns an empty string if it is missing.
 pub(super) fn take_name(section: &mut InputSection, state: &mut ImportState) -> String {
-    let name = section.take("name").and_then(|item| state.text(&item));
+    let name = section
+        .take("name")
+        .and_then(|item| state.expect_scalar(&item));
     name.unwrap_or_default()
 }
 
 /// Imports the settings that combine several documents: admission plugins, the pod network and
 /// interfaces.
-pub(super) fn import_collected(
-    collected: CollectedSettings,
+pub(super) fn import_cross_document_settings(
+    collected: CrossDocumentSettings,
     has_addon: bool,
     state: &mut ImportState,
 ) {
-    let CollectedSettings {
+    let CrossDocumentSettings {
         links,
         plugins,
         network,
@@ -262,7 +264,7 @@ pub(super) fn import_collected(
         flannel_deletion,
     } = collected;
     kubernetes::import_admission_plugins(plugins, state);
-    let is_control_plane = state.draft.text(&["machine", "role"]) == Some("controlplane");
+    let is_control_plane = state.draft.string_at(&["machine", "role"]) == Some("controlplane");
     let bare = network.map(|network| network.origin).or(flannel_deletion);
     if let Some(origin) = bare
         && is_control_plane
@@ -272,5 +274,5 @@ pub(super) fn import_collected(
         let path = field_path(&["cluster", "networkAddon", "type"]);
         state.draft.set(path, "none", origin);
     }
-    links.finish(state);
+    links.add_to_config_draft(state);
 }

@@ -5,10 +5,10 @@ use super::super::draft::field_path;
 use super::super::input::InputValue;
 use super::super::state::ImportState;
 
-pub(super) fn import_env_vars(item: Option<InputValue>, state: &mut ImportState) {
+pub(super) fn import_proxy_env_vars(item: Option<InputValue>, state: &mut ImportState) {
     let Some(item) = item else { return };
     let to = field_path(&["machine", "proxy"]);
-    for (name, value) in state.fields(item) {
+    for (name, value) in state.expect_mapping(item) {
         let field = match name.to_ascii_lowercase().as_str() {
             "http_proxy" => "http",
             "https_proxy" => "https",
@@ -24,7 +24,7 @@ pub(super) fn import_env_vars(item: Option<InputValue>, state: &mut ImportState)
                 continue;
             }
         };
-        let Some(text) = state.text(&value) else {
+        let Some(text) = state.expect_scalar(&value) else {
             continue;
         };
         if field == "exceptions" {
@@ -35,18 +35,18 @@ pub(super) fn import_env_vars(item: Option<InputValue>, state: &mut ImportState)
             {
                 state
                     .draft
-                    .add_if_valid(to.key(field), host.into(), value.origin.clone());
+                    .append_if_valid(to.key(field), host.into(), value.origin.clone());
             }
         } else if !text.is_empty() {
-            let url = state.credentials.extract_proxy_user(&text);
+            let url = state.credentials.take_proxy_url_credentials(&text);
             match &url {
                 Ok(url) if *url == text => {}
-                Ok(_) => state.note(
+                Ok(_) => state.record_note(
                     &value.origin,
                     "the proxy URL contains a username and password, which are stored under proxy in the ClusterSecrets instead of in the config",
                     "no action is needed",
                 ),
-                Err(_) => state.skip(
+                Err(_) => state.record_skipped(
                     &value.origin,
                     "the username and password in the proxy URL are not imported: they are malformed, or differ from those in another proxy URL",
                     "set proxy in the ClusterSecrets, which has one username and password for all requests",

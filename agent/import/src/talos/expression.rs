@@ -95,7 +95,7 @@ pub(super) fn parse_link_selector(text: &str) -> (NicSelection, Vec<String>) {
     }
     let error = || {
         let error = ValueError::new("refers to a NIC whose selector expression is not supported");
-        error.hint("select the NIC by name, by link.driver == alone, or by mac(link.permanent_addr) == with the full MAC address")
+        error.with_hint("select the NIC by name, by link.driver == alone, or by mac(link.permanent_addr) == with the full MAC address")
     };
     let chosen = match (address, driver) {
         (Some(address), driver) => {

@@ -6,9 +6,9 @@ use super::super::state::ImportState;
 
 pub(super) fn import_features(section: &mut InputSection, state: &mut ImportState) {
     let prism = section.take("kubePrism");
-    state.with_section(prism, |state, section| {
+    state.import_section_with(prism, |state, section| {
         if let Some(item) = section.take("enabled")
-            && let Some(on) = state.boolean(&item)
+            && let Some(on) = state.expect_boolean(&item)
         {
             let path = field_path(&["cluster", "nodeLoadBalancer"]);
             state.draft.set(path, on, item.origin);
@@ -16,7 +16,7 @@ pub(super) fn import_features(section: &mut InputSection, state: &mut ImportStat
         skip_kube_prism_port(section.take("port"), state);
     });
     let dns = section.take("hostDNS");
-    state.with_section(dns, |state, section| skip_host_dns(section, state));
+    state.import_section_with(dns, |state, section| skip_host_dns(section, state));
     let access = section.take("kubernetesTalosAPIAccess");
     state.skip_unless_default(
         access,

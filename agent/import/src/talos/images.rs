@@ -6,7 +6,10 @@ use super::super::state::ImportState;
 
 /// Takes the Kubernetes version from an image's tag, unless a version is already set, and reports
 /// the image as skipped.
-pub(super) fn import_version_from_tag(image: Option<InputValue>, state: &mut ImportState) {
+pub(super) fn import_kubernetes_version_from_tag(
+    image: Option<InputValue>,
+    state: &mut ImportState,
+) {
     let path = field_path(&["cluster", "kubernetesVersion"]);
     let Some(image) = image else { return };
     let text = image.text().unwrap_or_default();
@@ -24,7 +27,7 @@ pub(super) fn import_version_from_tag(image: Option<InputValue>, state: &mut Imp
 /// only once.
 pub(super) fn skip_component_image(image: Option<InputValue>, state: &mut ImportState) {
     if image.is_some_and(|image| !image.is_empty()) {
-        state.skip(
+        state.record_skipped(
             &ValueOrigin::Implicit("component images"),
             "custom component images are not imported: machines run the Kubernetes components from their OS image",
             "to pull the components from a registry, set cluster.image, as gen config --image does",

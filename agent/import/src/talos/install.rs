@@ -1,6 +1,6 @@
 //! Imports the `machine.install` section of a Talos config, and disk selectors.
 
-use machine_config::DiskSize;
+use machine_config::DiskSizeRange;
 use serde_json::{Map, Value};
 
 use super::super::draft::field_path;
@@ -12,12 +12,12 @@ pub(super) fn import_install(section: &mut InputSection, state: &mut ImportState
     let to = field_path(&["machine", "install", "disk"]);
     state.copy_string(section.take("disk"), to.key("path"));
     let selector = section.take("diskSelector");
-    state.with_section(selector, |state, section| {
+    state.import_section_with(selector, |state, section| {
         state.copy_string(section.take("model"), to.key("model"));
         if let Some(item) = section.take("size")
-            && let Some(text) = state.text(&item)
+            && let Some(text) = state.expect_scalar(&item)
         {
-            let text = match text.parse::<DiskSize>() {
+            let text = match text.parse::<DiskSizeRange>() {
                 Ok(_) => text,
                 Err(_) => text.replacen("==", "", 1).replace(' ', ""),
             };
@@ -27,7 +27,7 @@ pub(super) fn import_install(section: &mut InputSection, state: &mut ImportState
             let Some(item) = section.take(talos_field) else {
                 continue;
             };
-            let text = state.text(&item).unwrap_or_default();
+            let text = state.expect_scalar(&item).unwrap_or_default();
             let exact_id = match talos_field {
                 "wwid" => wwid_to_wwn(&text),
                 _ => Some(text).filter(|text| !text.contains(['*', '?'])),
@@ -35,7 +35,7 @@ pub(super) fn import_install(section: &mut InputSection, state: &mut ImportState
             match exact_id {
                 Some(text) if text.is_empty() => {}
                 Some(text) => state.draft.set(to.key(config_field), text, item.origin),
-                None => state.skip(
+                None => state.record_skipped(
                     &item.origin,
                     "this disk selector value is a wildcard pattern or an unsupported disk ID, not an exact identifier",
                     format!("set the install disk's {config_field} to the exact value that machinectl install shows"),
@@ -48,8 +48,8 @@ pub(super) fn import_install(section: &mut InputSection, state: &mut ImportState
             state.skip_unless_default(section.take(name), &[], why, instead);
         }
     });
-    for argument in state.entries(section.take("extraKernelArgs")) {
-        let Some(text) = state.text(&argument) else {
+    for argument in state.expect_list(section.take("extraKernelArgs")) {
+        let Some(text) = state.expect_scalar(&argument) else {
             continue;
         };
         if text.starts_with('-') || text.starts_with("talos.") {
@@ -62,7 +62,9 @@ pub(super) fn import_install(section: &mut InputSection, state: &mut ImportState
             )
         } else {
             let to = field_path(&["machine", "kernelArguments"]);
-            state.draft.add_if_valid(to, text.into(), argument.origin);
+            state
+                .draft
+                .append_if_valid(to, text.into(), argument.origin);
         }
     }
     skip_wipe(section.take("wipe"), state);
@@ -77,7 +79,11 @@ pub(super) fn import_install(section: &mut InputSection, state: &mut ImportState
             "true",
             "boot loader installation cannot be skipped: the machined installer image always installs the boot loader",
         ),
-        ("legacyBIOSSupport", "false", "legacy BIOS boot is not supported: machines boot only with UEFI"),
+        (
+            "legacyBIOSSupport",
+            "false",
+            "legacy BIOS boot is not supported: machines boot only with UEFI",
+        ),
         (
             "grubUseUKICmdline",
             "true",
@@ -116,13 +122,13 @@ fn skip_wipe(item: Option<InputValue>, state: &mut ImportState) {
 /// Imports an `UnattendedInstallConfig`, which replaces `machine.install` in newer Talos releases.
 pub(super) fn import_unattended_install(section: &mut InputSection, state: &mut ImportState) {
     let installer = section.take("installer");
-    state.with_section(installer, |state, section| {
+    state.import_section_with(installer, |state, section| {
         let why = "the Talos installer image is not used: the OS is installed from the machined installer image";
         state.skip_unless_default(section.take("image"), &[], why, "remove this setting");
     });
     let _ = section.take("reboot");
     let provisioning = section.take("provisioning");
-    state.with_section(provisioning, |state, section| {
+    state.import_section_with(provisioning, |state, section| {
         skip_wipe(section.take("wipe"), state);
         let Some((disk, item)) = read_disk_selector(section, state) else {
             return;
@@ -142,20 +148,20 @@ pub(super) fn read_disk_selector(
 ) -> Option<(Map<String, Value>, InputValue)> {
     let mut found = None;
     let selector = section.take("diskSelector");
-    state.with_section(selector, |state, section| {
+    state.import_section_with(selector, |state, section| {
         let Some(item) = section.take("match") else {
             return;
         };
-        let text = state.text(&item).unwrap_or_default();
+        let text = state.expect_scalar(&item).unwrap_or_default();
         match expression::parse_disk_selector(&text) {
             Some((disk, rest)) => {
                 for term in rest {
                     let why = format!("the disk selector condition {term} is ignored: the other conditions identify the disk");
-                    state.skip(&item.origin, &why, "check that the remaining conditions select the right disk");
+                    state.record_skipped(&item.origin, &why, "check that the remaining conditions select the right disk");
                 }
                 found = Some((disk, item));
             }
-            None => state.skip(
+            None => state.record_skipped(
                 &item.origin,
                 "this disk selector expression is not supported",
                 "select the disk by serial, wwn, model, size or path, as machinectl install shows them",

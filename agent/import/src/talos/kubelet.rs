@@ -7,13 +7,13 @@ use super::super::{cluster_dns, kubelet};
 use super::images;
 
 pub(super) fn import_kubelet(section: &mut InputSection, state: &mut ImportState) {
-    images::import_version_from_tag(section.take("image"), state);
+    images::import_kubernetes_version_from_tag(section.take("image"), state);
     kubelet::import_kubelet_args(section.take("extraArgs"), state);
     let config = section.take("extraConfig").or(section.take("config"));
     kubelet::import_kubelet_config(config, state);
     import_node_ip_subnets(section.take("nodeIP"), state);
     if let Some(item) = section.take("defaultRuntimeSeccompProfileEnabled")
-        && let Some(flag) = state.boolean(&item)
+        && let Some(flag) = state.expect_boolean(&item)
     {
         let path = field_path(&["machine", "kubelet", "extraConfig", "seccompDefault"]);
         state.draft.set(path, flag, item.origin);
@@ -24,7 +24,8 @@ pub(super) fn import_kubelet(section: &mut InputSection, state: &mut ImportState
     }
     skip_registration_options(section, state);
     let folder = section.take("disableManifestsDirectory");
-    let why = "custom static pods are not supported: static pods are used only for the control plane";
+    let why =
+        "custom static pods are not supported: static pods are used only for the control plane";
     state.skip_unless_default(
         folder,
         &["true"],
@@ -64,10 +65,10 @@ pub(super) fn skip_registration_options(section: &mut InputSection, state: &mut 
 /// Imports `validSubnets`, which select the node's address. Exclusions, which start with `!`, are
 /// skipped.
 pub(super) fn import_node_ip_subnets(item: Option<InputValue>, state: &mut ImportState) {
-    state.with_section(item, |state, section| {
+    state.import_section_with(item, |state, section| {
         let to = field_path(&["machine", "nodeAddress", "subnets"]);
-        for entry in state.entries(section.take("validSubnets")) {
-            let Some(text) = state.text(&entry) else {
+        for entry in state.expect_list(section.take("validSubnets")) {
+            let Some(text) = state.expect_scalar(&entry) else {
                 continue;
             };
             if text.starts_with('!') {
@@ -75,9 +76,9 @@ pub(super) fn import_node_ip_subnets(item: Option<InputValue>, state: &mut Impor
                     "the validSubnets entry {text} excludes a subnet, which is not supported"
                 );
                 let instead = "set the node's address directly with machine.kubelet.nodeIP";
-                state.skip(&entry.origin, &why, instead);
+                state.record_skipped(&entry.origin, &why, instead);
             } else {
-                state.draft.add(to.clone(), text.into(), entry.origin);
+                state.draft.append(to.clone(), text.into(), entry.origin);
             }
         }
     });

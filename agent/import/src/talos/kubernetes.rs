@@ -7,7 +7,7 @@ use machine_config::syntax::{YamlKey, YamlNode, YamlValue};
 use super::super::draft::field_path;
 use super::super::input::{InputSection, InputValue};
 use super::super::state::ImportState;
-use super::documents::CollectedSettings;
+use super::documents::CrossDocumentSettings;
 use super::{cluster, components, features, kubelet, machine, mapping_to_yaml};
 
 /// The key of the control plane role label, and of the taint that keeps pods off control planes.
@@ -20,7 +20,7 @@ const CONTROL_PLANE_LABELS: [&str; 2] = [CONTROL_PLANE_KEY, EXCLUDE_FROM_LB_LABE
 
 pub(super) fn import_cluster_document(
     section: &mut InputSection,
-    _: &mut CollectedSettings,
+    _: &mut CrossDocumentSettings,
     state: &mut ImportState,
 ) {
     state.copy_string(
@@ -32,12 +32,12 @@ pub(super) fn import_cluster_document(
 
 pub(super) fn import_node_document(
     section: &mut InputSection,
-    _: &mut CollectedSettings,
+    _: &mut CrossDocumentSettings,
     state: &mut ImportState,
 ) {
     kubelet::skip_registration_options(section, state);
     kubelet::import_node_ip_subnets(section.take("nodeIP"), state);
-    let is_control_plane = state.draft.text(&["machine", "role"]) == Some("controlplane");
+    let is_control_plane = state.draft.string_at(&["machine", "role"]) == Some("controlplane");
     let kubelet = ["machine", "kubelet"];
     let [labels, annotations] =
         ["nodeLabels", "nodeAnnotations"].map(|name| [kubelet[0], kubelet[1], name]);
@@ -57,7 +57,7 @@ pub(super) fn import_node_document(
         && is_control_plane
         && written.node.get(EXCLUDE_FROM_LB_LABEL).is_none()
     {
-        state.note(
+        state.record_note(
             &written.origin,
             &format!("the Talos config lacks the label {EXCLUDE_FROM_LB_LABEL}, but control planes always get it, so cloud load balancers and MetalLB exclude them"),
             "for MetalLB, set ignoreExcludeLB in the Helm chart's values",
@@ -93,7 +93,7 @@ fn without_keys(mut item: InputValue, keys: &[&str]) -> InputValue {
 
 pub(super) fn import_kube_prism(
     section: &mut InputSection,
-    _: &mut CollectedSettings,
+    _: &mut CrossDocumentSettings,
     state: &mut ImportState,
 ) {
     if let Some(origin) = section.origin("port") {
@@ -108,7 +108,7 @@ pub(super) fn import_kube_prism(
 
 pub(super) fn import_audit_policy(
     section: &mut InputSection,
-    _: &mut CollectedSettings,
+    _: &mut CrossDocumentSettings,
     state: &mut ImportState,
 ) {
     if let Some(item) = section.take("configuration")
@@ -122,7 +122,7 @@ pub(super) fn import_audit_policy(
 /// Imports the authentication config, and adds the `apiVersion` and `kind` that Talos omits.
 pub(super) fn import_authentication(
     section: &mut InputSection,
-    _: &mut CollectedSettings,
+    _: &mut CrossDocumentSettings,
     state: &mut ImportState,
 ) {
     let Some(item) = section.take("configuration") else {
@@ -131,9 +131,9 @@ pub(super) fn import_authentication(
     let Some(text) = mapping_to_yaml(&item) else {
         return;
     };
-    let version = state.draft.text(&["cluster", "kubernetesVersion"]);
+    let version = state.draft.string_at(&["cluster", "kubernetesVersion"]);
     let version = version.and_then(|text| text.parse::<KubernetesVersion>().ok());
-    let api = if version.is_none_or(|version| version.at_least(34)) {
+    let api = if version.is_none_or(|version| version.is_at_least_minor(34)) {
         "v1"
     } else {
         "v1beta1"
@@ -147,7 +147,7 @@ pub(super) fn import_authentication(
 /// Reports authorizers as skipped, except for `Node` and `RBAC`, which are enabled by default.
 pub(super) fn skip_authorizer(
     section: &mut InputSection,
-    _: &mut CollectedSettings,
+    _: &mut CrossDocumentSettings,
     state: &mut ImportState,
 ) {
     let _ = section.take("name");

@@ -40,23 +40,26 @@ const FIXED_BOND_OPTIONS: [(&str, &str); 28] = [
 ];
 
 pub(super) fn string_list(item: Option<InputValue>, state: &mut ImportState) -> Vec<String> {
-    let entries = state.entries(item);
-    entries.iter().filter_map(|one| state.text(one)).collect()
+    let entries = state.expect_list(item);
+    entries
+        .iter()
+        .filter_map(|one| state.expect_scalar(one))
+        .collect()
 }
 
 /// Imports the settings that all interface types have: addresses, MTU and routes.
-pub(super) fn import_common_settings(
+pub(super) fn import_addresses_mtu_and_routes(
     section: &mut InputSection,
     link: &mut InterfaceDraft,
     state: &mut ImportState,
 ) {
     let mut addresses = Vec::new();
-    for entry in state.entries(section.take("addresses")) {
+    for entry in state.expect_list(section.take("addresses")) {
         if entry.text().is_some() {
             add_address(Some(entry), &mut addresses, state);
             continue;
         }
-        state.with_section(Some(entry), |state, section| {
+        state.import_section_with(Some(entry), |state, section| {
             add_address(section.take("address"), &mut addresses, state);
             let why = "a route metric (routePriority) cannot be set on an interface address";
             state.skip_unless_default(
@@ -67,7 +70,9 @@ pub(super) fn import_common_settings(
             );
         });
     }
-    let single = section.take("cidr").and_then(|item| state.text(&item));
+    let single = section
+        .take("cidr")
+        .and_then(|item| state.expect_scalar(&item));
     addresses.extend(single.filter(|text| !text.is_empty()));
     let fields = &mut link.fields;
     if !addresses.is_empty() {
@@ -77,22 +82,24 @@ pub(super) fn import_common_settings(
         fields.insert("mtu".to_owned(), mtu.into());
     }
     let mut routes = Vec::new();
-    for entry in state.entries(section.take("routes")) {
-        state.with_section(Some(entry), |state, section| {
+    for entry in state.expect_list(section.take("routes")) {
+        state.import_section_with(Some(entry), |state, section| {
             routes.push(Value::from(read_route(section, state)));
         });
     }
     if !routes.is_empty() {
         fields.insert("routes".to_owned(), routes.into());
     }
-    let down_reason = "an interface cannot be configured as down: configured interfaces are always brought up";
+    let down_reason =
+        "an interface cannot be configured as down: configured interfaces are always brought up";
     state.skip_unless_default(
         section.take("up"),
         &["true"],
         down_reason,
         "to leave the interface unused, remove it from the config",
     );
-    let multicast_reason = "multicast cannot be disabled on an interface: it always keeps the kernel's default";
+    let multicast_reason =
+        "multicast cannot be disabled on an interface: it always keeps the kernel's default";
     state.skip_unless_default(
         section.take("multicast"),
         &["true"],
@@ -104,11 +111,11 @@ pub(super) fn import_common_settings(
 /// Adds an address to `all`. A duplicate, such as from a patch that was applied twice, is skipped.
 fn add_address(item: Option<InputValue>, all: &mut Vec<String>, state: &mut ImportState) {
     let Some(item) = item else { return };
-    let Some(text) = state.text(&item) else {
+    let Some(text) = state.expect_scalar(&item) else {
         return;
     };
     if all.contains(&text) {
-        state.skip(
+        state.record_skipped(
             &item.origin,
             "this address is listed twice for the interface",
             "remove one of the duplicate interface addresses",
@@ -121,11 +128,11 @@ fn add_address(item: Option<InputValue>, all: &mut Vec<String>, state: &mut Impo
 /// Parses a positive integer. Returns `None` for 0, which means unset in Talos.
 pub(super) fn positive_integer(item: Option<InputValue>, state: &mut ImportState) -> Option<u32> {
     let item = item?;
-    let text = state.text(&item)?;
+    let text = state.expect_scalar(&item)?;
     match text.parse::<u32>() {
         Ok(number) => Some(number).filter(|number| *number > 0),
         Err(_) => {
-            state.reject(
+            state.record_error(
                 &item.origin,
                 ValueError::new("must be a non-negative integer"),
             );
@@ -136,8 +143,10 @@ pub(super) fn positive_integer(item: Option<InputValue>, state: &mut ImportState
 
 fn read_route(section: &mut InputSection, state: &mut ImportState) -> Map<String, Value> {
     let to = section.take("network").or(section.take("destination"));
-    let to = to.and_then(|item| state.text(&item));
-    let via = section.take("gateway").and_then(|item| state.text(&item));
+    let to = to.and_then(|item| state.expect_scalar(&item));
+    let via = section
+        .take("gateway")
+        .and_then(|item| state.expect_scalar(&item));
     let via = via.filter(|via| !via.is_empty());
     let all = if via.as_ref().is_some_and(|via| via.contains(':')) {
         "::/0"
@@ -182,7 +191,7 @@ pub(super) fn read_device_selector(
     let mut text = |name| {
         section
             .take(name)
-            .and_then(|item| Some((state.text(&item)?, item)))
+            .and_then(|item| Some((state.expect_scalar(&item)?, item)))
     };
     let (hardware, permanent) = (text("hardwareAddr"), text("permanentAddr"));
     let (driver, bus) = (text("driver"), text("busPath"));
@@ -216,7 +225,7 @@ pub(super) fn read_device_selector(
         _ => {
             let error = ValueError::new("this NIC selector is not supported");
             let hint = "select the NIC by name with interface:, or by its full hardwareAddr";
-            return Err(error.hint(hint));
+            return Err(error.with_hint(hint));
         }
     };
     for item in rest {
@@ -224,7 +233,11 @@ pub(super) fn read_device_selector(
             "this deviceSelector condition is ignored, because {} already identifies the NIC",
             chosen.0
         );
-        state.skip(&item.origin, &why, "check that the imported selector matches the right NIC");
+        state.record_skipped(
+            &item.origin,
+            &why,
+            "check that the imported selector matches the right NIC",
+        );
     }
     Ok(chosen)
 }
@@ -242,14 +255,14 @@ pub(super) fn import_bond_settings(
 ) {
     let mut bond = Map::new();
     let mode = section.take("mode").or(section.take("bondMode"));
-    let mode = mode.and_then(|item| state.text(&item));
+    let mode = mode.and_then(|item| state.expect_scalar(&item));
     let mode = mode.unwrap_or_else(|| "balance-rr".to_owned());
     bond.insert("mode".to_owned(), mode.into());
     let names = ["interfaces", "links", "parentLinks"].map(|name| section.take(name));
     let names = names.into_iter().flatten().next();
     let mut nics = member_selectors(string_list(names, state));
-    for selector in state.entries(section.take("deviceSelectors")) {
-        state.with_section(Some(selector), |state, section| match read_device_selector(
+    for selector in state.expect_list(section.take("deviceSelectors")) {
+        state.import_section_with(Some(selector), |state, section| match read_device_selector(
             section, state,
         ) {
             Ok((field, text)) => nics.push(json!({ field: text })),
@@ -261,7 +274,10 @@ pub(super) fn import_bond_settings(
         ("xmitHashPolicy", "transmitHashPolicy"),
         ("lacpRate", "lacpRate"),
     ] {
-        if let Some(text) = section.take(talos_field).and_then(|item| state.text(&item)) {
+        if let Some(text) = section
+            .take(talos_field)
+            .and_then(|item| state.expect_scalar(&item))
+        {
             bond.insert(config_field.to_owned(), text.into());
         }
     }
@@ -287,7 +303,7 @@ pub(super) fn import_bridge_settings(
         .insert("bridge".to_owned(), json!({ "interfaces": nics }));
     for (name, field) in [("stp", "enabled"), ("vlan", "filtering")] {
         let part = section.take(name);
-        state.with_section(part, |state, section| {
+        state.import_section_with(part, |state, section| {
             let old = section.take("vlanFiltering");
             let flag = section.take(field).or(old);
             let why = "STP and VLAN filtering cannot be enabled on bridges";
@@ -319,9 +335,9 @@ pub(super) fn import_vip(
     links: &mut InterfaceDrafts,
     state: &mut ImportState,
 ) {
-    state.with_section(item, |state, section| {
+    state.import_section_with(item, |state, section| {
         if let Some(ip) = section.take("ip")
-            && let Some(text) = state.text(&ip)
+            && let Some(text) = state.expect_scalar(&ip)
         {
             links.add_virtual_ip(text, ip.origin);
         }

@@ -75,7 +75,7 @@ impl InterfaceDraft {
         self.fields.get("dhcp") == Some(&Value::Bool(true))
     }
 
-    pub(super) fn has_addresses(&self) -> bool {
+    pub(super) fn has_addresses_or_routes(&self) -> bool {
         self.fields.contains_key("addresses") || self.fields.contains_key("routes")
     }
 
@@ -181,7 +181,7 @@ impl InterfaceDrafts {
     }
 
     /// Registers a policy routing rule.
-    pub(super) fn add_rule(&mut self, rule: PendingRoutingRule) {
+    pub(super) fn add_routing_rule(&mut self, rule: PendingRoutingRule) {
         self.rules.push(rule);
     }
 
@@ -192,7 +192,7 @@ impl InterfaceDrafts {
 
     /// Adds the interfaces to the draft. An invalid interface with static addresses fails the
     /// import, because skipping it could make the machine unreachable.
-    pub(super) fn finish(mut self, state: &mut ImportState) {
+    pub(super) fn add_to_config_draft(mut self, state: &mut ImportState) {
         self.resolve_aliases();
         self.add_vlan_parents();
         self.remove_member_entries(state);
@@ -200,7 +200,11 @@ impl InterfaceDrafts {
             let is_loopback = link.reference_name() == Some("lo");
             if is_loopback {
                 let why = "the loopback interface lo cannot be configured";
-                state.skip(&link.origin, why, "put the loopback interface's address on a NIC instead");
+                state.record_skipped(
+                    &link.origin,
+                    why,
+                    "put the loopback interface's address on a NIC instead",
+                );
             }
             !is_loopback
         });
@@ -213,15 +217,15 @@ impl InterfaceDrafts {
                 .selector_error
                 .clone()
                 .unwrap_or_else(|| ValueError::new(""));
-            if (link.has_addresses() || link.is_virtual()) && !link.is_link_local_only() {
-                state.reject(&link.origin, error);
+            if (link.has_addresses_or_routes() || link.is_virtual()) && !link.is_link_local_only() {
+                state.record_error(&link.origin, error);
             } else {
                 let instead = error.hint.unwrap_or_default();
-                state.skip(&link.origin, &error.message, instead);
+                state.record_skipped(&link.origin, &error.message, instead);
             }
         }
         if any && links.is_empty() {
-            state.note(
+            state.record_note(
                 &ValueOrigin::Implicit("machine.network.interfaces"),
                 "no interface could be imported, so the machine uses DHCP on every NIC",
                 "to avoid DHCP on every NIC, add an interface with the NIC's name or hardwareAddress",
@@ -234,7 +238,7 @@ impl InterfaceDrafts {
             let origin_label = ValueOrigin::Implicit("machine.network.interfaces");
             let message =
                 "no interface has a default route, so all unlisted NICs use DHCP, as in Talos";
-            state.note(
+            state.record_note(
                 &origin_label,
                 message,
                 "to avoid DHCP on unlisted NICs, set dhcp or routes on the interface that should have the default route",
@@ -254,7 +258,7 @@ impl InterfaceDrafts {
         let parents = vlan_parents(
             links
                 .iter()
-                .filter(|one| one.has_addresses() || one.uses_dhcp()),
+                .filter(|one| one.has_addresses_or_routes() || one.uses_dhcp()),
         );
         for link in links {
             // A VLAN without an address, such as one for a secondary pod network, can be skipped
@@ -263,7 +267,7 @@ impl InterfaceDrafts {
             let is_vlan_parent = link
                 .reference_name()
                 .is_some_and(|name| parents.iter().any(|one| one == name));
-            let on_invalid = if link.has_addresses() || uses_dhcp || is_vlan_parent {
+            let on_invalid = if link.has_addresses_or_routes() || uses_dhcp || is_vlan_parent {
                 OnInvalid::SkipFields(OPTIONAL_FIELDS)
             } else {
                 OnInvalid::Skip
@@ -271,7 +275,7 @@ impl InterfaceDrafts {
             let (fields, origin) = (link.fields.into(), link.origin);
             state
                 .draft
-                .put(to.clone(), true, fields, origin, on_invalid);
+                .push_entry(to.clone(), true, fields, origin, on_invalid);
         }
         import_virtual_ips(self.virtual_ips, state);
     }
@@ -293,7 +297,7 @@ impl InterfaceDrafts {
                 let error = ValueError::new(format!(
                     "the interface cannot be imported: it uses the numbered alias {alias}, whose order depends on the NICs' MAC addresses"
                 ));
-                Some(Err(error.hint(
+                Some(Err(error.with_hint(
                     "use the NIC's own name, or an alias that matches mac(link.permanent_addr) ==",
                 )))
             })
@@ -319,7 +323,7 @@ impl InterfaceDrafts {
             if let Some(parent) = link.fields.get_mut("vlan") {
                 match find(&parent["link"]) {
                     Some(Ok(("driver" | "name", _))) => {
-                        link.selector_error = Some(ambiguous_vlan_parent())
+                        link.selector_error = Some(ambiguous_vlan_parent_error())
                     }
                     Some(Ok((_, text))) => parent["link"] = text.into(),
                     Some(Err(error)) => link.selector_error = Some(error),
@@ -378,7 +382,7 @@ impl InterfaceDrafts {
             let selection = selection.map(|(field, text)| json!({ field: text }));
             let member = !link.is_virtual() && selection.is_some_and(|one| members.contains(&one));
             if member && link.fields.len() > 1 {
-                state.skip(
+                state.record_skipped(
                     &link.origin,
                     "this interface entry is not imported, because its NIC is a member of a bond or bridge",
                     "move the member NIC's settings to its bond or bridge",
@@ -409,11 +413,11 @@ fn vlan_parents<'l>(links: impl Iterator<Item = &'l InterfaceDraft>) -> Vec<Stri
 
 /// Returns the error for a VLAN whose parent is selected by driver or by wildcard. A VLAN needs
 /// exactly one parent NIC.
-pub(super) fn ambiguous_vlan_parent() -> ValueError {
+pub(super) fn ambiguous_vlan_parent_error() -> ValueError {
     ValueError::new(
         "the VLAN's parent NIC is selected by driver or by wildcard, which may match several NICs",
     )
-    .hint("select the VLAN's parent NIC by interface or hardwareAddr")
+    .with_hint("select the VLAN's parent NIC by interface or hardwareAddr")
 }
 
 /// Imports at most one virtual IP per IP family. The address that the control plane endpoint points
@@ -422,7 +426,7 @@ fn import_virtual_ips(mut all: Vec<(String, ValueOrigin)>, state: &mut ImportSta
     let endpoint = state.endpoint.as_ref();
     let endpoint = endpoint.and_then(|(text, _)| text.parse::<Endpoint>().ok());
     // The endpoint's hostname may be resolved by an entry in `machine.network.hosts`.
-    let hosts = state.draft.values(&["machine", "network", "hosts"]);
+    let hosts = state.draft.values_at(&["machine", "network", "hosts"]);
     let lines: Vec<Value> = hosts.cloned().collect();
     let leads = |text: &str| {
         let Some(host) = endpoint.as_ref().map(Endpoint::host) else {
@@ -445,7 +449,7 @@ fn import_virtual_ips(mut all: Vec<(String, ValueOrigin)>, state: &mut ImportSta
         if another && fields.get("secondAddress").is_none() {
             fields["secondAddress"] = text.into();
         } else if text != first {
-            state.skip(
+            state.record_skipped(
                 &origin,
                 "this address is an additional virtual IP, but control planes hold only one per IP family",
                 "expose Services with an in-cluster load balancer instead",
@@ -453,7 +457,7 @@ fn import_virtual_ips(mut all: Vec<(String, ValueOrigin)>, state: &mut ImportSta
         }
     }
     let to = field_path(&["cluster", "virtualIP"]);
-    state.draft.put(
+    state.draft.push_entry(
         to,
         false,
         fields,

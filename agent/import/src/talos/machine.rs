@@ -27,16 +27,16 @@ const EXTENSION_MODULES: [&str; 11] = [
     "zfs",
 ];
 
-pub(super) const OLD_KEYS_MESSAGE: &str =
+pub(super) const TALOS_SECRETS_SKIPPED_MESSAGE: &str =
     "the document contains secrets of the Talos cluster; the new cluster has its own keys";
 
 /// Reports Talos keys and tokens as skipped. They all produce the same finding, so that it appears
 /// only once.
-pub(super) fn skip_keys(item: Option<InputValue>, state: &mut ImportState) {
+pub(super) fn skip_talos_secrets(item: Option<InputValue>, state: &mut ImportState) {
     if item.is_some_and(|item| !item.is_empty()) {
         let all = ValueOrigin::Implicit("keys and tokens");
         let why = "these secrets belong to the Talos cluster; the new cluster has its own keys and tokens";
-        state.skip(&all, why, "no action is needed");
+        state.record_skipped(&all, why, "no action is needed");
     }
 }
 
@@ -46,30 +46,30 @@ pub(super) fn import_machine_section(
     links: &mut InterfaceDrafts,
     state: &mut ImportState,
 ) {
-    state.with_section(item, |state, section| {
+    state.import_section_with(item, |state, section| {
         import_role(section.take("type"), options, state);
         for name in ["token", "ca", "acceptedCAs"] {
-            skip_keys(section.take(name), state);
+            skip_talos_secrets(section.take(name), state);
         }
         state.copy_list(
             section.take("certSANs"),
             &field_path(&["machine", "certSANs"]),
         );
         let own = section.take("kubelet");
-        state.with_section(own, |state, section| {
+        state.import_section_with(own, |state, section| {
             kubelet::import_kubelet(section, state)
         });
         network::import_network(section.take("network"), links, state);
         let install = section.take("install");
-        state.with_section(install, |state, section| {
+        state.import_section_with(install, |state, section| {
             install::import_install(section, state)
         });
         let registries = section.take("registries");
-        state.with_section(registries, |state, section| {
+        state.import_section_with(registries, |state, section| {
             registries::import_registries(section, state);
         });
         let time = section.take("time");
-        state.with_section(time, |state, section| self::import_time(section, state));
+        state.import_section_with(time, |state, section| self::import_time(section, state));
         import_string_map(section.take("sysctls"), &["machine", "sysctls"], state);
         import_string_map(
             section.take("nodeLabels"),
@@ -84,18 +84,18 @@ pub(super) fn import_machine_section(
         );
         import_taint_map(section.take("nodeTaints"), state);
         let kernel = section.take("kernel");
-        state.with_section(kernel, |state, section| {
-            for module in state.entries(section.take("modules")) {
-                state.with_section(Some(module), |state, section| {
+        state.import_section_with(kernel, |state, section| {
+            for module in state.expect_list(section.take("modules")) {
+                state.import_section_with(Some(module), |state, section| {
                     import_kernel_module(section, state);
                 });
             }
         });
         let udev = section.take("udev");
-        state.with_section(udev, |state, section| import_udev_rules(section, state));
-        environment::import_env_vars(section.take("env"), state);
+        state.import_section_with(udev, |state, section| import_udev_rules(section, state));
+        environment::import_proxy_env_vars(section.take("env"), state);
         let features = section.take("features");
-        state.with_section(features, |state, section| {
+        state.import_section_with(features, |state, section| {
             features::import_features(section, state);
         });
         import_files(section.take("files"), state);
@@ -159,7 +159,7 @@ fn import_role(item: Option<InputValue>, options: &ImportOptions, state: &mut Im
             .set(path, role.as_str(), ValueOrigin::Flag("--role"));
     }
     let Some(item) = item else { return };
-    let Some(text) = state.text(&item) else {
+    let Some(text) = state.expect_scalar(&item) else {
         return;
     };
     let role = match text.to_ascii_lowercase().as_str() {
@@ -167,8 +167,8 @@ fn import_role(item: Option<InputValue>, options: &ImportOptions, state: &mut Im
         "worker" | "join" => Role::Worker,
         _ => {
             let error = ValueError::new("is not a valid Talos machine type")
-                .hint("use controlplane or worker");
-            return state.reject(&item.origin, error);
+                .with_hint("use controlplane or worker");
+            return state.record_error(&item.origin, error);
         }
     };
     state.draft.set(path, role.as_str(), item.origin);
@@ -180,7 +180,7 @@ fn import_time(section: &mut InputSection, state: &mut ImportState) {
         &field_path(&["machine", "network", "timeServers"]),
     );
     skip_disabled_time_sync(section.take("disabled"), "false", state);
-    skip_boot_timeout(section.take("bootTimeout"), state);
+    skip_time_sync_boot_timeout(section.take("bootTimeout"), state);
 }
 
 pub(super) fn skip_disabled_time_sync(
@@ -197,7 +197,7 @@ pub(super) fn skip_disabled_time_sync(
     );
 }
 
-pub(super) fn skip_boot_timeout(item: Option<InputValue>, state: &mut ImportState) {
+pub(super) fn skip_time_sync_boot_timeout(item: Option<InputValue>, state: &mut ImportState) {
     let why = "the time sync boot timeout does not apply: booting does not wait for time sync";
     state.skip_unless_default(item, &["0s", "0"], why, "no action is needed");
 }
@@ -206,8 +206,8 @@ pub(super) fn skip_boot_timeout(item: Option<InputValue>, state: &mut ImportStat
 /// `to`.
 pub(super) fn import_string_map(item: Option<InputValue>, to: &[&str], state: &mut ImportState) {
     let Some(item) = item else { return };
-    for (key, value) in state.fields(item) {
-        if let Some(text) = state.text(&value) {
+    for (key, value) in state.expect_mapping(item) {
+        if let Some(text) = state.expect_scalar(&value) {
             state
                 .draft
                 .set_if_valid(field_path(to).key(&key), text, value.origin);
@@ -218,8 +218,8 @@ pub(super) fn import_string_map(item: Option<InputValue>, to: &[&str], state: &m
 /// Imports taints written as `key: value:Effect`, `key: :Effect` or `key: Effect`.
 pub(super) fn import_taint_map(item: Option<InputValue>, state: &mut ImportState) {
     let Some(item) = item else { return };
-    for (key, taint) in state.fields(item) {
-        let Some(text) = state.text(&taint) else {
+    for (key, taint) in state.expect_mapping(item) {
+        let Some(text) = state.expect_scalar(&taint) else {
             continue;
         };
         let (value, effect) = text.rsplit_once(':').unwrap_or(("", &text));
@@ -227,7 +227,7 @@ pub(super) fn import_taint_map(item: Option<InputValue>, state: &mut ImportState
         if !value.is_empty() {
             entry["value"] = value.into();
         }
-        state.draft.add_if_valid(
+        state.draft.append_if_valid(
             field_path(&["machine", "kubelet", "taints"]),
             entry,
             taint.origin,
@@ -236,14 +236,14 @@ pub(super) fn import_taint_map(item: Option<InputValue>, state: &mut ImportState
 }
 
 pub(super) fn import_kernel_module(section: &mut InputSection, state: &mut ImportState) {
-    let parameters = state.entries(section.take("parameters"));
+    let parameters = state.expect_list(section.take("parameters"));
     if let Some(name) = section.take("name")
-        && let Some(text) = state.text(&name)
+        && let Some(text) = state.expect_scalar(&name)
     {
         let is_in_family = |family: &&str| text.split(['_', '-']).next() == Some(*family);
         if EXTENSION_MODULES.iter().any(is_in_family) {
             let why = format!("the kernel module {text} is not in the OS image");
-            return state.skip(
+            return state.record_skipped(
                 &name.origin,
                 &why,
                 "workloads that need this kernel module cannot run on the imported machine",
@@ -251,18 +251,18 @@ pub(super) fn import_kernel_module(section: &mut InputSection, state: &mut Impor
         }
         let options = parameters
             .iter()
-            .filter_map(|parameter| state.text(parameter));
+            .filter_map(|parameter| state.expect_scalar(parameter));
         let options: Vec<_> = std::iter::once(text).chain(options).collect();
         let to = field_path(&["machine", "kernelModules"]);
         state
             .draft
-            .add_if_valid(to, options.join(" ").into(), name.origin);
+            .append_if_valid(to, options.join(" ").into(), name.origin);
     }
 }
 
 pub(super) fn import_udev_rules(section: &mut InputSection, state: &mut ImportState) {
-    for rule in state.entries(section.take("rules")) {
-        let text = state.text(&rule).unwrap_or_default();
+    for rule in state.expect_list(section.take("rules")) {
+        let text = state.expect_scalar(&rule).unwrap_or_default();
         // One entry may contain a whole rules file, including comments.
         let lines = text.replace("\\\n", " ");
         let lines = lines.lines().map(str::trim);
@@ -270,14 +270,14 @@ pub(super) fn import_udev_rules(section: &mut InputSection, state: &mut ImportSt
             let to = field_path(&["machine", "udevRules"]);
             state
                 .draft
-                .add_if_valid(to, line.into(), rule.origin.clone());
+                .append_if_valid(to, line.into(), rule.origin.clone());
         }
     }
 }
 
 /// Imports CA certificates from `machine.files`, and reports all other files as skipped.
 fn import_files(item: Option<InputValue>, state: &mut ImportState) {
-    for entry in state.entries(item) {
+    for entry in state.expect_list(item) {
         let text = |name| {
             entry
                 .node
@@ -290,11 +290,11 @@ fn import_files(item: Option<InputValue>, state: &mut ImportState) {
             let to = field_path(&["machine", "trustedCAs"]);
             state
                 .draft
-                .add_if_valid(to, content.into(), entry.origin.clone());
+                .append_if_valid(to, content.into(), entry.origin.clone());
             continue;
         }
         let (why, instead) = file_skip_reason(path);
-        state.skip(&entry.origin, why, instead);
+        state.record_skipped(&entry.origin, why, instead);
     }
 }
 

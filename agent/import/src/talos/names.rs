@@ -8,7 +8,7 @@ use super::super::state::ImportState;
 /// as the node name.
 pub(super) fn import_hostname(item: Option<InputValue>, state: &mut ImportState) {
     let Some(item) = item else { return };
-    let Some(text) = state.text(&item) else {
+    let Some(text) = state.expect_scalar(&item) else {
         return;
     };
     let (name, domain) = text.split_once('.').unwrap_or((&text, ""));
@@ -16,11 +16,13 @@ pub(super) fn import_hostname(item: Option<InputValue>, state: &mut ImportState)
         return;
     }
     if !domain.is_empty() {
-        let message = format!("the hostname is imported without its domain as {name}, which was the Talos node name");
+        let message = format!(
+            "the hostname is imported without its domain as {name}, which was the Talos node name"
+        );
         let hint = format!(
             "to resolve short names in the hostname's domain, set machine.network.searchDomains: [{domain}]"
         );
-        state.note(&item.origin, &message, hint);
+        state.record_note(&item.origin, &message, hint);
     }
     let path = field_path(&["machine", "hostname"]);
     state.draft.set(path, name, item.origin);

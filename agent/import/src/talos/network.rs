@@ -6,7 +6,7 @@ use super::super::draft::field_path;
 use super::super::input::{InputSection, InputValue};
 use super::super::state::ImportState;
 use super::link::{self, positive_integer, string_list};
-use super::links::{InterfaceDraft, InterfaceDrafts, ambiguous_vlan_parent};
+use super::links::{InterfaceDraft, InterfaceDrafts, ambiguous_vlan_parent_error};
 use super::names;
 
 pub(super) fn import_network(
@@ -15,27 +15,27 @@ pub(super) fn import_network(
     state: &mut ImportState,
 ) {
     let to = field_path(&["machine", "network"]);
-    state.with_section(item, |state, section| {
+    state.import_section_with(item, |state, section| {
         names::import_hostname(section.take("hostname"), state);
         for name in ["nameservers", "searchDomains"] {
             state.copy_list(section.take(name), &to.key(name));
         }
         // Machines never derive a search domain from the hostname.
         let _ = section.take("disableSearchDomain");
-        for entry in state.entries(section.take("extraHostEntries")) {
+        for entry in state.expect_list(section.take("extraHostEntries")) {
             let origin = entry.origin.clone();
             let mut host = Map::new();
-            state.with_section(Some(entry), |state, section| {
-                let ip = section.take("ip").and_then(|ip| state.text(&ip));
+            state.import_section_with(Some(entry), |state, section| {
+                let ip = section.take("ip").and_then(|ip| state.expect_scalar(&ip));
                 host.insert("ip".to_owned(), ip.into());
                 let aliases = string_list(section.take("aliases"), state);
                 host.insert("names".to_owned(), aliases.into());
             });
             state
                 .draft
-                .add_if_valid(to.key("hosts"), host.into(), origin);
+                .append_if_valid(to.key("hosts"), host.into(), origin);
         }
-        for entry in state.entries(section.take("interfaces")) {
+        for entry in state.expect_list(section.take("interfaces")) {
             import_interface(entry, links, state);
         }
         state.skip_unless_default(
@@ -50,29 +50,29 @@ pub(super) fn import_network(
 fn import_interface(item: InputValue, links: &mut InterfaceDrafts, state: &mut ImportState) {
     let mut link = InterfaceDraft::new(item.origin.clone());
     let (mut vlans, mut unsupported) = (Vec::new(), false);
-    state.with_section(Some(item), |state, section| {
+    state.import_section_with(Some(item), |state, section| {
         let name = section.take("interface");
-        let name = name.and_then(|name| state.text(&name));
+        let name = name.and_then(|name| state.expect_scalar(&name));
         if let Some(name) = name.filter(|name| !name.is_empty()) {
             link.set_selector(Ok(("name", name)));
         }
         let selector = section.take("deviceSelector");
-        state.with_section(selector, |state, section| {
+        state.import_section_with(selector, |state, section| {
             let selection = link::read_device_selector(section, state);
             link.set_selector(selection);
         });
         import_addressing(section, &mut link, links, state);
         let bond = section.take("bond");
-        state.with_section(bond, |state, section| {
+        state.import_section_with(bond, |state, section| {
             link::import_bond_settings(section, &mut link, state);
         });
         let bridge = section.take("bridge");
-        state.with_section(bridge, |state, section| {
+        state.import_section_with(bridge, |state, section| {
             link::import_bridge_settings(section, &mut link, state);
         });
         let port = section.take("bridgePort");
         state.skip_unless_default(port, &[], "bridge membership is configured on the bridge, not on the port", "add this NIC to the bridge's interfaces");
-        vlans = state.entries(section.take("vlans"));
+        vlans = state.expect_list(section.take("vlans"));
         for (name, why, instead) in [
             (
                 "ignore",
@@ -104,8 +104,11 @@ fn import_interface(item: InputValue, links: &mut InterfaceDrafts, state: &mut I
     for vlan in vlans {
         let mut vlan = self::import_vlan(vlan, parent.as_ref(), links, state);
         if parent.is_none() {
-            vlan.selector_error =
-                Some(selector_error.clone().unwrap_or_else(ambiguous_vlan_parent));
+            vlan.selector_error = Some(
+                selector_error
+                    .clone()
+                    .unwrap_or_else(ambiguous_vlan_parent_error),
+            );
         }
         links.push(vlan);
     }
@@ -119,14 +122,16 @@ fn import_addressing(
     links: &mut InterfaceDrafts,
     state: &mut ImportState,
 ) {
-    link::import_common_settings(section, link, state);
-    let dhcp = section.take("dhcp").and_then(|item| state.boolean(&item));
+    link::import_addresses_mtu_and_routes(section, link, state);
+    let dhcp = section
+        .take("dhcp")
+        .and_then(|item| state.expect_boolean(&item));
     let (mut metric, mut ipv6) = (None, true);
     let options = section.take("dhcpOptions");
-    state.with_section(options, |state, section| {
+    state.import_section_with(options, |state, section| {
         metric = positive_integer(section.take("routeMetric"), state);
         if let Some(item) = section.take("ipv6") {
-            ipv6 = state.boolean(&item) != Some(false);
+            ipv6 = state.expect_boolean(&item) != Some(false);
         }
         let why = "IPv4 cannot be turned off on an interface that uses DHCP";
         state.skip_unless_default(section.take("ipv4"), &["true"], why, "remove this setting");
@@ -146,7 +151,7 @@ fn import_vlan(
     state: &mut ImportState,
 ) -> InterfaceDraft {
     let mut link = InterfaceDraft::new(item.origin.clone());
-    state.with_section(Some(item), |state, section| {
+    state.import_section_with(Some(item), |state, section| {
         let id = positive_integer(section.take("vlanId"), state).unwrap_or_default();
         let text = id.to_string();
         let parent = parent.cloned().unwrap_or_default();

@@ -6,14 +6,14 @@ use serde_json::{Value, json};
 use super::super::draft::field_path;
 use super::super::input::{InputSection, InputValue};
 use super::super::state::ImportState;
-use super::documents::{CollectedSettings, take_name};
-use super::link::{self, import_common_settings, positive_integer, string_list};
+use super::documents::{CrossDocumentSettings, take_name};
+use super::link::{self, import_addresses_mtu_and_routes, positive_integer, string_list};
 use super::links::InterfaceDraft;
 use super::{expression, features, machine, names};
 
 pub(super) fn import_hostname_document(
     section: &mut InputSection,
-    _: &mut CollectedSettings,
+    _: &mut CrossDocumentSettings,
     state: &mut ImportState,
 ) {
     names::import_hostname(section.take("hostname"), state);
@@ -28,32 +28,40 @@ fn take_name_with_origin(
     state: &mut ImportState,
 ) -> Option<(String, InputValue)> {
     let item = section.take("name")?;
-    Some((state.text(&item)?, item))
+    Some((state.expect_scalar(&item)?, item))
 }
 
 pub(super) fn import_link_alias(
     section: &mut InputSection,
-    collected: &mut CollectedSettings,
+    collected: &mut CrossDocumentSettings,
     state: &mut ImportState,
 ) {
     let name = take_name(section, state);
     let selector = section.take("selector");
-    state.with_section(selector, |state, section| {
+    state.import_section_with(selector, |state, section| {
         let item = section.take("match");
-        let text = item.as_ref().and_then(|item| state.text(item));
+        let text = item.as_ref().and_then(|item| state.expect_scalar(item));
         let (selection, rest) = expression::parse_link_selector(&text.unwrap_or_default());
         // The error is reported where the alias is used, which may be in another file.
         let selection = selection.map_err(|mut error| {
             if let Some(item) = &item {
-                error.message += &format!(" (the link alias's NIC selector is at {})", item.origin.location());
+                error.message += &format!(
+                    " (the link alias's NIC selector is at {})",
+                    item.origin.location()
+                );
             }
             error
         });
         if let Some(item) = item.filter(|_| selection.is_ok()) {
             for term in rest {
-                let why =
-                    format!("the link alias condition {term} is ignored: the MAC address identifies the NIC");
-                state.skip(&item.origin, &why, "check that the MAC address selects the right NIC");
+                let why = format!(
+                    "the link alias condition {term} is ignored: the MAC address identifies the NIC"
+                );
+                state.record_skipped(
+                    &item.origin,
+                    &why,
+                    "check that the MAC address selects the right NIC",
+                );
             }
         }
         collected.links.add_alias(name, selection);
@@ -64,14 +72,14 @@ pub(super) fn import_link_alias(
 /// to its kind.
 fn import_interface_document(
     section: &mut InputSection,
-    collected: &mut CollectedSettings,
+    collected: &mut CrossDocumentSettings,
     state: &mut ImportState,
     work: impl FnOnce(&mut InputSection, &mut InterfaceDraft, &mut ImportState),
 ) {
     if let Some((name, item)) = take_name_with_origin(section, state) {
         let link = collected.links.get_or_insert(&name, &item.origin);
         work(section, link, state);
-        import_common_settings(section, link, state);
+        import_addresses_mtu_and_routes(section, link, state);
         let why = "an interface's MAC address cannot be overridden";
         state.skip_unless_default(
             section.take("hardwareAddr"),
@@ -84,7 +92,7 @@ fn import_interface_document(
 
 pub(super) fn import_link(
     section: &mut InputSection,
-    collected: &mut CollectedSettings,
+    collected: &mut CrossDocumentSettings,
     state: &mut ImportState,
 ) {
     import_interface_document(section, collected, state, |_, _, _| {});
@@ -92,7 +100,7 @@ pub(super) fn import_link(
 
 pub(super) fn import_bond(
     section: &mut InputSection,
-    collected: &mut CollectedSettings,
+    collected: &mut CrossDocumentSettings,
     state: &mut ImportState,
 ) {
     import_interface_document(section, collected, state, link::import_bond_settings);
@@ -100,7 +108,7 @@ pub(super) fn import_bond(
 
 pub(super) fn import_bridge(
     section: &mut InputSection,
-    collected: &mut CollectedSettings,
+    collected: &mut CrossDocumentSettings,
     state: &mut ImportState,
 ) {
     import_interface_document(section, collected, state, link::import_bridge_settings);
@@ -108,12 +116,14 @@ pub(super) fn import_bridge(
 
 pub(super) fn import_vlan(
     section: &mut InputSection,
-    collected: &mut CollectedSettings,
+    collected: &mut CrossDocumentSettings,
     state: &mut ImportState,
 ) {
     import_interface_document(section, collected, state, |section, link, state| {
         let id = positive_integer(section.take("vlanID"), state).unwrap_or_default();
-        let parent = section.take("parent").and_then(|item| state.text(&item));
+        let parent = section
+            .take("parent")
+            .and_then(|item| state.expect_scalar(&item));
         let vlan = json!({ "id": id, "link": parent.unwrap_or_default() });
         link.fields.insert("vlan".to_owned(), vlan);
         let why = "only 802.1Q VLANs are supported";
@@ -128,7 +138,7 @@ pub(super) fn import_vlan(
 
 pub(super) fn import_vrf(
     section: &mut InputSection,
-    collected: &mut CollectedSettings,
+    collected: &mut CrossDocumentSettings,
     state: &mut ImportState,
 ) {
     import_interface_document(section, collected, state, |section, link, state| {
@@ -142,7 +152,7 @@ pub(super) fn import_vrf(
 
 pub(super) fn import_dhcp4(
     section: &mut InputSection,
-    collected: &mut CollectedSettings,
+    collected: &mut CrossDocumentSettings,
     state: &mut ImportState,
 ) {
     import_dhcp(section, collected, state);
@@ -150,12 +160,12 @@ pub(super) fn import_dhcp4(
 
 pub(super) fn import_dhcp6(
     section: &mut InputSection,
-    collected: &mut CollectedSettings,
+    collected: &mut CrossDocumentSettings,
     state: &mut ImportState,
 ) {
     if let Some(item) = import_dhcp(section, collected, state) {
         let message = "enabling DHCPv6 also enables DHCPv4 on this interface";
-        state.note(&item.origin, message, "no action is needed");
+        state.record_note(&item.origin, message, "no action is needed");
     }
 }
 
@@ -163,7 +173,7 @@ pub(super) fn import_dhcp6(
 /// enabled DHCP there.
 fn import_dhcp(
     section: &mut InputSection,
-    collected: &mut CollectedSettings,
+    collected: &mut CrossDocumentSettings,
     state: &mut ImportState,
 ) -> Option<InputValue> {
     let (name, item) = take_name_with_origin(section, state)?;
@@ -190,7 +200,7 @@ fn import_dhcp(
 
 pub(super) fn import_virtual_ip(
     section: &mut InputSection,
-    collected: &mut CollectedSettings,
+    collected: &mut CrossDocumentSettings,
     state: &mut ImportState,
 ) {
     // The virtual IP always uses the interface that has the node's address.
@@ -202,31 +212,31 @@ pub(super) fn import_virtual_ip(
 
 pub(super) fn import_static_host(
     section: &mut InputSection,
-    _: &mut CollectedSettings,
+    _: &mut CrossDocumentSettings,
     state: &mut ImportState,
 ) {
     if let Some((ip, item)) = take_name_with_origin(section, state) {
         let names = string_list(section.take("hostnames"), state);
         let to = field_path(&["machine", "network", "hosts"]);
         let line = json!({ "ip": ip, "names": names });
-        state.draft.add_if_valid(to, line, item.origin);
+        state.draft.append_if_valid(to, line, item.origin);
     }
 }
 
 pub(super) fn import_resolver(
     section: &mut InputSection,
-    _: &mut CollectedSettings,
+    _: &mut CrossDocumentSettings,
     state: &mut ImportState,
 ) {
     let to = field_path(&["machine", "network"]);
-    for server in state.entries(section.take("nameservers")) {
-        state.with_section(Some(server), |state, section| {
+    for server in state.expect_list(section.take("nameservers")) {
+        state.import_section_with(Some(server), |state, section| {
             if let Some(item) = section.take("address")
-                && let Some(text) = state.text(&item)
+                && let Some(text) = state.expect_scalar(&item)
             {
                 state
                     .draft
-                    .add(to.key("nameservers"), text.into(), item.origin);
+                    .append(to.key("nameservers"), text.into(), item.origin);
             }
             for name in ["protocol", "tlsServerName"] {
                 let why = "encrypted DNS is not supported";
@@ -240,26 +250,26 @@ pub(super) fn import_resolver(
         });
     }
     let domains = section.take("searchDomains");
-    state.with_section(domains, |state, section| {
+    state.import_section_with(domains, |state, section| {
         state.copy_list(section.take("domains"), &to.key("searchDomains"));
         // Machines never derive a search domain from the hostname.
         let _ = section.take("disableDefault");
     });
     let own = section.take("hostDNS");
-    state.with_section(own, |state, section| {
+    state.import_section_with(own, |state, section| {
         features::skip_host_dns(section, state)
     });
 }
 
 pub(super) fn import_time_sync(
     section: &mut InputSection,
-    _: &mut CollectedSettings,
+    _: &mut CrossDocumentSettings,
     state: &mut ImportState,
 ) {
     machine::skip_disabled_time_sync(section.take("enabled"), "true", state);
-    machine::skip_boot_timeout(section.take("bootTimeout"), state);
+    machine::skip_time_sync_boot_timeout(section.take("bootTimeout"), state);
     let servers = section.take("ntp");
-    state.with_section(servers, |state, section| {
+    state.import_section_with(servers, |state, section| {
         let to = field_path(&["machine", "network", "timeServers"]);
         state.copy_list(section.take("servers"), &to);
     });
@@ -267,15 +277,15 @@ pub(super) fn import_time_sync(
     state.skip_unless_default(section.take("ptp"), &[], why, "machine.network.timeServers");
 }
 
-pub(super) fn import_default_action(
+pub(super) fn import_firewall_default_action(
     section: &mut InputSection,
-    _: &mut CollectedSettings,
+    _: &mut CrossDocumentSettings,
     state: &mut ImportState,
 ) {
     let Some(item) = section.take("ingress") else {
         return;
     };
-    if state.text(&item).as_deref() == Some("accept") {
+    if state.expect_scalar(&item).as_deref() == Some("accept") {
         let path = field_path(&["machine", "network", "firewall", "enabled"]);
         state.draft.set(path, false, item.origin);
     }
@@ -285,7 +295,7 @@ pub(super) fn import_default_action(
 /// always allowed.
 pub(super) fn import_firewall_rule(
     section: &mut InputSection,
-    _: &mut CollectedSettings,
+    _: &mut CrossDocumentSettings,
     state: &mut ImportState,
 ) {
     let Some((name, item)) = take_name_with_origin(section, state) else {
@@ -293,17 +303,20 @@ pub(super) fn import_firewall_rule(
     };
     let mut entry = json!({ "name": name });
     let selector = section.take("portSelector");
-    state.with_section(selector, |state, section| {
-        if let Some(protocol) = section.take("protocol").and_then(|item| state.text(&item)) {
+    state.import_section_with(selector, |state, section| {
+        if let Some(protocol) = section
+            .take("protocol")
+            .and_then(|item| state.expect_scalar(&item))
+        {
             entry["protocol"] = protocol.into();
         }
         entry["ports"] = string_list(section.take("ports"), state).into();
     });
     let (mut subnets, mut has_exception) = (Vec::new(), false);
-    for from in state.entries(section.take("ingress")) {
-        state.with_section(Some(from), |state, section| {
+    for from in state.expect_list(section.take("ingress")) {
+        state.import_section_with(Some(from), |state, section| {
             let subnet = section.take("subnet");
-            subnets.extend(subnet.and_then(|item| state.text(&item)));
+            subnets.extend(subnet.and_then(|item| state.expect_scalar(&item)));
             let why =
                 "firewall rules cannot exclude part of a subnet, so this rule is not imported";
             let instead =
@@ -321,5 +334,5 @@ pub(super) fn import_firewall_rule(
         entry["subnets"] = subnets.into();
     }
     let to = field_path(&["machine", "network", "firewall", "ingress"]);
-    state.draft.add_if_valid(to, entry, item.origin);
+    state.draft.append_if_valid(to, entry, item.origin);
 }

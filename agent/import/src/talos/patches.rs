@@ -5,7 +5,8 @@ use std::collections::{HashMap, HashSet};
 
 use machine_config::ValueError;
 use machine_config::syntax::{
-    DocumentPath, DocumentPathSegment, SourcePosition, YamlKey, YamlNode, YamlValue, quote,
+    DocumentPath, DocumentPathSegment, SourcePosition, YamlKey, YamlNode, YamlValue,
+    quote_and_truncate,
 };
 
 use super::super::input::ValueOrigin;
@@ -40,13 +41,13 @@ const MERGE_KEYS: [(&str, &[&str]); 3] = [
 const LINES_PER_FILE: usize = 1 << 40;
 
 /// Encodes the file number, counted from 1, in all line numbers of a document.
-pub(super) fn encode_file_number(node: &mut YamlNode, file: usize) {
+pub(super) fn encode_file_in_line_numbers(node: &mut YamlNode, file: usize) {
     node.shift_lines(file * LINES_PER_FILE);
 }
 
 /// Splits an encoded line number into the file number and the real line. The file number is 0 if
 /// none was encoded.
-pub(crate) fn decode_line(line: usize) -> (usize, usize) {
+pub(crate) fn decode_file_and_line_number(line: usize) -> (usize, usize) {
     (line / LINES_PER_FILE, line % LINES_PER_FILE)
 }
 
@@ -211,7 +212,7 @@ impl Patcher<'_> {
         let Some((key, value)) = identifying_field(entry) else {
             let error = ValueError::new("the patch does not identify the list entry to delete");
             let hint = "add a field that identifies the entry next to $patch: delete";
-            return self.reject(at, entry.place, error.hint(hint));
+            return self.reject(at, entry.place, error.with_hint(hint));
         };
         let same = |one: &YamlNode| nodes_equal(one.get(key), Some(value));
         match old.iter().position(same) {
@@ -237,9 +238,12 @@ impl Patcher<'_> {
             "replace" => Some(PatchDirective::Replace),
             "merge" => None,
             other => {
-                let error = ValueError::new(format!("unknown $patch directive {}", quote(other)));
+                let error = ValueError::new(format!(
+                    "unknown $patch directive {}",
+                    quote_and_truncate(other)
+                ));
                 let hint = "use delete to remove the value, or replace to overwrite it";
-                self.reject(&path.key(DIRECTIVE_KEY), key.place, error.hint(hint));
+                self.reject(&path.key(DIRECTIVE_KEY), key.place, error.with_hint(hint));
                 None
             }
         };
@@ -262,7 +266,7 @@ impl Patcher<'_> {
 
     fn reject(&mut self, path: &DocumentPath, place: SourcePosition, error: ValueError) {
         self.state
-            .reject(&self.origin.with_path(path, place), error);
+            .record_error(&self.origin.with_path(path, place), error);
     }
 }
 

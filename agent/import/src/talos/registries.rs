@@ -13,8 +13,8 @@ const UNUSABLE_AUTH_MESSAGE: &str = "these registry credentials are incomplete, 
 
 pub(super) fn import_registries(section: &mut InputSection, state: &mut ImportState) {
     if let Some(mirrors) = section.take("mirrors") {
-        for (host, mirror) in state.fields(mirrors) {
-            state.with_section(Some(mirror), |state, section| {
+        for (host, mirror) in state.expect_mapping(mirrors) {
+            state.import_section_with(Some(mirror), |state, section| {
                 self::import_mirror(&host, section, state);
             });
         }
@@ -22,14 +22,14 @@ pub(super) fn import_registries(section: &mut InputSection, state: &mut ImportSt
     let Some(configs) = section.take("config") else {
         return;
     };
-    for (host, config) in state.fields(configs) {
-        state.with_section(Some(config), |state, section| {
+    for (host, config) in state.expect_mapping(configs) {
+        state.import_section_with(Some(config), |state, section| {
             let tls = section.take("tls");
-            state.with_section(tls, |state, section| {
+            state.import_section_with(tls, |state, section| {
                 self::import_tls(&host, section, state)
             });
             let auth = section.take("auth");
-            state.with_section(auth, |state, section| {
+            state.import_section_with(auth, |state, section| {
                 self::import_auth(&host, section, state)
             });
         });
@@ -46,15 +46,15 @@ pub(super) fn import_mirror(host: &str, section: &mut InputSection, state: &mut 
     let mirror = containerd_path("registryMirrors", host);
     let to = mirror.key("endpoints");
     let mut endpoints = Vec::new();
-    for entry in state.entries(section.take("endpoints")) {
+    for entry in state.expect_list(section.take("endpoints")) {
         if let Some(text) = entry.text().map(str::to_owned) {
             endpoints.push((text, false, entry.origin));
             continue;
         }
-        state.with_section(Some(entry), |state, section| {
+        state.import_section_with(Some(entry), |state, section| {
             let overrides_path = take_override_path(section, state);
             if let Some(url) = section.take("url")
-                && let Some(text) = state.text(&url)
+                && let Some(text) = state.expect_scalar(&url)
             {
                 endpoints.push((text, overrides_path, url.origin));
             }
@@ -77,13 +77,13 @@ pub(super) fn import_mirror(host: &str, section: &mut InputSection, state: &mut 
             state.draft.set(flag, true, origin.clone());
         } else if has_custom_path && overrides_path {
             let message = "this registry mirror URL gets /v2 appended, because overridePath can only be set for all endpoints of a mirror";
-            state.note(
+            state.record_note(
                 &origin,
                 message,
                 "write every endpoint's full path, and set overridePath: true",
             );
         }
-        state.draft.add(to.clone(), url.into(), origin);
+        state.draft.append(to.clone(), url.into(), origin);
     }
     state.skip_unless_default(
         section.take("skipFallback"),
@@ -97,13 +97,13 @@ pub(super) fn import_mirror(host: &str, section: &mut InputSection, state: &mut 
 /// API.
 fn take_override_path(section: &mut InputSection, state: &mut ImportState) -> bool {
     let item = section.take("overridePath");
-    item.is_some_and(|item| state.boolean(&item) == Some(true))
+    item.is_some_and(|item| state.expect_boolean(&item) == Some(true))
 }
 
 pub(super) fn import_tls(host: &str, section: &mut InputSection, state: &mut ImportState) {
     let to = containerd_path("registries", host);
     if let Some(ca) = section.take("ca") {
-        let text = state.text(&ca).unwrap_or_default();
+        let text = state.expect_scalar(&ca).unwrap_or_default();
         let packed: String = text.split_whitespace().collect();
         let pem = BASE64.decode(packed.as_bytes()).ok();
         let pem = pem.and_then(|pem| String::from_utf8(pem).ok());
@@ -112,7 +112,7 @@ pub(super) fn import_tls(host: &str, section: &mut InputSection, state: &mut Imp
             .set(to.key("ca"), pem.unwrap_or(text), ca.origin);
     }
     if let Some(skip) = section.take("insecureSkipVerify")
-        && state.boolean(&skip) == Some(true)
+        && state.expect_boolean(&skip) == Some(true)
     {
         state
             .draft
@@ -123,10 +123,10 @@ pub(super) fn import_tls(host: &str, section: &mut InputSection, state: &mut Imp
     };
     let origin = identity.origin.clone();
     let mut pair = None;
-    state.with_section(Some(identity), |state, section| {
+    state.import_section_with(Some(identity), |state, section| {
         let mut text = |name| {
             let item = section.take(name)?;
-            let text = state.text(&item)?;
+            let text = state.expect_scalar(&item)?;
             let packed: String = text.split_whitespace().collect();
             let plain = BASE64.decode(packed.as_bytes()).ok();
             Some(
@@ -151,7 +151,7 @@ pub(super) fn import_auth(host: &str, section: &mut InputSection, state: &mut Im
     let mut origin = None;
     let [username, password, basic_auth, token] = names.map(|name| {
         let item = section.take(name)?;
-        let text = state.text(&item).filter(|text| !text.is_empty())?;
+        let text = state.expect_scalar(&item).filter(|text| !text.is_empty())?;
         origin.get_or_insert(item.origin);
         Some(text)
     });
@@ -166,13 +166,13 @@ pub(super) fn import_auth(host: &str, section: &mut InputSection, state: &mut Im
 /// there.
 fn report_credentials(stored: bool, origin: &ValueOrigin, state: &mut ImportState) {
     if stored {
-        state.note(
+        state.record_note(
             origin,
             "these registry credentials are imported into the ClusterSecrets, under registries, instead of into the config",
             "no action is needed",
         )
     } else {
-        state.skip(
+        state.record_skipped(
             origin,
             UNUSABLE_AUTH_MESSAGE,
             "add the username and password to the ClusterSecrets, or a TLS client certificate with its matching key, under a valid registry host",

@@ -6,7 +6,7 @@ use serde_json::{Map, Value};
 
 use super::super::input::{InputSection, ValueOrigin};
 use super::super::state::ImportState;
-use super::documents::CollectedSettings;
+use super::documents::CrossDocumentSettings;
 use super::link::positive_integer;
 use super::links::InterfaceDraft;
 
@@ -26,7 +26,7 @@ const ROUTING_RULE_HINT: &str =
 
 pub(super) fn import_routing_rule(
     section: &mut InputSection,
-    collected: &mut CollectedSettings,
+    collected: &mut CrossDocumentSettings,
     state: &mut ImportState,
 ) {
     let Some(name) = section.take("name") else {
@@ -35,7 +35,9 @@ pub(super) fn import_routing_rule(
     let origin = name.origin.clone();
     let mut fields = Map::new();
     for (talos_field, config_field) in [("src", "from"), ("dst", "to")] {
-        let text = section.take(talos_field).and_then(|item| state.text(&item));
+        let text = section
+            .take(talos_field)
+            .and_then(|item| state.expect_scalar(&item));
         let text = text.filter(|text| !text.is_empty());
         fields.extend(text.map(|text| (config_field.to_owned(), text.into())));
     }
@@ -74,10 +76,10 @@ pub(super) fn import_routing_rule(
             }
             return collected
                 .links
-                .add_rule(PendingRoutingRule { fields, origin });
+                .add_routing_rule(PendingRoutingRule { fields, origin });
         }
     };
-    state.skip(&origin, &why, ROUTING_RULE_HINT);
+    state.record_skipped(&origin, &why, ROUTING_RULE_HINT);
 }
 
 /// Assigns each rule to the interface that has routes in the rule's table. Falls back to an
@@ -102,7 +104,11 @@ pub(super) fn assign_to_interfaces(
         };
         let found = links.iter().position(routed);
         let found = found.or_else(|| links.iter().position(has_source_address));
-        let found = found.or_else(|| links.iter().position(InterfaceDraft::has_addresses));
+        let found = found.or_else(|| {
+            links
+                .iter()
+                .position(InterfaceDraft::has_addresses_or_routes)
+        });
         match found.and_then(|index| links.get_mut(index)) {
             Some(link) => {
                 let rules = link.fields.entry("routingRules");
@@ -111,7 +117,7 @@ pub(super) fn assign_to_interfaces(
                     rules.push(fields.into());
                 }
             }
-            None => state.skip(
+            None => state.record_skipped(
                 &origin,
                 "this routing rule is not imported: it must belong to an interface, and no interface has static addresses or a matching route",
                 ROUTING_RULE_HINT,

@@ -25,7 +25,7 @@ pub(super) fn read_and_merge(
     for (index, source) in sources.iter().enumerate() {
         let mut items = read_talos_documents(source, state);
         for item in &mut items {
-            patches::encode_file_number(&mut item.node, index + 1);
+            patches::encode_file_in_line_numbers(&mut item.node, index + 1);
             item.origin = item.origin.with_path(
                 &machine_config::syntax::DocumentPath::root(),
                 item.node.place,
@@ -54,9 +54,10 @@ pub(super) fn read_and_merge(
             && is_complete_config(&before.node)
             && is_complete_config(&item.node)
         {
-            let error = ValueError::new("the input has more than one complete Talos machine config")
-                .hint("import one machine at a time");
-            state.reject(&item.origin, error);
+            let error =
+                ValueError::new("the input has more than one complete Talos machine config")
+                    .with_hint("import one machine at a time");
+            state.record_error(&item.origin, error);
         }
         let origin = before
             .as_ref()
@@ -81,9 +82,9 @@ pub(super) fn read_and_merge(
     }
     if config.is_none() && state.problems.is_empty() {
         let error = ValueError::new("the input contains no Talos machine config");
-        state.reject(
+        state.record_error(
             &ValueOrigin::Implicit(""),
-            error.hint(
+            error.with_hint(
                 "also pass the file that has machine: and cluster:, together with any patches",
             ),
         );
@@ -109,15 +110,15 @@ fn document_id(item: &InputValue, state: &mut ImportState) -> Option<DocumentId>
     }
     let error = match version {
         Some(machine_config::syntax::API_VERSION) => already_imported_error(),
-        _ if is_json_patch(&item.node) => ValueError::new("the document is a JSON patch, which cannot be imported").hint(
+        _ if is_json_patch(&item.node) => ValueError::new("the document is a JSON patch, which cannot be imported").with_hint(
             "apply it first with talosctl machineconfig patch CONFIG --patch @FILE, or rewrite it as a strategic merge patch",
         ),
         _ => foreign_files::foreign_document_error(&item.node).unwrap_or_else(|| {
             let error = ValueError::new("the document is not a Talos machine config");
-            error.hint("pass a Talos machine config, which has the keys machine: and cluster:")
+            error.with_hint("pass a Talos machine config, which has the keys machine: and cluster:")
         }),
     };
-    state.reject(&item.origin, error);
+    state.record_error(&item.origin, error);
     None
 }
 
@@ -130,18 +131,18 @@ fn is_complete_config(node: &YamlNode) -> bool {
 }
 
 fn is_json_patch(node: &YamlNode) -> bool {
-    let first = node.entries().first();
+    let first = node.list_entries().first();
     first.is_some_and(|entry| entry.get("op").is_some() && entry.get("path").is_some())
 }
 
 /// Decodes the line number of each finding, and sets the name of the file that it refers to.
-pub(super) fn resolve_file_names(
+pub(super) fn resolve_finding_locations(
     result: Result<ImportedConfig, ImportError>,
     sources: &[InputFile],
 ) -> Result<ImportedConfig, ImportError> {
     let named = |findings: &mut Vec<Finding>| {
         for finding in findings.iter_mut() {
-            let (file, line) = patches::decode_line(finding.problem.line);
+            let (file, line) = patches::decode_file_and_line_number(finding.problem.line);
             finding.problem.line = line;
             let source = file.checked_sub(1).and_then(|index| sources.get(index));
             if let Some(source) = source {

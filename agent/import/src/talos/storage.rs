@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use super::super::draft::field_path;
 use super::super::input::{InputSection, InputValue};
 use super::super::state::ImportState;
-use super::documents::{CollectedSettings, take_name};
+use super::documents::{CrossDocumentSettings, take_name};
 use super::install;
 
 const NO_ENCRYPTION_MESSAGE: &str = "disk encryption is not supported";
@@ -16,17 +16,17 @@ const USER_VOLUME_DIR: &str = "/var/mnt";
 fn take_size(section: &mut InputSection, state: &mut ImportState) -> Option<(String, InputValue)> {
     let (min_size, max_size) = (section.take("minSize"), section.take("maxSize"));
     let item = max_size.or(min_size)?;
-    Some((state.text(&item)?, item))
+    Some((state.expect_scalar(&item)?, item))
 }
 
 pub(super) fn import_swap(
     section: &mut InputSection,
-    _: &mut CollectedSettings,
+    _: &mut CrossDocumentSettings,
     state: &mut ImportState,
 ) {
     let _ = section.take("name");
     let provisioning = section.take("provisioning");
-    state.with_section(provisioning, |state, section| {
+    state.import_section_with(provisioning, |state, section| {
         if let Some((size, item)) = take_size(section, state) {
             let to = field_path(&["machine", "swap", "size"]);
             state.draft.set_if_valid(to, size, item.origin);
@@ -51,7 +51,7 @@ pub(super) fn import_swap(
 
 pub(super) fn import_user_volume(
     section: &mut InputSection,
-    _: &mut CollectedSettings,
+    _: &mut CrossDocumentSettings,
     state: &mut ImportState,
 ) {
     let origin = section.origin("name");
@@ -64,7 +64,7 @@ pub(super) fn import_user_volume(
         .and_then(|item| item.node.get("diskSelector")?.get("match")?.text());
     let on_system_disk =
         selector.is_some_and(|text| text.split("&&").any(|term| term.trim() == "system_disk"));
-    state.with_section(provisioning, |state, section| {
+    state.import_section_with(provisioning, |state, section| {
         if on_system_disk {
             let _ = section.take("diskSelector");
         } else if let Some((disk, _)) = install::read_disk_selector(section, state) {
@@ -73,7 +73,7 @@ pub(super) fn import_user_volume(
         }
         // Without `maxSize`, the volume uses the whole disk.
         let (min_size, max_size) = (section.take("minSize"), section.take("maxSize"));
-        if let Some(size) = max_size.and_then(|item| state.text(&item)) {
+        if let Some(size) = max_size.and_then(|item| state.expect_scalar(&item)) {
             volume["size"] = size.into();
         }
         let _ = (min_size, section.take("grow"));
@@ -88,7 +88,7 @@ pub(super) fn import_user_volume(
         "use a directory under /var, which needs no volume",
     );
     let system = section.take("filesystem");
-    state.with_section(system, |state, section| {
+    state.import_section_with(system, |state, section| {
         let why = "a volume's file system cannot be configured: volumes always use ext4 with default options";
         state.skip_unless_default(section.take("type"), &["ext4"], why, "no action is needed");
         let quota = section.take("projectQuotaSupport");
@@ -104,18 +104,18 @@ pub(super) fn import_user_volume(
     if has_disk {
         state
             .draft
-            .add_if_valid(field_path(&["machine", "volumes"]), volume, origin);
+            .append_if_valid(field_path(&["machine", "volumes"]), volume, origin);
     } else if on_system_disk {
         let why =
             "volumes on the system disk are not supported, because its free space belongs to /var";
-        state.skip(
+        state.record_skipped(
             &origin,
             why,
             format!("use the directory {USER_VOLUME_DIR}/{name}, which needs no volume"),
         );
     } else {
         let why = "the volume's disk selector is missing or cannot be converted";
-        state.skip(
+        state.record_skipped(
             &origin,
             why,
             "add the volume to machine.volumes with the disk's serial",

@@ -3,12 +3,11 @@
 
 use super::super::input::InputValue;
 use super::super::state::ImportState;
-use super::machine::OLD_KEYS_MESSAGE;
+use super::machine::TALOS_SECRETS_SKIPPED_MESSAGE;
 
 const UNSUPPORTED_LINK_MESSAGE: &str = "this network interface type is not supported";
 const CREATE_FROM_POD_HINT: &str = "create the virtual network interface from a pod";
-const KUBELET_SETTING_MESSAGE: &str =
-    "Talos's OOM, CPU partition and workload resource settings are not imported; they are configured through kubelet instead";
+const KUBELET_SETTING_MESSAGE: &str = "Talos's OOM, CPU partition and workload resource settings are not imported; they are configured through kubelet instead";
 
 /// The unsupported documents, as (kinds, reason, alternative).
 const UNSUPPORTED_KINDS: [(&[&str], &str, &str); 35] = [
@@ -45,7 +44,7 @@ const UNSUPPORTED_KINDS: [(&[&str], &str, &str); 35] = [
             "KubeEtcdEncryptionConfig",
             "KubeServiceAccountConfig",
         ],
-        OLD_KEYS_MESSAGE,
+        TALOS_SECRETS_SKIPPED_MESSAGE,
         "no action is needed",
     ),
     (
@@ -213,8 +212,10 @@ pub(super) fn skip_unsupported_document(kind: &str, item: &InputValue, state: &m
         Some((*kind?, *why, *instead))
     });
     match rows.flatten().next() {
-        Some((kind, why, instead)) => state.skip(&item.with_kind(kind).origin, why, instead),
-        None => state.skip(
+        Some((kind, why, instead)) => {
+            state.record_skipped(&item.with_kind(kind).origin, why, instead)
+        }
+        None => state.record_skipped(
             &item.origin,
             &format!("unknown Talos document kind {kind}"),
             "see docs/operations/coming-from.md for the equivalents of Talos settings",

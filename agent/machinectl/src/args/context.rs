@@ -6,7 +6,7 @@ use std::time::Duration;
 use clap::{Args, Subcommand, ValueEnum, ValueHint};
 
 use super::OutputArgs;
-use crate::time::parse_lifetime;
+use crate::time::parse_certificate_lifetime;
 
 /// A client's role in the machine API, from least to most privileged.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
@@ -22,7 +22,7 @@ pub enum ClientRole {
 
 impl ClientRole {
     /// Returns the X.509 organization that grants this role, such as `machined:admin`.
-    pub fn organization(self) -> String {
+    pub fn x509_organization(self) -> String {
         format!("machined:{}", self.as_str())
     }
 
@@ -39,7 +39,7 @@ impl ClientRole {
     pub fn from_organizations(organizations: &[String]) -> Option<Self> {
         [Self::Admin, Self::Operator, Self::Reader]
             .into_iter()
-            .find(|role| organizations.contains(&role.organization()))
+            .find(|role| organizations.contains(&role.x509_organization()))
     }
 }
 
@@ -101,7 +101,7 @@ pub struct AddContextArgs {
     #[arg(long, value_name = "NAME", env = "USER", default_value = "admin")]
     pub user: String,
     /// With --secrets, the validity of the certificate.
-    #[arg(long, value_name = "DURATION", default_value = "365d", value_parser = parse_lifetime)]
+    #[arg(long, value_name = "DURATION", default_value = "365d", value_parser = parse_certificate_lifetime)]
     pub lifetime: Duration,
     /// Overwrite another cluster's context that has the same name.
     #[arg(long)]

@@ -133,7 +133,7 @@ pub fn parse_command_line(
 }
 
 /// Returns the example command lines for a subcommand path, such as `config get`.
-pub fn for_command(path: &str) -> &'static [&'static str] {
+pub fn examples_for_command(path: &str) -> &'static [&'static str] {
     let found = EXAMPLES.iter().find(|(name, _)| *name == path);
     found.map_or(&[], |(_, examples)| examples)
 }
@@ -149,13 +149,13 @@ fn append_examples(mut command: Command, path: &str) -> Command {
     }
     let heading = *command.get_styles().get_header();
     let mut text = format!("{heading}Examples:{heading:#}");
-    for line in for_command(path) {
+    for line in examples_for_command(path) {
         text.push_str("\n  ");
         text.push_str(line);
     }
-    match for_command(path) {
+    match examples_for_command(path) {
         [] => command,
-        _ => command.after_help(crate::name::adapt_commands(text)),
+        _ => command.after_help(crate::name::insert_program_name_and_context(text)),
     }
 }
 
@@ -196,8 +196,11 @@ mod tests {
         collect_commands(&Cli::command(), "", &mut all);
         assert!(all.len() > 50, "only {} commands", all.len());
         for words in &all {
-            assert!(!for_command(words).is_empty(), "`{words}` has no example");
-            for line in for_command(words) {
+            assert!(
+                !examples_for_command(words).is_empty(),
+                "`{words}` has no example"
+            );
+            for line in examples_for_command(words) {
                 // Longer lines are wrapped in the help text, and then cannot be copied.
                 assert!(line.len() <= 96, "{line} is too long");
                 let meant = subcommand_of(line).unwrap_or_else(|why| panic!("{line}: {why}"));
@@ -244,7 +247,7 @@ mod tests {
         let help = inner.render_help().to_string();
         assert!(
             help.trim_end()
-                .ends_with(for_command("config get").last().unwrap()),
+                .ends_with(examples_for_command("config get").last().unwrap()),
             "{help}"
         );
     }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use clap::{Args, Subcommand, ValueHint};
 use machine_config::KubernetesVersion;
 
-use crate::time::parse_lifetime;
+use crate::time::parse_certificate_lifetime;
 
 /// Subcommands of `machinectl gen`.
 #[derive(Debug, Subcommand)]
@@ -36,7 +36,7 @@ pub struct GenPrometheusArgs {
     #[arg(short, long, value_name = "DIR", default_value = "monitoring", value_hint = ValueHint::DirPath)]
     pub output: PathBuf,
     /// Validity of the certificate, such as 90d.
-    #[arg(long, value_name = "TIME", default_value = "365d", value_parser = parse_lifetime)]
+    #[arg(long, value_name = "TIME", default_value = "365d", value_parser = parse_certificate_lifetime)]
     pub lifetime: Duration,
 }
 
@@ -81,7 +81,7 @@ pub struct GenEnrolmentArgs {
     #[arg(long, value_name = "ADDRESS", value_delimiter = ',')]
     pub ip: Vec<IpAddr>,
     /// Validity of the bundle.
-    #[arg(long, value_name = "DURATION", default_value = "7d", value_parser = parse_lifetime)]
+    #[arg(long, value_name = "DURATION", default_value = "7d", value_parser = parse_certificate_lifetime)]
     pub ttl: Duration,
     /// Output file. Defaults to NAME.enrolment. Use `-` for stdout.
     #[arg(short, long, value_name = "FILE", value_hint = ValueHint::FilePath)]

@@ -31,7 +31,7 @@ pub enum MachineRole {
 
 /// Options that select the output directory and the cluster secrets for an imported config.
 #[derive(Debug, Args)]
-pub struct ImportOutputArgs {
+pub struct ImportOutputAndSecretsArgs {
     /// Cluster secrets file. Defaults to the secrets in the output directory. For a control plane, missing secrets are generated.
     #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath)]
     pub secrets: Option<PathBuf>,
@@ -66,7 +66,7 @@ pub struct ImportTalosArgs {
     pub network_addon: Option<String>,
     /// The output directory and the cluster secrets.
     #[command(flatten)]
-    pub place: ImportOutputArgs,
+    pub place: ImportOutputAndSecretsArgs,
 }
 
 impl From<ImportTalosArgs> for ImportKubeadmArgs {
@@ -132,5 +132,5 @@ pub struct ImportKubeadmArgs {
     pub brought: Vec<String>,
     /// The output directory and the cluster secrets.
     #[command(flatten)]
-    pub place: ImportOutputArgs,
+    pub place: ImportOutputAndSecretsArgs,
 }

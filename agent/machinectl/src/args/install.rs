@@ -6,7 +6,7 @@ use std::time::Duration;
 use clap::{Args, ValueHint};
 
 use super::OutputArgs;
-use crate::time::{parse_duration, parse_lifetime};
+use crate::time::{parse_certificate_lifetime, parse_duration};
 
 /// Arguments of `machinectl install`.
 #[derive(Debug, Args)]
@@ -48,7 +48,7 @@ pub struct InstallArgs {
 
 /// Arguments of `machinectl media`, which creates an installer image.
 #[derive(Debug, Args)]
-pub struct MediaArgs {
+pub struct CreateInstallerImageArgs {
     /// Base installer image: medium.iso for USB sticks and optical drives, or medium.efi for PXE and HTTP boot.
     #[arg(long, value_name = "FILE", env = "MACHINED_MEDIUM", value_hint = ValueHint::FilePath)]
     pub image: PathBuf,
@@ -59,7 +59,7 @@ pub struct MediaArgs {
     #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath)]
     pub secrets: Option<PathBuf>,
     /// Validity of the enrolment bundle.
-    #[arg(long, value_name = "DURATION", default_value = "7d", value_parser = parse_lifetime, requires = "secrets")]
+    #[arg(long, value_name = "DURATION", default_value = "7d", value_parser = parse_certificate_lifetime, requires = "secrets")]
     pub ttl: Duration,
     /// Machine config for an unattended install. With several configs, append each machine's serial number, UUID or MAC address, as in
     /// FILE=SERIAL.

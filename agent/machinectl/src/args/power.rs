@@ -29,13 +29,13 @@ pub struct DrainArgs {
 
 impl DrainArgs {
     /// Returns `--drain-timeout` in seconds, or its default, for the API request.
-    pub fn drain_seconds(&self) -> u32 {
+    pub fn drain_timeout_seconds(&self) -> u32 {
         self.drain_timeout.map_or(DEFAULT_DRAIN_SECONDS, seconds)
     }
 
     /// Returns `--budget-timeout` in seconds, or its default, for the API request. Zero makes the
     /// drain timeout a hard limit.
-    pub fn budget_seconds(&self) -> u32 {
+    pub fn disruption_budget_timeout_seconds(&self) -> u32 {
         match (
             self.drain_timeout,
             self.budget_timeout,
@@ -54,10 +54,10 @@ impl DrainArgs {
     }
 
     /// Returns the user's `--timeout`, or else the longest possible drain plus `after_drain`.
-    pub fn timeout(&self, given: Option<Duration>, after_drain: Duration) -> Duration {
+    pub fn total_wait_timeout(&self, given: Option<Duration>, after_drain: Duration) -> Duration {
         let limits = DrainLimits::from_seconds(
-            self.drain_seconds(),
-            self.budget_seconds(),
+            self.drain_timeout_seconds(),
+            self.disruption_budget_timeout_seconds(),
             self.max_grace_seconds(),
         );
         given.unwrap_or(limits.max_duration() + after_drain)
@@ -86,7 +86,7 @@ fn seconds(time: Duration) -> u32 {
 
 /// The options that `reboot`, `shutdown`, `upgrade` and `rollback` share.
 #[derive(Debug, Clone, Copy, Args)]
-pub struct PowerArgs {
+pub struct DrainAndForceArgs {
     /// The timeouts for draining the node.
     #[command(flatten)]
     pub drain: DrainArgs,
@@ -100,7 +100,7 @@ pub struct PowerArgs {
 pub struct ShutdownArgs {
     /// The drain timeouts and `--force`.
     #[command(flatten)]
-    pub power: PowerArgs,
+    pub power: DrainAndForceArgs,
     /// List the pods that would be evicted, and change nothing.
     #[arg(long, conflicts_with = "force")]
     pub dry_run: bool,
@@ -111,7 +111,7 @@ pub struct ShutdownArgs {
 pub struct RebootArgs {
     /// The drain timeouts and `--force`.
     #[command(flatten)]
-    pub power: PowerArgs,
+    pub power: DrainAndForceArgs,
     /// List the pods that would be evicted, and change nothing.
     #[arg(long, conflicts_with = "force")]
     pub dry_run: bool,
@@ -152,8 +152,8 @@ mod tests {
             for args in [args, parsed(&args.as_flags())] {
                 assert_eq!(
                     (
-                        args.drain_seconds(),
-                        args.budget_seconds(),
+                        args.drain_timeout_seconds(),
+                        args.disruption_budget_timeout_seconds(),
                         args.max_grace_seconds()
                     ),
                     request,
@@ -166,7 +166,7 @@ mod tests {
     #[test]
     fn the_default_timeout_covers_the_longest_drain() {
         let minute = Duration::from_secs(60);
-        let timeout = |flags, given| parsed(flags).timeout(given, minute).as_secs();
+        let timeout = |flags, given| parsed(flags).total_wait_timeout(given, minute).as_secs();
         assert_eq!(timeout("", None), 60 + 600 + 1830 + 120 + 60);
         assert_eq!(
             timeout("--budget-timeout 2h", None),

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand, ValueHint};
 use machine_plan::minor_versions::VersionedComponent;
-use machine_plan::rollout::{Gate, MaintenanceWindow, MaxUnavailable};
+use machine_plan::rollout::{MaintenanceWindow, MaxUnavailable, RolloutGate};
 
 use super::OutputArgs;
 use crate::time::{parse_duration, parse_timeout};
@@ -82,7 +82,7 @@ pub struct StartRolloutArgs {
     /// Wait for this gate before each machine: 'RESOURCE[/NAME] [-n NAMESPACE] [-l SELECTOR] [--where TEST] [--none] TEST'. TEST is
     /// condition=TYPE, .FIELD=VALUE, .FIELD!=VALUE, or the --for option of kubectl wait. May be repeated.
     #[arg(long, value_name = "GATE", allow_hyphen_values = true, value_parser = parse_gate)]
-    pub wait_for: Vec<Gate>,
+    pub wait_for: Vec<RolloutGate>,
     /// Maintenance window in which a machine's upgrade may start, such as 'Mon-Fri 22:00-06:00 +01:00'. Times without an offset are UTC.
     /// May be repeated.
     #[arg(long = "maintenance-window", alias = "hours", value_name = "WINDOW")]
@@ -120,7 +120,7 @@ fn parse_minor_version(component: VersionedComponent, text: &str) -> Result<Stri
         .map(|minor| component.format_version(minor))
 }
 
-fn parse_gate(text: &str) -> Result<Gate, String> {
-    let gate: Gate = text.parse()?;
+fn parse_gate(text: &str) -> Result<RolloutGate, String> {
+    let gate: RolloutGate = text.parse()?;
     gate.likely_mistake().map_or(Ok(gate), Err)
 }

@@ -11,12 +11,12 @@ pub enum RotateCommand {
     ///
     /// The rotation has three steps. Each run makes the next step in the directory's secrets and configs, and prints what to do before the
     /// following run.
-    EncryptionKey(EncryptionKeyArgs),
+    EncryptionKey(RotateEncryptionKeyArgs),
 }
 
 /// Arguments of `machinectl rotate encryption-key`.
 #[derive(Debug, Args)]
-pub struct EncryptionKeyArgs {
+pub struct RotateEncryptionKeyArgs {
     /// Directory with the cluster's secrets.yaml and machine configs.
     #[arg(value_name = "DIR", default_value = ".", value_hint = ValueHint::DirPath)]
     pub folder: PathBuf,

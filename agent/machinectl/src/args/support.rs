@@ -9,7 +9,7 @@ use crate::time::parse_timeout;
 
 /// Arguments of `machinectl support`, which creates a support bundle.
 #[derive(Debug, Args)]
-pub struct SupportArgs {
+pub struct SupportBundleArgs {
     /// Output file. Defaults to machined-support-CONTEXT-TIME.tar.gz. An existing file is never overwritten.
     #[arg(short, long, value_name = "FILE", value_hint = ValueHint::FilePath)]
     pub file: Option<PathBuf>,

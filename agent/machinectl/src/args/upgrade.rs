@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use clap::{Args, ValueHint};
 
-use super::PowerArgs;
+use super::DrainAndForceArgs;
 use crate::time::parse_duration;
 
 /// Arguments of `machinectl upgrade`.
@@ -25,7 +25,7 @@ pub struct UpgradeArgs {
     pub dry_run: bool,
     /// The drain timeouts and `--force`.
     #[command(flatten)]
-    pub power: PowerArgs,
+    pub power: DrainAndForceArgs,
     /// How long each machine may take to drain, reboot and pass its health checks. [default: the longest possible drain plus 30m]
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     pub timeout: Option<Duration>,
@@ -39,7 +39,7 @@ pub struct RollbackArgs {
     pub dry_run: bool,
     /// The drain timeouts and `--force`.
     #[command(flatten)]
-    pub power: PowerArgs,
+    pub power: DrainAndForceArgs,
     /// How long each machine may take to drain, reboot and pass its health checks. [default: the longest possible drain plus 30m]
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     pub timeout: Option<Duration>,

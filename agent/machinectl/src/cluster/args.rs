@@ -9,7 +9,7 @@ use crate::args::OutputArgs;
 
 /// Subcommands of `machinectl cluster`.
 #[derive(Debug, Subcommand)]
-pub enum ClusterCommand {
+pub enum LocalClusterCommand {
     /// Create a local cluster, and wait until all nodes are Ready.
     Create(CreateClusterArgs),
     /// Power off one or all machines of a local cluster, without a clean shutdown.

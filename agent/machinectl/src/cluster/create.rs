@@ -8,15 +8,15 @@ use machine_pki::Secret;
 use machined_proto::v1::{BootstrapRequest, KubeconfigRequest};
 
 use super::args::CreateClusterArgs;
-use super::image::{self, NodeImage};
+use super::image::{self, NodeImageDirectory};
 use super::plan;
 use super::probe::{self, HostSpeed};
 use super::setup::{self, ClusterSetup};
-use super::state::{self, BootSettings, LocalCluster, VirtualMachine};
-use super::vm::{self, VmFiles, VmOptions};
+use super::state::{self, LocalCluster, VirtualMachine, VmBootSettings};
+use super::vm::{self, SharedVmOptions, VmFiles};
 use crate::args::GlobalArgs;
 use crate::command;
-use crate::commands::is_bootstrapped;
+use crate::commands::is_bootstrap_done_or_requested;
 use crate::enrol;
 use crate::failure::{Failure, FailureKind};
 use crate::files::{self, FileAccess};
@@ -25,7 +25,7 @@ use crate::identity;
 use crate::kubeconfig;
 use crate::session::{self, Session};
 use crate::target::{self, Target};
-use crate::wait::{self, Progress, WaitGoal};
+use crate::wait::{self, ProgressPrinter, WaitGoal};
 
 /// The validity of a new virtual machine's enrolment bundle.
 pub(super) const ENROLMENT_BUNDLE_LIFETIME: Duration = Duration::from_secs(7 * 24 * 3600);
@@ -38,7 +38,7 @@ const API_READY_TIMEOUT_SECONDS: u64 = 60;
 const NODE_READY_TIMEOUT_SECONDS: u64 = 300;
 
 /// The state needed to bring up the machines of a local cluster.
-pub(super) struct ClusterBringUp<'a> {
+pub(super) struct LocalClusterBringUp<'a> {
     pub(super) folder: &'a Path,
     pub(super) state: LocalCluster,
     pub(super) session: Session,
@@ -47,14 +47,17 @@ pub(super) struct ClusterBringUp<'a> {
 }
 
 /// Creates a local cluster, or resumes a creation that was interrupted.
-pub(super) async fn run(global_args: &GlobalArgs, args: &CreateClusterArgs) -> Result<(), Failure> {
+pub(super) async fn create_or_resume(
+    global_args: &GlobalArgs,
+    args: &CreateClusterArgs,
+) -> Result<(), Failure> {
     let started = Instant::now();
-    let mut progress = Progress::since(&args.name, started);
+    let mut progress = ProgressPrinter::with_start_time(&args.name, started);
     let folder = &state::cluster_dir(&args.name)?;
-    let _lock = setup::lock_cluster(&args.name)?;
-    let cluster_files = match setup::load_interrupted(folder, args)? {
+    let _lock = setup::lock_cluster_creation(&args.name)?;
+    let cluster_files = match setup::load_interrupted_setup(folder, args)? {
         Some(cluster_files) => {
-            progress.update(
+            progress.print_if_changed(
                 "folder",
                 "the cluster's directory already exists: resuming the interrupted creation",
             );
@@ -66,12 +69,15 @@ pub(super) async fn run(global_args: &GlobalArgs, args: &CreateClusterArgs) -> R
     let boot_settings = boot_settings.ok_or_else(|| {
         Failure::failed("the local cluster's state file does not record how to boot its machines")
     })?;
-    let (image, speed) = (&NodeImage::open(&boot_settings.image)?, boot_settings.speed);
-    progress.update("folder", &folder.display().to_string());
+    let (image, speed) = (
+        &NodeImageDirectory::open(&boot_settings.image)?,
+        boot_settings.speed,
+    );
+    progress.print_if_changed("folder", &folder.display().to_string());
 
     // Slow responses are expected here, so the overall deadlines are longer than the timeout of a
     // call.
-    let cluster = ClusterBringUp {
+    let cluster = LocalClusterBringUp {
         folder,
         session: Session::from_context(
             cluster_files.context,
@@ -81,7 +87,7 @@ pub(super) async fn run(global_args: &GlobalArgs, args: &CreateClusterArgs) -> R
         speed,
         started,
     };
-    let start = VmOptions {
+    let start = SharedVmOptions {
         image,
         speed,
         size: &boot_settings.size,
@@ -97,17 +103,17 @@ pub(super) async fn run(global_args: &GlobalArgs, args: &CreateClusterArgs) -> R
             if vm_files.running_pid().is_some() {
                 continue;
             }
-            if !vm_files.is_created() {
-                let bundle = identity::enrolment_bundle(
+            if !vm_files.has_disk_and_boot_files() {
+                let bundle = identity::issue_enrolment_bundle(
                     &cluster_files.secrets,
                     &machine.name,
                     &[],
                     ENROLMENT_BUNDLE_LIFETIME,
                 )?;
-                vm::create_disk(&vm_files, &bundle, &start).await?;
+                vm::create_disk_and_boot_files(&vm_files, &bundle, &start).await?;
             }
             vm::start(&vm_files, machine, &start).await?;
-            progress.update(
+            progress.print_if_changed(
                 &machine.name,
                 &format!(
                     "virtual machine started; console log: {}",
@@ -118,8 +124,8 @@ pub(super) async fn run(global_args: &GlobalArgs, args: &CreateClusterArgs) -> R
         cluster.bring_up(batch, &cluster_files.configs).await?;
     }
     let path = cluster.write_kubeconfig().await?;
-    progress.update("cluster", "Ready");
-    files::print(&command!(
+    progress.print_if_changed("cluster", "Ready");
+    files::print_to_stdout(&command!(
         "export KUBECONFIG={}\nkubectl get nodes\nmachinectl status\n\
          machinectl cluster destroy {}\n",
         path,
@@ -132,28 +138,29 @@ pub(super) async fn run(global_args: &GlobalArgs, args: &CreateClusterArgs) -> R
 async fn prepare_cluster(
     folder: &Path,
     args: &CreateClusterArgs,
-    progress: &mut Progress,
+    progress: &mut ProgressPrinter,
 ) -> Result<ClusterSetup, Failure> {
-    let image = image::ensure_unpacked(&args.image, args.image_digest.as_deref())?;
-    let image = NodeImage::open(&image)?;
+    let image = image::fetch_and_unpack_if_needed(&args.image, args.image_digest.as_deref())?;
+    let image = NodeImageDirectory::open(&image)?;
     let version = image.select_kubernetes_version(args.kubernetes_version.as_deref())?;
-    let state = plan::initial_state(args)?;
-    progress.update(
+    let state = plan::new_local_cluster_state(args)?;
+    progress.print_if_changed(
         "speed",
         "booting a small test machine to measure this host's speed",
     );
-    let probing = progress.with_reminders("the speed test", probe::measure_host_speed(&image));
+    let probing = progress
+        .run_with_still_waiting_messages("the speed test", probe::measure_host_speed(&image));
     let speed = probing.await?;
-    progress.update("speed", &describe_speed(speed));
+    progress.print_if_changed("speed", &describe_speed(speed));
     let state = LocalCluster {
-        boots: Some(BootSettings {
+        boots: Some(VmBootSettings {
             image: image.folder().to_owned(),
             size: args.size.clone(),
             speed,
         }),
         ..state
     };
-    setup::generate_and_write(state, args, &version, speed, folder)
+    setup::create_secrets_configs_and_context(state, args, &version, speed, folder)
 }
 
 fn describe_speed(speed: HostSpeed) -> String {
@@ -168,7 +175,7 @@ fn describe_speed(speed: HostSpeed) -> String {
     )
 }
 
-impl ClusterBringUp<'_> {
+impl LocalClusterBringUp<'_> {
     fn vm_files(&self, machine: &VirtualMachine) -> VmFiles {
         VmFiles::new(self.folder, machine)
     }
@@ -198,11 +205,13 @@ impl ClusterBringUp<'_> {
                     .map(|pair| (index, pair))
             });
             let (index, (machine, config)) = found.ok_or_else(|| {
-                Failure::failed(format!("no config was generated for machine {target} of the local cluster"))
+                Failure::failed(format!(
+                    "no config was generated for machine {target} of the local cluster"
+                ))
             })?;
-            let mut progress = Progress::since(&machine.name, self.started);
+            let mut progress = ProgressPrinter::with_start_time(&machine.name, self.started);
             let done = self
-                .bring_up_machine(&target, config, index == 0, &mut progress)
+                .enrol_and_wait_until_ready(&target, config, index == 0, &mut progress)
                 .await;
             done.map_err(|failure| self.with_console_log(machine, failure))
         })
@@ -218,12 +227,12 @@ impl ClusterBringUp<'_> {
 
     /// Enrols a machine that was just powered on, and waits until its node is Ready. The `first`
     /// machine also bootstraps the cluster; the others wait for it automatically.
-    pub(super) async fn bring_up_machine(
+    pub(super) async fn enrol_and_wait_until_ready(
         &self,
         target: &Target,
         config: &Secret,
         first: bool,
-        progress: &mut Progress,
+        progress: &mut ProgressPrinter,
     ) -> Result<(), Failure> {
         self.enrol(target, config, progress).await?;
         if first {
@@ -235,7 +244,7 @@ impl ClusterBringUp<'_> {
         let deadline = self
             .speed
             .scaled_timeout(NODE_READY_TIMEOUT_SECONDS * machines);
-        wait::until_with_progress(&self.session, target, WaitGoal::Ready, deadline, progress)
+        wait::until_goal_with_printer(&self.session, target, WaitGoal::Ready, deadline, progress)
             .await
             .map(drop)
     }
@@ -244,7 +253,7 @@ impl ClusterBringUp<'_> {
         &self,
         target: &Target,
         config: &Secret,
-        progress: &mut Progress,
+        progress: &mut ProgressPrinter,
     ) -> Result<(), Failure> {
         let try_once = async || {
             let connection = self.session.connect(target).await?;
@@ -256,27 +265,34 @@ impl ClusterBringUp<'_> {
             enrolled.await.map(Some)
         };
         let deadline = self.speed.scaled_timeout(ENROL_TIMEOUT_SECONDS);
-        progress.update("enrolment", "waiting for the virtual machine to boot and accept its config");
+        progress.print_if_changed(
+            "enrolment",
+            "waiting for the virtual machine to boot and accept its config",
+        );
         let enrolling = Box::pin(self.retry_until_deadline(target, deadline, "enrol", try_once));
         let message = match progress
-            .with_reminders("the virtual machine to boot", enrolling)
+            .run_with_still_waiting_messages("the virtual machine to boot", enrolling)
             .await?
         {
             Some(generation) => format!("config accepted as generation {generation}"),
             None => "the machine is already enrolled and has its config".to_owned(),
         };
-        progress.update("enrolment", &message);
+        progress.print_if_changed("enrolment", &message);
         Ok(())
     }
 
-    async fn bootstrap(&self, target: &Target, progress: &mut Progress) -> Result<(), Failure> {
+    async fn bootstrap(
+        &self,
+        target: &Target,
+        progress: &mut ProgressPrinter,
+    ) -> Result<(), Failure> {
         let try_once = async || {
             let connection = self.session.connect(target).await?;
-            if is_bootstrapped(&connection).await {
+            if is_bootstrap_done_or_requested(&connection).await {
                 return Ok(None);
             }
             let response = connection
-                .call(
+                .await_response(
                     "bootstrap",
                     connection.machine_client().bootstrap(BootstrapRequest {}),
                 )
@@ -287,13 +303,13 @@ impl ClusterBringUp<'_> {
         let requesting =
             Box::pin(self.retry_until_deadline(target, deadline, "bootstrap", try_once));
         let message = match progress
-            .with_reminders("the machine API", requesting)
+            .run_with_still_waiting_messages("the machine API", requesting)
             .await?
         {
             Some(operation_id) => format!("requested (operation {operation_id})"),
             None => "already requested".to_owned(),
         };
-        progress.update("bootstrap", &message);
+        progress.print_if_changed("bootstrap", &message);
         Ok(())
     }
 
@@ -363,22 +379,22 @@ impl ClusterBringUp<'_> {
     /// returns its path.
     async fn write_kubeconfig(&self) -> Result<String, Failure> {
         let targets = self.targets()?;
-        let target = targets
-            .first()
-            .ok_or_else(|| Failure::failed("cannot fetch a kubeconfig: the local cluster has no machines"))?;
+        let target = targets.first().ok_or_else(|| {
+            Failure::failed("cannot fetch a kubeconfig: the local cluster has no machines")
+        })?;
         let connection = self.session.connect(target).await?;
         let request = KubeconfigRequest {
             lifetime_seconds: 0,
         };
         let response = connection
-            .call(
+            .await_response(
                 "kubeconfig",
                 connection.machine_client().kubeconfig(request),
             )
             .await?;
-        let text = kubeconfig::from_response(target, response)?;
+        let text = kubeconfig::kubeconfig_text_from_response(target, response)?;
         let path = self.folder.join("kubeconfig");
-        files::write(&path, text.as_bytes(), FileAccess::Owner)?;
+        files::write_atomically(&path, text.as_bytes(), FileAccess::Owner)?;
         Ok(path.display().to_string())
     }
 }

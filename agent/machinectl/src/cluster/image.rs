@@ -9,17 +9,17 @@ use machine_config::KubernetesVersion;
 use crate::failure::Failure;
 use crate::files;
 
-pub(super) use archive::ensure_unpacked;
+pub(super) use archive::fetch_and_unpack_if_needed;
 
 /// A directory with the files of a node image: `vmlinuz`, `initrd`, `disk.raw` and `cmdline`.
 #[derive(Clone, Debug)]
-pub(super) struct NodeImage {
+pub(super) struct NodeImageDirectory {
     folder: PathBuf,
     /// The kernel command line, from the image's `cmdline` file.
     pub(super) kernel_cmdline: String,
 }
 
-impl NodeImage {
+impl NodeImageDirectory {
     /// Opens the image in `folder`, and checks that all required files exist.
     pub(super) fn open(folder: &Path) -> Result<Self, Failure> {
         let unusable = |reason: String| {
@@ -98,11 +98,11 @@ impl NodeImage {
 mod tests {
     use super::*;
 
-    fn image_in(folder: &Path) -> NodeImage {
+    fn image_in(folder: &Path) -> NodeImageDirectory {
         for part in ["vmlinuz", "initrd", "disk.raw", "cmdline"] {
             std::fs::File::create(folder.join(part)).unwrap();
         }
-        NodeImage::open(folder).unwrap()
+        NodeImageDirectory::open(folder).unwrap()
     }
 
     #[test]
@@ -112,7 +112,7 @@ mod tests {
         let manifest =
             "kubernetes v1.37.3\netcd v3.7.4\nolder-kubernetes v1.36.8\nolder-etcd v3.6.9\n";
         let path = image.file_path("manifest");
-        files::write(&path, manifest.as_bytes(), files::FileAccess::Everyone).unwrap();
+        files::write_atomically(&path, manifest.as_bytes(), files::FileAccess::Everyone).unwrap();
         assert_eq!(image.select_kubernetes_version(None).unwrap(), "v1.37.3");
         for version in ["v1.37.3", "v1.37", "v1.36.8", "v1.36"] {
             assert_eq!(
@@ -143,7 +143,7 @@ mod tests {
 
         let manifest = "kubernetes v1.36.8\nusr 300M, hash tree 3M\n";
         let path = folder.path().join("manifest");
-        files::write(&path, manifest.as_bytes(), files::FileAccess::Everyone).unwrap();
+        files::write_atomically(&path, manifest.as_bytes(), files::FileAccess::Everyone).unwrap();
         assert_eq!(image.select_kubernetes_version(None).unwrap(), "v1.36.8");
         assert_eq!(
             image.select_kubernetes_version(Some("v1.36.8")).unwrap(),

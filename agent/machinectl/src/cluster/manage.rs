@@ -14,7 +14,7 @@ use crate::output::{self, format_table};
 use crate::session;
 
 /// Prints the machines of all local clusters, including clusters whose creation was interrupted.
-pub(super) fn list(output: OutputArgs) -> Result<(), Failure> {
+pub(super) fn print_local_cluster_machines(output: OutputArgs) -> Result<(), Failure> {
     let mut found = Vec::new();
     for (folder, state) in state::load_all_clusters()? {
         match state {
@@ -24,7 +24,9 @@ pub(super) fn list(output: OutputArgs) -> Result<(), Failure> {
             Err(failure) => {
                 let name = folder.file_name().unwrap_or_default().to_string_lossy();
                 let destroy_command = command!("machinectl cluster destroy {}", name);
-                crate::tell!("{failure}: remove the unreadable local cluster with {destroy_command}");
+                crate::tell!(
+                    "{failure}: remove the unreadable local cluster with {destroy_command}"
+                );
             }
         }
     }
@@ -114,7 +116,10 @@ pub(super) fn select_machines<'a>(
 }
 
 /// Powers off one or all machines of a local cluster, without a clean shutdown.
-pub(super) async fn stop(name: &str, machine_name: Option<&str>) -> Result<(), Failure> {
+pub(super) async fn power_off_machines(
+    name: &str,
+    machine_name: Option<&str>,
+) -> Result<(), Failure> {
     let (folder, state) = load_cluster(name)?;
     for machine in select_machines(&state, machine_name)? {
         let vm_files = VmFiles::new(&folder, machine);
@@ -129,11 +134,13 @@ pub(super) async fn stop(name: &str, machine_name: Option<&str>) -> Result<(), F
 }
 
 /// Stops a local cluster's machines, and deletes its directory and its context.
-pub(super) async fn destroy(name: &str) -> Result<(), Failure> {
+pub(super) async fn destroy_local_cluster(name: &str) -> Result<(), Failure> {
     let folder = state::cluster_dir(name)?;
     if folder.symlink_metadata().is_err() {
-        return Err(Failure::usage(format!("there is no local cluster {name} to destroy"))
-            .with_next_step("machinectl cluster list"));
+        return Err(
+            Failure::usage(format!("there is no local cluster {name} to destroy"))
+                .with_next_step("machinectl cluster list"),
+        );
     }
     // No machine is started before the state file is written. If the file is unreadable, the
     // machines are found by their files in the directory.

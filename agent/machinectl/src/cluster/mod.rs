@@ -17,19 +17,21 @@ mod state;
 mod tpm;
 mod vm;
 
-use args::ClusterCommand;
+use args::LocalClusterCommand;
 pub(crate) use forwarded::forwarded_api_url;
 
 use crate::args::GlobalArgs;
 use crate::failure::Failure;
 
 /// Runs a `machinectl cluster` subcommand.
-pub async fn run(global_args: &GlobalArgs, command: ClusterCommand) -> Result<(), Failure> {
+pub async fn run(global_args: &GlobalArgs, command: LocalClusterCommand) -> Result<(), Failure> {
     match command {
-        ClusterCommand::Create(args) => create::run(global_args, &args).await,
-        ClusterCommand::Stop { name, machine } => manage::stop(&name, machine.as_deref()).await,
-        ClusterCommand::Start(args) => start::run(global_args, &args).await,
-        ClusterCommand::List { output } => manage::list(output),
-        ClusterCommand::Destroy { name } => manage::destroy(&name).await,
+        LocalClusterCommand::Create(args) => create::create_or_resume(global_args, &args).await,
+        LocalClusterCommand::Stop { name, machine } => {
+            manage::power_off_machines(&name, machine.as_deref()).await
+        }
+        LocalClusterCommand::Start(args) => start::run(global_args, &args).await,
+        LocalClusterCommand::List { output } => manage::print_local_cluster_machines(output),
+        LocalClusterCommand::Destroy { name } => manage::destroy_local_cluster(&name).await,
     }
 }

@@ -53,7 +53,7 @@ pub(super) fn machine_names(args: &CreateClusterArgs) -> impl Iterator<Item = St
 }
 
 /// Builds the state of a new cluster, with an ID, free host ports and an address for each machine.
-pub(super) fn initial_state(args: &CreateClusterArgs) -> Result<LocalCluster, Failure> {
+pub(super) fn new_local_cluster_state(args: &CreateClusterArgs) -> Result<LocalCluster, Failure> {
     let count = machine_names(args).count();
     let shared = count > 1;
     let ports = free_ports(2 * count + 1)?;
@@ -165,8 +165,9 @@ pub(super) fn generate_configs(
         allow_scheduling_on_control_planes: args.workers == 0,
         ..ClusterDescription::default()
     };
-    let generated = generate::node_documents(&description, secrets, std::time::SystemTime::now())
-        .map_err(|error| Failure::refused(error.to_string()))?;
+    let generated =
+        generate::generate_node_documents(&description, secrets, std::time::SystemTime::now())
+            .map_err(|error| Failure::refused(error.to_string()))?;
     let disabled_flags = flags_to_disable((args, version), speed);
     let streams = generated
         .iter()
@@ -209,7 +210,7 @@ fn flags_to_disable(
         all.push(("scheduler", "leader-elect"));
     }
     let version = version.parse::<KubernetesVersion>();
-    if version.is_ok_and(|version| !version.at_least(25)) {
+    if version.is_ok_and(|version| !version.is_at_least_minor(25)) {
         all.push(("apiServer", "enable-priority-and-fairness"));
     }
     all
@@ -308,8 +309,8 @@ mod tests {
 
     #[test]
     fn generated_config_of_every_local_machine_is_valid() {
-        let text = generate::new_secrets(std::time::SystemTime::now()).unwrap();
-        let secrets = machine_config::read_secrets(text.expose().as_bytes()).unwrap();
+        let text = generate::generate_secrets_yaml(std::time::SystemTime::now()).unwrap();
+        let secrets = machine_config::parse_secrets_file(text.expose().as_bytes()).unwrap();
         for (control_planes, workers, kvm) in [
             (1, 0, true),
             (1, 0, false),
@@ -320,14 +321,15 @@ mod tests {
         ] {
             let args = args(control_planes, workers);
             let count = usize::from(control_planes + workers);
-            let state = initial_state(&args).unwrap();
+            let state = new_local_cluster_state(&args).unwrap();
             let speed = HostSpeed { kvm, factor: 1.0 };
             let newest = KubernetesVersion::NEWEST.to_string();
             let args = (&args, newest.as_str());
             let documents = generate_configs(&state, &secrets, args, speed).unwrap();
             assert_eq!(documents.len(), count);
             for (document, machine) in documents.iter().zip(&state.machines) {
-                let bundle = machine_config::read(document.expose().as_bytes()).unwrap();
+                let bundle =
+                    machine_config::parse_and_validate(document.expose().as_bytes()).unwrap();
                 assert_eq!(bundle.config.hostname().to_string(), machine.name);
                 let (config, _) = document.expose().split_once("\n---\n").unwrap();
                 let config: Value = serde_saphyr::from_str(config).unwrap();

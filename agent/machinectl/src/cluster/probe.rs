@@ -7,11 +7,11 @@ use std::path::Path;
 use std::process::Stdio;
 use std::time::{Duration, Instant};
 
-use machine_kvm::KvmProbeCache;
+use machine_kvm::KvmFailureCache;
 use serde::{Deserialize, Serialize};
 use tokio::process::Command;
 
-use super::image::NodeImage;
+use super::image::NodeImageDirectory;
 use super::vm;
 use crate::failure::Failure;
 
@@ -45,7 +45,7 @@ impl HostSpeed {
     /// Returns QEMU's accelerator and CPU arguments. An emulated machine gets a virtual clock of
     /// one nanosecond per instruction (docs/decisions/0016), so a busy host causes no timeouts in
     /// the guest.
-    pub(super) fn qemu_arguments(self) -> &'static [&'static str] {
+    pub(super) fn qemu_accel_and_cpu_arguments(self) -> &'static [&'static str] {
         if self.kvm {
             &["-accel", "kvm", "-cpu", "host"]
         } else {
@@ -78,11 +78,11 @@ impl HostSpeed {
 
 /// Measures the host's speed by booting only the image's kernel: with KVM if that works, otherwise
 /// emulated.
-pub(super) async fn measure_host_speed(image: &NodeImage) -> Result<HostSpeed, Failure> {
-    let kvm_cache = KvmProbeCache::for_program(vm::QEMU);
+pub(super) async fn measure_host_speed(image: &NodeImageDirectory) -> Result<HostSpeed, Failure> {
+    let kvm_cache = KvmFailureCache::for_qemu_binary(vm::QEMU_BINARY);
     let kvm_known_broken = kvm_cache
         .as_ref()
-        .is_some_and(KvmProbeCache::is_known_broken);
+        .is_some_and(KvmFailureCache::is_known_broken);
     if Path::new("/dev/kvm").exists() && !kvm_known_broken {
         let speed = HostSpeed {
             kvm: true,
@@ -108,19 +108,21 @@ pub(super) async fn measure_host_speed(image: &NodeImage) -> Result<HostSpeed, F
         None => Err(Failure::failed(
             "the node image's kernel does not boot in QEMU, even with emulation",
         )
-        .with_next_step("check that the node image is intact, and that QEMU is version 7 or later")),
+        .with_next_step(
+            "check that the node image is intact, and that QEMU is version 7 or later",
+        )),
     }
 }
 
 /// Boots the kernel without a disk, and returns the time until it panics over the missing root file
 /// system. Returns `None` if it does not get that far.
 async fn time_kernel_boot(
-    image: &NodeImage,
+    image: &NodeImageDirectory,
     speed: HostSpeed,
     timeout: Duration,
 ) -> Result<Option<Duration>, Failure> {
     let started = Instant::now();
-    let mut command = Command::new(vm::QEMU);
+    let mut command = Command::new(vm::QEMU_BINARY);
     command
         .args([
             "-machine",
@@ -130,7 +132,7 @@ async fn time_kernel_boot(
             "-nodefaults",
             "-no-user-config",
         ])
-        .args(speed.qemu_arguments())
+        .args(speed.qemu_accel_and_cpu_arguments())
         .args([
             "-display",
             "none",
@@ -148,7 +150,7 @@ async fn time_kernel_boot(
         .kill_on_drop(true);
     match tokio::time::timeout(timeout, command.output()).await {
         Err(_) => Ok(None),
-        Ok(Err(error)) => Err(vm::qemu_spawn_error(vm::QEMU, &error)),
+        Ok(Err(error)) => Err(vm::qemu_spawn_error(vm::QEMU_BINARY, &error)),
         Ok(Ok(output)) => {
             let panicked = String::from_utf8_lossy(&output.stdout).contains("Kernel panic");
             Ok((output.status.success() && panicked).then(|| started.elapsed()))

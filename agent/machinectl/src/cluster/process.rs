@@ -14,7 +14,7 @@ const EXIT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Returns the process that a PID file names, if that process is still running.
 ///
 /// PIDs are reused, so a process counts only if its command line contains the PID file's path.
-pub(super) fn find_running(pid_file: &Path) -> Option<Pid> {
+pub(super) fn running_pid_from_file(pid_file: &Path) -> Option<Pid> {
     let text = std::fs::read_to_string(pid_file).ok()?;
     let pid = Pid::from_raw(text.trim().parse().ok()?)?;
     let ours = command_line(pid)?.contains(pid_file.to_str()?);
@@ -43,8 +43,8 @@ fn command_line(pid: Pid) -> Option<String> {
 
 /// Stops the process that a PID file names, with SIGTERM and then SIGKILL. `name` is for error
 /// messages.
-pub(super) async fn stop(pid_file: &Path, name: &str) -> Result<(), Failure> {
-    let Some(pid) = find_running(pid_file) else {
+pub(super) async fn stop_by_pid_file(pid_file: &Path, name: &str) -> Result<(), Failure> {
+    let Some(pid) = running_pid_from_file(pid_file) else {
         return Ok(());
     };
     let failed = |error: rustix::io::Errno| {

@@ -34,7 +34,7 @@ pub(super) struct ClusterSetup {
 
 /// Takes the lock that prevents two processes from creating the same local cluster. Waits briefly
 /// for the lock, then fails.
-pub(super) fn lock_cluster(name: &str) -> Result<File, Failure> {
+pub(super) fn lock_cluster_creation(name: &str) -> Result<File, Failure> {
     let path = state::clusters_dir()?.join(format!(".{name}.lock"));
     files::lock(&path).map_err(|failure| {
         let message = format!(
@@ -48,37 +48,37 @@ pub(super) fn lock_cluster(name: &str) -> Result<File, Failure> {
 
 /// Generates and writes a new cluster's secrets, machine configs and context. The state file is
 /// written first, so that `destroy` recognizes the directory.
-pub(super) fn generate_and_write(
+pub(super) fn create_secrets_configs_and_context(
     state: LocalCluster,
     args: &CreateClusterArgs,
     version: &str,
     speed: HostSpeed,
     folder: &Path,
 ) -> Result<ClusterSetup, Failure> {
-    let text = generate::new_secrets(SystemTime::now()).map_err(|error| {
+    let text = generate::generate_secrets_yaml(SystemTime::now()).map_err(|error| {
         Failure::failed(format!("cannot generate the cluster's secrets: {error}"))
     })?;
-    let secrets = machine_config::read_secrets(text.expose().as_bytes()).map_err(|problems| {
+    let secrets = machine_config::parse_secrets_file(text.expose().as_bytes()).map_err(|problems| {
         Failure::failed(format!("cannot parse the secrets that were just generated for the local cluster: {problems}"))
     })?;
     let configs = plan::generate_configs(&state, &secrets, (args, version), speed)?;
     let mut contexts = session::load_contexts_for_update()?;
-    let context = identity::new_context(
+    let context = identity::new_context_with_client_cert(
         &args.name,
         plan::context_nodes(&state),
         &secrets,
         &ClientCertSpec::admin(),
     )?;
-    contexts.add(context.clone(), false)?;
+    contexts.add_or_replace(context.clone(), false)?;
     contexts.make_current(&args.name)?;
 
     files::create_dirs(folder, FileAccess::Owner)?;
     state.save(folder)?;
     let path = folder.join(SECRETS_FILE);
-    files::write(&path, text.expose().as_bytes(), FileAccess::Owner)?;
+    files::write_atomically(&path, text.expose().as_bytes(), FileAccess::Owner)?;
     for (machine, config) in state.machines.iter().zip(&configs) {
         let path = folder.join(format!("{}.yaml", machine.name));
-        files::write(&path, config.expose().as_bytes(), FileAccess::Owner)?;
+        files::write_atomically(&path, config.expose().as_bytes(), FileAccess::Owner)?;
     }
     contexts.save()?;
     Ok(ClusterSetup {
@@ -91,7 +91,7 @@ pub(super) fn generate_and_write(
 
 /// Loads the setup of a cluster whose creation was interrupted. Returns `None` if the cluster does
 /// not exist, and fails if it was created completely.
-pub(super) fn load_interrupted(
+pub(super) fn load_interrupted_setup(
     folder: &Path,
     args: &CreateClusterArgs,
 ) -> Result<Option<ClusterSetup>, Failure> {
@@ -111,7 +111,9 @@ pub(super) fn load_interrupted(
             "cannot resume the interrupted creation of local cluster {}: {}",
             args.name, failure.message
         ),
-        next: Some(format!("run {destroy} to remove the partly created local cluster, then create it again")),
+        next: Some(format!(
+            "run {destroy} to remove the partly created local cluster, then create it again"
+        )),
         ..failure
     };
     let state = LocalCluster::load(folder).map_err(unusable)?;
@@ -124,7 +126,9 @@ pub(super) fn load_interrupted(
         let failure = Failure::usage(
             "the interrupted command specified a different number or size of machines",
         );
-        let next = format!("repeat the original command to resume creating the local cluster, or remove the cluster with {destroy}");
+        let next = format!(
+            "repeat the original command to resume creating the local cluster, or remove the cluster with {destroy}"
+        );
         return Err(unusable(failure).with_next_step(next));
     }
     let secrets = documents::read_secrets(&folder.join(SECRETS_FILE)).map_err(unusable)?;
@@ -148,13 +152,13 @@ fn ensure_context(state: &LocalCluster, secrets: &ClusterSecrets) -> Result<Cont
     if let Some(context) = contexts.find(&state.name).filter(ours) {
         return Ok(context.clone());
     }
-    let context = identity::new_context(
+    let context = identity::new_context_with_client_cert(
         &state.name,
         plan::context_nodes(state),
         secrets,
         &ClientCertSpec::admin(),
     )?;
-    contexts.add(context.clone(), false)?;
+    contexts.add_or_replace(context.clone(), false)?;
     contexts.make_current(&state.name)?;
     contexts.save()?;
     Ok(context)

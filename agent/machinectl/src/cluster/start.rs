@@ -7,12 +7,12 @@ use std::time::Instant;
 use machine_pki::Secret;
 
 use super::args::StartClusterArgs;
-use super::create::{ClusterBringUp, ENROLMENT_BUNDLE_LIFETIME};
-use super::image::NodeImage;
+use super::create::{ENROLMENT_BUNDLE_LIFETIME, LocalClusterBringUp};
+use super::image::NodeImageDirectory;
 use super::manage;
 use super::probe::HostSpeed;
 use super::state::{LocalCluster, VirtualMachine};
-use super::vm::{self, VmFiles, VmOptions};
+use super::vm::{self, SharedVmOptions, VmFiles};
 use crate::args::GlobalArgs;
 use crate::command;
 use crate::documents;
@@ -21,7 +21,7 @@ use crate::files;
 use crate::identity;
 use crate::session::{self, Session};
 use crate::target;
-use crate::wait::Progress;
+use crate::wait::ProgressPrinter;
 
 /// Powers on stopped machines. With `--wipe`, also enrols the machine again and waits until its
 /// node is Ready.
@@ -45,8 +45,8 @@ pub(super) async fn run(global_args: &GlobalArgs, args: &StartClusterArgs) -> Re
             args.name
         ))
     })?;
-    let image = NodeImage::open(&boot_settings.image)?;
-    let start = VmOptions {
+    let image = NodeImageDirectory::open(&boot_settings.image)?;
+    let start = SharedVmOptions {
         image: &image,
         speed: boot_settings.speed,
         size: &boot_settings.size,
@@ -56,13 +56,13 @@ pub(super) async fn run(global_args: &GlobalArgs, args: &StartClusterArgs) -> Re
         let vm_files = VmFiles::new(&folder, machine);
         if args.wipe {
             let secrets = documents::read_secrets(&folder.join("secrets.yaml"))?;
-            let bundle = identity::enrolment_bundle(
+            let bundle = identity::issue_enrolment_bundle(
                 &secrets,
                 &machine.name,
                 &[],
                 ENROLMENT_BUNDLE_LIFETIME,
             )?;
-            vm::create_disk(&vm_files, &bundle, &start).await?;
+            vm::create_disk_and_boot_files(&vm_files, &bundle, &start).await?;
         }
         vm::start(&vm_files, machine, &start).await?;
         let console = vm_files.console_log();
@@ -102,7 +102,7 @@ async fn enrol_again(
         ))
     })?;
     let started = Instant::now();
-    let cluster = ClusterBringUp {
+    let cluster = LocalClusterBringUp {
         folder,
         state: state.clone(),
         session: Session::from_context(context, session::timeouts_from_args(global_args)),
@@ -110,8 +110,8 @@ async fn enrol_again(
         started,
     };
     // The cluster already exists, so the machine joins it instead of bootstrapping.
-    let mut progress = Progress::since(&machine.name, started);
+    let mut progress = ProgressPrinter::with_start_time(&machine.name, started);
     cluster
-        .bring_up_machine(target, &config, false, &mut progress)
+        .enrol_and_wait_until_ready(target, &config, false, &mut progress)
         .await
 }

@@ -24,13 +24,13 @@ pub(super) struct LocalCluster {
     pub(super) machines: Vec<VirtualMachine>,
     /// The settings for booting the machines. `None` if an older machinectl created the cluster.
     #[serde(default)]
-    pub(super) boots: Option<BootSettings>,
+    pub(super) boots: Option<VmBootSettings>,
 }
 
 /// The image, hardware and acceleration with which a local cluster's machines are booted.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
-pub(super) struct BootSettings {
+pub(super) struct VmBootSettings {
     /// The directory of the node image.
     pub(super) image: PathBuf,
     /// The virtual hardware of each machine.
@@ -107,13 +107,13 @@ impl LocalCluster {
                 "cannot write the local cluster's state file {STATE_FILE}: {error}"
             ))
         })?;
-        files::write(&folder.join(STATE_FILE), &text, FileAccess::Owner)
+        files::write_atomically(&folder.join(STATE_FILE), &text, FileAccess::Owner)
     }
 
     /// Reads the cluster's state file from `folder`.
     pub(super) fn load(folder: &Path) -> Result<Self, Failure> {
         let path = folder.join(STATE_FILE);
-        serde_json::from_slice(&files::read(&path)?).map_err(|error| {
+        serde_json::from_slice(&files::read_up_to_config_limit(&path)?).map_err(|error| {
             Failure::failed(format!(
                 "cannot parse the local cluster's state file {}: {error}",
                 path.display()

@@ -79,7 +79,9 @@ impl<'a> Tpm<'a> {
         let ready = tokio::time::timeout(START_TIMEOUT, self.wait_for_socket(&mut child)).await;
         let ready = ready.unwrap_or_else(|_| {
             let seconds = START_TIMEOUT.as_secs();
-            Err(format!("the TPM emulator swtpm did not start within {seconds} s"))
+            Err(format!(
+                "the TPM emulator swtpm did not start within {seconds} s"
+            ))
         });
         if ready.is_err() {
             let _ = child.kill().await;
@@ -90,7 +92,7 @@ impl<'a> Tpm<'a> {
     fn spawn(&self) -> std::io::Result<Child> {
         let directory = self.relative_directory();
         Command::new("swtpm")
-            // `process::find_running` recognizes a process by its PID file's path in the command
+            // `process::running_pid_from_file` recognizes a process by its PID file's path in the command
             // line.
             .arg0(format!("swtpm[{}]", self.file("pid").display()))
             .current_dir(self.cluster_folder)
@@ -107,7 +109,9 @@ impl<'a> Tpm<'a> {
     }
 
     async fn wait_for_socket(&self, child: &mut Child) -> Result<(), String> {
-        while !self.file("socket").exists() || process::find_running(&self.file("pid")).is_none() {
+        while !self.file("socket").exists()
+            || process::running_pid_from_file(&self.file("pid")).is_none()
+        {
             if let Ok(Some(status)) = child.try_wait() {
                 let log = self.file("log");
                 return Err(format!("swtpm failed ({status}), see {}", log.display()));
@@ -119,7 +123,7 @@ impl<'a> Tpm<'a> {
 
     /// Stops swtpm if it is running, and keeps the TPM's state.
     pub(super) async fn stop(&self) -> Result<(), Failure> {
-        process::stop(
+        process::stop_by_pid_file(
             &self.file("pid"),
             &format!("swtpm of machine {}", self.machine),
         )

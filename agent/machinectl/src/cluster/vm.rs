@@ -9,7 +9,7 @@ use rustix::process::Pid;
 use tokio::process::Command;
 
 use super::args::VmHardware;
-use super::image::NodeImage;
+use super::image::NodeImageDirectory;
 use super::probe::HostSpeed;
 use super::process;
 use super::state::VirtualMachine;
@@ -18,7 +18,7 @@ use crate::failure::Failure;
 use crate::files::{self, FileAccess};
 
 /// The QEMU binary. The node image is built for x86-64.
-pub(super) const QEMU: &str = "qemu-system-x86_64";
+pub(super) const QEMU_BINARY: &str = "qemu-system-x86_64";
 
 /// The paths at which distributions install UEFI firmware for QEMU, as pairs of the firmware code
 /// and its initial variable store.
@@ -84,7 +84,7 @@ impl VmFiles {
 
     /// Whether [`create_disk_and_boot_files`] has completed for this machine, so that its disk must
     /// be kept.
-    pub(super) fn is_created(&self) -> bool {
+    pub(super) fn has_disk_and_boot_files(&self) -> bool {
         self.file("smbios").is_file()
     }
 
@@ -109,7 +109,7 @@ impl VmFiles {
 
     /// Returns the PID of the machine's QEMU process, if it is still running.
     pub(super) fn running_pid(&self) -> Option<Pid> {
-        process::find_running(&self.file("pid"))
+        process::running_pid_from_file(&self.file("pid"))
     }
 
     fn tpm(&self) -> Tpm<'_> {
@@ -144,9 +144,9 @@ async fn run_to_success(mut command: Command, program: &str) -> Result<(), Failu
 }
 
 /// The QEMU settings that all machines of a local cluster share.
-pub(super) struct VmOptions<'a> {
+pub(super) struct SharedVmOptions<'a> {
     /// The node image that the machines boot.
-    pub(super) image: &'a NodeImage,
+    pub(super) image: &'a NodeImageDirectory,
     /// The host's speed, and whether KVM is used.
     pub(super) speed: HostSpeed,
     /// The virtual hardware of each machine.
@@ -156,10 +156,10 @@ pub(super) struct VmOptions<'a> {
 }
 
 /// Creates a machine's disk, UEFI variables and enrolment credential, replacing any existing ones.
-pub(super) async fn create_disk(
+pub(super) async fn create_disk_and_boot_files(
     vm_files: &VmFiles,
     bundle: &Secret,
-    options: &VmOptions<'_>,
+    options: &SharedVmOptions<'_>,
 ) -> Result<(), Failure> {
     let disk = vm_files.file("qcow2");
     let mut command = Command::new("qemu-img");
@@ -177,7 +177,7 @@ pub(super) async fn create_disk(
                 files::describe_io_error(&error)
             ))
         })?;
-        files::write(&vm_files.file("vars"), &template, FileAccess::Owner)?;
+        files::write_atomically(&vm_files.file("vars"), &template, FileAccess::Owner)?;
         vm_files.tpm().erase().await?;
     }
 
@@ -186,7 +186,7 @@ pub(super) async fn create_disk(
     let credential = Secret::new(format!(
         "io.systemd.credential.binary:machined.enrolment={encoded}"
     ));
-    files::write(
+    files::write_atomically(
         &vm_files.file("smbios"),
         credential.expose().as_bytes(),
         FileAccess::Owner,
@@ -207,19 +207,19 @@ fn find_uefi_firmware() -> Result<(&'static str, &'static str), Failure> {
 pub(super) async fn start(
     vm_files: &VmFiles,
     machine: &VirtualMachine,
-    options: &VmOptions<'_>,
+    options: &SharedVmOptions<'_>,
 ) -> Result<(), Failure> {
-    let mut command = Command::new(QEMU);
+    let mut command = Command::new(QEMU_BINARY);
     // A socket path is limited to 107 bytes, so use paths relative to the cluster's directory.
     command
         .current_dir(&vm_files.folder)
-        .args(options.speed.qemu_arguments());
+        .args(options.speed.qemu_accel_and_cpu_arguments());
     command.args(machine_arguments(vm_files, machine, options));
     command.args(boot_arguments(vm_files, options)?);
     if options.size.firmware {
         command.args(vm_files.tpm().start().await?);
     }
-    let started = run_to_success(command, QEMU).await;
+    let started = run_to_success(command, QEMU_BINARY).await;
     if started.is_err() {
         // swtpm exits when QEMU disconnects, but this QEMU may never have connected.
         vm_files.tpm().stop().await?;
@@ -272,7 +272,7 @@ fn clock_unit_credential(speed: HostSpeed) -> Option<String> {
 fn machine_arguments(
     vm_files: &VmFiles,
     machine: &VirtualMachine,
-    options: &VmOptions<'_>,
+    options: &SharedVmOptions<'_>,
 ) -> Vec<OsString> {
     let size = options.size;
     let forward = format!(
@@ -339,7 +339,10 @@ fn machine_arguments(
 
 /// Returns QEMU's boot arguments: either a direct kernel boot, or UEFI firmware that boots from the
 /// disk.
-fn boot_arguments(vm_files: &VmFiles, options: &VmOptions<'_>) -> Result<Vec<OsString>, Failure> {
+fn boot_arguments(
+    vm_files: &VmFiles,
+    options: &SharedVmOptions<'_>,
+) -> Result<Vec<OsString>, Failure> {
     if !options.size.firmware {
         return Ok(vec![
             "-kernel".into(),
@@ -368,6 +371,6 @@ fn boot_arguments(vm_files: &VmFiles, options: &VmOptions<'_>) -> Result<Vec<OsS
 
 /// Stops a machine's QEMU and swtpm processes, if they are running.
 pub(super) async fn stop(vm_files: &VmFiles) -> Result<(), Failure> {
-    process::stop(&vm_files.file("pid"), &vm_files.name).await?;
+    process::stop_by_pid_file(&vm_files.file("pid"), &vm_files.name).await?;
     vm_files.tpm().stop().await
 }

@@ -52,8 +52,9 @@ pub(super) async fn run(common: &GlobalArgs, args: ApplyArgs) -> Result<(), Fail
         let args = &args;
         async move {
             let document = documents.next();
-            let (target, document) = document
-                .ok_or_else(|| Failure::failed("none of the config files to apply matches the target machine"))?;
+            let (target, document) = document.ok_or_else(|| {
+                Failure::failed("none of the config files to apply matches the target machine")
+            })?;
             apply_to_machine(session, target, document, args).await
         }
     };
@@ -63,7 +64,7 @@ pub(super) async fn run(common: &GlobalArgs, args: ApplyArgs) -> Result<(), Fail
             .with_next_step("try the config on one machine and then apply it to the others, or use --at-once to update all machines in parallel"));
     }
     if !args.dry_run {
-        key_rotation::check_key_rotation(session, pairs).await?;
+        key_rotation::check_control_planes_accept_new_key(session, pairs).await?;
     }
     // Apply to one machine at a time, so that a component that the config restarts is not down
     // everywhere at once.
@@ -192,7 +193,7 @@ async fn apply_to_machine(
     } else {
         let mut machine = connection.machine_client();
         let call = machine.apply_config(request(args, stream));
-        connection.call("apply-config", call).await?
+        connection.await_response("apply-config", call).await?
     };
     // The machine closes this connection when it leaves maintenance mode.
     drop(connection);
@@ -249,7 +250,7 @@ async fn wait_if_requested(
     if args.wait && args.mode != ApplyModeArg::Staged {
         let goal = WaitGoal::Applied(applied.response.generation);
         let timeout = args.timeout.unwrap_or(DEFAULT_WAIT_TIMEOUT);
-        applied.reached = Some(wait::until(session, target, goal, timeout).await?);
+        applied.reached = Some(wait::until_goal(session, target, goal, timeout).await?);
     }
     Ok(applied)
 }

@@ -35,20 +35,20 @@ pub(super) async fn run(common: &GlobalArgs, wait: WaitArgs) -> Result<(), Failu
         )));
     }
     let operation_id = connection
-        .call(
+        .await_response(
             "bootstrap",
             connection.machine_client().bootstrap(BootstrapRequest {}),
         )
         .await?
         .order;
     drop(connection);
-    files::print(&format!(
+    files::print_to_stdout(&format!(
         "{}: bootstrap requested ({operation_id})\n",
         target.label()
     ))?;
     if wait.wait {
-        wait::until(&session, &target, WaitGoal::Ready, wait.timeout).await?;
-        files::print(&format!("{}: Ready\n", target.label()))?;
+        wait::until_goal(&session, &target, WaitGoal::Ready, wait.timeout).await?;
+        files::print_to_stdout(&format!("{}: Ready\n", target.label()))?;
     }
     Ok(())
 }
@@ -90,7 +90,7 @@ async fn find_bootstrapped_peer(
 
 /// Whether the machine is bootstrapped or has a bootstrap request. Returns `false` if the machine
 /// does not report its state.
-pub(crate) async fn is_bootstrapped(connection: &ApiConnection) -> bool {
+pub(crate) async fn is_bootstrap_done_or_requested(connection: &ApiConnection) -> bool {
     query_bootstrap_state(connection)
         .await
         .is_some_and(|(_, bootstrapped)| bootstrapped)

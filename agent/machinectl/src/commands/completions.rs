@@ -19,7 +19,7 @@ pub(super) fn print_completions(shell: clap_complete::Shell) -> Result<(), Failu
         name::program_name(),
         &mut script,
     );
-    files::print(&String::from_utf8_lossy(&script))
+    files::print_to_stdout(&String::from_utf8_lossy(&script))
 }
 
 /// Writes one manual page for every command.
@@ -51,7 +51,7 @@ fn write_pages(folder: &Path, command: &clap::Command, words: &str) -> Result<us
         .map_err(|error| {
             Failure::failed(format!("cannot render the manual page {name}: {error}"))
         })?;
-    files::write(
+    files::write_atomically(
         &folder.join(format!("{name}.1")),
         &page,
         FileAccess::Everyone,
@@ -73,8 +73,10 @@ fn write_pages(folder: &Path, command: &clap::Command, words: &str) -> Result<us
 fn examples_section(words: &str) -> Roff {
     let mut section = Roff::new();
     section.control("SH", ["EXAMPLES"]).control("nf", []);
-    for line in examples::for_command(words) {
-        section.text([roman(name::adapt_commands((*line).to_owned()))]);
+    for line in examples::examples_for_command(words) {
+        section.text([roman(name::insert_program_name_and_context(
+            (*line).to_owned(),
+        ))]);
     }
     section.control("fi", []);
     section

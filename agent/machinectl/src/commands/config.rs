@@ -38,18 +38,23 @@ pub(super) async fn run(common: &GlobalArgs, command: ConfigCommand) -> Result<(
 }
 
 /// Confirms a config that was applied in `try` mode, so that the machine does not revert it.
-pub(super) async fn confirm(common: &GlobalArgs, generation: u64) -> Result<(), Failure> {
+pub(super) async fn confirm_try_mode_config(
+    common: &GlobalArgs,
+    generation: u64,
+) -> Result<(), Failure> {
     let session = &Session::open(common)?;
-    let outcomes =
-        fleet::run_concurrently(session.named_targets("confirm")?, |target| async move {
+    let outcomes = fleet::run_concurrently(
+        session.require_explicit_targets("confirm")?,
+        |target| async move {
             let link = session.connect(&target).await?;
             let request = ConfirmConfigRequest { generation };
             Ok(link
-                .call("confirm", link.machine_client().confirm_config(request))
+                .await_response("confirm", link.machine_client().confirm_config(request))
                 .await?
                 .generation)
-        })
-        .await;
+        },
+    )
+    .await;
     print_outcomes(outcomes, |generation| {
         format!("config generation {generation} confirmed")
     })
@@ -62,7 +67,7 @@ fn print_outcomes<T>(
     let lines: String = fleet::successes(&outcomes)
         .map(|(node, good)| format!("{node}: {}\n", line(good)))
         .collect();
-    files::print(&lines)?;
+    files::print_to_stdout(&lines)?;
     fleet::report_failures(outcomes)
 }
 
@@ -71,7 +76,7 @@ pub(super) async fn fetch_config(
     generation: u64,
 ) -> Result<GetConfigResponse, Failure> {
     let request = GetConfigRequest { generation };
-    link.call("config get", link.machine_client().get_config(request))
+    link.await_response("config get", link.machine_client().get_config(request))
         .await
 }
 
@@ -84,16 +89,16 @@ async fn get(session: &Session, generation: u64, output: OutputArgs) -> Result<(
         let several = outcomes.len() > 1;
         for (node, answer) in fleet::successes(&outcomes) {
             if several {
-                files::print(&format!("# {node}: generation {}\n", answer.generation))?;
+                files::print_to_stdout(&format!("# {node}: generation {}\n", answer.generation))?;
             }
-            files::print(&answer.document)?;
+            files::print_to_stdout(&answer.document)?;
         }
     } else {
         let value = fleet::outcomes_to_json(
             &outcomes,
             |answer| json!({ "generation": answer.generation, "document": answer.document }),
         );
-        files::print(&output::encode(&value, output.format)?)?;
+        files::print_to_stdout(&output::to_json_or_yaml(&value, output.format)?)?;
     }
     fleet::report_failures(outcomes)
 }
@@ -101,7 +106,10 @@ async fn get(session: &Session, generation: u64, output: OutputArgs) -> Result<(
 pub(super) async fn list_generations(link: &ApiConnection) -> Result<Vec<Generation>, Failure> {
     let mut machine = link.machine_client();
     let call = machine.list_generations(ListGenerationsRequest {});
-    Ok(link.call("config history", call).await?.generations)
+    Ok(link
+        .await_response("config history", call)
+        .await?
+        .generations)
 }
 
 async fn history(session: &Session, output: OutputArgs) -> Result<(), Failure> {
@@ -153,7 +161,7 @@ pub(super) fn generation_to_json(generation: &Generation) -> Value {
 
 async fn rollback(session: &Session, generation: u64, expected: u64) -> Result<(), Failure> {
     let outcomes = fleet::run_concurrently(
-        session.named_targets("config rollback")?,
+        session.require_explicit_targets("config rollback")?,
         |target| async move {
             let link = session.connect(&target).await?;
             let request = RollbackConfigRequest {
@@ -161,7 +169,7 @@ async fn rollback(session: &Session, generation: u64, expected: u64) -> Result<(
                 expected_generation: expected,
             };
             Ok(link
-                .call(
+                .await_response(
                     "config rollback",
                     link.machine_client().rollback_config(request),
                 )
@@ -239,7 +247,7 @@ async fn diff_file(
                 ..Default::default()
             };
             Ok(link
-                .call("config diff", link.machine_client().apply_config(request))
+                .await_response("config diff", link.machine_client().apply_config(request))
                 .await?
                 .diff)
         },
@@ -252,9 +260,9 @@ fn show_diffs(outcomes: Vec<MachineOutcome<String>>) -> Result<(), Failure> {
     let several = outcomes.len() > 1;
     for (node, diff) in fleet::successes(&outcomes) {
         if several {
-            files::print(&format!("# {node}\n"))?;
+            files::print_to_stdout(&format!("# {node}\n"))?;
         }
-        files::print(diff)?;
+        files::print_to_stdout(diff)?;
         if diff.is_empty() {
             crate::tell!("{node}: no difference between the two configs");
         }

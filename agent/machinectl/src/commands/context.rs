@@ -26,7 +26,7 @@ pub(super) fn run(common: &GlobalArgs, command: ContextCommand) -> Result<(), Fa
     };
     match command {
         ContextCommand::List { output } => {
-            let current = contexts.current();
+            let current = contexts.current_name();
             let value = contexts
                 .all()
                 .iter()
@@ -47,15 +47,15 @@ pub(super) fn run(common: &GlobalArgs, command: ContextCommand) -> Result<(), Fa
             Ok(())
         }
         ContextCommand::Show { name, output } => {
-            let context =
-                contexts.select(name.as_deref().or(session::requested_context(common)))?;
-            let value = context_to_json(context, contexts.current() == Some(&context.name));
-            files::print(&output::encode(&value, output.format)?)
+            let context = contexts
+                .requested_or_current(name.as_deref().or(session::requested_context(common)))?;
+            let value = context_to_json(context, contexts.current_name() == Some(&context.name));
+            files::print_to_stdout(&output::to_json_or_yaml(&value, output.format)?)
         }
         ContextCommand::Add(args) => {
             let context = build_context(common, &args)?;
-            contexts.add(context, args.force)?;
-            let current = !args.keep_current || contexts.current().is_none();
+            contexts.add_or_replace(context, args.force)?;
+            let current = !args.keep_current || contexts.current_name().is_none();
             if current {
                 contexts.make_current(&args.name)?;
             }
@@ -93,7 +93,12 @@ fn build_context(common: &GlobalArgs, args: &AddContextArgs) -> Result<Context, 
             role: args.role,
             lifetime: args.lifetime,
         };
-        return identity::new_context(&args.name, nodes, &documents::read_secrets(path)?, &client);
+        return identity::new_context_with_client_cert(
+            &args.name,
+            nodes,
+            &documents::read_secrets(path)?,
+            &client,
+        );
     }
     let (Some(ca), Some(certificate), Some(key)) = (&args.ca, &args.certificate, &args.key) else {
         return Err(Failure::usage(
@@ -153,7 +158,8 @@ pub(super) fn parse_nodes(node_args: &[String]) -> Result<Vec<ContextNode>, Fail
     for node in targets.iter().map(Target::to_context_node) {
         if nodes.iter().any(|other| other.name == node.name) {
             let message = format!("duplicate node name {}", node.name);
-            return Err(Failure::usage(message).with_next_step("give each node listed with -n a unique name"));
+            return Err(Failure::usage(message)
+                .with_next_step("give each node listed with -n a unique name"));
         }
         nodes.push(node);
     }

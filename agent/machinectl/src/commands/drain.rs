@@ -10,7 +10,7 @@ use crate::session::Session;
 use crate::target::Target;
 
 /// Prints the pods that a drain of each machine would evict.
-pub(super) async fn dry_run(
+pub(super) async fn print_pods_to_evict(
     session: &Session,
     targets: Vec<Target>,
     drain: DrainArgs,
@@ -29,14 +29,14 @@ pub(super) async fn dry_run(
                 .map(|warning| format!("{name}: warning: {warning}\n")),
         );
     }
-    files::print(&text)?;
+    files::print_to_stdout(&text)?;
     fleet::report_failures(previews)
 }
 
 /// Prints the drain's warnings to standard error, as a part of another command's dry run.
 ///
 /// A machine that cannot answer does not fail that command: its agent may be older, or its cluster may be down.
-pub(super) async fn warn_about_pods(
+pub(super) async fn print_eviction_warnings(
     session: &Session,
     targets: Vec<Target>,
     max_grace_seconds: u32,
@@ -58,12 +58,12 @@ pub(super) async fn warn_about_pods(
 }
 
 /// Warns if the drain options let a machine go down in violation of a PodDisruptionBudget.
-pub(super) fn warn_about_hard_limit(drain: DrainArgs, force: bool) {
-    if drain.budget_seconds() == 0 && !force {
+pub(super) fn warn_if_timeout_overrides_pdbs(drain: DrainArgs, force: bool) {
+    if drain.disruption_budget_timeout_seconds() == 0 && !force {
         crate::tell!(
             "warning: --drain-timeout on its own is a hard limit: after {} s the machine goes down regardless of \
              PodDisruptionBudgets and grace periods. Add --budget-timeout to respect them",
-            drain.drain_seconds()
+            drain.drain_timeout_seconds()
         );
     }
 }
@@ -76,7 +76,7 @@ async fn fetch_previews(
     fleet::run_concurrently(targets, |target| async move {
         let link = session.connect(&target).await?;
         let request = PreviewDrainRequest { max_grace_seconds };
-        link.call(
+        link.await_response(
             "drain preview",
             link.machine_client().preview_drain(request),
         )

@@ -25,7 +25,7 @@ use crate::fleet;
 use crate::output::{self, format_table, yes_or_no};
 use crate::session::Session;
 use crate::time;
-use machine_plan::snapshot::SnapshotVerifier;
+use machine_plan::snapshot::SnapshotChecksumVerifier;
 
 /// How often the progress of a snapshot download is printed.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
@@ -41,9 +41,11 @@ pub(super) async fn run(common: &GlobalArgs, command: EtcdCommand) -> Result<(),
         EtcdCommand::ForfeitLeadership => forfeit(&session).await,
         EtcdCommand::Snapshot(args) => snapshot(common, &session, &args).await,
         EtcdCommand::Backups(args) => backups::run(common, &session, args).await,
-        EtcdCommand::Status { output } => maintenance::status(&session, output).await,
-        EtcdCommand::Health { output } => maintenance::health(&session, output).await,
-        EtcdCommand::Alarms(args) => maintenance::alarms(&session, &args).await,
+        EtcdCommand::Status { output } => maintenance::print_member_status(&session, output).await,
+        EtcdCommand::Health { output } => {
+            maintenance::check_and_print_health(&session, output).await
+        }
+        EtcdCommand::Alarms(args) => maintenance::list_or_disarm_alarms(&session, &args).await,
         EtcdCommand::Defrag { force } => maintenance::defrag(common, &session, force).await,
         EtcdCommand::Leave { discard, force } => operations::leave(&session, discard, force).await,
         EtcdCommand::Join => operations::join(&session).await,
@@ -65,7 +67,9 @@ async fn call_any_member<T>(
     for target in session.targets()? {
         let answer = async {
             let link = session.connect(&target).await?;
-            let answer = link.call(verb, call(link.machine_client())).await?;
+            let answer = link
+                .await_response(verb, call(link.machine_client()))
+                .await?;
             Ok::<_, Failure>((link, answer))
         };
         match answer.await {
@@ -74,7 +78,10 @@ async fn call_any_member<T>(
             Err(failure) => first = first.or(Some(failure)),
         }
     }
-    let none = || first.unwrap_or_else(|| Failure::usage("no machine is selected to send the etcd request to"));
+    let none = || {
+        first
+            .unwrap_or_else(|| Failure::usage("no machine is selected to send the etcd request to"))
+    };
     last.ok_or_else(none)
 }
 
@@ -163,8 +170,9 @@ async fn remove(session: &Session, wanted: &str, force: bool) -> Result<(), Fail
         force,
     };
     let mut machine = link.machine_client();
-    link.call(verb, machine.etcd_remove_member(request)).await?;
-    files::print(&format!(
+    link.await_response(verb, machine.etcd_remove_member(request))
+        .await?;
+    files::print_to_stdout(&format!(
         "removed etcd member {} ({:x})\n",
         member_name(member),
         member.id
@@ -173,12 +181,15 @@ async fn remove(session: &Session, wanted: &str, force: bool) -> Result<(), Fail
 
 async fn forfeit(session: &Session) -> Result<(), Failure> {
     let verb = "etcd forfeit-leadership";
-    let outcomes = fleet::run_concurrently(session.named_targets(verb)?, |target| async move {
-        let link = session.connect(&target).await?;
-        let mut machine = link.machine_client();
-        let call = machine.etcd_forfeit_leadership(EtcdForfeitLeadershipRequest {});
-        Ok(link.call(verb, call).await?.leader)
-    })
+    let outcomes = fleet::run_concurrently(
+        session.require_explicit_targets(verb)?,
+        |target| async move {
+            let link = session.connect(&target).await?;
+            let mut machine = link.machine_client();
+            let call = machine.etcd_forfeit_leadership(EtcdForfeitLeadershipRequest {});
+            Ok(link.await_response(verb, call).await?.leader)
+        },
+    )
     .await;
     let lines: String = fleet::successes(&outcomes)
         .map(|(node, leader)| match leader.as_str() {
@@ -186,7 +197,7 @@ async fn forfeit(session: &Session) -> Result<(), Failure> {
             leader => format!("{node}: {leader} is now the etcd leader\n"),
         })
         .collect();
-    files::print(&lines)?;
+    files::print_to_stdout(&lines)?;
     fleet::report_failures(outcomes)
 }
 
@@ -197,15 +208,15 @@ async fn snapshot(
 ) -> Result<(), Failure> {
     let verb = "etcd snapshot";
     let started = Instant::now();
-    let mut file = AtomicFile::open(&args.file, args.force)?;
+    let mut file = AtomicFile::create_owner_only(&args.file, args.force)?;
     let (link, _) = fetch_members(session, verb).await?;
     let mut machine = link.machine_client();
     let call = machine.etcd_snapshot(EtcdSnapshotRequest {});
-    let stream = link.call(verb, call).await?;
+    let stream = link.await_response(verb, call).await?;
     let (size, digest) =
         receive_snapshot(common, &link, verb, stream, |part| file.write(part)).await?;
     file.commit()?;
-    files::print(&format!(
+    files::print_to_stdout(&format!(
         "{}: {size} bytes, sha256 {digest}, in {}\n",
         args.file.display(),
         time::format_duration(started.elapsed())
@@ -221,7 +232,7 @@ async fn receive_snapshot(
     mut stream: Streaming<EtcdSnapshotResponse>,
     mut write: impl FnMut(&[u8]) -> Result<(), Failure>,
 ) -> Result<(u64, String), Failure> {
-    let (mut checked, mut last_report) = (SnapshotVerifier::default(), Instant::now());
+    let (mut checked, mut last_report) = (SnapshotChecksumVerifier::default(), Instant::now());
     loop {
         let part = tokio::time::timeout(common.request_timeout, stream.message()).await;
         let part = part.map_err(|_| {
@@ -231,10 +242,10 @@ async fn receive_snapshot(
                 link.target()
             ))
         })?;
-        let Some(part) = part.map_err(|status| link.explain_status(verb, &status))? else {
+        let Some(part) = part.map_err(|status| link.grpc_status_to_failure(verb, &status))? else {
             break;
         };
-        checked.push(&part.blob);
+        checked.hash_chunk(&part.blob);
         write(&part.blob)?;
         if last_report.elapsed() >= PROGRESS_INTERVAL {
             last_report = Instant::now();
@@ -244,7 +255,7 @@ async fn receive_snapshot(
         }
     }
     let size = checked.size();
-    let digest = checked.finish().map_err(|why| {
+    let digest = checked.verify_and_return_sha256().map_err(|why| {
         Failure::failed(format!(
             "{}: {verb}: {why}; the download was discarded",
             link.target()

@@ -31,7 +31,7 @@ pub(super) fn run(common: &GlobalArgs, command: GenerateCommand) -> Result<(), F
     }
 }
 
-pub(super) fn to_failure(error: GenerateError) -> Failure {
+pub(super) fn generate_error_to_failure(error: GenerateError) -> Failure {
     match error {
         GenerateError::InvalidConfig { .. }
         | GenerateError::DuplicateHostname { .. }
@@ -51,8 +51,9 @@ pub(super) fn to_failure(error: GenerateError) -> Failure {
 
 fn secrets(args: &GenSecretsArgs) -> Result<(), Failure> {
     let client = external_etcd(args)?;
-    let text = make::new_secrets_with_etcd(client, SystemTime::now()).map_err(to_failure)?;
-    machine_config::read_secrets(text.expose().as_bytes())
+    let text = make::generate_secrets_with_external_etcd(client, SystemTime::now())
+        .map_err(generate_error_to_failure)?;
+    machine_config::parse_secrets_file(text.expose().as_bytes())
         .map_err(|problems| Failure::refused(problems.to_string()))?;
     ensure_secrets_unused(&args.output)?;
     if args.force && args.output != Path::new("-") {
@@ -65,14 +66,16 @@ fn secrets(args: &GenSecretsArgs) -> Result<(), Failure> {
 /// cluster. No machine can be added to a cluster without its secrets, and this file may be the only
 /// copy.
 fn ensure_secrets_unused(path: &Path) -> Result<(), Failure> {
-    let Ok(old) = files::read(path).map(|old| machine_config::read_secrets(&old)) else {
+    let Ok(old) =
+        files::read_up_to_config_limit(path).map(|old| machine_config::parse_secrets_file(&old))
+    else {
         return Ok(());
     };
     let folder = path.parent().filter(|folder| *folder != Path::new(""));
     let id = old
-        .map(|old| make::cluster_id(&old).unwrap_or_default())
+        .map(|old| make::cluster_id_from_machine_ca(&old).unwrap_or_default())
         .unwrap_or_default();
-    let dependent = checks::read_configs(folder.unwrap_or(Path::new(".")))
+    let dependent = checks::read_valid_configs_in_dir(folder.unwrap_or(Path::new(".")))
         .find(|(_, bundle)| bundle.config.cluster_id() == id);
     match dependent {
         Some((config, _)) => Err(Failure::usage(format!(
@@ -92,7 +95,7 @@ fn external_etcd(args: &GenSecretsArgs) -> Result<Option<ExternalEtcdCredentials
         return Ok(None);
     };
     let text = |path: &PathBuf| {
-        let text = String::from_utf8(files::read(path)?);
+        let text = String::from_utf8(files::read_up_to_config_limit(path)?);
         text.map_err(|_| {
             Failure::refused(format!(
                 "the external etcd credentials file {} is not valid UTF-8",
@@ -110,21 +113,25 @@ fn external_etcd(args: &GenSecretsArgs) -> Result<Option<ExternalEtcdCredentials
 /// Writes a secret to a file that only its owner can read, or to standard output if `path` is `-`.
 fn write_secret(path: &Path, text: &Secret, force: bool) -> Result<(), Failure> {
     if path == Path::new("-") {
-        return files::print(text.expose());
+        return files::print_to_stdout(text.expose());
     }
-    files::write_new(path, text.expose().as_bytes(), FileAccess::Owner, force)?;
+    files::write_if_absent_or_forced(path, text.expose().as_bytes(), FileAccess::Owner, force)?;
     crate::tell!("wrote {}", path.display());
     Ok(())
 }
 
 fn schema(args: &GenSchemaArgs) -> Result<(), Failure> {
-    let mut text = serde_json::to_string_pretty(&machine_config::json_schema())
-        .map_err(|error| Failure::failed(format!("cannot serialize the JSON Schema of the machine config: {error}")))?;
+    let mut text =
+        serde_json::to_string_pretty(&machine_config::json_schema()).map_err(|error| {
+            Failure::failed(format!(
+                "cannot serialize the JSON Schema of the machine config: {error}"
+            ))
+        })?;
     text.push('\n');
     if args.output == Path::new("-") {
-        return files::print(&text);
+        return files::print_to_stdout(&text);
     }
-    files::write(&args.output, text.as_bytes(), FileAccess::Everyone)?;
+    files::write_atomically(&args.output, text.as_bytes(), FileAccess::Everyone)?;
     crate::tell!("wrote {}", args.output.display());
     Ok(())
 }
@@ -138,7 +145,7 @@ fn enrolment(args: &GenEnrolmentArgs) -> Result<(), Failure> {
         );
     }
     let secrets = documents::read_secrets(&args.secrets)?;
-    let bundle = identity::enrolment_bundle(&secrets, &args.name, &args.ip, args.ttl)?;
+    let bundle = identity::issue_enrolment_bundle(&secrets, &args.name, &args.ip, args.ttl)?;
     let default = PathBuf::from(format!("{}.enrolment", args.name));
     write_secret(
         args.output.as_ref().unwrap_or(&default),
@@ -161,10 +168,13 @@ pub(super) fn load_or_generate_secrets(
         crate::tell!("using the existing secrets in {}", default_path.display());
         return Ok((None, documents::read_secrets(default_path)?));
     }
-    let text = make::new_secrets(SystemTime::now()).map_err(to_failure)?;
-    let secrets = machine_config::read_secrets(text.expose().as_bytes()).map_err(|problems| {
-        Failure::failed(format!("cannot parse the cluster secrets that were just generated: {problems}"))
-    })?;
+    let text = make::generate_secrets_yaml(SystemTime::now()).map_err(generate_error_to_failure)?;
+    let secrets =
+        machine_config::parse_secrets_file(text.expose().as_bytes()).map_err(|problems| {
+            Failure::failed(format!(
+                "cannot parse the cluster secrets that were just generated: {problems}"
+            ))
+        })?;
     debug_assert!(secrets.signing_ca(CaKind::Machine).is_some());
     Ok((Some(text), secrets))
 }

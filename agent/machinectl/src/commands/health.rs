@@ -91,7 +91,7 @@ pub(super) async fn run(common: &GlobalArgs, output: OutputArgs) -> Result<(), F
         }
     }
     print_findings(&findings, outcomes.len(), output).map_err(|failure| {
-        match kind_if_all_failed(&outcomes) {
+        match failure_kind_if_all_failed(&outcomes) {
             Some(kind) => Failure { kind, ..failure },
             None => failure,
         }
@@ -113,7 +113,7 @@ pub(super) fn collect_findings(
 }
 
 /// Returns the failure kind for the exit code if no machine responded at all.
-pub(super) fn kind_if_all_failed<T>(outcomes: &[MachineOutcome<T>]) -> Option<FailureKind> {
+pub(super) fn failure_kind_if_all_failed<T>(outcomes: &[MachineOutcome<T>]) -> Option<FailureKind> {
     let kinds = outcomes
         .iter()
         .map(|o| o.result.as_ref().err().map(|f| f.kind));
@@ -140,20 +140,20 @@ pub(super) async fn fetch_report(link: &ApiConnection) -> Result<MachineReport, 
         );
     }
     let status = link
-        .call("status", link.machine_client().status(StatusRequest {}))
+        .await_response("status", link.machine_client().status(StatusRequest {}))
         .await?;
     let version = link
-        .call("version", link.machine_client().version(VersionRequest {}))
+        .await_response("version", link.machine_client().version(VersionRequest {}))
         .await?;
     let mut machine = link.machine_client();
     let call = machine.list_services(ListServicesRequest {});
-    let services = link.call("services", call).await?.services;
+    let services = link.await_response("services", call).await?.services;
     // If the machine has no etcd member, or the member does not respond, the list stays empty.
     let members = match version.role.as_str() {
         "worker" => None,
         _ => {
             let call = machine.etcd_members(EtcdMembersRequest {});
-            link.call("etcd members", call).await.ok()
+            link.await_response("etcd members", call).await.ok()
         }
     };
     let members = members.map(|list| list.members);
@@ -178,7 +178,12 @@ fn check_client_certificate(session: &Session) -> Vec<HealthFinding> {
         "client certificate",
         format!("the client certificate expires on {when}"),
     );
-    vec![finding.with_next_step(identity::renewal_hint(&session.context, &facts))]
+    vec![
+        finding.with_next_step(identity::client_certificate_renewal_hint(
+            &session.context,
+            &facts,
+        )),
+    ]
 }
 
 /// Returns the findings for one machine. `node_arg` is the machine's `-n` value for suggested
@@ -284,7 +289,7 @@ fn service_findings(node: &str, node_arg: &str, services: &[Service]) -> Vec<Hea
 fn cluster_findings(outcomes: &[MachineOutcome<MachineReport>]) -> Vec<HealthFinding> {
     let mut findings = Vec::new();
     let report: Vec<_> = fleet::successes(outcomes).collect();
-    let rollout = display::newest_rollout(report.iter().map(|(_, report)| &report.status));
+    let rollout = display::freshest_rollout_status(report.iter().map(|(_, report)| &report.status));
     if let Some(stopped) = rollout.filter(|rollout| rollout.state == RolloutPhase::Stopped) {
         let finding = HealthFinding::new("(cluster)", "rollout", display::summary_line(stopped));
         findings.push(finding.with_next_step(&stopped.next_step));
@@ -359,13 +364,13 @@ fn print_findings(
     });
     match (output.format, findings.is_empty()) {
         (OutputFormat::Table, true) => {
-            files::print(&format!("all {node_count} nodes are healthy\n"))?
+            files::print_to_stdout(&format!("all {node_count} nodes are healthy\n"))?
         }
         (OutputFormat::Table, false) => {
             let texts: String = findings.iter().map(HealthFinding::to_string).collect();
-            files::print(&name::adapt_commands(texts))?;
+            files::print_to_stdout(&name::insert_program_name_and_context(texts))?;
         }
-        (format, _) => files::print(&output::encode(&value, format)?)?,
+        (format, _) => files::print_to_stdout(&output::to_json_or_yaml(&value, format)?)?,
     }
     match findings.len() {
         0 => Ok(()),

@@ -3,12 +3,12 @@
 use std::collections::BTreeSet;
 use std::time::SystemTime;
 
-use machine_config::{EMBEDDED_IMAGE, generate};
+use machine_config::{EMBEDDED_CONTAINER_IMAGE_NAME, generate};
 use machine_plan::desired::DesiredState;
 use machine_plan::facts::HostFacts;
 use serde_json::Value;
 
-use super::generate::to_failure;
+use super::generate::generate_error_to_failure;
 use super::render::PLACEHOLDER_IP;
 use crate::args::{ConfigFileArgs, OutputArgs, OutputFormat};
 use crate::documents;
@@ -16,7 +16,10 @@ use crate::failure::Failure;
 use crate::{files, output};
 
 /// Prints the container images that the given configs need, for mirroring to a private registry.
-pub(super) fn run(args: &ConfigFileArgs, output: OutputArgs) -> Result<(), Failure> {
+pub(super) fn print_required_container_images(
+    args: &ConfigFileArgs,
+    output: OutputArgs,
+) -> Result<(), Failure> {
     let mut images = BTreeSet::new();
     for document in documents::read_configs(&args.all_files(), args.secrets.as_deref())? {
         let config = &document.bundle.config;
@@ -24,8 +27,9 @@ pub(super) fn run(args: &ConfigFileArgs, output: OutputArgs) -> Result<(), Failu
             Some(secrets) => secrets,
             // The image list does not depend on the secrets, so throwaway secrets are enough.
             None => {
-                let text = generate::new_secrets(SystemTime::now()).map_err(to_failure)?;
-                machine_config::read_secrets(text.expose().as_bytes())
+                let text = generate::generate_secrets_yaml(SystemTime::now())
+                    .map_err(generate_error_to_failure)?;
+                machine_config::parse_secrets_file(text.expose().as_bytes())
                     .map_err(|problems| Failure::failed(problems.to_string()))?
             }
         };
@@ -51,16 +55,16 @@ pub(super) fn run(args: &ConfigFileArgs, output: OutputArgs) -> Result<(), Failu
         }
         images.insert(config.containerd().sandbox_image.clone());
     }
-    images.remove(EMBEDDED_IMAGE);
+    images.remove(EMBEDDED_CONTAINER_IMAGE_NAME);
     if images.is_empty() {
         crate::tell!(
             "note: all container images are embedded in the OS image, so nothing is pulled from a registry"
         );
     }
     let lines: Vec<_> = images.into_iter().collect();
-    files::print(&match output.format {
+    files::print_to_stdout(&match output.format {
         OutputFormat::Table => lines.iter().map(|line| format!("{line}\n")).collect(),
-        format => output::encode(&Value::from(lines), format)?,
+        format => output::to_json_or_yaml(&Value::from(lines), format)?,
     })
 }
 

@@ -16,8 +16,8 @@ use machine_config::{ClusterSecrets, KubernetesVersion, MachineConfig, NetworkAd
 use machine_import::{ImportError, ImportOptions, ImportedConfig, InputFile};
 
 use self::folder::ExistingConfigs;
-use self::retry::{corrected_command, missing_secrets, suggested_flags};
-use super::generate::{checks, load_or_generate_secrets, to_failure};
+use self::retry::{corrected_command, missing_secrets_reason, suggested_flags};
+use super::generate::{checks, generate_error_to_failure, load_or_generate_secrets};
 use crate::args::{ImportCommand, ImportKubeadmArgs, MachineRole};
 use crate::command;
 use crate::documents;
@@ -66,7 +66,7 @@ fn import_machine(args: &ImportKubeadmArgs, tool: &SourceTool) -> Result<(), Fai
             &ExistingConfigs::default(),
         )?;
         print_import_findings(&imported);
-        return files::print(&imported.config);
+        return files::print_to_stdout(&imported.config);
     }
     // Import once with a placeholder cluster ID, to report problems before any secrets or files are
     // created.
@@ -78,14 +78,15 @@ fn import_machine(args: &ImportKubeadmArgs, tool: &SourceTool) -> Result<(), Fai
             default_folder((tool.import)(&sources, &options))
         }
     };
-    let existing = ExistingConfigs::read(&folder, args.hostname.as_deref());
+    let existing = ExistingConfigs::read_from_output_dir(&folder, args.hostname.as_deref());
     let first = import_with_cluster_id(&sources, args, tool, placeholder_id(), &existing)?;
     let config = parse_imported_config(&first)?;
     let (hostname, role) = (config.hostname().as_str(), config.role());
     if hostname == "secrets" {
         let message =
             "a machine cannot be named `secrets`: its config would overwrite secrets.yaml";
-        return Err(Failure::usage(message).with_next_step("choose another name for the imported machine with --hostname"));
+        return Err(Failure::usage(message)
+            .with_next_step("choose another name for the imported machine with --hostname"));
     }
     let path = folder.join(format!("{hostname}.yaml"));
     if !args.place.force && path.symlink_metadata().is_ok() {
@@ -95,7 +96,7 @@ fn import_machine(args: &ImportKubeadmArgs, tool: &SourceTool) -> Result<(), Fai
             ),
         );
     }
-    if let Some(missing) = missing_secrets(args, &first.membership, &existing) {
+    if let Some(missing) = missing_secrets_reason(args, &first.membership, &existing) {
         let next = corrected_command(args, tool, &[], &missing);
         return Err(Failure::usage(missing.why).with_next_step(next));
     }
@@ -103,24 +104,28 @@ fn import_machine(args: &ImportKubeadmArgs, tool: &SourceTool) -> Result<(), Fai
     let (text, mut secrets) =
         load_or_generate_secrets(args.place.secrets.as_deref(), &secrets_path)?;
     let imported = import_with_secrets(&sources, args, tool, &secrets, &existing)?;
-    let added = imported.credentials.add_to(&mut secrets);
-    let text = text.map(|_| make::write_secrets(&secrets));
+    let added = imported.credentials.add_missing_to_secrets(&mut secrets);
+    let text = text.map(|_| make::render_secrets_yaml(&secrets));
     let config_text = imported.config.clone();
-    let documents =
-        make::attach_secrets(config_text, &secrets, SystemTime::now()).map_err(to_failure)?;
+    let documents = make::attach_secrets_for_role(config_text, &secrets, SystemTime::now())
+        .map_err(generate_error_to_failure)?;
     // Print the skipped settings first: they may explain why a later check fails.
     print_import_findings(&imported);
     for warning in machine_config::warnings(&config) {
         crate::tell!("warning: {warning}");
     }
-    let version = config.configured_version();
-    if !version.at_least(KubernetesVersion::OLDEST_SUPPORTED_MINOR) {
+    let version = config.configured_kubernetes_version();
+    if !version.is_at_least_minor(KubernetesVersion::OLDEST_SUPPORTED_MINOR) {
         let version_flag = [format!(
             "--kubernetes-version {}",
             KubernetesVersion::NEWEST
         )];
-        let retry_command =
-            corrected_command(args, tool, &version_flag, &retry::MissingSecrets::default());
+        let retry_command = corrected_command(
+            args,
+            tool,
+            &version_flag,
+            &retry::MissingSecretsReason::default(),
+        );
         let force = if args.place.force { "" } else { " --force" };
         crate::tell!(
             "note: to use a Kubernetes version that the OS images include: {retry_command}{force}"
@@ -138,10 +143,14 @@ fn import_machine(args: &ImportKubeadmArgs, tool: &SourceTool) -> Result<(), Fai
     if text.is_some() || args.place.secrets.is_some() {
         print_default_notes(args, tool, &config);
     }
-    checks::ensure_same_cluster(&folder, std::slice::from_ref(&documents), args.place.force)?;
+    checks::check_same_cluster_and_settings(
+        &folder,
+        std::slice::from_ref(&documents),
+        args.place.force,
+    )?;
     files::create_dirs(&folder, FileAccess::Owner)?;
     if let Some(text) = &text {
-        files::write_new(
+        files::write_if_absent_or_forced(
             &secrets_path,
             text.expose().as_bytes(),
             FileAccess::Owner,
@@ -154,7 +163,7 @@ fn import_machine(args: &ImportKubeadmArgs, tool: &SourceTool) -> Result<(), Fai
     }
     let stream = documents.to_yaml_stream();
     files::back_up_if_changed(&path, stream.expose().as_bytes())?;
-    files::write(&path, stream.expose().as_bytes(), FileAccess::Owner)?;
+    files::write_atomically(&path, stream.expose().as_bytes(), FileAccess::Owner)?;
     crate::tell!("wrote {} ({role})", path.display());
     if text.is_some() {
         let add = command!(
@@ -172,7 +181,7 @@ fn read_sources(files: &[PathBuf]) -> Result<Vec<InputFile>, Failure> {
     let read = |path: &PathBuf| {
         Ok(InputFile {
             name: path.display().to_string(),
-            bytes: files::read(path)?,
+            bytes: files::read_up_to_config_limit(path)?,
         })
     };
     files.iter().map(read).collect()
@@ -217,7 +226,7 @@ fn print_default_notes(args: &ImportKubeadmArgs, tool: &SourceTool, config: &Mac
     if let Some(ip) = endpoint.filter(existing)
         && config.role().is_control_plane()
         && config.virtual_ip().is_none()
-        && !config.control_planes().contains(&ip)
+        && !config.control_plane_addresses().contains(&ip)
     {
         let vip_hint = format!(
             "--virtual-ip {ip}, so that the address fails over between the control planes, as with kube-vip or keepalived"
@@ -274,7 +283,7 @@ fn import_with_secrets(
     secrets: &ClusterSecrets,
     existing: &ExistingConfigs,
 ) -> Result<ImportedConfig, Failure> {
-    let id = make::cluster_id(secrets);
+    let id = make::cluster_id_from_machine_ca(secrets);
     let id = id.map_err(|error| {
         Failure::failed(format!(
             "cannot read the machine CA to derive the cluster ID: {error}"
@@ -292,7 +301,7 @@ fn import_with_cluster_id(
 ) -> Result<ImportedConfig, Failure> {
     (tool.import)(sources, &import_options(args, cluster_id, existing)?).map_err(|refused| {
         // Report missing secrets together with the other problems.
-        let missing = missing_secrets(args, &refused.membership, existing);
+        let missing = missing_secrets_reason(args, &refused.membership, existing);
         let count = refused.problems.len() + usize::from(missing.is_some());
         let mut text = match count {
             1 => format!("cannot import {}: 1 problem", tool.input_label),
@@ -314,7 +323,7 @@ fn import_with_cluster_id(
 }
 
 fn parse_imported_config(imported: &ImportedConfig) -> Result<MachineConfig, Failure> {
-    let bundle = machine_config::read(imported.config.as_bytes());
+    let bundle = machine_config::parse_and_validate(imported.config.as_bytes());
     let bundle = bundle.map_err(|problems| Failure::refused(problems.to_string()))?;
     Ok(bundle.config)
 }
@@ -325,7 +334,9 @@ fn print_import_findings(imported: &ImportedConfig) {
     match imported.skipped.len() {
         0 => {}
         1 => crate::tell!("1 setting has no equivalent and was not imported:"),
-        count => crate::tell!("{count} settings have no equivalent in the machine config and were not imported:"),
+        count => crate::tell!(
+            "{count} settings have no equivalent in the machine config and were not imported:"
+        ),
     }
     for finding in &imported.skipped {
         crate::tell!("  {finding}");

@@ -21,7 +21,7 @@ use crate::fleet::{self, MachineOutcome};
 use crate::output::{self, format_table};
 use crate::session::{self, Session};
 use crate::target::{self, Target};
-use crate::wait::{self, Progress, WaitGoal, WaitOutcome};
+use crate::wait::{self, ProgressPrinter, WaitGoal, WaitOutcome};
 
 struct InstallOutcome {
     plan: InstallPlan,
@@ -42,7 +42,7 @@ pub(super) async fn run(common: &GlobalArgs, args: InstallArgs) -> Result<(), Fa
         let session = &Session::open(common)?;
         let pairs: &Vec<(Target, Option<ConfigDocument>)> = &if documents.is_empty() {
             session
-                .named_targets("install")?
+                .require_explicit_targets("install")?
                 .into_iter()
                 .map(|target| (target, None))
                 .collect()
@@ -85,7 +85,8 @@ async fn install_from_consoles(
     let session = Session::open(common).ok();
     let mut waiting = Vec::new();
     for document in documents {
-        let (target, code) = consoles::find_waiting_machine(folder, &document.hostname())?;
+        let (target, code) =
+            consoles::read_address_and_enrolment_code(folder, &document.hostname())?;
         waiting.push((target, code, document));
     }
     let (session, waiting) = (session.as_ref(), &waiting);
@@ -160,27 +161,27 @@ async fn install_machine(
         dry_run: args.dry_run,
         sent_ms: Timestamp::now().as_millisecond(),
     };
-    let mut progress = Progress::new(target.label());
+    let mut progress = ProgressPrinter::new(target.label());
     let mut plan = InstallPlan::default();
     let mut percent = 0;
     let follow = async {
         let response = link.enrolment_client().install(request).await;
         let mut responses = response
-            .map_err(|status| link.explain_status("install", &status))?
+            .map_err(|status| link.grpc_status_to_failure("install", &status))?
             .into_inner();
         while let Some(answer) = responses
             .message()
             .await
-            .map_err(|status| link.explain_status("install", &status))?
+            .map_err(|status| link.grpc_status_to_failure("install", &status))?
         {
             if let Some(new_plan) = answer.plan {
                 if !new_plan.device.is_empty() && !args.dry_run {
-                    progress.update("disk", &describe_target_disk(&new_plan));
+                    progress.print_if_changed("disk", &describe_target_disk(&new_plan));
                 }
                 plan = new_plan;
             } else if !answer.step.is_empty() {
                 percent = answer.percent;
-                progress.update("install", &format!("{percent} %, {}", answer.step));
+                progress.print_if_changed("install", &format!("{percent} %, {}", answer.step));
                 // The machine reboots now, which drops the connection.
                 if percent == 100 {
                     break;
@@ -207,7 +208,7 @@ async fn install_machine(
         Some(_) => "installed, restarts from its disk",
     };
     if let (true, Some(session)) = (args.wait, session) {
-        let reached = wait::until(session, target, WaitGoal::Applied(1), args.timeout).await?;
+        let reached = wait::until_goal(session, target, WaitGoal::Applied(1), args.timeout).await?;
         let result = match reached {
             WaitOutcome::NeedsBootstrap => "in effect; the cluster waits for: machinectl bootstrap",
             WaitOutcome::Complete | WaitOutcome::NextBoot => "in effect",
@@ -259,7 +260,12 @@ fn parse_disk_selector(text: &str) -> Result<DiskSelector, Failure> {
 fn describe_target_disk(plan: &InstallPlan) -> String {
     let disk = plan.disks.iter().find(|disk| disk.device == plan.device);
     disk.map_or_else(
-        || format!("{}; an OS install to this disk is already in progress", plan.device),
+        || {
+            format!(
+                "{}; an OS install to this disk is already in progress",
+                plan.device
+            )
+        },
         |disk| {
             format!(
                 "{} {}, {}, {}: {}",

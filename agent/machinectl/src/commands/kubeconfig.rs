@@ -25,7 +25,7 @@ pub(super) async fn run(common: &GlobalArgs, args: KubeconfigArgs) -> Result<(),
         None => default_path()?,
     };
     if path == Path::new("-") {
-        return files::print(&kubeconfig::merge("", &fetched, merge)?.text);
+        return files::print_to_stdout(&kubeconfig::merge("", &fetched, merge)?.text);
     }
     let existing = if path.symlink_metadata().is_ok() {
         files::read_text(&path)?
@@ -36,7 +36,7 @@ pub(super) async fn run(common: &GlobalArgs, args: KubeconfigArgs) -> Result<(),
         message: format!("{}: {}", path.display(), failure.message),
         ..failure
     })?;
-    files::write(&path, merged.text.as_bytes(), FileAccess::Owner)?;
+    files::write_atomically(&path, merged.text.as_bytes(), FileAccess::Owner)?;
     crate::tell!(
         "wrote kubeconfig context {} to {}",
         merged.context,
@@ -55,15 +55,16 @@ async fn fetch(session: &Session, args: &KubeconfigArgs) -> Result<String, Failu
     for target in session.targets()? {
         let answer = async {
             let link = session.connect(&target).await?;
-            link.call("kubeconfig", link.machine_client().kubeconfig(request))
+            link.await_response("kubeconfig", link.machine_client().kubeconfig(request))
                 .await
         };
         match answer.await {
-            Ok(answer) => return kubeconfig::from_response(&target, answer),
+            Ok(answer) => return kubeconfig::kubeconfig_text_from_response(&target, answer),
             Err(failure) => first = first.or(Some(failure)),
         }
     }
-    Err(first.unwrap_or_else(|| Failure::usage("no machine is selected to request the kubeconfig from")))
+    Err(first
+        .unwrap_or_else(|| Failure::usage("no machine is selected to request the kubeconfig from")))
 }
 
 /// Returns the file that kubectl would write to: the first entry of `KUBECONFIG`, or else

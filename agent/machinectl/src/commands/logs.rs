@@ -15,7 +15,7 @@ pub(super) async fn run(common: &GlobalArgs, args: LogsArgs) -> Result<(), Failu
     let since = args
         .since
         .as_deref()
-        .map(|text| time::parse_since(text, Timestamp::now()));
+        .map(|text| time::parse_since_to_epoch_ms(text, Timestamp::now()));
     let everything = args.unit.is_empty();
     let request = &LogsRequest {
         unit: args.unit,

@@ -7,10 +7,10 @@ use std::path::{Path, PathBuf};
 
 use jiff::Timestamp;
 use machine_config::installer_data::{
-    DATA_AREA_MARKERS, DATA_AREA_SIZE, EmbeddedConfig, InstallerData, is_placeholder_id,
+    DATA_AREA_MARKERS, DATA_AREA_SIZE_BYTES, EmbeddedConfig, InstallerData, is_placeholder_id,
 };
 
-use crate::args::MediaArgs;
+use crate::args::CreateInstallerImageArgs;
 use crate::documents;
 use crate::failure::Failure;
 use crate::files::{self, AtomicFile};
@@ -21,7 +21,7 @@ use crate::time;
 const CHUNK_SIZE: usize = 4 << 20;
 
 /// Writes the customized installer image.
-pub(super) fn run(args: &MediaArgs) -> Result<(), Failure> {
+pub(super) fn write_custom_installer_image(args: &CreateInstallerImageArgs) -> Result<(), Failure> {
     let mut installer_data = InstallerData {
         renew: args.renew,
         downgrade: args.downgrade,
@@ -29,7 +29,9 @@ pub(super) fn run(args: &MediaArgs) -> Result<(), Failure> {
     };
     if let Some(path) = &args.secrets {
         let secrets = documents::read_secrets(path)?;
-        installer_data.enrolment = Some(identity::installer_enrolment_bundle(&secrets, args.ttl)?);
+        installer_data.enrolment = Some(identity::issue_installer_enrolment_bundle(
+            &secrets, args.ttl,
+        )?);
     }
     let mut fallback_hostname = None;
     for text in &args.machines {
@@ -57,7 +59,7 @@ pub(super) fn run(args: &MediaArgs) -> Result<(), Failure> {
         .filter_map(|config| config.machine.clone())
     {
         if installer_data
-            .config_for(std::slice::from_ref(&name))
+            .config_for_machine_ids(std::slice::from_ref(&name))
             .is_err()
         {
             return Err(Failure::usage(format!(
@@ -65,8 +67,8 @@ pub(super) fn run(args: &MediaArgs) -> Result<(), Failure> {
             )));
         }
     }
-    let text = installer_data.to_json().ok_or_else(|| {
-        let max_mib = DATA_AREA_SIZE >> 20;
+    let text = installer_data.to_json_if_it_fits().ok_or_else(|| {
+        let max_mib = DATA_AREA_SIZE_BYTES >> 20;
         Failure::usage(format!(
             "the configs are too large: an installer image holds at most {max_mib} MiB of configs"
         ))
@@ -96,8 +98,8 @@ pub(super) fn run(args: &MediaArgs) -> Result<(), Failure> {
     }
     let mut written = marker.as_bytes().to_vec();
     written.extend_from_slice(text.expose().as_bytes());
-    written.resize(DATA_AREA_SIZE, 0);
-    let mut output = AtomicFile::open(&args.output, args.force)?;
+    written.resize(DATA_AREA_SIZE_BYTES, 0);
+    let mut output = AtomicFile::create_owner_only(&args.output, args.force)?;
     for_each_chunk(&mut image, &source, |from, chunk| {
         overlay(chunk, from, &written, at);
         output.write(chunk).map(|()| true)

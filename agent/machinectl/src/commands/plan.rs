@@ -12,7 +12,10 @@ use crate::output;
 use crate::session::Session;
 
 /// Prints the plan, desired state or observed state of each selected machine.
-pub(super) async fn run(common: &GlobalArgs, args: PlanArgs) -> Result<(), Failure> {
+pub(super) async fn print_reconcile_plan_or_state(
+    common: &GlobalArgs,
+    args: PlanArgs,
+) -> Result<(), Failure> {
     let session = &Session::open(common)?;
     let what = match args.what {
         PlanView::Plan => Intermediate::Plan,
@@ -23,7 +26,7 @@ pub(super) async fn run(common: &GlobalArgs, args: PlanArgs) -> Result<(), Failu
         let link = session.connect(&target).await?;
         let request = InspectRequest { what: what.into() };
         let json = link
-            .call("plan", link.machine_client().inspect(request))
+            .await_response("plan", link.machine_client().inspect(request))
             .await?
             .json;
         serde_json::from_str::<Value>(&json).map_err(|error| {
@@ -39,12 +42,12 @@ pub(super) async fn run(common: &GlobalArgs, args: PlanArgs) -> Result<(), Failu
         (PlanView::Plan, OutputFormat::Table)
     ) {
         for (node, plan) in fleet::successes(&outcomes) {
-            files::print(&format_unsettled_stages(node, plan)?)?;
+            files::print_to_stdout(&format_unsettled_stages(node, plan)?)?;
         }
         return fleet::report_failures(outcomes);
     }
     let value = fleet::outcomes_to_json(&outcomes, Clone::clone);
-    files::print(&output::encode(&value, args.output.format)?)?;
+    files::print_to_stdout(&output::to_json_or_yaml(&value, args.output.format)?)?;
     fleet::report_failures(outcomes)
 }
 
@@ -58,7 +61,7 @@ fn format_unsettled_stages(node: &str, plan: &Value) -> Result<String, Failure> 
     if unsettled.is_empty() {
         Ok(format!("{node}: nothing to do\n"))
     } else {
-        output::encode(&json!({ node: unsettled }), OutputFormat::Yaml)
+        output::to_json_or_yaml(&json!({ node: unsettled }), OutputFormat::Yaml)
     }
 }
 

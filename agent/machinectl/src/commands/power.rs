@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use machined_proto::v1::{CancelOrderRequest, RebootRequest, ShutdownRequest};
 
 use super::drain;
-use crate::args::{GlobalArgs, PowerArgs, RebootArgs, ShutdownArgs};
+use crate::args::{DrainAndForceArgs, GlobalArgs, RebootArgs, ShutdownArgs};
 use crate::command;
 use crate::failure::Failure;
 use crate::files;
@@ -15,7 +15,7 @@ use crate::output::format_table;
 use crate::session::Session;
 use crate::target::Target;
 use crate::time;
-use crate::wait::{self, Progress};
+use crate::wait::{self, ProgressPrinter};
 
 /// The default time for a machine to reboot and become healthy, after its drain.
 const REBOOT_TIMEOUT: Duration = Duration::from_secs(15 * 60);
@@ -26,12 +26,15 @@ const TABLE_HEADER: [&str; 3] = ["NODE", "RESULT", "DETAIL"];
 /// be healthy again before the next starts.
 pub(super) async fn reboot(common: &GlobalArgs, args: RebootArgs) -> Result<(), Failure> {
     let session = &Session::open(common)?;
-    let targets = session.named_targets("reboot")?;
-    drain::warn_about_hard_limit(args.power.drain, args.power.force);
+    let targets = session.require_explicit_targets("reboot")?;
+    drain::warn_if_timeout_overrides_pdbs(args.power.drain, args.power.force);
     if args.dry_run {
-        return drain::dry_run(session, targets, args.power.drain).await;
+        return drain::print_pods_to_evict(session, targets, args.power.drain).await;
     }
-    let timeout = args.power.drain.timeout(args.timeout, REBOOT_TIMEOUT);
+    let timeout = args
+        .power
+        .drain
+        .total_wait_timeout(args.timeout, REBOOT_TIMEOUT);
     if args.power.force || (targets.len() == 1 && !args.wait) {
         let requests = fleet::run_concurrently(targets, |target| async move {
             request_reboot(session, &target, args.power).await.map(drop)
@@ -55,17 +58,17 @@ pub(super) async fn reboot(common: &GlobalArgs, args: RebootArgs) -> Result<(), 
 async fn request_reboot(
     session: &Session,
     target: &Target,
-    args: PowerArgs,
+    args: DrainAndForceArgs,
 ) -> Result<String, Failure> {
     let link = session.connect(target).await?;
     let boot = wait::fetch_boot_id(&link).await?;
     let request = RebootRequest {
-        drain_seconds: args.drain.drain_seconds(),
-        budget_seconds: args.drain.budget_seconds(),
+        drain_seconds: args.drain.drain_timeout_seconds(),
+        budget_seconds: args.drain.disruption_budget_timeout_seconds(),
         max_grace_seconds: args.drain.max_grace_seconds(),
         force: args.force,
     };
-    link.call("reboot", link.machine_client().reboot(request))
+    link.await_response("reboot", link.machine_client().reboot(request))
         .await?;
     Ok(boot)
 }
@@ -77,8 +80,8 @@ async fn wait_for_reboot(
     timeout: Duration,
 ) -> Result<Duration, Failure> {
     let started = Instant::now();
-    let mut progress = Progress::new(target.label());
-    progress.update("reboot", "requested");
+    let mut progress = ProgressPrinter::new(target.label());
+    progress.print_if_changed("reboot", "requested");
     wait::until_rebooted_and_ready(session, target, before, timeout, &mut progress).await?;
     Ok(started.elapsed())
 }
@@ -108,7 +111,7 @@ fn report_rolling_reboot(
         ]
     };
     let rows = done.outcomes.iter().map(row);
-    files::print(&format_table(
+    files::print_to_stdout(&format_table(
         &TABLE_HEADER,
         rows.chain(done.not_started.iter().map(left)),
     ))?;
@@ -134,20 +137,20 @@ fn report_rolling_reboot(
 /// Shuts down the named machines.
 pub(super) async fn shutdown(common: &GlobalArgs, args: ShutdownArgs) -> Result<(), Failure> {
     let (session, power) = (&Session::open(common)?, args.power);
-    let targets = session.named_targets("shutdown")?;
-    drain::warn_about_hard_limit(power.drain, power.force);
+    let targets = session.require_explicit_targets("shutdown")?;
+    drain::warn_if_timeout_overrides_pdbs(power.drain, power.force);
     if args.dry_run {
-        return drain::dry_run(session, targets, power.drain).await;
+        return drain::print_pods_to_evict(session, targets, power.drain).await;
     }
     let outcomes = fleet::run_concurrently(targets, |target| async move {
         let link = session.connect(&target).await?;
         let request = ShutdownRequest {
-            drain_seconds: power.drain.drain_seconds(),
-            budget_seconds: power.drain.budget_seconds(),
+            drain_seconds: power.drain.drain_timeout_seconds(),
+            budget_seconds: power.drain.disruption_budget_timeout_seconds(),
             max_grace_seconds: power.drain.max_grace_seconds(),
             force: power.force,
         };
-        link.call("shutdown", link.machine_client().shutdown(request))
+        link.await_response("shutdown", link.machine_client().shutdown(request))
             .await
             .map(drop)
     });
@@ -155,22 +158,28 @@ pub(super) async fn shutdown(common: &GlobalArgs, args: ShutdownArgs) -> Result<
 }
 
 /// Cancels the pending operation on each of the named machines.
-pub(super) async fn cancel(common: &GlobalArgs, operation_id: String) -> Result<(), Failure> {
+pub(super) async fn cancel_pending_operation(
+    common: &GlobalArgs,
+    operation_id: String,
+) -> Result<(), Failure> {
     let (session, request) = (
         &Session::open(common)?,
         &CancelOrderRequest {
             order: operation_id,
         },
     );
-    let outcomes = fleet::run_concurrently(session.named_targets("cancel")?, |target| async move {
-        let link = session.connect(&target).await?;
-        link.call(
-            "cancel",
-            link.machine_client().cancel_order(request.clone()),
-        )
-        .await
-        .map(drop)
-    });
+    let outcomes = fleet::run_concurrently(
+        session.require_explicit_targets("cancel")?,
+        |target| async move {
+            let link = session.connect(&target).await?;
+            link.await_response(
+                "cancel",
+                link.machine_client().cancel_order(request.clone()),
+            )
+            .await
+            .map(drop)
+        },
+    );
     report_outcomes(outcomes.await, "operation cancelled")
 }
 
@@ -189,7 +198,7 @@ fn report_outcomes(outcomes: Vec<MachineOutcome<()>>, success_text: &str) -> Res
             }),
         ),
     };
-    files::print(&text)?;
+    files::print_to_stdout(&text)?;
     fleet::report_failures(outcomes)
 }
 

@@ -158,7 +158,7 @@ fn print_rendered(
             "# {hostname}: objects in the cluster\n{objects}\n"
         ));
     }
-    files::print(&out)
+    files::print_to_stdout(&out)
 }
 
 fn write_rendered(
@@ -174,12 +174,12 @@ fn write_rendered(
             FileAccess::Everyone
         };
         let path = folder.join(file.path.trim_start_matches('/'));
-        files::write(&path, file_text(args, file).as_bytes(), access)?;
+        files::write_atomically(&path, file_text(args, file).as_bytes(), access)?;
     }
     crate::tell!("wrote {} files under {}", files.len(), folder.display());
     let manifest = folder.join(OBJECTS_FILE);
     if !objects.is_empty() {
-        files::write(&manifest, objects.as_bytes(), FileAccess::Owner)?;
+        files::write_atomically(&manifest, objects.as_bytes(), FileAccess::Owner)?;
         crate::tell!(
             "wrote the cluster's rendered Kubernetes manifests to {}",
             manifest.display()

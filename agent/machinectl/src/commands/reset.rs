@@ -13,7 +13,7 @@ use crate::failure::Failure;
 use crate::fleet::{self, MachineOutcome};
 use crate::session::Session;
 use crate::target::Target;
-use crate::wait::{self, Progress};
+use crate::wait::{self, ProgressPrinter};
 use crate::{command, name, output};
 
 /// The default time for a machine to leave etcd and go down, after its drain.
@@ -23,7 +23,7 @@ const RESET_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(20 * 6
 pub(super) async fn run(common: &GlobalArgs, args: ResetArgs) -> Result<(), Failure> {
     let request = &build_request(&args)?;
     let session = &Session::open(common)?;
-    let targets = session.named_targets("reset")?;
+    let targets = session.require_explicit_targets("reset")?;
     let previews = fleet::run_concurrently(targets.clone(), |target| async move {
         send_reset(session, &target, request, true).await
     })
@@ -48,9 +48,9 @@ pub(super) async fn run(common: &GlobalArgs, args: ResetArgs) -> Result<(), Fail
             target,
         });
     fleet::report_failures(checked.collect())?;
-    drain::warn_about_hard_limit(args.drain, args.force);
+    drain::warn_if_timeout_overrides_pdbs(args.drain, args.force);
     if !args.force {
-        drain::warn_about_pods(session, targets.clone(), request.max_grace_seconds).await;
+        drain::print_eviction_warnings(session, targets.clone(), request.max_grace_seconds).await;
     }
     if args.dry_run {
         return Ok(());
@@ -58,7 +58,10 @@ pub(super) async fn run(common: &GlobalArgs, args: ResetArgs) -> Result<(), Fail
     if !args.yes {
         confirm(&targets)?;
     }
-    let (timeout, all) = (args.drain.timeout(args.timeout, RESET_TIMEOUT), &targets);
+    let (timeout, all) = (
+        args.drain.total_wait_timeout(args.timeout, RESET_TIMEOUT),
+        &targets,
+    );
     let done = fleet::run_sequentially(targets.clone(), |target| async move {
         let request = &ResetRequest {
             confirmed: confirmed.get(target.label()).cloned().flatten(),
@@ -66,14 +69,14 @@ pub(super) async fn run(common: &GlobalArgs, args: ResetArgs) -> Result<(), Fail
         };
         let response =
             ensure_accepted(&target, send_reset(session, &target, request, false).await?)?;
-        let mut progress = Progress::new(target.label());
-        progress.update("operation", &response.order);
+        let mut progress = ProgressPrinter::new(target.label());
+        progress.print_if_changed("operation", &response.order);
         wait::until_down_for_reset(session, &target, &response.order, timeout, &mut progress)
             .await?;
         if !response.node.is_empty() {
-            progress.update("node", &delete_node(session, all, &target, response).await);
+            progress.print_if_changed("node", &delete_node(session, all, &target, response).await);
         }
-        progress.update("reset", "the machine has gone down; it wipes its disks on the next boot and then waits for a config (see its console)");
+        progress.print_if_changed("reset", "the machine has gone down; it wipes its disks on the next boot and then waits for a config (see its console)");
         Ok(())
     });
     done.await.into_result(None)
@@ -99,9 +102,9 @@ fn build_request(args: &ResetArgs) -> Result<ResetRequest, Failure> {
         }
     };
     Ok(ResetRequest {
-        drain_seconds: args.drain.drain_seconds(),
+        drain_seconds: args.drain.drain_timeout_seconds(),
         force: args.force,
-        budget_seconds: args.drain.budget_seconds(),
+        budget_seconds: args.drain.disruption_budget_timeout_seconds(),
         max_grace_seconds: args.drain.max_grace_seconds(),
         dry_run: true,
         scope: scope.into(),
@@ -118,7 +121,7 @@ async fn send_reset(
     dry_run: bool,
 ) -> Result<ResetResponse, Failure> {
     let link = session.connect(target).await?;
-    link.call(
+    link.await_response(
         "reset",
         link.machine_client().reset(ResetRequest {
             dry_run,
@@ -150,7 +153,7 @@ fn format_lost_and_kept(previews: &[MachineOutcome<ResetResponse>]) -> String {
             text.extend(lines.iter().map(|line| format!("{node} {verb} {line}\n")));
         }
     }
-    name::adapt_commands(text)
+    name::insert_program_name_and_context(text)
 }
 
 fn confirm(targets: &[Target]) -> Result<(), Failure> {
@@ -199,7 +202,7 @@ async fn delete_node(
     let control_planes = fleet::run_concurrently(others, |target| async move {
         let link = session.connect(&target).await?;
         let status = link
-            .call("status", link.machine_client().status(StatusRequest {}))
+            .await_response("status", link.machine_client().status(StatusRequest {}))
             .await?;
         Ok((status.role == machine_config::Role::ControlPlane.as_str()).then_some(link))
     });
@@ -212,7 +215,7 @@ async fn delete_node(
         .filter_map(|outcome| outcome.result.ok().flatten())
     {
         match link
-            .call(
+            .await_response(
                 "delete the node",
                 link.machine_client().delete_node(request.clone()),
             )

@@ -22,7 +22,7 @@ use crate::client::ApiConnection;
 use crate::failure::{Failure, FailureKind};
 use crate::session::Session;
 use crate::target::Target;
-use crate::wait::Progress;
+use crate::wait::ProgressPrinter;
 use crate::{files, output, time};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
@@ -35,7 +35,7 @@ pub(super) async fn run(common: &GlobalArgs, command: RolloutCommand) -> Result<
             let (rollout, gates) = start(&mut cluster, &args).await?;
             if args.dry_run {
                 warn_about_pods(&cluster.session, &rollout).await;
-                return files::print(&display::format_dry_run(&rollout, &gates));
+                return files::print_to_stdout(&display::format_dry_run(&rollout, &gates));
             }
             (rollout, args.follow, OutputFormat::Table)
         }
@@ -48,7 +48,7 @@ pub(super) async fn run(common: &GlobalArgs, command: RolloutCommand) -> Result<
         },
         RolloutCommand::Resume { retry, follow } => {
             let resume = async |link: &ApiConnection| {
-                link.call(
+                link.await_response(
                     "rollout resume",
                     link.rollout_client()
                         .resume_rollout(ResumeRolloutRequest { retry }),
@@ -59,23 +59,27 @@ pub(super) async fn run(common: &GlobalArgs, command: RolloutCommand) -> Result<
         }
         RolloutCommand::Pause => {
             let pause = async |link: &ApiConnection| {
-                link.call(
+                link.await_response(
                     "rollout pause",
                     link.rollout_client().pause_rollout(PauseRolloutRequest {}),
                 )
                 .await
             };
-            return files::print(&display::format_status(&cluster.call_any(pause).await?));
+            return files::print_to_stdout(&display::format_status(
+                &cluster.call_any(pause).await?,
+            ));
         }
         RolloutCommand::Abort => {
             let abort = async |link: &ApiConnection| {
-                link.call(
+                link.await_response(
                     "rollout abort",
                     link.rollout_client().abort_rollout(AbortRolloutRequest {}),
                 )
                 .await
             };
-            return files::print(&display::format_status(&cluster.call_any(abort).await?));
+            return files::print_to_stdout(&display::format_status(
+                &cluster.call_any(abort).await?,
+            ));
         }
     };
     let rollout = if follow.wait {
@@ -107,7 +111,7 @@ async fn warn_about_pods(session: &Session, rollout: &Rollout) {
     });
     let options = rollout.options.as_ref();
     let max_grace_seconds = options.map_or(0, |options| options.max_grace_seconds);
-    super::drain::warn_about_pods(session, targets, max_grace_seconds).await;
+    super::drain::print_eviction_warnings(session, targets, max_grace_seconds).await;
 }
 
 /// Sends rollout requests to any reachable control plane among the selected machines.
@@ -137,7 +141,7 @@ impl ControlPlaneClient {
             let attempt = async {
                 let link = self.session.connect(&self.targets[0]).await?;
                 let role = link
-                    .call("version", link.machine_client().version(VersionRequest {}))
+                    .await_response("version", link.machine_client().version(VersionRequest {}))
                     .await?
                     .role;
                 if role == Role::ControlPlane.as_str() {
@@ -165,7 +169,7 @@ impl ControlPlaneClient {
 
     async fn latest_rollout(&mut self) -> Result<Rollout, Failure> {
         self.call_any(async |link| {
-            link.call(
+            link.await_response(
                 "rollout",
                 link.rollout_client().get_rollout(GetRolloutRequest {}),
             )
@@ -180,14 +184,14 @@ impl ControlPlaneClient {
         mut rollout: Rollout,
         follow: RolloutWaitArgs,
     ) -> Result<Rollout, Failure> {
-        let mut progress = Progress::new("rollout");
+        let mut progress = ProgressPrinter::new("rollout");
         // Do not print states that were reached earlier; the final table shows them.
         for machine in rollout
             .machines
             .iter()
             .filter(|machine| !matches!(machine.state.as_str(), "upgrading" | "proving"))
         {
-            progress.record(
+            progress.record_without_printing(
                 &machine.name,
                 &display::state_with_reason(&machine.state, &machine.message),
             );
@@ -207,22 +211,22 @@ impl ControlPlaneClient {
                 match self.latest_rollout().await {
                     Ok(now) => rollout = now,
                     Err(failure) if failure.kind == FailureKind::Unreachable => {
-                        progress.update("state", "no control plane is reachable to report the rollout's progress; retrying");
+                        progress.print_if_changed("state", "no control plane is reachable to report the rollout's progress; retrying");
                         continue;
                     }
                     Err(failure) => return Err(failure),
                 }
-                if let Some(step) = display::current_step(&rollout) {
-                    progress.update("step", &step);
+                if let Some(step) = display::format_current_step(&rollout) {
+                    progress.print_if_changed("step", &step);
                 }
                 for machine in &rollout.machines {
-                    progress.update(
+                    progress.print_if_changed(
                         &machine.name,
                         &display::state_with_reason(&machine.state, &machine.message),
                     );
                 }
-                progress.update("leader", &rollout.leader);
-                progress.update(
+                progress.print_if_changed("leader", &rollout.leader);
+                progress.print_if_changed(
                     "state",
                     &display::state_with_reason(
                         &rollout.state,
@@ -286,7 +290,7 @@ async fn start(
     for warning in args
         .hours
         .iter()
-        .filter_map(machine_plan::rollout::MaintenanceWindow::ambiguity_warning)
+        .filter_map(machine_plan::rollout::MaintenanceWindow::cron_weekday_warning)
     {
         crate::tell!("warning: {warning}");
     }
@@ -310,8 +314,11 @@ async fn start(
             ),
             last.refused.join("\n  ")
         );
-        return Err(Failure::refused(crate::name::adapt_commands(message))
-            .with_next_step("fix the problems listed above, or leave workers out of the rollout with --except"));
+        return Err(
+            Failure::refused(crate::name::insert_program_name_and_context(message)).with_next_step(
+                "fix the problems listed above, or leave workers out of the rollout with --except",
+            ),
+        );
     };
     if last.was_open {
         crate::tell!(
@@ -333,7 +340,7 @@ async fn send_start_request(
     request: RolloutOrder,
     release: Option<&ReleaseFile>,
 ) -> Result<StartRolloutResponse, Failure> {
-    let (verb, mut progress) = ("rollout start", Progress::new(link.target().label()));
+    let (verb, mut progress) = ("rollout start", ProgressPrinter::new(link.target().label()));
     let label = release.map_or("request", |_| "release");
     let blobs = release.map(ReleaseFile::stream).transpose()?;
     let blobs = futures_util::StreamExt::flatten(tokio_stream::iter(blobs)).filter_map(|sent| {
@@ -346,17 +353,17 @@ async fn send_start_request(
         .chain(blobs)
         .map(|part| StartRolloutRequest { part: Some(part) });
     let mut responses = link
-        .call(verb, link.rollout_client().start_rollout(parts))
+        .await_response(verb, link.rollout_client().start_rollout(parts))
         .await?;
     while let Some(response) = responses
         .message()
         .await
-        .map_err(|status| link.explain_status(verb, &status))?
+        .map_err(|status| link.grpc_status_to_failure(verb, &status))?
     {
         match response.percent / 20 * 20 {
             _ if response.rollout.is_some() || !response.refused.is_empty() => return Ok(response),
-            0 => progress.update(label, &response.step),
-            percent => progress.update(label, &format!("{}, {percent} %", response.step)),
+            0 => progress.print_if_changed(label, &response.step),
+            percent => progress.print_if_changed(label, &format!("{}, {percent} %", response.step)),
         }
     }
     Err(Failure::failed(format!(

@@ -3,12 +3,14 @@
 
 use std::path::{Path, PathBuf};
 
-use machine_config::generate::{KeyRotationStep, cluster_id, replace_encryption_keys};
+use machine_config::generate::{
+    KeyRotationStep, cluster_id_from_machine_ca, replace_encryption_keys_in_yaml,
+};
 use machine_config::{ClusterSecrets, ConfigBundle, EncryptionKeys};
 use machine_pki::Secret;
 
 use super::generate::checks;
-use crate::args::{EncryptionKeyArgs, RotateCommand};
+use crate::args::{RotateCommand, RotateEncryptionKeyArgs};
 use crate::command;
 use crate::documents;
 use crate::failure::Failure;
@@ -25,11 +27,11 @@ pub(super) fn run(command: &RotateCommand) -> Result<(), Failure> {
     }
 }
 
-fn rotate_encryption_key(args: &EncryptionKeyArgs) -> Result<(), Failure> {
+fn rotate_encryption_key(args: &RotateEncryptionKeyArgs) -> Result<(), Failure> {
     let secrets_path = args.folder.join("secrets.yaml");
     let secrets = documents::read_secrets(&secrets_path)?;
-    let id = cluster_id(&secrets).unwrap_or_default();
-    let control_planes: Vec<_> = checks::read_configs(&args.folder)
+    let id = cluster_id_from_machine_ca(&secrets).unwrap_or_default();
+    let control_planes: Vec<_> = checks::read_valid_configs_in_dir(&args.folder)
         .filter(|(_, bundle)| {
             bundle.config.cluster_id() == id && bundle.config.role().is_control_plane()
         })
@@ -72,7 +74,7 @@ fn rotate_encryption_key(args: &EncryptionKeyArgs) -> Result<(), Failure> {
         return Ok(());
     }
     let (step, keys) = if args.back {
-        match current.before_last_step() {
+        match current.keys_before_last_rotation_step() {
             Some(keys) => (None, keys),
             None => {
                 let message = "there is no rotation step to revert: the secrets contain only one encryption key";
@@ -84,7 +86,9 @@ fn rotate_encryption_key(args: &EncryptionKeyArgs) -> Result<(), Failure> {
     } else {
         let following = current.next_rotation_step();
         let (step, keys) = following.map_err(|error| {
-            Failure::failed(format!("cannot generate a new key for encrypting Kubernetes Secrets: {error}"))
+            Failure::failed(format!(
+                "cannot generate a new key for encrypting Kubernetes Secrets: {error}"
+            ))
         })?;
         (Some(step), keys)
     };
@@ -149,7 +153,10 @@ fn with_decryption_key(current: &EncryptionKeys, old: &Path) -> Result<Encryptio
             old.display()
         )));
     };
-    if current.all().any(|existing| *existing == key) {
+    if current
+        .all_decryption_keys()
+        .any(|existing| *existing == key)
+    {
         return Err(Failure::usage(format!(
             "nothing to add: the control planes already decrypt Secrets with the encryption key from {}",
             old.display()
@@ -180,13 +187,13 @@ fn apply_command(
     };
     let missing = first
         .config
-        .control_planes()
+        .control_plane_addresses()
         .len()
         .saturating_sub(control_planes.len());
     if missing > 0 {
         return Err(Failure::usage(format!(
             "cannot rotate the encryption key: the cluster has {} control planes, but the directory contains configs for only {}",
-            first.config.control_planes().len(),
+            first.config.control_plane_addresses().len(),
             control_planes.len()
         ))
         .with_next_step("put every control plane's config in the directory: a control plane that is left out could not decrypt the Secrets that the others write"));
@@ -220,7 +227,7 @@ fn write_keys<'a>(
 ) -> Result<(), Failure> {
     let new = paths.map(|path| Ok((path, text_with_keys(path, keys)?)));
     for (path, text) in new.collect::<Result<Vec<_>, Failure>>()? {
-        files::write(path, text.expose().as_bytes(), FileAccess::Owner)?;
+        files::write_atomically(path, text.expose().as_bytes(), FileAccess::Owner)?;
         crate::tell!("wrote {}", path.display());
     }
     Ok(())
@@ -229,7 +236,7 @@ fn write_keys<'a>(
 /// Returns the file's text with the keys replaced, after checking that nothing else changed.
 fn text_with_keys(path: &Path, keys: &EncryptionKeys) -> Result<Secret, Failure> {
     let text = Secret::new(files::read_text(path)?);
-    let new = replace_encryption_keys(&text, keys);
+    let new = replace_encryption_keys_in_yaml(&text, keys);
     let expected = |old: Option<ClusterSecrets>| {
         old.map(|old| ClusterSecrets {
             encryption: keys.clone(),
@@ -239,11 +246,11 @@ fn text_with_keys(path: &Path, keys: &EncryptionKeys) -> Result<Secret, Failure>
     let read = |text: &Secret| {
         let bytes = text.expose().as_bytes();
         if machine_config::has_only_secrets(bytes) {
-            return machine_config::read_secrets(bytes)
+            return machine_config::parse_secrets_file(bytes)
                 .ok()
                 .map(|secrets| (None, Some(secrets)));
         }
-        let bundle = machine_config::read(bytes).ok()?;
+        let bundle = machine_config::parse_and_validate(bytes).ok()?;
         Some((Some(bundle.config), bundle.secrets))
     };
     let wanted = read(&text).map(|(config, secrets)| (config, expected(secrets)));

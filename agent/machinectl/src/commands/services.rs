@@ -24,7 +24,7 @@ async fn list(common: &GlobalArgs, output: OutputArgs) -> Result<(), Failure> {
         let link = session.connect(&target).await?;
         let mut machine = link.machine_client();
         let call = machine.list_services(ListServicesRequest {});
-        Ok(link.call("services", call).await?.services)
+        Ok(link.await_response("services", call).await?.services)
     })
     .await;
     let value = fleet::outcomes_to_json(&outcomes, |services| {
@@ -60,13 +60,13 @@ pub(super) fn service_to_json(service: &Service) -> serde_json::Value {
 
 async fn restart(common: &GlobalArgs, name: &str) -> Result<(), Failure> {
     let session = &Session::open(common)?;
-    let targets = session.named_targets("service restart")?;
+    let targets = session.require_explicit_targets("service restart")?;
     let outcomes = fleet::run_concurrently(targets, |target| async move {
         let link = session.connect(&target).await?;
         let request = RestartServiceRequest {
             name: name.to_owned(),
         };
-        link.call(
+        link.await_response(
             "service restart",
             link.machine_client().restart_service(request),
         )
@@ -77,6 +77,6 @@ async fn restart(common: &GlobalArgs, name: &str) -> Result<(), Failure> {
     let lines: String = fleet::successes(&outcomes)
         .map(|(node, ())| format!("{node}: {name} restarted\n"))
         .collect();
-    files::print(&lines)?;
+    files::print_to_stdout(&lines)?;
     fleet::report_failures(outcomes)
 }

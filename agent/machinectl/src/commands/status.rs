@@ -1,7 +1,7 @@
 //! The `status` command, which shows each machine's config generation, readiness and current
 //! problems.
 
-use machine_plan::api_states::{StageVerdict, UpgradeState};
+use machine_plan::api_states::{OsUpgradeState, StageVerdict};
 use machined_proto::v1::{StatusRequest, StatusResponse};
 use serde_json::{Value, json};
 
@@ -24,10 +24,10 @@ pub(super) async fn run(
     let session = &Session::open(common)?;
     let outcomes = fleet::run_concurrently(session.targets()?, |target| async move {
         if wait.wait {
-            wait::until(session, &target, WaitGoal::Ready, wait.timeout).await?;
+            wait::until_goal(session, &target, WaitGoal::Ready, wait.timeout).await?;
         }
         let link = session.connect(&target).await?;
-        link.call("status", link.machine_client().status(StatusRequest {}))
+        link.await_response("status", link.machine_client().status(StatusRequest {}))
             .await
     })
     .await;
@@ -45,7 +45,7 @@ fn format_status_table(outcomes: &[MachineOutcome<StatusResponse>]) -> String {
         let trial = status
             .system
             .as_ref()
-            .filter(|system| system.state == UpgradeState::Trying);
+            .filter(|system| system.state == OsUpgradeState::Trying);
         let note = match (status.going_down.as_str(), status.revert_at_ms) {
             ("", 0) if trial.is_some() => {
                 let (tried, why) =
@@ -113,7 +113,7 @@ fn format_status_table(outcomes: &[MachineOutcome<StatusResponse>]) -> String {
         }
     }
     if let Some(rollout) =
-        display::newest_rollout(fleet::successes(outcomes).map(|(_, status)| status))
+        display::freshest_rollout_status(fleet::successes(outcomes).map(|(_, status)| status))
     {
         text.push_str(&format!(
             "\n{}{}",
@@ -124,7 +124,7 @@ fn format_status_table(outcomes: &[MachineOutcome<StatusResponse>]) -> String {
     if !text.ends_with('\n') {
         text.push('\n');
     }
-    name::adapt_commands(text)
+    name::insert_program_name_and_context(text)
 }
 
 /// Formats a suggested next step as an indented line, or returns an empty string if there is none.
@@ -174,7 +174,7 @@ pub(super) fn status_to_json(status: &StatusResponse) -> Value {
         "lastEvent": status.last_event,
         "revertAt": time::format_timestamp(status.revert_at_ms),
         "nextBoot": status.next_boot,
-        "rollout": status.rollout.as_ref().map(display::summary_to_json),
+        "rollout": status.rollout.as_ref().map(display::to_json_without_machines),
         "goingDown": status.going_down,
         "order": status.order.as_ref().map(|operation| json!({
             "id": operation.id, "verb": operation.verb, "by": operation.by, "since": time::format_timestamp(operation.ordered_ms),

@@ -14,7 +14,7 @@ use std::time::Instant;
 use futures_util::StreamExt;
 use jiff::Timestamp;
 
-use crate::args::{ClientRole, GlobalArgs, SupportArgs};
+use crate::args::{ClientRole, GlobalArgs, SupportBundleArgs};
 use crate::commands::health;
 use crate::failure::Failure;
 use crate::files::{self, AtomicFile};
@@ -27,7 +27,7 @@ use redact::Redactor;
 use summary::ArchiveSummary;
 
 /// Collects the data and writes the support archive.
-pub(super) async fn run(common: &GlobalArgs, args: SupportArgs) -> Result<(), Failure> {
+pub(super) async fn run(common: &GlobalArgs, args: SupportBundleArgs) -> Result<(), Failure> {
     let session = &Session::open(common)?;
     let targets = session.targets()?;
     let now = Timestamp::now();
@@ -40,14 +40,14 @@ pub(super) async fn run(common: &GlobalArgs, args: SupportArgs) -> Result<(), Fa
         .file
         .unwrap_or_else(|| PathBuf::from(format!("{folder}.tar.gz")));
     // Open the file first, so that an unusable path fails before minutes of collection.
-    let file = AtomicFile::open(&path, false)?;
+    let file = AtomicFile::create_owner_only(&path, false)?;
     let facts = machine_pki::inspect_certificate(&session.context.certificate).ok();
     let role = facts
         .as_ref()
         .and_then(|facts| ClientRole::from_organizations(&facts.organizations));
     let options = &CollectOptions {
         role: role.unwrap_or(ClientRole::Reader),
-        since_ms: time::parse_since(&args.since, now).map_err(Failure::usage)?,
+        since_ms: time::parse_since_to_epoch_ms(&args.since, now).map_err(Failure::usage)?,
         timeout: args.timeout,
     };
 
@@ -70,7 +70,7 @@ pub(super) async fn run(common: &GlobalArgs, args: SupportArgs) -> Result<(), Fa
         let node = target.label();
         let directory = format!("machines/{}", safe_file_name(node));
         for (name, text) in &collected.files {
-            archive.add(&format!("{directory}/{name}"), text)?;
+            archive.add_redacted_file(&format!("{directory}/{name}"), text)?;
         }
         let health_gap = collected.report.as_ref().err();
         let what = if collected.files.is_empty() {
@@ -93,7 +93,7 @@ pub(super) async fn run(common: &GlobalArgs, args: SupportArgs) -> Result<(), Fa
             collected.files.len()
         ));
         for (name, text) in &collected.files {
-            archive.add(&format!("cluster/{name}"), text)?;
+            archive.add_redacted_file(&format!("cluster/{name}"), text)?;
         }
         let gaps = collected.missing.into_iter();
         missing.extend(gaps.map(|(what, why)| ("cluster".to_owned(), what, why)));
@@ -115,13 +115,13 @@ pub(super) async fn run(common: &GlobalArgs, args: SupportArgs) -> Result<(), Fa
         missing: &missing,
         skipped: skipped_for_role(options.role),
     };
-    archive.add("summary.txt", &summary.render())?;
-    archive.write(&folder, now.as_second(), file)?;
-    files::print(&format!("{}\n", path.display()))?;
+    archive.add_redacted_file("summary.txt", &summary.render())?;
+    archive.write_tar_gz(&folder, now.as_second(), file)?;
+    files::print_to_stdout(&format!("{}\n", path.display()))?;
     crate::tell!(
         "known secrets and values that look like secrets were removed from the archive; names and addresses were not. Start with its summary.txt"
     );
-    match health::kind_if_all_failed(&machines) {
+    match health::failure_kind_if_all_failed(&machines) {
         Some(kind) => Err(Failure::new(
             kind,
             "no machine responded; the support archive lists the errors",

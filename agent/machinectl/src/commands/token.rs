@@ -5,7 +5,7 @@ use std::io::Write;
 
 use machine_config::Role;
 use machine_pki::Secret;
-use machine_plan::render::{BootstrapToken, is_token_id, join_command};
+use machine_plan::render::{BootstrapToken, is_token_id, kubeadm_join_command};
 use machined_proto::v1::{
     CreateTokenRequest, DeleteTokenRequest, ListTokensRequest, Token, VersionRequest,
 };
@@ -38,7 +38,9 @@ async fn create(common: &GlobalArgs, args: CreateTokenArgs) -> Result<(), Failur
     let (link, version) = connect_to_control_plane(&Session::open(common)?, verb).await?;
     let never_expires = request.never_expires;
     let mut machine = link.machine_client();
-    let created = link.call(verb, machine.create_token(request)).await?;
+    let created = link
+        .await_response(verb, machine.create_token(request))
+        .await?;
     if never_expires {
         let (id, _) = created.token.split_once('.').unwrap_or_default();
         let delete = command!("machinectl token delete {}", id);
@@ -47,7 +49,7 @@ async fn create(common: &GlobalArgs, args: CreateTokenArgs) -> Result<(), Failur
         );
     }
     let token = Secret::new(created.token);
-    let command = join_command(&created.endpoint, &token, &created.ca_hashes);
+    let command = kubeadm_join_command(&created.endpoint, &token, &created.ca_hashes);
     if args.print_join_command && !version.is_empty() {
         crate::tell!("run the join command on machines that have kubeadm and kubelet {version}");
         for warning in &created.warnings {
@@ -141,7 +143,7 @@ async fn list(common: &GlobalArgs, output: OutputArgs) -> Result<(), Failure> {
     let (link, _) = connect_to_control_plane(&Session::open(common)?, verb).await?;
     let mut machine = link.machine_client();
     let call = machine.list_tokens(ListTokensRequest {});
-    let tokens = link.call(verb, call).await?.tokens;
+    let tokens = link.await_response(verb, call).await?.tokens;
     let value = json!({ "tokens": tokens.iter().map(token_to_json).collect::<Vec<_>>() });
     output::print_result(output.format, &value, || {
         let header = [
@@ -197,8 +199,8 @@ async fn delete(common: &GlobalArgs, wanted: &[String]) -> Result<(), Failure> {
     for id in ids {
         let mut machine = link.machine_client();
         let call = machine.delete_token(DeleteTokenRequest { id: id.clone() });
-        link.call(verb, call).await?;
-        files::print(&format!("deleted token {id}\n"))?;
+        link.await_response(verb, call).await?;
+        files::print_to_stdout(&format!("deleted token {id}\n"))?;
     }
     Ok(())
 }
@@ -215,7 +217,9 @@ async fn connect_to_control_plane(
         let answer = async {
             let link = session.connect(&target).await?;
             let mut machine = link.machine_client();
-            let version = link.call(verb, machine.version(VersionRequest {})).await?;
+            let version = link
+                .await_response(verb, machine.version(VersionRequest {}))
+                .await?;
             Ok((link, version))
         };
         match answer.await {

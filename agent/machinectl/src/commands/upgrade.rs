@@ -5,7 +5,7 @@
 pub(super) mod file;
 pub(super) mod rollback;
 
-use machine_plan::api_states::UpgradeState;
+use machine_plan::api_states::OsUpgradeState;
 use std::cell::Cell;
 use std::time::{Duration, Instant};
 
@@ -17,7 +17,7 @@ use machined_proto::v1::{
 };
 
 use super::drain;
-use crate::args::{GlobalArgs, PowerArgs, UpgradeArgs};
+use crate::args::{DrainAndForceArgs, GlobalArgs, UpgradeArgs};
 use crate::client::ApiConnection;
 use crate::command;
 use crate::failure::Failure;
@@ -27,7 +27,7 @@ use crate::output::format_table;
 use crate::session::Session;
 use crate::target::Target;
 use crate::time;
-use crate::wait::{self, Progress, WaitGoal};
+use crate::wait::{self, ProgressPrinter, WaitGoal};
 use file::ReleaseFile;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
@@ -46,7 +46,7 @@ struct UpgradeCandidate {
 struct SlotSwitch<'a> {
     version: &'a str,
     rollback: bool,
-    power: PowerArgs,
+    power: DrainAndForceArgs,
     timeout: Option<Duration>,
 }
 
@@ -61,18 +61,21 @@ pub(super) async fn run(common: &GlobalArgs, args: UpgradeArgs) -> Result<(), Fa
     let release = &ReleaseFile::open(&args.release, args.digest.as_deref())?;
     let session = &Session::open(common)?;
     let version = release.version.as_str();
-    let queried = fleet::run_concurrently(session.named_targets("upgrade")?, |target| async move {
-        let link = session.connect(&target).await?;
-        let mut queried = query_candidate(&link).await?;
-        if queried.system.running != version {
-            let options = UpgradeWish {
-                dry_run: true,
-                ..release.metadata.clone()
-            };
-            queried.blockers = run_preflight_checks(&link, options).await?;
-        }
-        Ok(queried)
-    })
+    let queried = fleet::run_concurrently(
+        session.require_explicit_targets("upgrade")?,
+        |target| async move {
+            let link = session.connect(&target).await?;
+            let mut queried = query_candidate(&link).await?;
+            if queried.system.running != version {
+                let options = UpgradeWish {
+                    dry_run: true,
+                    ..release.metadata.clone()
+                };
+                queried.blockers = run_preflight_checks(&link, options).await?;
+            }
+            Ok(queried)
+        },
+    )
     .await;
     let (up_to_date, rest): (Vec<_>, Vec<_>) = queried.into_iter().partition(|outcome| {
         outcome
@@ -108,11 +111,12 @@ pub(super) async fn run(common: &GlobalArgs, args: UpgradeArgs) -> Result<(), Fa
             );
         }
     }
-    drain::warn_about_hard_limit(args.power.drain, args.power.force);
+    drain::warn_if_timeout_overrides_pdbs(args.power.drain, args.power.force);
     if args.dry_run {
         if !args.power.force {
             let targets = rest.iter().map(|machine| machine.target.clone()).collect();
-            drain::warn_about_pods(session, targets, args.power.drain.max_grace_seconds()).await;
+            drain::print_eviction_warnings(session, targets, args.power.drain.max_grace_seconds())
+                .await;
         }
         let rows = up_to_date
             .iter()
@@ -120,11 +124,11 @@ pub(super) async fn run(common: &GlobalArgs, args: UpgradeArgs) -> Result<(), Fa
             .chain(rest.iter().map(|machine| (machine, "would be upgraded")));
         let rows =
             rows.map(|(machine, what)| vec![machine.target.label().to_owned(), what.to_owned()]);
-        return files::print(&format_table(&["NODE", "RESULT"], rows));
+        return files::print_to_stdout(&format_table(&["NODE", "RESULT"], rows));
     }
     let targets = upgrade_order(rest);
     if targets.is_empty() {
-        return files::print(&format!(
+        return files::print_to_stdout(&format!(
             "all selected machines already run version {version}\n"
         ));
     }
@@ -166,11 +170,11 @@ fn is_older(version: &str, than: &str) -> bool {
 
 async fn query_candidate(link: &ApiConnection) -> Result<UpgradeCandidate, Failure> {
     let role = link
-        .call("version", link.machine_client().version(VersionRequest {}))
+        .await_response("version", link.machine_client().version(VersionRequest {}))
         .await?
         .role;
     let system = link
-        .call("status", link.machine_client().status(StatusRequest {}))
+        .await_response("status", link.machine_client().status(StatusRequest {}))
         .await?
         .system;
     let system = system.ok_or_else(|| {
@@ -201,12 +205,12 @@ async fn run_preflight_checks(
         .prepare_upgrade(tokio_stream::iter([options]))
         .await;
     let mut responses = call
-        .map_err(|status| link.explain_status("upgrade", &status))?
+        .map_err(|status| link.grpc_status_to_failure("upgrade", &status))?
         .into_inner();
     let first = responses
         .message()
         .await
-        .map_err(|status| link.explain_status("upgrade", &status))?;
+        .map_err(|status| link.grpc_status_to_failure("upgrade", &status))?;
     Ok(first.map(|first| first.refused).unwrap_or_default())
 }
 
@@ -237,9 +241,9 @@ async fn stage_release(
     target: &Target,
     release: &ReleaseFile,
 ) -> Result<(), Failure> {
-    let mut progress = Progress::new(target.label());
+    let mut progress = ProgressPrinter::new(target.label());
     let link = session.connect(target).await?;
-    let to_failure = |status: tonic::Status| link.explain_status("upgrade", &status);
+    let to_failure = |status: tonic::Status| link.grpc_status_to_failure("upgrade", &status);
     let call = link
         .machine_client()
         .prepare_upgrade(release.stream()?)
@@ -252,7 +256,7 @@ async fn stage_release(
         }
         // Print a line for each new step and for every 10 % of progress.
         if response.step != last.step || response.percent / 10 != last.percent / 10 {
-            progress.update(
+            progress.print_if_changed(
                 "upgrade",
                 &format!("{} %, {}", response.percent, response.step),
             );
@@ -281,28 +285,28 @@ async fn switch_slot(
         power,
         timeout,
     } = switch;
-    let timeout = power.drain.timeout(timeout, UPGRADE_TIMEOUT);
-    let progress = &mut Progress::new(target.label());
+    let timeout = power.drain.total_wait_timeout(timeout, UPGRADE_TIMEOUT);
+    let progress = &mut ProgressPrinter::new(target.label());
     let link = session.connect(target).await?;
     let before = wait::fetch_boot_id(&link).await?;
     let status = link
-        .call("status", link.machine_client().status(StatusRequest {}))
+        .await_response("status", link.machine_client().status(StatusRequest {}))
         .await?;
     let request = UpgradeRequest {
         version: version.to_owned(),
-        drain_seconds: power.drain.drain_seconds(),
-        budget_seconds: power.drain.budget_seconds(),
+        drain_seconds: power.drain.drain_timeout_seconds(),
+        budget_seconds: power.drain.disruption_budget_timeout_seconds(),
         max_grace_seconds: power.drain.max_grace_seconds(),
         force: power.force,
         strict_drain: false,
         rollback,
     };
-    link.call("upgrade", link.machine_client().upgrade(request))
+    link.await_response("upgrade", link.machine_client().upgrade(request))
         .await?;
     drop(link);
     let (started, down) = (Instant::now(), Cell::new(false));
     let left = || timeout.saturating_sub(started.elapsed()).max(POLL_INTERVAL);
-    progress.update("upgrade", &format!("rebooting into version {version}"));
+    progress.print_if_changed("upgrade", &format!("rebooting into version {version}"));
     wait::until_rebooted(session, target, (&before, &down), timeout, progress).await?;
     match tokio::time::timeout(
         left(),
@@ -323,7 +327,7 @@ async fn switch_slot(
     // Wait for readiness only if the machine was ready before. It may have been unhealthy already,
     // or not yet part of a cluster.
     if status.settled && (status.node_ready || !wait::is_kubernetes_node(&status)) {
-        wait::until_with_progress(session, target, WaitGoal::Ready, left(), progress).await?;
+        wait::until_goal_with_printer(session, target, WaitGoal::Ready, left(), progress).await?;
     }
     Ok(SwitchResult {
         version: version.to_owned(),
@@ -335,7 +339,7 @@ async fn wait_for_health_checks(
     session: &Session,
     target: &Target,
     version: &str,
-    progress: &mut Progress,
+    progress: &mut ProgressPrinter,
 ) -> Result<(), Failure> {
     loop {
         let query = async { query_candidate(&session.connect(target).await?).await };
@@ -344,11 +348,11 @@ async fn wait_for_health_checks(
                 "" => format!("{} {}", system.running, system.state),
                 why => format!("{} {}: {why}", system.running, system.state),
             };
-            progress.update("version", &state);
-            match UpgradeState::parse(&system.state) {
-                Some(UpgradeState::Kept) if system.running == version => return Ok(()),
+            progress.print_if_changed("version", &state);
+            match OsUpgradeState::parse(&system.state) {
+                Some(OsUpgradeState::Kept) if system.running == version => return Ok(()),
                 // The agent reports this state before it reboots, while it still runs the failed version.
-                Some(UpgradeState::RolledBack) if system.running != version => {
+                Some(OsUpgradeState::RolledBack) if system.running != version => {
                     let message = format!(
                         "{target}: rolled back to version {}: {}",
                         system.running, system.message
@@ -370,7 +374,7 @@ fn report_results(
     done: fleet::SequentialOutcomes<SwitchResult>,
     verb: &str,
     resume_command: String,
-    power: PowerArgs,
+    power: DrainAndForceArgs,
 ) -> Result<(), Failure> {
     let row = |outcome: &MachineOutcome<SwitchResult>| {
         let (result, detail) = match &outcome.result {
@@ -405,7 +409,7 @@ fn report_results(
         .iter()
         .map(row)
         .chain(done.not_started.iter().map(left));
-    files::print(&format_table(&["NODE", "RESULT", "DETAIL"], rows))?;
+    files::print_to_stdout(&format_table(&["NODE", "RESULT", "DETAIL"], rows))?;
     let nodes: Vec<_> = done
         .not_started
         .iter()

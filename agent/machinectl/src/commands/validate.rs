@@ -15,7 +15,7 @@ use crate::{files, output};
 pub(super) fn run(args: &ConfigFileArgs, output: OutputArgs) -> Result<(), Failure> {
     let (mut earlier, mut refused) = (Vec::<ConfigDocument>::new(), Vec::new());
     let (mut lines, mut values) = (String::new(), Vec::new());
-    let paths = documents::expand_directories(args.all_files())?;
+    let paths = documents::expand_dirs_to_yaml_files(args.all_files())?;
     for found in documents::parse_files(&paths, args.secrets.as_deref())? {
         let (line, value) = match found {
             Ok(ParsedFile::Machine(document)) => {
@@ -52,9 +52,9 @@ pub(super) fn run(args: &ConfigFileArgs, output: OutputArgs) -> Result<(), Failu
         lines.push_str(&line);
         values.push(value);
     }
-    files::print(&match output.format {
+    files::print_to_stdout(&match output.format {
         OutputFormat::Table => lines,
-        format => output::encode(&Value::from(values), format)?,
+        format => output::to_json_or_yaml(&Value::from(values), format)?,
     })?;
     if refused.is_empty() {
         Ok(())
@@ -75,7 +75,7 @@ fn summary_line(document: &ConfigDocument) -> String {
         config.role(),
         config.hostname(),
         config.cluster_name(),
-        config.kubernetes_version(),
+        config.effective_kubernetes_version(),
     )
 }
 
@@ -88,7 +88,7 @@ fn machine_to_json(document: &ConfigDocument, warnings: &[String]) -> Value {
         "role": config.role().as_str(),
         "hostname": config.hostname().as_str(),
         "cluster": config.cluster_name(),
-        "kubernetesVersion": config.kubernetes_version().to_string(),
+        "kubernetesVersion": config.effective_kubernetes_version().to_string(),
         "secrets": document.bundle.secrets.is_some(),
         "warnings": warnings,
     })
@@ -124,7 +124,7 @@ fn collect_warnings(
     let same_cluster =
         |other: &&ConfigDocument| other.bundle.config.cluster_id() == config.cluster_id();
     for other in earlier.iter().filter(same_cluster) {
-        for what in machine_config::duplicate_identifiers(config, &other.bundle.config) {
+        for what in machine_config::duplicate_hostname_and_ips(config, &other.bundle.config) {
             let path = other.path.display();
             found.push(format!(
                 "{what} is also used by the machine config {path}, but must be unique to each machine"
@@ -132,7 +132,8 @@ fn collect_warnings(
         }
     }
     if let Some(first) = earlier.iter().find(same_cluster) {
-        for (field, one, other) in machine_config::mismatched_settings(&first.bundle.config, config)
+        for (field, one, other) in
+            machine_config::mismatched_cluster_settings(&first.bundle.config, config)
         {
             found.push(format!(
                 "{field} is {other} here, but {one} in {}; all machines of a cluster must agree on it",
@@ -142,7 +143,7 @@ fn collect_warnings(
     }
     if let (Some(secrets_path), Some(secrets)) = (secrets_path, &document.bundle.secrets)
         && is_derived_cluster_id(config.cluster_id())
-        && generate::cluster_id(secrets).is_ok_and(|id| id != config.cluster_id())
+        && generate::cluster_id_from_machine_ca(secrets).is_ok_and(|id| id != config.cluster_id())
     {
         found.push(format!(
             "the secrets in {} do not belong to the cluster with cluster.id {}",

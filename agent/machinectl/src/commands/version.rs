@@ -19,7 +19,7 @@ pub(super) async fn run(common: &GlobalArgs, output: OutputArgs) -> Result<(), F
     let session = &Session::open(common)?;
     let outcomes = fleet::run_concurrently(session.targets()?, |target| async move {
         let link = session.connect(&target).await?;
-        link.call("version", link.machine_client().version(VersionRequest {}))
+        link.await_response("version", link.machine_client().version(VersionRequest {}))
             .await
     })
     .await;

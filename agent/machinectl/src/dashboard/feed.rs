@@ -11,7 +11,7 @@ use tokio::sync::Semaphore;
 use tokio::sync::mpsc::Sender;
 use tokio::task::{AbortHandle, JoinSet};
 
-use super::state::{FeedUpdate, Subscription};
+use super::state::{FeedUpdate, TabSubscription};
 use crate::client::ApiConnection;
 use crate::failure::{Failure, FailureKind};
 use crate::fleet;
@@ -39,7 +39,7 @@ pub(super) struct DashboardFeed {
     targets: Arc<[Target]>,
     updates: Sender<FeedUpdate>,
     tasks: JoinSet<()>,
-    subscription: Option<(Subscription, AbortHandle)>,
+    subscription: Option<(TabSubscription, AbortHandle)>,
 }
 
 impl DashboardFeed {
@@ -88,7 +88,7 @@ impl DashboardFeed {
     }
 
     /// Replaces the current subscription with `wanted`, unless it is unchanged.
-    pub(super) fn subscribe(&mut self, wanted: Option<Subscription>) {
+    pub(super) fn replace_subscription(&mut self, wanted: Option<TabSubscription>) {
         if self
             .subscription
             .as_ref()
@@ -143,7 +143,7 @@ async fn fetch_status(
             "in maintenance mode: the machine has no config yet",
         ));
     }
-    link.call("status", link.machine_client().status(StatusRequest {}))
+    link.await_response("status", link.machine_client().status(StatusRequest {}))
         .await
 }
 
@@ -152,42 +152,44 @@ async fn fetch_status(
 async fn follow(
     session: &Session,
     targets: &[Target],
-    subscription: &Subscription,
+    subscription: &TabSubscription,
     updates: &Sender<FeedUpdate>,
 ) -> Result<(), Failure> {
-    let (Subscription::Events(at) | Subscription::Log(at, _) | Subscription::Etcd(at)) =
+    let (TabSubscription::Events(at) | TabSubscription::Log(at, _) | TabSubscription::Etcd(at)) =
         subscription;
     let link = session.connect(&targets[*at]).await?;
     let mut machine = link.machine_client();
     // Send errors are ignored: the receiver closes only when this task is about to be stopped.
     match subscription {
-        Subscription::Events(_) => {
+        TabSubscription::Events(_) => {
             let request = EventsRequest {
                 from: 0,
                 follow: true,
             };
-            let mut events = link.call("events", machine.events(request)).await?;
+            let mut events = link
+                .await_response("events", machine.events(request))
+                .await?;
             let _ = updates.send(FeedUpdate::StreamStarted).await;
             while let Some(event) = map_status(&link, "events", events.message().await)? {
                 let _ = updates.send(FeedUpdate::Event(event)).await;
             }
         }
-        Subscription::Log(_, unit) => {
+        TabSubscription::Log(_, unit) => {
             let request = LogsRequest {
                 unit: (*unit).to_owned(),
                 follow: true,
                 tail: LOG_TAIL_LINES,
                 ..LogsRequest::default()
             };
-            let mut lines = link.call("logs", machine.logs(request)).await?;
+            let mut lines = link.await_response("logs", machine.logs(request)).await?;
             let _ = updates.send(FeedUpdate::StreamStarted).await;
             while let Some(line) = map_status(&link, "logs", lines.message().await)? {
                 let _ = updates.send(FeedUpdate::Line(line)).await;
             }
         }
-        Subscription::Etcd(_) => loop {
+        TabSubscription::Etcd(_) => loop {
             let call = machine.etcd_status(EtcdStatusRequest {});
-            let status = link.call("etcd status", call).await?;
+            let status = link.await_response("etcd status", call).await?;
             let _ = updates.send(FeedUpdate::Etcd(Box::new(status))).await;
             tokio::time::sleep(ETCD_POLL_INTERVAL).await;
         },
@@ -200,5 +202,5 @@ fn map_status<T>(
     verb: &str,
     answer: Result<T, tonic::Status>,
 ) -> Result<T, Failure> {
-    answer.map_err(|status| link.explain_status(verb, &status))
+    answer.map_err(|status| link.grpc_status_to_failure(verb, &status))
 }

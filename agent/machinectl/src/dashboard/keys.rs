@@ -2,13 +2,13 @@
 
 use ratatui::crossterm::event::{Event, KeyCode, KeyEvent, KeyEventKind, KeyModifiers};
 
-use super::state::{DetailTab, UserAction};
+use super::state::{DetailTab, NavigationAction};
 
 /// The effect of a terminal event on the dashboard.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum InputEffect {
     Quit,
-    Action(UserAction),
+    Action(NavigationAction),
     /// No action. The dashboard still redraws, because the terminal may have been resized.
     Redraw,
 }
@@ -27,18 +27,18 @@ pub(super) fn interpret_event(event: &Event) -> InputEffect {
         return InputEffect::Quit;
     }
     let action = match key.code {
-        KeyCode::Up | KeyCode::Char('k') => UserAction::MoveMachine(-1),
-        KeyCode::Down | KeyCode::Char('j') => UserAction::MoveMachine(1),
-        KeyCode::Left | KeyCode::Char('h') => UserAction::MoveUnit(-1),
-        KeyCode::Right | KeyCode::Char('l') => UserAction::MoveUnit(1),
-        KeyCode::Tab => UserAction::NextTab,
-        KeyCode::BackTab => UserAction::PreviousTab,
-        KeyCode::PageUp => UserAction::Scroll(-PAGE_LINES),
-        KeyCode::PageDown | KeyCode::Char(' ') => UserAction::Scroll(PAGE_LINES),
-        KeyCode::End => UserAction::End,
+        KeyCode::Up | KeyCode::Char('k') => NavigationAction::MoveMachine(-1),
+        KeyCode::Down | KeyCode::Char('j') => NavigationAction::MoveMachine(1),
+        KeyCode::Left | KeyCode::Char('h') => NavigationAction::MoveUnit(-1),
+        KeyCode::Right | KeyCode::Char('l') => NavigationAction::MoveUnit(1),
+        KeyCode::Tab => NavigationAction::NextTab,
+        KeyCode::BackTab => NavigationAction::PreviousTab,
+        KeyCode::PageUp => NavigationAction::Scroll(-PAGE_LINES),
+        KeyCode::PageDown | KeyCode::Char(' ') => NavigationAction::Scroll(PAGE_LINES),
+        KeyCode::End => NavigationAction::End,
         KeyCode::Char(digit @ '1'..='4') => {
             let at = usize::from(digit as u8 - b'1');
-            UserAction::SelectTab(DetailTab::ALL[at].0)
+            NavigationAction::SelectTab(DetailTab::TABS_WITH_LABELS[at].0)
         }
         _ => return InputEffect::Redraw,
     };
@@ -65,11 +65,11 @@ mod tests {
         assert_eq!(key(KeyCode::Char('c')), InputEffect::Redraw);
         assert_eq!(
             key(KeyCode::Down),
-            InputEffect::Action(UserAction::MoveMachine(1))
+            InputEffect::Action(NavigationAction::MoveMachine(1))
         );
         assert_eq!(
             key(KeyCode::Char('3')),
-            InputEffect::Action(UserAction::SelectTab(DetailTab::Logs))
+            InputEffect::Action(NavigationAction::SelectTab(DetailTab::Logs))
         );
         let control = KeyEvent::new(KeyCode::Char('c'), KeyModifiers::CONTROL);
         assert_eq!(interpret_event(&Event::Key(control)), InputEffect::Quit);

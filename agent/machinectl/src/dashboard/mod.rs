@@ -104,7 +104,7 @@ async fn event_loop(
             }
             _ = tick.tick() => {}
         }
-        feed.subscribe(dashboard.subscription());
+        feed.replace_subscription(dashboard.subscription_for_current_tab());
     }
 }
 

@@ -35,7 +35,7 @@ pub(super) enum DetailTab {
 }
 
 impl DetailTab {
-    pub(super) const ALL: [(Self, &str); 4] = [
+    pub(super) const TABS_WITH_LABELS: [(Self, &str); 4] = [
         (Self::Stages, "stages"),
         (Self::Events, "events"),
         (Self::Logs, "logs"),
@@ -43,8 +43,10 @@ impl DetailTab {
     ];
 
     fn cycle(self, step: usize) -> Self {
-        let at = Self::ALL.iter().position(|(view, _)| *view == self);
-        Self::ALL[(at.unwrap_or(0) + step) % Self::ALL.len()].0
+        let at = Self::TABS_WITH_LABELS
+            .iter()
+            .position(|(view, _)| *view == self);
+        Self::TABS_WITH_LABELS[(at.unwrap_or(0) + step) % Self::TABS_WITH_LABELS.len()].0
     }
 }
 
@@ -61,7 +63,7 @@ pub(super) struct DashboardMachine {
 /// The events, log or etcd status that the current tab needs, with the index of the machine to
 /// fetch it from. Only one subscription is active at a time.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Subscription {
+pub(super) enum TabSubscription {
     Events(usize),
     Log(usize, &'static str),
     Etcd(usize),
@@ -83,7 +85,7 @@ pub(super) enum FeedUpdate {
 
 /// A navigation action that the user requested with a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum UserAction {
+pub(super) enum NavigationAction {
     /// Moves the machine selection by this many rows.
     MoveMachine(isize),
     SelectTab(DetailTab),
@@ -145,7 +147,7 @@ impl Dashboard {
         }
     }
 
-    pub(super) fn selected_unit(&self) -> &'static str {
+    pub(super) fn selected_log_unit(&self) -> &'static str {
         LOG_UNITS[self.unit]
     }
 
@@ -154,12 +156,15 @@ impl Dashboard {
     }
 
     /// Returns the subscription that the current tab needs, if any.
-    pub(super) fn subscription(&self) -> Option<Subscription> {
+    pub(super) fn subscription_for_current_tab(&self) -> Option<TabSubscription> {
         match self.view {
             DetailTab::Stages => None,
-            DetailTab::Events => Some(Subscription::Events(self.selected)),
-            DetailTab::Logs => Some(Subscription::Log(self.selected, self.selected_unit())),
-            DetailTab::Etcd => self.etcd_source().map(Subscription::Etcd),
+            DetailTab::Events => Some(TabSubscription::Events(self.selected)),
+            DetailTab::Logs => Some(TabSubscription::Log(
+                self.selected,
+                self.selected_log_unit(),
+            )),
+            DetailTab::Etcd => self.etcd_source().map(TabSubscription::Etcd),
         }
     }
 
@@ -180,10 +185,10 @@ impl Dashboard {
     }
 
     /// Applies a user action to the dashboard state.
-    pub(super) fn apply_action(&mut self, action: UserAction) {
-        let before = self.subscription();
+    pub(super) fn apply_action(&mut self, action: NavigationAction) {
+        let before = self.subscription_for_current_tab();
         match action {
-            UserAction::MoveMachine(step) => {
+            NavigationAction::MoveMachine(step) => {
                 let selected = move_index(self.selected, step, self.machines.len());
                 self.scroll_offset = if selected == self.selected {
                     self.scroll_offset
@@ -192,17 +197,19 @@ impl Dashboard {
                 };
                 self.selected = selected;
             }
-            UserAction::SelectTab(view) => self.select_tab(view),
-            UserAction::NextTab => self.select_tab(self.view.cycle(1)),
-            UserAction::PreviousTab => self.select_tab(self.view.cycle(DetailTab::ALL.len() - 1)),
-            UserAction::MoveUnit(step) if self.view == DetailTab::Logs => {
+            NavigationAction::SelectTab(view) => self.select_tab(view),
+            NavigationAction::NextTab => self.select_tab(self.view.cycle(1)),
+            NavigationAction::PreviousTab => {
+                self.select_tab(self.view.cycle(DetailTab::TABS_WITH_LABELS.len() - 1))
+            }
+            NavigationAction::MoveUnit(step) if self.view == DetailTab::Logs => {
                 self.unit = self
                     .unit
                     .saturating_add_signed(step)
                     .min(LOG_UNITS.len() - 1);
             }
-            UserAction::MoveUnit(_) => {}
-            UserAction::Scroll(step) => {
+            NavigationAction::MoveUnit(_) => {}
+            NavigationAction::Scroll(step) => {
                 // Events and logs count their offset from the end, so the direction is reversed for
                 // them.
                 let step = if self.scrolls_from_end() { -step } else { step };
@@ -211,9 +218,9 @@ impl Dashboard {
                     .saturating_add_signed(step)
                     .min(MAX_SCROLLBACK_LINES);
             }
-            UserAction::End => self.scroll_offset = 0,
+            NavigationAction::End => self.scroll_offset = 0,
         }
-        if self.subscription() != before {
+        if self.subscription_for_current_tab() != before {
             self.clear_stream();
         }
     }

@@ -122,7 +122,7 @@ fn tab_bar(dashboard: &Dashboard, theme: Theme) -> Line<'static> {
         .selected_machine()
         .map(|machine| machine.name.clone());
     let mut line = Line::from(Span::styled(name.unwrap_or_default(), theme.bold()));
-    for (number, (view, name)) in DetailTab::ALL.iter().enumerate() {
+    for (number, (view, name)) in DetailTab::TABS_WITH_LABELS.iter().enumerate() {
         let style = if *view == dashboard.view {
             Style::new().add_modifier(Modifier::REVERSED)
         } else {
@@ -132,7 +132,10 @@ fn tab_bar(dashboard: &Dashboard, theme: Theme) -> Line<'static> {
         line.push_span(Span::styled(format!(" {} {name} ", number + 1), style));
     }
     if dashboard.view == DetailTab::Logs {
-        line.push_span(Span::raw(format!("  unit: {}", dashboard.selected_unit())));
+        line.push_span(Span::raw(format!(
+            "  unit: {}",
+            dashboard.selected_log_unit()
+        )));
     }
     line
 }

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use machined_proto::v1::{EventsRequest, StatusRequest};
 
-use super::{POLL_INTERVAL, Progress, WaitGoal, fetch_boot_id, until_with_progress};
+use super::{POLL_INTERVAL, ProgressPrinter, WaitGoal, fetch_boot_id, until_goal_with_printer};
 use crate::client::ApiConnection;
 use crate::failure::{Failure, FailureKind};
 use crate::session::Session;
@@ -19,12 +19,12 @@ pub async fn until_rebooted_and_ready(
     target: &Target,
     before: (&str, &Cell<bool>),
     timeout: Duration,
-    progress: &mut Progress,
+    progress: &mut ProgressPrinter,
 ) -> Result<(), Failure> {
     let started = Instant::now();
     until_rebooted(session, target, before, timeout, progress).await?;
     let remaining = timeout.saturating_sub(started.elapsed());
-    until_with_progress(session, target, WaitGoal::Ready, remaining, progress)
+    until_goal_with_printer(session, target, WaitGoal::Ready, remaining, progress)
         .await
         .map(drop)
 }
@@ -35,7 +35,7 @@ pub async fn until_rebooted(
     target: &Target,
     (before, down): (&str, &Cell<bool>),
     timeout: Duration,
-    progress: &mut Progress,
+    progress: &mut ProgressPrinter,
 ) -> Result<(), Failure> {
     let mut next_event = 0;
     let wait_for_new_boot = async {
@@ -59,14 +59,15 @@ pub async fn until_rebooted(
                     down.set(true);
                     return Ok(());
                 }
-                Ok(_) => progress.update("boot", "the machine has not gone down for its reboot yet"),
+                Ok(_) => progress
+                    .print_if_changed("boot", "the machine has not gone down for its reboot yet"),
                 Err(failure) if failure.kind == FailureKind::Usage => return Err(failure),
                 Err(failure) => {
                     // If only the agent restarted, it resumes the operation and numbers its events
                     // from the start again.
                     next_event = 0;
                     down.set(true);
-                    progress.update("connection", &failure.message);
+                    progress.print_if_changed("connection", &failure.message);
                 }
             }
             tokio::time::sleep(POLL_INTERVAL).await;
@@ -91,7 +92,7 @@ pub async fn until_rebooted(
             return Err(Failure::unreachable(message).with_next_step("check the machine's console"));
         }
     }
-    progress.update("boot", "the machine has rebooted");
+    progress.print_if_changed("boot", "the machine has rebooted");
     Ok(())
 }
 
@@ -106,7 +107,7 @@ pub async fn until_down_for_reset(
     target: &Target,
     operation_id: &str,
     timeout: Duration,
-    progress: &mut Progress,
+    progress: &mut ProgressPrinter,
 ) -> Result<(), Failure> {
     let (mut next_event, mut failed_polls) = (0, 0);
     let wait_until_down = async {
@@ -114,7 +115,7 @@ pub async fn until_down_for_reset(
             let poll = async {
                 let link = session.connect(target).await?;
                 let status = link
-                    .call("status", link.machine_client().status(StatusRequest {}))
+                    .await_response("status", link.machine_client().status(StatusRequest {}))
                     .await?;
                 // Read the events after the status, so that an operation that has ended has already
                 // logged its reason.
@@ -139,7 +140,7 @@ pub async fn until_down_for_reset(
                         .stages
                         .iter()
                         .filter(|stage| stage.name == "order" && !stage.message.is_empty());
-                    stage.for_each(|stage| progress.update("order", &stage.message));
+                    stage.for_each(|stage| progress.print_if_changed("order", &stage.message));
                 }
                 // The machine is already back with a config from a seed or a URL.
                 Ok((status, None)) if status.order.is_none() && failed_polls > 0 => break,
@@ -174,7 +175,7 @@ pub async fn until_down_for_reset(
 async fn poll_operation_events(
     link: &ApiConnection,
     next_event: &mut u64,
-    progress: &mut Progress,
+    progress: &mut ProgressPrinter,
 ) -> Option<String> {
     let request = EventsRequest {
         from: *next_event,
@@ -205,7 +206,7 @@ async fn poll_operation_events(
         ) {
             return Some(event.message);
         }
-        progress.update(&event.object, &event.message);
+        progress.print_if_changed(&event.object, &event.message);
     }
     None
 }

@@ -13,21 +13,21 @@ const REMINDER_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Prints state changes, each with the time since the command started.
 #[derive(Debug)]
-pub struct Progress {
+pub struct ProgressPrinter {
     name: String,
     started: Instant,
     last_states: BTreeMap<String, String>,
     last_line: tokio::time::Instant,
 }
 
-impl Progress {
+impl ProgressPrinter {
     /// Creates a progress printer that measures time from now and starts each line with `name`.
     pub fn new(name: &str) -> Self {
-        Self::since(name, Instant::now())
+        Self::with_start_time(name, Instant::now())
     }
 
     /// Creates a progress printer that measures time from `started`.
-    pub fn since(name: &str, started: Instant) -> Self {
+    pub fn with_start_time(name: &str, started: Instant) -> Self {
         Self {
             name: name.to_owned(),
             started,
@@ -37,13 +37,13 @@ impl Progress {
     }
 
     /// Records the state of `subject` without printing it, so that only later changes are printed.
-    pub fn record(&mut self, subject: &str, state: &str) {
+    pub fn record_without_printing(&mut self, subject: &str, state: &str) {
         self.last_states
             .insert(subject.to_owned(), state.to_owned());
     }
 
     /// Prints the state of `subject` if it has changed since it was last printed or recorded.
-    pub fn update(&mut self, subject: &str, state: &str) {
+    pub fn print_if_changed(&mut self, subject: &str, state: &str) {
         if self
             .last_states
             .get(subject)
@@ -51,12 +51,16 @@ impl Progress {
         {
             return;
         }
-        self.record(subject, state);
+        self.record_without_printing(subject, state);
         self.print(&format!("{subject}: {state}"));
     }
 
     /// Runs `work`, and prints "still waiting for `subject`" whenever nothing was printed for 30 seconds.
-    pub async fn with_reminders<T>(&mut self, subject: &str, work: impl Future<Output = T>) -> T {
+    pub async fn run_with_still_waiting_messages<T>(
+        &mut self,
+        subject: &str,
+        work: impl Future<Output = T>,
+    ) -> T {
         let mut work = std::pin::pin!(work);
         loop {
             tokio::select! {
@@ -77,14 +81,14 @@ impl Progress {
         crate::tell!("[{elapsed:>6}] {}: {line}", self.name);
     }
 
-    pub(super) fn update_from_status(&mut self, status: &StatusResponse) {
-        self.update("generation", &status.generation.to_string());
+    pub(super) fn print_status_changes(&mut self, status: &StatusResponse) {
+        self.print_if_changed("generation", &status.generation.to_string());
         for stage in &status.stages {
             let state = match stage.message.as_str() {
                 "" => stage.verdict.clone(),
                 message => format!("{} ({message})", stage.verdict),
             };
-            self.update(&stage.name, &state);
+            self.print_if_changed(&stage.name, &state);
         }
         if is_kubernetes_node(status) {
             let ready = if status.node_ready {
@@ -92,7 +96,7 @@ impl Progress {
             } else {
                 "not Ready"
             };
-            self.update("kubernetes node", ready);
+            self.print_if_changed("kubernetes node", ready);
         }
     }
 }
@@ -105,19 +109,21 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_long_wait_prints_a_line_every_30_seconds() {
-        let (start, mut progress) = (Instant::now(), Progress::new("cp1"));
+        let (start, mut progress) = (Instant::now(), ProgressPrinter::new("cp1"));
         progress
-            .with_reminders("x", sleep(Duration::from_secs(100)))
+            .run_with_still_waiting_messages("x", sleep(Duration::from_secs(100)))
             .await;
         assert_eq!((progress.last_line - start).as_secs(), 90);
     }
 
     #[tokio::test(start_paused = true)]
     async fn polling_an_unchanged_state_also_prints_reminders() {
-        let (start, mut progress) = (Instant::now(), Progress::new("cp1"));
+        let (start, mut progress) = (Instant::now(), ProgressPrinter::new("cp1"));
         for _ in 0..45 {
-            progress.with_reminders("x", async {}).await;
-            progress.update("stage", "waiting");
+            progress
+                .run_with_still_waiting_messages("x", async {})
+                .await;
+            progress.print_if_changed("stage", "waiting");
             sleep(Duration::from_secs(1)).await;
         }
         assert_eq!((progress.last_line - start).as_secs(), 30);

@@ -79,7 +79,7 @@ fn write_command(page: &mut String, command: &Command, path: &str) {
     if !rows.is_empty() {
         write!(page, "\n| Argument | Description |\n|---|---|\n{rows}").unwrap();
     }
-    let examples = examples::for_command(path).join("\n");
+    let examples = examples::examples_for_command(path).join("\n");
     write!(page, "\n```sh\n{examples}\n```\n").unwrap();
     for inner in command.get_subcommands() {
         if !inner.is_hide_set() && inner.get_name() != "help" {

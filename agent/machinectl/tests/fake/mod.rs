@@ -314,11 +314,11 @@ impl EnrolmentService for FakeMachine {
             return answer(ProveResponse { proof });
         };
         let code = EnrolmentCode::parse(code).unwrap();
-        if !code.verify(ProofSender::Client, &exporter, &proof) {
+        if !code.verify_proof(ProofSender::Client, &exporter, &proof) {
             return Err(Status::permission_denied("the proof does not fit"));
         }
         answer(ProveResponse {
-            proof: code.proof(ProofSender::Machine, &exporter).to_vec(),
+            proof: code.compute_proof(ProofSender::Machine, &exporter).to_vec(),
         })
     }
     async fn enrol(&self, request: Request<EnrolRequest>) -> Answer<EnrolResponse> {

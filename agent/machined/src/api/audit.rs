@@ -110,7 +110,7 @@ impl DeniedCallLimiter {
     /// Returns the number of suppressed entries if a new entry may be logged now, and otherwise
     /// `None`.
     fn take(&mut self, now: Instant) -> Option<u64> {
-        if !self.budget.try_take(now) {
+        if !self.budget.try_take_token(now) {
             self.suppressed += 1;
             return None;
         }
@@ -163,14 +163,16 @@ impl AuditLog {
     }
 
     /// Logs a call that was denied, unless the rate limit for denied calls is exceeded.
-    pub async fn log_denied(&self, mut record: AuditRecord) {
+    pub async fn log_denied_rate_limited(&self, mut record: AuditRecord) {
         let limiter = self.0.denied_calls.lock();
         let taken = limiter
             .unwrap_or_else(PoisonError::into_inner)
             .take(Instant::now());
         let Some(suppressed) = taken else { return };
         if suppressed > 0 {
-            record.result += &format!(" ({suppressed} earlier denied API calls were left out of the audit log by its rate limit)");
+            record.result += &format!(
+                " ({suppressed} earlier denied API calls were left out of the audit log by its rate limit)"
+            );
         }
         self.log_best_effort(record).await;
     }

@@ -126,7 +126,7 @@ pub fn required_access(path: &str) -> RequiredAccess {
 }
 
 /// Checks that a peer may call the method at this request path.
-pub fn authorize(peer: Option<&Peer>, path: &str) -> Result<(), Status> {
+pub fn authorize_method_call(peer: Option<&Peer>, path: &str) -> Result<(), Status> {
     let identity = peer.and_then(Peer::identity).ok_or_else(|| {
         Status::unauthenticated("a client certificate issued by the machine CA is required")
     })?;
@@ -224,7 +224,7 @@ where
         };
         Box::pin(async move {
             if let Some(record) = record {
-                audit.log_denied(record).await;
+                audit.log_denied_rate_limited(record).await;
             }
             let mut refused = refusal.into_http();
             *refused.status_mut() = status;

@@ -34,7 +34,7 @@ impl TokenBucket {
     }
 
     /// Takes one token. Returns `false` if the bucket is empty.
-    pub fn try_take(&mut self, now: Instant) -> bool {
+    pub fn try_take_token(&mut self, now: Instant) -> bool {
         let gained = now
             .duration_since(self.updated_at)
             .div_duration_f64(self.rate.refill_interval);
@@ -52,7 +52,7 @@ impl TokenBucket {
 
     fn is_full(&self, now: Instant) -> bool {
         let mut later = *self;
-        later.try_take(now) && later.tokens + 1.0 >= self.rate.burst
+        later.try_take_token(now) && later.tokens + 1.0 >= self.rate.burst
     }
 }
 
@@ -71,18 +71,18 @@ impl KeyedRateLimiter {
     }
 
     /// Takes one token from the bucket for `name`. Returns `false` if that bucket is empty.
-    pub fn try_take(&self, name: &str, now: Instant) -> bool {
+    pub fn try_take_token_for(&self, name: &str, now: Instant) -> bool {
         let mut buckets = self.buckets.lock().unwrap_or_else(PoisonError::into_inner);
         // Drop full buckets, because they are the same as new ones.
         buckets.retain(|known, bucket| known == name || !bucket.is_full(now));
         let bucket = buckets.entry(name.to_owned());
         bucket
             .or_insert_with(|| TokenBucket::new(self.rate, now))
-            .try_take(now)
+            .try_take_token(now)
     }
 
     /// Returns a token to the bucket for `name`, because the action did not happen.
-    pub fn refund(&self, name: &str) {
+    pub fn refund_token_for(&self, name: &str) {
         let mut buckets = self.buckets.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(bucket) = buckets.get_mut(name) {
             bucket.refund();
@@ -101,11 +101,15 @@ mod tests {
             refill_interval: Duration::from_secs(60),
         };
         let (budgets, now) = (KeyedRateLimiter::new(rate), Instant::now());
-        let taken = |name, at| (0..9).filter(|_| budgets.try_take(name, at)).count();
+        let taken = |name, at| {
+            (0..9)
+                .filter(|_| budgets.try_take_token_for(name, at))
+                .count()
+        };
         assert_eq!((taken("a", now), taken("b", now)), (3, 3));
         let later = now + Duration::from_secs(121);
         assert_eq!(taken("a", later), 2);
-        budgets.refund("a");
+        budgets.refund_token_for("a");
         assert_eq!(taken("a", later), 1);
         assert_eq!(taken("c", now + Duration::from_secs(3600)), 3);
         assert_eq!(budgets.buckets.lock().unwrap().len(), 1);

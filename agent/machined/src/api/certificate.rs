@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::time::SystemTime;
 
-use machine_config::{ConfigBundle, MACHINE_GROUP, MachineConfig, Role};
+use machine_config::{ConfigBundle, MACHINE_CERT_ORGANIZATION, MachineConfig, Role};
 use machine_pki::leaf::CertificateLifetime;
 use machine_pki::{CaKind, LeafCertificateSpec, PkiError, TlsUsage};
 use machine_plan::observed::ObservedState;
@@ -25,8 +25,8 @@ const MAX_CSR_BYTES: usize = 8 * 1024;
 /// address can be spoofed on the local link, and a load balancer replaces it with its own.
 ///
 /// `bootstrapping` is whether the cluster bootstrap is still in progress. `reserved` comes from
-/// [`reserved_addresses`].
-pub(super) fn sign_certificate(
+/// [`addresses_excluded_from_sans`].
+pub(super) fn sign_machine_csr(
     bundle: &ConfigBundle,
     peer: &Peer,
     request: &v1::SignCertificateRequest,
@@ -60,7 +60,7 @@ pub(super) fn sign_certificate(
     }
     let own = |usage, lifetime| LeafCertificateSpec {
         common_name: identity.name.clone(),
-        organizations: vec![MACHINE_GROUP.to_owned()],
+        organizations: vec![MACHINE_CERT_ORGANIZATION.to_owned()],
         usage,
         dns: names.dns.clone(),
         ips: names.ips.clone(),
@@ -87,8 +87,8 @@ pub(super) fn sign_certificate(
                     "cannot issue a kubelet certificate because the cluster is still bootstrapping: retry after its first node has joined",
                 ));
             }
-            let version = *bundle.config.kubernetes_version();
-            let leaf = render::kubelet_leaf(&identity.name, version);
+            let version = *bundle.config.effective_kubernetes_version();
+            let leaf = render::kubelet_client_leaf_spec(&identity.name, version);
             (CaKind::Kubernetes, leaf)
         }
         _ => (
@@ -115,7 +115,7 @@ pub(super) fn sign_certificate(
 /// Returns the addresses that must not be added to the certificate of the machine `name`: the
 /// cluster endpoint, the known control planes, the etcd machines, this machine, and the addresses
 /// that all other nodes report.
-pub(super) fn reserved_addresses(
+pub(super) fn addresses_excluded_from_sans(
     config: &MachineConfig,
     remembered: &[IpAddr],
     observed: Option<&ObservedState>,
@@ -123,8 +123,8 @@ pub(super) fn reserved_addresses(
 ) -> BTreeSet<IpAddr> {
     let shared = config.control_plane_endpoint().ip().into_iter();
     let shared = shared.chain(config.virtual_ips());
-    let named = config.control_planes().iter().chain(remembered);
-    let named = named.chain(config.etcd_members().unwrap_or_default());
+    let named = config.control_plane_addresses().iter().chain(remembered);
+    let named = named.chain(config.dedicated_etcd_addresses().unwrap_or_default());
     let peers = observed.and_then(|state| state.kube.peers.seen());
     let peers = peers.iter().flat_map(|peers| peers.iter());
     let others = peers.filter(|peer| peer.name != name);

@@ -4,8 +4,8 @@
 mod key_removal;
 
 use machine_plan::config_change::{
-    check_etcd_version, check_key_changes, check_kubernetes_version, check_role_and_cluster,
-    check_same_cas,
+    check_key_changes, check_kubernetes_version, check_no_etcd_downgrade, check_same_cas,
+    check_same_role_and_cluster,
 };
 use std::sync::Arc;
 use std::time::SystemTime;
@@ -19,7 +19,7 @@ use similar::TextDiff;
 use tonic::Status;
 
 use super::{NodeControl, convert, document};
-use key_removal::check_key_removal;
+use key_removal::check_encryption_key_removal;
 
 /// The default and the maximum timeout of a config applied in `try` mode, in seconds.
 const TRY_TIMEOUT_SECONDS: (u32, u32) = (300, 86_400);
@@ -36,7 +36,7 @@ pub(super) struct ApplyOutcome {
 
 /// Validates a config and, unless this is a dry run, stores it in the ledger. Nothing changes
 /// before that write, so a rejected config or a dry run does not affect a pending try.
-pub(super) async fn apply_config(
+pub(super) async fn validate_and_store_config(
     ledger: &Arc<Ledger>,
     request: v1::ApplyConfigRequest,
     by: String,
@@ -44,9 +44,9 @@ pub(super) async fn apply_config(
 ) -> Result<ApplyOutcome, Status> {
     let mode = parse_mode(&request)?;
     let (text, bundle) = document::parse_config(request.document).await?;
-    let current = ledger.current();
+    let current = ledger.active_config();
     let old = current.as_ref().map(|current| &current.bundle);
-    check_key_removal(old, &bundle, control).await?;
+    check_encryption_key_removal(old, &bundle, control).await?;
     let reachable_peers = match mode {
         ActivationMode::Auto | ActivationMode::Staged if !request.dry_run => {
             peers_for_network_trial(ledger, &bundle, control).await
@@ -56,7 +56,7 @@ pub(super) async fn apply_config(
     let ledger = Arc::clone(ledger);
     let expected = (request.expected_generation > 0).then_some(request.expected_generation);
     let dry_run = request.dry_run;
-    let sent_ms = convert::optional_timestamp(request.sent_ms);
+    let sent_ms = convert::timestamp_if_positive(request.sent_ms);
     document::run_blocking(move || {
         check_and_store(
             &ledger,
@@ -82,7 +82,7 @@ async fn peers_for_network_trial(
     new: &ConfigBundle,
     control: &dyn NodeControl,
 ) -> RespondingPeers {
-    let current = ledger.current();
+    let current = ledger.active_config();
     if current.is_some_and(|current| current.bundle.config.network() != new.config.network()) {
         control.reachable_peers().await
     } else {
@@ -96,7 +96,7 @@ fn check_and_store(
     dry_run: bool,
     reachable_peers: RespondingPeers,
 ) -> Result<ApplyOutcome, Status> {
-    let current = ledger.current();
+    let current = ledger.active_config();
     let newest = ledger.newest_generation();
     if let Some(expected) = new.expected.filter(|expected| *expected != newest) {
         let stale = machine_node::ledger::LedgerError::Stale { expected, newest };
@@ -105,21 +105,21 @@ fn check_and_store(
     if let Some(current) = &current {
         inherit_secrets(current, &mut new)?;
         check_new_secrets(current, &new.bundle)?;
-        check_role_and_cluster(&current.bundle, &new.bundle)
+        check_same_role_and_cluster(&current.bundle, &new.bundle)
             .map_err(convert::config_conflict_status)?;
         check_same_cas(&current.bundle, &new.bundle).map_err(convert::config_conflict_status)?;
         if new.mode != ActivationMode::Staged {
-            document::check_image_support(ledger.version_mismatch(&new.bundle.config))?;
+            document::reject_unsupported_kubernetes(ledger.version_mismatch(&new.bundle.config))?;
         }
         let is_try = matches!(new.mode, ActivationMode::Try { .. });
         check_key_changes(&current.bundle, &new.bundle, is_try)
             .map_err(convert::config_conflict_status)?;
         let mut effective = new.bundle.clone();
-        effective.config = ledger.resolve_config(effective.config);
-        check_etcd_version(&current.bundle, &effective, is_try)
+        effective.config = ledger.resolve_config_versions(effective.config);
+        check_no_etcd_downgrade(&current.bundle, &effective, is_try)
             .map_err(convert::config_conflict_status)?;
         check_kubernetes_version(
-            &ledger.pins(),
+            &ledger.pinned_versions(),
             ledger.image(),
             &current.bundle.config,
             &effective.config,
@@ -151,10 +151,10 @@ fn check_and_store(
         _ => None,
     };
     let generation = ledger
-        .accept_with_network_trial(new, reachable_peers)
+        .store_config_with_network_trial(new, reachable_peers)
         .map_err(|e| convert::ledger_error_status(&e))?;
     let accepted_ms = ledger
-        .get(generation)
+        .generation_or_newest(generation)
         .map_or(0, |e| e.generation.accepted_ms);
     let revert_at = |ms: u64| accepted_ms.saturating_add_unsigned(ms);
     let revert_at_ms = timeout.map_or(0, revert_at);
@@ -207,7 +207,7 @@ fn inherit_secrets(current: &ConfigEntry, new: &mut ConfigSubmission) -> Result<
             "---\n"
         };
         let text = format!("{}\n{marker}{document}", new.text.trim_end());
-        let bundle = machine_config::read(text.as_bytes()).ok()?;
+        let bundle = machine_config::parse_and_validate(text.as_bytes()).ok()?;
         let same = bundle.secrets == current.bundle.secrets;
         (same && bundle.config == new.bundle.config).then_some((text, bundle))
     });
@@ -241,13 +241,15 @@ fn check_new_secrets(current: &ConfigEntry, new: &ConfigBundle) -> Result<(), St
     if current.bundle.secrets == new.secrets {
         Ok(())
     } else {
-        document::check_api_identity(new, SystemTime::now())
+        document::check_config_gives_api_certificate(new, SystemTime::now())
     }
 }
 
 fn diff(current: Option<&ConfigEntry>, new: &ConfigSubmission) -> String {
-    let old = current.map(|c| c.bundle.redacted()).unwrap_or_default();
-    let new_text = new.bundle.redacted();
+    let old = current
+        .map(|c| c.bundle.redacted_yaml())
+        .unwrap_or_default();
+    let new_text = new.bundle.redacted_yaml();
     let name = match current {
         Some(entry) => format!("generation {}", entry.generation.number),
         None => "nothing".to_owned(),
@@ -267,36 +269,39 @@ fn diff(current: Option<&ConfigEntry>, new: &ConfigSubmission) -> String {
 
 fn state_of(ledger: &Ledger, number: u64) -> Option<GenerationState> {
     ledger
-        .list()
+        .list_generations()
         .into_iter()
         .find(|(g, _)| g.number == number)
         .map(|(_, state)| state)
 }
 
 /// Returns the config of a generation, with secrets redacted.
-pub(super) fn get_config(ledger: &Ledger, number: u64) -> Result<v1::GetConfigResponse, Status> {
+pub(super) fn get_redacted_config(
+    ledger: &Ledger,
+    number: u64,
+) -> Result<v1::GetConfigResponse, Status> {
     let entry = ledger
-        .get(number)
+        .generation_or_newest(number)
         .map_err(|e| convert::ledger_error_status(&e))?;
     Ok(v1::GetConfigResponse {
         generation: entry.generation.number,
-        document: entry.bundle.redacted(),
+        document: entry.bundle.redacted_yaml(),
     })
 }
 
 /// Runs the same live checks before a rollback as before a new config. Returns the peers that must
 /// still respond afterwards.
-pub(super) async fn prepare_rollback(
+pub(super) async fn check_rollback_and_probe_peers(
     ledger: &Ledger,
     generation: u64,
     control: &dyn NodeControl,
 ) -> Result<RespondingPeers, Status> {
-    let Ok(old) = ledger.get(generation) else {
+    let Ok(old) = ledger.generation_or_newest(generation) else {
         return Ok(RespondingPeers::default());
     };
-    let current = ledger.current();
+    let current = ledger.active_config();
     let now = current.as_ref().map(|current| &current.bundle);
-    check_key_removal(now, &old.bundle, control).await?;
+    check_encryption_key_removal(now, &old.bundle, control).await?;
     Ok(peers_for_network_trial(ledger, &old.bundle, control).await)
 }
 
@@ -309,19 +314,19 @@ pub(super) fn rollback_config(
     reachable_peers: RespondingPeers,
 ) -> Result<u64, Status> {
     let old = ledger
-        .get(request.generation)
+        .generation_or_newest(request.generation)
         .map_err(|e| convert::ledger_error_status(&e))?;
-    if let Some(current) = ledger.current() {
-        check_role_and_cluster(&current.bundle, &old.bundle)
+    if let Some(current) = ledger.active_config() {
+        check_same_role_and_cluster(&current.bundle, &old.bundle)
             .map_err(convert::config_conflict_status)?;
         check_same_cas(&current.bundle, &old.bundle).map_err(convert::config_conflict_status)?;
         check_key_changes(&current.bundle, &old.bundle, false)
             .map_err(convert::config_conflict_status)?;
-        check_etcd_version(&current.bundle, &old.bundle, false)
+        check_no_etcd_downgrade(&current.bundle, &old.bundle, false)
             .map_err(convert::config_conflict_status)?;
-        document::check_image_support(ledger.version_mismatch(&old.bundle.config))?;
+        document::reject_unsupported_kubernetes(ledger.version_mismatch(&old.bundle.config))?;
         check_kubernetes_version(
-            &ledger.pins(),
+            &ledger.pinned_versions(),
             ledger.image(),
             &current.bundle.config,
             &old.bundle.config,
@@ -331,24 +336,27 @@ pub(super) fn rollback_config(
     }
     let expected = (request.expected_generation > 0).then_some(request.expected_generation);
     ledger
-        .rollback(request.generation, expected, by, reachable_peers)
+        .roll_back_to_generation(request.generation, expected, by, reachable_peers)
         .map_err(|e| convert::ledger_error_status(&e))
 }
 
 /// Lists all config generations, oldest first.
 pub(super) fn list_generations(ledger: &Ledger) -> v1::ListGenerationsResponse {
-    let current = ledger.current().map(|entry| entry.generation.number);
-    let generations = ledger.list().into_iter().filter_map(|(generation, state)| {
-        // Skip a generation that was pruned after it was listed.
-        let entry = ledger.get(generation.number).ok()?;
-        let is_current = current == Some(generation.number);
-        Some(convert::generation_to_proto(
-            generation,
-            &entry.digest,
-            state,
-            is_current,
-        ))
-    });
+    let current = ledger.active_config().map(|entry| entry.generation.number);
+    let generations = ledger
+        .list_generations()
+        .into_iter()
+        .filter_map(|(generation, state)| {
+            // Skip a generation that was pruned after it was listed.
+            let entry = ledger.generation_or_newest(generation.number).ok()?;
+            let is_current = current == Some(generation.number);
+            Some(convert::generation_to_proto(
+                generation,
+                &entry.digest,
+                state,
+                is_current,
+            ))
+        });
     v1::ListGenerationsResponse {
         generations: generations.collect(),
     }

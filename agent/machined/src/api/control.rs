@@ -131,7 +131,7 @@ pub trait OsUpgradeControl: Send + Sync {
 }
 
 /// The queries that precede a minor version upgrade of Kubernetes or etcd.
-pub trait MinorUpgradeControl: Send + Sync {
+pub trait MinorUpgradePreflight: Send + Sync {
     /// Returns the minor version that a component on this machine reports, or `None` if it does not
     /// respond.
     fn running_minor(&self, part: VersionedComponent) -> BoxFuture<'_, Option<u16>>;
@@ -165,7 +165,7 @@ pub trait NodeControl:
     + EtcdDataControl
     + BootstrapTokenControl
     + OsUpgradeControl
-    + MinorUpgradeControl
+    + MinorUpgradePreflight
     + ResetControl
 {
 }
@@ -177,7 +177,7 @@ impl<
         + EtcdDataControl
         + BootstrapTokenControl
         + OsUpgradeControl
-        + MinorUpgradeControl
+        + MinorUpgradePreflight
         + ResetControl,
 > NodeControl for T
 {

@@ -3,7 +3,7 @@
 use machine_config::Problems;
 use machine_node::conditions::Condition;
 use machine_node::error::format_error_chain;
-use machine_node::ledger::{Generation, GenerationState, LedgerError};
+use machine_node::ledger::{GenerationMetadata, GenerationState, LedgerError};
 use machined_proto::v1;
 use prost::Message;
 use tonic::{Code, Status};
@@ -69,7 +69,7 @@ pub fn invalid_config_status(problems: &Problems) -> Status {
 
 /// Returns the `FailedPrecondition` status for a valid config whose field at `path` conflicts with
 /// the machine's current state.
-pub fn conflict_status(path: &str, message: String, hint: &str) -> Status {
+pub fn config_field_conflict_status(path: &str, message: String, hint: &str) -> Status {
     let problem = v1::Problem {
         path: path.to_owned(),
         message: message.clone(),
@@ -86,7 +86,7 @@ pub fn conflict_status(path: &str, message: String, hint: &str) -> Status {
 
 /// Returns the gRPC status for a config change that the planner rejects.
 pub fn config_conflict_status(refused: machine_plan::config_change::ConfigConflict) -> Status {
-    conflict_status(refused.field, refused.message, &refused.hint)
+    config_field_conflict_status(refused.field, refused.message, &refused.hint)
 }
 
 /// Converts a ledger error to a gRPC status.
@@ -116,13 +116,13 @@ pub fn ledger_error_status(error: &LedgerError) -> Status {
 }
 
 /// Converts the sender's timestamp to an `Option`. Protobuf encodes an absent value as 0.
-pub fn optional_timestamp(ms: i64) -> Option<i64> {
+pub fn timestamp_if_positive(ms: i64) -> Option<i64> {
     (ms > 0).then_some(ms)
 }
 
 /// Converts a config generation to its protobuf form.
 pub fn generation_to_proto(
-    generation: Generation,
+    generation: GenerationMetadata,
     digest: &str,
     state: GenerationState,
     current: bool,

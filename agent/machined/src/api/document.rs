@@ -19,8 +19,8 @@ pub(super) async fn parse_config(bytes: Vec<u8>) -> Result<(String, ConfigBundle
         )));
     }
     run_blocking(move || {
-        let bundle =
-            machine_config::read(&bytes).map_err(|found| convert::invalid_config_status(&found))?;
+        let bundle = machine_config::parse_and_validate(&bytes)
+            .map_err(|found| convert::invalid_config_status(&found))?;
         let text = String::from_utf8(bytes)
             .map_err(|_| Status::invalid_argument("the config is not valid UTF-8"))?;
         Ok((text, bundle))
@@ -29,9 +29,12 @@ pub(super) async fn parse_config(bytes: Vec<u8>) -> Result<(String, ConfigBundle
 }
 
 /// Rejects a config that would leave the machine without a valid certificate for its API.
-pub(super) fn check_api_identity(bundle: &ConfigBundle, now: SystemTime) -> Result<(), Status> {
+pub(super) fn check_config_gives_api_certificate(
+    bundle: &ConfigBundle,
+    now: SystemTime,
+) -> Result<(), Status> {
     let Some(secrets) = &bundle.secrets else {
-        return Err(convert::conflict_status(
+        return Err(convert::config_field_conflict_status(
             "machineCA",
             "the config has no machine CA, so no client could connect to the machine again".into(),
             "append the ClusterSecrets document",
@@ -49,13 +52,13 @@ pub(super) fn check_api_identity(bundle: &ConfigBundle, now: SystemTime) -> Resu
         None => {
             "the machine identity is missing, so the worker's machine API would have no certificate"
         }
-        Some(identity) if !machine_pki::is_valid_at(&identity.certificate, now) => {
+        Some(identity) if !machine_pki::is_within_validity_period(&identity.certificate, now) => {
             "the machine identity's certificate has expired, or the machine's clock is wrong"
         }
         Some(_) => return Ok(()),
     };
     let hint = "create a new machine identity with machinectl gen config --secrets";
-    Err(convert::conflict_status(
+    Err(convert::config_field_conflict_status(
         "machineIdentity",
         why.into(),
         hint,
@@ -64,11 +67,13 @@ pub(super) fn check_api_identity(bundle: &ConfigBundle, now: SystemTime) -> Resu
 
 /// Rejects a Kubernetes version that this machine's image cannot run. A staged config is exempt,
 /// because the next boot may use another image.
-pub(super) fn check_image_support(mismatch: Option<VersionMismatch>) -> Result<(), Status> {
+pub(super) fn reject_unsupported_kubernetes(
+    mismatch: Option<VersionMismatch>,
+) -> Result<(), Status> {
     mismatch.map_or(Ok(()), |VersionMismatch { reason: why, suggested_version: instead }| {
         let hint =
             format!("specify Kubernetes {instead}, or use --mode staged if the machine will boot another image next");
-        Err(convert::conflict_status("cluster.kubernetesVersion", why, &hint))
+        Err(convert::config_field_conflict_status("cluster.kubernetesVersion", why, &hint))
     })
 }
 

@@ -27,12 +27,12 @@ use tonic::{Request, Response, Status};
 
 use super::audit::{AuditLog, AuditRecord};
 use super::authz::{AuthzLayer, CallerRole};
-use super::limited::SizeLimitedService;
+use super::limited::MessageSizeLimitRouter;
 use super::peer::Peer;
 use super::tls::{ServerCredentials, ServerTls};
 use super::{ApiError, convert, document, peer_of, run_to_completion, server};
 use crate::status::StatusBoard;
-pub use anchor::TrustAnchor;
+pub use anchor::EnrolmentAuthMethod;
 use attempts::{CodeVerifier, ProofError};
 
 const PROVE_METHOD: &str = "/machine.v1.EnrolmentService/Prove";
@@ -57,7 +57,7 @@ pub enum MaintenanceOutcome {
 /// Serves the enrolment API until a config is accepted or `stop` is cancelled.
 pub async fn serve_enrolment(
     listener: Arc<TcpListener>,
-    anchor: TrustAnchor,
+    anchor: EnrolmentAuthMethod,
     ledger: Arc<Ledger>,
     audit: AuditLog,
     board: Arc<StatusBoard>,
@@ -66,9 +66,9 @@ pub async fn serve_enrolment(
 ) -> Result<MaintenanceOutcome, ApiError> {
     let done = stop.child_token();
     let (credentials, attempts) = match anchor {
-        TrustAnchor::Credential(credentials) => (credentials, None),
-        TrustAnchor::Code { show } => {
-            let credentials = ServerCredentials::ephemeral(SystemTime::now())?;
+        EnrolmentAuthMethod::Credential(credentials) => (credentials, None),
+        EnrolmentAuthMethod::Code { show } => {
+            let credentials = ServerCredentials::temporary_for_enrolment(SystemTime::now())?;
             (
                 credentials,
                 Some(CodeVerifier::new(show).map_err(ApiError::Code)?),
@@ -174,7 +174,7 @@ impl EnrolmentService for EnrolmentHandler {
         let proof = &request.get_ref().proof;
         let result = attempts.verify_proof(
             peer.remote_addr().ip(),
-            peer.tls_exporter(),
+            peer.exported_keying_material(),
             proof,
             Instant::now(),
         );
@@ -208,7 +208,9 @@ impl EnrolmentService for EnrolmentHandler {
         let peer = peer_of(&request)?;
         // The authorization layer has already checked this. Check again as defense in depth.
         if !peer.has_certificate_or_enrolment_code() {
-            return Err(Status::unauthenticated("cannot enrol this machine: the client must first prove that it knows the enrolment code"));
+            return Err(Status::unauthenticated(
+                "cannot enrol this machine: the client must first prove that it knows the enrolment code",
+            ));
         }
         let (this, request) = (self.clone(), request.into_inner());
         run_to_completion(async move { this.enrol(&peer, request).await })
@@ -224,7 +226,9 @@ impl EnrolmentService for EnrolmentHandler {
     ) -> Result<Response<Self::InstallStream>, Status> {
         let peer = peer_of(&request)?;
         if !peer.has_certificate_or_enrolment_code() {
-            return Err(Status::unauthenticated("cannot install to disk: the client must first prove that it knows the enrolment code"));
+            return Err(Status::unauthenticated(
+                "cannot install to disk: the client must first prove that it knows the enrolment code",
+            ));
         }
         let installer = self.installer.as_ref().ok_or_else(|| {
             Status::failed_precondition(
@@ -287,11 +291,11 @@ impl EnrolmentHandler {
             )));
         }
         let submission = ConfigSubmission {
-            sent_ms: convert::optional_timestamp(request.sent_ms),
+            sent_ms: convert::timestamp_if_positive(request.sent_ms),
             ..ConfigSubmission::new(text, bundle, peer.audit_name())
         };
         let ledger = Arc::clone(&self.ledger);
-        let generation = document::run_blocking(move || ledger.accept(submission))
+        let generation = document::run_blocking(move || ledger.store_config(submission))
             .await?
             .map_err(|e| convert::ledger_error_status(&e))?;
         *enrolled = Some(generation);
@@ -318,9 +322,9 @@ pub async fn validate_discovered_config(
 
 async fn parse_first_config(document: Vec<u8>) -> Result<(String, ConfigBundle), Status> {
     let (text, bundle) = document::parse_config(document).await?;
-    document::check_api_identity(&bundle, SystemTime::now())?;
-    document::check_image_support(
-        machine_node::host::image::running_image().and_then(|image| {
+    document::check_config_gives_api_certificate(&bundle, SystemTime::now())?;
+    document::reject_unsupported_kubernetes(
+        machine_node::host::image::running_image_versions().and_then(|image| {
             machine_plan::minor_versions::PinnedVersions::default()
                 .version_mismatch(&bundle.config, &image)
         }),
@@ -332,10 +336,10 @@ async fn parse_first_config(document: Vec<u8>) -> Result<(String, ConfigBundle),
 /// may call it.
 fn with_size_limits(
     service: EnrolmentHandler,
-) -> SizeLimitedService<EnrolmentServiceServer<EnrolmentHandler>> {
+) -> MessageSizeLimitRouter<EnrolmentServiceServer<EnrolmentHandler>> {
     let service = EnrolmentServiceServer::new(service);
     let limited = |bytes| service.clone().max_decoding_message_size(bytes);
-    SizeLimitedService {
+    MessageSizeLimitRouter {
         small: limited(MAX_PROOF_MESSAGE_BYTES),
         large: limited(machined_proto::MESSAGE_LIMIT),
         needs_large_limit: |path| matches!(path, ENROL_METHOD | INSTALL_METHOD),

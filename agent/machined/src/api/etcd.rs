@@ -27,7 +27,7 @@ pub(super) async fn list_members(
 
 /// Removes a dead etcd member and returns its name. Refuses, before changing anything, if the
 /// member still responds or the cluster needs it for quorum.
-pub(super) async fn remove_member(
+pub(super) async fn remove_dead_member(
     control: &dyn NodeControl,
     request: &v1::EtcdRemoveMemberRequest,
 ) -> Result<String, Status> {
@@ -42,8 +42,11 @@ pub(super) async fn remove_member(
         )),
         None if !request.force => {
             let maintenance_lock = control.lock_holder().await;
-            let maintenance_lock = maintenance_lock
-                .map_err(|why| Status::unavailable(format!("{why}; --force removes the etcd member without checking the maintenance lock")))?;
+            let maintenance_lock = maintenance_lock.map_err(|why| {
+                Status::unavailable(format!(
+                    "{why}; --force removes the etcd member without checking the maintenance lock"
+                ))
+            })?;
             maintenance_lock::removal_refusal_during_leave(&members, id, maintenance_lock.as_ref())
         }
         refused => refused,

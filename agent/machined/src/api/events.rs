@@ -22,8 +22,9 @@ pub(super) fn stream_events(
     // run.
     if from > cursor.board.last_event_number() + 1 {
         cursor = EventCursor::new(cursor.board, 0, follow);
-        let message =
-            format!("cannot resume from event {from}: event numbers started again when the agent restarted; showing all events");
+        let message = format!(
+            "cannot resume from event {from}: event numbers started again when the agent restarted; showing all events"
+        );
         cursor.queue.push_front(gap_event(0, message));
     }
     unfold(cursor, |mut cursor| async move {
@@ -42,7 +43,7 @@ struct EventCursor {
 
 impl EventCursor {
     fn new(board: Arc<StatusBoard>, from: u64, follow: bool) -> Self {
-        let (retained, live) = board.events_from(from);
+        let (retained, live) = board.replay_events_and_subscribe(from);
         Self {
             board,
             queue: retained.into(),
@@ -66,7 +67,7 @@ impl EventCursor {
                 // This reader fell behind the channel. The status board still retains most of the
                 // missed events.
                 Err(RecvError::Lagged(_)) => {
-                    let (retained, live) = self.board.events_from(self.expected);
+                    let (retained, live) = self.board.replay_events_and_subscribe(self.expected);
                     (self.queue, self.live) = (retained.into(), live);
                 }
                 Err(RecvError::Closed) => return None,

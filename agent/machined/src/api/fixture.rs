@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use hyper_util::rt::TokioIo;
-use machine_node::host::journal::Journal;
+use machine_node::host::journal::JournalReader;
 use machine_node::ledger::Ledger;
 use machine_node::node::operations::OperationStore;
 pub(crate) use machine_node::testing::cluster::*;
@@ -89,7 +89,7 @@ pub(crate) async fn start_api_with_ledger(
             ReleaseCache::new(&directory.path().join("rollout")),
         ),
         audit,
-        journal: Journal::with_program(journal),
+        journal: JournalReader::with_journalctl_path(journal),
     };
     let (listener, address) = listener().await;
     let server_tls = Arc::new(super::ServerTls::new(&credentials(), Arc::clone(&board)).unwrap());

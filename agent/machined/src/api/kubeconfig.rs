@@ -24,7 +24,7 @@ const ADMIN_USER: &str = "kubernetes-admin";
 const CLUSTER_ADMINS_SINCE: u16 = 29;
 
 /// Returns the requested certificate lifetime, or the default if `seconds` is 0.
-pub(super) fn effective_lifetime(seconds: u32) -> Duration {
+pub(super) fn certificate_lifetime_or_default(seconds: u32) -> Duration {
     match seconds {
         0 => DEFAULT_LIFETIME,
         seconds => Duration::from_secs(seconds.into()),
@@ -36,7 +36,7 @@ pub(super) fn generate_kubeconfig(
     lifetime_seconds: u32,
     now: SystemTime,
 ) -> Result<Secret, Status> {
-    let lifetime = effective_lifetime(lifetime_seconds);
+    let lifetime = certificate_lifetime_or_default(lifetime_seconds);
     if lifetime < LIFETIME_LIMITS.0 || lifetime > LIFETIME_LIMITS.1 {
         return Err(Status::invalid_argument(format!(
             "invalid lifetime for the kubeconfig's certificate: lifetime_seconds is {lifetime_seconds}; it must be between {} and {}, or 0 for one year",
@@ -61,7 +61,10 @@ pub(super) fn generate_kubeconfig(
                 "cannot generate a kubeconfig: this machine does not have the private key of the Kubernetes CA",
             )
         })?;
-    let group = if config.kubernetes_version().at_least(CLUSTER_ADMINS_SINCE) {
+    let group = if config
+        .effective_kubernetes_version()
+        .is_at_least_minor(CLUSTER_ADMINS_SINCE)
+    {
         "kubeadm:cluster-admins"
     } else {
         "system:masters"
@@ -77,7 +80,7 @@ pub(super) fn generate_kubeconfig(
     let issued = CertificateAuthority::from_pem(CaKind::Kubernetes, certificate, key)
         .and_then(|authority| authority.issue(&request, now))
         .map_err(|e| Status::internal(machine_node::error::format_error_chain(&e)))?;
-    Ok(machine_plan::render::kubeconfig(
+    Ok(machine_plan::render::client_cert_kubeconfig(
         config.cluster_name(),
         &config.control_plane_endpoint().url(),
         certificate,

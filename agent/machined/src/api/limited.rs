@@ -11,7 +11,7 @@ use tower::Service;
 
 /// Routes each call to one of two copies of a service, which have different message size limits.
 #[derive(Clone)]
-pub struct SizeLimitedService<S> {
+pub struct MessageSizeLimitRouter<S> {
     /// The service with the small limit, used for most methods.
     pub small: S,
     /// The service with the large limit, used for methods that receive configs and files.
@@ -20,11 +20,11 @@ pub struct SizeLimitedService<S> {
     pub needs_large_limit: fn(&str) -> bool,
 }
 
-impl<S: NamedService> NamedService for SizeLimitedService<S> {
+impl<S: NamedService> NamedService for MessageSizeLimitRouter<S> {
     const NAME: &'static str = S::NAME;
 }
 
-impl<S> Service<http::Request<Body>> for SizeLimitedService<S>
+impl<S> Service<http::Request<Body>> for MessageSizeLimitRouter<S>
 where
     S: Service<
             http::Request<Body>,

@@ -68,7 +68,9 @@ pub(super) async fn accept_connections(
             }
         };
         let Some(slot) = ConnectionLimiter::admit(&limit, remote.ip()) else {
-            tracing::debug!("closing the machine API connection from {remote}: too many connections");
+            tracing::debug!(
+                "closing the machine API connection from {remote}: too many connections"
+            );
             continue;
         };
         let acceptor = TlsAcceptor::from(tls.current_config());
@@ -92,7 +94,9 @@ pub(super) async fn accept_connections(
                         .await;
                 }
                 Ok(Err(error)) => tracing::debug!("TLS handshake with {remote} failed: {error}"),
-                Err(_) => tracing::debug!("TLS handshake with machine API client {remote} timed out"),
+                Err(_) => {
+                    tracing::debug!("TLS handshake with machine API client {remote} timed out")
+                }
             }
         });
     }
@@ -108,7 +112,9 @@ async fn handshake(
     let stream = acceptor.accept(stream).await?;
     let session = stream.get_ref().1;
     if session.alpn_protocol() != Some(b"h2") {
-        return Err(io::Error::other("the machine API client did not negotiate HTTP/2 in the TLS handshake"));
+        return Err(io::Error::other(
+            "the machine API client did not negotiate HTTP/2 in the TLS handshake",
+        ));
     }
     let exporter = session
         .export_keying_material([0; TLS_EXPORTER_LENGTH], TLS_EXPORTER_LABEL, None)
@@ -326,8 +332,9 @@ impl ConnectionQuota {
     /// Applies the per-source limit fairly among the addresses of one source. A whole link shares
     /// an IPv6 /64, including both the operator and any greedy client.
     fn admit_within_source(&self, all: &mut Vec<TrackedConnection>, address: IpAddr) -> bool {
-        let same_source =
-            |tracked: &TrackedConnection| source_key(tracked.address) == source_key(address);
+        let same_source = |tracked: &TrackedConnection| {
+            client_rate_limit_key(tracked.address) == client_rate_limit_key(address)
+        };
         let holder = |tracked: &TrackedConnection| {
             ((self.applies_to)(tracked) && same_source(tracked)).then_some(tracked.address)
         };
@@ -336,9 +343,9 @@ impl ConnectionQuota {
 
     fn admit_among_sources(&self, all: &mut Vec<TrackedConnection>, address: IpAddr) -> bool {
         let holder = |tracked: &TrackedConnection| {
-            (self.applies_to)(tracked).then(|| source_key(tracked.address))
+            (self.applies_to)(tracked).then(|| client_rate_limit_key(tracked.address))
         };
-        self.try_make_room(all, self.total, source_key(address), holder)
+        self.try_make_room(all, self.total, client_rate_limit_key(address), holder)
     }
 
     /// Whether the newcomer gets one of `max_slots` slots. If all are taken, the holder with the
@@ -387,7 +394,7 @@ impl Drop for ConnectionSlot {
 
 /// Returns the key by which a client is rate-limited: its IPv4 address, or its IPv6 /64, since one
 /// host usually controls a whole /64.
-pub(super) fn source_key(remote: IpAddr) -> IpAddr {
+pub(super) fn client_rate_limit_key(remote: IpAddr) -> IpAddr {
     match remote.to_canonical() {
         IpAddr::V6(address) => {
             let [a, b, c, d, ..] = address.segments();

@@ -2,14 +2,14 @@
 
 use futures_util::{Stream, StreamExt};
 use machine_config::{EtcdRunAs, MachineConfig, SecretScrubber};
-use machine_node::host::journal::{Journal, JournalError, JournalRecord};
+use machine_node::host::journal::{JournalError, JournalReader, JournalRecord};
 use machine_node::ledger::Ledger;
 use machined_proto::v1;
 use tonic::Status;
 
 /// Streams the journal lines that the request selects.
 pub(super) fn stream_logs(
-    journal: &Journal,
+    journal: &JournalReader,
     request: &v1::LogsRequest,
 ) -> Result<impl Stream<Item = Result<v1::LogLine, Status>> + Send + use<>, Status> {
     stream_journal(journal, &journalctl_arguments(request)?)
@@ -17,7 +17,7 @@ pub(super) fn stream_logs(
 
 /// Streams the kernel log of the current boot.
 pub(super) fn stream_dmesg(
-    journal: &Journal,
+    journal: &JournalReader,
     follow: bool,
 ) -> Result<impl Stream<Item = Result<v1::LogLine, Status>> + Send + use<>, Status> {
     let mut arguments = vec!["--dmesg".to_owned()];
@@ -26,11 +26,11 @@ pub(super) fn stream_dmesg(
 }
 
 fn stream_journal(
-    journal: &Journal,
+    journal: &JournalReader,
     arguments: &[String],
 ) -> Result<impl Stream<Item = Result<v1::LogLine, Status>> + Send + use<>, Status> {
     let lines = journal
-        .run(arguments)
+        .stream_records(arguments)
         .map_err(|e| journal_error_status(&e))?;
     Ok(lines.map(|line| {
         line.map(line_to_proto)
@@ -41,10 +41,14 @@ fn stream_journal(
 /// Returns a scrubber for the secrets of all stored configs, because logs may predate the newest
 /// config. If `redact` is false, the scrubber removes nothing.
 pub(super) fn secret_scrubber(ledger: &Ledger, redact: bool) -> SecretScrubber {
-    let generations = if redact { ledger.list() } else { Vec::new() };
+    let generations = if redact {
+        ledger.list_generations()
+    } else {
+        Vec::new()
+    };
     let entries = generations
         .iter()
-        .filter_map(|(generation, _)| ledger.get(generation.number).ok());
+        .filter_map(|(generation, _)| ledger.generation_or_newest(generation.number).ok());
     let entries: Vec<_> = entries.collect();
     SecretScrubber::new(
         entries
@@ -84,7 +88,10 @@ fn line_to_proto(line: JournalRecord) -> v1::LogLine {
 fn journalctl_arguments(request: &v1::LogsRequest) -> Result<Vec<String>, Status> {
     let mut arguments = Vec::new();
     if !request.unit.is_empty() {
-        arguments.push(format!("--unit={}", full_unit_name(&request.unit)?));
+        arguments.push(format!(
+            "--unit={}",
+            validate_and_expand_unit_name(&request.unit)?
+        ));
     }
     if request.boot > 0 {
         return Err(Status::invalid_argument(
@@ -149,7 +156,7 @@ pub(super) fn pod_logs_hint(config: &MachineConfig, unit: &str) -> Option<String
 
 /// Validates a systemd unit name and appends `.service` if it has no suffix. Rejects patterns and
 /// anything else that is not a plain name.
-pub(super) fn full_unit_name(name: &str) -> Result<String, Status> {
+pub(super) fn validate_and_expand_unit_name(name: &str) -> Result<String, Status> {
     let plain = |c: char| c.is_ascii_alphanumeric() || ":_.@-\\".contains(c);
     if name.is_empty() || name.len() > 255 || !name.chars().all(plain) || name.starts_with('-') {
         return Err(Status::invalid_argument("invalid systemd unit name"));

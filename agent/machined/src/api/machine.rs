@@ -71,7 +71,7 @@ impl MachineService for MachineHandler {
         let dry_run = request.dry_run;
         run_to_completion(async move {
             let parts = &this.parts;
-            let result = config::apply_config(
+            let result = config::validate_and_store_config(
                 &parts.ledger,
                 request,
                 peer.audit_name(),
@@ -84,7 +84,7 @@ impl MachineService for MachineHandler {
             if let Ok(applied) = &result
                 && applied.accepted
             {
-                this.announce_new_config(applied.response.generation, &peer.audit_name());
+                this.emit_config_event_and_wake(applied.response.generation, &peer.audit_name());
             }
             let record = AuditRecord::new(&peer, "ApplyConfig");
             let generation = |applied: &config::ApplyOutcome| Some(applied.response.generation);
@@ -102,7 +102,7 @@ impl MachineService for MachineHandler {
         let requested = Some(request.get_ref().generation).filter(|g| *g > 0);
         run_to_completion(async move {
             let ledger = Arc::clone(&this.parts.ledger);
-            let result = document::run_blocking(move || ledger.confirm(requested))
+            let result = document::run_blocking(move || ledger.confirm_pending_config(requested))
                 .await?
                 .map_err(|e| convert::ledger_error_status(&e));
             if let Ok(generation) = &result {
@@ -124,7 +124,8 @@ impl MachineService for MachineHandler {
         &self,
         request: Request<v1::GetConfigRequest>,
     ) -> RpcResult<v1::GetConfigResponse> {
-        config::get_config(&self.parts.ledger, request.get_ref().generation).map(Response::new)
+        config::get_redacted_config(&self.parts.ledger, request.get_ref().generation)
+            .map(Response::new)
     }
 
     async fn list_generations(
@@ -148,17 +149,19 @@ impl MachineService for MachineHandler {
         run_to_completion(async move {
             let (ledger, by) = (Arc::clone(&this.parts.ledger), peer.audit_name());
             let control = this.parts.control.as_ref();
-            let result = match config::prepare_rollback(&ledger, request.generation, control).await
-            {
-                Ok(reachable_peers) => {
-                    let roll_back =
-                        move || config::rollback_config(&ledger, &request, by, reachable_peers);
-                    document::run_blocking(roll_back).await?
-                }
-                Err(refused) => Err(refused),
-            };
+            let result =
+                match config::check_rollback_and_probe_peers(&ledger, request.generation, control)
+                    .await
+                {
+                    Ok(reachable_peers) => {
+                        let roll_back =
+                            move || config::rollback_config(&ledger, &request, by, reachable_peers);
+                        document::run_blocking(roll_back).await?
+                    }
+                    Err(refused) => Err(refused),
+                };
             if let Ok(generation) = &result {
-                this.announce_new_config(*generation, &peer.audit_name());
+                this.emit_config_event_and_wake(*generation, &peer.audit_name());
             }
             let record = AuditRecord::new(&peer, "RollbackConfig")
                 .with_object(format!("to generation {}", request.generation));
@@ -191,7 +194,7 @@ impl MachineService for MachineHandler {
         &self,
         request: Request<v1::InspectRequest>,
     ) -> RpcResult<v1::InspectResponse> {
-        let json = self.inspect_json(request.get_ref().what)?;
+        let json = self.inspect_last_pass_as_json(request.get_ref().what)?;
         Ok(Response::new(v1::InspectResponse { json }))
     }
 
@@ -199,7 +202,7 @@ impl MachineService for MachineHandler {
         let v1::EventsRequest { from, follow } = *request.get_ref();
         let events = events::stream_events(Arc::clone(&self.parts.board), from, follow);
         let events = events.map(|event| Ok(convert::event_to_proto(event)));
-        self.open_stream(&self.watchers, events, None)
+        self.open_stream_within_limit(&self.watchers, events, None)
     }
 
     async fn list_services(
@@ -221,7 +224,7 @@ impl MachineService for MachineHandler {
         request: Request<v1::RestartServiceRequest>,
     ) -> RpcResult<v1::RestartServiceResponse> {
         let (this, peer) = (self.clone(), peer_of(&request)?);
-        let name = logs::full_unit_name(&request.get_ref().name)?;
+        let name = logs::validate_and_expand_unit_name(&request.get_ref().name)?;
         run_to_completion(async move { this.handle_restart_service(peer, name).await }).await
     }
 
@@ -231,11 +234,11 @@ impl MachineService for MachineHandler {
         authz::authorize_raw_logs(&peer, request.raw)?;
         // A client that collects all logs accepts an empty log, so skip the check for it.
         if !request.unit.is_empty() && !request.redact {
-            self.require_log(&logs::full_unit_name(&request.unit)?)
+            self.require_unit_has_log(&logs::validate_and_expand_unit_name(&request.unit)?)
                 .await?;
         }
         let scrubber = logs::secret_scrubber(&self.parts.ledger, !request.raw);
-        self.stream_response(logs::redact_lines(
+        self.stream_ending_on_shutdown(logs::redact_lines(
             logs::stream_logs(&self.parts.journal, request)?,
             scrubber,
         ))
@@ -245,7 +248,7 @@ impl MachineService for MachineHandler {
         let v1::DmesgRequest { follow, raw, .. } = *request.get_ref();
         authz::authorize_raw_logs(&peer_of(&request)?, raw)?;
         let scrubber = logs::secret_scrubber(&self.parts.ledger, !raw);
-        self.stream_response(logs::redact_lines(
+        self.stream_ending_on_shutdown(logs::redact_lines(
             logs::stream_dmesg(&self.parts.journal, follow)?,
             scrubber,
         ))
@@ -307,7 +310,7 @@ impl MachineService for MachineHandler {
         };
         let result = requested.await;
         let stream = self.audit_result(record, result, |_| None).await?;
-        self.all_or_error_stream(stream)
+        self.stream_failing_on_shutdown(stream)
     }
 
     async fn etcd_backups(
@@ -334,7 +337,7 @@ impl MachineService for MachineHandler {
         });
         let result = etcd::stream_backup(&*self.parts.control, name).await;
         let stream = self.audit_result(record, result, |_| None).await?;
-        self.all_or_error_stream(stream)
+        self.stream_failing_on_shutdown(stream)
     }
 
     async fn etcd_status(
@@ -367,7 +370,7 @@ impl MachineService for MachineHandler {
         };
         let result = requested.await;
         let stream = self.audit_result(record, result, |_| None).await?;
-        self.all_or_error_stream(stream)
+        self.stream_failing_on_shutdown(stream)
     }
 
     async fn etcd_leave(
@@ -432,7 +435,7 @@ impl MachineService for MachineHandler {
     ) -> RpcResult<v1::UpgradeResponse> {
         let peer = peer_of(&request)?;
         let operation = self
-            .boot_inactive_version(&peer, request.into_inner())
+            .submit_reboot_into_inactive_slot(&peer, request.into_inner())
             .await?;
         Ok(Response::new(v1::UpgradeResponse { order: operation }))
     }
@@ -523,11 +526,11 @@ impl MachineService for MachineHandler {
         request: Request<v1::CancelOrderRequest>,
     ) -> RpcResult<v1::CancelOrderResponse> {
         let (this, peer) = (self.clone(), peer_of(&request)?);
-        let operation =
-            run_to_completion(
-                async move { this.handle_cancel(&peer, &request.get_ref().order).await },
-            )
-            .await?;
+        let operation = run_to_completion(async move {
+            this.handle_cancel_operation(&peer, &request.get_ref().order)
+                .await
+        })
+        .await?;
         Ok(Response::new(v1::CancelOrderResponse { order: operation }))
     }
 

@@ -145,7 +145,7 @@ mod tests {
                 ("client.key", client.key.expose()),
                 ("prometheus.yml", &config),
             ] {
-                machine_node::durable::replace(&at(name), text.as_bytes(), 0o600).unwrap();
+                machine_node::durable::write_atomically(&at(name), text.as_bytes(), 0o600).unwrap();
             }
             let port = free_port();
             let mut prometheus = Command::new("prometheus");

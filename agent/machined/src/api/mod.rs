@@ -30,7 +30,7 @@ mod validity;
 
 use std::sync::Arc;
 
-use machine_node::host::journal::Journal;
+use machine_node::host::journal::JournalReader;
 use machine_node::ledger::Ledger;
 use machine_node::node::operations::OperationStore;
 use machined_proto::v1;
@@ -43,9 +43,11 @@ use crate::status::StatusBoard;
 use crate::wake::WakeSignal;
 pub use audit::AuditLog;
 pub use control::NodeControl;
-pub use enrolment::{MaintenanceOutcome, TrustAnchor, serve_enrolment, validate_discovered_config};
+pub use enrolment::{
+    EnrolmentAuthMethod, MaintenanceOutcome, serve_enrolment, validate_discovered_config,
+};
 use peer::Peer;
-pub use server::bind;
+pub use server::listen_on_all_addresses;
 pub use tls::{ServerCredentials, ServerTls, TlsError};
 
 /// An error that prevents the machine API from serving.
@@ -95,7 +97,7 @@ pub struct ApiContext {
     /// The audit log, which records mutating calls.
     pub audit: AuditLog,
     /// The systemd journal, from which logs are read.
-    pub journal: Journal,
+    pub journal: JournalReader,
 }
 
 /// Serves the machine API until `stop` is cancelled. The certificates in `server_tls` can be
@@ -107,7 +109,7 @@ pub async fn serve(
     stop: CancellationToken,
 ) -> Result<(), ApiError> {
     let guard = authz::AuthzLayer {
-        rule: authz::authorize,
+        rule: authz::authorize_method_call,
         audit: context.audit.clone(),
     };
     let routes = machine::build_routes(context, &stop).await;

@@ -5,7 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use machine_config::MACHINE_GROUP;
+use machine_config::MACHINE_CERT_ORGANIZATION;
 use rustls_pki_types::CertificateDer;
 use zeroize::Zeroizing;
 
@@ -29,14 +29,14 @@ pub struct PeerIdentity {
     /// The most privileged role among the certificate's organizations.
     pub role: Option<CallerRole>,
     /// The certificate's subject alternative names, if the client is a machine of the cluster.
-    pub machine: Option<MachineNames>,
+    pub machine: Option<MachineSubjectAltNames>,
     /// When the certificate expires, in Unix seconds.
     pub not_after: i64,
 }
 
 /// The subject alternative names in a machine's certificate.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct MachineNames {
+pub struct MachineSubjectAltNames {
     pub dns: BTreeSet<String>,
     pub ips: BTreeSet<IpAddr>,
 }
@@ -48,10 +48,13 @@ impl PeerIdentity {
         let facts = machine_pki::inspect_certificate_der(certificate).ok()?;
         let printable = facts.common_name.chars().filter(|c| !c.is_control());
         let name: String = printable.take(MAX_COMMON_NAME_CHARS).collect();
-        let is_machine = facts.organizations.iter().any(|o| o == MACHINE_GROUP);
+        let is_machine = facts
+            .organizations
+            .iter()
+            .any(|o| o == MACHINE_CERT_ORGANIZATION);
         Some(Self {
             role: CallerRole::from_organizations(facts.organizations.iter().map(String::as_str)),
-            machine: is_machine.then_some(MachineNames {
+            machine: is_machine.then_some(MachineSubjectAltNames {
                 dns: facts.dns,
                 ips: facts.ips,
             }),
@@ -100,7 +103,7 @@ impl Peer {
     }
 
     /// Returns the exported TLS keying material, which only the two ends of this connection know.
-    pub fn tls_exporter(&self) -> &[u8] {
+    pub fn exported_keying_material(&self) -> &[u8] {
         self.0.exporter.as_slice()
     }
 

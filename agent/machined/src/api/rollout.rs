@@ -38,7 +38,7 @@ impl RolloutApi {
         run_to_completion(async move {
             let result = context
                 .rollouts
-                .apply_command(command, &peer.audit_name())
+                .pause_resume_or_abort(command, &peer.audit_name())
                 .await;
             let record = match &result {
                 Ok(rollout) => record.with_object(rollout.version.to_string()),
@@ -50,7 +50,9 @@ impl RolloutApi {
                 }
                 _ => context.audit.log_best_effort(record).await,
             }
-            Ok(Response::new(messages::rollout_details(&result?)))
+            Ok(Response::new(messages::rollout_with_machines_to_proto(
+                &result?,
+            )))
         })
         .await
     }
@@ -81,11 +83,12 @@ impl RolloutService for RolloutApi {
         let head = start_request.release.unwrap_or_default();
         let minors = messages::parse_target_minors(&start_request.kubernetes, &start_request.etcd)
             .map_err(Status::invalid_argument)?;
-        let manifest = if head.manifest.is_empty() && minors.final_upgrades().next().is_some() {
-            None
-        } else {
-            Some(ReleaseManifest::parse(&head.manifest).map_err(Status::failed_precondition)?)
-        };
+        let manifest =
+            if head.manifest.is_empty() && minors.last_upgrade_per_component().next().is_some() {
+                None
+            } else {
+                Some(ReleaseManifest::parse(&head.manifest).map_err(Status::failed_precondition)?)
+            };
         let version = manifest.as_ref().map_or_else(
             || context.control.installed_versions().running,
             |manifest| manifest.version,
@@ -164,7 +167,7 @@ impl RolloutService for RolloutApi {
     }
 
     async fn get_rollout(&self, _: Request<v1::GetRolloutRequest>) -> RpcResult<v1::Rollout> {
-        Ok(Response::new(messages::rollout_details(
+        Ok(Response::new(messages::rollout_with_machines_to_proto(
             &self.0.rollouts.latest_rollout().await?,
         )))
     }
@@ -206,7 +209,7 @@ impl RolloutService for RolloutApi {
             .0
             .rollouts
             .release_cache
-            .open(&request.get_ref().digest);
+            .find_by_digest(&request.get_ref().digest);
         let release = release.ok_or_else(|| {
             Status::not_found("this machine has no cached release with the requested digest")
         })?;

@@ -36,7 +36,7 @@ pub(super) const SHUTDOWN_GRACE_PERIOD: Duration = Duration::from_secs(5);
 
 /// Listens on `port` on all IPv4 and IPv6 addresses. Falls back to IPv4 only if IPv6 is
 /// unavailable.
-pub async fn bind(port: u16) -> io::Result<Arc<TcpListener>> {
+pub async fn listen_on_all_addresses(port: u16) -> io::Result<Arc<TcpListener>> {
     let listener = match TcpListener::bind((std::net::Ipv6Addr::UNSPECIFIED, port)).await {
         Ok(listener) => listener,
         Err(e) if e.kind() == io::ErrorKind::AddrInUse => return Err(e),

@@ -89,7 +89,10 @@ async fn expired_or_future_certificate_from_own_ca_raises_clock_condition() {
         client_ca_pem: Some(ours.certificate_pem().to_owned()),
         ..credentials()
     };
-    server.server_tls.replace(&server_credentials).unwrap();
+    server
+        .server_tls
+        .replace_credentials(&server_credentials)
+        .unwrap();
     let forged = fixture::admin_from(&old(), now - year);
     assert!(is_rejected_by_tls(&server, Some(&forged)).await);
     assert_eq!(
@@ -278,7 +281,7 @@ async fn config_try_confirm_and_rollback_succeed_and_are_audited() {
             .unwrap()
             .starts_with("Aborted: ")
     );
-    let (events, _) = server.board.events_from(0);
+    let (events, _) = server.board.replay_events_and_subscribe(0);
     assert!(events.iter().any(|event| event.kind == "audit"));
 }
 
@@ -296,7 +299,7 @@ async fn an_oversized_message_is_refused() {
         matches!(refused.code(), Code::OutOfRange | Code::ResourceExhausted),
         "{refused:?}"
     );
-    assert_eq!(server.ledger.list().len(), 1);
+    assert_eq!(server.ledger.list_generations().len(), 1);
 }
 
 #[tokio::test]
@@ -541,7 +544,11 @@ async fn admins_manage_bootstrap_tokens_and_token_secrets_are_never_logged() {
         "token abcdef",
     ];
     assert_eq!(objects, expected);
-    let logged = format!("{:?} {:?}", server.audit(), server.board.events_from(0).0);
+    let logged = format!(
+        "{:?} {:?}",
+        server.audit(),
+        server.board.replay_events_and_subscribe(0).0
+    );
     assert!(!logged.contains("0123456789"), "{logged}");
 }
 
@@ -621,7 +628,7 @@ async fn tls_credentials_are_replaced_without_dropping_open_connections() {
     let other = CertificateAuthority::generate(CaKind::Machine, SystemTime::now()).unwrap();
     let mut fresh = credentials();
     fresh.client_ca_pem = Some(other.certificate_pem().to_owned());
-    server.server_tls.replace(&fresh).unwrap();
+    server.server_tls.replace_credentials(&fresh).unwrap();
     let old = cluster().client("alice", "machined:admin");
     assert!(is_rejected_by_tls(&server, Some(&old)).await);
     let new = fixture::client(&other, "bob", "machined:reader");
@@ -634,7 +641,7 @@ async fn tls_credentials_are_replaced_without_dropping_open_connections() {
 
     let mut broken = credentials();
     broken.key = machine_pki::Secret::new("no key".to_owned());
-    assert!(server.server_tls.replace(&broken).is_err());
+    assert!(server.server_tls.replace_credentials(&broken).is_err());
     assert!(
         is_rejected_by_tls(&server, Some(&old)).await,
         "a failed replacement must keep the current credentials"

@@ -9,7 +9,7 @@ use rustls::{RootCertStore, ServerConfig};
 use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 
-use super::validity::ClockCheckingVerifier;
+use super::validity::ClockSkewReportingCertVerifier;
 use crate::status::StatusBoard;
 
 /// An error in building the machine API's TLS configuration.
@@ -45,7 +45,7 @@ pub struct ServerCredentials {
 impl ServerCredentials {
     /// Generates a temporary, anonymous server certificate for enrolment by code. The code is bound
     /// to the TLS connection and authenticates both ends, so the certificate does not need to.
-    pub fn ephemeral(now: std::time::SystemTime) -> Result<Self, TlsError> {
+    pub fn temporary_for_enrolment(now: std::time::SystemTime) -> Result<Self, TlsError> {
         let name = "machined-enrolment".to_owned();
         let request = LeafCertificateSpec {
             common_name: name.clone(),
@@ -78,10 +78,12 @@ impl ServerCredentials {
             .with_protocol_versions(&[&rustls::version::TLS13])
             .map_err(setup_error)?;
         let builder = match &self.client_ca_pem {
-            Some(pem) => builder.with_client_cert_verifier(Arc::new(ClockCheckingVerifier {
-                verifier: client_cert_verifier(pem, provider)?,
-                board: Arc::clone(board),
-            })),
+            Some(pem) => {
+                builder.with_client_cert_verifier(Arc::new(ClockSkewReportingCertVerifier {
+                    verifier: client_cert_verifier(pem, provider)?,
+                    board: Arc::clone(board),
+                }))
+            }
             None => builder.with_no_client_auth(),
         };
         let mut config = builder.with_single_cert(chain, key).map_err(setup_error)?;
@@ -116,7 +118,7 @@ impl ServerTls {
     }
 
     /// Replaces the credentials for new connections. On error, the old credentials stay in use.
-    pub fn replace(&self, credentials: &ServerCredentials) -> Result<(), TlsError> {
+    pub fn replace_credentials(&self, credentials: &ServerCredentials) -> Result<(), TlsError> {
         let fresh = Arc::new(credentials.server_config(&self.board)?);
         *self.config.write().unwrap_or_else(PoisonError::into_inner) = fresh;
         Ok(())

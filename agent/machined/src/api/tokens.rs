@@ -5,7 +5,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use machine_config::{ComponentSource, ConfigBundle, MachineConfig};
 use machine_node::kube::tokens::{BootstrapTokenInfo, TokenError};
 use machine_pki::{Secret, inspect_certificate_der, random_bootstrap_token};
-use machine_plan::render::{BootstrapToken, TOKEN_LIFETIME, is_token_id};
+use machine_plan::render::{BOOTSTRAP_TOKEN_LIFETIME, BootstrapToken, is_token_id};
 use machined_proto::v1;
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject;
@@ -37,7 +37,7 @@ pub(super) fn token_from_request(
                 "a bootstrap token's lifetime_seconds and never_expires are mutually exclusive",
             ));
         }
-        (false, 0) => Some(now + TOKEN_LIFETIME),
+        (false, 0) => Some(now + BOOTSTRAP_TOKEN_LIFETIME),
         (false, seconds) => Some(now + Duration::from_secs(seconds.into())),
     };
     let token = if request.token.is_empty() {
@@ -52,7 +52,7 @@ pub(super) fn token_from_request(
 }
 
 /// Creates the bootstrap token. On success, the token is stored in the cluster.
-pub(super) async fn create(
+pub(super) async fn create_bootstrap_token(
     control: &dyn NodeControl,
     bundle: &ConfigBundle,
     token: &BootstrapToken,
@@ -82,7 +82,7 @@ pub(super) async fn create(
 /// machined.
 fn foreign_node_warnings(config: &MachineConfig) -> Vec<String> {
     let mut warnings = Vec::new();
-    if *config.component_source() == ComponentSource::Embedded {
+    if *config.control_plane_image_source() == ComponentSource::Embedded {
         warnings.push(
             "cluster.image is embedded: a node that joins without the machined OS image cannot run kube-proxy, so it cannot reach any Service"
                 .to_owned(),
@@ -98,7 +98,7 @@ fn foreign_node_warnings(config: &MachineConfig) -> Vec<String> {
 }
 
 /// Lists the cluster's bootstrap tokens.
-pub(super) async fn list(
+pub(super) async fn list_bootstrap_tokens(
     control: &dyn NodeControl,
     bundle: &ConfigBundle,
 ) -> Result<v1::ListTokensResponse, Status> {
@@ -110,7 +110,7 @@ pub(super) async fn list(
 }
 
 /// Deletes a bootstrap token. On success, the token no longer authenticates.
-pub(super) async fn delete(
+pub(super) async fn delete_bootstrap_token(
     control: &dyn NodeControl,
     bundle: &ConfigBundle,
     id: &str,
@@ -127,7 +127,7 @@ pub(super) async fn delete(
 }
 
 /// Returns the token's name for the audit log. An invalid ID is left out.
-pub(super) fn audit_object(id: &str) -> String {
+pub(super) fn token_name_for_audit_log(id: &str) -> String {
     if is_token_id(id) {
         format!("token {id}")
     } else {

@@ -19,12 +19,12 @@ use crate::status::StatusBoard;
 
 /// Wraps a client certificate verifier, and sets a condition on the status board if a rejection
 /// suggests that this machine's clock is wrong.
-pub(super) struct ClockCheckingVerifier {
+pub(super) struct ClockSkewReportingCertVerifier {
     pub(super) verifier: Arc<dyn ClientCertVerifier>,
     pub(super) board: Arc<StatusBoard>,
 }
 
-impl ClockCheckingVerifier {
+impl ClockSkewReportingCertVerifier {
     // Dates are checked before signatures, so an expiry error may be about a certificate from any
     // issuer. Report it only if the certificate verifies against the machine CA at the start of its
     // own validity period.
@@ -62,7 +62,7 @@ impl ClockCheckingVerifier {
     }
 }
 
-impl ClientCertVerifier for ClockCheckingVerifier {
+impl ClientCertVerifier for ClockSkewReportingCertVerifier {
     fn verify_client_cert(
         &self,
         end_entity: &CertificateDer<'_>,
@@ -130,7 +130,7 @@ impl ClientCertVerifier for ClockCheckingVerifier {
     }
 }
 
-impl fmt::Debug for ClockCheckingVerifier {
+impl fmt::Debug for ClockSkewReportingCertVerifier {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Validity").finish_non_exhaustive()
     }

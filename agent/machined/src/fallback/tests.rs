@@ -23,25 +23,25 @@ fn accept(ledger: &Ledger, pods: u32) -> Arc<ConfigEntry> {
 }
 
 fn accept_text(ledger: &Ledger, text: String) -> Arc<ConfigEntry> {
-    let bundle = machine_config::read(text.as_bytes()).unwrap();
-    let number = ledger.accept(ConfigSubmission::new(text, bundle, "tester".to_owned()));
-    ledger.get(number.unwrap()).unwrap()
+    let bundle = machine_config::parse_and_validate(text.as_bytes()).unwrap();
+    let number = ledger.store_config(ConfigSubmission::new(text, bundle, "tester".to_owned()));
+    ledger.generation_or_newest(number.unwrap()).unwrap()
 }
 
 /// Returns a machine that was enrolled during the current boot.
-fn machine() -> (Scratch, Arc<Ledger>, SettingsFallback) {
+fn machine() -> (Scratch, Arc<Ledger>, CrashingSettingsFallback) {
     let scratch = Scratch::new();
     let ledger = enrolled(scratch.path(), &cluster().control_plane);
     let fallback = fallback_on_image(&ledger, IMAGE);
     (scratch, ledger, fallback)
 }
 
-fn fallback_on_image(ledger: &Arc<Ledger>, image: &str) -> SettingsFallback {
-    SettingsFallback::new(Arc::clone(ledger), Some(image.parse().unwrap()))
+fn fallback_on_image(ledger: &Arc<Ledger>, image: &str) -> CrashingSettingsFallback {
+    CrashingSettingsFallback::new(Arc::clone(ledger), Some(image.parse().unwrap()))
 }
 
-fn max_pods(fallback: &SettingsFallback, entry: &ConfigEntry) -> Option<u64> {
-    let config = fallback.effective_config(entry);
+fn max_pods(fallback: &CrashingSettingsFallback, entry: &ConfigEntry) -> Option<u64> {
+    let config = fallback.config_with_fallback_settings(entry);
     config.kubelet().extra_config.get("maxPods")?.as_u64()
 }
 
@@ -66,18 +66,18 @@ fn healthy_kubelet(restarts: u32) -> (ObservedState, [StageStatus; 1]) {
     (observed, [settled])
 }
 
-fn run_until_stable(fallback: &mut SettingsFallback, entry: &ConfigEntry) {
+fn run_until_stable(fallback: &mut CrashingSettingsFallback, entry: &ConfigEntry) {
     let started = Instant::now();
     for seconds in [0, STABLE_UPTIME.as_secs()] {
         let (observed, stages) = healthy_kubelet(0);
         let now = started + Duration::from_secs(seconds);
-        assert!(!fallback.update(entry, &[], &observed, &stages, now));
+        assert!(!fallback.track_working_and_crashing_settings(entry, &[], &observed, &stages, now));
     }
 }
 
 /// Simulates a kubelet crash loop, and returns whether the kubelet gets different settings as a
 /// result.
-fn crash_causes_fallback(fallback: &mut SettingsFallback, entry: &ConfigEntry) -> bool {
+fn crash_causes_fallback(fallback: &mut CrashingSettingsFallback, entry: &ConfigEntry) -> bool {
     let looping = CrashingComponent {
         name: "kubelet.service".to_owned(),
         restarts: 3,
@@ -85,7 +85,13 @@ fn crash_causes_fallback(fallback: &mut SettingsFallback, entry: &ConfigEntry) -
         log: vec!["must not be negative".to_owned()],
     };
     let (observed, stages) = healthy_kubelet(3);
-    fallback.update(entry, &[looping], &observed, &stages[..], Instant::now())
+    fallback.track_working_and_crashing_settings(
+        entry,
+        &[looping],
+        &observed,
+        &stages[..],
+        Instant::now(),
+    )
 }
 
 #[test]
@@ -113,7 +119,7 @@ fn kubelet_settings_are_not_blamed_while_containerd_is_down() {
         .host
         .units
         .insert(containerd, Probe::Seen(activating));
-    assert!(!fallback.update(
+    assert!(!fallback.track_working_and_crashing_settings(
         &entry,
         &[looping("kubelet")],
         &observed,
@@ -121,12 +127,18 @@ fn kubelet_settings_are_not_blamed_while_containerd_is_down() {
         Instant::now()
     ));
     let both = [looping("kubelet"), looping("containerd")];
-    assert!(fallback.update(&entry, &both, &observed, &stages, Instant::now()));
+    assert!(fallback.track_working_and_crashing_settings(
+        &entry,
+        &both,
+        &observed,
+        &stages,
+        Instant::now()
+    ));
     assert_eq!(
         fallback.components_in_fallback(2),
         [(ComponentKind::Containerd, None)]
     );
-    let config = fallback.effective_config(&entry);
+    let config = fallback.config_with_fallback_settings(&entry);
     assert!(config.containerd().extra_config.is_empty());
     assert_eq!(max_pods(&fallback, &entry), Some(50));
 }
@@ -137,7 +149,7 @@ fn component_crashing_on_new_settings_falls_back_to_previous_settings() {
     let first = accept(&ledger, 50);
     run_until_stable(&mut fallback, &first);
     assert_eq!(
-        fallback.next_check_in(Instant::now()),
+        fallback.time_until_settings_trial_ends(Instant::now()),
         None,
         "no settings are still being evaluated"
     );
@@ -146,7 +158,7 @@ fn component_crashing_on_new_settings_falls_back_to_previous_settings() {
     assert_eq!(max_pods(&fallback, &second), Some(60));
     assert!(crash_causes_fallback(&mut fallback, &second));
     assert_eq!(max_pods(&fallback, &second), Some(50));
-    let conditions = fallback.conditions(&second);
+    let conditions = fallback.conditions_for_fallbacks(&second);
     assert_eq!(
         (conditions.len(), conditions[0].kind),
         (1, ConditionKind::SettingsRefused)
@@ -171,7 +183,7 @@ fn component_crashing_on_new_settings_falls_back_to_previous_settings() {
     // The next applied config is always tried.
     let third = accept(&ledger, 60);
     assert_eq!(max_pods(&fallback, &third), Some(60));
-    assert_eq!(fallback.conditions(&third), []);
+    assert_eq!(fallback.conditions_for_fallbacks(&third), []);
 }
 
 #[test]
@@ -180,7 +192,7 @@ fn crash_without_known_good_settings_drops_the_extra_settings() {
     let entry = accept(&ledger, 50);
     assert!(crash_causes_fallback(&mut fallback, &entry));
     assert_eq!(max_pods(&fallback, &entry), None);
-    let message = &fallback.conditions(&entry)[0].message;
+    let message = &fallback.conditions_for_fallbacks(&entry)[0].message;
     assert!(
         message.ends_with("runs without extra settings"),
         "{message}"
@@ -246,10 +258,10 @@ fn earlier_crashes_do_not_count_against_the_fallback_settings() {
 fn crash_without_extra_settings_causes_no_fallback() {
     let scratch = Scratch::new();
     let ledger = enrolled(scratch.path(), &cluster().control_plane);
-    let entry = ledger.get(1).unwrap();
+    let entry = ledger.generation_or_newest(1).unwrap();
     let mut fallback = fallback_on_image(&ledger, IMAGE);
     assert!(!crash_causes_fallback(&mut fallback, &entry));
-    assert_eq!(fallback.conditions(&entry), []);
+    assert_eq!(fallback.conditions_for_fallbacks(&entry), []);
 }
 
 #[test]
@@ -271,7 +283,7 @@ fn settings_from_an_earlier_boot_count_as_good_if_no_record_exists() {
     let body = body.replacen(&boot_id(), "another", 1);
     let digest = data_encoding::HEXLOWER.encode(&sha2::Sha256::digest(body.as_bytes()));
     let text = format!("machined-ledger/v1 sha256:{digest}\n{body}");
-    machine_node::durable::replace(&path, text.as_bytes(), 0o600).unwrap();
+    machine_node::durable::write_atomically(&path, text.as_bytes(), 0o600).unwrap();
     let ledger = machine_node::testing::cluster::ledger(scratch.path());
     let mut fallback = fallback_on_image(&ledger, IMAGE);
     assert!(fallback.settings_have_worked(ComponentKind::Kubelet, 2));
@@ -292,22 +304,25 @@ fn api_server_settings_are_not_blamed_while_etcd_is_down() {
     }];
     let mut observed = ObservedState::default();
     let now = Instant::now();
-    assert!(!fallback.update(&entry, &looping, &observed, &[], now));
+    assert!(!fallback.track_working_and_crashing_settings(&entry, &looping, &observed, &[], now));
     observed.etcd.health = Probe::Seen(());
-    assert!(fallback.update(&entry, &looping, &observed, &[], now));
+    assert!(fallback.track_working_and_crashing_settings(&entry, &looping, &observed, &[], now));
 }
 
 #[test]
 fn component_restart_resets_the_stability_timer() {
     let scratch = Scratch::new();
     let ledger = enrolled(scratch.path(), &cluster().control_plane);
-    let entry = ledger.get(1).unwrap();
+    let entry = ledger.generation_or_newest(1).unwrap();
     let mut fallback = fallback_on_image(&ledger, IMAGE);
     let started = Instant::now();
     for (seconds, restarts, left) in [(0, 0, 180), (100, 0, 80), (110, 1, 180), (200, 1, 90)] {
         let now = started + Duration::from_secs(seconds);
         let (observed, stages) = healthy_kubelet(restarts);
-        fallback.update(&entry, &[], &observed, &stages, now);
-        assert_eq!(fallback.next_check_in(now), Some(Duration::from_secs(left)));
+        fallback.track_working_and_crashing_settings(&entry, &[], &observed, &stages, now);
+        assert_eq!(
+            fallback.time_until_settings_trial_ends(now),
+            Some(Duration::from_secs(left))
+        );
     }
 }

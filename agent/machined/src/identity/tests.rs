@@ -9,11 +9,14 @@ async fn identity_is_created_even_if_the_ca_is_not_valid_yet() {
     for node in nodes {
         let directory = tempfile::tempdir().unwrap();
         let ledger = enrolled(directory.path(), node.to_yaml_stream().expose());
-        let (entry, board) = (ledger.current().unwrap(), Arc::<StatusBoard>::default());
+        let (entry, board) = (
+            ledger.active_config().unwrap(),
+            Arc::<StatusBoard>::default(),
+        );
         assert!(
             clock::certificates_valid_from(entry.bundle.secrets.as_ref().unwrap()) > Some(now_ms())
         );
-        let identity = ServerIdentity::new(
+        let identity = ApiCertificateRenewer::new(
             &entry,
             &directory.path().join("identity.pem"),
             Arc::default(),

@@ -8,14 +8,14 @@ use std::path::Path;
 use std::time::SystemTime;
 
 use anyhow::Context;
-use machine_config::{ClusterSecrets, MachineIdentity};
+use machine_config::{ClusterSecrets, WorkerCertAndKey};
 use machine_node::durable;
 use machine_node::kube::kubelet;
 use machine_node::ledger::ConfigEntry;
 use machine_node::pki::signer::{self, MachineConnection};
 use machine_pki::leaf::CertificateLifetime;
 use machine_pki::{
-    Secret, inspect_certificate, is_issued_by, is_valid_at, key_matches_certificate,
+    Secret, inspect_certificate, is_issued_by, is_within_validity_period, key_matches_certificate,
 };
 use machined_proto::v1::CertificatePurpose;
 
@@ -35,7 +35,7 @@ pub(super) fn initial_credentials(
         Some(identity) => Ok(credentials(secrets, identity.certificate, identity.key)),
         None => Ok(ServerCredentials {
             client_ca_pem: Some(secrets.machine_ca.certificate.clone()),
-            ..ServerCredentials::ephemeral(SystemTime::now())?
+            ..ServerCredentials::temporary_for_enrolment(SystemTime::now())?
         }),
     }
 }
@@ -52,18 +52,20 @@ pub(super) async fn fetch_kubelet_certificate(
     let name = entry.bundle.config.hostname().as_str();
     let signed =
         signer::request_certificate(&connection, name, CertificatePurpose::KubeletClient).await?;
-    kubelet::install_certificate(pki_dir, name, &signed, SystemTime::now()).with_context(|| {
-        format!(
-            "cannot write kubelet's client certificate to {}",
-            pki_dir.display()
-        )
-    })
+    kubelet::install_client_certificate(pki_dir, name, &signed, SystemTime::now()).with_context(
+        || {
+            format!(
+                "cannot write kubelet's client certificate to {}",
+                pki_dir.display()
+            )
+        },
+    )
 }
 
 /// Requests a short-lived server certificate from a control plane. Also renews the worker's
 /// identity if it is a month old or came from enrolment, so that the machine can be powered off for
 /// eleven months.
-pub(super) async fn fetch_server_certificate(
+pub(super) async fn fetch_server_cert_and_renew_identity(
     entry: &ConfigEntry,
     identity_file: &Path,
     at: (&str, u16),
@@ -96,11 +98,14 @@ async fn connect(
     entry: &ConfigEntry,
     identity_file: &Path,
     at: (&str, u16),
-) -> anyhow::Result<(MachineConnection, MachineIdentity)> {
+) -> anyhow::Result<(MachineConnection, WorkerCertAndKey)> {
     let secrets = secrets(entry)?;
     let identity = select_identity(entry, secrets, identity_file, SystemTime::now())
         .ok_or_else(|| anyhow::anyhow!("cannot request a certificate: this worker's secrets have no machineIdentity that is valid for its hostname and the machine CA"))?;
-    Ok((signer::connect(at, secrets, &identity).await?, identity))
+    Ok((
+        signer::connect_machine_api(at, secrets, &identity).await?,
+        identity,
+    ))
 }
 
 /// Returns the stored identity if it is valid, otherwise the identity from enrolment. An identity
@@ -110,14 +115,14 @@ fn select_identity(
     secrets: &ClusterSecrets,
     stored: &Path,
     now: SystemTime,
-) -> Option<MachineIdentity> {
+) -> Option<WorkerCertAndKey> {
     let name = entry.bundle.config.hostname().as_str();
-    let is_valid = |identity: &MachineIdentity| is_valid_for_machine(identity, secrets, name);
+    let is_valid = |identity: &WorkerCertAndKey| is_valid_for_machine(identity, secrets, name);
     let stored = load_identity(stored).filter(is_valid);
     let enrolled = secrets.machine_identity.clone().filter(is_valid);
     // Prefer a newer identity from the config: it was sent deliberately, possibly with different
     // names.
-    let not_before = |identity: &MachineIdentity| {
+    let not_before = |identity: &WorkerCertAndKey| {
         inspect_certificate(&identity.certificate).map_or(0, |f| f.not_before)
     };
     let newest = match (stored, enrolled) {
@@ -129,11 +134,11 @@ fn select_identity(
     let current = newest
         .iter()
         .flatten()
-        .find(|identity| is_valid_at(&identity.certificate, now));
+        .find(|identity| is_within_validity_period(&identity.certificate, now));
     current.or(newest.iter().flatten().next()).cloned()
 }
 
-fn is_valid_for_machine(identity: &MachineIdentity, secrets: &ClusterSecrets, name: &str) -> bool {
+fn is_valid_for_machine(identity: &WorkerCertAndKey, secrets: &ClusterSecrets, name: &str) -> bool {
     is_issued_by(&identity.certificate, &secrets.machine_ca.certificate)
         && key_matches_certificate(&identity.certificate, &identity.key)
         && inspect_certificate(&identity.certificate).is_ok_and(|facts| facts.common_name == name)
@@ -141,13 +146,13 @@ fn is_valid_for_machine(identity: &MachineIdentity, secrets: &ClusterSecrets, na
 
 fn is_due_for_renewal(certificate: &str, now: SystemTime) -> bool {
     let end = now.checked_add(CertificateLifetime::LEAF / 12 * 11);
-    end.is_none_or(|end| !is_valid_at(certificate, end))
+    end.is_none_or(|end| !is_within_validity_period(certificate, end))
 }
 
 // Certificate and key share one file, so that they are always replaced together.
-fn store_identity(path: &Path, identity: &MachineIdentity) -> anyhow::Result<()> {
+fn store_identity(path: &Path, identity: &WorkerCertAndKey) -> anyhow::Result<()> {
     let text = Secret::new(format!("{}{}", identity.certificate, identity.key.expose()));
-    durable::replace(path, text.expose().as_bytes(), 0o600).map_err(|e| {
+    durable::write_atomically(path, text.expose().as_bytes(), 0o600).map_err(|e| {
         anyhow::anyhow!(
             "cannot store this machine's identity certificate and key in {}: {e}",
             path.display()
@@ -155,11 +160,11 @@ fn store_identity(path: &Path, identity: &MachineIdentity) -> anyhow::Result<()>
     })
 }
 
-fn load_identity(path: &Path) -> Option<MachineIdentity> {
+fn load_identity(path: &Path) -> Option<WorkerCertAndKey> {
     let text = Secret::new(std::fs::read_to_string(path).ok()?);
     let at = text.expose().find("-----BEGIN PRIVATE KEY-----")?;
     let (certificate, key) = text.expose().split_at(at);
-    Some(MachineIdentity {
+    Some(WorkerCertAndKey {
         certificate: certificate.to_owned(),
         key: Secret::new(key.to_owned()),
     })

@@ -35,7 +35,7 @@ const DISK_POLL_INTERVAL: Duration = Duration::from_secs(10);
 const MIN_UPTIME_FOR_INSTALL: Duration = Duration::from_secs(45);
 
 /// Runs the unattended install until the machine reboots or needs an operator.
-pub async fn run(
+pub async fn run_unattended_install(
     installer: Arc<Installer>,
     settings: InstallerData,
     has_enrolment: bool,
@@ -79,7 +79,8 @@ async fn attempt(
     }
     let disks = disks::list_disks().await?;
     if settings.renew
-        && let Some(disk) = reinstall::find_installed_disk(&disks).map_err(anyhow::Error::msg)?
+        && let Some(disk) =
+            reinstall::find_disk_with_installation(&disks).map_err(anyhow::Error::msg)?
     {
         let history = Installer::slot_history(disk).await;
         let due =
@@ -116,7 +117,7 @@ async fn attempt(
         return Ok(NextAction::PollAgain);
     };
     let accepted = api::validate_discovered_config(found).await?;
-    let disk = select_install_disk(&disks, accepted.bundle.config.install_disk())
+    let disk = select_install_disk(&disks, accepted.bundle.config.install_disk_selector())
         .map_err(|refusal| anyhow::anyhow!("{}\n{}", refusal.reason, refusal.hint))?;
     installer.start_install(disk, accepted);
     let result = progress
@@ -171,7 +172,8 @@ fn print_hardware(disks: &[Disk], settings: &InstallerData) {
             .push("machined: no disk with a supported driver was found on this machine".to_owned());
     }
     let names = installer_image::hardware_ids();
-    if !settings.machines.is_empty() && matches!(settings.config_for(&names), Ok(None)) {
+    if !settings.machines.is_empty() && matches!(settings.config_for_machine_ids(&names), Ok(None))
+    {
         lines.push(format!(
             "machined: the installer image has no config for this machine, whose identifiers are {}",
             names.join(", ")

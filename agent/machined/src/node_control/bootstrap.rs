@@ -10,15 +10,15 @@ use machine_node::kube::endpoint;
 use machine_plan::etcd_operation::EtcdOperationKind;
 use machine_plan::observed::Probe;
 
-use super::NodeControl;
-use super::etcd::STABILITY_RETRY;
+use super::RealNodeControl;
+use super::etcd::ETCD_WAIT_RETRY_DELAY;
 
 /// How long to wait for the machine to issue its etcd client certificates. This must be less than
 /// the client's 30 s timeout, or the client would report a failure for a bootstrap that starts
 /// later.
 const ETCD_CERTIFICATES_TIMEOUT: Duration = Duration::from_secs(20);
 
-impl NodeControl {
+impl RealNodeControl {
     /// Checks that this machine can bootstrap the cluster: it has no etcd data or membership, and
     /// no other machine has bootstrapped already.
     pub(super) async fn check_bootstrap_allowed(&self) -> Result<(), String> {
@@ -35,20 +35,20 @@ impl NodeControl {
         if matches!(self.ledger.bootstrap_operation(), Ok(Some(_))) {
             return Ok(());
         }
-        if let Ok(Some(membership)) = self.ledger.membership() {
+        if let Ok(Some(membership)) = self.ledger.etcd_membership() {
             return Err(format!(
                 "cannot bootstrap a new cluster, because this machine is already etcd member {} of a cluster: start another member, and this machine will rejoin",
                 membership.id
             ));
         }
-        let entry = self.ledger.current();
+        let entry = self.ledger.active_config();
         let config = entry.as_ref().map(|entry| &entry.bundle.config);
         if config.is_some_and(MachineConfig::uses_remote_etcd) {
             // The cluster uses an external etcd, so any local etcd data is irrelevant.
             return self.check_no_cluster_exists().await;
         }
         let node = config.is_none_or(|config| config.role().is_kubernetes_node());
-        match files::has_etcd_member() {
+        match files::probe_local_etcd_data() {
             Probe::Absent if !node => self.check_no_etcd_member_responds().await,
             Probe::Absent => self.check_no_cluster_exists().await,
             Probe::Seen(()) => Err("this machine already has etcd data: it belongs to a cluster, and a bootstrap would create a second cluster"
@@ -62,7 +62,7 @@ impl NodeControl {
     // This machine's API server is not running yet, so any response at the endpoint comes from
     // another machine.
     async fn check_no_cluster_exists(&self) -> Result<(), String> {
-        let Some(entry) = self.ledger.current() else {
+        let Some(entry) = self.ledger.active_config() else {
             return Ok(());
         };
         let config = &entry.bundle.config;
@@ -91,7 +91,7 @@ impl NodeControl {
     async fn check_no_etcd_member_responds(&self) -> Result<(), String> {
         wait_for_etcd_certificates().await?;
         let observed = EtcdClient::default()
-            .observe(&self.other_member_addresses().await?)
+            .observe_members_alarms_and_lock(&self.other_member_addresses().await?)
             .await;
         reject_existing_member(
             observed
@@ -105,8 +105,8 @@ impl NodeControl {
     /// member blocks the bootstrap even if it has lost quorum; an unreachable control plane does
     /// not.
     async fn check_no_etcd_on_control_planes(&self, config: &MachineConfig) -> Result<(), String> {
-        let own = self.local_member_address().map(|(own, _)| own);
-        let named = config.control_planes().iter().copied();
+        let own = self.local_member_ip_and_peer_url().map(|(own, _)| own);
+        let named = config.control_plane_addresses().iter().copied();
         let named: BTreeSet<_> = named.filter(|ip| Some(*ip) != own).collect();
         // An external etcd has its own certificates and runs on its own machines.
         if named.is_empty() || own.is_none() {
@@ -127,7 +127,7 @@ impl NodeControl {
 async fn wait_for_etcd_certificates() -> Result<(), String> {
     let issued = async {
         while !EtcdClient::default().has_certificates() {
-            tokio::time::sleep(STABILITY_RETRY).await;
+            tokio::time::sleep(ETCD_WAIT_RETRY_DELAY).await;
         }
     };
     let issued = tokio::time::timeout(ETCD_CERTIFICATES_TIMEOUT, issued).await;

@@ -12,35 +12,40 @@ use machine_plan::observed::Probe;
 use machine_plan::recovery::RecoveryPreflight;
 use machine_plan::snapshot::EncryptedValue;
 
-use super::NodeControl;
+use super::RealNodeControl;
 use crate::api::control::EtcdDataControl;
 
-impl EtcdDataControl for NodeControl {
+impl EtcdDataControl for RealNodeControl {
     fn snapshot(&self) -> BoxFuture<'_, Result<SnapshotStream, String>> {
         async {
-            let own = self.local_member_address().map(|(_, url)| url);
+            let own = self.local_member_ip_and_peer_url().map(|(_, url)| url);
             let own = own.as_deref();
             EtcdClient::default()
-                .snapshot(&self.known_member_addresses()?, own)
+                .stream_snapshot(&self.known_member_addresses()?, own)
                 .await
         }
         .boxed()
     }
 
     fn list_backups(&self) -> BoxFuture<'_, Result<Vec<BackupMetadata>, String>> {
-        async { BackupDirectory::default().list().map_err(|e| e.to_string()) }.boxed()
+        async {
+            BackupDirectory::default()
+                .list_complete_backups()
+                .map_err(|e| e.to_string())
+        }
+        .boxed()
     }
 
     fn open_backup(&self, name: String) -> BoxFuture<'_, Result<Option<SnapshotStream>, String>> {
         async move {
-            let read = BackupDirectory::default().read(&name).await;
+            let read = BackupDirectory::default().open_snapshot_stream(&name).await;
             read.map_err(|e| e.to_string())
         }
         .boxed()
     }
 
     fn survey_for_recovery(&self) -> BoxFuture<'_, Result<RecoveryPreflight, String>> {
-        self.survey_etcd().boxed()
+        self.gather_recovery_preflight().boxed()
     }
 
     fn set_aside_encrypted_secrets(
@@ -49,7 +54,7 @@ impl EtcdDataControl for NodeControl {
     ) -> BoxFuture<'_, Result<Vec<EncryptedValue>, String>> {
         async move {
             let read = tokio::task::spawn_blocking(move || {
-                EtcdDataDir::default().encrypted_secrets(&operation_id)
+                EtcdDataDir::default().sample_set_aside_secrets(&operation_id)
             });
             read.await.map_err(|e| e.to_string())?
         }
@@ -65,7 +70,7 @@ impl EtcdDataControl for NodeControl {
 
     fn cancel_bootstrap(&self) -> BoxFuture<'_, Result<(), String>> {
         async {
-            match files::has_etcd_member() {
+            match files::probe_local_etcd_data() {
                 Probe::Absent => self
                     .ledger
                     .cancel_bootstrap()

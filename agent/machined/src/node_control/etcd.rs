@@ -24,7 +24,7 @@ use machine_plan::observed::Probe;
 use machine_plan::recovery::RecoveryPreflight;
 use tokio::time::Instant;
 
-use super::NodeControl;
+use super::RealNodeControl;
 
 /// The timeout for listing the other control planes through the Kubernetes API.
 const CONTROL_PLANE_LIST_TIMEOUT: Duration = Duration::from_secs(5);
@@ -39,16 +39,16 @@ const NEW_LEADER_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The delay between retries while waiting for the maintenance lock, a new etcd leader or etcd's
 /// certificates.
-pub(super) const STABILITY_RETRY: Duration = Duration::from_millis(250);
+pub(super) const ETCD_WAIT_RETRY_DELAY: Duration = Duration::from_millis(250);
 
 /// The etcd flag that sets the maximum database size in bytes.
 const ETCD_QUOTA_FLAG: &str = "quota-backend-bytes";
 
-impl NodeControl {
+impl RealNodeControl {
     /// Returns the IP address and peer URL of this machine's etcd member, or `None` if the config
     /// gives it no member.
-    pub(super) fn local_member_address(&self) -> Option<(IpAddr, String)> {
-        let entry = self.ledger.current()?;
+    pub(super) fn local_member_ip_and_peer_url(&self) -> Option<(IpAddr, String)> {
+        let entry = self.ledger.active_config()?;
         let config = &entry.bundle.config;
         let own = facts::observe_host(config).node_ip;
         config
@@ -60,7 +60,7 @@ impl NodeControl {
     /// restarts. The restart does not take the maintenance lock, but no other machine may hold the
     /// lock.
     pub(super) async fn check_etcd_restart_allowed(&self) -> Result<(), String> {
-        let entry = self.ledger.current();
+        let entry = self.ledger.active_config();
         let unit = entry.is_some_and(|entry| {
             let config = &entry.bundle.config;
             config.has_etcd_member() && config.etcd_run_as() == EtcdRunAs::Unit
@@ -86,10 +86,10 @@ impl NodeControl {
     /// ledger, and those seen in the last reconcile pass.
     pub(super) fn known_member_addresses(&self) -> Result<BTreeSet<IpAddr>, String> {
         let (own, own_url) = self
-            .local_member_address()
+            .local_member_ip_and_peer_url()
             .ok_or("this machine is not configured to run an etcd member: send the request to a machine that is")?;
         let mut addresses = BTreeSet::from([own]);
-        if let Ok(Some(membership)) = self.ledger.membership() {
+        if let Ok(Some(membership)) = self.ledger.etcd_membership() {
             addresses.extend(cluster::stored_peer_addresses(&membership, &own_url));
         }
         if let Some(last) = self.board.last_pass()
@@ -104,15 +104,19 @@ impl NodeControl {
     // config and the Kubernetes API.
     pub(super) async fn other_member_addresses(&self) -> Result<BTreeSet<IpAddr>, String> {
         let mut addresses = self.known_member_addresses()?;
-        if let Some(entry) = self.ledger.current() {
+        if let Some(entry) = self.ledger.active_config() {
             let config = &entry.bundle.config;
-            match config.etcd_members() {
+            match config.dedicated_etcd_addresses() {
                 Some(configured) => addresses.extend(configured),
                 None => {
-                    addresses.extend(config.control_planes());
-                    addresses.extend(self.ledger.control_planes());
-                    let (kube, access) = (KubeApi::default(), ClusterAccess::via_endpoint(config));
-                    let known = kube.control_plane_addresses(&access, config.hostname().as_str());
+                    addresses.extend(config.control_plane_addresses());
+                    addresses.extend(self.ledger.control_plane_addresses());
+                    let (kube, access) = (
+                        KubeApi::default(),
+                        ClusterAccess::admin_via_cluster_endpoint(config),
+                    );
+                    let known =
+                        kube.other_control_plane_addresses(&access, config.hostname().as_str());
                     if let Ok(Probe::Seen(known)) =
                         tokio::time::timeout(CONTROL_PLANE_LIST_TIMEOUT, known).await
                     {
@@ -121,7 +125,7 @@ impl NodeControl {
                 }
             }
         }
-        if let Some((own, _)) = self.local_member_address() {
+        if let Some((own, _)) = self.local_member_ip_and_peer_url() {
             addresses.remove(&own);
         }
         Ok(addresses)
@@ -144,9 +148,9 @@ impl NodeControl {
     /// so the configured value is filled in.
     pub(super) async fn observe_etcd(&self) -> Result<ObservedEtcdCluster, String> {
         let mut etcd = EtcdClient::default()
-            .observe(&self.known_member_addresses()?)
+            .observe_members_alarms_and_lock(&self.known_member_addresses()?)
             .await;
-        let entry = self.ledger.current();
+        let entry = self.ledger.active_config();
         let quota = entry.and_then(|entry| {
             let mut args = entry.bundle.config.etcd().extra_args.iter().rev();
             args.find(|arg| arg.name == ETCD_QUOTA_FLAG)?
@@ -164,9 +168,9 @@ impl NodeControl {
         Ok(etcd)
     }
 
-    pub(super) async fn read_lock(&self) -> Result<Option<MaintenanceLock>, String> {
+    pub(super) async fn read_maintenance_lock(&self) -> Result<Option<MaintenanceLock>, String> {
         match EtcdClient::default()
-            .query_cluster(&self.known_member_addresses()?)
+            .query_members_report(&self.known_member_addresses()?)
             .await
             .maintenance_lock
         {
@@ -185,18 +189,18 @@ impl NodeControl {
     // and the maintenance lock. Returns `None` if it does not respond or does not exist; the
     // cluster then already runs without it.
     async fn query_local_member(&self) -> Option<(MemberId, Vec<EtcdMember>, Probe<ObservedLock>)> {
-        let (_, own_url) = self.local_member_address()?;
+        let (_, own_url) = self.local_member_ip_and_peer_url()?;
         let MembersReport {
             members,
             maintenance_lock,
             ..
         } = EtcdClient::default()
-            .query_cluster(&self.local_addresses())
+            .query_members_report(&self.local_addresses())
             .await;
         let Probe::Seen(members) = members else {
             return None;
         };
-        let membership = self.ledger.membership().ok().flatten();
+        let membership = self.ledger.etcd_membership().ok().flatten();
         let local_member = |m: &&EtcdMember| match &membership {
             Some(membership) => m.id == membership.id,
             None => m.peer_urls.contains(&own_url),
@@ -210,7 +214,7 @@ impl NodeControl {
         let Some(last) = self.board.last_pass() else {
             return Ok(());
         };
-        let membership = self.ledger.membership().ok().flatten();
+        let membership = self.ledger.etcd_membership().ok().flatten();
         let responded_recently = membership
             .is_some_and(|membership| last.observed.was_voter_recently_active(membership.id));
         if responded_recently && last.desired.has_etcd_peers() {
@@ -218,7 +222,7 @@ impl NodeControl {
             self.wake.wake();
             let why = format!(
                 "{}: try again in a minute",
-                maintenance_lock::ETCD_BRIEFLY_UNREACHABLE
+                maintenance_lock::ETCD_BRIEFLY_UNREACHABLE_REASON
             );
             Err(DowntimeRefusal::LockUnreadable(why))
         } else {
@@ -227,7 +231,7 @@ impl NodeControl {
     }
 
     fn local_addresses(&self) -> BTreeSet<IpAddr> {
-        let own = self.local_member_address().map(|(own, _)| own);
+        let own = self.local_member_ip_and_peer_url().map(|(own, _)| own);
         own.into_iter().chain(LOOPBACK_ADDRESSES).collect()
     }
 
@@ -240,10 +244,10 @@ impl NodeControl {
         let end = Instant::now() + NEW_LEADER_TIMEOUT;
         loop {
             let removed = EtcdClient::default()
-                .remove(&self.known_member_addresses()?, member.0, member.1)
+                .remove_member(&self.known_member_addresses()?, member.0, member.1)
                 .await;
             match removed {
-                Err(_) if Instant::now() < end => tokio::time::sleep(STABILITY_RETRY).await,
+                Err(_) if Instant::now() < end => tokio::time::sleep(ETCD_WAIT_RETRY_DELAY).await,
                 removed => return removed.map_err(|e| machine_node::error::format_error_chain(&e)),
             }
         }
@@ -264,7 +268,7 @@ impl NodeControl {
             {
                 Ok(()) => return Ok(()),
                 Err(refusal) if refusal.may_be_transient() && Instant::now() < deadline => {
-                    tokio::time::sleep(STABILITY_RETRY).await;
+                    tokio::time::sleep(ETCD_WAIT_RETRY_DELAY).await;
                 }
                 // Do not suggest `--force` here: it would cost etcd its quorum.
                 Err(refusal @ DowntimeRefusal::QuorumAtRisk { .. }) => {
@@ -298,13 +302,13 @@ impl NodeControl {
             version: MaintenanceLock::VERSION,
             holder: local_member.map_or("", EtcdMember::display_name).to_owned(),
             member: own,
-            purpose: maintenance_lock::effective_purpose(purpose, own, previous_lock),
+            purpose: maintenance_lock::purpose_unless_already_leaving(purpose, own, previous_lock),
             boot: machine_node::boot::boot_id(),
             since: requested_ms / 1000,
             order: Some(format!("{}-{requested_ms}", purpose.as_str())),
         };
         let taken = EtcdClient::default()
-            .try_lock(&self.local_addresses(), &wanted, previous_lock)
+            .compare_and_swap_lock(&self.local_addresses(), &wanted, previous_lock)
             .await;
         match taken {
             Ok(true) => Ok(()),
@@ -320,27 +324,32 @@ impl NodeControl {
         }
     }
 
-    pub(super) async fn survey_etcd(&self) -> Result<RecoveryPreflight, String> {
+    pub(super) async fn gather_recovery_preflight(&self) -> Result<RecoveryPreflight, String> {
         let mut addresses = self.known_member_addresses()?;
         addresses.extend(self.other_member_addresses().await?);
         let (_, peer_url) = self
-            .local_member_address()
+            .local_member_ip_and_peer_url()
             .ok_or("cannot run the etcd recovery's preflight checks: this machine has no config")?;
-        let entry = self.ledger.current().ok_or("cannot run the etcd recovery's preflight checks: this machine has no config")?;
+        let entry = self
+            .ledger
+            .active_config()
+            .ok_or("cannot run the etcd recovery's preflight checks: this machine has no config")?;
         let config = &entry.bundle.config;
-        let etcd = EtcdClient::default().observe(&addresses).await;
+        let etcd = EtcdClient::default()
+            .observe_members_alarms_and_lock(&addresses)
+            .await;
         // Even if no member is known, a cluster may exist behind the endpoint. This machine's own
         // API server does not count.
         let endpoint_responds = match &entry.bundle.secrets {
             Some(secrets) if etcd.members.is_empty() && config.role().is_kubernetes_node() => {
                 let own = KubeApi::default()
-                    .probe_readiness(&machine_node::kube::access::cluster_access(&entry))
+                    .probe_api_server_readiness(&machine_node::kube::access::cluster_access(&entry))
                     .await;
                 own == Probe::Absent && endpoint::is_cluster_reachable(config, secrets).await
             }
             _ => false,
         };
-        let membership = self.ledger.membership().ok().flatten();
+        let membership = self.ledger.etcd_membership().ok().flatten();
         let secrets = entry.bundle.secrets.as_ref();
         let ca = secrets.and_then(|secrets| secrets.kubernetes_ca.as_ref());
         let ca = ca.and_then(|pair| machine_pki::inspect_certificate(&pair.certificate).ok());
@@ -349,8 +358,8 @@ impl NodeControl {
             peer_url,
             own_id: membership.map(|membership| membership.id),
             etcd,
-            data: files::has_etcd_member(),
-            set_aside: EtcdDataDir::default().set_aside_ids(),
+            data: files::probe_local_etcd_data(),
+            set_aside: EtcdDataDir::default().set_aside_operation_ids(),
             endpoint_responds,
             has_remote_api_servers: !config.role().is_kubernetes_node(),
             bootstrapping: self.ledger.is_bootstrapping(),

@@ -7,10 +7,10 @@ use machine_node::etcd::cluster::{self, EtcdClient};
 use machine_plan::etcd_health::ObservedEtcdCluster;
 use machine_plan::membership::{EtcdMember, MemberId};
 
-use super::NodeControl;
+use super::RealNodeControl;
 use crate::api::control::EtcdMemberControl;
 
-impl EtcdMemberControl for NodeControl {
+impl EtcdMemberControl for RealNodeControl {
     fn list_members(&self) -> BoxFuture<'_, Result<Vec<EtcdMember>, String>> {
         async { self.list_members_at(self.known_member_addresses()?).await }.boxed()
     }
@@ -30,7 +30,7 @@ impl EtcdMemberControl for NodeControl {
 
     fn forfeit_leadership(&self) -> BoxFuture<'_, Result<Option<String>, String>> {
         async {
-            match self.local_member_address() {
+            match self.local_member_ip_and_peer_url() {
                 Some((own, own_url)) => {
                     EtcdClient::default()
                         .transfer_leadership(own, &own_url, true)
@@ -62,7 +62,9 @@ impl EtcdMemberControl for NodeControl {
     fn disarm_alarm(&self, id: MemberId, alarm: String) -> BoxFuture<'_, Result<(), String>> {
         async move {
             let addresses = self.known_member_addresses()?;
-            EtcdClient::default().disarm(&addresses, id, &alarm).await
+            EtcdClient::default()
+                .disarm_alarm(&addresses, id, &alarm)
+                .await
         }
         .boxed()
     }

@@ -5,22 +5,27 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use machine_plan::minor_versions::VersionedComponent;
 
-use super::NodeControl;
-use crate::api::control::MinorUpgradeControl;
+use super::RealNodeControl;
+use crate::api::control::MinorUpgradePreflight;
 
-impl MinorUpgradeControl for NodeControl {
+impl MinorUpgradePreflight for RealNodeControl {
     fn running_minor(&self, component: VersionedComponent) -> BoxFuture<'_, Option<u16>> {
         async move {
-            let (entry, last) = (self.ledger.current()?, self.board.last_pass()?);
+            let (entry, last) = (self.ledger.active_config()?, self.board.last_pass()?);
             self.node
-                .running_minor(&entry, component, &last.desired, &last.observed)
+                .running_component_minor(&entry, component, &last.desired, &last.observed)
                 .await
         }
         .boxed()
     }
 
     fn cluster_minor(&self) -> BoxFuture<'_, Option<u16>> {
-        async { self.node.cluster_minor(&*self.ledger.current()?).await }.boxed()
+        async {
+            self.node
+                .endpoint_api_server_minor(&*self.ledger.active_config()?)
+                .await
+        }
+        .boxed()
     }
 
     fn minor_upgrade_blockers(
@@ -29,10 +34,12 @@ impl MinorUpgradeControl for NodeControl {
         to: u16,
     ) -> BoxFuture<'_, Result<Vec<String>, String>> {
         async move {
-            let entry = self.ledger.current().ok_or(
+            let entry = self.ledger.active_config().ok_or(
                 "cannot run the Kubernetes upgrade's preflight checks: this machine has no config",
             )?;
-            self.node.upgrade_blockers(&entry, from, to).await
+            self.node
+                .api_server_upgrade_blockers(&entry, from, to)
+                .await
         }
         .boxed()
     }
@@ -41,7 +48,7 @@ impl MinorUpgradeControl for NodeControl {
         async {
             let (entry, last) = self
                 .ledger
-                .current()
+                .active_config()
                 .zip(self.board.last_pass())
                 .ok_or("cannot take the pre-upgrade etcd backup: this machine has no config or has not finished a reconcile pass yet")?;
             let own = last

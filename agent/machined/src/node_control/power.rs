@@ -10,21 +10,24 @@ use machine_node::network::reachability;
 use machine_node::{DrainPreview, Node};
 use machine_plan::maintenance_lock::{LockPurpose, MaintenanceLock};
 
-use super::NodeControl;
+use super::RealNodeControl;
 use crate::api::control::PowerControl;
 
-impl PowerControl for NodeControl {
+impl PowerControl for RealNodeControl {
     fn acquire_maintenance_lock(&self, purpose: LockPurpose) -> BoxFuture<'_, Result<(), String>> {
         self.acquire_maintenance_lock(purpose).boxed()
     }
 
     fn lock_holder(&self) -> BoxFuture<'_, Result<Option<MaintenanceLock>, String>> {
-        self.read_lock().boxed()
+        self.read_maintenance_lock().boxed()
     }
 
     fn power_down_now(&self, operation_id: String) -> BoxFuture<'_, Result<(), String>> {
         async move {
-            let entry = self.ledger.current().ok_or("cannot reboot or power off: this machine has no config")?;
+            let entry = self
+                .ledger
+                .active_config()
+                .ok_or("cannot reboot or power off: this machine has no config")?;
             self.node
                 .reboot_or_power_off(&entry, &operation_id)
                 .await
@@ -49,13 +52,16 @@ impl PowerControl for NodeControl {
 
     fn preview_drain(&self, max_grace: Duration) -> BoxFuture<'_, Result<DrainPreview, String>> {
         async move {
-            let entry = self.ledger.current().ok_or("cannot preview the node drain: this machine has no config")?;
+            let entry = self
+                .ledger
+                .active_config()
+                .ok_or("cannot preview the node drain: this machine has no config")?;
             Node::preview_drain(&entry, max_grace).await
         }
         .boxed()
     }
 
     fn reachable_peers(&self) -> BoxFuture<'_, RespondingPeers> {
-        reachability::probe_peers(&self.ledger).boxed()
+        reachability::probe_gateways_and_control_planes(&self.ledger).boxed()
     }
 }

@@ -7,10 +7,10 @@ use machine_node::kube::KubeApi;
 use machine_node::provision::reset;
 use machine_plan::reset::StorageInventory;
 
-use super::NodeControl;
+use super::RealNodeControl;
 use crate::api::control::ResetControl;
 
-impl ResetControl for NodeControl {
+impl ResetControl for RealNodeControl {
     fn storage(&self, config: MachineConfig) -> BoxFuture<'_, StorageInventory> {
         async move { reset::observe_storage(&config, &self.systemd).await }.boxed()
     }
@@ -19,7 +19,7 @@ impl ResetControl for NodeControl {
         async move {
             let entry = self
                 .ledger
-                .current()
+                .active_config()
                 .filter(|entry| entry.bundle.config.role().is_control_plane());
             let entry = entry.ok_or("only a control plane machine can delete a Kubernetes Node")?;
             let client =

@@ -5,26 +5,26 @@ use machine_node::etcd::cluster::{EtcdClient, secrets_key_prefix};
 use machine_node::files;
 use machine_plan::observed::Probe;
 
-use super::NodeControl;
+use super::RealNodeControl;
 
-impl NodeControl {
+impl RealNodeControl {
     /// Returns the names of the Secrets in etcd that none of `keys` can decrypt. An etcd that is
     /// not part of the cluster is not queried.
     pub(super) async fn undecryptable_secrets(
         &self,
         keys: &EncryptionKeys,
     ) -> Result<Vec<String>, String> {
-        let Some(entry) = self.ledger.current() else {
+        let Some(entry) = self.ledger.active_config() else {
             return Ok(Vec::new());
         };
         let config = &entry.bundle.config;
-        let (etcd, addresses) = match config.etcd_members() {
+        let (etcd, addresses) = match config.dedicated_etcd_addresses() {
             Some(members) => {
                 let addresses = members.iter().copied().collect();
                 (EtcdClient::with_api_server_cert(), addresses)
             }
             // etcd has no data yet, so no Secret can be lost.
-            None if files::has_etcd_member() == Probe::Absent => return Ok(Vec::new()),
+            None if files::probe_local_etcd_data() == Probe::Absent => return Ok(Vec::new()),
             None => (EtcdClient::default(), self.known_member_addresses()?),
         };
         etcd.undecryptable_secrets(keys, &addresses, &secrets_key_prefix(config))

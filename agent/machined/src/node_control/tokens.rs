@@ -6,10 +6,10 @@ use machine_node::kube::tokens::{self, BootstrapTokenInfo, TokenError};
 use machine_node::kube::{KubeApi, KubeClient};
 use serde_json::Value;
 
-use super::NodeControl;
+use super::RealNodeControl;
 use crate::api::control::BootstrapTokenControl;
 
-impl NodeControl {
+impl RealNodeControl {
     /// Returns a Kubernetes client for managing bootstrap tokens. `operation` and `object` appear
     /// in the error message.
     fn token_client(
@@ -22,7 +22,7 @@ impl NodeControl {
             object: object.to_owned(),
             why,
         };
-        let entry = self.ledger.current();
+        let entry = self.ledger.active_config();
         let entry = entry.ok_or_else(|| fail("this machine has no config, so it has no Kubernetes API access to manage bootstrap tokens".to_owned()))?;
         KubeApi::default()
             .client(&machine_node::kube::access::cluster_access(&entry))
@@ -30,7 +30,7 @@ impl NodeControl {
     }
 }
 
-impl BootstrapTokenControl for NodeControl {
+impl BootstrapTokenControl for RealNodeControl {
     fn create_token(&self, id: String, secret: Value) -> BoxFuture<'_, Result<(), TokenError>> {
         async move {
             let client = self.token_client("create", &format!("token {id}"))?;

@@ -11,7 +11,7 @@ use machine_node::upgrade::release::{self, InstalledVersions, StagingProgress};
 use machine_node::upgrade::trial;
 use machine_plan::trial::HealthSnapshot;
 
-use super::NodeControl;
+use super::RealNodeControl;
 use crate::api::control::OsUpgradeControl;
 
 const RELEASE_WRITE_UNIT: &str = "machined-release@write.service";
@@ -61,7 +61,7 @@ async fn next_progress(
     loop {
         tokio::time::sleep(PROGRESS_POLL_INTERVAL).await;
         // Check this before reading the progress, so that the unit's last update is not missed.
-        let ended = systemd.has_finished(RELEASE_WRITE_UNIT).await;
+        let ended = systemd.has_oneshot_finished(RELEASE_WRITE_UNIT).await;
         let now = release::staging_progress().unwrap_or_else(|| last.clone());
         match () {
             () if !now.failed.is_empty() => return Err(now.failed),
@@ -81,7 +81,7 @@ async fn next_progress(
     }
 }
 
-impl OsUpgradeControl for NodeControl {
+impl OsUpgradeControl for RealNodeControl {
     fn installed_versions(&self) -> InstalledVersions {
         InstalledVersions::observe()
     }
@@ -92,7 +92,7 @@ impl OsUpgradeControl for NodeControl {
 
     fn config_problems_of_inactive_version(&self) -> BoxFuture<'_, Result<Vec<String>, String>> {
         async {
-            release::config_problems(&self.systemd)
+            release::inactive_slot_config_problems(&self.systemd)
                 .await
                 .map_err(|e| format!("{e:#}"))
         }

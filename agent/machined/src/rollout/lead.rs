@@ -12,7 +12,7 @@ use machine_node::upgrade::rollout::record::{self, RecordError};
 use machine_node::upgrade::rollout::{CachedRelease, ReleaseCache, RolloutClient, cluster};
 use machine_plan::rollout::{
     ClusterListing, MachineProgress, RequestOutcome, Rollout, RolloutEffect, RolloutObservation,
-    RolloutPlan, RolloutStep, plan_rollout,
+    RolloutPassPlan, RolloutStep, plan_rollout_pass,
 };
 use tokio::time::timeout;
 use tokio_util::task::AbortOnDropHandle;
@@ -55,7 +55,7 @@ impl LeaderTerm {
         }
     }
 
-    pub fn is_for(&self, rollout: &Rollout) -> bool {
+    pub fn is_for_rollout(&self, rollout: &Rollout) -> bool {
         (&self.rollout_id.0, self.rollout_id.1) == (&rollout.digest, rollout.ordered_ms)
     }
 
@@ -97,7 +97,10 @@ impl LeaderTerm {
             ),
             reports
         );
-        let (release, now) = (rollouts.release_cache.open(&before.digest), Instant::now());
+        let (release, now) = (
+            rollouts.release_cache.find_by_digest(&before.digest),
+            Instant::now(),
+        );
         let mut observed = RolloutObservation {
             now: now_ms() / 1000,
             clock_unconfirmed: !machine_node::host::clock::is_synchronized(),
@@ -110,12 +113,14 @@ impl LeaderTerm {
             preparing: self.preparing.keys().cloned().collect(),
             release_error: release.is_none().then(|| {
                 fetch_error
-                    .unwrap_or("the rollout leader is fetching the OS release from another control plane")
+                    .unwrap_or(
+                        "the rollout leader is fetching the OS release from another control plane",
+                    )
                     .to_owned()
             }),
             gates: None,
         };
-        let mut next = plan_rollout(before, &observed);
+        let mut next = plan_rollout_pass(before, &observed);
         if next.needs_gate_check {
             let gates = timeout(
                 QUERY_TIMEOUT,
@@ -129,10 +134,10 @@ impl LeaderTerm {
                 ))
             };
             observed.gates = Some(gates.unwrap_or_else(|_| timed_out()));
-            next = plan_rollout(before, &observed);
+            next = plan_rollout_pass(before, &observed);
         }
         next.rollout.looked_ms = now_ms();
-        record::write(client, &next.rollout, Some(revision)).await?;
+        record::seal_and_write_record(client, &next.rollout, Some(revision)).await?;
         (self.last_pass, self.passes) = (Some(now), self.passes + 1);
         self.last_node_list = observed.listing.map(|_| now).or(self.last_node_list);
         self.outcomes.clear();
@@ -146,7 +151,7 @@ impl LeaderTerm {
     async fn execute_effects(
         &mut self,
         machines: &RolloutClient,
-        next: &RolloutPlan,
+        next: &RolloutPassPlan,
         release: Option<(ReleaseCache, CachedRelease)>,
     ) {
         let (rollout, mut requests) = (&next.rollout, Vec::new());
@@ -202,9 +207,13 @@ impl LeaderTerm {
         {
             return None;
         }
-        let listing =
-            cluster::list_machines(client, machines.list_etcd_machines(&before.machines).await)
-                .await;
+        let listing = cluster::list_machines(
+            client,
+            machines
+                .list_dedicated_etcd_machines(&before.machines)
+                .await,
+        )
+        .await;
         listing
             .inspect_err(|why| tracing::warn!("cannot list the machines for the rollout: {why}"))
             .ok()

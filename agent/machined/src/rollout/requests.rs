@@ -52,7 +52,7 @@ impl RolloutController {
     fn control_plane_client(&self) -> Result<(Arc<ConfigEntry>, KubeClient), Status> {
         let entry = self
             .ledger
-            .current()
+            .active_config()
             .filter(|entry| entry.bundle.config.role().is_control_plane());
         let entry = entry.ok_or_else(|| {
             Status::failed_precondition(
@@ -64,7 +64,9 @@ impl RolloutController {
     }
 
     async fn read_record(client: &KubeClient) -> Result<StoredRollout, Status> {
-        let stored = record::read(client).await.map_err(to_status)?;
+        let stored = record::read_rollout_record(client)
+            .await
+            .map_err(to_status)?;
         stored.ok_or_else(|| {
             Status::not_found(
                 "this cluster has never had a rollout: start one with machinectl rollout start",
@@ -88,7 +90,7 @@ impl RolloutController {
     }
 
     /// Pauses, resumes or aborts the rollout on behalf of user `by`. Returns the updated rollout.
-    pub async fn apply_command(
+    pub async fn pause_resume_or_abort(
         &self,
         command: RolloutControlCommand,
         by: &str,
@@ -101,7 +103,7 @@ impl RolloutController {
                 .clone()
                 .apply_command(command, by)
                 .map_err(Status::failed_precondition)?;
-            match record::update(&client, &rollout, &stored).await {
+            match record::update_unverified_record(&client, &rollout, &stored).await {
                 Err(RecordError::Changed) => {}
                 written => return written.map(|()| self.publish(rollout)).map_err(to_status),
             }
@@ -129,13 +131,17 @@ impl RolloutController {
         on_progress: impl Fn(&str, u32),
     ) -> Result<RolloutStartOutcome, Status> {
         let (entry, client) = self.control_plane_client()?;
-        let before = record::read(&client).await.map_err(to_status)?;
+        let before = record::read_rollout_record(&client)
+            .await
+            .map_err(to_status)?;
         let last = before.as_ref().map(|stored| &stored.rollout);
         let open = last.filter(|one| {
             manifest.is_some() && one.digest == request.digest && !one.phase.has_ended()
         });
         let (started, mut refused) = match open.cloned() {
-            Some(open) if head.dry_run || self.release_cache.open(&open.digest).is_some() => {
+            Some(open)
+                if head.dry_run || self.release_cache.find_by_digest(&open.digest).is_some() =>
+            {
                 return Ok(RolloutStartOutcome::AlreadyOpen(open));
             }
             Some(open) => (Some(RolloutStartOutcome::AlreadyOpen(open)), Vec::new()),
@@ -164,7 +170,9 @@ impl RolloutController {
             manifest.and_then(|manifest| cache_guard.space_shortage(manifest)),
         );
         refused.extend(space_problem.map(|why| {
-            format!("{hostname} cannot cache the rollout's OS release for the other machines: {why}")
+            format!(
+                "{hostname} cannot cache the rollout's OS release for the other machines: {why}"
+            )
         }));
         let Some(started) = started.filter(|_| refused.is_empty()) else {
             return Ok(RolloutStartOutcome::Refused(refused));
@@ -174,7 +182,7 @@ impl RolloutController {
         }
         if manifest.is_some() {
             cache_guard
-                .receive(head, blobs, |percent| on_progress("receiving", percent))
+                .receive_and_replace(head, blobs, |percent| on_progress("receiving", percent))
                 .await?;
         }
         self.wake.wake();
@@ -196,7 +204,7 @@ impl RolloutController {
             stored.as_ref().map(|stored| stored.rollout.ordered_ms)
         };
         for _ in 0..MAX_WRITE_ATTEMPTS {
-            match record::write(
+            match record::seal_and_write_record(
                 client,
                 &rollout,
                 before.as_ref().map(|stored| stored.revision.as_str()),
@@ -210,7 +218,9 @@ impl RolloutController {
                         .map_err(to_status);
                 }
             }
-            let now = record::read(client).await.map_err(to_status)?;
+            let now = record::read_rollout_record(client)
+                .await
+                .map_err(to_status)?;
             if let Some(why) = now
                 .as_ref()
                 .and_then(|now| now.rollout.replacement_blocker())
@@ -233,7 +243,11 @@ async fn extended_gate_problems(
     listing: &ClusterListing,
     options: &RolloutSettings,
 ) -> Vec<String> {
-    let Some(gate) = options.gates.iter().find(|gate| gate.is_extended()) else {
+    let Some(gate) = options
+        .gates
+        .iter()
+        .find(|gate| gate.uses_extended_syntax())
+    else {
         return Vec::new();
     };
     let mut problems = Vec::new();
@@ -279,7 +293,7 @@ async fn run_preflight_checks(
     before: Option<&Rollout>,
 ) -> Result<(Option<Rollout>, Vec<String>), Status> {
     let machines = RolloutClient::new(entry).map_err(Status::failed_precondition)?;
-    let listing = cluster::list_machines(client, machines.list_etcd_machines(&[]).await)
+    let listing = cluster::list_machines(client, machines.list_dedicated_etcd_machines(&[]).await)
         .await
         .map_err(Status::unavailable)?;
     let release = head.map(|head| (head, request.version));
@@ -308,7 +322,7 @@ async fn run_preflight_checks(
         refused.extend(cluster::gate_closed_reason(client, gate).await.err());
     }
     Ok(
-        match Rollout::start(
+        match Rollout::create_after_preflight(
             request,
             entry.bundle.config.hostname().as_str(),
             before,

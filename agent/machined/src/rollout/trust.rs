@@ -31,7 +31,7 @@ pub(super) struct RecordVerifier {
 impl Default for RecordVerifier {
     fn default() -> Self {
         Self {
-            check: RecordTrustCheck::new(trial::upgraded_by_older_agent()),
+            check: RecordTrustCheck::new(trial::version_from_older_agent_upgrade()),
             older_agent: None,
         }
     }
@@ -48,7 +48,7 @@ impl RecordVerifier {
         let open = stored.filter(|stored| stored.rollout.needs_leader());
         if self
             .check
-            .check(open.map(|open| (&open.rollout, open.sealed)))
+            .evaluate_record_seal(open.map(|open| (&open.rollout, open.sealed)))
             == RecordTrust::Trusted
         {
             return Ok(true);
@@ -84,7 +84,7 @@ async fn has_older_agent(entry: &Arc<ConfigEntry>, client: &KubeClient) -> Resul
 }
 
 /// Marks an untrusted rollout as held, with an explanation, for status output.
-pub(super) fn mark_untrusted(mut rollout: Rollout) -> Rollout {
+pub(super) fn mark_held_as_untrusted(mut rollout: Rollout) -> Rollout {
     (rollout.phase, rollout.message) = (RolloutPhase::Held, UNTRUSTED_RECORD_MESSAGE.to_owned());
     rollout
 }

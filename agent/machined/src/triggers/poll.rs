@@ -59,9 +59,9 @@ async fn read(before: &PolledState) -> PolledState {
             low_space.map(|_| mount_point)
         });
     let full = full.collect();
-    let addresses = interfaces::addresses().into_iter().collect();
-    let nameservers = interfaces::nameservers();
-    let routes = routes::observe_routes()
+    let addresses = interfaces::host_addresses().into_iter().collect();
+    let nameservers = interfaces::upstream_dns_servers();
+    let routes = routes::observe_pod_routes()
         .await
         .seen()
         .cloned()

@@ -44,12 +44,12 @@ pub struct CrashLoopDetector(BTreeMap<String, RestartHistory>);
 impl CrashLoopDetector {
     /// Discards the restart history of `name`, because another component's failure caused those
     /// crashes.
-    pub fn forget(&mut self, name: &str) {
+    pub fn forget_restart_history(&mut self, name: &str) {
         self.0.remove(name);
     }
 
     /// Records the restart count of `name`. Returns the crash loop if the unit or pod is in one.
-    pub fn record(
+    pub fn record_restarts_and_detect_loop(
         &mut self,
         name: &str,
         observed: RestartCount,

@@ -10,9 +10,9 @@ use machine_node::ledger::WriteFailure;
 use machine_plan::desired::ETCD_UNIT;
 use machine_plan::etcd_health::NOSPACE_ALARM;
 use machine_plan::minor_versions::VersionMismatch;
-use machine_plan::observed::{FileSystemSpace, ObservedState, Probe, SlowWrites};
+use machine_plan::observed::{FileSystemSpace, ObservedState, Probe, SlowWalSyncStats};
 use machine_plan::recovery::format_secret_names;
-use machine_plan::render::find_manifest_path;
+use machine_plan::render::find_manifest_config_key;
 use machine_plan::stages::Stage;
 
 use super::kernel::RejectedKernelSetting;
@@ -158,7 +158,7 @@ pub fn detect_conditions(inputs: &ConditionInputs<'_>) -> Vec<Condition> {
         let condition = Condition::new(kind, stage.name, stage.message.clone());
         let object = stage.unapplied_object.as_ref();
         conditions.push(
-            match object.and_then(|object| find_manifest_path(inputs.config, object)) {
+            match object.and_then(|object| find_manifest_config_key(inputs.config, object)) {
                 Some(manifest_path) => condition
                     .with_next_step(format!("correct {manifest_path}, and apply the config")),
                 None => condition,
@@ -195,7 +195,7 @@ fn add_etcd_conditions(observed: &ObservedState, conditions: &mut Vec<Condition>
         conditions.push(Condition::new(ConditionKind::EtcdFull, "etcd", message));
     }
     if let Some(writes) = &observed.etcd.slow_writes {
-        let SlowWrites { slow, all, seconds } = writes;
+        let SlowWalSyncStats { slow, all, seconds } = writes;
         let message = format!(
             "{slow} of {all} writes to etcd's write-ahead log in {seconds} s took longer than 0.5 s; about 0.01 s is normal"
         );

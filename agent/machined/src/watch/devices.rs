@@ -3,11 +3,11 @@
 
 use machine_config::MachineConfig;
 
-use super::kernel::{RejectedKernelSetting, UnitLog};
+use super::kernel::{RejectedKernelSetting, UnitResultAndLog};
 
 /// The systemd units that apply `machine.udevRules`, `machine.watchdog`, `machine.kernelArguments`
 /// and `machine.swap`, in that order.
-pub const HARDWARE_UNITS: [&str; 4] = [
+pub const HARDWARE_SETTINGS_UNITS: [&str; 4] = [
     "machined-devices.service",
     "machined-watchdog.service",
     "machined-kernel-arguments.service",
@@ -18,7 +18,7 @@ pub const HARDWARE_UNITS: [&str; 4] = [
 /// failed.
 pub fn rejected_hardware_settings(
     config: &MachineConfig,
-    [rules, watchdog, arguments, swap]: &[UnitLog; 4],
+    [rules, watchdog, arguments, swap]: &[UnitResultAndLog; 4],
 ) -> Vec<RejectedKernelSetting> {
     let hardware = config.hardware();
     let mut found = Vec::new();
@@ -88,8 +88,10 @@ mod tests {
             "machine:\n  udevRules: ['A==\"b\", C=\"d\"', 'SUBSYSTEM=\"block\"']\n  watchdog: {timeout: 1m}\n",
             1,
         );
-        let config = machine_config::read(text.as_bytes()).unwrap().config;
-        let unit_log = |failed, lines: &[&str]| UnitLog {
+        let config = machine_config::parse_and_validate(text.as_bytes())
+            .unwrap()
+            .config;
+        let unit_log = |failed, lines: &[&str]| UnitResultAndLog {
             failed,
             log: lines.iter().map(|line| (*line).to_owned()).collect(),
         };

@@ -20,7 +20,7 @@ pub struct RejectedKernelSetting {
 
 /// The result and log of a systemd unit that applies kernel or hardware settings.
 #[derive(Debug, Default)]
-pub struct UnitLog {
+pub struct UnitResultAndLog {
     /// Whether the unit exited with an error. A missing kernel module does not cause one.
     pub failed: bool,
     /// The unit's last journal lines. Empty unless a setting may have failed.
@@ -29,10 +29,10 @@ pub struct UnitLog {
 
 /// Returns the config's sysctls and kernel modules that could not be applied. systemd silently
 /// skips a sysctl that the kernel lacks, so `exists` checks for its path below `/proc/sys`.
-pub fn rejected_settings(
+pub fn rejected_sysctls_and_modules(
     config: &MachineConfig,
-    sysctl: &UnitLog,
-    modules: &UnitLog,
+    sysctl: &UnitResultAndLog,
+    modules: &UnitResultAndLog,
     exists: impl Fn(&str) -> bool,
 ) -> Vec<RejectedKernelSetting> {
     let mut found = Vec::new();
@@ -124,16 +124,21 @@ cluster:
   kubernetesVersion: v1.37.3
 ";
 
-    fn rejected_names_and_reasons(sysctl: &UnitLog, modules: &UnitLog) -> Vec<(String, String)> {
-        let config = machine_config::read(CONFIG.as_bytes()).unwrap().config;
+    fn rejected_names_and_reasons(
+        sysctl: &UnitResultAndLog,
+        modules: &UnitResultAndLog,
+    ) -> Vec<(String, String)> {
+        let config = machine_config::parse_and_validate(CONFIG.as_bytes())
+            .unwrap()
+            .config;
         let exists = |path: &str| path != "vm/no_such";
-        let found = rejected_settings(&config, sysctl, modules, exists).into_iter();
+        let found = rejected_sysctls_and_modules(&config, sysctl, modules, exists).into_iter();
         found.map(|refused| (refused.name, refused.why)).collect()
     }
 
-    fn unit_log(failed: bool, lines: &[&str]) -> UnitLog {
+    fn unit_log(failed: bool, lines: &[&str]) -> UnitResultAndLog {
         let log = lines.iter().map(|line| (*line).to_owned()).collect();
-        UnitLog { failed, log }
+        UnitResultAndLog { failed, log }
     }
 
     #[test]
@@ -164,11 +169,16 @@ cluster:
     #[test]
     fn failure_unrelated_to_the_config_is_reported_under_the_unit_name() {
         let config = CONFIG.replace(", vm.no_such: \"1\"", "");
-        let config = machine_config::read(config.as_bytes()).unwrap().config;
-        let quiet = UnitLog::default();
-        assert_eq!(rejected_settings(&config, &quiet, &quiet, |_| true), []);
+        let config = machine_config::parse_and_validate(config.as_bytes())
+            .unwrap()
+            .config;
+        let quiet = UnitResultAndLog::default();
+        assert_eq!(
+            rejected_sysctls_and_modules(&config, &quiet, &quiet, |_| true),
+            []
+        );
         let modules = unit_log(true, &["Failed to insert module 'overlay': No such device"]);
-        let found = rejected_settings(&config, &quiet, &modules, |_| true);
+        let found = rejected_sysctls_and_modules(&config, &quiet, &modules, |_| true);
         assert_eq!(found[0].name, MODULES_LOAD_UNIT);
         assert!(found[0].why.contains("'overlay'"));
     }

@@ -5,9 +5,9 @@ use std::time::Duration;
 use machine_node::conditions::ConditionKind;
 use machine_plan::desired::ETCD_UNIT;
 use machine_plan::etcd_health::MemberStatus;
-use machine_plan::membership::{MemberId, Membership};
+use machine_plan::membership::{EtcdMembershipRecord, MemberId};
 use machine_plan::observed::{
-    EndpointOutage, FileSystemSpace, ObservedState, ObservedUnit, Probe, SlowWrites,
+    EndpointOutage, FileSystemSpace, ObservedState, ObservedUnit, Probe, SlowWalSyncStats,
 };
 
 use super::*;
@@ -44,7 +44,9 @@ fn default_inputs(observed: &ObservedState) -> ConditionInputs<'_> {
 fn config(lines: &str) -> machine_config::MachineConfig {
     let text = include_str!("../../../config/tests/documents/accepted/least.yaml");
     let text = text.replacen("cluster:\n", &format!("cluster:\n{lines}"), 1);
-    machine_config::read(text.as_bytes()).unwrap().config
+    machine_config::parse_and_validate(text.as_bytes())
+        .unwrap()
+        .config
 }
 
 #[test]
@@ -240,7 +242,11 @@ fn crash_loop_condition_includes_the_log_and_exit_status() {
     );
     assert_eq!(found[0].log, ["F no"]);
     assert!(found[0].next_step.contains("logs kubelet.service"));
-    assert!(found[0].raised_message().ends_with("\nmachined:   | F no"));
+    assert!(
+        found[0]
+            .console_text_when_raised()
+            .ends_with("\nmachined:   | F no")
+    );
 }
 
 fn restart_count(restarts: u32, up: bool) -> RestartCount {
@@ -256,7 +262,7 @@ fn crash_loop_is_reported_until_the_unit_stays_up() {
     let mut crashes = CrashLoopDetector::default();
     let mut at = |seconds, restarts, up| {
         let now = Duration::from_secs(seconds);
-        crashes.record("kubelet.service", restart_count(restarts, up), now)
+        crashes.record_restarts_and_detect_loop("kubelet.service", restart_count(restarts, up), now)
     };
     assert_eq!(at(0, 0, true), None);
     assert_eq!(at(5, 1, true), None);
@@ -277,7 +283,7 @@ fn crash_loop_is_reported_until_the_unit_stays_up() {
 fn deliberate_restart_clears_a_crash_loop_immediately() {
     let mut crashes = CrashLoopDetector::default();
     let mut at = |seconds, restarts, up| {
-        crashes.record(
+        crashes.record_restarts_and_detect_loop(
             "x",
             restart_count(restarts, up),
             Duration::from_secs(seconds),
@@ -297,7 +303,7 @@ fn deliberate_restart_clears_a_crash_loop_immediately() {
 fn restarts_caused_by_another_component_are_not_a_crash_loop() {
     let mut crashes = CrashLoopDetector::default();
     let note = |crashes: &mut CrashLoopDetector, restarts, seconds| {
-        crashes.record(
+        crashes.record_restarts_and_detect_loop(
             "kube-scheduler",
             restart_count(restarts, true),
             Duration::from_secs(seconds),
@@ -305,7 +311,7 @@ fn restarts_caused_by_another_component_are_not_a_crash_loop() {
     };
     assert_eq!(note(&mut crashes, 0, 0), None);
     // The scheduler exited three times because the API server was down.
-    crashes.forget("kube-scheduler");
+    crashes.forget_restart_history("kube-scheduler");
     assert_eq!(note(&mut crashes, 3, 60), None);
     assert!(note(&mut crashes, 6, 120).is_some());
 }
@@ -314,8 +320,9 @@ static CONSOLE_LINES: Mutex<Vec<String>> = Mutex::new(Vec::new());
 
 #[test]
 fn condition_is_printed_once_when_raised_and_once_when_resolved() {
-    let board =
-        StatusBoard::with_console(|text| CONSOLE_LINES.lock().unwrap().push(text.to_owned()));
+    let board = StatusBoard::with_condition_console_output(|text| {
+        CONSOLE_LINES.lock().unwrap().push(text.to_owned())
+    });
     let full = |message: &str| Condition::new(ConditionKind::DiskFull, "/var", message);
     let other = Condition::new(ConditionKind::BusUnavailable, "system bus", "away");
     board.set_conditions(ConditionSource::Reconciler, vec![full("9 MiB")]);
@@ -333,7 +340,7 @@ fn condition_is_printed_once_when_raised_and_once_when_resolved() {
     assert_eq!(reported.matches("disk-full /var: 9 MiB").count(), 1);
     assert_eq!(reported.matches("disk-full /var").count(), 2);
     assert!(reported.contains("machined: disk-full /var is resolved"));
-    let (events, _) = board.events_from(0);
+    let (events, _) = board.replay_events_and_subscribe(0);
     let of_disk = events.iter().filter(|event| event.object == "/var");
     let rendered: Vec<_> = of_disk.map(|event| event.message.as_str()).collect();
     assert_eq!(rendered, ["disk-full: 9 MiB", "disk-full: resolved"]);
@@ -342,7 +349,7 @@ fn condition_is_printed_once_when_raised_and_once_when_resolved() {
 #[test]
 fn etcd_full_and_slow_conditions_include_measurements() {
     let id = MemberId(1);
-    let joined = Membership::from_member_list(&[], id, "cp1", true);
+    let joined = EtcdMembershipRecord::from_member_list(&[], id, "cp1", true);
     let filled = |used: u64, alarm: &[&str]| {
         let mut observed = ObservedState::default();
         observed.etcd.membership = Probe::Seen(joined.clone());
@@ -372,7 +379,7 @@ fn etcd_full_and_slow_conditions_include_measurements() {
         "etcd-full: etcd's database uses 10 MiB of its 2048 MiB quota, and etcd rejects writes"
     );
     let mut slow = ObservedState::default();
-    slow.etcd.slow_writes = Some(SlowWrites {
+    slow.etcd.slow_writes = Some(SlowWalSyncStats {
         slow: 12,
         all: 300,
         seconds: 61,

@@ -315,12 +315,12 @@ impl Disk {
 fn replaced_file_has_old_or_new_content_after_any_power_cut() {
     let steps = |path: &Path| {
         crate::durable::steps::record(usize::MAX);
-        crate::durable::replace(path, b"new!", 0o600).unwrap();
+        crate::durable::write_atomically(path, b"new!", 0o600).unwrap();
         crate::durable::steps::recorded()
     };
     let scratch = crate::testing::Scratch::new();
     let path = scratch.path().join("file");
-    crate::durable::replace(&path, b"old", 0o600).unwrap();
+    crate::durable::write_atomically(&path, b"old", 0o600).unwrap();
     let before = read(&[scratch.path()]);
     let steps = steps(&path);
     let content = |tree: &Tree| match tree.get(&path) {

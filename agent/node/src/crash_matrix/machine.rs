@@ -99,8 +99,8 @@ pub(super) fn document() -> String {
 
 /// Returns a control plane config with a virtual IP, which also enables the load balancer.
 pub(super) fn with_virtual_ip() -> String {
-    let secrets = generate::new_secrets(std::time::SystemTime::now()).unwrap();
-    let secrets = machine_config::read_secrets(secrets.expose().as_bytes()).unwrap();
+    let secrets = generate::generate_secrets_yaml(std::time::SystemTime::now()).unwrap();
+    let secrets = machine_config::parse_secrets_file(secrets.expose().as_bytes()).unwrap();
     let description = ClusterDescription {
         name: "demo".to_owned(),
         endpoint: format!("{VIRTUAL_IP}:6443"),
@@ -112,7 +112,8 @@ pub(super) fn with_virtual_ip() -> String {
         }],
         ..ClusterDescription::default()
     };
-    let documents = generate::node_documents(&description, &secrets, std::time::SystemTime::now());
+    let documents =
+        generate::generate_node_documents(&description, &secrets, std::time::SystemTime::now());
     documents.unwrap()[0].to_yaml_stream().expose().to_owned()
 }
 
@@ -149,7 +150,7 @@ impl SystemState {
     }
 
     pub(super) async fn capture(bench: &Bench, unit_names: Units) -> Self {
-        let Probe::Seen(mut routes) = routes::observe_routes().await else {
+        let Probe::Seen(mut routes) = routes::observe_pod_routes().await else {
             panic!("cannot read the routes")
         };
         routes.sort();
@@ -172,10 +173,10 @@ impl SystemState {
     pub(super) async fn restore(&self, bench: &Bench, unit_names: Units) {
         facts::set_hostname(&self.hostname).unwrap();
         let now = Self::capture(bench, unit_names).await;
-        routes::update_routes(&self.routes, &[]).await.unwrap();
+        routes::update_pod_routes(&self.routes, &[]).await.unwrap();
         let other = now.routes.iter().filter(|r| !self.routes.contains(r));
         let other: Vec<_> = other.cloned().collect();
-        routes::update_routes(&[], &other).await.unwrap();
+        routes::update_pod_routes(&[], &other).await.unwrap();
         for unit in unit_names.iter().copied() {
             let state = |all: &Self| all.units.iter().find(|u| u.0 == unit).map(|u| u.1.clone());
             let (actual, wanted) = (state(&now), state(self));
@@ -234,22 +235,22 @@ impl Agent {
                 Arc::clone(&ledger),
                 Arc::default(),
                 OperationStore::new(
-                    Path::new(crate::paths::NOTES_DIR),
+                    Path::new(crate::paths::PER_BOOT_NOTES_DIR),
                     &Path::new(STATE).join("ledger"),
                     Arc::new(|_, _| {}),
                 ),
             ),
-            entry: ledger.current().unwrap(),
+            entry: ledger.active_config().unwrap(),
             ledger,
         }
     }
 
     /// Observes the machine and returns the stage's verdict.
     pub(super) async fn stage_verdict(&self, stage: Stage, mock: MockObservations) -> Verdict {
-        let facts = self.node.facts(&self.entry);
+        let facts = self.node.collect_host_facts(&self.entry);
         let bundle = &self.entry.bundle;
         let secrets = bundle.secrets.as_ref().unwrap();
-        let joined = self.ledger.membership().unwrap();
+        let joined = self.ledger.etcd_membership().unwrap();
         let desired = DesiredState::new(&bundle.config, secrets, &facts, None, joined.as_ref());
         let mut observed = Box::pin(self.node.observe(&self.entry, &desired, &facts)).await;
         mock(&desired, &mut observed);

@@ -12,28 +12,32 @@ fn pinned_minor_versions_and_their_backup_survive_a_crash_at_any_step() {
     let scratch = Scratch::new();
     let roots = [scratch.path()];
     let folder = scratch.path().join("ledger");
-    let open = || Ledger::open(&folder, crate::boot::clock()).unwrap();
+    let open = || Ledger::open(&folder, crate::boot::ledger_clock_fn()).unwrap();
     let [old, new] = [r#"{"apiServer":36}"#, r#"{"apiServer":37}"#]
         .map(|text| serde_json::from_str::<PinnedVersions>(text).unwrap());
-    assert!(open().change_pins(|_| old.clone()).unwrap());
+    assert!(open().update_pinned_versions(|_| old.clone()).unwrap());
 
     let (ledger, before) = (open(), disk::read(&roots));
     steps::record(usize::MAX);
-    assert!(ledger.change_pins(|_| new.clone()).unwrap());
+    assert!(ledger.update_pinned_versions(|_| new.clone()).unwrap());
     let taken = steps::recorded();
     for count in 0..=taken.len() {
         let mut trees = disk::after_power_cut(&before, &taken[..count]);
         trees.insert(disk::after_kill(&before, &taken[..count]));
         for tree in trees {
             disk::restore(&roots, &tree);
-            let found = open().pins();
+            let found = open().pinned_versions();
             assert!(
                 found == new || found == old && count < taken.len(),
                 "after step {count}: {found:?}"
             );
-            assert!(!open().change_pins(|pins| pins).unwrap());
-            durable::remove(&folder.join("minors")).unwrap();
-            assert_eq!(open().pins(), found, "the backup file, after step {count}");
+            assert!(!open().update_pinned_versions(|pins| pins).unwrap());
+            durable::remove_without_sync(&folder.join("minors")).unwrap();
+            assert_eq!(
+                open().pinned_versions(),
+                found,
+                "the backup file, after step {count}"
+            );
         }
     }
 }

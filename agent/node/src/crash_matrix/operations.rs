@@ -5,7 +5,7 @@ use std::path::Path;
 
 use machine_plan::action::Action;
 use machine_plan::machine_operation::{MachineOperation, MachineOperationKind};
-use machine_plan::reset::WipeTargets;
+use machine_plan::reset::ExtraWipeTargets;
 use machine_plan::stages::Stage;
 
 use super::disk::{self, Tree};
@@ -45,7 +45,7 @@ async fn requests_after_restart(bench: &Bench, tree: &Tree) -> Vec<String> {
     disk::restore(&disk::roots(), tree);
     bench.take_requests();
     let agent = Agent::start(bench);
-    if agent.node.operations.in_progress() {
+    if agent.node.operations.has_open_or_pending_operation() {
         run_operation(&agent, None, |_| false).await;
     }
     bench.take_requests()
@@ -61,7 +61,7 @@ fn test_crash_at_every_step(kind: MachineOperationKind, expected: &'static [&'st
     machine::run_isolated(Bench::scripted, async move |bench| {
         bench.write(&UNITS.map(|unit| (unit, Behaviour::Works)));
         drop(cluster::enrolled(Path::new(STATE), &machine::document()));
-        crate::durable::make_directories(Path::new(crate::paths::NOTES_DIR)).unwrap();
+        crate::durable::make_directories(Path::new(crate::paths::PER_BOOT_NOTES_DIR)).unwrap();
         let survives_reboot = matches!(kind, MachineOperationKind::Reset(_));
         let operation = MachineOperation {
             id: "o".to_owned(),
@@ -194,9 +194,9 @@ fn upgrade_or_rollback_resumes_after_kill_but_not_after_power_cut() {
 #[test]
 fn reset_resumes_after_kill_or_power_cut() {
     test_crash_at_every_step(
-        MachineOperationKind::Reset(WipeTargets {
+        MachineOperationKind::Reset(ExtraWipeTargets {
             etcd: true,
-            ..WipeTargets::default()
+            ..ExtraWipeTargets::default()
         }),
         &["machined-reset@start.service", "reboot"],
     );
@@ -216,8 +216,11 @@ fn upgrade_is_cancelled_without_reboot_if_next_boot_cannot_be_prepared() {
         run_operation(&agent, Some(&operation), |_| false).await;
         assert_eq!(bench.take_requests(), UNITS[..2]);
         assert!(
-            !agent.node.operations.in_progress()
-                && !Agent::start(&bench).node.operations.in_progress()
+            !agent.node.operations.has_open_or_pending_operation()
+                && !Agent::start(&bench)
+                    .node
+                    .operations
+                    .has_open_or_pending_operation()
         );
     });
 }

@@ -462,7 +462,7 @@ fn crash_matrix_doc_is_up_to_date_and_its_tests_exist() {
     let path = root.join("docs/crash-matrix.md");
     let page = page();
     if std::env::var_os("UPDATE").is_some() {
-        crate::durable::replace(&path, page.as_bytes(), 0o644).unwrap();
+        crate::durable::write_atomically(&path, page.as_bytes(), 0o644).unwrap();
     }
     let written = std::fs::read_to_string(&path).unwrap_or_default();
     assert!(

@@ -5,7 +5,7 @@ use machine_plan::action::Action;
 use machine_plan::desired::objects_digest;
 use machine_plan::observed::{ObservedNode, ObservedState, Probe};
 use machine_plan::release::OsVersion;
-use machine_plan::render::DNS_NOT_READY;
+use machine_plan::render::DNS_NOT_READY_TAINT;
 use machine_plan::stages::{Stage, plan_single_stage};
 use machine_plan::verdict::Verdict;
 use serde_json::json;
@@ -81,7 +81,7 @@ async fn apply_objects_survives_a_crash_at_any_step() {
         let some = &objects[..count];
         cluster
             .kube
-            .apply(
+            .server_side_apply_objects(
                 &cluster.access,
                 some,
                 &cluster.desired.objects.cluster_owned,
@@ -93,7 +93,7 @@ async fn apply_objects_survives_a_crash_at_any_step() {
     }
     cluster
         .kube
-        .apply(
+        .server_side_apply_objects(
             &cluster.access,
             objects,
             &cluster.desired.objects.cluster_owned,
@@ -108,23 +108,23 @@ async fn apply_objects_survives_a_crash_at_any_step() {
     // removes the marker.
     let scratch = Scratch::new();
     let path = scratch.path().join("machined/applied");
-    files::set_note(&scratch.path().join("other"), "there").unwrap();
+    files::write_per_boot_note(&scratch.path().join("other"), "there").unwrap();
     let before = disk::read(&[scratch.path()]);
     steps::record(usize::MAX);
-    files::set_note(&path, &digest).unwrap();
+    files::write_per_boot_note(&path, &digest).unwrap();
     let recorded = steps::recorded();
     for count in 0..=recorded.len() {
         let left = disk::after_kill(&before, &recorded[..count]);
         disk::restore(&[scratch.path()], &left);
-        match files::read_note(&path) {
+        match files::read_per_boot_note(&path) {
             None => assert_eq!(plan_with(None), all),
             marker => assert_eq!(plan_with(marker), []),
         }
     }
-    assert_eq!(files::read_note(&path).as_ref(), Some(&digest));
+    assert_eq!(files::read_per_boot_note(&path).as_ref(), Some(&digest));
     cluster
         .kube
-        .apply(
+        .server_side_apply_objects(
             &cluster.access,
             objects,
             &cluster.desired.objects.cluster_owned,
@@ -148,7 +148,7 @@ async fn node_updates_are_idempotent_after_a_crash() {
     let cluster = ControlPlane::start().await;
     let (kube, access) = (&cluster.kube, &cluster.access);
     let client = kube.client(access).unwrap();
-    let first = json!([{ "key": DNS_NOT_READY, "effect": "NoSchedule" }]);
+    let first = json!([{ "key": DNS_NOT_READY_TAINT, "effect": "NoSchedule" }]);
     let manifest = json!({
         "apiVersion": "v1",
         "kind": "Node",

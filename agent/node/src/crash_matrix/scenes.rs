@@ -5,7 +5,7 @@ use std::path::Path;
 
 use machine_plan::desired::{DesiredState, objects_digest};
 use machine_plan::etcd_operation::{EtcdOperationKind, RecoverySource};
-use machine_plan::membership::{EtcdMember, MemberId, Membership};
+use machine_plan::membership::{EtcdMember, EtcdMembershipRecord, MemberId};
 use machine_plan::observed::{ObservedPeerNode, ObservedState, Probe};
 use machine_plan::stages::Stage;
 
@@ -169,7 +169,7 @@ pub(super) const fn restore_etcd() -> Scenario {
         prepare: |agent| {
             make_etcd_member(agent);
             let snapshot = agent.ledger.etcd_snapshot_path("aa");
-            durable::replace(&snapshot, b"snapshot", 0o600).unwrap();
+            durable::write_atomically(&snapshot, b"snapshot", 0o600).unwrap();
             let from = RecoverySource::Snapshot {
                 sha256: "aa".to_owned(),
             };
@@ -239,19 +239,19 @@ fn api_server_stopped(_: &DesiredState, observed: &mut ObservedState) {
 fn put(path: &str, text: &str) {
     let path = Path::new(path);
     durable::make_directories(path.parent().unwrap()).unwrap();
-    durable::replace(path, text.as_bytes(), 0o644).unwrap();
+    durable::write_atomically(path, text.as_bytes(), 0o644).unwrap();
 }
 
 fn make_etcd_member(agent: &Agent) {
     put("/var/lib/etcd/member/wal/0.wal", "old");
-    let joined = Membership {
-        version: Membership::VERSION,
+    let joined = EtcdMembershipRecord {
+        version: EtcdMembershipRecord::VERSION,
         id: MemberId(7),
         initial_cluster: vec![("cp1".to_owned(), "https://10.0.2.15:2380".to_owned())],
         voter: true,
         boot: None,
     };
-    agent.ledger.store_membership(&joined).unwrap();
+    agent.ledger.store_etcd_membership(&joined).unwrap();
 }
 
 fn request_etcd_operation(agent: &Agent, verb: EtcdOperationKind) {

@@ -26,16 +26,16 @@ use crate::etcd::cluster::EtcdClient;
 use crate::time::now_ms;
 pub use conditions::backup_conditions;
 use folder::{BackupDirectory, BackupMetadata};
-use job::{BackupJob, HelperProcess};
+use job::{BackupHelperProcess, BackupJob};
 
 /// The systemd unit and the files of the helper process that takes backups.
-pub(crate) const BACKUP_HELPER: HelperProcess = HelperProcess {
+pub(crate) const BACKUP_HELPER: BackupHelperProcess = BackupHelperProcess {
     unit: "machined-etcd-backup.service",
     job_file: "etcd-backup.json",
     result_file: "etcd-backup-end.json",
 };
 /// The systemd unit and the files of the helper process that uploads backups.
-pub(crate) const UPLOAD_HELPER: HelperProcess = HelperProcess {
+pub(crate) const UPLOAD_HELPER: BackupHelperProcess = BackupHelperProcess {
     unit: "machined-etcd-send.service",
     job_file: "etcd-send.json",
     result_file: "etcd-send-end.json",
@@ -72,14 +72,14 @@ impl Default for BackupJobExecutor {
 /// result file.
 pub async fn run_backup_job() -> anyhow::Result<()> {
     BACKUP_HELPER
-        .run(async |job| BackupJobExecutor::default().run_backup(job).await)
+        .run_job_from_file(async |job| BackupJobExecutor::default().run_backup(job).await)
         .await
 }
 
 /// Implements `machined etcd-send`: uploads pending backups to S3, and writes the result file.
 pub async fn run_upload_job() -> anyhow::Result<()> {
     UPLOAD_HELPER
-        .run(async |job| BackupJobExecutor::default().run_upload(job).await)
+        .run_job_from_file(async |job| BackupJobExecutor::default().run_upload(job).await)
         .await
 }
 
@@ -153,7 +153,7 @@ impl BackupJobExecutor {
     ) -> Result<Option<()>, BackupFailure> {
         let partial_path = self.folder.partial_path(name);
         let received = receive::download_snapshot(self, job, &partial_path).await?;
-        let scratch = self.folder.scratch_dir();
+        let scratch = self.folder.test_restore_dir();
         let binary_dir = job
             .programs
             .as_ref()
@@ -178,7 +178,7 @@ impl BackupJobExecutor {
             };
         }
         let metadata = BackupMetadata {
-            version: BackupMetadata::VERSION,
+            version: BackupMetadata::METADATA_FORMAT_VERSION,
             name: name.to_owned(),
             machine: job.machine.clone(),
             taken,
@@ -189,17 +189,20 @@ impl BackupJobExecutor {
             proven: now_secs(),
             sent: None,
         };
-        let done = self.folder.commit(&metadata).and_then(|()| {
-            let names: Vec<_> = self
-                .folder
-                .list()?
-                .into_iter()
-                .map(|backup| backup.name)
-                .collect();
-            let names: Vec<_> = names.iter().map(String::as_str).collect();
-            let mut expired = backups_to_prune(&names, taken, job.keep).into_iter();
-            expired.try_for_each(|name| self.folder.remove(name))
-        });
+        let done = self
+            .folder
+            .commit_verified_backup(&metadata)
+            .and_then(|()| {
+                let names: Vec<_> = self
+                    .folder
+                    .list_complete_backups()?
+                    .into_iter()
+                    .map(|backup| backup.name)
+                    .collect();
+                let names: Vec<_> = names.iter().map(String::as_str).collect();
+                let mut expired = backups_to_prune(&names, taken, job.keep).into_iter();
+                expired.try_for_each(|name| self.folder.remove_backup(name))
+            });
         done.map_err(|error| {
             backup_failure(format!(
                 "cannot store backup {name} in {}, or remove older etcd backups there: {error}",

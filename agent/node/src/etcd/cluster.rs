@@ -26,7 +26,7 @@ use machine_plan::backup::ObservedBackupRecord;
 use machine_plan::etcd_health::ObservedMember;
 use machine_plan::etcd_operation::EtcdOperation;
 use machine_plan::maintenance_lock::ObservedLock;
-use machine_plan::membership::{EtcdMember, MemberId, Membership};
+use machine_plan::membership::{EtcdMember, EtcdMembershipRecord, MemberId};
 use machine_plan::observed::Probe;
 use tonic::Code;
 
@@ -37,10 +37,11 @@ use crate::ledger::Ledger;
 use backup::parse_backup_record;
 use change::MemberChangeLock;
 use connection::{
-    RequestError, describe_error, describe_member_error, is_already_voter_error, with_timeout,
+    RequestErrorMessage, describe_error, describe_member_error, is_already_voter_error,
+    with_timeout,
 };
 use maintenance_lock::parse_lock;
-pub use peers::EtcdPeers;
+pub use peers::MembersToQuery;
 pub use report::MembersReport;
 pub use secrets::{filter_undecryptable, secrets_key_prefix};
 
@@ -127,12 +128,12 @@ impl EtcdClient {
     /// Lists all members, as reported by the first voter that responds. Returns `Absent` if
     /// `addresses` is empty.
     pub async fn members(&self, addresses: &BTreeSet<IpAddr>) -> Probe<Vec<EtcdMember>> {
-        self.query_cluster(addresses).await.members
+        self.query_members_report(addresses).await.members
     }
 
     /// Queries the members with their status, the alarms, the maintenance lock and the backup
     /// record.
-    pub async fn query_cluster(&self, addresses: &BTreeSet<IpAddr>) -> MembersReport {
+    pub async fn query_members_report(&self, addresses: &BTreeSet<IpAddr>) -> MembersReport {
         if addresses.is_empty() {
             return MembersReport::EMPTY;
         }
@@ -149,7 +150,8 @@ impl EtcdClient {
                 } else {
                     Vec::new()
                 };
-                let (alarms, alarms_left) = maintenance::partition_alarms(&observed, alarms);
+                let (alarms, alarms_left) =
+                    maintenance::split_current_and_stale_alarms(&observed, alarms);
                 let reported = |observed: &ObservedMember| {
                     Some((observed.member.id, observed.told.seen()?.clone()))
                 };
@@ -174,7 +176,7 @@ impl EtcdClient {
 
     /// Adds this machine as a learner, unless a member already has its peer URL, and stores the
     /// membership in the ledger.
-    pub async fn join(
+    pub async fn join_as_learner(
         &self,
         addresses: &BTreeSet<IpAddr>,
         name: &str,
@@ -231,13 +233,13 @@ impl EtcdClient {
         let own = own
             .ok_or_else(|| fail("the new member is missing from etcd's member list".to_owned()))?;
         let boot = crate::boot::boot_id();
-        let membership =
-            Membership::from_member_list(&members, own.id, name, false).added_in_boot(&boot);
-        Ok(ledger.store_membership(&membership)?)
+        let membership = EtcdMembershipRecord::from_member_list(&members, own.id, name, false)
+            .with_added_in_boot(&boot);
+        Ok(ledger.store_etcd_membership(&membership)?)
     }
 
     /// Promotes a learner to a voting member. Succeeds if the member already votes.
-    pub async fn promote(
+    pub async fn promote_learner(
         &self,
         addresses: &BTreeSet<IpAddr>,
         id: MemberId,
@@ -299,7 +301,7 @@ impl EtcdClient {
     }
 
     /// Removes a member from the cluster. Succeeds if the member is already gone.
-    pub async fn remove(
+    pub async fn remove_member(
         &self,
         addresses: &BTreeSet<IpAddr>,
         id: MemberId,
@@ -354,7 +356,10 @@ impl EtcdClient {
     // Connects to the first member that completes a linearizable read and then lists the members.
     // The read proves quorum: a member list alone may be stale if it comes from a learner or a
     // partitioned member.
-    async fn connect_to_voter(&self, addresses: &BTreeSet<IpAddr>) -> Result<Voter, RequestError> {
+    async fn connect_to_voter(
+        &self,
+        addresses: &BTreeSet<IpAddr>,
+    ) -> Result<Voter, RequestErrorMessage> {
         let requests = addresses.iter().map(|ip| async move {
             let mut client = self.connect(*ip).await?;
             let response = async {
@@ -370,7 +375,7 @@ impl EtcdClient {
             };
             let (keys, list) = response.await.map_err(|e| describe_member_error(*ip, e))?;
             let (lock, backup) = (parse_lock(keys.kvs()), parse_backup_record(keys.kvs()));
-            Ok::<_, RequestError>(Voter::new(*ip, &list, lock, backup, client))
+            Ok::<_, RequestErrorMessage>(Voter::new(*ip, &list, lock, backup, client))
         });
         let mut requests: FuturesUnordered<_> = requests.collect();
         if requests.is_empty() {
@@ -394,7 +399,7 @@ impl Default for EtcdClient {
 }
 
 /// Returns the addresses of the other members in the stored membership.
-pub fn stored_peer_addresses(membership: &Membership, own_url: &str) -> BTreeSet<IpAddr> {
+pub fn stored_peer_addresses(membership: &EtcdMembershipRecord, own_url: &str) -> BTreeSet<IpAddr> {
     let others = membership.initial_cluster.iter();
     let others = others.filter(|(_, url)| url != own_url);
     others.filter_map(|(_, url)| ip_of_url(url)).collect()

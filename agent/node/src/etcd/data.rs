@@ -7,10 +7,10 @@ use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use machine_plan::etcd_operation::RecoverySource;
-use machine_plan::observed::{Probe, RestoreProgress};
+use machine_plan::observed::{EtcdRestoreProgress, Probe};
 use machine_plan::render::ETCD_DATA_DIR;
 use machine_plan::snapshot::{
-    DataVersions, EncryptedValue, read_data_versions, sample_encrypted_values,
+    EncryptedValue, SnapshotMinorVersions, read_snapshot_minor_versions, sample_encrypted_values,
 };
 use rustix::fs::{FlockOperation, flock};
 
@@ -36,13 +36,13 @@ pub struct EtcdDataDir(PathBuf);
 
 impl Default for EtcdDataDir {
     fn default() -> Self {
-        Self::at(ETCD_DATA_DIR)
+        Self::at_path(ETCD_DATA_DIR)
     }
 }
 
 impl EtcdDataDir {
     /// Uses the directory at the given path instead of the default location.
-    pub fn at(folder: impl Into<PathBuf>) -> Self {
+    pub fn at_path(folder: impl Into<PathBuf>) -> Self {
         Self(folder.into())
     }
 
@@ -63,18 +63,18 @@ impl EtcdDataDir {
     }
 
     /// Returns how far the given recovery operation has restored its data.
-    pub fn restore_progress(&self, operation_id: &str) -> RestoreProgress {
+    pub fn restore_progress(&self, operation_id: &str) -> EtcdRestoreProgress {
         let complete = self.complete_restore_dir(operation_id);
         match (complete.join(MEMBER_DIR).exists(), complete.exists()) {
-            (true, _) => RestoreProgress::Whole,
+            (true, _) => EtcdRestoreProgress::Whole,
             // The restored data has been moved out of this directory into place.
-            (false, true) => RestoreProgress::InPlace,
-            (false, false) => RestoreProgress::Nothing,
+            (false, true) => EtcdRestoreProgress::InPlace,
+            (false, false) => EtcdRestoreProgress::Nothing,
         }
     }
 
     /// Returns the IDs of the operations that have set data aside, oldest first.
-    pub fn set_aside_ids(&self) -> Vec<String> {
+    pub fn set_aside_operation_ids(&self) -> Vec<String> {
         let entries = std::fs::read_dir(&self.0).into_iter().flatten().flatten();
         let names = entries.map(|entry| entry.file_name().to_string_lossy().into_owned());
         let operation_ids =
@@ -90,7 +90,10 @@ impl EtcdDataDir {
     }
 
     /// Reads the encrypted Secrets from the data that the given operation set aside.
-    pub fn encrypted_secrets(&self, operation_id: &str) -> Result<Vec<EncryptedValue>, String> {
+    pub fn sample_set_aside_secrets(
+        &self,
+        operation_id: &str,
+    ) -> Result<Vec<EncryptedValue>, String> {
         sample_encrypted_values(reader(&database_in(&self.set_aside_dir(operation_id)))?)
     }
 
@@ -101,13 +104,13 @@ impl EtcdDataDir {
     }
 
     /// Reads which versions wrote the database. This blocks while it scans the whole file.
-    pub fn versions(&self) -> Result<DataVersions, String> {
-        read_data_versions(reader(&self.current_database())?)
+    pub fn read_database_versions(&self) -> Result<SnapshotMinorVersions, String> {
+        read_snapshot_minor_versions(reader(&self.current_database())?)
     }
 
     /// Removes the leftovers of an earlier attempt, and returns the environment file for the unit
     /// that restores the data.
-    pub fn prepare_restore(
+    pub fn prepare_restore_env_file(
         &self,
         operation: &str,
         from: &RecoverySource,
@@ -116,7 +119,7 @@ impl EtcdDataDir {
         ledger: &Ledger,
     ) -> Result<String, NodeError> {
         let part = self.partial_restore_dir(operation);
-        match durable::remove_all(&part) {
+        match durable::remove_tree_without_sync(&part) {
             Err(e) if e.kind() != ErrorKind::NotFound => {
                 return Err(file_error("remove", &part, e));
             }
@@ -146,7 +149,7 @@ impl EtcdDataDir {
     }
 
     /// Syncs the restored data to disk and renames it to mark it complete.
-    pub fn commit_restore(&self, operation_id: &str) -> Result<(), NodeError> {
+    pub fn sync_and_mark_restore_complete(&self, operation_id: &str) -> Result<(), NodeError> {
         let part = self.partial_restore_dir(operation_id);
         durable::sync_tree(&part).map_err(|e| file_error("sync", &part, e))?;
         self.rename(&part, &self.complete_restore_dir(operation_id))
@@ -156,7 +159,7 @@ impl EtcdDataDir {
     /// restore is complete.
     pub fn install_restored(&self, operation_id: &str, ledger: &Ledger) -> Result<(), NodeError> {
         let complete = self.complete_restore_dir(operation_id);
-        if self.restore_progress(operation_id) != RestoreProgress::Whole {
+        if self.restore_progress(operation_id) != EtcdRestoreProgress::Whole {
             return Ok(());
         }
         self.set_aside(operation_id, ledger)?;
@@ -167,7 +170,7 @@ impl EtcdDataDir {
     /// Sets the current data aside. The stored membership is removed first: it can be rediscovered
     /// while the data exists, but must never be used without the data.
     pub fn set_aside(&self, operation_id: &str, ledger: &Ledger) -> Result<(), NodeError> {
-        ledger.remove_membership()?;
+        ledger.remove_etcd_membership()?;
         let member = self.0.join(MEMBER_DIR);
         if member.exists() {
             self.rename(&member, &self.set_aside_dir(operation_id))
@@ -177,9 +180,13 @@ impl EtcdDataDir {
     }
 
     /// Marks the operation as finished in the ledger, and only then removes its working directory.
-    pub fn finish(&self, operation_id: &str, ledger: &Ledger) -> Result<(), LedgerError> {
+    pub fn finish_operation_and_clean_up(
+        &self,
+        operation_id: &str,
+        ledger: &Ledger,
+    ) -> Result<(), LedgerError> {
         ledger.finish_etcd_operation(operation_id)?;
-        let _ = durable::remove_all(&self.complete_restore_dir(operation_id));
+        let _ = durable::remove_tree_without_sync(&self.complete_restore_dir(operation_id));
         Ok(())
     }
 
@@ -191,7 +198,7 @@ impl EtcdDataDir {
             let operation_id = name.strip_suffix(".part").unwrap_or(&name);
             if operation_id.starts_with(RECOVERY_ID_PREFIX) && Some(operation_id) != open {
                 // The next run of the agent removes anything that cannot be removed now.
-                let _ = durable::remove_all(&entry.path());
+                let _ = durable::remove_tree_without_sync(&entry.path());
             }
         }
     }
@@ -213,7 +220,7 @@ impl EtcdDataDir {
     }
 
     fn rename(&self, from: &Path, to: &Path) -> Result<(), NodeError> {
-        durable::rename(from, to).map_err(|e| file_error("rename", from, e))?;
+        durable::rename_without_sync(from, to).map_err(|e| file_error("rename", from, e))?;
         durable::sync(&self.0).map_err(|e| file_error("sync", &self.0, e))
     }
 }
@@ -250,14 +257,14 @@ mod tests {
 
     fn put(path: &Path, text: &str) {
         std::fs::create_dir_all(path.parent().unwrap()).unwrap();
-        durable::replace(path, text.as_bytes(), 0o600).unwrap();
+        durable::write_atomically(path, text.as_bytes(), 0o600).unwrap();
     }
 
     #[test]
     fn restored_data_replaces_old_data_idempotently_and_keeps_the_old_copy() {
         let scratch = Scratch::new();
         let ledger = cluster::ledger(scratch.path());
-        let data = EtcdDataDir::at(scratch.path().join("etcd"));
+        let data = EtcdDataDir::at_path(scratch.path().join("etcd"));
         let order = "recover-7";
         let database = data.current_database();
         put(&database, "old");
@@ -272,8 +279,8 @@ mod tests {
             &data.partial_restore_dir(order).join("member/snap/db"),
             "half",
         );
-        assert_eq!(data.restore_progress(order), RestoreProgress::Nothing);
-        let told = data.prepare_restore(
+        assert_eq!(data.restore_progress(order), EtcdRestoreProgress::Nothing);
+        let told = data.prepare_restore_env_file(
             order,
             &RecoverySource::Data,
             "cp1",
@@ -289,13 +296,13 @@ mod tests {
             &data.partial_restore_dir(order).join("member/snap/db"),
             "new",
         );
-        data.commit_restore(order).unwrap();
+        data.sync_and_mark_restore_complete(order).unwrap();
         // Simulates a crash between the two renames.
         data.set_aside(order, &ledger).unwrap();
         for expected in [
-            RestoreProgress::Whole,
-            RestoreProgress::InPlace,
-            RestoreProgress::InPlace,
+            EtcdRestoreProgress::Whole,
+            EtcdRestoreProgress::InPlace,
+            EtcdRestoreProgress::InPlace,
         ] {
             assert_eq!(data.restore_progress(order), expected);
             data.install_restored(order, &ledger).unwrap();
@@ -314,18 +321,19 @@ mod tests {
         );
         data.remove_stale_restores(None);
         assert!(!data.partial_restore_dir("recover-9").exists());
-        data.finish(order, &ledger).unwrap();
+        data.finish_operation_and_clean_up(order, &ledger).unwrap();
         data.set_aside("leave-8", &ledger).unwrap();
         data.set_aside("leave-8", &ledger).unwrap();
         assert!(!database.exists());
-        assert_eq!(data.set_aside_ids(), ["recover-7", "leave-8"]);
+        assert_eq!(data.set_aside_operation_ids(), ["recover-7", "leave-8"]);
         ledger
             .request_etcd_operation((EtcdOperationKind::Leave, false), "test")
             .unwrap();
         let of = RecoverySource::Aside {
             order: "leave-8".to_owned(),
         };
-        let told = data.prepare_restore("recover-9", &of, "cp1", "https://a:2380", &ledger);
+        let told =
+            data.prepare_restore_env_file("recover-9", &of, "cp1", "https://a:2380", &ledger);
         let told = told.unwrap();
         assert!(told.contains("/member.before-leave-8/snap/db\n"), "{told}");
         let bump = told.lines().find_map(|line| line.strip_prefix("BUMP="));

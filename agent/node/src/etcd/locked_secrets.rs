@@ -39,7 +39,7 @@ impl LockedSecretsScanner {
 
     /// Returns the names from the last scan, and starts a new scan if one is due. The reconcile
     /// pass does not wait for the scan.
-    pub fn observe(
+    pub fn poll_undecryptable_secrets(
         &self,
         entry: &ConfigEntry,
         node_ip: IpAddr,
@@ -72,7 +72,7 @@ impl LockedSecretsScanner {
         let Some(secrets) = &entry.bundle.secrets else {
             return;
         };
-        let (etcd, at): (_, BTreeSet<_>) = match config.etcd_members() {
+        let (etcd, at): (_, BTreeSet<_>) = match config.dedicated_etcd_addresses() {
             Some(members) => (
                 EtcdClient::with_api_server_cert(),
                 members.iter().copied().collect(),

@@ -17,7 +17,7 @@ const DEFRAG_COOLDOWN: Duration = Duration::from_secs(600);
 
 /// The state about etcd that is kept between reconcile passes and lost when the agent restarts.
 #[derive(Debug, Default)]
-pub struct EtcdHistory {
+pub struct InMemoryEtcdHistory {
     /// Tracks how long no voter has responded.
     pub quorum: QuorumHistory,
     /// The backoff for leadership transfers that are triggered by holding the virtual IP.
@@ -36,13 +36,13 @@ pub struct DefragHistory(Mutex<BTreeMap<MemberId, Instant>>);
 
 impl DefragHistory {
     /// Records an attempt to defragment a member, whether or not it succeeds.
-    pub fn record_attempt(&self, id: MemberId) {
+    pub fn record_defrag_attempt(&self, id: MemberId) {
         let mut started = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         started.insert(id, Instant::now());
     }
 
     /// Returns the members whose defragmentation started within [`DEFRAG_COOLDOWN`].
-    pub fn recent_members(&self) -> BTreeSet<MemberId> {
+    pub fn recently_defragmented(&self) -> BTreeSet<MemberId> {
         let mut started = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         started.retain(|_, at| at.elapsed() < DEFRAG_COOLDOWN);
         started.keys().copied().collect()

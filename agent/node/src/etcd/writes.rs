@@ -4,7 +4,7 @@
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
-use machine_plan::observed::SlowWrites;
+use machine_plan::observed::SlowWalSyncStats;
 use tokio::time::Instant;
 
 /// etcd's histogram of write-ahead log fsync durations.
@@ -35,7 +35,7 @@ struct LatencyHistory {
     last: Option<(Instant, FsyncCounts)>,
     /// The number of consecutive slow windows.
     slow_windows: u32,
-    reported: Option<SlowWrites>,
+    reported: Option<SlowWalSyncStats>,
 }
 
 /// Tracks etcd's fsync latency across reconcile passes.
@@ -45,7 +45,7 @@ pub struct WriteLatencyMonitor(Mutex<LatencyHistory>);
 impl WriteLatencyMonitor {
     /// Samples the metric if a window has elapsed. Returns the last window's figures if at least
     /// two consecutive windows were slow.
-    pub async fn observe(&self) -> Option<SlowWrites> {
+    pub async fn detect_slow_fsyncs(&self) -> Option<SlowWalSyncStats> {
         if self.is_due() {
             let text = super::fetch_metrics().await.unwrap_or_default();
             self.record_sample(parse_fsync_counts(&text));
@@ -68,7 +68,7 @@ impl WriteLatencyMonitor {
         let before = std::mem::replace(&mut state.last, count.map(|count| (now, count)));
         let window = count.zip(before).and_then(|(now, (at, before))| {
             // A restarted etcd counts from zero, so such a window is skipped.
-            Some(SlowWrites {
+            Some(SlowWalSyncStats {
                 slow: now.slow.checked_sub(before.slow)?,
                 all: now.all.checked_sub(before.all)?,
                 seconds: at.elapsed().as_secs(),

@@ -8,7 +8,7 @@ pub const PCI_DEVICES_DIR: &str = "/sys/bus/pci/devices";
 
 /// Lists the storage and network devices that have no driver bound, as pairs of PCI address and
 /// description.
-pub fn find_without_driver(devices: &Path) -> Vec<(String, String)> {
+pub fn find_driverless_storage_and_nics(devices: &Path) -> Vec<(String, String)> {
     let folders = std::fs::read_dir(devices).into_iter().flatten().flatten();
     let mut found: Vec<_> = folders
         .filter(|device| !device.path().join("driver").exists())
@@ -50,7 +50,8 @@ mod tests {
             let folder = devices.path().join(place);
             std::fs::create_dir(&folder).unwrap();
             for (name, text) in [("class", class), ("vendor", "0x8086"), ("device", "0x1572")] {
-                crate::durable::replace(&folder.join(name), text.as_bytes(), 0o644).unwrap();
+                crate::durable::write_atomically(&folder.join(name), text.as_bytes(), 0o644)
+                    .unwrap();
             }
             if driven {
                 std::os::unix::fs::symlink("/", folder.join("driver")).unwrap();
@@ -61,7 +62,7 @@ mod tests {
             named("0000:00:17.0", "storage adapter 8086:1572"),
             named("0000:02:00.0", "network card 8086:1572"),
         ];
-        assert_eq!(find_without_driver(devices.path()), expected);
-        assert!(find_without_driver(Path::new("/nowhere")).is_empty());
+        assert_eq!(find_driverless_storage_and_nics(devices.path()), expected);
+        assert!(find_driverless_storage_and_nics(Path::new("/nowhere")).is_empty());
     }
 }

@@ -26,7 +26,8 @@ const BOOT_OVERRIDE_VARIABLES: [&str; 3] = [
 
 /// The UEFI variable that records that the installer image redirected the boot to the disk.
 /// `efibootmgr` has no way to express this.
-pub const SENT_TO_DISK_VARIABLE: &str = "MachinedSentToDisk-5b1f4a0e-6c0b-4d0e-9f0c-2f6d1c0a7e31";
+pub const BOOT_REDIRECTED_TO_DISK_VARIABLE: &str =
+    "MachinedSentToDisk-5b1f4a0e-6c0b-4d0e-9f0c-2f6d1c0a7e31";
 
 /// Deletes the boot loader's override variables. If the firmware refuses, a warning is logged and
 /// the boot loader may still follow the override.
@@ -47,7 +48,7 @@ pub fn delete_variable(name: &str) {
         ioctl_getflags(&file).and_then(|flags| ioctl_setflags(&file, flags - IFlags::IMMUTABLE));
     match unlocked
         .map_err(Into::into)
-        .and_then(|()| durable::remove(&path))
+        .and_then(|()| durable::remove_without_sync(&path))
     {
         Ok(()) => tracing::info!("deleted UEFI variable {name}"),
         Err(error) => tracing::warn!("cannot delete UEFI variable {name}: {error}"),

@@ -4,7 +4,7 @@
 use std::path::Path;
 use std::time::Duration;
 
-use machine_plan::render::WATCHDOG_FILE;
+use machine_plan::render::WATCHDOG_DROP_IN_FILE;
 
 use crate::host::programs;
 
@@ -24,8 +24,8 @@ const LOAD_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Applies the config's watchdog setting: loads a driver if the watchdog is enabled, then reloads
 /// systemd. Runs whenever the setting changes.
-pub async fn run() -> anyhow::Result<()> {
-    let loaded = if Path::new(WATCHDOG_FILE).exists() {
+pub async fn apply_configured_setting() -> anyhow::Result<()> {
+    let loaded = if Path::new(WATCHDOG_DROP_IN_FILE).exists() {
         load_driver().await
     } else {
         Ok(())
@@ -132,7 +132,8 @@ mod tests {
         ] {
             let at = folder.path().join(device);
             std::fs::create_dir_all(&at).unwrap();
-            crate::durable::replace(&at.join("modalias"), alias.as_bytes(), 0o600).unwrap();
+            crate::durable::write_atomically(&at.join("modalias"), alias.as_bytes(), 0o600)
+                .unwrap();
         }
         assert_eq!(device_aliases(folder.path()), ["pci:v1"]);
     }

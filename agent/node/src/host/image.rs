@@ -4,27 +4,27 @@ use std::path::Path;
 use std::str::FromStr;
 
 use machine_config::KubernetesVersion;
-use machine_plan::minor_versions::OsImage;
+use machine_plan::minor_versions::OsImageVersions;
 use machine_plan::release::OsVersion;
 
 /// Returns the versions in the running image, if it records them. They change only with a reboot.
-pub fn running_image() -> Option<OsImage> {
-    read_image(Path::new("/usr"))
+pub fn running_image_versions() -> Option<OsImageVersions> {
+    read_image_versions(Path::new("/usr"))
 }
 
 /// Reads the versions of the image that is mounted at `usr`. An image with a single minor version
 /// of each component may record only its Kubernetes version.
-pub(crate) fn read_image(usr: &Path) -> Option<OsImage> {
+pub(crate) fn read_image_versions(usr: &Path) -> Option<OsImageVersions> {
     let read = |path| std::fs::read_to_string(usr.join(path)).ok();
     let kubernetes_only = || {
         read("lib/kubernetes/version")?
             .trim()
             .parse::<KubernetesVersion>()
             .ok()
-            .map(OsImage::from)
+            .map(OsImageVersions::from)
     };
     read("lib/os-release")
-        .and_then(|text| OsImage::from_os_release(&text))
+        .and_then(|text| OsImageVersions::from_os_release(&text))
         .or_else(kubernetes_only)
 }
 

@@ -60,11 +60,11 @@ pub struct JournalRecord {
 
 /// Reads the systemd journal by running `journalctl`.
 #[derive(Debug, Clone)]
-pub struct Journal {
+pub struct JournalReader {
     program: PathBuf,
 }
 
-impl Default for Journal {
+impl Default for JournalReader {
     fn default() -> Self {
         Self {
             program: PathBuf::from("/usr/bin/journalctl"),
@@ -72,15 +72,15 @@ impl Default for Journal {
     }
 }
 
-impl Journal {
+impl JournalReader {
     /// Uses `program` instead of `journalctl`, for tests.
     #[cfg(any(test, feature = "testing"))]
-    pub fn with_program(program: PathBuf) -> Self {
+    pub fn with_journalctl_path(program: PathBuf) -> Self {
         Self { program }
     }
 
     /// Runs `journalctl` with these arguments and streams the records that it prints.
-    pub fn run(
+    pub fn stream_records(
         &self,
         arguments: &[String],
     ) -> Result<impl Stream<Item = Result<JournalRecord, JournalError>> + Send + use<>, JournalError>
@@ -122,7 +122,7 @@ impl Journal {
     /// Whether the journal has any record of the unit. Also returns `true` if the query fails.
     pub async fn has_records_for(&self, unit: &str) -> bool {
         let arguments = ["--lines=1".to_owned(), format!("--unit={unit}")];
-        let Ok(lines) = self.run(&arguments) else {
+        let Ok(lines) = self.stream_records(&arguments) else {
             return true;
         };
         let mut lines = std::pin::pin!(lines);
@@ -140,7 +140,7 @@ impl Journal {
                 "--boot=0".to_owned(),
                 filter,
             ];
-            let Ok(lines) = self.run(&arguments) else {
+            let Ok(lines) = self.stream_records(&arguments) else {
                 return Vec::new();
             };
             let lines = lines.filter_map(async |line| line.ok().map(|l| l.message));

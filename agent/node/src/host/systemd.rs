@@ -171,7 +171,7 @@ impl Systemd {
     }
 
     /// Reboots the machine without logind.
-    pub async fn reboot(&self) -> Result<(), NodeError> {
+    pub async fn reboot_without_logind(&self) -> Result<(), NodeError> {
         self.start_irreversibly("reboot.target").await
     }
 
@@ -197,7 +197,7 @@ impl Systemd {
 
     /// Whether a started oneshot unit has finished. This also checks for a queued job, because the
     /// unit is inactive while its job waits. Returns `false` if systemd cannot be queried.
-    pub async fn has_finished(&self, unit: &str) -> bool {
+    pub async fn has_oneshot_finished(&self, unit: &str) -> bool {
         let is_busy = |unit: &ListedUnit| unit.has_job || unit.active == "activating";
         let listed = self.list(&[unit]).await;
         listed.is_ok_and(|listed| !listed.iter().any(is_busy))
@@ -217,7 +217,7 @@ impl Systemd {
     }
 
     /// Reloads a unit, or starts it if it is not running.
-    pub async fn reload(&self, unit: &str) -> Result<(), NodeError> {
+    pub async fn reload_or_start_unit(&self, unit: &str) -> Result<(), NodeError> {
         self.run_job("reload", unit).await
     }
 
@@ -228,7 +228,7 @@ impl Systemd {
 
     /// Streams the names of units whose job has finished or that have failed, which can happen
     /// without a job. The stream ends when the connection closes.
-    pub async fn watch_units(
+    pub async fn watch_finished_or_failed_units(
         &self,
     ) -> zbus::Result<impl futures_util::Stream<Item = String> + use<>> {
         let jobs = self.manager().await?.receive_job_removed().await?;

@@ -20,8 +20,8 @@ pub async fn access_for_drain(entry: &ConfigEntry) -> ClusterAccess {
     if !config.role().is_control_plane() {
         return own;
     }
-    match with_probe_timeout(KubeApi::default().probe_readiness(&own)).await {
+    match with_probe_timeout(KubeApi::default().probe_api_server_readiness(&own)).await {
         Probe::Seen(()) => own,
-        Probe::Absent | Probe::Unreadable(_) => ClusterAccess::via_endpoint(config),
+        Probe::Absent | Probe::Unreadable(_) => ClusterAccess::admin_via_cluster_endpoint(config),
     }
 }

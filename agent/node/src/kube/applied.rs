@@ -3,11 +3,11 @@
 
 use std::collections::BTreeMap;
 
-use machine_plan::action::object_name;
+use machine_plan::action::format_kind_and_name;
 use machine_plan::release::OsVersion;
 use machine_plan::render::{
-    AppliedDigests, ClusterOwnedObject, DroppedObject, IF_CHANGED_ANNOTATION, IF_CHANGED_KEEP,
-    object_key,
+    AppliedDigests, CONFLICT_POLICY_ANNOTATION, CONFLICT_POLICY_KEEP_EDITS,
+    ObjectRemovedFromConfig, UserEditableObject, object_key,
 };
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -68,8 +68,8 @@ impl OwnershipMetadata {
     fn is_managed_by_agent(&self) -> bool {
         let annotations = &self.common.annotations;
         let keeps_changes = annotations
-            .get(IF_CHANGED_ANNOTATION)
-            .is_some_and(|value| value == IF_CHANGED_KEEP);
+            .get(CONFLICT_POLICY_ANNOTATION)
+            .is_some_and(|value| value == CONFLICT_POLICY_KEEP_EDITS);
         let (ours, others): (Vec<_>, Vec<_>) = self
             .managed_fields
             .iter()
@@ -104,11 +104,11 @@ impl KubeApi {
     /// Changes by others are reverted unless the object is annotated to keep them. Objects from a
     /// newer release are left alone. `release` is the running release, once it has passed its
     /// health checks.
-    pub async fn apply(
+    pub async fn server_side_apply_objects(
         &self,
         access: &ClusterAccess,
         objects: &[Value],
-        cluster_owned: &BTreeMap<String, ClusterOwnedObject>,
+        cluster_owned: &BTreeMap<String, UserEditableObject>,
         release: Option<OsVersion>,
     ) -> Result<(), NodeError> {
         let fail = kube_error("read", &applied_record::secret_reference());
@@ -121,10 +121,10 @@ impl KubeApi {
         let (mut applied, mut first_error) = (Vec::new(), Ok(()));
         for object in objects {
             let fail = |why| NodeError::Apply {
-                object: object_name(object),
+                object: format_kind_and_name(object),
                 why,
             };
-            match Box::pin(applier.apply(object)).await {
+            match Box::pin(applier.apply_object_unless_exempt(object)).await {
                 Ok(digests) => {
                     applied.extend(digests.map(|digests| (object_key(object), Some(digests))))
                 }
@@ -173,7 +173,7 @@ impl KubeApi {
     pub async fn prune_removed_objects(
         &self,
         access: &ClusterAccess,
-        dropped: &[DroppedObject],
+        dropped: &[ObjectRemovedFromConfig],
     ) -> Result<(), NodeError> {
         let all = dropped
             .iter()
@@ -184,7 +184,7 @@ impl KubeApi {
     async fn remove(
         &self,
         access: &ClusterAccess,
-        objects: Vec<(&Value, Option<&DroppedObject>)>,
+        objects: Vec<(&Value, Option<&ObjectRemovedFromConfig>)>,
     ) -> Result<(), NodeError> {
         // Update the record first. Otherwise a deleted object could stay recorded as applied, and
         // would not be created when it is wanted again.
@@ -209,14 +209,14 @@ impl KubeApi {
             {
                 tracing::info!(
                     "did not delete the Kubernetes object {}, which machined no longer needs: someone else now manages it",
-                    object_name(object)
+                    format_kind_and_name(object)
                 );
                 continue;
             }
-            if dropped.is_some_and(DroppedObject::needs_manual_delete) {
+            if dropped.is_some_and(ObjectRemovedFromConfig::needs_manual_delete) {
                 tracing::warn!(
                     "did not delete {}, although it was removed from the config, because that would also delete other objects or data; delete it with kubectl",
-                    object_name(object)
+                    format_kind_and_name(object)
                 );
                 continue;
             }
@@ -235,7 +235,7 @@ impl KubeApi {
 }
 
 fn kube_error(operation: &'static str, object: &Value) -> impl Fn(String) -> NodeError + use<> {
-    let object = object_name(object);
+    let object = format_kind_and_name(object);
     move |why| NodeError::Kube {
         operation,
         object: object.clone(),
@@ -281,7 +281,7 @@ mod tests {
         for mark in OTHER_MANAGER_ANNOTATIONS {
             assert!(!is_ours(json!({ mark: "x" }), &[OURS, EDITED]), "{mark}");
         }
-        let keep = || json!({ IF_CHANGED_ANNOTATION: IF_CHANGED_KEEP });
+        let keep = || json!({ CONFLICT_POLICY_ANNOTATION: CONFLICT_POLICY_KEEP_EDITS });
         assert!(is_ours(keep(), &[OURS, STATUS]));
         assert!(!is_ours(keep(), &[OURS, EDITED]));
     }

@@ -67,7 +67,7 @@ impl AppliedRecord {
         }
     }
 
-    pub fn get(&self, key: &str) -> Option<&AppliedDigests> {
+    pub fn digests_for_object(&self, key: &str) -> Option<&AppliedDigests> {
         self.objects.get(key)
     }
 

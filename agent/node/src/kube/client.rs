@@ -105,7 +105,7 @@ impl KubeClient {
     }
 
     /// Sends a GET request and checks only that the status is successful.
-    pub async fn check(&self, path: &str) -> Result<(), KubeError> {
+    pub async fn check_get_succeeds(&self, path: &str) -> Result<(), KubeError> {
         self.execute(Method::GET, path, None).await.map(drop)
     }
 
@@ -236,7 +236,7 @@ impl KubeClient {
                 return Ok((sender, response));
             }
         }
-        let mut sender = self.0.connector.open().await?;
+        let mut sender = self.0.connector.open_connection().await?;
         let response = sender.send_request(request).await?;
         Ok((sender, response))
     }

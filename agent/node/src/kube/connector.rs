@@ -58,8 +58,9 @@ impl ApiServerConnector {
         ca_pem: &str,
         identity: Option<&ClientIdentity>,
     ) -> Result<Self, String> {
-        let name = ServerName::try_from(host.to_owned())
-            .map_err(|_| format!("the API server host {host} is not a valid DNS name or IP address"))?;
+        let name = ServerName::try_from(host.to_owned()).map_err(|_| {
+            format!("the API server host {host} is not a valid DNS name or IP address")
+        })?;
         let config = client_tls_config(ca_pem, identity)?;
         Ok(Self {
             host: host.to_owned(),
@@ -80,7 +81,7 @@ impl ApiServerConnector {
     }
 
     /// Opens a new connection, which closes when the returned sender is dropped.
-    pub async fn open(&self) -> Result<RequestSender, KubeError> {
+    pub async fn open_connection(&self) -> Result<RequestSender, KubeError> {
         let stream = async {
             let tcp = TcpStream::connect((self.host.as_str(), self.port)).await?;
             tcp.set_nodelay(true)?;
@@ -90,7 +91,10 @@ impl ApiServerConnector {
         let stream = match tokio::time::timeout(CONNECT_TIMEOUT, stream).await {
             Ok(stream) => stream.map_err(KubeError::Connect)?,
             Err(_) => {
-                let why = format!("the connection to the API server timed out after {} s", CONNECT_TIMEOUT.as_secs());
+                let why = format!(
+                    "the connection to the API server timed out after {} s",
+                    CONNECT_TIMEOUT.as_secs()
+                );
                 return Err(KubeError::Connect(io::Error::new(
                     io::ErrorKind::TimedOut,
                     why,

@@ -3,9 +3,9 @@
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
-use machine_plan::action::object_name;
+use machine_plan::action::format_kind_and_name;
 use machine_plan::render::{
-    AppliedDigests, ApplyDecision, ClusterOwnedObject, decide_apply, object_key,
+    AppliedDigests, ApplyDecision, UserEditableObject, decide_apply, object_key,
 };
 use serde_json::Value;
 
@@ -20,7 +20,7 @@ pub struct ObjectApplier<'a> {
     client: KubeClient,
     resources: DiscoveryCache,
     objects: &'a [Value],
-    cluster_owned: &'a BTreeMap<String, ClusterOwnedObject>,
+    cluster_owned: &'a BTreeMap<String, UserEditableObject>,
     record: AppliedRecord,
     /// Whether the objects in the cluster come from a newer release than this machine's.
     cluster_is_newer: bool,
@@ -33,7 +33,7 @@ impl<'a> ObjectApplier<'a> {
     pub async fn new(
         client: KubeClient,
         objects: &'a [Value],
-        cluster_owned: &'a BTreeMap<String, ClusterOwnedObject>,
+        cluster_owned: &'a BTreeMap<String, UserEditableObject>,
         record: AppliedRecord,
         cluster_is_newer: bool,
     ) -> Result<Self, KubeError> {
@@ -52,7 +52,10 @@ impl<'a> ObjectApplier<'a> {
         {
             if let Some(policy) = cluster_owned.get(&object_key(object))
                 && policy.workload_key != object_key(object)
-                && applier.record.get(&policy.workload_key).is_none()
+                && applier
+                    .record
+                    .digests_for_object(&policy.workload_key)
+                    .is_none()
                 && applier
                     .is_orphaned_binding(object, &policy.workload_key)
                     .await?
@@ -96,7 +99,10 @@ impl<'a> ObjectApplier<'a> {
 
     /// Applies one object, unless it should be left alone. Returns the entry to store in the
     /// record, or `None` to leave the record unchanged.
-    pub async fn apply(&mut self, object: &Value) -> Result<Option<AppliedDigests>, KubeError> {
+    pub async fn apply_object_unless_exempt(
+        &mut self,
+        object: &Value,
+    ) -> Result<Option<AppliedDigests>, KubeError> {
         let path = self.resources.object_path(&self.client, object).await?;
         let key = object_key(object);
         let digests = self
@@ -114,34 +120,41 @@ impl<'a> ObjectApplier<'a> {
         let settings_of =
             |item: Option<&AppliedDigests>| item.map(|item| item.config_digest.clone());
         if self.cluster_is_newer
-            && settings_of(digests.as_ref()) == settings_of(self.record.get(&key))
+            && settings_of(digests.as_ref()) == settings_of(self.record.digests_for_object(&key))
             && self.exists(&path).await?
         {
             return Ok(None);
         }
-        let existing = match (self.record.get(&key), self.cluster_owned.get(&key)) {
+        let existing = match (
+            self.record.digests_for_object(&key),
+            self.cluster_owned.get(&key),
+        ) {
             (Some(_), Some(policy)) => (
                 self.exists(&path).await?,
                 self.workload_not_deleted(&policy.workload_key).await?,
             ),
             _ => (false, true),
         };
-        let ApplyDecision::Apply { force } =
-            decide_apply(object, digests.as_ref(), self.record.get(&key), existing)
-        else {
+        let ApplyDecision::Apply { force } = decide_apply(
+            object,
+            digests.as_ref(),
+            self.record.digests_for_object(&key),
+            existing,
+        ) else {
             return Ok(None);
         };
         let mut object = Cow::Borrowed(object);
         let settings_digest = |item: &AppliedDigests| item.config_digest.clone();
         if existing.0
-            && self.record.get(&key).map(settings_digest) == digests.as_ref().map(settings_digest)
+            && self.record.digests_for_object(&key).map(settings_digest)
+                == digests.as_ref().map(settings_digest)
         {
             self.keep_replicas(&path, &mut object).await?;
         }
         let path = format!("{path}?fieldManager={FIELD_MANAGER}&force={force}");
         match self.client.patch(&path, PatchType::Apply, &object).await {
             Err(KubeError::Refused { code: 409, .. }) if !force => {
-                let object = object_name(&object);
+                let object = format_kind_and_name(&object);
                 tracing::info!(
                     "did not apply the Kubernetes object {object}: another field manager owns conflicting fields"
                 );
@@ -166,7 +179,7 @@ impl<'a> ObjectApplier<'a> {
 
     /// Whether the workload with this key exists, or has never been applied.
     async fn workload_not_deleted(&mut self, key: &str) -> Result<bool, KubeError> {
-        let was_applied = self.record.get(key).is_some();
+        let was_applied = self.record.digests_for_object(key).is_some();
         let mut objects = self.objects.iter();
         match objects.find(|item| was_applied && object_key(item) == key) {
             Some(object) => {
@@ -178,7 +191,7 @@ impl<'a> ObjectApplier<'a> {
     }
 
     async fn exists(&self, path: &str) -> Result<bool, KubeError> {
-        match self.client.check(path).await {
+        match self.client.check_get_succeeds(path).await {
             Err(KubeError::Refused { code: 404, .. }) => Ok(false),
             response => response.map(|()| true),
         }

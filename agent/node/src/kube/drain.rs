@@ -5,8 +5,8 @@ mod volumes;
 
 use std::time::Duration;
 
-use machine_plan::drain::{self as rules, DrainLimits, Drainer, OnApiError};
-use machine_plan::observed::Drain;
+use machine_plan::drain::{self as rules, DrainLimits, DrainTracker, OnApiError};
+use machine_plan::observed::DrainProgress;
 use serde_json::json;
 use tokio::time::Instant;
 
@@ -75,8 +75,10 @@ pub async fn preview(
             warnings: vec![format!("the node would not be drained: {reason}")],
         });
     }
-    let pods = pods::list(client, name).await.map_err(|e| e.to_string())?;
-    let pods: Vec<_> = pods.iter().map(pods::DrainPod::facts).collect();
+    let pods = pods::list_on_node(client, name)
+        .await
+        .map_err(|e| e.to_string())?;
+    let pods: Vec<_> = pods.iter().map(pods::DrainPod::to_planner_pod).collect();
     let evicted = pods.iter().filter(|pod| pod.should_evict());
     Ok(DrainPreview {
         pods: evicted.map(|pod| pod.id.to_string()).collect(),
@@ -96,9 +98,9 @@ pub struct DrainPreview {
 /// The state of a drain in progress, which is kept between passes.
 #[derive(Clone)]
 pub struct DrainSession {
-    pub status: Drain,
+    pub status: DrainProgress,
     limits: DrainLimits,
-    drainer: Drainer,
+    drainer: DrainTracker,
     started_at: Instant,
     /// The API version of evictions. It is set once the node is cordoned.
     version: Option<String>,
@@ -120,9 +122,9 @@ impl From<KubeError> for Interrupted {
 impl DrainSession {
     pub fn new(limits: DrainLimits) -> Self {
         Self {
-            status: Drain::default(),
+            status: DrainProgress::default(),
             limits,
-            drainer: Drainer::new(limits),
+            drainer: DrainTracker::new(limits),
             started_at: Instant::now(),
             version: None,
         }
@@ -138,7 +140,7 @@ impl DrainSession {
         let started = self.started_at.elapsed();
         let timeout = self
             .limits
-            .hard_limit()
+            .hard_drain_timeout()
             .map_or(PASS_TIMEOUT, |limit| limit.min(PASS_TIMEOUT));
         let result = tokio::time::timeout(timeout, self.evict(client, name)).await;
         let unanswered = |_| {
@@ -150,7 +152,7 @@ impl DrainSession {
         self.status = match result.unwrap_or_else(unanswered) {
             Ok(()) => self.drainer.finish_pass(Ok(()), started, now),
             Err(Interrupted::ApiError(error)) => self.drainer.finish_pass(Err(error), started, now),
-            Err(Interrupted::NothingToDrain(reason)) => self.drainer.skip(&reason, now),
+            Err(Interrupted::NothingToDrain(reason)) => self.drainer.skip_drain(&reason, now),
         };
         self.drainer.take_events().into_iter().for_each(report);
     }
@@ -170,16 +172,19 @@ impl DrainSession {
                 self.version.insert(eviction_version(client).await?)
             }
         };
-        let on_node = pods::list(client, name).await?;
-        let facts: Vec<_> = on_node.iter().map(pods::DrainPod::facts).collect();
-        for pod in self.drainer.record_pods(&facts, self.started_at.elapsed()) {
+        let on_node = pods::list_on_node(client, name).await?;
+        let facts: Vec<_> = on_node.iter().map(pods::DrainPod::to_planner_pod).collect();
+        for pod in self
+            .drainer
+            .track_and_select_pods_to_evict(&facts, self.started_at.elapsed())
+        {
             let result = pods::evict(client, &pod, version).await;
             let result = result.map_err(|error| error.to_string());
             self.drainer
                 .record_eviction(&pod, result, self.started_at.elapsed());
         }
         if self.drainer.pods_are_done(self.started_at.elapsed()) {
-            let volumes = volumes::unused(client, name, &on_node).await?;
+            let volumes = volumes::list_awaiting_detach(client, name, &on_node).await?;
             self.drainer
                 .record_attached_volumes(volumes, self.started_at.elapsed());
         }

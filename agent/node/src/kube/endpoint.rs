@@ -34,7 +34,7 @@ pub async fn is_cluster_reachable(config: &MachineConfig, secrets: &ClusterSecre
 }
 
 async fn probe_endpoint(client: &KubeClient) -> Result<(), KubeError> {
-    let probe = tokio::time::timeout(REQUEST_TIMEOUT, client.check("/version")).await;
+    let probe = tokio::time::timeout(REQUEST_TIMEOUT, client.check_get_succeeds("/version")).await;
     match probe {
         Ok(Ok(()) | Err(KubeError::Refused { .. })) => Ok(()),
         Ok(other) => other,
@@ -57,7 +57,7 @@ struct EndpointProbeState {
 impl EndpointMonitor {
     /// Returns how long and why the endpoint has been unreachable, if it is, and starts a probe if
     /// one is due. Does nothing unless the machine has `joined` a cluster.
-    pub fn observe(
+    pub fn poll_outage(
         &self,
         entry: &ConfigEntry,
         joined: bool,

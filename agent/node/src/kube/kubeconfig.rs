@@ -98,7 +98,7 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         std::fs::create_dir(folder.path().join("pki")).unwrap();
         let pem = folder.path().join("pki/own.pem");
-        crate::durable::replace(&pem, b"both", 0o600).unwrap();
+        crate::durable::write_atomically(&pem, b"both", 0o600).unwrap();
         let path = folder.path().join("kubelet.conf").display().to_string();
         let read = parse_kubeconfig(&path, &Secret::new(TEXT.to_owned()))
             .ok()
@@ -112,7 +112,14 @@ mod tests {
     #[test]
     fn rendered_kubeconfig_can_be_parsed() {
         let key = Secret::new("key".to_owned());
-        let text = machine_plan::render::kubeconfig("demo", "https://b:1", "ca", "me", "own", &key);
+        let text = machine_plan::render::client_cert_kubeconfig(
+            "demo",
+            "https://b:1",
+            "ca",
+            "me",
+            "own",
+            &key,
+        );
         let read = parse_kubeconfig("admin.conf", &text).ok().unwrap();
         assert_eq!(read.server, "https://b:1");
         assert_eq!(read.identity.certificate, "own");

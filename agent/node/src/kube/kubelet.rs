@@ -6,8 +6,8 @@ use std::path::Path;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
-use machine_config::MachineIdentity;
-use machine_pki::{CertificateFacts, Secret, inspect_certificate, is_valid_at};
+use machine_config::WorkerCertAndKey;
+use machine_pki::{CertificateFacts, Secret, inspect_certificate, is_within_validity_period};
 use machine_plan::observed::Probe;
 use machine_plan::render::node_user;
 
@@ -25,7 +25,7 @@ const SERVING_CERT_LINK: &str = "kubelet-server-current.pem";
 /// Tracks failed requests to a control plane for kubelet's client certificate. A failure counts
 /// only if the request started after the cluster's endpoint first responded.
 #[derive(Default)]
-pub struct CertificateRequestTracker(Mutex<RequestState>);
+pub struct CertRequestFailureTracker(Mutex<RequestState>);
 
 #[derive(Default)]
 struct RequestState {
@@ -33,7 +33,7 @@ struct RequestState {
     last_failure: Option<(Instant, String)>,
 }
 
-impl CertificateRequestTracker {
+impl CertRequestFailureTracker {
     /// Records that the cluster's endpoint responds.
     pub fn record_endpoint_up(&self) {
         self.state()
@@ -48,8 +48,13 @@ impl CertificateRequestTracker {
 
     /// Checks whether kubelet has a usable certificate. `Unreadable` means that it has none and a
     /// request to sign one failed.
-    pub fn observe(&self, folder: &Path, node: &str, now: SystemTime) -> Probe<()> {
-        if has_certificate(folder, node, now) {
+    pub fn probe_client_certificate(
+        &self,
+        folder: &Path,
+        node: &str,
+        now: SystemTime,
+    ) -> Probe<()> {
+        if has_valid_client_certificate(folder, node, now) {
             return Probe::Seen(());
         }
         let state = self.state();
@@ -71,9 +76,11 @@ impl CertificateRequestTracker {
 }
 
 /// Whether kubelet has a client certificate that is issued to this node and currently valid.
-pub fn has_certificate(folder: &Path, node: &str, now: SystemTime) -> bool {
+pub fn has_valid_client_certificate(folder: &Path, node: &str, now: SystemTime) -> bool {
     let text = std::fs::read_to_string(folder.join(CLIENT_CERT_LINK)).map(Secret::new);
-    text.is_ok_and(|text| is_issued_to(text.expose(), node) && is_valid_at(text.expose(), now))
+    text.is_ok_and(|text| {
+        is_issued_to(text.expose(), node) && is_within_validity_period(text.expose(), now)
+    })
 }
 
 fn is_issued_to(text: &str, node: &str) -> bool {
@@ -124,7 +131,7 @@ pub fn remove_unusable_certificates(
             Err(e) => return Err(failed("read")(e)),
         };
         if unusable {
-            durable::remove(&link).map_err(failed("remove"))?;
+            durable::remove_without_sync(&link).map_err(failed("remove"))?;
         }
     }
     Ok(())
@@ -134,18 +141,18 @@ pub fn remove_unusable_certificates(
 /// certificate kubelet has loaded.
 pub fn schedule_restart() -> Result<(), NodeError> {
     let note = unit_note_path(KUBELET_UNIT);
-    match files::read_note(&note) {
-        Some(_) => files::invalidate_note(&note),
+    match files::read_per_boot_note(&note) {
+        Some(_) => files::blank_per_boot_note(&note),
         None => Ok(()),
     }
 }
 
 /// Installs a client certificate, unless kubelet has obtained one in the meantime. A power cut
 /// before the symlink is updated only leaves an unused file.
-pub fn install_certificate(
+pub fn install_client_certificate(
     folder: &Path,
     node: &str,
-    identity: &MachineIdentity,
+    identity: &WorkerCertAndKey,
     now: SystemTime,
 ) -> io::Result<()> {
     durable::make_directories(folder)?;
@@ -156,8 +163,8 @@ pub fn install_certificate(
             .to_string(),
     );
     let text = Secret::new(format!("{}{}", identity.certificate, identity.key.expose()));
-    durable::replace(&file, text.expose().as_bytes(), 0o600)?;
-    if has_certificate(folder, node, now) {
+    durable::write_atomically(&file, text.expose().as_bytes(), 0o600)?;
+    if has_valid_client_certificate(folder, node, now) {
         return std::fs::remove_file(file);
     }
     durable::replace_symlink(&folder.join(CLIENT_CERT_LINK), &file)
@@ -168,15 +175,21 @@ mod tests {
     #[test]
     fn certificate_request_failure_is_reported_only_after_the_endpoint_responds() {
         let folder = Path::new("/nonexistent");
-        let (tracker, now) = (CertificateRequestTracker::default(), SystemTime::now());
+        let (tracker, now) = (CertRequestFailureTracker::default(), SystemTime::now());
         let before = Instant::now();
         tracker.record_failure(before, "connection refused".to_owned());
-        assert_eq!(tracker.observe(folder, "w1", now), Probe::Absent);
+        assert_eq!(
+            tracker.probe_client_certificate(folder, "w1", now),
+            Probe::Absent
+        );
         tracker.record_endpoint_up();
-        assert_eq!(tracker.observe(folder, "w1", now), Probe::Absent);
+        assert_eq!(
+            tracker.probe_client_certificate(folder, "w1", now),
+            Probe::Absent
+        );
         tracker.record_failure(Instant::now(), "port 50000 is closed".to_owned());
         let refused = Probe::Unreadable("port 50000 is closed".to_owned());
-        assert_eq!(tracker.observe(folder, "w1", now), refused);
+        assert_eq!(tracker.probe_client_certificate(folder, "w1", now), refused);
     }
 
     use std::time::Duration;
@@ -191,45 +204,46 @@ mod tests {
         let now = SystemTime::now();
         let issued = || {
             let issued = cluster().client(&node_user("w1"), "system:nodes");
-            MachineIdentity {
+            WorkerCertAndKey {
                 certificate: issued.certificate_pem,
                 key: issued.key,
             }
         };
         let (first, second) = (issued(), issued());
         let read = || std::fs::read_to_string(folder.join(CLIENT_CERT_LINK)).unwrap();
-        assert!(!has_certificate(folder, "w1", now));
-        install_certificate(folder, "w1", &first, now).unwrap();
-        assert!(has_certificate(folder, "w1", now));
+        assert!(!has_valid_client_certificate(folder, "w1", now));
+        install_client_certificate(folder, "w1", &first, now).unwrap();
+        assert!(has_valid_client_certificate(folder, "w1", now));
         assert!(read().starts_with(&first.certificate) && read().contains("PRIVATE KEY"));
 
-        install_certificate(folder, "w1", &second, now + Duration::from_secs(5)).unwrap();
+        install_client_certificate(folder, "w1", &second, now + Duration::from_secs(5)).unwrap();
         assert!(read().starts_with(&first.certificate));
         assert_eq!(std::fs::read_dir(folder).unwrap().count(), 2);
 
         remove_unusable_certificates(folder, "w1", now).unwrap();
-        assert!(has_certificate(folder, "w1", now));
+        assert!(has_valid_client_certificate(folder, "w1", now));
         let newest = std::fs::canonicalize(folder.join(CLIENT_CERT_LINK)).unwrap();
         std::fs::File::create(&newest).unwrap();
         remove_unusable_certificates(folder, "w1", now).unwrap();
         assert!(std::fs::symlink_metadata(folder.join(CLIENT_CERT_LINK)).is_err());
-        install_certificate(folder, "w1", &first, now + Duration::from_secs(7)).unwrap();
+        install_client_certificate(folder, "w1", &first, now + Duration::from_secs(7)).unwrap();
         assert!(read().starts_with(&first.certificate));
 
         // The node was renamed, or the certificate was issued while the clock was ahead.
         let earlier = now - Duration::from_secs(3600);
         for (node, now) in [("w2", now), ("w1", earlier)] {
             assert!(
-                has_unusable_certificate(folder, node, now) && !has_certificate(folder, node, now)
+                has_unusable_certificate(folder, node, now)
+                    && !has_valid_client_certificate(folder, node, now)
             );
             remove_unusable_certificates(folder, node, now).unwrap();
             assert!(std::fs::symlink_metadata(folder.join(CLIENT_CERT_LINK)).is_err());
-            install_certificate(folder, "w1", &first, now + Duration::from_secs(8)).unwrap();
+            install_client_certificate(folder, "w1", &first, now + Duration::from_secs(8)).unwrap();
         }
 
         let later = now + Duration::from_secs(10 * 365 * 24 * 3600);
-        assert!(!has_certificate(folder, "w1", later));
-        install_certificate(folder, "w1", &second, later).unwrap();
+        assert!(!has_valid_client_certificate(folder, "w1", later));
+        install_client_certificate(folder, "w1", &second, later).unwrap();
         assert!(read().starts_with(&second.certificate));
         // kubelet refuses to renew its certificate if this path is a regular file instead of a
         // symlink.

@@ -35,7 +35,7 @@ const MANAGER_SETTINGS: [&str; 8] = [
 ];
 
 /// Deletes kubelet's CPU and memory manager state if the settings or the hardware have changed.
-pub fn run() -> anyhow::Result<()> {
+pub fn reset_stale_cpu_and_memory_state() -> anyhow::Result<()> {
     if remove_stale_state(Path::new(KUBELET_DIR), &hardware_summary())? {
         tracing::info!(
             "deleted kubelet's stored CPU and memory assignments because the settings or the hardware changed"
@@ -108,7 +108,7 @@ fn remove_stale_state(folder: &Path, hardware: &[String]) -> anyhow::Result<bool
     }
     // Write the fingerprint last, so that the cleanup is repeated after a power cut.
     let path = folder.join(FINGERPRINT_FILE);
-    durable::replace(&path, &current, 0o644)
+    durable::write_atomically(&path, &current, 0o644)
         .with_context(|| format!("cannot write {}", path.display()))?;
     Ok(deleted_any)
 }
@@ -132,7 +132,8 @@ mod tests {
     fn cpu_and_memory_manager_state_is_removed_once_when_settings_change() {
         let folder = tempfile::tempdir().unwrap();
         let at = |name: &str| folder.path().join(name);
-        let put = |name: &str, text: &str| durable::replace(&at(name), text.as_bytes(), 0o600);
+        let put =
+            |name: &str, text: &str| durable::write_atomically(&at(name), text.as_bytes(), 0o600);
         let machine = ["0-3", "MemTotal: 4 kB"].map(str::to_owned);
         assert!(
             !remove_stale_state(folder.path(), &machine).unwrap(),

@@ -20,7 +20,7 @@ const STATIC_POD_NAMES: [&str; 4] = [
 const TAIL_BYTES: u64 = 16 * 1024;
 
 /// Returns the restart count of each control plane container that has a log.
-pub fn restart_counts(logs: &str, hostname: &str) -> BTreeMap<String, u32> {
+pub fn static_pod_restart_counts(logs: &str, hostname: &str) -> BTreeMap<String, u32> {
     let count = |name: &str| {
         Some((
             name.to_owned(),
@@ -38,7 +38,12 @@ pub fn last_log_lines(logs: &str, name: &str, hostname: &str) -> Vec<String> {
 
 /// Whether the manifest on disk matches `desired`, apart from its UID, and kubelet has started a
 /// container for that manifest.
-pub(crate) fn has_started(logs: &str, name: &str, hostname: &str, desired: &RenderedFile) -> bool {
+pub(crate) fn has_started_from_manifest(
+    logs: &str,
+    name: &str,
+    hostname: &str,
+    desired: &RenderedFile,
+) -> bool {
     let written = std::fs::read_to_string(&desired.path).unwrap_or_default();
     let uid = |line: &str| {
         Some(
@@ -106,7 +111,7 @@ mod tests {
         let folder = logs.path().join("kube-system_etcd-cp1_0123/etcd");
         std::fs::create_dir_all(&folder).unwrap();
         let put = |name: &str, text: &str| {
-            crate::durable::replace(&folder.join(name), text.as_bytes(), 0o644).unwrap();
+            crate::durable::write_atomically(&folder.join(name), text.as_bytes(), 0o644).unwrap();
         };
         put("9.log", "2026-01-01T00:00:00Z stderr F old\n");
         put(

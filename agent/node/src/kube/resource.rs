@@ -55,7 +55,7 @@ struct GroupVersion {
 
 /// Resolves a resource name as kubectl does, by plural, kind or short name. Returns the
 /// collection's path in one namespace or in all, or `None` if the cluster has no such resource.
-pub async fn collection_path(
+pub async fn resolve_collection_path(
     client: &KubeClient,
     resource_name: &str,
     group: Option<&str>,

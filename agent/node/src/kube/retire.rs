@@ -30,7 +30,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 pub async fn wait_for_controllers_exit() -> Result<(), NodeError> {
     for (name, port) in LEADER_ELECTED_COMPONENTS {
         let ended = async {
-            while is_listening(port).await {
+            while is_localhost_port_open(port).await {
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
         };
@@ -51,7 +51,7 @@ pub async fn wait_for_api_server_exit(
     access: &ClusterAccess,
 ) -> Result<(), NodeError> {
     let ended = async {
-        while kube.probe_readiness(access).await != Probe::Absent {
+        while kube.probe_api_server_readiness(access).await != Probe::Absent {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     };
@@ -114,7 +114,7 @@ fn is_holder_on_host(holder: &str, hostname: &str) -> bool {
     rest.is_some_and(|rest| rest.starts_with('_'))
 }
 
-pub(crate) async fn is_listening(port: u16) -> bool {
+pub(crate) async fn is_localhost_port_open(port: u16) -> bool {
     let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
     let refused = |tried: std::io::Result<TcpStream>| {
         tried.is_err_and(|e| e.kind() == std::io::ErrorKind::ConnectionRefused)

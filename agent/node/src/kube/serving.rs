@@ -92,11 +92,11 @@ type ServingRemarks = BTreeMap<String, BTreeSet<String>>;
 
 /// Remembers which reasons for not approving a CSR this run of the agent has already reported.
 #[derive(Default)]
-pub struct ReportedRemarks(Mutex<ServingRemarks>);
+pub struct ReportedCsrDeclineReasons(Mutex<ServingRemarks>);
 
-impl ReportedRemarks {
+impl ReportedCsrDeclineReasons {
     /// Records that `why` was reported about a CSR from `requester`.
-    pub fn record(&self, requester: &str, why: &str) {
+    pub fn record_reported_reason(&self, requester: &str, why: &str) {
         let mut reported = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         reported
             .entry(requester.to_owned())
@@ -105,7 +105,10 @@ impl ReportedRemarks {
     }
 
     /// Returns all reported reasons, after dropping those of requesters that have no pending CSR.
-    pub fn prune_and_list(&self, pending: &Probe<Arc<[KubeletServingCsr]>>) -> ServingRemarks {
+    pub fn prune_and_list_reported_reasons(
+        &self,
+        pending: &Probe<Arc<[KubeletServingCsr]>>,
+    ) -> ServingRemarks {
         let mut reported = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if let Probe::Seen(pending) = pending
             && !reported.is_empty()
@@ -125,7 +128,9 @@ impl KubeApi {
     /// running, and the reasons already reported about them.
     pub fn pending_serving_csrs(&self) -> (Probe<Arc<[KubeletServingCsr]>>, ServingRemarks) {
         let pending = self.csr_cache.all().map_or(Probe::Absent, Probe::Seen);
-        let reported = self.reported_remarks.prune_and_list(&pending);
+        let reported = self
+            .reported_remarks
+            .prune_and_list_reported_reasons(&pending);
         (pending, reported)
     }
 
@@ -151,7 +156,7 @@ impl KubeApi {
             Action::ApproveServing { name, uid, node } => {
                 let fail = |why: String| NodeError::Kube {
                     operation: "approve",
-                    object: action.object(),
+                    object: action.target_name(),
                     why,
                 };
                 let client = self.client(access).map_err(fail)?;
@@ -166,7 +171,7 @@ impl KubeApi {
                 whom: requester,
                 why,
                 ..
-            } => self.reported_remarks.record(requester, why),
+            } => self.reported_remarks.record_reported_reason(requester, why),
             _ => {}
         }
         Ok(())
@@ -186,7 +191,7 @@ async fn watch_csrs(
         .watch::<Csr>(&path, listed.resource_version())
         .await?;
     let pending = listed.items().into_iter().filter(Csr::is_pending);
-    let watch = cache.start(pending.map(Csr::into_request));
+    let watch = cache.fill_and_get_writer(pending.map(Csr::into_request));
     let changed = events.filter_map(move |event| {
         let csr = event.object;
         let changed = match event.kind.as_str() {

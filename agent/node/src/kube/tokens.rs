@@ -35,7 +35,9 @@ pub struct BootstrapTokenInfo {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum TokenError {
     /// A different token with this ID already exists.
-    #[error("a different bootstrap token with id {0} already exists: delete it first, or choose another id")]
+    #[error(
+        "a different bootstrap token with id {0} already exists: delete it first, or choose another id"
+    )]
     Exists(String),
     /// No token with this ID exists.
     #[error("bootstrap token {0} does not exist: list the tokens with machinectl token list")]

@@ -47,7 +47,7 @@ impl<T: NamedObject> Default for WatchCache<T> {
 impl<T: NamedObject> WatchCache<T> {
     /// Fills the cache with a complete list of objects, and returns the handle for the watch that
     /// follows.
-    pub fn start(&self, all: impl IntoIterator<Item = T>) -> WatchCacheWriter<T> {
+    pub fn fill_and_get_writer(&self, all: impl IntoIterator<Item = T>) -> WatchCacheWriter<T> {
         let named = |object: T| (object.name().to_owned(), object);
         *self.lock() = Some(WatchedObjects {
             all: all.into_iter().map(named).collect(),
@@ -140,7 +140,7 @@ mod tests {
         let watched = WatchCache::<ObservedPeerNode>::default();
         assert_eq!(watched.all_except("a"), None);
         assert_eq!(watched.all(), None);
-        let watch = watched.start([node("a", true), node("b", false)]);
+        let watch = watched.fill_and_get_writer([node("a", true), node("b", false)]);
         let others = || watched.all_except("a").unwrap_or_default();
         assert_eq!(*others(), [node("b", false)]);
         assert_eq!(watched.all().unwrap().len(), 2);

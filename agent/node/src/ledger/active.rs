@@ -13,7 +13,7 @@ use super::RespondingPeers;
 use super::entry::{ActivationMode, ConfigEntry, GenerationState};
 use crate::boot::ClockReading;
 
-pub(super) fn state(entry: &ConfigEntry, now: &ClockReading) -> GenerationState {
+pub(super) fn generation_state(entry: &ConfigEntry, now: &ClockReading) -> GenerationState {
     let this_boot = entry.generation.boot_id == now.boot_id;
     match entry.generation.mode {
         _ if entry.reverted => GenerationState::Reverted,
@@ -22,7 +22,7 @@ pub(super) fn state(entry: &ConfigEntry, now: &ClockReading) -> GenerationState 
         ActivationMode::Auto | ActivationMode::Staged => GenerationState::Confirmed,
         ActivationMode::Try { .. } => {
             match try_timing(entry, now)
-                .map(|(timeouts, elapsed)| timeouts.evaluate(&UNCONFIRMED, elapsed))
+                .map(|(timeouts, elapsed)| timeouts.result_if_decided(&UNCONFIRMED, elapsed))
             {
                 Some(None) => GenerationState::Trying,
                 _ => GenerationState::Reverted,
@@ -41,16 +41,16 @@ fn try_timing(entry: &ConfigEntry, now: &ClockReading) -> Option<(TrialTimeouts,
     let elapsed = now.boottime_ms.saturating_sub(entry.generation.boottime_ms);
     (entry.generation.boot_id == now.boot_id).then(|| {
         (
-            TrialTimeouts::confirmation(Duration::from_millis(timeout_ms)),
+            TrialTimeouts::operator_confirmation_timeouts(Duration::from_millis(timeout_ms)),
             Duration::from_millis(elapsed),
         )
     })
 }
 
 /// Returns the milliseconds until an unconfirmed `try` expires, or 0 for any other generation.
-pub(super) fn remaining_ms(entry: &ConfigEntry, now: &ClockReading) -> u64 {
+pub(super) fn try_mode_remaining_ms(entry: &ConfigEntry, now: &ClockReading) -> u64 {
     let left = try_timing(entry, now)
-        .map(|(timeouts, elapsed)| timeouts.time_remaining(&UNCONFIRMED, elapsed));
+        .map(|(timeouts, elapsed)| timeouts.time_until_decision(&UNCONFIRMED, elapsed));
     u64::try_from(left.unwrap_or_default().as_millis()).unwrap_or(u64::MAX)
 }
 
@@ -61,7 +61,7 @@ pub(super) fn current<'a>(
 ) -> Option<&'a Arc<ConfigEntry>> {
     let is_active = |e: &&Arc<ConfigEntry>| {
         matches!(
-            state(e, now),
+            generation_state(e, now),
             GenerationState::Confirmed | GenerationState::Trying
         )
     };
@@ -101,7 +101,7 @@ pub(super) fn previous_generations(
                 prunes_objects: generation.takes_objects_back,
             });
         };
-        let (state, accepted_ms) = (state(entry, now), generation.accepted_ms);
+        let (state, accepted_ms) = (generation_state(entry, now), generation.accepted_ms);
         if state == GenerationState::Staged {
             continue;
         }
@@ -123,7 +123,7 @@ pub(super) fn previous_generations(
 
 pub(super) fn pending_try(entries: &[Arc<ConfigEntry>], now: &ClockReading) -> Option<u64> {
     let entry = current(entries, now)?;
-    (state(entry, now) == GenerationState::Trying).then_some(entry.generation.number)
+    (generation_state(entry, now) == GenerationState::Trying).then_some(entry.generation.number)
 }
 
 /// Returns the active generation if it is in a network trial and there is a confirmed generation to
@@ -137,14 +137,15 @@ pub(super) fn pending_network_trial(
     let peers = entry.network_trial.filter(|_| !entry.confirmed)?;
     let before = entries.iter().filter(|e| e.generation.number < number);
     let before = before
-        .map(|e| state(e, now))
+        .map(|e| generation_state(e, now))
         .any(|state| state == GenerationState::Confirmed);
     before.then_some((number, peers))
 }
 
-pub(super) fn expired(entries: &[Arc<ConfigEntry>], now: &ClockReading) -> Vec<u64> {
-    let is_expired =
-        |e: &&Arc<ConfigEntry>| !e.reverted && state(e, now) == GenerationState::Reverted;
+pub(super) fn unmarked_expired_tries(entries: &[Arc<ConfigEntry>], now: &ClockReading) -> Vec<u64> {
+    let is_expired = |e: &&Arc<ConfigEntry>| {
+        !e.reverted && generation_state(e, now) == GenerationState::Reverted
+    };
     entries
         .iter()
         .filter(is_expired)
@@ -154,7 +155,8 @@ pub(super) fn expired(entries: &[Arc<ConfigEntry>], now: &ClockReading) -> Vec<u
 
 /// Returns the newest confirmed generation, to which every `try` falls back.
 pub(super) fn last_confirmed(entries: &[Arc<ConfigEntry>], now: &ClockReading) -> Option<u64> {
-    let is_confirmed = |e: &&Arc<ConfigEntry>| state(e, now) == GenerationState::Confirmed;
+    let is_confirmed =
+        |e: &&Arc<ConfigEntry>| generation_state(e, now) == GenerationState::Confirmed;
     entries
         .iter()
         .rev()

@@ -89,7 +89,7 @@ pub(super) fn finish(directory: &Path) -> Result<(), LedgerError> {
 pub(super) fn cancel(directory: &Path) -> Result<(), LedgerError> {
     if is_open(directory) {
         let path = directory.join(FILE);
-        durable::remove(&path).map_err(io_error("remove", &path))?;
+        durable::remove_without_sync(&path).map_err(io_error("remove", &path))?;
     }
     // Sync even if the file is already gone, because an earlier removal may have been interrupted.
     durable::sync(directory).map_err(io_error("write", directory))

@@ -57,7 +57,8 @@ mod tests {
             r#"{"version":1,"addresses":["10.0.0.1","fd00::1"]}"#
         );
         for damaged in ["", "{", r#"{"version":2,"addresses":["10.0.0.1"]}"#] {
-            durable::replace(&scratch.path().join(FILE), damaged.as_bytes(), 0o600).unwrap();
+            durable::write_atomically(&scratch.path().join(FILE), damaged.as_bytes(), 0o600)
+                .unwrap();
             assert_eq!(read(scratch.path()), [] as [IpAddr; 0]);
         }
     }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use machine_config::ConfigBundle;
 use machine_pki::Secret;
-use machine_plan::minor_versions::{OsImage, PinnedVersions};
+use machine_plan::minor_versions::{OsImageVersions, PinnedVersions};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
@@ -37,7 +37,7 @@ pub enum ActivationMode {
 
 /// The metadata of one config generation.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Generation {
+pub struct GenerationMetadata {
     /// The generation number. Numbers start at 1, and acknowledged generations have no gaps.
     pub number: u64,
     /// When the config was accepted, in milliseconds since the Unix epoch. It is only
@@ -91,7 +91,7 @@ impl GenerationState {
 #[derive(Debug, Clone)]
 pub struct ConfigEntry {
     /// The generation's number and other metadata.
-    pub generation: Generation,
+    pub generation: GenerationMetadata,
     /// The config's YAML text as it was accepted. It may contain secrets.
     pub text: Secret,
     /// The parsed config, with its versions resolved for the running image.
@@ -106,7 +106,7 @@ pub struct ConfigEntry {
 
 impl ConfigEntry {
     pub(super) fn new(number: u64, submission: ConfigSubmission, now: &ClockReading) -> Self {
-        let generation = Generation {
+        let generation = GenerationMetadata {
             number,
             accepted_ms: now.wall_ms,
             sent_ms: submission.sent_ms,
@@ -127,7 +127,11 @@ impl ConfigEntry {
         }
     }
 
-    pub(super) fn resolve_versions(&mut self, image: Option<&OsImage>, pins: &PinnedVersions) {
+    pub(super) fn resolve_versions(
+        &mut self,
+        image: Option<&OsImageVersions>,
+        pins: &PinnedVersions,
+    ) {
         if let Some(image) = image {
             self.bundle.config = pins.resolve_versions(self.bundle.config.clone(), image);
         }
@@ -140,14 +144,14 @@ impl ConfigEntry {
         match self.network_trial {
             Some(peers) => network_trial::write(&trial_file, peers)?,
             // A failed earlier write of this generation number may have left a trial file.
-            None => drop(durable::remove(&trial_file)),
+            None => drop(durable::remove_without_sync(&trial_file)),
         }
         let path = file(directory, self.generation.number, "generation");
         let meta = serde_json::to_string(&self.generation)
             .map_err(|e| io_error("encode", &path)(e.into()))?;
         let body = format!("{meta}\n{}", self.text.expose());
         let content = Secret::new(format!("{HEADER}{}\n{body}", sha256_hex(body.as_bytes())));
-        durable::replace(&path, content.expose().as_bytes(), 0o600)
+        durable::write_atomically(&path, content.expose().as_bytes(), 0o600)
             .map_err(io_error("write", &path))
     }
 
@@ -169,8 +173,9 @@ impl ConfigEntry {
         let (meta, text) = body
             .split_once('\n')
             .ok_or("the config generation file contains no config")?;
-        let generation: Generation = serde_json::from_str(meta).map_err(|e| e.to_string())?;
-        let bundle = machine_config::read_stored(text.as_bytes()).map_err(|problems| {
+        let generation: GenerationMetadata =
+            serde_json::from_str(meta).map_err(|e| e.to_string())?;
+        let bundle = machine_config::parse_stored_config(text.as_bytes()).map_err(|problems| {
             format!("the stored config is not valid for this version of the agent: {problems}")
         })?;
         Ok(Self {
@@ -221,10 +226,10 @@ pub(super) fn write_marker(
     extension: &str,
 ) -> Result<(), LedgerError> {
     let path = file(directory, number, extension);
-    durable::replace(&path, b"", 0o600).map_err(io_error("write", &path))
+    durable::write_atomically(&path, b"", 0o600).map_err(io_error("write", &path))
 }
 
-pub(super) fn remove(directory: &Path, number: u64) {
+pub(super) fn remove_generation_files(directory: &Path, number: u64) {
     // Remove the generation file last. A marker without a generation file is ignored.
     for extension in [
         "confirmed",
@@ -236,7 +241,7 @@ pub(super) fn remove(directory: &Path, number: u64) {
     }
 }
 
-pub(super) fn update_entry(
+pub(super) fn update_entry_in_memory(
     entries: &mut [Arc<ConfigEntry>],
     number: u64,
     edit: impl FnOnce(&mut ConfigEntry),

@@ -13,20 +13,20 @@ const FILE: &str = "etcd.order";
 /// The name prefix of snapshot files. The snapshot's digest follows it.
 const SNAPSHOT_PREFIX: &str = "etcd-snapshot-";
 
-pub(super) fn read(directory: &Path) -> Result<Option<EtcdOperation>, LedgerError> {
+pub(super) fn read_last_operation(directory: &Path) -> Result<Option<EtcdOperation>, LedgerError> {
     super::read_versioned_json(directory, FILE, EtcdOperation::VERSION, |stored| {
         stored.version
     })
 }
 
-pub(super) fn request(
+pub(super) fn record_operation_request(
     directory: &Path,
     verb: EtcdOperationKind,
     force: bool,
     by: &str,
     now: &ClockReading,
 ) -> Result<String, LedgerError> {
-    let last = read(directory)?;
+    let last = read_last_operation(directory)?;
     let is_repeat = |last: &&EtcdOperation| !last.done && last.verb == verb && last.force == force;
     if let Some(last) = last.as_ref().filter(is_repeat) {
         return Ok(last.id.clone());
@@ -54,9 +54,9 @@ pub(super) fn request(
     Ok(operation.id)
 }
 
-pub(super) fn finish(directory: &Path, id: &str) -> Result<(), LedgerError> {
+pub(super) fn mark_operation_finished(directory: &Path, id: &str) -> Result<(), LedgerError> {
     if let Some(operation) =
-        read(directory)?.filter(|operation| operation.id == id && !operation.done)
+        read_last_operation(directory)?.filter(|operation| operation.id == id && !operation.done)
     {
         write(
             directory,
@@ -73,8 +73,8 @@ pub(super) fn finish(directory: &Path, id: &str) -> Result<(), LedgerError> {
 
 /// Cancels the open operation, or the effect of a finished leave that keeps this machine out of
 /// etcd.
-pub(super) fn cancel(directory: &Path) -> Result<(), LedgerError> {
-    if let Some(operation) = read(directory)? {
+pub(super) fn cancel_last_operation(directory: &Path) -> Result<(), LedgerError> {
+    if let Some(operation) = read_last_operation(directory)? {
         // Keep the timestamp, so that later IDs are greater.
         let verb = EtcdOperationKind::Discard;
         write(
@@ -100,7 +100,7 @@ pub(super) fn snapshot_path(directory: &Path, sha256: &str) -> PathBuf {
 /// it finished one. Removes nothing if the operation cannot be read, because it may still need its
 /// snapshot.
 pub(super) fn remove_orphaned_snapshots(directory: &Path) {
-    if let Ok(last) = read(directory) {
+    if let Ok(last) = read_last_operation(directory) {
         remove_unneeded_snapshots(directory, last.filter(|operation| !operation.done).as_ref());
     }
 }
@@ -117,7 +117,7 @@ fn remove_unneeded_snapshots(directory: &Path, operation: Option<&EtcdOperation>
     for file in std::fs::read_dir(directory).into_iter().flatten().flatten() {
         let is_snapshot = file.file_name().to_string_lossy().contains(SNAPSHOT_PREFIX);
         if is_snapshot && Some(file.path()) != needed {
-            let _ = durable::remove(&file.path());
+            let _ = durable::remove_without_sync(&file.path());
         }
     }
 }
@@ -148,31 +148,34 @@ mod tests {
                 sha256: sha256.to_owned(),
             })
         };
-        durable::replace(&snapshot_path(at, "aa"), b"old", 0o600).unwrap();
-        durable::replace(&snapshot_path(at, "bb"), b"new", 0o600).unwrap();
-        let id = request(at, recover("bb"), false, "alice", &now(7)).unwrap();
+        durable::write_atomically(&snapshot_path(at, "aa"), b"old", 0o600).unwrap();
+        durable::write_atomically(&snapshot_path(at, "bb"), b"new", 0o600).unwrap();
+        let id = record_operation_request(at, recover("bb"), false, "alice", &now(7)).unwrap();
         assert_eq!(id, "recover-7");
         assert_eq!(
-            request(at, recover("bb"), false, "bob", &now(9)).unwrap(),
+            record_operation_request(at, recover("bb"), false, "bob", &now(9)).unwrap(),
             id,
             "repeating the request must return the same ID"
         );
         assert!(!snapshot_path(at, "aa").exists() && snapshot_path(at, "bb").exists());
-        finish(at, "recover-6").unwrap();
+        mark_operation_finished(at, "recover-6").unwrap();
         assert!(
-            !read(at).unwrap().unwrap().done,
+            !read_last_operation(at).unwrap().unwrap().done,
             "finishing another operation must have no effect"
         );
-        finish(at, &id).unwrap();
-        assert!(read(at).unwrap().unwrap().done && !snapshot_path(at, "bb").exists());
+        mark_operation_finished(at, &id).unwrap();
+        assert!(
+            read_last_operation(at).unwrap().unwrap().done && !snapshot_path(at, "bb").exists()
+        );
         // The next operation gets a higher ID even though the clock went backwards.
-        durable::replace(&snapshot_path(at, "cc"), b"of no order", 0o600).unwrap();
+        durable::write_atomically(&snapshot_path(at, "cc"), b"of no order", 0o600).unwrap();
         remove_orphaned_snapshots(at);
         assert!(!snapshot_path(at, "cc").exists());
-        let leave = request(at, EtcdOperationKind::Leave, false, "alice", &now(3)).unwrap();
+        let leave = record_operation_request(at, EtcdOperationKind::Leave, false, "alice", &now(3))
+            .unwrap();
         assert_eq!(leave, "leave-8");
-        cancel(at).unwrap();
-        let last = read(at).unwrap().unwrap();
+        cancel_last_operation(at).unwrap();
+        let last = read_last_operation(at).unwrap().unwrap();
         assert!(last.done && last.verb != EtcdOperationKind::Leave);
     }
 
@@ -180,16 +183,16 @@ mod tests {
     fn stored_etcd_operation_round_trips_and_a_newer_format_is_rejected() {
         let scratch = Scratch::new();
         let text = r#"{"version":1,"id":"recover-7","by":"alice","ordered_ms":7,"verb":{"recover":{"snapshot":{"sha256":"aa"}}},"done":false}"#;
-        durable::replace(&scratch.path().join(FILE), text.as_bytes(), 0o600).unwrap();
-        let order = read(scratch.path()).unwrap().unwrap();
+        durable::write_atomically(&scratch.path().join(FILE), text.as_bytes(), 0o600).unwrap();
+        let order = read_last_operation(scratch.path()).unwrap().unwrap();
         assert_eq!(serde_json::to_string(&order).unwrap(), text);
         assert!(!order.force);
         let forced = text.replace(",\"done\"", ",\"force\":true,\"done\"");
-        durable::replace(&scratch.path().join(FILE), forced.as_bytes(), 0o600).unwrap();
-        let order = read(scratch.path()).unwrap().unwrap();
+        durable::write_atomically(&scratch.path().join(FILE), forced.as_bytes(), 0o600).unwrap();
+        let order = read_last_operation(scratch.path()).unwrap().unwrap();
         assert!(order.force && serde_json::to_string(&order).unwrap() == forced);
         let newer = text.replace("\"version\":1", "\"version\":2");
-        durable::replace(&scratch.path().join(FILE), newer.as_bytes(), 0o600).unwrap();
-        assert!(read(scratch.path()).is_err());
+        durable::write_atomically(&scratch.path().join(FILE), newer.as_bytes(), 0o600).unwrap();
+        assert!(read_last_operation(scratch.path()).is_err());
     }
 }

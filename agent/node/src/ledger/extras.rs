@@ -18,21 +18,21 @@ const VERSION: u32 = 1;
 pub struct ExtraSettingsHistory {
     version: u32,
     /// The last settings with which each component ran successfully, by component name.
-    pub ran: BTreeMap<String, WorkingSettings>,
+    pub ran: BTreeMap<String, WorkingExtraSettings>,
     /// The settings with which each component crashed, by component name.
-    pub refused: BTreeMap<String, RefusedSettings>,
+    pub refused: BTreeMap<String, CrashingExtraSettings>,
 }
 
 /// Identifies the extra settings with which a component ran successfully.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct WorkingSettings {
+pub struct WorkingExtraSettings {
     /// The config generation that contained the settings.
     pub generation: u64,
     /// The image's Kubernetes version at the time. Another version may reject the same settings.
     pub kubernetes: Option<String>,
 }
 
-impl WorkingSettings {
+impl WorkingExtraSettings {
     /// Creates a record for `generation` and the running image's Kubernetes version.
     pub fn new(generation: u64, image: Option<KubernetesVersion>) -> Self {
         Self {
@@ -44,7 +44,7 @@ impl WorkingSettings {
 
 /// Identifies the extra settings with which a component crashed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RefusedSettings {
+pub struct CrashingExtraSettings {
     /// The config generation that contained the settings. The settings of a later generation are
     /// tried again.
     pub generation: u64,
@@ -54,7 +54,7 @@ pub struct RefusedSettings {
 
 // Reads the history of extra settings. Returns `None` if the file was never written, and an empty
 // history if the file is damaged or from a newer release.
-pub(super) fn read(directory: &Path) -> Option<ExtraSettingsHistory> {
+pub(super) fn read_settings_history(directory: &Path) -> Option<ExtraSettingsHistory> {
     let bytes = match std::fs::read(directory.join(FILE)) {
         Err(e) if e.kind() == std::io::ErrorKind::NotFound => return None,
         read => read.unwrap_or_default(),
@@ -64,7 +64,10 @@ pub(super) fn read(directory: &Path) -> Option<ExtraSettingsHistory> {
     Some(stored.unwrap_or_default())
 }
 
-pub(super) fn write(directory: &Path, extras: &ExtraSettingsHistory) -> Result<(), LedgerError> {
+pub(super) fn write_settings_history(
+    directory: &Path,
+    extras: &ExtraSettingsHistory,
+) -> Result<(), LedgerError> {
     let version = VERSION;
     let extras = ExtraSettingsHistory {
         version,
@@ -82,18 +85,21 @@ mod tests {
     #[test]
     fn version_1_record_stays_readable_and_a_damaged_file_reads_as_default() {
         let scratch = Scratch::new();
-        assert_eq!(read(scratch.path()), None);
+        assert_eq!(read_settings_history(scratch.path()), None);
         let text = r#"{"version":1,"ran":{"kubelet":{"generation":3,"kubernetes":"v1.37.3"}},"refused":{"kube-apiserver":{"generation":4,"log":["bye"]}}}"#;
         let path = scratch.path().join(FILE);
-        durable::replace(&path, text.as_bytes(), 0o600).unwrap();
-        let stored = read(scratch.path()).unwrap();
+        durable::write_atomically(&path, text.as_bytes(), 0o600).unwrap();
+        let stored = read_settings_history(scratch.path()).unwrap();
         assert_eq!(stored.ran["kubelet"].generation, 3);
         assert_eq!(stored.refused["kube-apiserver"].log, ["bye"]);
-        write(scratch.path(), &stored).unwrap();
+        write_settings_history(scratch.path(), &stored).unwrap();
         assert_eq!(std::fs::read_to_string(&path).unwrap(), text);
         for damaged in ["", "{", &text.replace("\"version\":1", "\"version\":2")] {
-            durable::replace(&path, damaged.as_bytes(), 0o600).unwrap();
-            assert_eq!(read(scratch.path()), Some(ExtraSettingsHistory::default()));
+            durable::write_atomically(&path, damaged.as_bytes(), 0o600).unwrap();
+            assert_eq!(
+                read_settings_history(scratch.path()),
+                Some(ExtraSettingsHistory::default())
+            );
         }
     }
 }

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::sync::{Arc, PoisonError};
 
 use machine_config::MachineConfig;
-use machine_plan::minor_versions::{OsImage, PinnedVersions, VersionMismatch};
+use machine_plan::minor_versions::{OsImageVersions, PinnedVersions, VersionMismatch};
 use serde::{Deserialize, Serialize};
 
 use super::{Inner, Ledger, LedgerError};
@@ -24,7 +24,7 @@ struct StoredPins {
 
 /// Returns the stored pins. If neither file can be read, returns the defaults and the error, if
 /// there was one.
-pub(super) fn read(directory: &Path) -> (PinnedVersions, Option<String>) {
+pub(super) fn read_pins_or_report_damage(directory: &Path) -> (PinnedVersions, Option<String>) {
     let mut problem = None;
     for file in FILES {
         match super::read_versioned_json(directory, file, VERSION, |stored: &StoredPins| {
@@ -38,18 +38,18 @@ pub(super) fn read(directory: &Path) -> (PinnedVersions, Option<String>) {
     (PinnedVersions::default(), problem)
 }
 
-pub(super) fn files_differ(directory: &Path) -> bool {
+pub(super) fn pin_file_copies_differ(directory: &Path) -> bool {
     let [first, copy] = FILES.map(|file| std::fs::read(directory.join(file)).ok());
     first != copy
 }
 
 /// Reads the pinned minor versions from a ledger directory without opening the ledger.
-pub fn read_pins(directory: &Path) -> PinnedVersions {
-    read(directory).0
+pub fn read_pinned_versions(directory: &Path) -> PinnedVersions {
+    read_pins_or_report_damage(directory).0
 }
 
 impl Inner {
-    fn resolve_versions(&mut self, image: Option<&OsImage>) {
+    fn resolve_versions(&mut self, image: Option<&OsImageVersions>) {
         for entry in &mut self.entries {
             Arc::make_mut(entry).resolve_versions(image, &self.pins);
         }
@@ -59,7 +59,7 @@ impl Inner {
 impl Ledger {
     /// Sets the running image, if it is known, and resolves the versions of all stored configs
     /// against it.
-    pub fn with_image(mut self, image: Option<OsImage>) -> Self {
+    pub fn with_image(mut self, image: Option<OsImageVersions>) -> Self {
         self.inner
             .get_mut()
             .unwrap_or_else(PoisonError::into_inner)
@@ -68,19 +68,19 @@ impl Ledger {
     }
 
     /// Returns the versions in the running image, if they are known.
-    pub const fn image(&self) -> Option<&OsImage> {
+    pub const fn image(&self) -> Option<&OsImageVersions> {
         self.image.as_ref()
     }
 
     /// Returns the Kubernetes and etcd minor versions to which the machine is pinned.
-    pub fn pins(&self) -> PinnedVersions {
+    pub fn pinned_versions(&self) -> PinnedVersions {
         self.lock().pins.clone()
     }
 
     /// Returns `config` with the Kubernetes and etcd versions that this machine would actually run.
-    pub fn resolve_config(&self, config: MachineConfig) -> MachineConfig {
+    pub fn resolve_config_versions(&self, config: MachineConfig) -> MachineConfig {
         match &self.image {
-            Some(image) => self.pins().resolve_versions(config, image),
+            Some(image) => self.pinned_versions().resolve_versions(config, image),
             None => config,
         }
     }
@@ -88,12 +88,13 @@ impl Ledger {
     /// Returns the reason if the config's Kubernetes version is not the one that this machine would
     /// run.
     pub fn version_mismatch(&self, config: &MachineConfig) -> Option<VersionMismatch> {
-        self.pins().version_mismatch(config, self.image.as_ref()?)
+        self.pinned_versions()
+            .version_mismatch(config, self.image.as_ref()?)
     }
 
     /// Updates the pinned minor versions and returns whether they changed. The change is durable
     /// and active when this returns.
-    pub fn change_pins(
+    pub fn update_pinned_versions(
         &self,
         change: impl FnOnce(PinnedVersions) -> PinnedVersions,
     ) -> Result<bool, LedgerError> {
@@ -132,39 +133,39 @@ mod tests {
     fn pinned_minor_versions_stay_readable_and_survive_one_damaged_file() {
         let scratch = Scratch::new();
         let open = || {
-            let image = OsImage::from_os_release(
+            let image = OsImageVersions::from_os_release(
                 "MACHINED_KUBERNETES=v1.37.3 v1.36.8 v1.35.12\nMACHINED_ETCD=v3.7.4 v3.6.18",
             );
-            Ledger::open(scratch.path(), crate::boot::clock())
+            Ledger::open(scratch.path(), crate::boot::ledger_clock_fn())
                 .unwrap()
                 .with_image(image)
         };
         let runs = |ledger: &Ledger| {
             VersionedComponent::ALL.map(|part| {
-                part.desired_minor(&ledger.current().unwrap().bundle.config)
+                part.desired_minor(&ledger.active_config().unwrap().bundle.config)
                     .unwrap()
             })
         };
         let put = |file, text: &str| {
-            durable::replace(&scratch.path().join(file), text.as_bytes(), 0o600).unwrap()
+            durable::write_atomically(&scratch.path().join(file), text.as_bytes(), 0o600).unwrap()
         };
         put(FILES[0], STORED_RECORD);
         let (ledger, text) = (open(), cluster().control_plane.clone());
-        let bundle = machine_config::read(text.as_bytes()).unwrap();
+        let bundle = machine_config::parse_and_validate(text.as_bytes()).unwrap();
         ledger
-            .accept(ConfigSubmission::new(text, bundle, "ann".to_owned()))
+            .store_config(ConfigSubmission::new(text, bundle, "ann".to_owned()))
             .unwrap();
         assert_eq!(runs(&ledger), [6, 37, 36, 36]);
 
         assert!(
             ledger
-                .change_pins(|pins| pins.finish_api_server_trial(Some("why".to_owned())))
+                .update_pinned_versions(|pins| pins.finish_api_server_trial(Some("why".to_owned())))
                 .unwrap()
         );
         assert_eq!(runs(&ledger), [6, 36, 36, 36]);
         assert!(
             !ledger
-                .change_pins(|pins| pins.finish_api_server_trial(None))
+                .update_pinned_versions(|pins| pins.finish_api_server_trial(None))
                 .unwrap()
         );
         put(FILES[0], "{");

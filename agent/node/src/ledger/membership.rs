@@ -3,27 +3,30 @@
 
 use std::path::Path;
 
-use machine_plan::membership::Membership;
+use machine_plan::membership::EtcdMembershipRecord;
 
 use super::{LedgerError, io_error};
 use crate::durable;
 
 const FILE: &str = "etcd.membership";
 
-pub(super) fn read(directory: &Path) -> Result<Option<Membership>, LedgerError> {
-    super::read_versioned_json(directory, FILE, Membership::VERSION, |stored| {
+pub(super) fn read(directory: &Path) -> Result<Option<EtcdMembershipRecord>, LedgerError> {
+    super::read_versioned_json(directory, FILE, EtcdMembershipRecord::VERSION, |stored| {
         stored.version
     })
 }
 
-pub(super) fn write(directory: &Path, membership: &Membership) -> Result<(), LedgerError> {
+pub(super) fn write(
+    directory: &Path,
+    membership: &EtcdMembershipRecord,
+) -> Result<(), LedgerError> {
     super::write_json(directory, FILE, membership)
 }
 
 /// Removes the stored membership. Succeeds if there is none.
 pub(super) fn remove(directory: &Path) -> Result<(), LedgerError> {
     let path = directory.join(FILE);
-    match durable::remove(&path) {
+    match durable::remove_without_sync(&path) {
         Err(e) if e.kind() == std::io::ErrorKind::NotFound => return Ok(()),
         removed => removed.map_err(io_error("remove", &path))?,
     }

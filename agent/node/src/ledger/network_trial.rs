@@ -31,7 +31,7 @@ pub(super) fn read(path: &Path) -> Option<RespondingPeers> {
         ipv6: stored.ipv6,
         control_plane: stored.control_plane,
     };
-    (stored.version == VERSION && peers.any_reachable()).then_some(peers)
+    (stored.version == VERSION && peers.any_gateway_or_peer_reachable()).then_some(peers)
 }
 
 pub(super) fn write(path: &Path, peers: RespondingPeers) -> Result<(), LedgerError> {
@@ -42,5 +42,5 @@ pub(super) fn write(path: &Path, peers: RespondingPeers) -> Result<(), LedgerErr
         control_plane: peers.control_plane,
     };
     let bytes = serde_json::to_vec(&stored).map_err(|e| io_error("encode", path)(e.into()))?;
-    durable::replace(path, &bytes, 0o600).map_err(io_error("write", path))
+    durable::write_atomically(path, &bytes, 0o600).map_err(io_error("write", path))
 }

@@ -5,35 +5,38 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 
 use machine_plan::etcd_operation::{EtcdOperation, EtcdOperationKind};
-use machine_plan::membership::Membership;
+use machine_plan::membership::EtcdMembershipRecord;
 
 use super::{ExtraSettingsHistory, Ledger, LedgerError, control_planes, etcd, extras, membership};
 
 impl Ledger {
     /// Returns the stored control plane addresses. If the file is unreadable, the list is empty
     /// until the cluster is queried again.
-    pub fn control_planes(&self) -> Vec<IpAddr> {
+    pub fn control_plane_addresses(&self) -> Vec<IpAddr> {
         control_planes::read(&self.directory)
     }
 
     /// Stores the control plane addresses durably.
-    pub fn store_control_planes(&self, addresses: &[IpAddr]) -> Result<(), LedgerError> {
+    pub fn store_control_plane_addresses(&self, addresses: &[IpAddr]) -> Result<(), LedgerError> {
         self.track_write_failure(control_planes::write(&self.directory, addresses))
     }
 
     /// Returns this machine's stored etcd membership, if any.
-    pub fn membership(&self) -> Result<Option<Membership>, LedgerError> {
+    pub fn etcd_membership(&self) -> Result<Option<EtcdMembershipRecord>, LedgerError> {
         membership::read(&self.directory)
     }
 
     /// Stores this machine's etcd membership durably.
-    pub fn store_membership(&self, membership: &Membership) -> Result<(), LedgerError> {
+    pub fn store_etcd_membership(
+        &self,
+        membership: &EtcdMembershipRecord,
+    ) -> Result<(), LedgerError> {
         let _one_writer = self.lock();
         self.track_write_failure(membership::write(&self.directory, membership))
     }
 
     /// Removes this machine's stored etcd membership.
-    pub fn remove_membership(&self) -> Result<(), LedgerError> {
+    pub fn remove_etcd_membership(&self) -> Result<(), LedgerError> {
         let _one_writer = self.lock();
         self.track_write_failure(membership::remove(&self.directory))
     }
@@ -46,7 +49,7 @@ impl Ledger {
         by: &str,
     ) -> Result<String, LedgerError> {
         let _one_writer = self.lock();
-        self.track_write_failure(etcd::request(
+        self.track_write_failure(etcd::record_operation_request(
             &self.directory,
             request.0,
             request.1,
@@ -57,19 +60,19 @@ impl Ledger {
 
     /// Returns the most recent etcd operation, whether it is open or finished.
     pub fn etcd_operation(&self) -> Result<Option<EtcdOperation>, LedgerError> {
-        etcd::read(&self.directory)
+        etcd::read_last_operation(&self.directory)
     }
 
     /// Marks the etcd operation with this ID as finished, so that it never runs again.
     pub fn finish_etcd_operation(&self, id: &str) -> Result<(), LedgerError> {
         let _one_writer = self.lock();
-        self.track_write_failure(etcd::finish(&self.directory, id))
+        self.track_write_failure(etcd::mark_operation_finished(&self.directory, id))
     }
 
     /// Cancels the most recent etcd operation, so that this machine joins etcd again.
     pub fn cancel_etcd_operation(&self) -> Result<(), LedgerError> {
         let _one_writer = self.lock();
-        self.track_write_failure(etcd::cancel(&self.directory))
+        self.track_write_failure(etcd::cancel_last_operation(&self.directory))
     }
 
     /// Returns the path at which the snapshot with this hexadecimal digest is kept until its
@@ -81,7 +84,7 @@ impl Ledger {
     /// Returns which extra settings have worked for each component and which have not, or `None` if
     /// this was never stored.
     pub fn extra_settings_history(&self) -> Option<ExtraSettingsHistory> {
-        extras::read(&self.directory)
+        extras::read_settings_history(&self.directory)
     }
 
     /// Stores the history of extra settings durably.
@@ -89,6 +92,6 @@ impl Ledger {
         &self,
         extras: &ExtraSettingsHistory,
     ) -> Result<(), LedgerError> {
-        self.track_write_failure(extras::write(&self.directory, extras))
+        self.track_write_failure(extras::write_settings_history(&self.directory, extras))
     }
 }

@@ -34,7 +34,7 @@ const DOCUMENT: &str =
 /// Returns a request to accept the test config. The comment makes each config distinct.
 fn acceptance(comment: &str, mode: ActivationMode) -> ConfigSubmission {
     let text = format!("{DOCUMENT}# {comment}\n");
-    let bundle = machine_config::read(text.as_bytes()).unwrap();
+    let bundle = machine_config::parse_and_validate(text.as_bytes()).unwrap();
     ConfigSubmission {
         mode,
         ..ConfigSubmission::new(text, bundle, "tester".to_owned())
@@ -46,7 +46,7 @@ fn open(fake_clock: &FakeClock, directory: &Path) -> Ledger {
 }
 
 fn active_generation(ledger: &Ledger) -> Option<u64> {
-    ledger.current().map(|e| e.generation.number)
+    ledger.active_config().map(|e| e.generation.number)
 }
 
 const TRY: ActivationMode = ActivationMode::Try { timeout_ms: 60_000 };
@@ -58,14 +58,22 @@ fn accepted_config_survives_an_agent_restart() {
     assert_eq!(active_generation(&ledger), None);
     assert_eq!(
         ledger
-            .accept(acceptance("one", ActivationMode::Auto))
+            .store_config(acceptance("one", ActivationMode::Auto))
             .unwrap(),
         1
     );
-    let text = ledger.get(1).unwrap().text.expose().to_owned();
+    let text = ledger
+        .generation_or_newest(1)
+        .unwrap()
+        .text
+        .expose()
+        .to_owned();
     let reopened = open(&fake_clock, directory.path());
     assert_eq!(active_generation(&reopened), Some(1));
-    assert_eq!(reopened.get(0).unwrap().text.expose(), text);
+    assert_eq!(
+        reopened.generation_or_newest(0).unwrap().text.expose(),
+        text
+    );
     assert!(reopened.unreadable_files().is_empty());
 }
 
@@ -74,13 +82,13 @@ fn config_with_a_stale_expected_generation_is_rejected() {
     let (fake_clock, directory) = (FakeClock::default(), tempfile::tempdir().unwrap());
     let ledger = open(&fake_clock, directory.path());
     ledger
-        .accept(acceptance("one", ActivationMode::Auto))
+        .store_config(acceptance("one", ActivationMode::Auto))
         .unwrap();
     let stale = ConfigSubmission {
         expected: Some(7),
         ..acceptance("two", ActivationMode::Auto)
     };
-    let refused = ledger.accept(stale).unwrap_err();
+    let refused = ledger.store_config(stale).unwrap_err();
     assert!(
         matches!(
             refused,
@@ -91,7 +99,7 @@ fn config_with_a_stale_expected_generation_is_rejected() {
         ),
         "{refused}"
     );
-    assert_eq!(ledger.list().len(), 1);
+    assert_eq!(ledger.list_generations().len(), 1);
 }
 
 #[test]
@@ -100,18 +108,18 @@ fn try_mode_config_reverts_on_timeout_or_reboot_unless_confirmed() {
         let (fake_clock, directory) = (FakeClock::default(), tempfile::tempdir().unwrap());
         let ledger = open(&fake_clock, directory.path());
         ledger
-            .accept(acceptance("one", ActivationMode::Auto))
+            .store_config(acceptance("one", ActivationMode::Auto))
             .unwrap();
-        ledger.accept(acceptance("two", TRY)).unwrap();
+        ledger.store_config(acceptance("two", TRY)).unwrap();
         fake_clock.advance(59_999);
         // A killed agent restarts in the same boot and keeps the deadline.
         let ledger = open(&fake_clock, directory.path());
         assert_eq!(active_generation(&ledger), Some(2));
-        assert_eq!(ledger.pending_try(), Some((2, 1)));
+        assert_eq!(ledger.pending_try_and_remaining_ms(), Some((2, 1)));
         match end {
             "time" => fake_clock.advance(1),
             "reboot" => fake_clock.reboot(),
-            _ => assert_eq!(ledger.confirm(None).unwrap(), 2),
+            _ => assert_eq!(ledger.confirm_pending_config(None).unwrap(), 2),
         }
         assert_eq!(active_generation(&ledger), Some(after), "{end}");
         fake_clock.reboot();
@@ -122,8 +130,11 @@ fn try_mode_config_reverts_on_timeout_or_reboot_unless_confirmed() {
         );
         if after == 1 {
             assert_eq!(ledger.mark_expired_tries().unwrap(), [2]);
-            assert_eq!(ledger.list()[1].1, GenerationState::Reverted);
-            assert!(matches!(ledger.confirm(None), Err(LedgerError::NoTry)));
+            assert_eq!(ledger.list_generations()[1].1, GenerationState::Reverted);
+            assert!(matches!(
+                ledger.confirm_pending_config(None),
+                Err(LedgerError::NoTry)
+            ));
         }
     }
 }
@@ -133,10 +144,10 @@ fn staged_config_becomes_active_at_the_next_boot() {
     let (fake_clock, directory) = (FakeClock::default(), tempfile::tempdir().unwrap());
     let ledger = open(&fake_clock, directory.path());
     ledger
-        .accept(acceptance("one", ActivationMode::Auto))
+        .store_config(acceptance("one", ActivationMode::Auto))
         .unwrap();
     ledger
-        .accept(acceptance("two", ActivationMode::Staged))
+        .store_config(acceptance("two", ActivationMode::Staged))
         .unwrap();
     assert_eq!(active_generation(&ledger), Some(1));
     fake_clock.reboot();
@@ -157,13 +168,13 @@ fn old_staged_config_generations_are_pruned() {
         } else {
             ActivationMode::Staged
         };
-        let accepted = ledger.accept(acceptance(&number.to_string(), mode));
+        let accepted = ledger.store_config(acceptance(&number.to_string(), mode));
         assert_eq!(accepted.unwrap(), number);
         fake_clock.reboot();
     }
     let ledger = open(&fake_clock, directory.path());
     assert_eq!(
-        (ledger.list().len(), active_generation(&ledger)),
+        (ledger.list_generations().len(), active_generation(&ledger)),
         (MAX_GENERATIONS, Some(100))
     );
 }
@@ -175,11 +186,11 @@ fn config_whose_write_failed_never_becomes_active() {
         let (fake_clock, directory) = (FakeClock::default(), tempfile::tempdir().unwrap());
         let ledger = open(&fake_clock, directory.path());
         ledger
-            .accept(acceptance("one", ActivationMode::Auto))
+            .store_config(acceptance("one", ActivationMode::Auto))
             .unwrap();
         steps::fail(failing);
         let accepted = ledger
-            .accept(acceptance("two", ActivationMode::Auto))
+            .store_config(acceptance("two", ActivationMode::Auto))
             .is_ok();
         let step_count = steps::recorded().len();
         let expected = if accepted { 2 } else { 1 };
@@ -210,10 +221,10 @@ fn damaged_newest_config_is_reported_and_the_previous_one_is_used() {
         let (fake_clock, directory) = (FakeClock::default(), tempfile::tempdir().unwrap());
         let ledger = open(&fake_clock, directory.path());
         ledger
-            .accept(acceptance("one", ActivationMode::Auto))
+            .store_config(acceptance("one", ActivationMode::Auto))
             .unwrap();
         ledger
-            .accept(acceptance("two", ActivationMode::Auto))
+            .store_config(acceptance("two", ActivationMode::Auto))
             .unwrap();
         let path = directory.path().join("0000000002.generation");
         let mut bytes = std::fs::read(&path).unwrap();
@@ -222,7 +233,7 @@ fn damaged_newest_config_is_reported_and_the_previous_one_is_used() {
             "flip" => *bytes.last_mut().unwrap() ^= 1,
             _ => bytes.clear(),
         }
-        durable::replace(&path, &bytes, 0o600).unwrap();
+        durable::write_atomically(&path, &bytes, 0o600).unwrap();
         let ledger = open(&fake_clock, directory.path());
         assert_eq!(active_generation(&ledger), Some(1), "{damage}");
         assert_eq!(ledger.unreadable_files().len(), 1, "{damage}");
@@ -230,7 +241,7 @@ fn damaged_newest_config_is_reported_and_the_previous_one_is_used() {
         // report.
         assert_eq!(
             ledger
-                .accept(acceptance("three", ActivationMode::Auto))
+                .store_config(acceptance("three", ActivationMode::Auto))
                 .unwrap(),
             3
         );
@@ -242,15 +253,15 @@ fn damaged_newest_config_is_reported_and_the_previous_one_is_used() {
 fn partly_written_file_from_a_power_cut_is_ignored() {
     let (fake_clock, directory) = (FakeClock::default(), tempfile::tempdir().unwrap());
     open(&fake_clock, directory.path())
-        .accept(acceptance("one", ActivationMode::Auto))
+        .store_config(acceptance("one", ActivationMode::Auto))
         .unwrap();
     let leftover = directory.path().join(".0000000002.generation.new");
-    durable::replace(&leftover, b"half a file", 0o600).unwrap();
+    durable::write_atomically(&leftover, b"half a file", 0o600).unwrap();
     let ledger = open(&fake_clock, directory.path());
     assert_eq!(active_generation(&ledger), Some(1));
     assert_eq!(
         ledger
-            .accept(acceptance("two", ActivationMode::Auto))
+            .store_config(acceptance("two", ActivationMode::Auto))
             .unwrap(),
         2
     );
@@ -308,7 +319,7 @@ fn store(path: &Path, body: &str) {
     use sha2::{Digest, Sha256};
     let digest = data_encoding::HEXLOWER.encode(&Sha256::digest(body.as_bytes()));
     let whole = format!("machined-ledger/v1 sha256:{digest}\n{body}");
-    durable::replace(path, whole.as_bytes(), 0o600).unwrap();
+    durable::write_atomically(path, whole.as_bytes(), 0o600).unwrap();
 }
 
 #[test]
@@ -317,7 +328,7 @@ fn version_1_generation_file_stays_readable() {
     let meta = r#"{"number":5,"accepted_ms":1,"by":"x","mode":{"try":{"timeout_ms":1}},"boot_id":"b","boottime_ms":2}"#;
     let path = directory.path().join("0000000005.generation");
     store(&path, &format!("{meta}\n{DOCUMENT}"));
-    durable::replace(&path.with_extension("confirmed"), b"", 0o600).unwrap();
+    durable::write_atomically(&path.with_extension("confirmed"), b"", 0o600).unwrap();
     assert_eq!(
         active_generation(&open(&fake_clock, directory.path())),
         Some(5)
@@ -328,24 +339,26 @@ fn version_1_generation_file_stays_readable() {
 fn stored_etcd_membership_round_trips_and_a_damaged_file_is_an_error() {
     let (fake_clock, directory) = (FakeClock::default(), tempfile::tempdir().unwrap());
     let ledger = open(&fake_clock, directory.path());
-    assert_eq!(ledger.membership().unwrap(), None);
+    assert_eq!(ledger.etcd_membership().unwrap(), None);
     let text = r#"{"version":1,"id":"8e9e05c52164694d","initial_cluster":[["cp1","https://192.0.2.1:2380"],["cp2","https://192.0.2.2:2380"]],"voter":false}"#;
     let path = directory.path().join("etcd.membership");
-    durable::replace(&path, text.as_bytes(), 0o600).unwrap();
-    let stored = ledger.membership().unwrap().unwrap();
+    durable::write_atomically(&path, text.as_bytes(), 0o600).unwrap();
+    let stored = ledger.etcd_membership().unwrap().unwrap();
     assert_eq!(
         stored.id,
         machine_plan::membership::MemberId(0x8e9e_05c5_2164_694d)
     );
-    ledger.store_membership(&stored).unwrap();
+    ledger.store_etcd_membership(&stored).unwrap();
     assert_eq!(std::fs::read_to_string(&path).unwrap(), text);
     assert_eq!(
-        open(&fake_clock, directory.path()).membership().unwrap(),
+        open(&fake_clock, directory.path())
+            .etcd_membership()
+            .unwrap(),
         Some(stored)
     );
     for damaged in ["", "{}", &text.replace("\"version\":1", "\"version\":2")] {
-        durable::replace(&path, damaged.as_bytes(), 0o600).unwrap();
-        assert!(ledger.membership().is_err(), "{damaged}");
+        durable::write_atomically(&path, damaged.as_bytes(), 0o600).unwrap();
+        assert!(ledger.etcd_membership().is_err(), "{damaged}");
     }
 }
 
@@ -383,17 +396,19 @@ fn check_full_disk(directory: &Path) {
     let fake_clock = FakeClock::default();
     let ledger = open(&fake_clock, directory);
     ledger
-        .accept(acceptance("one", ActivationMode::Auto))
+        .store_config(acceptance("one", ActivationMode::Auto))
         .unwrap();
     assert_eq!(ledger.recheck_write_failure(), None);
     let filler = directory.join("filler");
-    durable::replace(&filler, &[0; 64 << 10], 0o600).unwrap();
+    durable::write_atomically(&filler, &[0; 64 << 10], 0o600).unwrap();
     let mut more = 0;
-    while durable::replace(&directory.join(format!("more{more}")), &[0; 4096], 0o600).is_ok() {
+    while durable::write_atomically(&directory.join(format!("more{more}")), &[0; 4096], 0o600)
+        .is_ok()
+    {
         more += 1;
     }
     let refused = ledger
-        .accept(acceptance("two", ActivationMode::Auto))
+        .store_config(acceptance("two", ActivationMode::Auto))
         .unwrap_err();
     let full = std::io::ErrorKind::StorageFull;
     assert!(
@@ -421,7 +436,7 @@ fn check_full_disk(directory: &Path) {
     );
     assert_eq!(
         ledger
-            .accept(acceptance("two", ActivationMode::Auto))
+            .store_config(acceptance("two", ActivationMode::Auto))
             .unwrap(),
         2
     );
@@ -434,12 +449,12 @@ fn no_config_is_active_or_overwritten_if_all_generations_are_damaged() {
     let ledger = open(&fake_clock, directory.path());
     for comment in ["one", "two"] {
         ledger
-            .accept(acceptance(comment, ActivationMode::Auto))
+            .store_config(acceptance(comment, ActivationMode::Auto))
             .unwrap();
     }
     for number in [1, 2] {
         let path = directory.path().join(format!("{number:010}.generation"));
-        durable::replace(&path, b"ruin", 0o600).unwrap();
+        durable::write_atomically(&path, b"ruin", 0o600).unwrap();
     }
     let ledger = open(&fake_clock, directory.path());
     assert_eq!(
@@ -450,7 +465,7 @@ fn no_config_is_active_or_overwritten_if_all_generations_are_damaged() {
     // inspection.
     assert_eq!(
         ledger
-            .accept(acceptance("again", ActivationMode::Auto))
+            .store_config(acceptance("again", ActivationMode::Auto))
             .unwrap(),
         3
     );
@@ -476,22 +491,22 @@ fn previously_active_configs_are_listed_with_their_end_time() {
         .collect()
     };
     ledger
-        .accept(acceptance("one", ActivationMode::Auto))
+        .store_config(acceptance("one", ActivationMode::Auto))
         .unwrap();
     assert_eq!(earlier(&ledger), []);
     ledger
-        .accept(acceptance("two", ActivationMode::Auto))
+        .store_config(acceptance("two", ActivationMode::Auto))
         .unwrap();
     assert_eq!(earlier(&ledger), [(1, 0, true)]);
     fake_clock.reboot();
-    ledger.accept(acceptance("tried", TRY)).unwrap();
+    ledger.store_config(acceptance("tried", TRY)).unwrap();
     assert_eq!(earlier(&ledger), [(1, 0, false), (2, 0, true)]);
     fake_clock.advance(60_000);
     assert_eq!(active_generation(&ledger), Some(2));
     let tried = [(1, 0, false), (2, 0, true), (3, 60_000, true)];
     assert_eq!(earlier(&ledger), tried);
     ledger
-        .accept(acceptance("staged", ActivationMode::Staged))
+        .store_config(acceptance("staged", ActivationMode::Staged))
         .unwrap();
     assert_eq!(earlier(&ledger), tried, "a staged config is not active yet");
     fake_clock.reboot();
@@ -513,7 +528,7 @@ fn objects_dropped_from_the_config_under_an_older_release_are_not_pruned() {
     let ledger = open(&fake_clock, directory.path());
     for comment in ["one", "two"] {
         ledger
-            .accept(acceptance(comment, ActivationMode::Auto))
+            .store_config(acceptance(comment, ActivationMode::Auto))
             .unwrap();
     }
     for number in [1, 2] {
@@ -526,7 +541,7 @@ fn objects_dropped_from_the_config_under_an_older_release_are_not_pruned() {
     }
     let ledger = open(&fake_clock, directory.path());
     ledger
-        .accept(acceptance("three", ActivationMode::Auto))
+        .store_config(acceptance("three", ActivationMode::Auto))
         .unwrap();
     let earlier = ledger.previous_generations().into_iter();
     let earlier: Vec<_> = earlier.map(|one| one.prunes_objects).collect();

@@ -15,7 +15,7 @@ pub(crate) fn mtu(interface: &str) -> Option<u32> {
 
 /// Returns the DNS servers that systemd-resolved uses. Servers with an interface-scoped address are
 /// omitted, because pods cannot reach them.
-pub fn nameservers() -> Vec<IpAddr> {
+pub fn upstream_dns_servers() -> Vec<IpAddr> {
     let text = std::fs::read_to_string("/run/systemd/resolve/resolv.conf");
     parse_nameservers(&text.unwrap_or_default())
 }
@@ -67,7 +67,7 @@ fn default_interface_v6(table: &str) -> Option<String> {
 /// Whether the control planes' virtual IP is currently assigned to this machine.
 pub fn holds_virtual_ip(config: &MachineConfig) -> bool {
     let virtual_ip = config.virtual_ip();
-    virtual_ip.is_some_and(|virtual_ip| addresses().contains(&virtual_ip.address))
+    virtual_ip.is_some_and(|virtual_ip| host_addresses().contains(&virtual_ip.address))
 }
 
 /// The name prefixes of pod network interfaces, of both the built-in and other CNIs. Their
@@ -88,11 +88,13 @@ const POD_INTERFACE_PREFIXES: [&str; 11] = [
 
 /// Returns the addresses of the interfaces that are up, in the kernel's order. Loopback, link-local
 /// and pod network addresses are omitted.
-pub fn addresses() -> Vec<IpAddr> {
-    interfaces().map(|(_, net)| net.addr()).collect()
+pub fn host_addresses() -> Vec<IpAddr> {
+    host_interface_addresses()
+        .map(|(_, net)| net.addr())
+        .collect()
 }
 
-pub(crate) fn interfaces() -> impl Iterator<Item = (String, IpNet)> {
+pub(crate) fn host_interface_addresses() -> impl Iterator<Item = (String, IpNet)> {
     let all = getifaddrs().into_iter().flatten();
     all.filter(|a| {
         a.flags.contains(InterfaceFlags::IFF_UP) && !a.flags.contains(InterfaceFlags::IFF_LOOPBACK)

@@ -8,7 +8,7 @@ use rtnetlink::Error;
 
 use crate::NodeError;
 use crate::host::systemd::Systemd;
-use crate::network::routes::{connect, describe_netlink_error};
+use crate::network::routes::{connect_netlink, describe_netlink_error};
 
 /// `ENODEV`, which the kernel returns for an interface that does not exist.
 const NO_SUCH_DEVICE: i32 = 19;
@@ -59,7 +59,7 @@ async fn is_known_to_networkd(systemd: &Systemd, name: &str) -> bool {
 }
 
 async fn delete(name: &str) -> Result<(), String> {
-    let handle = connect()?;
+    let handle = connect_netlink()?;
     let is_missing =
         |error: &Error| matches!(error, Error::NetlinkError(e) if e.raw_code() == -NO_SUCH_DEVICE);
     let mut found = handle.link().get().match_name(name.to_owned()).execute();

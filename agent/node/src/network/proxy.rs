@@ -26,7 +26,7 @@ const CHAIN_NAME: u16 = 3;
 
 /// Checks whether kube-proxy is running or has left rules. A failed query counts as no rules: it is
 /// repeated later, and a reboot clears the rules anyway.
-pub fn observe_kube_proxy() -> KubeProxyRemnants {
+pub fn observe_kube_proxy_remnants() -> KubeProxyRemnants {
     if is_running() {
         return KubeProxyRemnants::Runs;
     }

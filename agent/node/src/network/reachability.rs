@@ -12,7 +12,7 @@ use tokio::net::{TcpStream, UdpSocket};
 
 use crate::ledger::{Ledger, RespondingPeers};
 use crate::network::interfaces;
-use crate::network::routes::{connect, describe_netlink_error};
+use crate::network::routes::{connect_netlink, describe_netlink_error};
 
 /// How long to wait for a gateway. It responds within milliseconds, but the kernel probes a known
 /// neighbor only 5 s after a packet is sent to it.
@@ -28,7 +28,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const DISCARD_PORT: u16 = 9;
 
 /// Probes the default gateways and the other control planes, and returns which of them respond.
-pub async fn probe_peers(ledger: &Ledger) -> RespondingPeers {
+pub async fn probe_gateways_and_control_planes(ledger: &Ledger) -> RespondingPeers {
     let (gateways, control_plane) =
         tokio::join!(probe_gateways(), any_control_plane_responds(ledger));
     RespondingPeers {
@@ -38,10 +38,10 @@ pub async fn probe_peers(ledger: &Ledger) -> RespondingPeers {
 }
 
 async fn any_control_plane_responds(ledger: &Ledger) -> bool {
-    let own_addresses = interfaces::addresses();
-    let mut control_planes = ledger.control_planes();
-    if let Some(entry) = ledger.current() {
-        control_planes.extend(entry.bundle.config.control_planes());
+    let own_addresses = interfaces::host_addresses();
+    let mut control_planes = ledger.control_plane_addresses();
+    if let Some(entry) = ledger.active_config() {
+        control_planes.extend(entry.bundle.config.control_plane_addresses());
     }
     control_planes.retain(|ip| !own_addresses.contains(ip));
     control_planes.sort();
@@ -72,7 +72,7 @@ pub async fn probe_gateways() -> RespondingPeers {
 }
 
 async fn resolve_gateways() -> Result<(bool, bool), String> {
-    let handle = connect()?;
+    let handle = connect_netlink()?;
     let mut gateways = Vec::new();
     for message in [
         RouteMessageBuilder::<std::net::Ipv4Addr>::new().build(),

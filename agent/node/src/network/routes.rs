@@ -17,7 +17,7 @@ use crate::NodeError;
 const AGENT_PROTOCOL: RouteProtocol = RouteProtocol::Other(77);
 
 /// Returns the agent's IPv4 and IPv6 routes in the main table.
-pub async fn observe_routes() -> Probe<Vec<PodRoute>> {
+pub async fn observe_pod_routes() -> Probe<Vec<PodRoute>> {
     match list_routes().await {
         Ok(routes) => Probe::Seen(routes),
         Err(why) => Probe::Unreadable(why),
@@ -25,7 +25,7 @@ pub async fn observe_routes() -> Probe<Vec<PodRoute>> {
 }
 
 async fn list_routes() -> Result<Vec<PodRoute>, String> {
-    let handle = connect()?;
+    let handle = connect_netlink()?;
     let mut found = Vec::new();
     for message in [
         RouteMessageBuilder::<Ipv4Addr>::new().build(),
@@ -45,9 +45,9 @@ async fn list_routes() -> Result<Vec<PodRoute>, String> {
 
 /// Adds or replaces the routes in `add`, and deletes those in `remove`. A rejected route does not
 /// stop the others, and a route that is already in the desired state is not an error.
-pub async fn update_routes(add: &[PodRoute], remove: &[PodRoute]) -> Result<(), NodeError> {
+pub async fn update_pod_routes(add: &[PodRoute], remove: &[PodRoute]) -> Result<(), NodeError> {
     let fail = |object: String, why: String| NodeError::Route { object, why };
-    let handle = connect().map_err(|why| fail("to other nodes' pods".to_owned(), why))?;
+    let handle = connect_netlink().map_err(|why| fail("to other nodes' pods".to_owned(), why))?;
     let mut result = Ok(());
     for route in add {
         let done = async {
@@ -81,7 +81,7 @@ pub async fn update_routes(add: &[PodRoute], remove: &[PodRoute]) -> Result<(), 
 const NO_SUCH_ROUTE: i32 = 3;
 
 // Opens a route netlink connection. The connection's task ends when the handle is dropped.
-pub(crate) fn connect() -> Result<Handle, String> {
+pub(crate) fn connect_netlink() -> Result<Handle, String> {
     let (connection, handle, _) =
         new_connection().map_err(|e| format!("cannot open a netlink socket: {e}"))?;
     tokio::spawn(connection);

@@ -32,17 +32,17 @@ impl Node {
                 // etcd's manifest is excluded, because the maintenance lock covers its restart.
                 let pod =
                     file.path.starts_with(STATIC_POD_DIR) && !file.path.ends_with("/etcd.yaml");
-                if pod && files::observe_file(&file.path).seen().is_some() {
+                if pod && files::probe_digest_and_mode(&file.path).seen().is_some() {
                     self.record_restart();
                 }
-                files::write(file)
+                files::write_atomically(file)
             }
-            Action::RemoveFile { path } => files::remove(path),
+            Action::RemoveFile { path } => files::remove_if_present(path),
             Action::SetHostname { name } => facts::set_hostname(name),
             Action::RemoveLink { name } => links::remove_interface(&self.systemd, name).await,
             Action::IssueLeaf { leaf, .. } => {
                 let now = SystemTime::now();
-                certs::issue(leaf, &entry.bundle, now)?;
+                certs::issue_and_write_leaf(leaf, &entry.bundle, now)?;
                 // kubelet has copied the previous certificate and would keep using that copy.
                 let has_unusable = || {
                     kubelet::has_unusable_certificate(
@@ -63,11 +63,11 @@ impl Node {
             // others.
             Action::RestartUnit { unit, inputs } => {
                 if unit == kubelet::KUBELET_UNIT
-                    && files::read_note(&unit_note_path(unit)).is_some()
+                    && files::read_per_boot_note(&unit_note_path(unit)).is_some()
                 {
                     self.record_restart();
                 }
-                files::invalidate_note(&unit_note_path(unit))?;
+                files::blank_per_boot_note(&unit_note_path(unit))?;
                 prepare_unit_start(unit, entry)?;
                 let restarted = self.systemd.restart(unit).await;
                 // If systemd is about to restart the unit, it has the new inputs. Restarting it
@@ -75,25 +75,25 @@ impl Node {
                 if restarted.is_err() && !self.systemd.is_restart_pending(unit).await {
                     return restarted;
                 }
-                files::set_note(&unit_note_path(unit), inputs)
+                files::write_per_boot_note(&unit_note_path(unit), inputs)
             }
             Action::ReloadUnit { unit, inputs } => {
-                files::invalidate_note(&unit_note_path(unit))?;
-                self.systemd.reload(unit).await?;
-                files::set_note(&unit_note_path(unit), inputs)
+                files::blank_per_boot_note(&unit_note_path(unit))?;
+                self.systemd.reload_or_start_unit(unit).await?;
+                files::write_per_boot_note(&unit_note_path(unit), inputs)
             }
             Action::StartUnit { unit, inputs } => {
-                files::invalidate_note(&unit_note_path(unit))?;
+                files::blank_per_boot_note(&unit_note_path(unit))?;
                 prepare_unit_start(unit, entry)?;
                 self.systemd.start(unit).await?;
-                files::set_note(&unit_note_path(unit), inputs)
+                files::write_per_boot_note(&unit_note_path(unit), inputs)
             }
             Action::StopUnit { unit } => {
                 self.systemd.stop(unit).await?;
-                files::remove_note(&unit_note_path(unit))
+                files::remove_per_boot_note(&unit_note_path(unit))
             }
             Action::KeepControlPlanes { addresses } => {
-                Ok(self.ledger.store_control_planes(addresses)?)
+                Ok(self.ledger.store_control_plane_addresses(addresses)?)
             }
             Action::ApplyObjects {
                 objects,
@@ -102,37 +102,39 @@ impl Node {
                 left_out,
                 digest,
             } => {
-                files::invalidate_note(&note_path("applied"))?;
-                let access = self.access(entry);
+                files::blank_per_boot_note(&note_path("applied"))?;
+                let access = self.default_cluster_access(entry);
                 // Record no release during a trial boot: its objects would stay in the cluster
                 // after a rollback.
                 let release = (!trial::trial_in_progress()).then(image::os_version);
-                self.kube.apply(&access, objects, kept, release).await?;
+                self.kube
+                    .server_side_apply_objects(&access, objects, kept, release)
+                    .await?;
                 self.kube.delete_managed(&access, unwanted).await?;
                 self.kube.prune_removed_objects(&access, left_out).await?;
-                files::set_note(&note_path("applied"), digest)
+                files::write_per_boot_note(&note_path("applied"), digest)
             }
             Action::MarkNode { name, change } => {
-                let (kube, at) = self.api_access(entry);
+                let (kube, at) = self.client_and_access_for_own_node(entry);
                 kube.update_node(&at, name, change).await
             }
             Action::UntaintNode { name, key } => {
-                let (kube, at) = self.api_access(entry);
+                let (kube, at) = self.client_and_access_for_own_node(entry);
                 kube.untaint(&at, name, key).await
             }
             Action::AssignPodCidrs { name, cidrs } => {
                 let by = entry.bundle.config.hostname().as_str();
-                let access = self.access(entry);
+                let access = self.default_cluster_access(entry);
                 self.kube
                     .assign_pod_cidrs(&access, name.as_str(), cidrs.as_slice(), by)
                     .await
             }
             Action::ApproveServing { .. } | Action::TellServing { .. } => {
-                self.execute_serving(entry, action).await
+                self.execute_serving_csr_decision(entry, action).await
             }
-            Action::SetRoutes { add, remove } => routes::update_routes(add, remove).await,
+            Action::SetRoutes { add, remove } => routes::update_pod_routes(add, remove).await,
             Action::DrainNode { name } => {
-                let (kube, at) = self.api_access(entry);
+                let (kube, at) = self.client_and_access_for_own_node(entry);
                 let report = |message: String| tracing::info!("drain of {name}: {message}");
                 // No user requested this drain, so it must never block the restart.
                 drain::drain(
@@ -145,16 +147,21 @@ impl Node {
                 Ok(())
             }
             // This action was planned before a shutdown was requested.
-            Action::UncordonNode { .. } if self.operations.in_progress() => Ok(()),
+            Action::UncordonNode { .. } if self.operations.has_open_or_pending_operation() => {
+                Ok(())
+            }
             Action::UncordonNode { name } => {
-                let (kube, at) = self.api_access(entry);
+                let (kube, at) = self.client_and_access_for_own_node(entry);
                 drain::uncordon(kube.client(&at), name).await
             }
             Action::BackUpEtcd {
                 id,
                 take,
                 over: expected,
-            } => self.start_backup(entry, *id, *take, *expected).await,
+            } => {
+                self.start_backup_or_upload(entry, *id, *take, *expected)
+                    .await
+            }
             Action::JoinEtcd { .. }
             | Action::PromoteMember { .. }
             | Action::UpdateMember { .. }
@@ -163,12 +170,12 @@ impl Node {
             | Action::DisarmAlarm { .. }
             | Action::DefragmentEtcd { .. }
             | Action::ForfeitLeadership { .. }
-            | Action::RemoveMember { .. } => self.execute_on_etcd(entry, action).await,
+            | Action::RemoveMember { .. } => self.execute_etcd_cluster_action(entry, action).await,
             Action::LeaveEtcd { .. }
             | Action::RestoreEtcd { .. }
             | Action::PlaceEtcd { .. }
             | Action::SetEtcdAside { .. }
-            | Action::FinishEtcdOrder { .. } => self.execute_etcd_operation(entry, action).await,
+            | Action::FinishEtcdOrder { .. } => self.execute_etcd_action(entry, action).await,
             Action::ReleaseVirtualIp {
                 order: operation_id,
             } => self.release_virtual_ip(entry, operation_id).await,
@@ -180,7 +187,9 @@ impl Node {
                 order: operation_id,
                 pods,
                 manifests,
-            } => Box::pin(self.stop_pods(entry, operation_id, *pods, manifests)).await,
+            } => {
+                Box::pin(self.stop_control_plane_pods(entry, operation_id, *pods, manifests)).await
+            }
             Action::GoDown {
                 order: operation_id,
             } => Box::pin(self.reboot_or_power_off(entry, operation_id)).await,
@@ -189,7 +198,7 @@ impl Node {
                 why,
             } => self.cancel_operation(operation_id, why).await,
             Action::KeepMembership { membership } => {
-                Ok(self.ledger.store_membership(membership)?)
+                Ok(self.ledger.store_etcd_membership(membership)?)
             }
             Action::FinishBootstrap => Ok(self.ledger.finish_bootstrap()?),
         }

@@ -24,30 +24,33 @@ pub struct PendingApiProbes {
 }
 
 impl Node {
-    pub(super) fn access(&self, entry: &ConfigEntry) -> ClusterAccess {
+    pub(super) fn default_cluster_access(&self, entry: &ConfigEntry) -> ClusterAccess {
         cluster_access(entry)
     }
 
     /// Returns the client and the API server with which to read and update this machine's Node.
-    pub(super) fn api_access(&self, entry: &ConfigEntry) -> (&KubeApi, ClusterAccess) {
+    pub(super) fn client_and_access_for_own_node(
+        &self,
+        entry: &ConfigEntry,
+    ) -> (&KubeApi, ClusterAccess) {
         if self.uses_endpoint(entry) {
             (
                 &self.endpoint,
-                ClusterAccess::via_endpoint(&entry.bundle.config),
+                ClusterAccess::admin_via_cluster_endpoint(&entry.bundle.config),
             )
         } else {
-            (&self.kube, self.access(entry))
+            (&self.kube, self.default_cluster_access(entry))
         }
     }
 
     /// Checks whether this machine's API server is ready.
     pub(super) async fn probe_local_api_server(&self, entry: &ConfigEntry) -> Probe<()> {
-        let access = self.access(entry);
+        let access = self.default_cluster_access(entry);
         if self.api_probes.local_was_ready.load(Ordering::Relaxed) {
-            return with_probe_timeout(self.kube.probe_readiness(&access)).await;
+            return with_probe_timeout(self.kube.probe_api_server_readiness(&access)).await;
         }
         let kube = Arc::clone(&self.kube);
-        let request = async move { kube.probe_readiness(&access).await };
+        let request = async move { kube.probe_api_server_readiness(&access).await };
         // Do not reuse an earlier `Absent` result, because the API server may have started since.
         let is_reusable = |last: &Probe<()>| *last != Probe::Absent;
         let ready = self
@@ -64,11 +67,19 @@ impl Node {
     }
 
     /// Fetches this machine's Node.
-    pub(super) async fn own_node(&self, entry: &ConfigEntry, name: &str) -> Probe<ObservedNode> {
+    pub(super) async fn fetch_own_node(
+        &self,
+        entry: &ConfigEntry,
+        name: &str,
+    ) -> Probe<ObservedNode> {
         if !self.uses_endpoint(entry) {
-            return with_probe_timeout(self.kube.observe_node(&self.access(entry), name)).await;
+            return with_probe_timeout(
+                self.kube
+                    .observe_node(&self.default_cluster_access(entry), name),
+            )
+            .await;
         }
-        let access = ClusterAccess::via_endpoint(&entry.bundle.config);
+        let access = ClusterAccess::admin_via_cluster_endpoint(&entry.bundle.config);
         let (kube, name) = (Arc::clone(&self.endpoint), name.to_owned());
         let request = async move { kube.observe_node(&access, &name).await };
         let observed = self.api_probes.node.poll_or_start(request, |_| true).await;
@@ -76,17 +87,21 @@ impl Node {
     }
 
     /// Returns all Nodes except this machine's.
-    pub(super) async fn other_nodes(
+    pub(super) async fn fetch_other_nodes(
         &self,
         entry: &ConfigEntry,
         name: &str,
     ) -> Probe<Arc<[ObservedPeerNode]>> {
         if !self.uses_endpoint(entry) {
-            return with_probe_timeout(self.kube.list_peers(&self.access(entry), name)).await;
+            return with_probe_timeout(
+                self.kube
+                    .list_other_nodes(&self.default_cluster_access(entry), name),
+            )
+            .await;
         }
-        let access = ClusterAccess::via_endpoint(&entry.bundle.config);
+        let access = ClusterAccess::admin_via_cluster_endpoint(&entry.bundle.config);
         let (kube, name) = (Arc::clone(&self.endpoint), name.to_owned());
-        let request = async move { kube.list_peers(&access, &name).await };
+        let request = async move { kube.list_other_nodes(&access, &name).await };
         let observed = self.api_probes.peers.poll_or_start(request, |_| true).await;
         observed.unwrap_or_else(pending_response)
     }
@@ -94,13 +109,13 @@ impl Node {
     /// Returns the other control planes' addresses from the API at the cluster's endpoint, or
     /// `None` while that request is pending. A request to an unassigned virtual IP takes seconds to
     /// fail.
-    pub(super) async fn control_planes_from_api(
+    pub(super) async fn fetch_control_plane_addresses(
         &self,
         config: &MachineConfig,
     ) -> Option<Vec<IpAddr>> {
-        let access = ClusterAccess::via_endpoint(config);
+        let access = ClusterAccess::admin_via_cluster_endpoint(config);
         let (kube, name) = (Arc::clone(&self.endpoint), config.hostname().to_string());
-        let request = async move { kube.control_plane_addresses(&access, &name).await };
+        let request = async move { kube.other_control_plane_addresses(&access, &name).await };
         let response = self
             .api_probes
             .control_planes
@@ -127,7 +142,11 @@ impl Node {
     }
 
     fn is_starting_among_peers(&self, own: IpAddr) -> bool {
-        let others = self.ledger.control_planes().iter().any(|ip| *ip != own);
+        let others = self
+            .ledger
+            .control_plane_addresses()
+            .iter()
+            .any(|ip| *ip != own);
         others
             && !self.api_probes.local_was_ready.load(Ordering::Relaxed)
             && !self.ledger.is_bootstrapping()
@@ -162,7 +181,7 @@ mod tests {
             certificate_requests,
             OperationStore::empty(),
         );
-        let entry = ledger.current().unwrap();
+        let entry = ledger.active_config().unwrap();
         (node, ledger, entry)
     }
 
@@ -170,8 +189,8 @@ mod tests {
     async fn joining_machine_uses_cluster_endpoint_and_bootstrapping_one_uses_local_api() {
         let scratch = Scratch::new();
         let (node, ledger, entry) = node(scratch.path(), &cluster().control_plane).await;
-        let remote_access = ClusterAccess::via_endpoint(&entry.bundle.config);
-        let current_access = || node.api_access(&entry).1;
+        let remote_access = ClusterAccess::admin_via_cluster_endpoint(&entry.bundle.config);
+        let current_access = || node.client_and_access_for_own_node(&entry).1;
         assert_eq!(
             current_access(),
             remote_access,
@@ -186,7 +205,7 @@ mod tests {
         // A bootstrapping machine keeps using its own API server even after other machines have
         // joined.
         let others = [OTHER.parse().unwrap()];
-        ledger.store_control_planes(&others).unwrap();
+        ledger.store_control_plane_addresses(&others).unwrap();
         assert_eq!(
             current_access(),
             cluster_access(&entry),
@@ -209,7 +228,10 @@ mod tests {
     async fn worker_uses_kubelet_credentials_even_during_shutdown() {
         let scratch = Scratch::new();
         let (node, _, entry) = node(scratch.path(), &cluster().worker).await;
-        assert_eq!(node.api_access(&entry).1, cluster_access(&entry));
+        assert_eq!(
+            node.client_and_access_for_own_node(&entry).1,
+            cluster_access(&entry)
+        );
         assert_eq!(access_for_drain(&entry).await, cluster_access(&entry));
     }
 
@@ -217,7 +239,7 @@ mod tests {
     async fn shutdown_uses_cluster_endpoint_if_local_api_server_is_down() {
         let scratch = Scratch::new();
         let (_, _, entry) = node(scratch.path(), &cluster().control_plane).await;
-        let remote_access = ClusterAccess::via_endpoint(&entry.bundle.config);
+        let remote_access = ClusterAccess::admin_via_cluster_endpoint(&entry.bundle.config);
         assert_eq!(access_for_drain(&entry).await, remote_access);
     }
 }

@@ -4,14 +4,14 @@
 use std::time::Duration;
 
 use machine_plan::backup::{
-    BackupFailure, BackupRunResult, ObservedBackupRecord, ObservedBackups, RunHistory,
+    BackupFailure, BackupRunResult, LatestBackupRuns, ObservedBackupRecord, ObservedBackups,
 };
 use machine_plan::membership::MemberId;
-use machine_plan::minor_versions::{PreUpgradeBackup, pre_upgrade_backup_state};
+use machine_plan::minor_versions::{PreUpgradeBackupState, pre_upgrade_backup_state};
 use machine_plan::observed::Probe;
 
 use crate::etcd::backup::folder::BackupDirectory;
-use crate::etcd::backup::job::{BackupJob, HelperProcess};
+use crate::etcd::backup::job::{BackupHelperProcess, BackupJob};
 use crate::etcd::backup::{BACKUP_HELPER, UPLOAD_HELPER};
 use crate::ledger::ConfigEntry;
 use crate::time::now_ms;
@@ -34,23 +34,23 @@ impl Node {
             upload_runs: if uploads {
                 self.observe_runs(&UPLOAD_HELPER).await
             } else {
-                RunHistory::default()
+                LatestBackupRuns::default()
             },
         }
     }
 
     /// Reads a helper's runs, and detects a process that exited without a result. systemd is
     /// queried only while a run is open.
-    async fn observe_runs(&self, helper: &HelperProcess) -> RunHistory {
-        let runs = helper.read_runs();
+    async fn observe_runs(&self, helper: &BackupHelperProcess) -> LatestBackupRuns {
+        let runs = helper.read_run_history();
         let running = runs.last.as_ref().filter(|run| run.ended.is_none());
         let since = running.map(|run| Duration::from_secs(run.began));
         if since.is_none_or(|began| crate::boot::uptime() <= began + START_GRACE_PERIOD) {
             return runs;
         }
-        let ended = self.systemd.has_finished(helper.unit).await;
+        let ended = self.systemd.has_oneshot_finished(helper.unit).await;
         // Read again, because the run may have finished during the systemd query.
-        let mut runs = helper.read_runs();
+        let mut runs = helper.read_run_history();
         if let Some(run) = runs.last.as_mut().filter(|run| run.ended.is_none())
             && ended
         {
@@ -69,14 +69,16 @@ impl Node {
         member: MemberId,
     ) -> Result<bool, String> {
         let last = self.observe_runs(&BACKUP_HELPER).await.last;
-        let backups = BackupDirectory::default().list().unwrap_or_default();
+        let backups = BackupDirectory::default()
+            .list_complete_backups()
+            .unwrap_or_default();
         let verified_at: Vec<_> = backups.iter().map(|backup| backup.proven).collect();
         match pre_upgrade_backup_state(&verified_at, last.as_ref(), now_ms() / 1000) {
-            PreUpgradeBackup::Ready => Ok(true),
-            PreUpgradeBackup::InProgress => Ok(false),
-            PreUpgradeBackup::Failed(why) => Err(why),
-            PreUpgradeBackup::Missing => self
-                .start_backup(entry, member, true, None)
+            PreUpgradeBackupState::Ready => Ok(true),
+            PreUpgradeBackupState::InProgress => Ok(false),
+            PreUpgradeBackupState::Failed(why) => Err(why),
+            PreUpgradeBackupState::Missing => self
+                .start_backup_or_upload(entry, member, true, None)
                 .await
                 .map(|()| false)
                 .map_err(|e| e.to_string()),
@@ -85,7 +87,7 @@ impl Node {
 
     /// Starts the unit that takes a backup (`take`) or uploads backups, without waiting. The unit's
     /// exit wakes the reconciler.
-    pub(crate) async fn start_backup(
+    pub(crate) async fn start_backup_or_upload(
         &self,
         entry: &ConfigEntry,
         member: MemberId,
@@ -94,8 +96,9 @@ impl Node {
     ) -> Result<(), NodeError> {
         let config = &entry.bundle.config;
         let secrets = entry.bundle.secrets.as_ref();
-        let host = self.facts(entry);
-        let proxy_for = |url: &str| machine_plan::render::proxy_for(config, &host, secrets, url);
+        let host = self.collect_host_facts(entry);
+        let proxy_for =
+            |url: &str| machine_plan::render::proxy_url_for(config, &host, secrets, url);
         let job = BackupJob::new(
             config,
             secrets,
@@ -118,13 +121,13 @@ impl Node {
                 source,
             })?;
         let helper = if take { &BACKUP_HELPER } else { &UPLOAD_HELPER };
-        files::set_note(&helper.job_path(), text.expose())?;
+        files::write_per_boot_note(&helper.job_path(), text.expose())?;
         self.systemd.start_without_waiting(helper.unit).await
     }
 }
 
 /// Returns the result for a run whose process exited without writing one.
-fn interrupted_result(helper: &HelperProcess) -> BackupRunResult {
+fn interrupted_result(helper: &BackupHelperProcess) -> BackupRunResult {
     let unit = helper.unit.trim_end_matches(".service");
     let failure = |subject: &str| BackupFailure {
         why: format!("{subject} was interrupted: its process exited without reporting a result"),

@@ -10,10 +10,10 @@ use machine_plan::action::Action;
 use machine_plan::desired::DesiredState;
 use machine_plan::etcd_operation::{EtcdOperation, EtcdOperationKind};
 use machine_plan::membership::EtcdMember;
-use machine_plan::observed::{Probe, RestoreProgress};
+use machine_plan::observed::{EtcdRestoreProgress, Probe};
 
 use crate::etcd::LOOPBACK_ADDRESSES;
-use crate::etcd::cluster::{EtcdPeers, MembersReport, stored_peer_addresses};
+use crate::etcd::cluster::{MembersReport, MembersToQuery, stored_peer_addresses};
 use crate::ledger::ConfigEntry;
 use crate::paths::note_path;
 use crate::time::now_ms;
@@ -38,7 +38,7 @@ const RESTORE_UNIT: (&str, &str) = ("machined-etcd-restore.service", "etcd-resto
 
 impl Node {
     /// Queries the etcd cluster for its members and the maintenance lock.
-    pub(crate) async fn query_etcd(
+    pub(crate) async fn query_etcd_members_and_lock(
         &self,
         entry: &ConfigEntry,
         desired: &DesiredState,
@@ -51,15 +51,15 @@ impl Node {
         let own_url = &desired.etcd.peer_url;
         match self.members_to_query() {
             // Include the other members, because the local one is removed partway through leaving.
-            EtcdPeers::Own if self.is_leaving_etcd() => {
+            MembersToQuery::Own if self.is_leaving_etcd() => {
                 let mut addresses = self.other_members(entry, own_url, own).await;
                 addresses.insert(own);
-                self.etcd.query_cluster(&addresses).await
+                self.etcd.query_members_report(&addresses).await
             }
-            EtcdPeers::Own => self.query_local_member(entry, own_url, own, health).await,
-            EtcdPeers::Nobody => MembersReport::EMPTY,
-            EtcdPeers::Others => match self.known_other_members(entry, own_url, own).await {
-                Some(others) => self.etcd.query_cluster(&others).await,
+            MembersToQuery::Own => self.query_local_member(entry, own_url, own, health).await,
+            MembersToQuery::Nobody => MembersReport::EMPTY,
+            MembersToQuery::Others => match self.known_other_members(entry, own_url, own).await {
+                Some(others) => self.etcd.query_members_report(&others).await,
                 None => MembersReport::unreachable(
                     "the other etcd members are unknown, because no API server has responded at the cluster's endpoint yet",
                 ),
@@ -85,7 +85,7 @@ impl Node {
             }
         };
         let query = if serves {
-            self.etcd.query_cluster(&[own].into()).await
+            self.etcd.query_members_report(&[own].into()).await
         } else {
             // Do not query a starting member: every reconcile pass would wait for the timeout.
             MembersReport::unreachable("this machine's etcd member is not serving")
@@ -111,7 +111,8 @@ impl Node {
     async fn query_on_loopback(&self) -> Option<MembersReport> {
         let addresses = LOOPBACK_ADDRESSES.into();
         let query =
-            tokio::time::timeout(FALLBACK_TIMEOUT, self.etcd.query_cluster(&addresses)).await;
+            tokio::time::timeout(FALLBACK_TIMEOUT, self.etcd.query_members_report(&addresses))
+                .await;
         let query = query.ok()?;
         let loopback_only = query.members.seen().is_some();
         loopback_only.then_some(MembersReport {
@@ -130,10 +131,10 @@ impl Node {
     ) -> Option<MembersReport> {
         let query = async {
             let others = self.other_members(entry, own_url, own).await;
-            self.etcd.query_cluster(&others).await
+            self.etcd.query_members_report(&others).await
         };
         let query = tokio::time::timeout(FALLBACK_TIMEOUT, query).await.ok()?;
-        let joined = self.ledger.membership().ok().flatten()?;
+        let joined = self.ledger.etcd_membership().ok().flatten()?;
         let has_own_url = |m: &EtcdMember| m.peer_urls.iter().any(|url| url == own_url);
         let known = |m: &EtcdMember| m.id == joined.id && has_own_url(m);
         let known = query.members.seen()?.iter().any(known);
@@ -151,10 +152,15 @@ impl Node {
     ) -> Option<String> {
         let operation = self.ledger.bootstrap_operation().ok()??;
         let fresh = (0..BOOTSTRAP_FRESH_MS).contains(&(now_ms() - operation.ordered_ms));
-        if fresh || self.members_to_query() != EtcdPeers::Nobody {
+        if fresh || self.members_to_query() != MembersToQuery::Nobody {
             return None;
         }
-        let configured = entry.bundle.config.control_planes().iter().copied();
+        let configured = entry
+            .bundle
+            .config
+            .control_plane_addresses()
+            .iter()
+            .copied();
         let configured: BTreeSet<_> = configured.filter(|ip| *ip != own).collect();
         let known = async {
             let others = self.other_members(entry, own_url, own).await;
@@ -175,20 +181,20 @@ impl Node {
         matches!(operation, Ok(Some(operation)) if !operation.done && operation.verb == EtcdOperationKind::Leave)
             || self
                 .operations
-                .open_operation()
-                .is_some_and(|operation| operation.verb.leaves_cluster())
+                .current_operation()
+                .is_some_and(|operation| operation.verb.leaves_etcd_cluster())
     }
 
     /// Whether this machine is still joining etcd, and so must query other members about the
     /// cluster.
     pub(crate) fn is_joining_etcd(&self) -> bool {
-        self.members_to_query() == EtcdPeers::Others
+        self.members_to_query() == MembersToQuery::Others
     }
 
-    fn members_to_query(&self) -> EtcdPeers {
-        let joined = self.ledger.membership().ok().flatten();
-        let has_data = files::has_etcd_member() == Probe::Seen(());
-        EtcdPeers::choose(has_data, self.ledger.is_bootstrapping(), joined.as_ref())
+    fn members_to_query(&self) -> MembersToQuery {
+        let joined = self.ledger.etcd_membership().ok().flatten();
+        let has_data = files::probe_local_etcd_data() == Probe::Seen(());
+        MembersToQuery::choose(has_data, self.ledger.is_bootstrapping(), joined.as_ref())
     }
 
     async fn other_members(
@@ -210,17 +216,17 @@ impl Node {
         own_url: &str,
         own: IpAddr,
     ) -> Option<BTreeSet<IpAddr>> {
-        let joined = self.ledger.membership().ok().flatten();
+        let joined = self.ledger.etcd_membership().ok().flatten();
         let mut addresses = joined.map_or_else(BTreeSet::new, |joined| {
             stored_peer_addresses(&joined, own_url)
         });
         let config = &entry.bundle.config;
         // The bootstrap node stores only itself as a member, and the API server at the endpoint may
         // be its own.
-        if self.is_leaving_etcd() && config.etcd_members().is_none() {
-            addresses.extend(self.ledger.control_planes());
+        if self.is_leaving_etcd() && config.dedicated_etcd_addresses().is_none() {
+            addresses.extend(self.ledger.control_plane_addresses());
         }
-        let known = match config.etcd_members() {
+        let known = match config.dedicated_etcd_addresses() {
             Some(configured) => Some(configured.to_vec()),
             None => self.candidate_control_planes(config, own).await,
         };
@@ -240,13 +246,13 @@ impl Node {
         config: &MachineConfig,
         own: IpAddr,
     ) -> Option<Vec<IpAddr>> {
-        let configured = config.control_planes().iter().copied();
+        let configured = config.control_plane_addresses().iter().copied();
         let configured: BTreeSet<_> = configured.filter(|ip| *ip != own).collect();
         let query = tokio::time::timeout(QUICK_QUERY_TIMEOUT, self.etcd.has_quorum(&configured));
         if query.await == Ok(true) {
             return Some(configured.into_iter().collect());
         }
-        self.control_planes_from_api(config).await
+        self.fetch_control_plane_addresses(config).await
     }
 
     // Includes every address that may reach a voter, because the local member may be down or at its
@@ -263,7 +269,7 @@ impl Node {
         addresses
     }
 
-    pub(crate) async fn execute_on_etcd(
+    pub(crate) async fn execute_etcd_cluster_action(
         &self,
         entry: &ConfigEntry,
         action: &Action,
@@ -272,44 +278,48 @@ impl Node {
         let own = facts::observe_host(config).node_ip;
         let peer_url = machine_plan::render::etcd_peer_url(own);
         let addresses = match self.members_to_query() {
-            EtcdPeers::Own if !self.is_leaving_etcd() => [own].into(),
-            EtcdPeers::Own => {
+            MembersToQuery::Own if !self.is_leaving_etcd() => [own].into(),
+            MembersToQuery::Own => {
                 let mut addresses = self.other_members(entry, &peer_url, own).await;
                 addresses.insert(own);
                 addresses
             }
-            EtcdPeers::Nobody | EtcdPeers::Others => {
+            MembersToQuery::Nobody | MembersToQuery::Others => {
                 self.other_members(entry, &peer_url, own).await
             }
         };
         match action {
             Action::JoinEtcd { name, peer_url } => {
                 self.etcd
-                    .join(&addresses, name.as_str(), peer_url.as_str(), &self.ledger)
+                    .join_as_learner(&addresses, name.as_str(), peer_url.as_str(), &self.ledger)
                     .await
             }
-            Action::PromoteMember { id, name } => self.etcd.promote(&addresses, *id, name).await,
+            Action::PromoteMember { id, name } => {
+                self.etcd.promote_learner(&addresses, *id, name).await
+            }
             Action::UpdateMember { id, name, peer_url } => {
                 let addresses = self.all_member_addresses(entry, peer_url, own).await;
                 self.etcd
                     .update_peer_url(&addresses, *id, name, peer_url)
                     .await
             }
-            Action::RemoveMember { id, name, .. } => self.etcd.remove(&addresses, *id, name).await,
+            Action::RemoveMember { id, name, .. } => {
+                self.etcd.remove_member(&addresses, *id, name).await
+            }
             Action::AcquireLock {
                 maintenance_lock,
                 over: expected,
             } => {
                 let addresses = self.all_member_addresses(entry, &peer_url, own).await;
                 self.etcd
-                    .acquire_lock(&addresses, maintenance_lock, expected.as_ref())
+                    .try_acquire_or_renew_lock(&addresses, maintenance_lock, expected.as_ref())
                     .await
             }
             Action::ReleaseLock { seen: observed } => {
                 self.etcd.release_lock(&addresses, observed).await
             }
             Action::DisarmAlarm { id, alarm, .. } => {
-                let disarmed = self.etcd.disarm(&addresses, *id, alarm).await;
+                let disarmed = self.etcd.disarm_alarm(&addresses, *id, alarm).await;
                 disarmed.map_err(|why| NodeError::Etcd {
                     operation: "disarm",
                     object: format!("alarm {alarm} of etcd member {id}"),
@@ -317,8 +327,11 @@ impl Node {
                 })
             }
             Action::DefragmentEtcd { id, name, ip, full } => {
-                self.etcd_history.defragmented.record_attempt(*id);
-                let done = self.etcd.reclaim_space((own, &peer_url), *ip, *full).await;
+                self.etcd_history.defragmented.record_defrag_attempt(*id);
+                let done = self
+                    .etcd
+                    .prepare_and_defragment((own, &peer_url), *ip, *full)
+                    .await;
                 done.map_err(|why| NodeError::Etcd {
                     operation: "defragment",
                     object: format!("etcd member {name} ({id})"),
@@ -341,7 +354,7 @@ impl Node {
             Action::LeaveEtcd { id, name } => {
                 // Ignore a failure: the other members elect a new leader anyway.
                 let _ = self.etcd.transfer_leadership(own, &peer_url, true).await;
-                self.etcd.remove(&addresses, *id, name).await
+                self.etcd.remove_member(&addresses, *id, name).await
             }
             _ => Ok(()),
         }
@@ -351,12 +364,12 @@ impl Node {
     /// still running.
     pub(crate) fn observe_etcd_operation(
         &self,
-    ) -> (Probe<EtcdOperation>, RestoreProgress, Probe<()>) {
+    ) -> (Probe<EtcdOperation>, EtcdRestoreProgress, Probe<()>) {
         match self.ledger.etcd_operation() {
-            Ok(None) => (Probe::Absent, RestoreProgress::Nothing, Probe::Absent),
+            Ok(None) => (Probe::Absent, EtcdRestoreProgress::Nothing, Probe::Absent),
             Ok(Some(operation)) if operation.done => (
                 Probe::Seen(operation),
-                RestoreProgress::Nothing,
+                EtcdRestoreProgress::Nothing,
                 Probe::Absent,
             ),
             Ok(Some(operation)) => {
@@ -370,14 +383,14 @@ impl Node {
                 let why = crate::error::format_error_chain(&error);
                 (
                     Probe::Unreadable(why),
-                    RestoreProgress::Nothing,
+                    EtcdRestoreProgress::Nothing,
                     Probe::Absent,
                 )
             }
         }
     }
 
-    pub(crate) async fn execute_etcd_operation(
+    pub(crate) async fn execute_etcd_action(
         &self,
         entry: &ConfigEntry,
         action: &Action,
@@ -392,8 +405,8 @@ impl Node {
             let mut addresses = self.other_members(entry, &own_url, own).await;
             // The bootstrap node stores only itself as a member, and there may be no API server to
             // query.
-            if entry.bundle.config.etcd_members().is_none() {
-                addresses.extend(self.ledger.control_planes());
+            if entry.bundle.config.dedicated_etcd_addresses().is_none() {
+                addresses.extend(self.ledger.control_plane_addresses());
                 addresses.remove(&own);
             }
             self.etcd
@@ -414,9 +427,9 @@ impl Node {
                     && observed.active_state == "activating"
                 {
                     self.systemd.start(unit).await?;
-                    return self.etcd_data.commit_restore(operation);
+                    return self.etcd_data.sync_and_mark_restore_complete(operation);
                 }
-                let environment = self.etcd_data.prepare_restore(
+                let environment = self.etcd_data.prepare_restore_env_file(
                     operation,
                     from,
                     name.as_str(),
@@ -425,9 +438,9 @@ impl Node {
                 )?;
                 let environment =
                     environment + &machine_plan::render::etcd_path_env_line(&entry.bundle.config);
-                files::set_note(&note_path(env_file), &environment)?;
+                files::write_per_boot_note(&note_path(env_file), &environment)?;
                 self.systemd.start(unit).await?;
-                self.etcd_data.commit_restore(operation)
+                self.etcd_data.sync_and_mark_restore_complete(operation)
             }
             Action::PlaceEtcd { order: operation } => {
                 self.etcd_data.install_restored(operation, &self.ledger)
@@ -435,10 +448,10 @@ impl Node {
             Action::SetEtcdAside { order: operation } => {
                 self.etcd_data.set_aside(operation, &self.ledger)
             }
-            Action::FinishEtcdOrder { order: operation } => {
-                Ok(self.etcd_data.finish(operation, &self.ledger)?)
-            }
-            _ => self.execute_on_etcd(entry, action).await,
+            Action::FinishEtcdOrder { order: operation } => Ok(self
+                .etcd_data
+                .finish_operation_and_clean_up(operation, &self.ledger)?),
+            _ => self.execute_etcd_cluster_action(entry, action).await,
         }
     }
 }

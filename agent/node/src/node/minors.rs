@@ -36,15 +36,15 @@ async fn fetch_minor_version(client: &KubeClient) -> Result<Option<u16>, KubeErr
 impl Node {
     /// Returns the minor version of the API server at the cluster's endpoint. If the API server refuses
     /// anonymous requests, the request is repeated with this machine's certificate.
-    pub async fn cluster_minor(&self, entry: &ConfigEntry) -> Option<u16> {
+    pub async fn endpoint_api_server_minor(&self, entry: &ConfigEntry) -> Option<u16> {
         let config = &entry.bundle.config;
         let anonymous = endpoint::anonymous_client(config, entry.bundle.secrets.as_ref()?)?;
         match fetch_minor_version(&anonymous).await {
             Err(KubeError::Refused { .. }) => {
                 let access = if config.role().is_control_plane() {
-                    ClusterAccess::via_endpoint(config)
+                    ClusterAccess::admin_via_cluster_endpoint(config)
                 } else {
-                    self.access(entry)
+                    self.default_cluster_access(entry)
                 };
                 query_api_server_minor(&self.endpoint.client(&access).ok()?).await
             }
@@ -53,13 +53,13 @@ impl Node {
     }
 
     pub(crate) async fn api_server_minor(&self, entry: &ConfigEntry) -> Option<u16> {
-        query_api_server_minor(&self.kube.client(&self.access(entry)).ok()?).await
+        query_api_server_minor(&self.kube.client(&self.default_cluster_access(entry)).ok()?).await
     }
 
     /// Returns the minor version that a component is running, if it responds. The controllers do
     /// not report a version, so that of their manifests is used once their pods have started and
     /// listen; kubelet stops the previous pod first.
-    pub async fn running_minor(
+    pub async fn running_component_minor(
         &self,
         entry: &ConfigEntry,
         component: VersionedComponent,
@@ -77,13 +77,17 @@ impl Node {
                     .into_iter()
                     .zip(&desired.controllers)
                 {
-                    if !pods::has_started(desired.pod_logs_dir(), name, &desired.hostname, manifest)
-                        || !retire::is_listening(port).await
+                    if !pods::has_started_from_manifest(
+                        desired.pod_logs_dir(),
+                        name,
+                        &desired.hostname,
+                        manifest,
+                    ) || !retire::is_localhost_port_open(port).await
                     {
                         return None;
                     }
                 }
-                desired.minor_version(component)
+                desired.component_minor_version(component)
             }
             VersionedComponent::Kubelet => {
                 parse_minor_version(&observed.kube.node.seen()?.kubelet_version)
@@ -93,13 +97,13 @@ impl Node {
 
     /// Returns the reasons why the API servers cannot be upgraded from minor version `from` to
     /// `to`: kubelets that would be too old, and objects of removed APIs that would be lost.
-    pub async fn upgrade_blockers(
+    pub async fn api_server_upgrade_blockers(
         &self,
         entry: &ConfigEntry,
         from: u16,
         to: u16,
     ) -> Result<Vec<String>, String> {
-        let client = self.kube.client(&self.access(entry))?;
+        let client = self.kube.client(&self.default_cluster_access(entry))?;
         let mut blockers =
             skew::upgrade_blockers(to, &cluster::list_kubelet_versions(&client).await?);
         for minor in from + 1..=to {

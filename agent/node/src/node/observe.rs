@@ -49,13 +49,13 @@ impl Node {
             bootstrap_requested: operations.bootstrap_ordered,
         };
         let (host, etcd, kube) = futures_util::join!(
-            host::query(&context),
-            etcd::query(&context),
-            kube::query(&context)
+            host::query_units_and_routes(&context),
+            etcd::query_etcd_state(&context),
+            kube::query_api_servers(&context)
         );
         // Check both before and after reading the maintenance lock, so that an operation that
         // starts or ends in between is counted.
-        operations.going_down |= self.operations.in_progress();
+        operations.going_down |= self.operations.has_open_or_pending_operation();
         let holds_virtual_ip = interfaces::holds_virtual_ip(&entry.bundle.config);
         let etcd = etcd.into_observed(&context, holds_virtual_ip).await;
         // Observe volumes after etcd's data, so that data on a disk that just disappeared is not
@@ -75,9 +75,9 @@ impl Node {
         let bootstrap = self.ledger.bootstrap_operation().ok().flatten();
         let bootstrap = bootstrap.as_ref();
         let (etcd, restored, etcd_runs) = self.observe_etcd_operation();
-        let (machine, retire) = self.operations.observe().unzip();
+        let (machine, retire) = self.operations.observe_current_operation().unzip();
         ObservedOperations {
-            going_down: self.operations.in_progress(),
+            going_down: self.operations.has_open_or_pending_operation(),
             machine,
             retire: retire.unwrap_or_default(),
             etcd,

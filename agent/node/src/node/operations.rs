@@ -12,14 +12,14 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use machine_plan::machine_operation::{MachineOperation, MachineOperationKind};
-use machine_plan::observed::{PendingOperation, PodStopLevel};
+use machine_plan::observed::{ControlPlaneStopLevel, PendingOperation};
 
 use crate::kube::drain::DrainSession;
 use crate::{EventSink, NodeError, durable, files};
 
 /// The minimum delay between accepting an operation and shutting down, so that the API response can
 /// reach the client.
-pub const RESPONSE_GRACE_PERIOD: Duration = Duration::from_secs(1);
+pub const MIN_DELAY_BEFORE_SHUTDOWN: Duration = Duration::from_secs(1);
 
 const FILE: &str = "machine.order";
 
@@ -39,7 +39,7 @@ pub struct OperationStore {
 struct OperationProgress {
     operation: MachineOperation,
     drain: Option<DrainSession>,
-    retire: PodStopLevel,
+    retire: ControlPlaneStopLevel,
     committed: bool,
     /// When this run of the agent accepted the operation. `None` if it was read from a record.
     accepted_at: Option<Instant>,
@@ -51,7 +51,7 @@ impl OperationProgress {
         Self {
             operation,
             drain: None,
-            retire: PodStopLevel::Nothing,
+            retire: ControlPlaneStopLevel::Nothing,
             committed: false,
             accepted_at: None,
             last_step_at: Instant::now(),
@@ -89,7 +89,7 @@ impl OperationStore {
         [&self.boot_record, &self.durable_record]
             .into_iter()
             .find_map(|path| {
-                let read = serde_json::from_str(&files::read_note(path)?);
+                let read = serde_json::from_str(&files::read_per_boot_note(path)?);
                 read.inspect_err(|e| {
                     (self.record_event)(FILE, format!("ignoring the damaged operation record: {e}"))
                 })
@@ -100,17 +100,17 @@ impl OperationStore {
 
     /// Returns a guard that counts as an operation in progress. While it is held, the reconciler
     /// keeps the maintenance lock, which is acquired before the operation is submitted.
-    pub fn request_guard(&self) -> Arc<()> {
+    pub fn pending_request_guard(&self) -> Arc<()> {
         Arc::clone(&self.pending_requests)
     }
 
     /// Whether an operation is open, or a request for one is being processed.
-    pub fn in_progress(&self) -> bool {
+    pub fn has_open_or_pending_operation(&self) -> bool {
         Arc::strong_count(&self.pending_requests) > 1 || self.lock().is_some()
     }
 
     /// Returns the open operation, if any.
-    pub fn open_operation(&self) -> Option<MachineOperation> {
+    pub fn current_operation(&self) -> Option<MachineOperation> {
         self.lock().as_ref().map(|open| open.operation.clone())
     }
 
@@ -135,7 +135,7 @@ impl OperationStore {
                 Err(id)
             };
         }
-        let write = |path| durable::replace(path, &serde_json::to_vec(&operation)?, 0o600);
+        let write = |path| durable::write_atomically(path, &serde_json::to_vec(&operation)?, 0o600);
         let durable_record = matches!(operation.verb, MachineOperationKind::Reset(_))
             .then_some((&self.durable_record, "a reboot"));
         for (path, loses_it) in durable_record
@@ -175,7 +175,7 @@ impl OperationStore {
         };
         if matches!(operation.verb, MachineOperationKind::Reset(_)) {
             let removed = if self.durable_record.exists() {
-                durable::remove(&self.durable_record)
+                durable::remove_without_sync(&self.durable_record)
             } else {
                 Ok(())
             };
@@ -187,12 +187,14 @@ impl OperationStore {
                     source,
                 })?;
         }
-        files::remove_note(&self.boot_record)?;
+        files::remove_per_boot_note(&self.boot_record)?;
         *open = self.read();
         Ok(())
     }
 
-    pub(crate) fn observe(&self) -> Option<(PendingOperation, PodStopLevel)> {
+    pub(crate) fn observe_current_operation(
+        &self,
+    ) -> Option<(PendingOperation, ControlPlaneStopLevel)> {
         self.lock().as_ref().map(|open| {
             let observed = PendingOperation {
                 order: open.operation.clone(),

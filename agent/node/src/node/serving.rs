@@ -13,16 +13,18 @@ impl Node {
         &self,
         entry: &ConfigEntry,
     ) -> Result<impl Stream<Item = ()> + use<>, String> {
-        self.kube.watch_serving_csrs(&self.access(entry)).await
+        self.kube
+            .watch_serving_csrs(&self.default_cluster_access(entry))
+            .await
     }
 
-    pub(crate) async fn execute_serving(
+    pub(crate) async fn execute_serving_csr_decision(
         &self,
         entry: &ConfigEntry,
         action: &Action,
     ) -> Result<(), NodeError> {
         self.kube
-            .apply_csr_decision(&self.access(entry), action)
+            .apply_csr_decision(&self.default_cluster_access(entry), action)
             .await
     }
 }

@@ -12,7 +12,7 @@ use machine_pki::{
     key_matches_certificate,
 };
 use machine_plan::digest::digest;
-use machine_plan::observed::{ObservedLeaf, Probe};
+use machine_plan::observed::{ObservedLeafCertificate, Probe};
 use machine_plan::render::{self, LeafLocation, LeafSpec};
 use machine_plan::yaml;
 use serde_json::Value;
@@ -23,22 +23,26 @@ use crate::{NodeError, files};
 /// Caches the inspection result of each leaf certificate until its files change. Checking
 /// signatures and keys is otherwise the main cost of a reconcile pass on a settled machine.
 #[derive(Default)]
-pub struct LeafCache(Mutex<BTreeMap<&'static str, (String, ObservedLeaf)>>);
+pub struct LeafInspectionCache(Mutex<BTreeMap<&'static str, (String, ObservedLeafCertificate)>>);
 
 /// Reads and inspects each leaf certificate and its key on disk. Returns the results by certificate
 /// name.
 pub fn observe_leaves(
     leaves: &[LeafSpec],
     bundle: &ConfigBundle,
-    cache: &LeafCache,
-) -> BTreeMap<String, Probe<ObservedLeaf>> {
+    cache: &LeafInspectionCache,
+) -> BTreeMap<String, Probe<ObservedLeafCertificate>> {
     leaves
         .iter()
         .map(|leaf| (leaf.name.to_owned(), observe_leaf(leaf, bundle, cache)))
         .collect()
 }
 
-fn observe_leaf(leaf: &LeafSpec, bundle: &ConfigBundle, cache: &LeafCache) -> Probe<ObservedLeaf> {
+fn observe_leaf(
+    leaf: &LeafSpec,
+    bundle: &ConfigBundle,
+    cache: &LeafInspectionCache,
+) -> Probe<ObservedLeafCertificate> {
     let missing = |path: &str| !Path::new(path).exists();
     let found = match &leaf.place {
         LeafLocation::Pair { certificate, key } if missing(certificate) || missing(key) => {
@@ -52,13 +56,13 @@ fn observe_leaf(leaf: &LeafSpec, bundle: &ConfigBundle, cache: &LeafCache) -> Pr
     observed.map_or_else(Probe::Unreadable, Probe::Seen)
 }
 
-impl LeafCache {
+impl LeafInspectionCache {
     fn check(
         &self,
         leaf: &LeafSpec,
         (certificate, key, server): (String, Secret, Option<String>),
         bundle: &ConfigBundle,
-    ) -> Result<ObservedLeaf, String> {
+    ) -> Result<ObservedLeafCertificate, String> {
         let secrets = bundle.secrets.as_ref();
         let authority = secrets.and_then(|s| ca_certificate(s, leaf.authority));
         let parts = [
@@ -75,7 +79,7 @@ impl LeafCache {
         {
             return Ok(observed.clone());
         }
-        let observed = ObservedLeaf {
+        let observed = ObservedLeafCertificate {
             facts: inspect_certificate(&certificate).map_err(|e| e.to_string())?,
             key_matches: key_matches_certificate(&certificate, &key),
             authority_matches: authority.is_some_and(|ca| is_issued_by(&certificate, ca)),
@@ -128,7 +132,11 @@ fn read_kubeconfig(path: &str) -> KeyPairResult {
 }
 
 /// Generates a key, issues a leaf certificate for it, and writes both to disk.
-pub fn issue(leaf: &LeafSpec, bundle: &ConfigBundle, now: SystemTime) -> Result<(), NodeError> {
+pub fn issue_and_write_leaf(
+    leaf: &LeafSpec,
+    bundle: &ConfigBundle,
+    now: SystemTime,
+) -> Result<(), NodeError> {
     let fail = |why: String| NodeError::Leaf {
         leaf: leaf.name.to_owned(),
         why,
@@ -154,7 +162,7 @@ pub fn issue(leaf: &LeafSpec, bundle: &ConfigBundle, now: SystemTime) -> Result<
         } => {
             // Embed the certificate of the CA that has just signed the leaf certificate.
             let ca = ca_certificate(secrets, leaf.authority).unwrap_or_default();
-            let text = render::kubeconfig(
+            let text = render::client_cert_kubeconfig(
                 cluster,
                 server,
                 ca,
@@ -172,7 +180,7 @@ fn write_file(path: &str, text: &str, mode: u32) -> std::io::Result<()> {
     let path = Path::new(path);
     // Certificate directories are world-readable because pods mount them.
     files::make_parent(path, 0o644)?;
-    durable::replace(path, text.as_bytes(), mode)
+    durable::write_atomically(path, text.as_bytes(), mode)
 }
 
 /// Loads the CA of the given kind for signing. Fails if this machine does not hold the CA's private

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use hyper_util::rt::TokioIo;
-use machine_config::{ClusterSecrets, MachineIdentity};
+use machine_config::{ClusterSecrets, WorkerCertAndKey};
 use machine_pki::CsrWithKey;
 use machined_proto::v1;
 use machined_proto::v1::machine_service_client::MachineServiceClient;
@@ -30,10 +30,10 @@ pub struct MachineConnection {
 
 /// Connects to the machine API at a host and port. The cluster endpoint works as the host, because
 /// every control plane machine holds the CA key.
-pub async fn connect(
+pub async fn connect_machine_api(
     at: (&str, u16),
     secrets: &ClusterSecrets,
-    identity: &MachineIdentity,
+    identity: &WorkerCertAndKey,
 ) -> anyhow::Result<MachineConnection> {
     connect_with_server_name(at.0, at.0, at.1, secrets, identity).await
 }
@@ -45,7 +45,7 @@ pub(crate) async fn connect_with_server_name(
     host: &str,
     port: u16,
     secrets: &ClusterSecrets,
-    identity: &MachineIdentity,
+    identity: &WorkerCertAndKey,
 ) -> anyhow::Result<MachineConnection> {
     let at = format!("{host}:{port}");
     let tls = tls_client_config(secrets, identity)?;
@@ -91,7 +91,7 @@ pub async fn request_certificate(
     connection: &MachineConnection,
     name: &str,
     purpose: v1::CertificatePurpose,
-) -> anyhow::Result<MachineIdentity> {
+) -> anyhow::Result<WorkerCertAndKey> {
     let signing_request = CsrWithKey::generate(name)?;
     let request = v1::SignCertificateRequest {
         csr_pem: signing_request.csr_pem,
@@ -104,7 +104,7 @@ pub async fn request_certificate(
             let why = format!("{}: {}", connection.address, status.message());
             anyhow::Error::new(status).context(why)
         })?;
-    Ok(MachineIdentity {
+    Ok(WorkerCertAndKey {
         certificate: response.into_inner().certificate_pem,
         key: signing_request.key,
     })
@@ -112,7 +112,7 @@ pub async fn request_certificate(
 
 fn tls_client_config(
     secrets: &ClusterSecrets,
-    identity: &MachineIdentity,
+    identity: &WorkerCertAndKey,
 ) -> anyhow::Result<Arc<ClientConfig>> {
     let mut roots = RootCertStore::empty();
     for root in CertificateDer::pem_slice_iter(secrets.machine_ca.certificate.as_bytes()) {

@@ -157,14 +157,14 @@ impl Installer {
         let (source, target) = (self.source.clone(), disk.clone());
         let (progress, copied) = (self.progress.clone(), device.clone());
         run_blocking(move || {
-            write::copy_image(&source, &target, layout, |done, all| {
+            write::copy_image_except_boot_block(&source, &target, layout, |done, all| {
                 let percent = u32::try_from(done * PERCENT_AFTER_COPY / all.max(1)).unwrap_or(0);
                 progress.send_replace(running_progress(&copied, "copying", percent));
             })
         })
         .await?;
         at("file systems", 85);
-        write::create_state_partitions(&disk, Path::new(REPART_DEFINITIONS)).await?;
+        write::create_etcd_and_state_partitions(&disk, Path::new(REPART_DEFINITIONS)).await?;
         at("config", 95);
         let arguments = accepted.bundle.config.hardware().kernel_arguments.clone();
         let partition = disks::wait_for_partition(&disk, "state").await?;
@@ -221,7 +221,7 @@ async fn run_blocking<T: Send + 'static>(
 }
 
 async fn restart(emit_event: &EventSink) {
-    if let Err(error) = Systemd::default().reboot().await {
+    if let Err(error) = Systemd::default().reboot_without_logind().await {
         boot::write_to_consoles(&format!(
             "machined: cannot reboot; power-cycle this machine: {error}"
         ));

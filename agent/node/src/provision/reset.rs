@@ -13,7 +13,7 @@ use std::path::Path;
 use anyhow::{Context, ensure};
 use machine_config::MachineConfig;
 use machine_plan::render::ETCD_DATA_DIR;
-use machine_plan::reset::{StorageInventory, WipeTargets};
+use machine_plan::reset::{ExtraWipeTargets, StorageInventory};
 use rustix::fs::{StatVfsMountFlags, statvfs};
 
 use crate::host::systemd::Systemd;
@@ -57,7 +57,7 @@ pub async fn observe_storage(config: &MachineConfig, systemd: &Systemd) -> Stora
         .await
         .inspect_err(|error| tracing::warn!("cannot list the disks to plan the reset: {error:#}"));
     let etcd = config
-        .volumes()
+        .data_volumes()
         .iter()
         .find(|volume| volume.mount_path == ETCD_DATA_DIR);
     let (disks, pod_volumes) = listed.unwrap_or_default();
@@ -75,8 +75,8 @@ pub async fn observe_storage(config: &MachineConfig, systemd: &Systemd) -> Stora
 }
 
 /// Stores a wipe request for [`run_reset_step`] to carry out.
-pub(crate) fn store_wipe_request(wipe: &WipeTargets) -> anyhow::Result<()> {
-    Ok(files::set_note(
+pub(crate) fn store_wipe_request(wipe: &ExtraWipeTargets) -> anyhow::Result<()> {
+    Ok(files::write_per_boot_note(
         Path::new(REQUEST_PATH),
         &serde_json::to_string(wipe)?,
     )?)
@@ -96,7 +96,7 @@ pub enum ResetStep {
 }
 
 /// Runs one step in the helper process.
-pub async fn run(step: ResetStep) -> anyhow::Result<()> {
+pub async fn run_reset_step(step: ResetStep) -> anyhow::Result<()> {
     let disk = esp::parent_disk(Path::new(STATE_DEVICE))?;
     match step {
         ResetStep::Check => check(&disk).await,
@@ -104,13 +104,13 @@ pub async fn run(step: ResetStep) -> anyhow::Result<()> {
             let request = std::fs::read(REQUEST_PATH)
                 .with_context(|| format!("cannot read {REQUEST_PATH}"))?;
             let esp = MountedEsp::mount(Path::new(esp::SYSTEM_ESP_DEVICE)).await?;
-            durable::replace(&esp.path().join(RECORD_FILE), &request, 0o600)
+            durable::write_atomically(&esp.mount_point().join(RECORD_FILE), &request, 0o600)
                 .context("cannot write the wipe request to the boot partition")?;
             drop(esp);
             rename_state_partition(&disk, PENDING_WIPE_NAME).await
         }
         ResetStep::Cancel => rename_state_partition(&disk, STATE_NAME).await,
-        ResetStep::Wipe => wipe::run(&disk).await,
+        ResetStep::Wipe => wipe::run_pending_wipe(&disk).await,
     }
 }
 
@@ -119,7 +119,8 @@ pub async fn run(step: ResetStep) -> anyhow::Result<()> {
 async fn check(disk: &Path) -> anyhow::Result<()> {
     find_state_partition(disk).await?;
     let esp = MountedEsp::mount(Path::new(esp::SYSTEM_ESP_DEVICE)).await?;
-    let stats = statvfs(esp.path()).context("cannot read the free space of the boot partition")?;
+    let stats =
+        statvfs(esp.mount_point()).context("cannot read the free space of the boot partition")?;
     ensure!(
         !stats.f_flag.contains(StatVfsMountFlags::RDONLY),
         "cannot store the wipe request for a reset: the boot partition is read-only"
@@ -135,12 +136,17 @@ async fn find_state_partition(disk: &Path) -> anyhow::Result<PartitionEntry> {
     let mut entries = table::read_partitions(disk).await?.into_iter();
     let found =
         entries.find(|entry| [STATE_NAME, PENDING_WIPE_NAME].contains(&entry.name.as_str()));
-    found.with_context(|| format!("the system disk {} has no state partition to reset", disk.display()))
+    found.with_context(|| {
+        format!(
+            "the system disk {} has no state partition to reset",
+            disk.display()
+        )
+    })
 }
 
 async fn rename_state_partition(disk: &Path, name: &str) -> anyhow::Result<()> {
     match find_state_partition(disk).await? {
         entry if entry.name == name => Ok(()),
-        entry => entry.rename(disk, name, None).await,
+        entry => entry.set_name_and_uuid(disk, name, None).await,
     }
 }

@@ -35,7 +35,7 @@ pub async fn find_initial_config(
     has_enrolment: bool,
 ) -> anyhow::Result<Option<DiscoveredConfig>> {
     let embedded = installer_data
-        .config_for(&installer_image::hardware_ids())
+        .config_for_machine_ids(&installer_image::hardware_ids())
         .map_err(anyhow::Error::msg)?;
     if let Some(text) = embedded {
         let (text, source) = (text.clone(), "medium");
@@ -45,7 +45,7 @@ pub async fn find_initial_config(
         let source = "credential";
         return Ok(Some(DiscoveredConfig { text, source }));
     }
-    let seed = seed::read(Path::new(seed::SEED_DEVICE)).await;
+    let seed = seed::read_nocloud_seed(Path::new(seed::SEED_DEVICE)).await;
     let (user_data, network_config) = match seed {
         Ok(Some(seed)) => (Some(seed.user_data), seed.network_config),
         Ok(None) => (None, None),
@@ -53,7 +53,7 @@ pub async fn find_initial_config(
     };
     // Apply the seed's network even with an enrolment bundle: like a DHCP lease, an address grants
     // no access.
-    seed_network::update(network_config).await;
+    seed_network::store_and_apply_seed_network(network_config).await;
     if !has_enrolment && let Some(text) = user_data {
         let source = "NoCloud seed";
         return Ok(Some(DiscoveredConfig {

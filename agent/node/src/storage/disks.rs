@@ -11,7 +11,7 @@ use std::time::Duration;
 use anyhow::Context;
 use futures_util::future::join_all;
 use machine_config::DiskSelector;
-use machine_plan::disks::{DISK_IN_USE, Disk, DiskContents, DiskPartition};
+use machine_plan::disks::{DISK_IN_USE_REASON, Disk, DiskContents, DiskPartition};
 use serde::Deserialize;
 
 use crate::host::programs;
@@ -82,7 +82,8 @@ pub async fn list_disks() -> anyhow::Result<Vec<Disk>> {
 /// may contain data.
 pub async fn list_disks_and_pod_volumes() -> anyhow::Result<(Vec<Disk>, Vec<String>)> {
     let devices = list_block_devices().await?;
-    let mounts = std::fs::read("/proc/self/mountinfo").context("cannot read the mount table to find the disks that pods use as volumes")?;
+    let mounts = std::fs::read("/proc/self/mountinfo")
+        .context("cannot read the mount table to find the disks that pods use as volumes")?;
     let pod_volumes = pod_volumes::find_csi_disks(&devices, &String::from_utf8_lossy(&mounts));
     Ok((
         merge_multipath(devices.into_iter().map(to_disk).collect()),
@@ -126,11 +127,11 @@ fn parse_lsblk(text: &str) -> anyhow::Result<Vec<BlockDevice>> {
 /// Probes a disk and its partitions directly if `lsblk` reports no file system on them.
 async fn probe_empty_devices(disk: &mut BlockDevice) {
     if disk.fstype.is_none() {
-        disk.fstype = content::detect_hidden_content(&disk.path, !disk.children.is_empty()).await;
+        disk.fstype = content::describe_existing_data(&disk.path, !disk.children.is_empty()).await;
     }
     for part in &mut disk.children {
         if part.fstype.is_none() && part.children.is_empty() {
-            part.fstype = content::detect_hidden_content(&part.path, false).await;
+            part.fstype = content::describe_existing_data(&part.path, false).await;
         }
     }
 }
@@ -166,7 +167,7 @@ fn to_disk(device: BlockDevice) -> Disk {
         () if is_installer => Some("the disk is an installer image"),
         () if device.is_remote() => Some("the disk is a network-attached disk"),
         () if device.ro => Some("the disk is read-only"),
-        () if device.is_used() => Some(DISK_IN_USE),
+        () if device.is_used() => Some(DISK_IN_USE_REASON),
         () => None,
     };
     Disk {
@@ -303,8 +304,12 @@ mod tests {
             let disk = tempfile::tempdir().unwrap();
             let controller = disk.path().join(controller);
             std::fs::create_dir_all(&controller).unwrap();
-            crate::durable::replace(&controller.join("transport"), transport.as_bytes(), 0o600)
-                .unwrap();
+            crate::durable::write_atomically(
+                &controller.join("transport"),
+                transport.as_bytes(),
+                0o600,
+            )
+            .unwrap();
             assert_eq!(nvme_fabric(disk.path()).as_deref(), expected);
         }
     }

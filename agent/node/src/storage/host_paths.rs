@@ -38,13 +38,13 @@ type Finding = (String, Vec<PathBuf>);
 /// Detects pods with a writable host path in memory. Each container is checked only once, because
 /// its mounts never change.
 #[derive(Default)]
-pub struct HostPathCheck {
+pub struct InMemoryHostPathDetector {
     by_container: BTreeMap<OsString, Finding>,
 }
 
-impl HostPathCheck {
+impl InMemoryHostPathDetector {
     /// Returns one condition for each pod that has a writable host path in memory.
-    pub fn conditions(&mut self) -> Vec<Condition> {
+    pub fn in_memory_path_conditions(&mut self) -> Vec<Condition> {
         self.check(Path::new(CONTAINERS_DIR), Path::new(HOST_MOUNTINFO))
     }
 
@@ -159,10 +159,10 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let (containers, mountinfo) =
             (folder.path().join("tasks"), folder.path().join("mountinfo"));
-        durable::replace(&mountinfo, MOUNTINFO.as_bytes(), 0o644).unwrap();
+        durable::write_atomically(&mountinfo, MOUNTINFO.as_bytes(), 0o644).unwrap();
         let write = |id: &str, spec: &str| {
             std::fs::create_dir_all(containers.join(id)).unwrap();
-            durable::replace(
+            durable::write_atomically(
                 &containers.join(id).join("config.json"),
                 spec.as_bytes(),
                 0o644,
@@ -173,7 +173,7 @@ mod tests {
             let annotations = json!({"io.kubernetes.cri.sandbox-namespace": "shop", "io.kubernetes.cri.sandbox-name": pod});
             json!({"annotations": annotations, "mounts": [{"source": source, "options": ["rbind", access]}, {"source": "proc"}]}).to_string()
         };
-        let mut check = HostPathCheck::default();
+        let mut check = InMemoryHostPathDetector::default();
         let mut found = || {
             let conditions = check.check(&containers, &mountinfo).into_iter();
             conditions

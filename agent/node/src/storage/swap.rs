@@ -28,7 +28,7 @@ const SWAPOFF_TIMEOUT: Duration = Duration::from_secs(900);
 const MIN_FREE_DIVISOR: u64 = 5;
 
 /// Creates, resizes or removes the swap file to match the config.
-pub async fn apply_swap_config() -> anyhow::Result<()> {
+pub async fn reconcile_swap_file() -> anyhow::Result<()> {
     let file = Path::new(SWAP_FILE_PATH);
     let wanted = parse_swap_size(std::fs::read_to_string(SWAP_SIZE_FILE))?;
     let used = std::fs::read_to_string("/proc/swaps").context("cannot read /proc/swaps")?;
@@ -84,8 +84,12 @@ fn remove_if_exists(file: &Path) -> anyhow::Result<()> {
 
 async fn create_and_enable(path: &Path, bytes: u64) -> anyhow::Result<()> {
     let dir = path.parent().unwrap_or(path);
-    let stats =
-        statvfs(dir).with_context(|| format!("cannot read the free space of {} before creating the swap file", dir.display()))?;
+    let stats = statvfs(dir).with_context(|| {
+        format!(
+            "cannot read the free space of {} before creating the swap file",
+            dir.display()
+        )
+    })?;
     let to_bytes = |blocks: u64| blocks.saturating_mul(stats.f_frsize);
     allocate_file(
         path,

@@ -56,7 +56,7 @@ pub async fn mount_volumes() -> anyhow::Result<()> {
         }
     }
     let text = serde_json::to_vec(&missing)?;
-    durable::replace(Path::new(MISSING_VOLUMES_PATH), &text, 0o644)
+    durable::write_atomically(Path::new(MISSING_VOLUMES_PATH), &text, 0o644)
         .context("cannot write the list of configured volumes that failed to mount")
 }
 
@@ -73,8 +73,8 @@ fn parse_volumes(read: std::io::Result<String>) -> anyhow::Result<Vec<DataVolume
 
 async fn ensure_mounted(wanted: &DataVolume, deadline: Instant) -> anyhow::Result<()> {
     let mount_point = Path::new(&wanted.mount_path);
-    let mounts =
-        std::fs::read_to_string("/proc/self/mounts").context("cannot read the mount table to check whether the volume is already mounted")?;
+    let mounts = std::fs::read_to_string("/proc/self/mounts")
+        .context("cannot read the mount table to check whether the volume is already mounted")?;
     let is_etcd = wanted.mount_path == ETCD_DATA_DIR;
     let mut mounted = top_mount_source(&mounts, mount_point, is_etcd);
     if let Some(source) = mounted.filter(|source| *source != PLACEHOLDER_SOURCE) {
@@ -82,8 +82,9 @@ async fn ensure_mounted(wanted: &DataVolume, deadline: Instant) -> anyhow::Resul
             return Ok(());
         }
         // Detach lazily. Processes with open files keep their handles and get errors.
-        unmount(mount_point, UnmountFlags::DETACH)
-            .with_context(|| format!("cannot unmount the volume on {source}, whose device has disappeared"))?;
+        unmount(mount_point, UnmountFlags::DETACH).with_context(|| {
+            format!("cannot unmount the volume on {source}, whose device has disappeared")
+        })?;
         mounted = None;
     }
     std::fs::create_dir_all(mount_point)
@@ -208,7 +209,7 @@ async fn create_volume(disk: &Disk, wanted: &DataVolume) -> anyhow::Result<PathB
         text.push_str(&format!("SizeMinBytes={bytes}\nSizeMaxBytes={bytes}\n"));
     }
     let file = dir.join("10-volume.conf");
-    durable::replace(&file, text.as_bytes(), 0o644)
+    durable::write_atomically(&file, text.as_bytes(), 0o644)
         .with_context(|| format!("cannot write {}", file.display()))?;
     let definitions = format!("--definitions={}", dir.display());
     let args = [

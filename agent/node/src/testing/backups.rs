@@ -7,7 +7,7 @@ use crate::etcd::backup::folder::{BackupDirectory, BackupMetadata};
 
 pub fn fake_backup(taken: i64) -> BackupMetadata {
     BackupMetadata {
-        version: BackupMetadata::VERSION,
+        version: BackupMetadata::METADATA_FORMAT_VERSION,
         name: backup_name(taken, "cp1"),
         machine: "cp1".to_owned(),
         taken,
@@ -21,6 +21,6 @@ pub fn fake_backup(taken: i64) -> BackupMetadata {
 }
 
 pub fn put(folder: &BackupDirectory, backup: &BackupMetadata) {
-    durable::replace(&folder.partial_path(&backup.name), b"data", 0o600).unwrap();
-    folder.commit(backup).unwrap();
+    durable::write_atomically(&folder.partial_path(&backup.name), b"data", 0o600).unwrap();
+    folder.commit_verified_backup(backup).unwrap();
 }

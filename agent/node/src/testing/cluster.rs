@@ -4,7 +4,7 @@ use std::path::Path;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, SystemTime};
 
-use machine_config::generate::{self, ClusterDescription, NodeDescription, NodeDocuments};
+use machine_config::generate::{self, ClusterDescription, NodeConfigAndSecrets, NodeDescription};
 use machine_config::{ClusterSecrets, ExternalEtcdCredentials, Role};
 use machine_pki::{
     CaKind, CertificateAuthority, IssuedCertificate, LeafCertificateSpec, Secret, TlsUsage,
@@ -26,7 +26,7 @@ pub struct TestCluster {
 }
 
 /// Generates a cluster's secrets and the config documents of its machines cp1 and w1.
-pub fn documents(endpoint: &str) -> (ClusterSecrets, [NodeDocuments; 2]) {
+pub fn documents(endpoint: &str) -> (ClusterSecrets, [NodeConfigAndSecrets; 2]) {
     documents_on(endpoint, None, SystemTime::now())
 }
 
@@ -36,10 +36,10 @@ pub fn documents_on(
     endpoint: &str,
     etcd: Option<(String, ExternalEtcdCredentials)>,
     created: SystemTime,
-) -> (ClusterSecrets, [NodeDocuments; 2]) {
+) -> (ClusterSecrets, [NodeConfigAndSecrets; 2]) {
     let (url, client) = etcd.unzip();
-    let secrets = generate::new_secrets_with_etcd(client, created).unwrap();
-    let secrets = machine_config::read_secrets(secrets.expose().as_bytes()).unwrap();
+    let secrets = generate::generate_secrets_with_external_etcd(client, created).unwrap();
+    let secrets = machine_config::parse_secrets_file(secrets.expose().as_bytes()).unwrap();
     let node = |hostname: &str, role| NodeDescription {
         hostname: hostname.to_owned(),
         role,
@@ -52,7 +52,7 @@ pub fn documents_on(
         etcd_endpoints: url.into_iter().collect(),
         ..ClusterDescription::default()
     };
-    let nodes = generate::node_documents(&description, &secrets, created).unwrap();
+    let nodes = generate::generate_node_documents(&description, &secrets, created).unwrap();
     (secrets, nodes.try_into().unwrap())
 }
 
@@ -73,7 +73,11 @@ impl TestCluster {
 
     /// Issues a machine certificate for `name`.
     pub fn machine(&self, name: &str) -> IssuedCertificate {
-        let request = request(name, machine_config::MACHINE_GROUP, TlsUsage::Both);
+        let request = request(
+            name,
+            machine_config::MACHINE_CERT_ORGANIZATION,
+            TlsUsage::Both,
+        );
         self.authority.issue(&request, SystemTime::now()).unwrap()
     }
 
@@ -128,7 +132,7 @@ fn request(name: &str, organization: &str, usage: TlsUsage) -> LeafCertificateSp
 }
 
 pub fn ledger(directory: &Path) -> Arc<Ledger> {
-    Arc::new(Ledger::open(&directory.join("ledger"), crate::boot::clock()).unwrap())
+    Arc::new(Ledger::open(&directory.join("ledger"), crate::boot::ledger_clock_fn()).unwrap())
 }
 
 /// Returns a ledger with the control plane's config as generation 1.
@@ -139,9 +143,9 @@ pub fn configured(directory: &Path) -> Arc<Ledger> {
 /// Returns a ledger with the config `text` as generation 1.
 pub fn enrolled(directory: &Path, text: &str) -> Arc<Ledger> {
     let (ledger, text) = (ledger(directory), text.to_owned());
-    let bundle = machine_config::read(text.as_bytes()).unwrap();
+    let bundle = machine_config::parse_and_validate(text.as_bytes()).unwrap();
     let accepted = ConfigSubmission::new(text, bundle, "test".to_owned());
-    ledger.accept(accepted).unwrap();
+    ledger.store_config(accepted).unwrap();
     ledger
 }
 

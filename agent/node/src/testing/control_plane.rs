@@ -16,7 +16,7 @@ use machine_plan::desired::DesiredState;
 use machine_plan::facts::HostFacts;
 use machine_plan::files::RenderedFile;
 use machine_plan::observed::Probe;
-use machine_plan::render::{LeafLocation, TOKEN_LIFETIME, cluster_admin_kubeconfig};
+use machine_plan::render::{BOOTSTRAP_TOKEN_LIFETIME, LeafLocation, super_admin_kubeconfig_path};
 use serde_json::Value;
 
 use super::external_etcd::ExternalEtcd;
@@ -66,7 +66,7 @@ impl ControlPlane {
                 &format!("\ncluster:\n{settings}"),
                 1,
             );
-            machine_config::read(text.as_bytes()).unwrap()
+            machine_config::parse_and_validate(text.as_bytes()).unwrap()
         });
         Box::pin(Self::start_in(Scratch::new(), read, None)).await
     }
@@ -83,19 +83,19 @@ impl ControlPlane {
         let desired = desired(&control_plane, address);
         let worker = self::desired(&worker, address);
         let kube = KubeApi::default();
-        let access = ClusterAccess::at(
+        let access = ClusterAccess::with_kubeconfig_and_server(
             reroot(
                 root,
-                &cluster_admin_kubeconfig(*control_plane.config.kubernetes_version()),
+                &super_admin_kubeconfig_path(*control_plane.config.effective_kubernetes_version()),
             ),
             Some((address, machine_plan::render::API_SERVER_PORT).into()),
         );
-        let unreadable = kube.probe_readiness(&access).await;
+        let unreadable = kube.probe_api_server_readiness(&access).await;
         assert!(matches!(&unreadable, Probe::Unreadable(why) if why.contains("admin.conf")));
 
         write_pki(root, &desired, &control_plane);
         assert_eq!(
-            kube.probe_readiness(&access).await,
+            kube.probe_api_server_readiness(&access).await,
             Probe::Absent,
             "the API server must not be listening yet"
         );
@@ -193,7 +193,7 @@ impl ControlPlane {
     async fn until_ready(&mut self) {
         let started = Instant::now();
         loop {
-            let readiness = self.kube.probe_readiness(&self.access).await;
+            let readiness = self.kube.probe_api_server_readiness(&self.access).await;
             if readiness == Probe::Seen(()) {
                 return;
             }
@@ -219,20 +219,20 @@ impl ControlPlane {
 
     /// Runs the real kubectl as the cluster admin.
     pub(crate) fn kubectl(&self, arguments: &[&str], input: &str) -> Output {
-        let version = *self.bundle.config.kubernetes_version();
-        let path = self.path(&cluster_admin_kubeconfig(version));
+        let version = *self.bundle.config.effective_kubernetes_version();
+        let path = self.path(&super_admin_kubeconfig_path(version));
         self.with_config(&path, arguments, input)
     }
 
     /// Like [`Self::kubectl`], but returns the command, so that the test can do other work while
     /// kubectl runs.
     pub(crate) fn kubectl_command(&self) -> tokio::process::Command {
-        let version = *self.bundle.config.kubernetes_version();
+        let version = *self.bundle.config.effective_kubernetes_version();
         let mut command = tokio::process::Command::new(kubernetes_program("kubectl"));
         command
             .args([
                 "--kubeconfig",
-                &self.path(&cluster_admin_kubeconfig(version)),
+                &self.path(&super_admin_kubeconfig_path(version)),
             ])
             .arg(format!("--server=https://{}:6443", self.address))
             .stdin(Stdio::null())
@@ -296,7 +296,9 @@ fn address() -> IpAddr {
 fn documents(address: IpAddr, external: Option<&ExternalEtcd>) -> [ConfigBundle; 2] {
     let external = external.map(|etcd| (etcd.url(), etcd.client.clone()));
     let (_, nodes) = cluster::documents_on(&format!("{address}:6443"), external, SystemTime::now());
-    nodes.map(|node| machine_config::read(node.to_yaml_stream().expose().as_bytes()).unwrap())
+    nodes.map(|node| {
+        machine_config::parse_and_validate(node.to_yaml_stream().expose().as_bytes()).unwrap()
+    })
 }
 
 fn desired(bundle: &ConfigBundle, address: IpAddr) -> DesiredState {
@@ -305,7 +307,7 @@ fn desired(bundle: &ConfigBundle, address: IpAddr) -> DesiredState {
         ..HostFacts::with_node_ip(address)
     };
     let secrets = bundle.secrets.as_ref().unwrap();
-    let expires = SystemTime::now() + TOKEN_LIFETIME;
+    let expires = SystemTime::now() + BOOTSTRAP_TOKEN_LIFETIME;
     DesiredState::new(&bundle.config, secrets, &facts, Some(expires), None)
 }
 
@@ -318,7 +320,7 @@ pub(crate) fn write_pki(root: &Path, desired: &DesiredState, bundle: &ConfigBund
         if let Some((_, name)) = own.and_then(|path| path.split_once('/')) {
             let path = format!("{}/{name}", machine_config::COMPONENT_FILES_DIR);
             let text = reroot(root, file.content.expose());
-            write(root, &RenderedFile::private(path, text));
+            write(root, &RenderedFile::root_only(path, text));
         }
     }
     for leaf in &desired.leaves {
@@ -329,13 +331,13 @@ pub(crate) fn write_pki(root: &Path, desired: &DesiredState, bundle: &ConfigBund
             }
             LeafLocation::Kubeconfig { path, .. } => *path = reroot(root, path),
         }
-        certs::issue(&leaf, bundle, SystemTime::now()).unwrap();
+        certs::issue_and_write_leaf(&leaf, bundle, SystemTime::now()).unwrap();
     }
 }
 
 fn write(root: &Path, file: &RenderedFile) {
     let path = reroot(root, &file.path);
-    files::write(&RenderedFile {
+    files::write_atomically(&RenderedFile {
         path,
         ..file.clone()
     })

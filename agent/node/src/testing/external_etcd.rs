@@ -28,7 +28,7 @@ impl ExternalEtcd {
         let root = scratch.path();
         let put = |name: &str, text: &str| {
             let path = root.join(name);
-            durable::replace(&path, text.as_bytes(), 0o600).unwrap();
+            durable::write_atomically(&path, text.as_bytes(), 0o600).unwrap();
             path.display().to_string()
         };
         let ca = put("ca.crt", authority.certificate_pem());

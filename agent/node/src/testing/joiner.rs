@@ -193,5 +193,5 @@ impl Joiner {
 }
 
 fn put(path: &Path, text: &str) {
-    crate::durable::replace(path, text.as_bytes(), 0o644).unwrap();
+    crate::durable::write_atomically(path, text.as_bytes(), 0o644).unwrap();
 }

@@ -87,7 +87,7 @@ impl NetNamespace {
     pub(crate) fn nft(&self, args: &[&str], rules: &str) -> Result<String, String> {
         let scratch = Scratch::new();
         let file = scratch.path().join("rules.nft");
-        crate::durable::replace(&file, rules.as_bytes(), 0o600).unwrap();
+        crate::durable::write_atomically(&file, rules.as_bytes(), 0o600).unwrap();
         let mut command = Command::new("nft");
         command.args(args).stdin(Stdio::null());
         if args.last() == Some(&"-f") {

@@ -26,7 +26,7 @@ fn rules_with_control_planes(
          kubernetesVersion: v1.33.0\n  networking:\n    podSubnet: 10.244.0.0/16,fd44::/56\n    \
          serviceSubnet: 10.96.0.0/16,fd96::/112\n{cluster}"
     );
-    let read = machine_config::read(text.as_bytes());
+    let read = machine_config::parse_and_validate(text.as_bytes());
     let config = read.unwrap_or_else(|problems| panic!("{problems}")).config;
     let facts = HostFacts {
         subnets: ["10.9.0.0/24", "fd09::/64"]

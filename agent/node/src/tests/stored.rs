@@ -26,7 +26,7 @@ fn ledger(folder: &Path) -> Arc<Ledger> {
 
 /// Opens a ledger as a machine does when it boots this release with its old state.
 fn open_ledger(folder: &Path) -> Arc<Ledger> {
-    let ledger = Ledger::open(folder, crate::boot::clock()).unwrap();
+    let ledger = Ledger::open(folder, crate::boot::ledger_clock_fn()).unwrap();
     Arc::new(
         ledger.with_image(
             kubernetes_version()
@@ -42,17 +42,20 @@ fn version_1_ledger_keeps_generations_bootstrap_state_and_etcd_membership() {
     let scratch = Scratch::new();
     let ledger = ledger(scratch.path());
     assert_eq!(ledger.unreadable_files(), Vec::<String>::new());
-    let generations = ledger.list().into_iter();
+    let generations = ledger.list_generations().into_iter();
     let states: Vec<_> = generations.map(|(g, s)| (g.number, s.as_str())).collect();
     assert_eq!(states, [(1, "confirmed"), (2, "confirmed")]);
-    let current = ledger.current().unwrap();
+    let current = ledger.active_config().unwrap();
     assert_eq!(current.generation.number, 2);
     assert_eq!(current.bundle.config.hostname().as_str(), "cp1");
     assert!(current.bundle.secrets.is_some());
     let config = &current.bundle.config;
-    assert_eq!(config.configured_version().to_string(), "v1.20.2");
     assert_eq!(
-        config.kubernetes_version().to_string(),
+        config.configured_kubernetes_version().to_string(),
+        "v1.20.2"
+    );
+    assert_eq!(
+        config.effective_kubernetes_version().to_string(),
         kubernetes_version()
     );
 
@@ -62,10 +65,10 @@ fn version_1_ledger_keeps_generations_bootstrap_state_and_etcd_membership() {
         BootstrapState::Done,
         "the machine must not bootstrap a second cluster"
     );
-    let membership = ledger.membership().unwrap().unwrap();
+    let membership = ledger.etcd_membership().unwrap().unwrap();
     assert_eq!(membership.id, MemberId(0x4af4_8dd2_cb96_a4fd));
     assert!(membership.voter);
-    let known: Vec<_> = ledger.control_planes();
+    let known: Vec<_> = ledger.control_plane_addresses();
     assert_eq!(known, [std::net::IpAddr::from([10, 0, 2, 15])]);
 }
 
@@ -81,10 +84,10 @@ fn ledgers_of_9005063_and_8e6b4cd4_open_whole() {
         };
         let ledger = open_ledger(&folder);
         assert_eq!(ledger.unreadable_files(), Vec::<String>::new(), "{release}");
-        let generations = ledger.list().into_iter();
+        let generations = ledger.list_generations().into_iter();
         let states: Vec<_> = generations.map(|(g, s)| (g.number, s.as_str())).collect();
         assert_eq!(states, [(1, "confirmed"), (2, "confirmed")], "{release}");
-        assert!(ledger.current().unwrap().bundle.secrets.is_some());
+        assert!(ledger.active_config().unwrap().bundle.secrets.is_some());
         let bootstrap = ledger.bootstrap_operation().unwrap().unwrap();
         assert_eq!(bootstrap.state, BootstrapState::Done, "{release}");
 
@@ -92,12 +95,12 @@ fn ledgers_of_9005063_and_8e6b4cd4_open_whole() {
         let mut records = vec![
             (
                 "etcd.membership",
-                serde_json::json!(ledger.membership().unwrap()),
+                serde_json::json!(ledger.etcd_membership().unwrap()),
             ),
             ("extras", serde_json::json!(ledger.extra_settings_history())),
         ];
         if release == "8e6b4cd4" {
-            records.push(("minors", serde_json::json!(ledger.pins())));
+            records.push(("minors", serde_json::json!(ledger.pinned_versions())));
         }
         for (name, read) in records {
             let stored = stored(name);

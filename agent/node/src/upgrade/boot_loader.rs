@@ -33,7 +33,7 @@ pub fn list_and_repair_entries(root: &Path) -> anyhow::Result<Vec<BootEntry>> {
             > 1
     }) {
         // The replacement has to pass a trial boot again.
-        let mut replacement = BootEntry::new_trial(
+        let mut replacement = BootEntry::new_trial_entry(
             &entries,
             duplicate.target.clone(),
             duplicate.reachable_peers,
@@ -85,7 +85,7 @@ fn path(root: &Path, entry: &BootEntry) -> PathBuf {
 pub fn add_entry(root: &Path, entry: &BootEntry) -> anyhow::Result<()> {
     let path = path(root, entry);
     durable::make_directories(&root.join(ENTRIES_DIR))
-        .and_then(|()| durable::replace(&path, entry.file_contents().as_bytes(), 0o600))
+        .and_then(|()| durable::write_atomically(&path, entry.file_contents().as_bytes(), 0o600))
         .with_context(|| format!("cannot write boot entry {}", entry.file_name()))
 }
 
@@ -94,7 +94,7 @@ pub fn rename_entry(root: &Path, from: &BootEntry, to: &BootEntry) -> anyhow::Re
     if from.file_name() == to.file_name() {
         return Ok(());
     }
-    durable::rename(&path(root, from), &path(root, to))
+    durable::rename_without_sync(&path(root, from), &path(root, to))
         .and_then(|()| durable::sync(&root.join(ENTRIES_DIR)))
         .with_context(|| {
             format!(
@@ -107,7 +107,7 @@ pub fn rename_entry(root: &Path, from: &BootEntry, to: &BootEntry) -> anyhow::Re
 
 /// Deletes a boot entry and syncs its directory.
 pub fn remove_entry(root: &Path, entry: &BootEntry) -> anyhow::Result<()> {
-    durable::remove(&path(root, entry))
+    durable::remove_without_sync(&path(root, entry))
         .and_then(|()| durable::sync(&root.join(ENTRIES_DIR)))
         .with_context(|| format!("cannot remove boot entry {}", entry.file_name()))
 }
@@ -140,7 +140,7 @@ pub fn remove_legacy_entries(root: &Path) -> anyhow::Result<()> {
             .to_string_lossy()
             .starts_with(LEGACY_ENTRY_PREFIX)
         {
-            durable::remove(&file.path())
+            durable::remove_without_sync(&file.path())
                 .and_then(|()| durable::sync(&dir))
                 .with_context(|| format!("cannot remove {}", file.path().display()))?;
         }
@@ -178,12 +178,13 @@ mod tests {
             for count in 0.. {
                 let root = tempfile::tempdir().unwrap();
                 let root = root.path();
-                let old = BootEntry::new_trial(&[], boot_target("old"), ReachablePeers::default())
-                    .marked_good();
+                let old =
+                    BootEntry::new_trial_entry(&[], boot_target("old"), ReachablePeers::default())
+                        .marked_good();
                 add_entry(root, &old).unwrap();
                 steps::record(count);
                 let result = (|| {
-                    let new = BootEntry::new_trial(
+                    let new = BootEntry::new_trial_entry(
                         &list_and_repair_entries(root)?,
                         boot_target("new"),
                         ReachablePeers::default(),
@@ -224,10 +225,11 @@ mod tests {
         let root = root.path();
         add_entry(
             root,
-            &BootEntry::new_trial(&[], boot_target("old"), ReachablePeers::default()).marked_good(),
+            &BootEntry::new_trial_entry(&[], boot_target("old"), ReachablePeers::default())
+                .marked_good(),
         )
         .unwrap();
-        let new = BootEntry::new_trial(
+        let new = BootEntry::new_trial_entry(
             &list_and_repair_entries(root).unwrap(),
             boot_target("new"),
             ReachablePeers::default(),
@@ -241,7 +243,7 @@ mod tests {
             entries[1].is_on_trial(),
             "the entry must be on trial again, because it is unknown whether it failed"
         );
-        durable::replace(
+        durable::write_atomically(
             &root.join(ENTRIES_DIR).join("machined-arguments+2.conf"),
             b"efi /x",
             0o600,

@@ -39,9 +39,9 @@ pub async fn apply_kernel_arguments() -> anyhow::Result<()> {
     firmware::clear_boot_overrides();
     let running = cmdline::read();
     let usr = esp::usr_hash(&running).unwrap_or_default();
-    let image = esp::find_kernel_image(esp.path(), usr)?;
+    let image = esp::find_kernel_image(esp.mount_point(), usr)?;
     ensure_boot_entry(
-        esp.path(),
+        esp.mount_point(),
         &image,
         &wanted,
         reachability::probe_gateways().await,
@@ -54,11 +54,11 @@ pub async fn install_kernel_arguments(partition: &Path, wanted: &[String]) -> an
         return Ok(());
     }
     let esp = MountedEsp::mount(partition).await?;
-    let Some(image) = esp::list_kernel_images(esp.path()).pop() else {
+    let Some(image) = esp::list_kernel_images(esp.mount_point()).pop() else {
         bail!("cannot set the kernel arguments: the boot partition has no kernel image");
     };
     let gateways = reachability::probe_gateways().await;
-    ensure_boot_entry(esp.path(), &image, &wanted.join(" "), gateways)
+    ensure_boot_entry(esp.mount_point(), &image, &wanted.join(" "), gateways)
 }
 
 /// Returns the image's own command line, followed by a marker and the config's arguments. Returns
@@ -112,7 +112,10 @@ fn ensure_boot_entry(
             .any(|entry| entry.has_failed() && is_same(entry)),
         "the machine failed to boot with the configured kernel arguments and is running without them: change machine.kernelArguments"
     );
-    boot_loader::add_entry(root, &BootEntry::new_trial(&entries, target, gateways))
+    boot_loader::add_entry(
+        root,
+        &BootEntry::new_trial_entry(&entries, target, gateways),
+    )
 }
 
 #[cfg(test)]
@@ -202,7 +205,7 @@ mod tests {
             version,
             arguments: None,
         };
-        boot_loader::add_entry(root, &BootEntry::new_trial(&[], target, REACHABLE)).unwrap();
+        boot_loader::add_entry(root, &BootEntry::new_trial_entry(&[], target, REACHABLE)).unwrap();
         let why = ensure_boot_entry(root, &image(), "a=1", REACHABLE)
             .unwrap_err()
             .to_string();

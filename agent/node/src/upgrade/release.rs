@@ -25,8 +25,8 @@ use crate::upgrade::boot_loader::esp::{self, MountedEsp};
 use crate::upgrade::trial::{self, TrialRecord};
 use crate::upgrade::{boot_loader, kernel_arguments};
 
-pub use config_check::{config_problems, run_accepts_command};
-pub use receive::{receive_release, release_chunk};
+pub use config_check::{inactive_slot_config_problems, run_accepts_command};
+pub use receive::{extract_release_chunk, receive_release};
 pub(crate) use slot::EMPTY_SLOT_NAME;
 
 /// The trusted root keys for release signatures.
@@ -100,7 +100,7 @@ impl InstalledVersions {
         let (other, staged_manifest) = (
             inactive_version(running),
             read_json::<ReleaseManifest>(
-                Path::new(paths::STAGED_RELEASE).join(STAGED_MANIFEST_FILE),
+                Path::new(paths::STAGED_RELEASE_DIR).join(STAGED_MANIFEST_FILE),
             )
             .ok(),
         );
@@ -114,18 +114,18 @@ impl InstalledVersions {
                 .filter(|staged_manifest| Some(staged_manifest.version) == other)
                 .map(|staged_manifest| staged_manifest.bundled_minors()),
             min_version: min_allowed_version(trial.as_ref(), &os_release),
-            boots_from_disk: firmware::read_variable(esp::BOOT_PARTITION_VARIABLE).is_some(),
+            boots_from_disk: firmware::read_variable(esp::BOOT_PARTITION_EFI_VARIABLE).is_some(),
             trial,
             on_trial: trial::trial_in_progress(),
             free_bytes: free,
-            staging_dir: PathBuf::from(paths::STAGED_RELEASE),
+            staging_dir: PathBuf::from(paths::STAGED_RELEASE_DIR),
             roots_path: PathBuf::from(RELEASE_ROOTS_PATH),
             min_keys_serial: os_release_value(&os_release, "MACHINED_KEYS_SERIAL"),
         }
     }
 
     /// Returns the version that a rollback boots, or the reason why there is none.
-    pub fn previous_version(&self) -> Result<OsVersion, String> {
+    pub fn rollback_target_version(&self) -> Result<OsVersion, String> {
         let last_trial_of = |record: &TrialRecord| {
             let failed = record.outcome.as_ref().filter(|outcome| !outcome.kept);
             Some(LastTrial {
@@ -141,7 +141,7 @@ impl InstalledVersions {
             last_staged: self.last_staged,
             last_trial: self.trial.as_ref().and_then(last_trial_of),
         };
-        slots.previous_version()
+        slots.rollback_target_version()
     }
 
     /// Returns the version whose trial boot has no outcome yet, if any.
@@ -155,10 +155,13 @@ impl InstalledVersions {
 
 /// Reads the slots' history from a state partition that is mounted at `var`.
 pub(crate) fn slot_history(var: &Path) -> SlotHistory {
-    let trial =
-        TrialRecord::read(&paths::under_mount(var, paths::TRIAL_RECORD)).unwrap_or_default();
+    let trial = TrialRecord::read(&paths::path_under_state_mount(
+        var,
+        paths::TRIAL_BOOT_RECORD_FILE,
+    ))
+    .unwrap_or_default();
     let staged = read_json::<ReleaseManifest>(
-        paths::under_mount(var, paths::STAGED_RELEASE).join(STAGED_MANIFEST_FILE),
+        paths::path_under_state_mount(var, paths::STAGED_RELEASE_DIR).join(STAGED_MANIFEST_FILE),
     )
     .ok();
     let (confirmed, on_trial) = match (&trial.outcome, trial.to) {
@@ -168,13 +171,13 @@ pub(crate) fn slot_history(var: &Path) -> SlotHistory {
     SlotHistory {
         kept: confirmed,
         staged: staged.map(|staged| staged.version).filter(|_| !on_trial),
-        minimum_version: trial.min_version(),
+        minimum_version: trial.min_rollback_version(),
     }
 }
 
 /// A request to boot another OS version.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub struct BootRequest {
+pub struct BootVersionRequest {
     /// The version to boot.
     pub version: OsVersion,
     /// The name of the requester.
@@ -187,13 +190,15 @@ pub struct BootRequest {
 /// Returns the lowest version that this machine installs. The image's own minimum also covers
 /// machines that were never upgraded.
 fn min_allowed_version(trial: Option<&TrialRecord>, os_release: &str) -> OsVersion {
-    let stored = trial.map(TrialRecord::min_version).unwrap_or_default();
+    let stored = trial
+        .map(TrialRecord::min_rollback_version)
+        .unwrap_or_default();
     stored.max(os_release_value(os_release, "MACHINED_RELEASE_FLOOR"))
 }
 
 /// Returns the version in the inactive slot, based on the partition names.
 pub fn inactive_version(running: OsVersion) -> Option<OsVersion> {
-    inactive_version_among(esp::partition_names().into_iter(), running)
+    inactive_version_among(esp::system_disk_partition_names().into_iter(), running)
 }
 
 fn inactive_version_among(
@@ -222,13 +227,13 @@ pub enum ReleaseStep {
 }
 
 /// Runs one step in the helper process.
-pub async fn run(step: ReleaseStep) -> anyhow::Result<()> {
+pub async fn run_release_step(step: ReleaseStep) -> anyhow::Result<()> {
     match step {
         ReleaseStep::Write => {
-            let written = write::stage_release(Path::new(paths::STAGED_RELEASE)).await;
+            let written = write::stage_release(Path::new(paths::STAGED_RELEASE_DIR)).await;
             if let Err(error) = &written {
                 // Free the disk space of the failed release.
-                let _ = std::fs::remove_dir_all(paths::STAGED_RELEASE);
+                let _ = std::fs::remove_dir_all(paths::STAGED_RELEASE_DIR);
                 report_progress(&StagingProgress {
                     failed: format!("{error:#}"),
                     ..StagingProgress::default()
@@ -236,7 +241,7 @@ pub async fn run(step: ReleaseStep) -> anyhow::Result<()> {
             }
             written
         }
-        ReleaseStep::Check => config_check::check_inactive_slot().await,
+        ReleaseStep::Check => config_check::check_config_with_inactive_slot().await,
         ReleaseStep::Start => select_requested_version().await,
         ReleaseStep::Cancel => cancel_boot_request().await,
     }
@@ -245,7 +250,7 @@ pub async fn run(step: ReleaseStep) -> anyhow::Result<()> {
 /// Writes the staging progress for the agent to read.
 fn report_progress(progress: &StagingProgress) {
     let written = serde_json::to_vec(progress)
-        .map(|bytes| durable::replace(Path::new(PROGRESS_PATH), &bytes, 0o600));
+        .map(|bytes| durable::write_atomically(Path::new(PROGRESS_PATH), &bytes, 0o600));
     if !matches!(written, Ok(Ok(()))) {
         tracing::warn!("cannot write the release staging progress to {PROGRESS_PATH}");
     }
@@ -262,8 +267,8 @@ pub fn clear_staging_progress() {
 }
 
 /// Stores a boot request for [`run_release_step`] to carry out.
-pub fn store_boot_request(request: &BootRequest) -> anyhow::Result<()> {
-    Ok(crate::files::set_note(
+pub fn store_boot_request(request: &BootVersionRequest) -> anyhow::Result<()> {
+    Ok(crate::files::write_per_boot_note(
         Path::new(BOOT_REQUEST_PATH),
         &serde_json::to_string(request)?,
     )?)
@@ -277,7 +282,7 @@ fn read_json<T: serde::de::DeserializeOwned>(path: PathBuf) -> anyhow::Result<T>
 /// Makes the requested version the next boot entry. This runs just before the reboot, so that any
 /// earlier restart still boots the current version.
 async fn select_requested_version() -> anyhow::Result<()> {
-    let request: BootRequest = read_json(BOOT_REQUEST_PATH.into())?;
+    let request: BootVersionRequest = read_json(BOOT_REQUEST_PATH.into())?;
     // An agent that exited right after this step repeats it, so undo any earlier run first.
     cancel_boot_request().await?;
     let running = os_version();
@@ -285,23 +290,24 @@ async fn select_requested_version() -> anyhow::Result<()> {
         .await?
         .context("cannot boot another OS version: this machine does not boot from its own disk")?;
     firmware::clear_boot_overrides();
-    let entries = boot_loader::list_and_repair_entries(esp.path())?;
-    let staged_manifest =
-        read_json::<ReleaseManifest>(Path::new(paths::STAGED_RELEASE).join(STAGED_MANIFEST_FILE))
-            .ok();
+    let entries = boot_loader::list_and_repair_entries(esp.mount_point())?;
+    let staged_manifest = read_json::<ReleaseManifest>(
+        Path::new(paths::STAGED_RELEASE_DIR).join(STAGED_MANIFEST_FILE),
+    )
+    .ok();
     let staged = staged_manifest.filter(|manifest| manifest.version == request.version);
-    let rollback =
-        staged.is_none() && InstalledVersions::observe().previous_version() == Ok(request.version);
+    let rollback = staged.is_none()
+        && InstalledVersions::observe().rollback_target_version() == Ok(request.version);
     let (image, embedded_cmdline, release_min) = match staged {
         Some(manifest) => (
             manifest.start.image,
             manifest.start.arguments,
             manifest.floor,
         ),
-        None => previous_kernel_image(esp.path(), request.version)?,
+        None => previous_kernel_image(esp.mount_point(), request.version)?,
     };
     ensure!(
-        esp.path().join(&image).exists(),
+        esp.mount_point().join(&image).exists(),
         "OS version {} is incomplete: its kernel image is missing",
         request.version
     );
@@ -309,18 +315,18 @@ async fn select_requested_version() -> anyhow::Result<()> {
     // machine would make the new version fail too.
     let command_line = cmdline::read();
     let usr = esp::usr_hash(&command_line).unwrap_or_default();
-    let running_image = esp::find_kernel_image(esp.path(), usr)?;
+    let running_image = esp::find_kernel_image(esp.mount_point(), usr)?;
     let target = BootTarget {
         image,
         version: Some(request.version),
         arguments: kernel_arguments::extend_cmdline(
             &embedded_cmdline,
-            boot_entries::verified_config_args(&entries, &running_image.path),
+            boot_entries::last_good_config_kernel_args(&entries, &running_image.path),
         ),
     };
-    let entry = BootEntry::new_trial(&entries, target, request.works.heard);
+    let entry = BootEntry::new_trial_entry(&entries, target, request.works.heard);
     let current_min = TrialRecord::load()
-        .map(|last| last.min_version())
+        .map(|last| last.min_rollback_version())
         .unwrap_or_default();
     let record = TrialRecord {
         rollback,
@@ -341,7 +347,7 @@ async fn select_requested_version() -> anyhow::Result<()> {
         ),
         written => written?,
     }
-    boot_loader::add_entry(esp.path(), &entry)
+    boot_loader::add_entry(esp.mount_point(), &entry)
 }
 
 /// Returns the kernel image path, command line and minimum version for the previous version. Its
@@ -368,9 +374,9 @@ async fn cancel_boot_request() -> anyhow::Result<()> {
     let Some(esp) = MountedEsp::mount_booted().await? else {
         return Ok(());
     };
-    remove_pending_entry(esp.path(), os_version())?;
+    remove_pending_entry(esp.mount_point(), os_version())?;
     let pending = TrialRecord::load().filter(|record| record.boot == crate::boot::boot_id());
-    pending.map_or(Ok(()), |record| record.cancelled().save())
+    pending.map_or(Ok(()), |record| record.record_after_cancellation().save())
 }
 
 /// Removes every OS version except the running one, and the config's kernel arguments. A reset
@@ -383,10 +389,10 @@ pub(crate) async fn remove_other_versions(disk: &Path) -> anyhow::Result<()> {
     write::reset_boot_entries(
         MountedEsp::mount(Path::new(esp::SYSTEM_ESP_DEVICE))
             .await?
-            .path(),
+            .mount_point(),
         usr,
     )?;
-    slot::clear_inactive_slots(disk, usr).await
+    slot::mark_inactive_slots_empty(disk, usr).await
 }
 
 /// Removes the pending boot entry of another version.
@@ -447,9 +453,9 @@ mod tests {
             .version_on_trial()
         };
         assert_eq!(trying(&requested), requested.to);
-        let cancelled = requested.cancelled();
+        let cancelled = requested.record_after_cancellation();
         assert_eq!(
-            (trying(&cancelled), cancelled.min_version()),
+            (trying(&cancelled), cancelled.min_rollback_version()),
             (None, version("1.0.0"))
         );
         assert_eq!(
@@ -472,7 +478,11 @@ mod tests {
             };
             boot_loader::add_entry(
                 root.path(),
-                &BootEntry::new_trial(&all(), target, boot_entries::ReachablePeers::default()),
+                &BootEntry::new_trial_entry(
+                    &all(),
+                    target,
+                    boot_entries::ReachablePeers::default(),
+                ),
             )
             .unwrap();
         }

@@ -133,7 +133,7 @@ impl TrialRecord {
                 version: Self::VERSION,
                 number: entry.number,
                 to: entry.target.version,
-                floor: last.min_version(),
+                floor: last.min_rollback_version(),
                 ..Self::default()
             }
         };
@@ -144,10 +144,10 @@ impl TrialRecord {
     /// Returns the record to store when an upgrade is cancelled before the reboot. It keeps only the
     /// minimum allowed version.
     #[must_use]
-    pub fn cancelled(&self) -> Self {
+    pub fn record_after_cancellation(&self) -> Self {
         Self {
             version: Self::VERSION,
-            floor: self.min_version(),
+            floor: self.min_rollback_version(),
             ..Self::default()
         }
     }
@@ -164,7 +164,7 @@ impl TrialRecord {
 
     /// Loads the record of the last trial boot. Returns `None` if it is missing or unreadable.
     pub fn load() -> Option<Self> {
-        Self::read(Path::new(paths::TRIAL_RECORD))
+        Self::read(Path::new(paths::TRIAL_BOOT_RECORD_FILE))
     }
 
     pub(crate) fn read(path: &Path) -> Option<Self> {
@@ -174,12 +174,12 @@ impl TrialRecord {
 
     /// Writes the trial record to disk. The record is durable when this returns.
     pub fn save(&self) -> anyhow::Result<()> {
-        self.write(Path::new(paths::TRIAL_RECORD))
+        self.write(Path::new(paths::TRIAL_BOOT_RECORD_FILE))
     }
 
     fn write(&self, path: &Path) -> anyhow::Result<()> {
         let bytes = serde_json::to_vec(self)?;
-        durable::replace(path, &bytes, 0o600)
+        durable::write_atomically(path, &bytes, 0o600)
             .with_context(|| format!("cannot write {}", path.display()))
     }
 
@@ -195,7 +195,7 @@ impl TrialRecord {
     }
 
     /// Returns the minimum OS version that the machine may roll back to.
-    pub fn min_version(&self) -> OsVersion {
+    pub fn min_rollback_version(&self) -> OsVersion {
         match &self.outcome {
             Some(TrialOutcome { kept: true, .. }) => self.floor.max(self.raises_floor),
             _ => self.floor,
@@ -268,7 +268,7 @@ pub fn version_kept_unchecked() -> Option<OsVersion> {
 
 /// Returns the running version if [an older agent](TrialRecord::started_by_older_agent) started the
 /// upgrade to it.
-pub fn upgraded_by_older_agent() -> Option<OsVersion> {
+pub fn version_from_older_agent_upgrade() -> Option<OsVersion> {
     let record = TrialRecord::load().filter(TrialRecord::started_by_older_agent)?;
     record.to.filter(|to| *to == image::os_version())
 }
@@ -313,16 +313,16 @@ pub async fn run_trial() -> anyhow::Result<()> {
     };
     // Always require the agent, because the machine cannot be managed without it.
     before.units.insert(health::AGENT_UNIT.to_owned());
-    let ledger = Ledger::open(Path::new(paths::LEDGER_DIR), boot::clock()).ok();
+    let ledger = Ledger::open(Path::new(paths::LEDGER_DIR), boot::ledger_clock_fn()).ok();
     let timeouts = match entry.target.version {
-        Some(_) => TrialTimeouts::OS_VERSION,
-        None => TrialTimeouts::KERNEL_ARGUMENTS,
+        Some(_) => TrialTimeouts::OS_UPGRADE_TIMEOUTS,
+        None => TrialTimeouts::KERNEL_ARGUMENT_TIMEOUTS,
     };
     let (started, mut check) = (Instant::now(), TrialHealthCheck::new(timeouts, before));
     let (passed, why) = loop {
         tokio::time::sleep(CHECK_INTERVAL).await;
         let sample = sample_health(ledger.as_ref()).await;
-        match check.observe(&sample, started.elapsed()) {
+        match check.evaluate_sample(&sample, started.elapsed()) {
             TrialProgress::Waiting(reason) if reason == record.waits => {}
             TrialProgress::Waiting(reason) => {
                 tracing::info!(
@@ -369,7 +369,7 @@ pub async fn run_trial() -> anyhow::Result<()> {
     tracing::error!("{message}");
     boot::write_to_consoles(&format!("machined: {message}"));
     Systemd::default()
-        .reboot()
+        .reboot_without_logind()
         .await
         .context("cannot reboot to roll back after the trial boot failed its health checks")
 }
@@ -378,7 +378,7 @@ pub async fn run_trial() -> anyhow::Result<()> {
 /// cluster objects.
 async fn finish_trial() -> anyhow::Result<()> {
     hardware_watchdog::restore_after_trial_boot().await;
-    Ok(files::remove_note(&note_path("applied"))?)
+    Ok(files::remove_per_boot_note(&note_path("applied"))?)
 }
 
 fn describe_entry(entry: &BootEntry) -> String {
@@ -397,14 +397,14 @@ async fn restore_boot_attempts(name: &str) -> anyhow::Result<Option<BootEntry>> 
     // Match by number, because the counter in the file name changes with each boot and in this
     // function.
     let number = boot_entries::parse_entry_number(name);
-    let entries = boot_loader::list_and_repair_entries(esp.path())?.into_iter();
+    let entries = boot_loader::list_and_repair_entries(esp.mount_point())?.into_iter();
     let mut on_trial = entries
         .filter(|entry| Some(entry.number) == number && entry.status != BootEntryStatus::Good);
     let Some(entry) = on_trial.next() else {
         return Ok(None);
     };
     let restored = entry.with_tries_restored();
-    boot_loader::rename_entry(esp.path(), &entry, &restored)?;
+    boot_loader::rename_entry(esp.mount_point(), &entry, &restored)?;
     Ok(Some(restored))
 }
 
@@ -413,10 +413,10 @@ async fn conclude_entry(entry: &BootEntry, passed: bool) -> anyhow::Result<BootE
         .await?
         .context("cannot store the result of the trial boot: cannot find the boot partition")?;
     if passed {
-        boot_loader::confirm_entry(esp.path(), entry)?;
+        boot_loader::confirm_entry(esp.mount_point(), entry)?;
         Ok(entry.marked_good())
     } else {
-        boot_loader::rename_entry(esp.path(), entry, &entry.marked_failed())?;
+        boot_loader::rename_entry(esp.mount_point(), entry, &entry.marked_failed())?;
         Ok(entry.marked_failed())
     }
 }
@@ -444,7 +444,7 @@ mod tests {
             std::fs::read_to_string(&path)
                 .unwrap()
                 .replacen('{', "{\"colour\":\"green\",", 1);
-        durable::replace(&path, text.as_bytes(), 0o600).unwrap();
+        durable::write_atomically(&path, text.as_bytes(), 0o600).unwrap();
         let read = TrialRecord::read(&path).unwrap();
         assert_eq!(read, record);
         assert!(record.never_ran("two") && !record.never_ran("one"));
@@ -485,13 +485,13 @@ mod tests {
             raises_floor: version("1.0.0"),
             ..record
         };
-        assert_eq!(kept.min_version(), version("1.0.0"));
+        assert_eq!(kept.min_rollback_version(), version("1.0.0"));
         let target = boot_entries::BootTarget {
             image: "EFI/machined/1.3.0.efi".to_owned(),
             version: Some(version("1.3.0")),
             arguments: None,
         };
-        let next = BootEntry::new_trial(&[], target, boot_entries::ReachablePeers::default());
+        let next = BootEntry::new_trial_entry(&[], target, boot_entries::ReachablePeers::default());
         let lost = TrialRecord::for_boot_entry(Some(kept.clone()), &next);
         assert_eq!(
             (lost.to, lost.floor),
@@ -505,7 +505,7 @@ mod tests {
             &next,
         );
         assert_eq!(known.raises_floor, kept.raises_floor);
-        durable::replace(&path, b"{\"version\":2}", 0o600).unwrap();
+        durable::write_atomically(&path, b"{\"version\":2}", 0o600).unwrap();
         assert_eq!(TrialRecord::read(&path), None);
     }
 }

@@ -84,17 +84,17 @@ fn enrolment_code_checksum_detects_every_single_typo_and_swap() {
 #[test]
 fn enrolment_proof_verifies_only_with_the_same_sender_channel_and_code() {
     let code = EnrolmentCode::generate().unwrap();
-    let proof = code.proof(ProofSender::Client, b"channel");
-    assert!(code.verify(ProofSender::Client, b"channel", &proof));
-    assert!(!code.verify(ProofSender::Machine, b"channel", &proof));
-    assert!(!code.verify(ProofSender::Client, b"another", &proof));
-    assert!(
-        !EnrolmentCode::generate()
-            .unwrap()
-            .verify(ProofSender::Client, b"channel", &proof)
-    );
-    assert!(!code.verify(ProofSender::Client, b"channel", &proof[..31]));
-    assert!(!code.verify(ProofSender::Client, b"channel", b""));
+    let proof = code.compute_proof(ProofSender::Client, b"channel");
+    assert!(code.verify_proof(ProofSender::Client, b"channel", &proof));
+    assert!(!code.verify_proof(ProofSender::Machine, b"channel", &proof));
+    assert!(!code.verify_proof(ProofSender::Client, b"another", &proof));
+    assert!(!EnrolmentCode::generate().unwrap().verify_proof(
+        ProofSender::Client,
+        b"channel",
+        &proof
+    ));
+    assert!(!code.verify_proof(ProofSender::Client, b"channel", &proof[..31]));
+    assert!(!code.verify_proof(ProofSender::Client, b"channel", b""));
 }
 
 /// The client and the machine may be different builds, so the proof format must not change. The
@@ -103,7 +103,7 @@ fn enrolment_proof_verifies_only_with_the_same_sender_channel_and_code() {
 #[test]
 fn enrolment_proof_matches_hmac_sha256_test_vectors() {
     let code = EnrolmentCode::parse(&with_checksum("000000000000000000")).unwrap();
-    let hex = |side| data_encoding::HEXLOWER.encode(&code.proof(side, b"channel"));
+    let hex = |side| data_encoding::HEXLOWER.encode(&code.compute_proof(side, b"channel"));
     assert_eq!(
         hex(ProofSender::Client),
         "3521e7869f145abaaa041458bec033c3ad83628ff7e84dd4f143c1006c4de46a"

@@ -5,13 +5,13 @@ use std::fmt;
 use super::Action;
 use crate::etcd_operation::RecoverySource;
 use crate::maintenance_lock::is_lock_renewal;
-use crate::observed::PodStopLevel;
+use crate::observed::ControlPlaneStopLevel;
 use crate::serving::sanitize_for_display;
 
 impl Action {
     /// Returns the target of the action, such as a path or "node NAME". It becomes the `object`
     /// field of events.
-    pub fn object(&self) -> String {
+    pub fn target_name(&self) -> String {
         match self {
             Self::WriteFile { file } => file.path.clone(),
             Self::RemoveFile { path } => path.clone(),
@@ -69,7 +69,7 @@ impl Action {
 
 impl fmt::Display for Action {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let object = self.object();
+        let object = self.target_name();
         match self {
             Self::WriteFile { .. } => write!(f, "write {object}"),
             Self::RemoveFile { .. } => write!(f, "remove {object}"),
@@ -188,7 +188,7 @@ impl fmt::Display for Action {
                 held.iter().try_for_each(|why| write!(f, "; {why}"))
             }
             Self::StopPods {
-                pods: PodStopLevel::ApiServer,
+                pods: ControlPlaneStopLevel::ApiServer,
                 ..
             } => write!(f, "stop the API server ({object})"),
             Self::StopPods { .. } => write!(f, "stop controller manager and scheduler ({object})"),

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use machine_config::BackupStore;
+use machine_config::S3BackupStore;
 use machine_pki::Secret;
 use serde::{Deserialize, Serialize, Serializer};
 
@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize, Serializer};
 pub struct S3Target {
     /// The bucket and its settings. The prefix already includes the cluster-specific part.
     #[serde(flatten)]
-    pub place: BackupStore,
+    pub place: S3BackupStore,
     /// The S3 access key ID.
     pub access_key: String,
     /// The S3 secret access key.

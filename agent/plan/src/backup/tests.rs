@@ -19,8 +19,8 @@ fn three_members() -> Vec<EtcdMember> {
 }
 
 fn record(taken: i64, taking: Option<(u64, i64)>) -> ObservedBackups {
-    let record = BackupRecord {
-        version: BackupRecord::VERSION,
+    let record = SharedBackupRecord {
+        version: SharedBackupRecord::VERSION,
         last: Some(LastBackup {
             name: "etcd-20270115T080000Z-cp2".to_owned(),
             taken,
@@ -43,13 +43,13 @@ fn record(taken: i64, taking: Option<(u64, i64)>) -> ObservedBackups {
 fn members_due(members: &[EtcdMember], observed: &ObservedBackups, clock: i64) -> Vec<u64> {
     let up = Duration::from_secs(100_000);
     let takes = |m: &&EtcdMember| {
-        due_task(
+        due_backup_task(
             HOUR,
             false,
             members,
             m.id,
             observed,
-            CurrentTime { clock, uptime: up },
+            ClockAndUptime { clock, uptime: up },
         ) == Some(BackupTask::Take)
     };
     members.iter().filter(takes).map(|m| m.id.0).collect()
@@ -117,11 +117,11 @@ fn backup_timestamp_in_the_future_causes_only_one_extra_backup() {
         ..record(NOON + 864_000, None)
     };
     let then = |observed: &ObservedBackups, up: u64| {
-        let now = CurrentTime {
+        let now = ClockAndUptime {
             clock: NOON,
             uptime: Duration::from_secs(up),
         };
-        due_task(HOUR, false, &members, MemberId(2), observed, now)
+        due_backup_task(HOUR, false, &members, MemberId(2), observed, now)
     };
     let succeeded = ended(BackupRunResult::default());
     assert_eq!(then(&succeeded, 13_599), None);
@@ -148,8 +148,8 @@ fn backup_timestamp_in_the_future_causes_only_one_extra_backup() {
     );
 }
 
-fn run(began: u64, ended: Option<BackupRunResult>) -> RunHistory {
-    RunHistory {
+fn run(began: u64, ended: Option<BackupRunResult>) -> LatestBackupRuns {
+    LatestBackupRuns {
         end: ended.clone(),
         last: Some(BackupRun { began, ended }),
     }
@@ -166,13 +166,13 @@ fn failure() -> BackupFailure {
 fn upload_does_not_block_new_backups_and_is_retried_after_a_failure() {
     let members = three_members();
     let at = |observed: &ObservedBackups, up: u64| {
-        let now = CurrentTime {
+        let now = ClockAndUptime {
             clock: NOON + 9,
             uptime: Duration::from_secs(up),
         };
-        due_task(HOUR, true, &members, MemberId(2), observed, now)
+        due_backup_task(HOUR, true, &members, MemberId(2), observed, now)
     };
-    let with = |taking: RunHistory, sending: RunHistory| ObservedBackups {
+    let with = |taking: LatestBackupRuns, sending: LatestBackupRuns| ObservedBackups {
         backup_runs: taking,
         upload_runs: sending,
         ..record(NOON, None)
@@ -201,7 +201,7 @@ fn upload_does_not_block_new_backups_and_is_retried_after_a_failure() {
             took,
             ..BackupRunResult::default()
         };
-        with(RunHistory::default(), run(1000, Some(end)))
+        with(LatestBackupRuns::default(), run(1000, Some(end)))
     };
     assert_eq!(at(&failed(60), 1959), None);
     assert_eq!(at(&failed(60), 1960), Some(BackupTask::Upload));
@@ -251,21 +251,21 @@ fn backup_is_refused_unless_a_tenth_of_the_disk_stays_free() {
         free_bytes: free << 20,
         free_files: None,
     };
-    assert_eq!(space_shortage(room(1192), 100 << 20), None);
-    let shortage = space_shortage(room(1191), 100 << 20).unwrap();
+    assert_eq!(disk_space_failure(room(1192), 100 << 20), None);
+    let shortage = disk_space_failure(room(1191), 100 << 20).unwrap();
     assert!(shortage.why.contains("needs 392 MiB") && shortage.why.contains("1191"));
-    assert!(space_shortage(room(0), u64::MAX).is_some());
+    assert!(disk_space_failure(room(0), u64::MAX).is_some());
 }
 
 #[test]
 fn backup_record_round_trips_and_rejects_a_newer_format_version() {
     let text = r#"{"version":1,"last":{"name":"etcd-20270115T080000Z-cp2","taken":1800000000},"taking":{"member":"2a","since":7}}"#;
-    let read = BackupRecord::from_bytes(text.as_bytes()).unwrap();
+    let read = SharedBackupRecord::from_bytes(text.as_bytes()).unwrap();
     assert_eq!(read.taking.as_ref().unwrap().member, MemberId(42));
     assert_eq!(read.to_bytes().unwrap(), text.as_bytes());
     let newer = text.replace("\"version\":1", "\"version\":2");
     assert!(
-        BackupRecord::from_bytes(newer.as_bytes())
+        SharedBackupRecord::from_bytes(newer.as_bytes())
             .unwrap_err()
             .contains('2')
     );

@@ -20,7 +20,7 @@ impl DesiredState {
 
     /// Returns the minor version of a component that this machine should run, or `None` if the
     /// machine does not run the component.
-    pub fn minor_version(
+    pub fn component_minor_version(
         &self,
         component: crate::minor_versions::VersionedComponent,
     ) -> Option<u16> {
@@ -29,7 +29,7 @@ impl DesiredState {
 
     /// Returns the built-in network's CNI config for this node's pod CIDRs, or `None` if the
     /// machine does not use the built-in network.
-    pub fn cni_config(&self, pod_cidrs: &[IpNet]) -> Option<RenderedFile> {
+    pub fn built_in_cni_config_if_enabled(&self, pod_cidrs: &[IpNet]) -> Option<RenderedFile> {
         let uses_built_in =
             self.role.is_kubernetes_node() && self.config.network_addon().is_built_in();
         uses_built_in.then(|| self.bridge_cni_config(pod_cidrs))
@@ -42,7 +42,7 @@ impl DesiredState {
 
     /// Whether the config enables kube-proxy to route Service addresses.
     pub fn has_kube_proxy(&self) -> bool {
-        self.config.proxy().enabled
+        self.config.kube_proxy().enabled
     }
 
     /// Whether the firewall is enabled. If it is, the agent needs the addresses of the cluster's
@@ -59,7 +59,7 @@ impl DesiredState {
 
     /// Whether the controller manager uses the leader election lease that guards pod CIDR
     /// allocation.
-    pub fn uses_leader_lease(&self) -> bool {
+    pub fn uses_controller_manager_lease(&self) -> bool {
         render::uses_default_leader_lease(&self.config)
     }
 
@@ -71,7 +71,7 @@ impl DesiredState {
     /// Whether etcd has members on other machines, according to the config or the stored control
     /// plane addresses.
     pub fn has_etcd_peers(&self) -> bool {
-        match self.config.etcd_members() {
+        match self.config.dedicated_etcd_addresses() {
             Some(members) => members.len() > 1,
             None => self.control_planes.len() > 1,
         }
@@ -79,7 +79,7 @@ impl DesiredState {
 
     /// Whether `ip` is the control plane endpoint or a virtual IP, which API clients use regardless
     /// of which machine holds it.
-    pub fn is_shared_ip(&self, ip: IpAddr) -> bool {
+    pub fn is_endpoint_or_virtual_ip(&self, ip: IpAddr) -> bool {
         self.config.control_plane_endpoint().ip() == Some(ip)
             || self.config.virtual_ips().any(|shared| shared == ip)
     }
@@ -91,13 +91,13 @@ impl DesiredState {
     }
 
     /// Returns the cluster's Kubernetes API endpoint.
-    pub fn endpoint(&self) -> &Endpoint {
+    pub fn control_plane_endpoint(&self) -> &Endpoint {
         self.config.control_plane_endpoint()
     }
 
     /// Returns the control plane addresses that the config lists.
     pub fn configured_control_planes(&self) -> &[IpAddr] {
-        self.config.control_planes()
+        self.config.control_plane_addresses()
     }
 
     /// Returns the cluster's pod address ranges.

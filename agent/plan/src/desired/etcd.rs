@@ -57,12 +57,12 @@ impl DesiredEtcd {
         let is_unit = has_member && config.etcd_run_as() == EtcdRunAs::Unit;
         Self {
             start: if is_unit {
-                Some(render::etcd_start_file(config, facts, start_mode))
+                Some(render::etcd_manifest_or_env_file(config, facts, start_mode))
             } else {
                 manifest()
             },
             elsewhere: config.uses_remote_etcd(),
-            machines: match config.etcd_members() {
+            machines: match config.dedicated_etcd_addresses() {
                 Some(members) if config.role().is_control_plane() => members.to_vec(),
                 _ => Vec::new(),
             },
@@ -72,7 +72,7 @@ impl DesiredEtcd {
                 };
                 [first, EtcdStartMode::Begun]
                     .iter()
-                    .map(|start_mode| render::etcd_start_file(config, facts, start_mode))
+                    .map(|start_mode| render::etcd_manifest_or_env_file(config, facts, start_mode))
                     .collect()
             } else {
                 Vec::new()

@@ -28,11 +28,13 @@ const UNIT_CONFIG_PATHS: [(&str, &str); 13] = [
     ("systemd-netlogd.service", "/etc/systemd/netlogd"),
 ];
 
-pub(super) fn host_units(
+pub(super) fn host_units_and_files(
     config: &MachineConfig,
     facts: &HostFacts,
 ) -> (Vec<DesiredUnit>, Vec<RenderedFile>) {
-    let network = config.network().with_seed_fallback(&facts.seed_network);
+    let network = config
+        .network()
+        .with_cloud_init_fallback(&facts.seed_network);
     let mut files = render::host_files_with_network(config, &network, facts.memory);
     files.extend(render::kernel_cmdline_file(config, facts.kernel_arguments));
     let mut unit = |(name, prefix): (&'static str, &'static str)| {

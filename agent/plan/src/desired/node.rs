@@ -7,7 +7,7 @@ use crate::render;
 
 /// The labels, annotations and taints that this machine's Node object should have.
 #[derive(Debug, Clone, PartialEq, Serialize)]
-pub struct DesiredNode {
+pub struct DesiredNodeMetadata {
     /// The node's labels, as key and value.
     #[serde(rename = "node_labels")]
     pub labels: Vec<(String, String)>,
@@ -22,9 +22,9 @@ pub struct DesiredNode {
     pub untainted: Vec<&'static str>,
 }
 
-impl DesiredNode {
+impl DesiredNodeMetadata {
     pub(super) fn new(config: &MachineConfig) -> Self {
-        let metadata = render::node_metadata(config);
+        let metadata = render::desired_node_metadata(config);
         let taint =
             |t: &machine_config::Taint| (t.key.clone(), t.value.clone(), t.effect.to_string());
         Self {

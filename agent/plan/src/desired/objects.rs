@@ -7,24 +7,24 @@ use machine_config::{ClusterSecrets, MachineConfig};
 use serde_json::Value;
 
 use crate::digest::digest;
-use crate::render::{self, ClusterOwnedObject, DroppedObject, object_key};
+use crate::render::{self, ObjectRemovedFromConfig, UserEditableObject, object_key};
 
 /// The Kubernetes objects that a control plane applies to the cluster or deletes from it.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub struct DesiredObjects {
+pub struct DesiredClusterObjects {
     /// The objects to apply, in order.
     pub wanted: Vec<Value>,
     /// The objects in `wanted` that belong to the cluster after their first apply, by object key.
-    pub cluster_owned: BTreeMap<String, ClusterOwnedObject>,
+    pub cluster_owned: BTreeMap<String, UserEditableObject>,
     /// The objects that other configs would create but this config does not, identified by kind and
     /// name. They are derived from `wanted`.
     pub unwanted: Vec<Value>,
     /// The objects that only an earlier config of this machine contained. See
-    /// [`super::DesiredState::with_earlier_configs`].
-    pub dropped: Vec<DroppedObject>,
+    /// [`super::DesiredState::with_dropped_objects`].
+    pub dropped: Vec<ObjectRemovedFromConfig>,
 }
 
-impl DesiredObjects {
+impl DesiredClusterObjects {
     pub(super) fn new(
         config: &MachineConfig,
         secrets: &ClusterSecrets,
@@ -32,7 +32,7 @@ impl DesiredObjects {
     ) -> Self {
         let (wanted, cluster_owned) = collect_objects(config, secrets, token_expires);
         Self {
-            unwanted: render::unwanted_objects(config, &wanted),
+            unwanted: render::unwanted_addon_objects(config, &wanted),
             wanted,
             cluster_owned,
             dropped: Vec::new(),
@@ -49,10 +49,10 @@ fn collect_objects(
     config: &MachineConfig,
     secrets: &ClusterSecrets,
     token_expires: Option<SystemTime>,
-) -> (Vec<Value>, BTreeMap<String, ClusterOwnedObject>) {
-    let mut objects = render::cluster_objects(config, secrets, token_expires);
-    let from_user = render::user_objects(config).unwrap_or_default();
-    let cluster_owned = render::cluster_owned_objects(config, &from_user);
+) -> (Vec<Value>, BTreeMap<String, UserEditableObject>) {
+    let mut objects = render::kubeadm_cluster_objects(config, secrets, token_expires);
+    let from_user = render::parse_user_manifests(config).unwrap_or_default();
+    let cluster_owned = render::user_editable_objects(config, &from_user);
     objects.extend(from_user);
     let mut seen_keys = BTreeSet::new();
     objects.reverse();

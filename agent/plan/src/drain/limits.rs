@@ -9,7 +9,7 @@ use crate::machine_operation::MachineOperation;
 pub const DEFAULT_MAX_GRACE: Duration = Duration::from_secs(1800);
 
 /// How long a drain waits for volumes to detach after the pods have stopped.
-pub const DETACH_TIMEOUT: Duration = Duration::from_secs(120);
+pub const VOLUME_DETACH_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// After a pod's grace period, kubelet needs this long to kill the containers and delete the pod.
 const POD_CLEANUP_TIME: Duration = Duration::from_secs(30);
@@ -83,19 +83,19 @@ impl DrainLimits {
 
     /// Returns the time after which the drain ends even if pods remain, or `None` if there is no
     /// such limit.
-    pub fn hard_limit(&self) -> Option<Duration> {
+    pub fn hard_drain_timeout(&self) -> Option<Duration> {
         self.budget.is_zero().then_some(self.drain)
     }
 
     /// How long the drain waits for a pod with this grace period, counted from the pod's eviction.
-    pub fn stop_timeout(&self, grace: Duration) -> Duration {
+    pub fn pod_stop_timeout(&self, grace: Duration) -> Duration {
         self.drain.max(grace.min(self.max_grace) + POD_CLEANUP_TIME)
     }
 
     /// Returns the maximum duration of a drain, provided that the API server responds.
     pub fn max_duration(&self) -> Duration {
-        self.hard_limit().unwrap_or_else(|| {
-            self.drain + self.budget + self.stop_timeout(self.max_grace) + DETACH_TIMEOUT
+        self.hard_drain_timeout().unwrap_or_else(|| {
+            self.drain + self.budget + self.pod_stop_timeout(self.max_grace) + VOLUME_DETACH_TIMEOUT
         })
     }
 }

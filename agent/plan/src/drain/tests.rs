@@ -54,12 +54,12 @@ enum End {
 impl Scenario {
     /// Runs one pass per second until the drain is over.
     fn run(&self, limits: DrainLimits) -> (End, Vec<String>) {
-        let (mut drainer, mut evicted_at) = (Drainer::new(limits), None);
+        let (mut drainer, mut evicted_at) = (DrainTracker::new(limits), None);
         for second in 0..10_000 {
             let result = self.pass(&mut drainer, &mut evicted_at, second);
             let drain = drainer.finish_pass(result, seconds(second), seconds(second));
             if drain.is_over() {
-                let cancelled = !drain.held.is_empty() && limits.hard_limit().is_none();
+                let cancelled = !drain.held.is_empty() && limits.hard_drain_timeout().is_none();
                 let end = if cancelled {
                     End::Cancelled
                 } else {
@@ -73,7 +73,7 @@ impl Scenario {
 
     fn pass(
         &self,
-        drainer: &mut Drainer,
+        drainer: &mut DrainTracker,
         evicted_at: &mut Option<u64>,
         second: u64,
     ) -> Result<(), String> {
@@ -90,7 +90,7 @@ impl Scenario {
             ..pod("pg-1")
         };
         let on_node = Vec::from_iter((second < gone_at).then_some(pod));
-        for id in drainer.record_pods(&on_node, now) {
+        for id in drainer.track_and_select_pods_to_evict(&on_node, now) {
             let allowed = second >= self.allowed_at;
             *evicted_at = allowed.then_some(second);
             drainer.record_eviction(
@@ -259,9 +259,9 @@ fn worst_case_drain_takes_exactly_the_computed_maximum_duration() {
 
 #[test]
 fn pod_without_an_eviction_attempt_blocks_the_drain_and_is_tried_first() {
-    let mut drainer = Drainer::new(limits(|_| {}));
+    let mut drainer = DrainTracker::new(limits(|_| {}));
     let pods = [pod("refused"), pod("not-tried")];
-    drainer.record_pods(&pods, seconds(0));
+    drainer.track_and_select_pods_to_evict(&pods, seconds(0));
     drainer.record_eviction(
         &pods[0].id,
         Err("webhook timed out".to_owned()),
@@ -270,7 +270,7 @@ fn pod_without_an_eviction_attempt_blocks_the_drain_and_is_tried_first() {
     let drain = drainer.finish_pass(Err("timed out".to_owned()), seconds(0), seconds(60));
     assert_eq!((drain.held.len(), drain.deadline), (2, seconds(660)));
     assert_eq!(
-        drainer.record_pods(&pods, seconds(61)),
+        drainer.track_and_select_pods_to_evict(&pods, seconds(61)),
         [pods[1].id.clone(), pods[0].id.clone()]
     );
 }
@@ -281,21 +281,29 @@ fn pods_that_come_back_to_the_cordoned_node_are_not_evicted_again() {
         tolerates_cordon: true,
         ..pod(name)
     };
-    let mut drainer = Drainer::new(limits(|_| {}));
+    let mut drainer = DrainTracker::new(limits(|_| {}));
     assert_eq!(
         drainer
-            .record_pods(&[tolerating("operator-1")], seconds(0))
+            .track_and_select_pods_to_evict(&[tolerating("operator-1")], seconds(0))
             .len(),
         1
     );
     assert_eq!(
-        drainer.record_pods(&[tolerating("operator-2")], seconds(1)),
+        drainer.track_and_select_pods_to_evict(&[tolerating("operator-2")], seconds(1)),
         []
     );
     // The scheduler had not seen the cordon yet.
-    assert_eq!(drainer.record_pods(&[pod("raced")], seconds(2)).len(), 1);
+    assert_eq!(
+        drainer
+            .track_and_select_pods_to_evict(&[pod("raced")], seconds(2))
+            .len(),
+        1
+    );
     // Its controller sets nodeName.
-    assert_eq!(drainer.record_pods(&[pod("pinned")], seconds(11)), []);
+    assert_eq!(
+        drainer.track_and_select_pods_to_evict(&[pod("pinned")], seconds(11)),
+        []
+    );
     assert!(
         drainer
             .finish_pass(Ok(()), seconds(11), seconds(11))

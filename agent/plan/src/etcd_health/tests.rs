@@ -109,7 +109,8 @@ fn advises_against_one_an_even_number_or_more_than_seven_etcd_voters() {
         (5, None),
         (9, Some("seven are enough")),
     ] {
-        let advice = observed_cluster(&vec!["cp follows"; count], true).advice();
+        let advice =
+            observed_cluster(&vec!["cp follows"; count], true).voter_advice_and_lock_note();
         assert_eq!(advice.len(), usize::from(expected.is_some()), "{advice:?}");
         assert!(
             advice.iter().zip(expected).all(|(a, w)| a.contains(w)),

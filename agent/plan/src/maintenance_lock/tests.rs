@@ -99,7 +99,7 @@ fn lock_message_names_the_holder_its_purpose_and_the_next_step() {
     );
     assert!(
         maintenance_lock
-            .next_step()
+            .hint_for_waiting_operator()
             .ends_with("machinectl etcd remove-member cp2")
     );
 }
@@ -155,7 +155,7 @@ fn lock_held_for_leaving_etcd_keeps_that_purpose_on_reboot() {
         revision: 7,
     };
     let wanted = |existing: Option<&ObservedLock>| {
-        effective_purpose(LockPurpose::Reboot, MemberId(1), existing)
+        purpose_unless_already_leaving(LockPurpose::Reboot, MemberId(1), existing)
     };
     assert_eq!(
         wanted(Some(&existing(1, LockPurpose::Leave))),

@@ -92,12 +92,11 @@ impl VersionedComponent {
     /// comes from a registry and follows the config.
     pub fn desired_minor(self, config: &MachineConfig) -> Option<u16> {
         let versions = config
-            .image_versions()
+            .running_component_versions()
             .filter(|_| self.runs_on_role(config.role()))?;
         match self {
-            Self::Etcd => {
-                (config.has_etcd_member() && self.is_in_image(config)).then_some(versions.etcd)
-            }
+            Self::Etcd => (config.has_etcd_member() && self.runs_from_os_image(config))
+                .then_some(versions.etcd),
             Self::ApiServer => Some(versions.api_server.minor()),
             Self::Controllers => Some(versions.controllers.minor()),
             Self::Kubelet => Some(versions.kubelet.minor()),
@@ -105,9 +104,9 @@ impl VersionedComponent {
     }
 
     /// Whether the component's binary comes from the OS image instead of a registry.
-    pub fn is_in_image(self, config: &MachineConfig) -> bool {
+    pub fn runs_from_os_image(self, config: &MachineConfig) -> bool {
         self == Self::Kubelet
-            || *config.component_source() == ComponentSource::Embedded
+            || *config.control_plane_image_source() == ComponentSource::Embedded
             || (self == Self::Etcd && config.etcd_run_as() == EtcdRunAs::Unit)
     }
 }

@@ -3,7 +3,7 @@
 use machine_config::KubernetesVersion;
 
 use super::{MinorUpgrade, VersionedComponent};
-use crate::render::EMBEDDED_ETCD_MINOR;
+use crate::render::DEFAULT_EMBEDDED_ETCD_MINOR;
 
 /// Returns the minor number of a version such as `v1.37.3`, `3.7` or `v3.7.4`. It also works for
 /// versions that this agent does not know.
@@ -45,7 +45,7 @@ impl BundledMinorVersions {
 
 /// The Kubernetes and etcd versions in an OS image, as listed in its os-release file.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct OsImage {
+pub struct OsImageVersions {
     /// The newest Kubernetes version in the image.
     pub kubernetes: KubernetesVersion,
     older_kubernetes: Vec<KubernetesVersion>,
@@ -53,18 +53,18 @@ pub struct OsImage {
     older_etcd: Vec<u16>,
 }
 
-impl From<KubernetesVersion> for OsImage {
+impl From<KubernetesVersion> for OsImageVersions {
     fn from(kubernetes: KubernetesVersion) -> Self {
         Self {
             kubernetes,
             older_kubernetes: Vec::new(),
-            etcd: EMBEDDED_ETCD_MINOR,
+            etcd: DEFAULT_EMBEDDED_ETCD_MINOR,
             older_etcd: Vec::new(),
         }
     }
 }
 
-impl OsImage {
+impl OsImageVersions {
     /// Parses the image's os-release file, which lists the newest versions first. Returns `None` if
     /// the file does not list the versions.
     pub fn from_os_release(os_release: &str) -> Option<Self> {
@@ -102,7 +102,7 @@ impl OsImage {
 
     /// Returns the oldest bundled Kubernetes version of at least this minor version, or the newest
     /// if there is none.
-    pub(super) fn at_least(&self, minor: u16) -> KubernetesVersion {
+    pub(super) fn oldest_kubernetes_at_least(&self, minor: u16) -> KubernetesVersion {
         self.kubernetes_versions()
             .filter(|candidate| candidate.minor() >= minor)
             .min()
@@ -111,16 +111,16 @@ impl OsImage {
 
     /// Returns the newest bundled Kubernetes version of at most this minor version, or the oldest
     /// if there is none.
-    pub(super) fn at_most(&self, minor: u16) -> KubernetesVersion {
+    pub(super) fn newest_kubernetes_at_most(&self, minor: u16) -> KubernetesVersion {
         self.kubernetes_versions()
             .filter(|candidate| candidate.minor() <= minor)
             .max()
-            .unwrap_or_else(|| self.at_least(0))
+            .unwrap_or_else(|| self.oldest_kubernetes_at_least(0))
     }
 
     /// Returns the oldest bundled etcd minor version that is at least `minor`, or the newest if
     /// there is none.
-    pub(super) fn etcd_at_least(&self, minor: u16) -> u16 {
+    pub(super) fn oldest_etcd_at_least(&self, minor: u16) -> u16 {
         self.older_etcd
             .iter()
             .copied()

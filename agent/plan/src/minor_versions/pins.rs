@@ -1,11 +1,11 @@
 //! The minor versions that a machine has stored, and the component versions that follow from them.
 
-use machine_config::{ComponentSource, ImageVersions, KubernetesVersion, MachineConfig};
+use machine_config::{ComponentSource, KubernetesVersion, MachineConfig, RunningComponentVersions};
 use serde::{Deserialize, Serialize};
 
-use super::{BundledMinorVersions, MinorUpgrade, OsImage, VersionedComponent, skew};
+use super::{BundledMinorVersions, MinorUpgrade, OsImageVersions, VersionedComponent, skew};
 use crate::release::OsVersion;
-use crate::snapshot::DataVersions;
+use crate::snapshot::SnapshotMinorVersions;
 
 /// The Kubernetes and etcd minor versions that a machine has stored. With none stored, the machine
 /// runs the Kubernetes version in its config and the image's newest etcd. Unknown fields are
@@ -54,21 +54,26 @@ impl PinnedVersions {
 
     /// Returns the config with the component versions that a machine with this image runs. If the
     /// image lacks a stored version, the next newer bundled version is used.
-    pub fn resolve_versions(&self, config: MachineConfig, image: &OsImage) -> MachineConfig {
-        let configured = config.configured_version();
+    pub fn resolve_versions(
+        &self,
+        config: MachineConfig,
+        image: &OsImageVersions,
+    ) -> MachineConfig {
+        let configured = config.configured_kubernetes_version();
         let kubelet = self.kubelet.map_or_else(
-            || image.at_most(configured.minor()),
-            |minor| image.at_least(minor),
+            || image.newest_kubernetes_at_most(configured.minor()),
+            |minor| image.oldest_kubernetes_at_least(minor),
         );
-        let version_for = |pinned: Option<u16>| match (config.component_source(), pinned) {
+        let version_for = |pinned: Option<u16>| match (config.control_plane_image_source(), pinned)
+        {
             (ComponentSource::Embedded, _) => {
-                image.at_least(pinned.unwrap_or(0).max(kubelet.minor()))
+                image.oldest_kubernetes_at_least(pinned.unwrap_or(0).max(kubelet.minor()))
             }
             (ComponentSource::Registry(_), Some(minor)) if minor > configured.minor() => {
-                Some(image.at_least(minor))
+                Some(image.oldest_kubernetes_at_least(minor))
                     .filter(|own| own.minor() == minor)
                     .or_else(|| {
-                        KubernetesVersion::parse_minor(
+                        KubernetesVersion::parse_without_patch(
                             &VersionedComponent::ApiServer.format_version(minor),
                         )
                     })
@@ -76,17 +81,17 @@ impl PinnedVersions {
             }
             (ComponentSource::Registry(_), _) => configured,
         };
-        let versions = ImageVersions {
+        let versions = RunningComponentVersions {
             api_server: version_for(self.api_server),
             controllers: version_for(self.controllers),
             kubelet,
             newest: image.kubernetes,
             etcd: self
                 .etcd
-                .map_or(image.etcd, |minor| image.etcd_at_least(minor)),
+                .map_or(image.etcd, |minor| image.oldest_etcd_at_least(minor)),
             newest_etcd: image.etcd,
         };
-        config.with_image_versions(versions)
+        config.with_running_versions(versions)
     }
 
     /// Returns a mismatch if the config's Kubernetes version is incompatible with the version that
@@ -95,18 +100,18 @@ impl PinnedVersions {
     pub fn version_mismatch(
         &self,
         config: &MachineConfig,
-        image: &OsImage,
+        image: &OsImageVersions,
     ) -> Option<VersionMismatch> {
         let versions = self
             .resolve_versions(config.clone(), image)
-            .image_versions()
+            .running_component_versions()
             .filter(|_| config.role().is_kubernetes_node())?;
-        let (configured, kubelet) = (config.configured_version(), versions.kubelet);
+        let (configured, kubelet) = (config.configured_kubernetes_version(), versions.kubelet);
         let newest = kubelet.minor() + skew::max_kubelet_skew(kubelet.minor());
         let was_upgraded = self.began.is_some_and(|since| {
             (since..versions.api_server.minor()).contains(&configured.minor())
         });
-        let (fits, running, suggested) = match config.component_source() {
+        let (fits, running, suggested) = match config.control_plane_image_source() {
             ComponentSource::Embedded => (
                 config.matches_kubernetes_version(versions.api_server),
                 versions.api_server,
@@ -118,7 +123,8 @@ impl PinnedVersions {
                 format!("v1.{} to v1.{newest}", kubelet.minor()),
             ),
         };
-        let why = match image.at_least(configured.minor()).minor() == configured.minor()
+        let why = match image.oldest_kubernetes_at_least(configured.minor()).minor()
+            == configured.minor()
             && configured.minor() != running.minor()
         {
             true if configured > running => format!(
@@ -150,7 +156,7 @@ impl PinnedVersions {
         in_cluster: bool,
         has_data: bool,
     ) -> Self {
-        if let Some(versions) = config.image_versions() {
+        if let Some(versions) = config.running_component_versions() {
             if in_cluster {
                 self.kubelet = self.kubelet.max(Some(versions.kubelet.minor()));
                 self.began.get_or_insert(versions.api_server.minor());
@@ -163,7 +169,7 @@ impl PinnedVersions {
     }
 
     /// Whether a machine with this config lacks a version that its etcd data could supply.
-    pub fn needs_data_versions(&self, config: &MachineConfig) -> bool {
+    pub fn needs_versions_from_etcd_data(&self, config: &MachineConfig) -> bool {
         let lacks_kubernetes = config.role().is_control_plane() && !self.is_kubernetes_pinned();
         config.has_etcd_member() && (self.etcd.is_none() || lacks_kubernetes)
     }
@@ -171,11 +177,11 @@ impl PinnedVersions {
     /// Fills in missing versions from existing etcd data, so that the machine starts neither an
     /// older Kubernetes nor a newer etcd on that data. Stored versions are left unchanged.
     #[must_use]
-    pub fn with_data_versions(
+    pub fn with_versions_from_etcd_data(
         mut self,
-        data: DataVersions,
+        data: SnapshotMinorVersions,
         config: &MachineConfig,
-        image: &OsImage,
+        image: &OsImageVersions,
     ) -> Self {
         // An image without the data's etcd version upgrades the data (docs/decisions/0019).
         let in_image = |minor: &u16| image.bundled_minors().etcd.contains(minor);
@@ -203,7 +209,7 @@ impl PinnedVersions {
     /// Returns the versions for this boot, applying a kubelet upgrade that was requested in an
     /// earlier boot.
     #[must_use]
-    pub fn for_boot(mut self, boot: &str) -> Self {
+    pub fn with_pending_kubelet_upgrade(mut self, boot: &str) -> Self {
         if let Some((minor, _)) = self
             .next_kubelet
             .take_if(|(_, requested_in)| requested_in != boot)
@@ -263,14 +269,14 @@ impl PinnedVersions {
 
     /// Whether a component was last upgraded under this OS version. If so, the previous OS version
     /// may lack a minor version that the machine runs.
-    pub fn was_upgraded_on(&self, system: OsVersion) -> bool {
+    pub fn was_upgraded_on_os_version(&self, system: OsVersion) -> bool {
         self.raised_on == Some(system)
     }
 
     /// Describes the first stored version that `bundled` lacks. Unlike
     /// [`PinnedVersions::describe_unbundled_versions`], this needs no knowledge of the running OS
     /// or of the cluster.
-    pub fn first_missing_version(
+    pub fn describe_first_unbundled_pin(
         &self,
         config: &MachineConfig,
         bundled: &BundledMinorVersions,
@@ -283,7 +289,7 @@ impl PinnedVersions {
         ];
         let mut own = all
             .into_iter()
-            .filter(|(component, _)| component.is_in_image(config));
+            .filter(|(component, _)| component.runs_from_os_image(config));
         own.find_map(|(component, minor)| {
             describe_missing(
                 bundled,
@@ -298,7 +304,7 @@ impl PinnedVersions {
     /// Describes each running version that an OS with the `bundled` minor versions lacks. On a
     /// machine without an API server, the kubelet may instead be upgraded with the OS, up to the
     /// cluster's API server version, because the node is drained for the reboot anyway.
-    pub fn missing_versions(
+    pub fn describe_unbundled_versions(
         &self,
         config: &MachineConfig,
         bundled: &BundledMinorVersions,
@@ -306,7 +312,7 @@ impl PinnedVersions {
     ) -> Vec<String> {
         let own = VersionedComponent::ALL
             .into_iter()
-            .filter(|component| component.is_in_image(config));
+            .filter(|component| component.runs_from_os_image(config));
         let mut required: Vec<_> = own
             .filter_map(|component| {
                 Some(MinorUpgrade {

@@ -12,7 +12,7 @@ const FAILED_BACKUP_COOLDOWN: Duration = Duration::from_secs(30);
 
 /// The state of the etcd backup that must precede a minor version upgrade.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum PreUpgradeBackup {
+pub enum PreUpgradeBackupState {
     /// A recent verified backup exists.
     Ready,
     /// A backup is being taken.
@@ -30,23 +30,23 @@ pub fn pre_upgrade_backup_state(
     verified_at: &[i64],
     last: Option<&BackupRun>,
     now: i64,
-) -> PreUpgradeBackup {
+) -> PreUpgradeBackupState {
     let within = |time: Duration, since: i64| {
         u64::try_from(now - since).is_ok_and(|age| age < time.as_secs())
     };
     if verified_at.iter().any(|at| within(MAX_BACKUP_AGE, *at)) {
-        return PreUpgradeBackup::Ready;
+        return PreUpgradeBackupState::Ready;
     }
     match last.map(|run| &run.ended) {
-        Some(None) => PreUpgradeBackup::InProgress,
+        Some(None) => PreUpgradeBackupState::InProgress,
         Some(Some(BackupRunResult {
             failed: Some(BackupFailure { why, next }),
             at,
             ..
         })) if within(FAILED_BACKUP_COOLDOWN, *at) => {
-            PreUpgradeBackup::Failed(format!("{why}; {next}"))
+            PreUpgradeBackupState::Failed(format!("{why}; {next}"))
         }
-        _ => PreUpgradeBackup::Missing,
+        _ => PreUpgradeBackupState::Missing,
     }
 }
 
@@ -59,10 +59,10 @@ mod tests {
     #[test]
     fn etcd_backup_from_the_last_15_minutes_is_recent_enough_for_an_upgrade() {
         for (backup_times, expected) in [
-            (&[][..], PreUpgradeBackup::Missing),
-            (&[NOW - 900], PreUpgradeBackup::Missing),
-            (&[NOW + 1], PreUpgradeBackup::Missing),
-            (&[0, NOW - 899], PreUpgradeBackup::Ready),
+            (&[][..], PreUpgradeBackupState::Missing),
+            (&[NOW - 900], PreUpgradeBackupState::Missing),
+            (&[NOW + 1], PreUpgradeBackupState::Missing),
+            (&[0, NOW - 899], PreUpgradeBackupState::Ready),
         ] {
             assert_eq!(
                 pre_upgrade_backup_state(backup_times, None, NOW),
@@ -84,11 +84,14 @@ mod tests {
             }),
             ..BackupRunResult::default()
         };
-        assert_eq!(after(None), PreUpgradeBackup::InProgress);
+        assert_eq!(after(None), PreUpgradeBackupState::InProgress);
         assert_eq!(
             after(Some(failed(NOW - 29))),
-            PreUpgradeBackup::Failed("disk full; free up space".to_owned())
+            PreUpgradeBackupState::Failed("disk full; free up space".to_owned())
         );
-        assert_eq!(after(Some(failed(NOW - 30))), PreUpgradeBackup::Missing);
+        assert_eq!(
+            after(Some(failed(NOW - 30))),
+            PreUpgradeBackupState::Missing
+        );
     }
 }

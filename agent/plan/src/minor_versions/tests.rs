@@ -10,17 +10,19 @@ fn config(role: &str, version: &str, source: &str) -> MachineConfig {
         "apiVersion: machined/v1\nkind: MachineConfig\nmachine: {{role: {role}, hostname: m}}\ncluster: {{name: demo, id: 0123456789abcdef, \
          controlPlaneEndpoint: '192.0.2.10:6443', kubernetesVersion: {version}, image: {source}}}\n"
     );
-    machine_config::read(text.as_bytes()).unwrap().config
+    machine_config::parse_and_validate(text.as_bytes())
+        .unwrap()
+        .config
 }
 
-fn image(kubernetes: &str, etcd: &str) -> OsImage {
-    OsImage::from_os_release(&format!(
+fn image(kubernetes: &str, etcd: &str) -> OsImageVersions {
+    OsImageVersions::from_os_release(&format!(
         "ID=machined\nMACHINED_KUBERNETES=\"{kubernetes}\"\nMACHINED_ETCD=\"{etcd}\"\n"
     ))
     .unwrap()
 }
 
-fn image_with_all_versions() -> OsImage {
+fn image_with_all_versions() -> OsImageVersions {
     image("v1.37.3 v1.36.8 v1.35.12", "v3.7.4 v3.6.18")
 }
 
@@ -89,7 +91,7 @@ fn new_machine_runs_the_configured_version_and_existing_one_stays_pinned() {
 
 #[test]
 fn missing_versions_are_taken_from_etcd_data() {
-    let data = |etcd, kubernetes| crate::snapshot::DataVersions { etcd, kubernetes };
+    let data = |etcd, kubernetes| crate::snapshot::SnapshotMinorVersions { etcd, kubernetes };
     for (configured, found, expected) in [
         ("v1.35", data(Some(6), Some(37)), [6, 37, 37, 37]),
         ("v1.36", data(Some(7), Some(36)), [7, 36, 36, 36]),
@@ -99,8 +101,8 @@ fn missing_versions_are_taken_from_etcd_data() {
         ("v1.35", data(None, None), [7, 35, 35, 35]),
     ] {
         let config = config("controlplane", configured, "embedded");
-        assert!(PinnedVersions::default().needs_data_versions(&config));
-        let pins = PinnedVersions::default().with_data_versions(
+        assert!(PinnedVersions::default().needs_versions_from_etcd_data(&config));
+        let pins = PinnedVersions::default().with_versions_from_etcd_data(
             found,
             &config,
             &image_with_all_versions(),
@@ -117,8 +119,8 @@ fn missing_versions_are_taken_from_etcd_data() {
         );
     }
     let config = config("controlplane", "v1.35", "embedded");
-    assert!(!existing_pins(&config).needs_data_versions(&config));
-    let stored = existing_pins(&config).with_data_versions(
+    assert!(!existing_pins(&config).needs_versions_from_etcd_data(&config));
+    let stored = existing_pins(&config).with_versions_from_etcd_data(
         data(Some(7), Some(37)),
         &config,
         &image_with_all_versions(),
@@ -145,14 +147,14 @@ fn components_upgrade_one_at_a_time_and_the_old_config_stays_valid() {
                 ),
                 None
             );
-            pins = upgraded(pins, part, minor).for_boot("one");
+            pins = upgraded(pins, part, minor).with_pending_kubelet_upgrade("one");
             assert_eq!(running_minors(&pins, &config)[etcd..], expected, "{source}");
             assert_eq!(
                 pins.version_mismatch(&config, &image_with_all_versions()),
                 None
             );
         }
-        let pins = pins.for_boot("two");
+        let pins = pins.with_pending_kubelet_upgrade("two");
         assert_eq!(running_minors(&pins, &config)[etcd..], [37, 37, 37]);
         assert_eq!(
             pins.resolve_versions(config.clone(), &image_with_all_versions())
@@ -221,10 +223,10 @@ fn api_server_upgrade_rolls_back_only_if_it_never_became_ready() {
 
 #[test]
 fn new_os_image_must_bundle_the_running_versions_except_an_outdated_kubelet() {
-    let lacking = |role, (version, source), has: OsImage, api_server| {
+    let lacking = |role, (version, source), has: OsImageVersions, api_server| {
         let config = config(role, version, source);
         let pins = existing_pins(&config);
-        pins.missing_versions(
+        pins.describe_unbundled_versions(
             &pins.resolve_versions(config, &image_with_all_versions()),
             &has.bundled_minors(),
             api_server,

@@ -9,14 +9,14 @@ use crate::verdict::{ReconcilePlan, Verdict};
 
 /// Checks the health of the upgraded API server. A failure counts against the new version only once
 /// its manifest is written, and only while etcd responds.
-pub fn api_server_evidence(
+pub fn upgraded_api_server_health(
     desired: &DesiredState,
     observed: &ObservedState,
     plan: &ReconcilePlan,
 ) -> TrialEvidence {
     let kube = &observed.kube;
     let is_new = kube.api_server_minor.is_some()
-        && kube.api_server_minor == desired.minor_version(VersionedComponent::ApiServer);
+        && kube.api_server_minor == desired.component_minor_version(VersionedComponent::ApiServer);
     let has_manifest = plan
         .stages
         .contains(&(Stage::ControlPlane, Verdict::Settled));

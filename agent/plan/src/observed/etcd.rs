@@ -8,7 +8,7 @@ use super::Probe;
 use crate::backup::ObservedBackups;
 use crate::etcd_health::MemberStatus;
 use crate::maintenance_lock::ObservedLock;
-use crate::membership::{EtcdMember, MemberId, Membership};
+use crate::membership::{EtcdMember, EtcdMembershipRecord, MemberId};
 
 /// The observed state of this machine's etcd member and of the etcd cluster.
 #[derive(Debug, Clone, Default, PartialEq, Serialize)]
@@ -25,7 +25,7 @@ pub struct ObservedEtcd {
     pub listens: Probe<()>,
     /// This machine's stored etcd membership. The cluster's first member stores one as soon as it
     /// appears in the member list.
-    pub membership: Probe<Membership>,
+    pub membership: Probe<EtcdMembershipRecord>,
     /// etcd's member list, as reported by a voter. `Absent` means that no member is known.
     pub members: Probe<Vec<EtcdMember>>,
     /// Whether the members responded earlier in this run of the agent, and stopped responding less
@@ -43,7 +43,7 @@ pub struct ObservedEtcd {
     /// The members that this run of the agent defragmented recently.
     pub defragmented: BTreeSet<MemberId>,
     /// The write latency statistics of this machine's member, if its writes are too slow.
-    pub slow_writes: Option<SlowWrites>,
+    pub slow_writes: Option<SlowWalSyncStats>,
     /// Whether it is too soon to transfer etcd leadership because of slow writes.
     pub leads_though_slow: bool,
     /// Another machine that has bootstrapped the cluster in the meantime. Checked only if this
@@ -66,7 +66,7 @@ pub struct ObservedEtcd {
 /// Statistics on slow write-ahead log syncs of an etcd member. Every etcd write waits for such a
 /// sync.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub struct SlowWrites {
+pub struct SlowWalSyncStats {
     /// The number of syncs that took longer than half a second.
     pub slow: u64,
     /// The total number of syncs.
@@ -108,8 +108,12 @@ mod tests {
             ..ObservedEtcd::default()
         };
         assert_eq!(observed.own_member_id("https://192.0.2.9:2380"), None);
-        observed.membership =
-            Probe::Seen(Membership::from_member_list(&[], MemberId(7), "cp1", true));
+        observed.membership = Probe::Seen(EtcdMembershipRecord::from_member_list(
+            &[],
+            MemberId(7),
+            "cp1",
+            true,
+        ));
         assert_eq!(
             observed.own_member_id("https://192.0.2.9:2380"),
             Some(MemberId(7))

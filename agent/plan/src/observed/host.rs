@@ -33,7 +33,7 @@ pub struct ObservedHost {
     #[serde(skip)]
     pub pod_network: Option<Secret>,
     /// The observed leaf certificates, by name.
-    pub leaves: BTreeMap<String, Probe<ObservedLeaf>>,
+    pub leaves: BTreeMap<String, Probe<ObservedLeafCertificate>>,
     /// The observed systemd units, by full unit name.
     pub units: BTreeMap<String, Probe<ObservedUnit>>,
     /// The kernel routes that the agent has created.
@@ -74,7 +74,7 @@ pub struct ObservedUnit {
 
 /// The observed state of a leaf certificate and its private key.
 #[derive(Debug, Clone, PartialEq, Serialize)]
-pub struct ObservedLeaf {
+pub struct ObservedLeafCertificate {
     /// The fields parsed from the certificate.
     pub facts: CertificateFacts,
     /// Whether the private key on disk belongs to the certificate.

@@ -90,7 +90,7 @@ pub struct ObservedNode {
     /// The node's taints, as key, value and effect.
     pub taints: Vec<(String, String, String)>,
     /// Whether the node's CoreDNS responds. Probed only while the node has the
-    /// [`crate::render::DNS_NOT_READY`] taint.
+    /// [`crate::render::DNS_NOT_READY_TAINT`] taint.
     pub dns: Probe<()>,
     /// Whether this machine's agent cordoned the node in order to go down.
     pub cordoned_here: bool,

@@ -18,12 +18,12 @@ pub struct ObservedOperations {
     /// Whether an operation that takes the machine down is pending or is being requested.
     pub going_down: bool,
     /// The control plane static pods that have been stopped for the pending operation.
-    pub retire: PodStopLevel,
+    pub retire: ControlPlaneStopLevel,
     /// The most recent etcd operation, whether completed or not.
     #[serde(rename = "etcd_order")]
     pub etcd: Probe<EtcdOperation>,
     /// The progress of the data restore, if the etcd operation is a recovery.
-    pub restored: RestoreProgress,
+    pub restored: EtcdRestoreProgress,
     /// Whether an etcd process has this machine's data open. Probed only while an etcd operation is
     /// pending.
     pub etcd_runs: Probe<()>,
@@ -42,7 +42,7 @@ impl ObservedOperations {
     pub fn is_leaving_cluster(&self) -> bool {
         self.machine
             .as_ref()
-            .is_some_and(|open| open.order.verb.leaves_cluster())
+            .is_some_and(|open| open.order.verb.leaves_etcd_cluster())
     }
 }
 
@@ -53,7 +53,7 @@ pub struct PendingOperation {
     /// The stored record of the operation.
     pub order: MachineOperation,
     /// The state of the drain after its latest eviction pass.
-    pub drain: Option<Drain>,
+    pub drain: Option<DrainProgress>,
     /// The time since the operation's last step.
     pub idle: Duration,
     /// Whether systemd has started the shutdown, after which the operation cannot be cancelled.
@@ -63,13 +63,13 @@ pub struct PendingOperation {
 impl PendingOperation {
     /// Whether the drain has ended, because the pods are gone or the time is up.
     pub fn is_drained(&self) -> bool {
-        self.drain.as_ref().is_some_and(Drain::is_over)
+        self.drain.as_ref().is_some_and(DrainProgress::is_over)
     }
 }
 
 /// The state of a drain after its latest pass.
 #[derive(Debug, Clone, Default, PartialEq, Serialize)]
-pub struct Drain {
+pub struct DrainProgress {
     /// The time since the drain started.
     pub lasted: Duration,
     /// The pods that are still on the node and must be evicted.
@@ -82,7 +82,7 @@ pub struct Drain {
     pub deadline: Duration,
 }
 
-impl Drain {
+impl DrainProgress {
     /// Whether there is nothing left to wait for, or the time is up.
     pub fn is_over(&self) -> bool {
         self.lasted >= self.deadline
@@ -92,7 +92,7 @@ impl Drain {
 /// The progress of restoring etcd's data during a recovery.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum RestoreProgress {
+pub enum EtcdRestoreProgress {
     /// No complete restored data exists yet.
     #[default]
     Nothing,
@@ -106,7 +106,7 @@ pub enum RestoreProgress {
 /// the earlier variants.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum PodStopLevel {
+pub enum ControlPlaneStopLevel {
     /// No static pods are stopped.
     #[default]
     Nothing,

@@ -146,7 +146,7 @@ fn impossible_recovery_is_rejected_and_possible_recovery_is_explained() {
     );
     assert!(
         twice
-            .explain(&of("leave-7"))
+            .describe_state_and_consequences(&of("leave-7"))
             .join("\n")
             .contains("--from-backup")
     );
@@ -162,7 +162,9 @@ fn impossible_recovery_is_rejected_and_possible_recovery_is_explained() {
         ..lost.clone()
     };
     assert!(bootstrapping.hard_refusal(&RecoverySource::Data).is_some());
-    let text = lost.explain(&RecoverySource::Data).join("\n");
+    let text = lost
+        .describe_state_and_consequences(&RecoverySource::Data)
+        .join("\n");
     for expected in [
         "member cp1 (this machine) responds",
         "member cp2 is not responding: silent",

@@ -30,7 +30,9 @@ pub enum BootRefusal {
         "this machine's current boot has not passed its health checks yet: retry in a few minutes"
     )]
     OnTrial,
-    #[error("a release is being written to this machine's inactive slot: retry booting another version when staging is done")]
+    #[error(
+        "a release is being written to this machine's inactive slot: retry booting another version when staging is done"
+    )]
     Staging,
     #[error("cannot boot version {version}: the minimum allowed version is {floor}")]
     BelowFloor {
@@ -53,7 +55,7 @@ pub enum BootRefusal {
 
 impl BootPreflight {
     /// Returns the first check that fails for `version`.
-    pub fn check(self, version: OsVersion) -> Result<(), BootRefusal> {
+    pub fn check_can_boot_version(self, version: OsVersion) -> Result<(), BootRefusal> {
         let Self {
             running,
             inactive,
@@ -91,11 +93,11 @@ mod tests {
             min_version: version,
             ..BootPreflight::default()
         };
-        assert_eq!(idle.check(version), Ok(()));
+        assert_eq!(idle.check_can_boot_version(version), Ok(()));
         let refusal = |change: &dyn Fn(&mut BootPreflight)| {
             let mut state = idle;
             change(&mut state);
-            state.check(version).unwrap_err()
+            state.check_can_boot_version(version).unwrap_err()
         };
         assert_eq!(
             refusal(&|state| state.external_kernel = true),
@@ -115,7 +117,7 @@ mod tests {
             BootRefusal::BelowFloor { .. }
         ));
         assert!(matches!(
-            idle.check(running),
+            idle.check_can_boot_version(running),
             Err(BootRefusal::OtherVersion { .. })
         ));
     }

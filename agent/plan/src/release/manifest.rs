@@ -224,7 +224,7 @@ impl ReleaseManifest {
         let mut names: Vec<_> = self.parts.iter().map(|part| &part.name).collect();
         names.sort();
         names.dedup();
-        if names.len() != self.parts.len() || self.partitions().count() == 0 {
+        if names.len() != self.parts.len() || self.partition_parts().count() == 0 {
             return Err(
                 "the manifest has duplicate part names, or no part for a partition".to_owned(),
             );
@@ -239,7 +239,7 @@ impl ReleaseManifest {
     }
 
     /// Returns the parts that are written to partitions, each with its target partition.
-    pub fn partitions(&self) -> impl Iterator<Item = (&ReleasePart, &TargetPartition)> {
+    pub fn partition_parts(&self) -> impl Iterator<Item = (&ReleasePart, &TargetPartition)> {
         self.parts.iter().filter_map(|part| match &part.to {
             PartDestination::Partition(to) => Some((part, to)),
             PartDestination::File(_) => None,
@@ -247,7 +247,7 @@ impl ReleaseManifest {
     }
 
     /// Returns the parts that are written to the EFI system partition, each with its path.
-    pub fn files(&self) -> impl Iterator<Item = (&ReleasePart, &str)> {
+    pub fn efi_file_parts(&self) -> impl Iterator<Item = (&ReleasePart, &str)> {
         self.parts.iter().filter_map(|part| match &part.to {
             PartDestination::File(path) => Some((part, path.as_str())),
             PartDestination::Partition(_) => None,
@@ -309,7 +309,10 @@ pub(super) mod tests {
         let manifest = read(&value).unwrap();
         assert_eq!(manifest.version.to_string(), "1.2.0");
         assert_eq!(
-            (manifest.partitions().count(), manifest.files().count()),
+            (
+                manifest.partition_parts().count(),
+                manifest.efi_file_parts().count()
+            ),
             (2, 1)
         );
         assert_eq!(manifest.total_bytes(), 3 * 4096);

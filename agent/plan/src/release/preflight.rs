@@ -66,7 +66,7 @@ pub fn preflight_failures(
             manifest.from, context.version
         ));
     }
-    let missing = context.pins.missing_versions(
+    let missing = context.pins.describe_unbundled_versions(
         context.config,
         &manifest.bundled_minors(),
         context.api_server,
@@ -76,7 +76,7 @@ pub fn preflight_failures(
          use a release that bundles both the old and the new version, then upgrade them with a \
          rollout")
     }));
-    failures.extend(insufficient_space(
+    failures.extend(insufficient_space_message(
         manifest.total_bytes(),
         context.free_bytes,
     ));
@@ -85,7 +85,7 @@ pub fn preflight_failures(
 
 /// Returns a message if a release of `bytes` does not fit on a state partition with `free` bytes
 /// available.
-pub fn insufficient_space(bytes: u64, free: u64) -> Option<String> {
+pub fn insufficient_space_message(bytes: u64, free: u64) -> Option<String> {
     let needed = bytes.saturating_add(RESERVED_BYTES);
     (free < needed).then(|| {
         format!(
@@ -104,7 +104,9 @@ mod tests {
     #[test]
     fn reports_all_failed_preflight_checks_at_once() {
         let text = include_str!("../../../config/tests/documents/accepted/least.yaml");
-        let config = machine_config::read(text.as_bytes()).unwrap().config;
+        let config = machine_config::parse_and_validate(text.as_bytes())
+            .unwrap()
+            .config;
         let pins = PinnedVersions::default();
         let on = |has: &str| {
             pins.resolve_versions(

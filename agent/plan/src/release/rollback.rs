@@ -31,7 +31,7 @@ pub struct LastTrial {
 
 impl OsSlots {
     /// Returns the version that a rollback boots, or the reason why there is none.
-    pub fn previous_version(&self) -> Result<OsVersion, String> {
+    pub fn rollback_target_version(&self) -> Result<OsVersion, String> {
         let running = self.running;
         let inactive = self.inactive.ok_or_else(|| {
             format!("the inactive slot has no version to roll back to: only version {running} is installed")
@@ -110,7 +110,7 @@ mod tests {
                 last_staged: staged.map(version),
                 last_trial,
             };
-            match slots.previous_version() {
+            match slots.rollback_target_version() {
                 Ok(version) => assert_eq!(version.to_string(), expected, "{history}"),
                 Err(reason) => assert!(
                     !expected.starts_with("1.") && reason.contains(expected),
@@ -118,6 +118,6 @@ mod tests {
                 ),
             }
         }
-        assert!(OsSlots::default().previous_version().is_err());
+        assert!(OsSlots::default().rollback_target_version().is_err());
     }
 }

@@ -16,14 +16,14 @@ impl ArgsBuilder {
     }
 
     /// Adds a default argument. A user argument with the same name replaces it.
-    pub(super) fn set(&mut self, name: &str, value: impl Into<String>) {
+    pub(super) fn add_default(&mut self, name: &str, value: impl Into<String>) {
         self.0.push((name.to_owned(), value.into()));
     }
 
     /// Adds a default argument if `condition` is true.
-    pub(super) fn set_if(&mut self, condition: bool, name: &str, value: impl Into<String>) {
+    pub(super) fn add_default_if(&mut self, condition: bool, name: &str, value: impl Into<String>) {
         if condition {
-            self.set(name, value);
+            self.add_default(name, value);
         }
     }
 
@@ -32,7 +32,11 @@ impl ArgsBuilder {
     /// The user's `extra` arguments replace all defaults with the same name. The user may repeat a
     /// name.
     #[must_use]
-    pub(super) fn finish(mut self, extra: &[Arg], version: KubernetesVersion) -> Vec<String> {
+    pub(super) fn finish_with_user_args(
+        mut self,
+        extra: &[Arg],
+        version: KubernetesVersion,
+    ) -> Vec<String> {
         self.0
             .retain(|(name, _)| !extra.iter().any(|arg| arg.name == *name));
         let user_args = extra
@@ -78,15 +82,16 @@ mod tests {
 
     fn finish(version: &str) -> String {
         let mut args = ArgsBuilder::new();
-        args.set("v", "1");
-        args.set("issuer", "default");
-        args.set("bind", "127.0.0.1");
+        args.add_default("v", "1");
+        args.add_default("issuer", "default");
+        args.add_default("bind", "127.0.0.1");
         let extra = [
             arg("issuer", "second"),
             arg("issuer", "first"),
             arg("audit", "yes"),
         ];
-        args.finish(&extra, version.parse().unwrap()).join(" ")
+        args.finish_with_user_args(&extra, version.parse().unwrap())
+            .join(" ")
     }
 
     #[test]

@@ -3,11 +3,11 @@
 use machine_config::{CaPair, ClusterSecrets, MachineConfig, Role};
 
 use super::kubeconfig::bootstrap_kubeconfig;
-use super::{PKI_DIR, api_url};
+use super::{PKI_DIR, kube_api_url_for_node};
 use crate::files::RenderedFile;
 
 /// The path of the kubeconfig with which a worker's kubelet requests its first certificate.
-pub const BOOTSTRAP_KUBECONFIG: &str = "/etc/kubernetes/bootstrap-kubelet.conf";
+pub const BOOTSTRAP_KUBECONFIG_PATH: &str = "/etc/kubernetes/bootstrap-kubelet.conf";
 
 /// Renders the CA files for the machine's role.
 ///
@@ -50,12 +50,12 @@ fn control_plane_files(secrets: &ClusterSecrets) -> Vec<RenderedFile> {
         }
     }
     if let Some(client) = &secrets.external_etcd {
-        files.push(RenderedFile::public(
+        files.push(RenderedFile::world_readable(
             format!("{PKI_DIR}/etcd/ca.crt"),
             client.ca.as_str(),
         ));
         let path = |extension: &str| format!("{PKI_DIR}/apiserver-etcd-client.{extension}");
-        files.push(RenderedFile::public(
+        files.push(RenderedFile::world_readable(
             path("crt"),
             client.certificate.as_str(),
         ));
@@ -68,7 +68,7 @@ fn control_plane_files(secrets: &ClusterSecrets) -> Vec<RenderedFile> {
                 key.clone(),
             ));
         }
-        files.push(RenderedFile::private(
+        files.push(RenderedFile::root_only(
             format!("{PKI_DIR}/sa.pub"),
             account.public.as_str(),
         ));
@@ -84,11 +84,11 @@ fn worker_files(config: &MachineConfig, secrets: &ClusterSecrets) -> Vec<Rendere
     if let Some(token) = &secrets.bootstrap_token {
         let text = bootstrap_kubeconfig(
             config.cluster_name(),
-            &api_url(config),
+            &kube_api_url_for_node(config),
             &ca.certificate,
             token,
         );
-        files.push(RenderedFile::secret(BOOTSTRAP_KUBECONFIG, text));
+        files.push(RenderedFile::secret(BOOTSTRAP_KUBECONFIG_PATH, text));
     }
     files
 }
@@ -100,5 +100,5 @@ fn etcd_machine_files(secrets: &ClusterSecrets) -> Vec<RenderedFile> {
 }
 
 fn ca_certificate_file(name: &str, pair: &CaPair) -> RenderedFile {
-    RenderedFile::public(format!("{PKI_DIR}/{name}.crt"), pair.certificate.as_str())
+    RenderedFile::world_readable(format!("{PKI_DIR}/{name}.crt"), pair.certificate.as_str())
 }

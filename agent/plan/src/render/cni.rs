@@ -64,7 +64,7 @@ pub fn cni_config(config: &MachineConfig, pod_cidrs: &[IpNet], mtu: Option<u32>)
     if let Some(mtu) = mtu.filter(|mtu| *mtu != DEFAULT_MTU) {
         network["plugins"][0]["mtu"] = mtu.into();
     }
-    RenderedFile::private(
+    RenderedFile::root_only(
         format!("{CNI_CONFIG_DIR}/10-bridge.conflist"),
         pretty_json(&network),
     )
@@ -72,14 +72,17 @@ pub fn cni_config(config: &MachineConfig, pod_cidrs: &[IpNet], mtu: Option<u32>)
 
 /// The built-in network's CNI config, including the plugins that add-ons such as Istio have
 /// appended to it.
-pub(crate) struct ChainedNetwork {
+pub(crate) struct CniConfigWithChainedPlugins {
     pub file: RenderedFile,
     /// Whether the file on the machine already has this content, in any formatting.
     pub up_to_date: bool,
 }
 
 /// Adds the other plugins in `current`, the file on the machine, to `own`. Returns `None` if `current` has no other plugins.
-pub(crate) fn with_chained_plugins(own: &RenderedFile, current: &Secret) -> Option<ChainedNetwork> {
+pub(crate) fn with_chained_plugins(
+    own: &RenderedFile,
+    current: &Secret,
+) -> Option<CniConfigWithChainedPlugins> {
     let current: Value = serde_json::from_str(current.expose()).ok()?;
     let mut network: Value = serde_json::from_str(own.content.expose()).ok()?;
     let plugins = network.get_mut("plugins")?.as_array_mut()?;
@@ -92,7 +95,7 @@ pub(crate) fn with_chained_plugins(own: &RenderedFile, current: &Secret) -> Opti
         return None;
     }
     plugins.extend(chained);
-    Some(ChainedNetwork {
+    Some(CniConfigWithChainedPlugins {
         // A plugin's settings may contain a token.
         file: RenderedFile::secret(&own.path, Secret::new(pretty_json(&network))),
         up_to_date: network == current,
@@ -112,7 +115,9 @@ mod tests {
     fn pod_mtu_is_lowered_to_match_the_host_interface() {
         let text = "apiVersion: machined/v1\nkind: MachineConfig\nmachine: {role: worker, hostname: w1}\n\
             cluster: {name: demo, id: 0123456789abcdef, controlPlaneEndpoint: 192.0.2.10, kubernetesVersion: v1.37.0}\n";
-        let config = machine_config::read(text.as_bytes()).unwrap().config;
+        let config = machine_config::parse_and_validate(text.as_bytes())
+            .unwrap()
+            .config;
         let sets_mtu_1400 = |mtu| {
             cni_config(&config, config.pod_subnets(), mtu)
                 .content

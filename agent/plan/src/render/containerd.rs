@@ -28,7 +28,7 @@ pub fn containerd_files(
     secrets: Option<&ClusterSecrets>,
 ) -> Vec<RenderedFile> {
     let settings = config.containerd();
-    let mut files = vec![RenderedFile::public(
+    let mut files = vec![RenderedFile::world_readable(
         CONFIG_PATH,
         with_extra_config(
             &settings.extra_config,
@@ -47,7 +47,7 @@ pub fn containerd_files(
         .chain(clients)
         .collect();
     for registry in registries {
-        let tls_settings = |host: &str| egress::registry_tls(host, config, secrets);
+        let tls_settings = |host: &str| egress::registry_tls_lines_and_files(host, config, secrets);
         let (mut text, own) = tls_settings(registry);
         files.extend(own);
         // containerd uses `_default` for every registry that has no directory of its own.
@@ -60,7 +60,10 @@ pub fn containerd_files(
         if let Some(mirror) = settings.registry_mirrors.get(registry) {
             text.push_str(&mirror_sections(mirror, |host| tls_settings(host).0));
         }
-        files.push(RenderedFile::public(path, format!("{HOSTS_MARKER}{text}")));
+        files.push(RenderedFile::world_readable(
+            path,
+            format!("{HOSTS_MARKER}{text}"),
+        ));
     }
     files
 }
@@ -211,7 +214,9 @@ mod tests {
                 "apiVersion: machined/v1\nkind: MachineConfig\nmachine: {{role: worker, hostname: w1{setting}}}\n\
                  cluster: {{name: demo, id: 0123456789abcdef, controlPlaneEndpoint: 192.0.2.10, kubernetesVersion: v1.37.0}}\n"
             );
-            let config = machine_config::read(text.as_bytes()).unwrap().config;
+            let config = machine_config::parse_and_validate(text.as_bytes())
+                .unwrap()
+                .config;
             let parsed: Table = main_config(config.containerd(), CNI_DIRS).parse().unwrap();
             let runtime = &parsed["plugins"]["io.containerd.cri.v1.runtime"];
             assert_eq!(runtime["disable_apparmor"].as_bool(), Some(disabled));

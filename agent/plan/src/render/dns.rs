@@ -24,8 +24,8 @@ const MAX_NAMESERVERS: usize = 3;
 /// that file only once, whereas it reloads an imported file when it changes.
 #[must_use]
 pub fn dns_forward_file(config: &MachineConfig, facts: &HostFacts) -> Option<RenderedFile> {
-    let embedded = *config.component_source() == ComponentSource::Embedded;
-    if !(embedded && config.has_dns() && config.role().is_kubernetes_node()) {
+    let embedded = *config.control_plane_image_source() == ComponentSource::Embedded;
+    if !(embedded && config.installs_coredns() && config.role().is_kubernetes_node()) {
         return None;
     }
     let servers = match config.network().nameservers.as_slice() {
@@ -42,7 +42,7 @@ pub fn dns_forward_file(config: &MachineConfig, facts: &HostFacts) -> Option<Ren
         }
         text.push_str(" {\n   max_concurrent 1000\n}\n");
     }
-    Some(RenderedFile::public(
+    Some(RenderedFile::world_readable(
         format!("{DNS_FORWARD_DIR}/forward.conf"),
         text,
     ))

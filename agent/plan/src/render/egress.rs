@@ -33,7 +33,8 @@ pub(crate) fn trusted_cas_file(config: &MachineConfig) -> Option<RenderedFile> {
         .iter()
         .map(|text| text.trim())
         .collect();
-    (!texts.is_empty()).then(|| RenderedFile::public(TRUSTED_CAS_FILE, texts.join("\n") + "\n"))
+    (!texts.is_empty())
+        .then(|| RenderedFile::world_readable(TRUSTED_CAS_FILE, texts.join("\n") + "\n"))
 }
 
 /// Returns a pod annotation with a digest of the trusted CAs. Pods read the CAs only at startup, so
@@ -72,9 +73,9 @@ pub(super) fn proxy_variables(
     direct.push(config.control_plane_endpoint().host().to_owned());
     // The API server's connections to etcd also follow the proxy variables, so etcd's addresses
     // must be exempt.
-    let etcd = config.external_etcd().into_iter().flatten();
+    let etcd = config.external_etcd_endpoints().into_iter().flatten();
     direct.extend(etcd.map(|endpoint| endpoint.host().to_owned()));
-    let members = config.etcd_members().into_iter().flatten();
+    let members = config.dedicated_etcd_addresses().into_iter().flatten();
     direct.extend(members.map(ToString::to_string));
     direct.push(".svc".to_owned());
     direct.push(format!(".{}", config.dns_domain()));
@@ -88,7 +89,7 @@ pub(super) fn proxy_variables(
 
 /// Returns the proxy URL, including credentials, through which this machine reaches `url`. Returns
 /// `None` for a direct connection.
-pub fn proxy_for(
+pub fn proxy_url_for(
     config: &MachineConfig,
     facts: &HostFacts,
     secrets: Option<&ClusterSecrets>,
@@ -175,7 +176,7 @@ pub(super) fn containerd_env_file(
 
 /// Returns the TLS settings for a registry host as `hosts.toml` lines, and the certificate and key
 /// files that those lines refer to.
-pub(super) fn registry_tls(
+pub(super) fn registry_tls_lines_and_files(
     host: &str,
     config: &MachineConfig,
     secrets: Option<&ClusterSecrets>,
@@ -187,7 +188,7 @@ pub(super) fn registry_tls(
     let tls_settings = config.containerd().registries.get(host);
     if let Some(RegistryTlsSettings { ca: Some(ca), .. }) = tls_settings {
         lines.push_str(&format!("ca = {}\n", Value::from(path("ca.crt"))));
-        files.push(RenderedFile::public(path("ca.crt"), ca.as_str()));
+        files.push(RenderedFile::world_readable(path("ca.crt"), ca.as_str()));
     }
     let client = secrets.and_then(|secrets| secrets.registries.get(host));
     if let Some((certificate, key)) = client.and_then(|client| client.certificate.as_ref()) {
@@ -196,7 +197,10 @@ pub(super) fn registry_tls(
             Value::from(path("crt")),
             Value::from(path("key"))
         ));
-        files.push(RenderedFile::public(path("crt"), certificate.as_str()));
+        files.push(RenderedFile::world_readable(
+            path("crt"),
+            certificate.as_str(),
+        ));
         files.push(RenderedFile::secret(path("key"), key.clone()));
     }
     if tls_settings.is_some_and(|tls_settings| tls_settings.skip_verify) {
@@ -237,7 +241,9 @@ mod tests {
             machine: {role: controlplane, hostname: cp1, proxy: {https: 'http://proxy.example:3128', exceptions: [.lan]}}\n\
             cluster: {name: demo, id: 0123456789abcdef, controlPlaneEndpoint: api.example, kubernetesVersion: v1.37.0,\n  \
             etcd: {members: [10.9.0.21, 10.9.0.22]}}\n";
-        let config = machine_config::read(text.as_bytes()).unwrap().config;
+        let config = machine_config::parse_and_validate(text.as_bytes())
+            .unwrap()
+            .config;
         let facts = HostFacts {
             subnets: vec!["10.0.0.11/24".parse().unwrap()],
             ..HostFacts::with_node_ip("10.0.0.11".parse().unwrap())
@@ -258,7 +264,7 @@ mod tests {
         ] {
             assert!(direct.contains(&internal), "{internal}: {direct:?}");
         }
-        let uses_proxy = |url: &str| proxy_for(&config, &facts, None, url).is_some();
+        let uses_proxy = |url: &str| proxy_url_for(&config, &facts, None, url).is_some();
         for external in [
             "https://s3.example:9000/x",
             "http://203.0.113.9",

@@ -12,7 +12,7 @@ use crate::files::RenderedFile;
 const IDENTITY_PROVIDER: &str = "  - identity: {}\n";
 
 /// The prefix of a Secret's value in etcd when it is encrypted with this configuration.
-pub const ENCRYPTED_SECRET_PREFIX: &str = "k8s:enc:secretbox:v1:key1:";
+pub const ENCRYPTED_ETCD_VALUE_PREFIX: &str = "k8s:enc:secretbox:v1:key1:";
 
 /// Renders the API server's EncryptionConfiguration, or returns `None` if the cluster has no
 /// encryption key.
@@ -22,7 +22,7 @@ pub const ENCRYPTED_SECRET_PREFIX: &str = "k8s:enc:secretbox:v1:key1:";
 /// machine gave to a key.
 #[must_use]
 pub fn encryption_config(keys: &EncryptionKeys) -> Option<RenderedFile> {
-    keys.all().next()?;
+    keys.all_decryption_keys().next()?;
     let mut text = "apiVersion: apiserver.config.k8s.io/v1
 kind: EncryptionConfiguration
 resources:
@@ -34,7 +34,7 @@ resources:
     if keys.key.is_none() {
         text.push_str(IDENTITY_PROVIDER);
     }
-    for key in keys.all() {
+    for key in keys.all_decryption_keys() {
         text.push_str(&format!(
             "  - secretbox:\n      keys:\n      - name: key1\n        secret: {}\n",
             key.expose()

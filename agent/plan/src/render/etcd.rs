@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::args::ArgsBuilder;
 use super::etcd_flags::{METRICS_URLS_FLAG, metrics_urls, migrate_experimental_flags};
 use super::pod::{HostMounts, Probes, StaticPodSpec};
-use super::static_pods::{loopback_ip, pki_path, url};
+use super::static_pods::{loopback_ip, pki_path, url_from_ip_and_port};
 use super::{gates, images, join};
 use crate::facts::HostFacts;
 use crate::files::RenderedFile;
@@ -48,20 +48,20 @@ pub enum EtcdStartMode {
 /// Returns the URL at which other etcd members reach the member on this address.
 #[must_use]
 pub fn etcd_peer_url(node_ip: std::net::IpAddr) -> String {
-    url("https", node_ip, PEER_PORT)
+    url_from_ip_and_port("https", node_ip, PEER_PORT)
 }
 
 /// Returns the client URLs of an etcd that runs on other machines, or `None` if the control plane
 /// uses its own member.
 #[must_use]
 pub fn remote_etcd_endpoints(config: &MachineConfig) -> Option<Vec<String>> {
-    let external = config.external_etcd();
+    let external = config.external_etcd_endpoints();
     let external = external.map(|all| all.iter().map(Endpoint::url).collect());
     external.or_else(|| {
-        let members = config.etcd_members()?.iter();
+        let members = config.dedicated_etcd_addresses()?.iter();
         Some(
             members
-                .map(|ip| url("https", *ip, ETCD_CLIENT_PORT))
+                .map(|ip| url_from_ip_and_port("https", *ip, ETCD_CLIENT_PORT))
                 .collect(),
         )
     })
@@ -70,7 +70,7 @@ pub fn remote_etcd_endpoints(config: &MachineConfig) -> Option<Vec<String>> {
 /// Renders the file that starts etcd: its static pod manifest, or its unit's environment file. Both
 /// contain the same arguments.
 #[must_use]
-pub fn etcd_start_file(
+pub fn etcd_manifest_or_env_file(
     config: &MachineConfig,
     facts: &HostFacts,
     start_mode: &EtcdStartMode,
@@ -86,7 +86,7 @@ pub fn etcd_start_file(
                 member.args.join(" "),
                 images::etcd_path_env_line(config)
             );
-            RenderedFile::private(ETCD_ENV_FILE, text)
+            RenderedFile::root_only(ETCD_ENV_FILE, text)
         }
     }
 }
@@ -97,7 +97,7 @@ fn etcd_component(
     start_mode: &EtcdStartMode,
 ) -> StaticPodSpec {
     let source = match config.etcd_run_as() {
-        EtcdRunAs::Pod => config.component_source(),
+        EtcdRunAs::Pod => config.control_plane_image_source(),
         // A unit always runs the etcd from the OS image, even if other components come from a
         // registry.
         EtcdRunAs::Unit => &ComponentSource::Embedded,
@@ -107,58 +107,60 @@ fn etcd_component(
     // version, which changes only with a reboot.
     let version = match source {
         ComponentSource::Embedded => config
-            .image_versions()
-            .map_or(*config.kubernetes_version(), |versions| versions.kubelet),
-        ComponentSource::Registry(_) => config.configured_version(),
+            .running_component_versions()
+            .map_or(*config.effective_kubernetes_version(), |versions| {
+                versions.kubelet
+            }),
+        ComponentSource::Registry(_) => config.configured_kubernetes_version(),
     };
     let features = images::etcd_features(source, version);
     let ip = facts.node_ip;
     let peer = etcd_peer_url(ip);
-    let client = url("https", ip, ETCD_CLIENT_PORT);
+    let client = url_from_ip_and_port("https", ip, ETCD_CLIENT_PORT);
     let local = loopback_ip(facts);
 
     let mut args = ArgsBuilder::new();
-    args.set("advertise-client-urls", &client);
-    args.set("cert-file", pki_path("etcd/server.crt"));
-    args.set("client-cert-auth", "true");
-    args.set("data-dir", ETCD_DATA_DIR);
-    args.set("initial-advertise-peer-urls", &peer);
+    args.add_default("advertise-client-urls", &client);
+    args.add_default("cert-file", pki_path("etcd/server.crt"));
+    args.add_default("client-cert-auth", "true");
+    args.add_default("data-dir", ETCD_DATA_DIR);
+    args.add_default("initial-advertise-peer-urls", &peer);
     // The token keeps two clusters apart that were accidentally bootstrapped with the same names
     // and addresses, provided that their configs have different cluster IDs.
-    args.set("initial-cluster-token", config.cluster_id());
-    args.set("key-file", pki_path("etcd/server.key"));
-    let local_client = url("https", local, ETCD_CLIENT_PORT);
-    args.set("listen-client-urls", format!("{local_client},{client}"));
-    let local_metrics = url("http", local, METRICS_PORT);
-    args.set(
+    args.add_default("initial-cluster-token", config.cluster_id());
+    args.add_default("key-file", pki_path("etcd/server.key"));
+    let local_client = url_from_ip_and_port("https", local, ETCD_CLIENT_PORT);
+    args.add_default("listen-client-urls", format!("{local_client},{client}"));
+    let local_metrics = url_from_ip_and_port("http", local, METRICS_PORT);
+    args.add_default(
         METRICS_URLS_FLAG,
         metrics_urls(&config.etcd().extra_args, &local_metrics),
     );
-    args.set("listen-peer-urls", &peer);
-    args.set("peer-cert-file", pki_path("etcd/peer.crt"));
-    args.set("peer-client-cert-auth", "true");
-    args.set("peer-key-file", pki_path("etcd/peer.key"));
-    args.set("peer-trusted-ca-file", pki_path("etcd/ca.crt"));
-    args.set("snapshot-count", "10000");
-    args.set("trusted-ca-file", pki_path("etcd/ca.crt"));
+    args.add_default("listen-peer-urls", &peer);
+    args.add_default("peer-cert-file", pki_path("etcd/peer.crt"));
+    args.add_default("peer-client-cert-auth", "true");
+    args.add_default("peer-key-file", pki_path("etcd/peer.key"));
+    args.add_default("peer-trusted-ca-file", pki_path("etcd/ca.crt"));
+    args.add_default("snapshot-count", "10000");
+    args.add_default("trusted-ca-file", pki_path("etcd/ca.crt"));
     match start_mode {
         EtcdStartMode::New { name } => {
-            args.set("name", name);
-            args.set("initial-cluster", format!("{name}={peer}"));
+            args.add_default("name", name);
+            args.add_default("initial-cluster", format!("{name}={peer}"));
         }
         EtcdStartMode::Begun => {
             let name = config.hostname().as_str();
-            args.set("name", name);
-            args.set("initial-cluster", format!("{name}={peer}"));
-            args.set("initial-cluster-state", "existing");
+            args.add_default("name", name);
+            args.add_default("initial-cluster", format!("{name}={peer}"));
+            args.add_default("initial-cluster-state", "existing");
         }
         EtcdStartMode::Join { initial_cluster } => {
             let members = initial_cluster
                 .iter()
                 .map(|(name, url)| format!("{name}={url}"));
-            args.set("name", config.hostname().as_str());
-            args.set("initial-cluster", join(members));
-            args.set("initial-cluster-state", "existing");
+            args.add_default("name", config.hostname().as_str());
+            args.add_default("initial-cluster", join(members));
+            args.add_default("initial-cluster-state", "existing");
         }
     }
     let (check, check_value, progress) = if features.feature_gates {
@@ -171,8 +173,8 @@ fn etcd_component(
         let progress = "experimental-watch-progress-notify-interval";
         ("experimental-initial-corrupt-check", "true", progress)
     };
-    args.set_if(features.corrupt_check, check, check_value);
-    args.set_if(features.watch_progress, progress, "5s");
+    args.add_default_if(features.corrupt_check, check, check_value);
+    args.add_default_if(features.watch_progress, progress, "5s");
     let extra = config.etcd().extra_args.iter();
     let extra: Vec<_> = extra
         .filter(|arg| arg.name != METRICS_URLS_FLAG)
@@ -185,24 +187,24 @@ fn etcd_component(
     };
 
     let mut mounts = HostMounts::default();
-    mounts.add(
+    mounts.mount_at_same_path(
         "etcd-certs",
         &pki_path("etcd"),
         false,
         PathType::DirectoryOrCreate,
     );
-    mounts.add(
+    mounts.mount_at_same_path(
         "etcd-data",
         ETCD_DATA_DIR,
         false,
         PathType::DirectoryOrCreate,
     );
-    mounts.extend(&config.etcd().extra_volumes);
+    mounts.add_or_replace_volumes(&config.etcd().extra_volumes);
 
     StaticPodSpec {
         name: "etcd",
         program: images::etcd_binary(config, source, version),
-        args: args.finish(&extra, version),
+        args: args.finish_with_user_args(&extra, version),
         mounts,
         probes: probes(facts, features.livez, version),
         environment: Vec::new(),
@@ -220,7 +222,7 @@ fn probes(facts: &HostFacts, livez: bool, version: KubernetesVersion) -> Probes 
         // kubeadm's startup probe is `/readyz`, which fails while the member is a learner. kubelet
         // would then repeatedly kill a learner that is waiting for promotion.
         ("/livez", Some("/readyz"), "/livez")
-    } else if gates::ETCD_HEALTH_QUERIES.applies_to(version) {
+    } else if gates::ETCD_HEALTH_PROBE_QUERY_PARAMS.applies_to(version) {
         (
             "/health?exclude=NOSPACE&serializable=true",
             None,

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
-use machine_config::{Arg, ETCD_FEATURE_GATES};
+use machine_config::{Arg, ETCD_FLAG_TO_FEATURE_GATE};
 
 const EXPERIMENTAL_PREFIX: &str = "experimental-";
 const FEATURE_GATES_FLAG: &str = "feature-gates";
@@ -15,7 +15,7 @@ pub(super) fn migrate_experimental_flags(extra: &[Arg], default_gates: &str) -> 
     let (mut kept, mut migrated_gates) = (Vec::new(), Vec::new());
     for arg in extra {
         let name = arg.name.strip_prefix(EXPERIMENTAL_PREFIX);
-        let gate = ETCD_FEATURE_GATES
+        let gate = ETCD_FLAG_TO_FEATURE_GATE
             .iter()
             .find(|(flag, _)| Some(*flag) == name);
         match (name, gate) {

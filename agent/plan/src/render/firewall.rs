@@ -45,7 +45,7 @@ pub fn firewall_rules(config: &MachineConfig, facts: &HostFacts) -> RenderedFile
     );
     let filters_input = config.network().firewall.enabled;
     let node = config.role().is_kubernetes_node();
-    let masquerades_pods = node && config.network_addon().masquerades();
+    let masquerades_pods = node && config.network_addon().agent_masquerades_pod_traffic();
     if filters_input || masquerades_pods {
         text.push_str("\ntable inet machined {\n");
         let nodes = node_subnets(config, facts);
@@ -71,7 +71,7 @@ pub fn firewall_rules(config: &MachineConfig, facts: &HostFacts) -> RenderedFile
         }
         text.push_str("}\n");
     }
-    RenderedFile::public(RULES_FILE, text)
+    RenderedFile::world_readable(RULES_FILE, text)
 }
 
 /// Returns the subnets in which the cluster's other machines are: this machine's own subnets, the
@@ -80,10 +80,15 @@ pub(super) fn node_subnets(config: &MachineConfig, facts: &HostFacts) -> Vec<IpN
     // Ignore a /0 subnet: it allows any node address, so it does not identify nodes.
     let configured = config.node_ip_subnets().iter().copied();
     let configured = configured.filter(|net| net.prefix_len() > 0);
-    let control_planes = facts.control_planes.iter().chain(config.control_planes());
+    let control_planes = facts
+        .control_planes
+        .iter()
+        .chain(config.control_plane_addresses());
     // If this machine runs an etcd member, also include the other members, in whichever subnet they
     // are.
-    let members = config.etcd_members().filter(|_| config.has_etcd_member());
+    let members = config
+        .dedicated_etcd_addresses()
+        .filter(|_| config.has_etcd_member());
     let machines = control_planes.chain(members.into_iter().flatten());
     let machines = machines.map(|ip| IpNet::from(*ip));
     let all = facts.subnets.iter().copied().chain(configured);
@@ -209,8 +214,8 @@ const PRIORITY_AFTER_IPVS: &str = "110";
 
 fn uses_ipvs(config: &MachineConfig) -> bool {
     config.role().is_kubernetes_node()
-        && config.proxy().enabled
-        && config.proxy().mode == ProxyMode::Ipvs
+        && config.kube_proxy().enabled
+        && config.kube_proxy().mode == ProxyMode::Ipvs
 }
 
 struct InputChainWriter<'a> {

@@ -55,7 +55,7 @@ pub const NAMED_PROBE_PORT: VersionGate = since(34);
 pub const DUAL_STACK_IS_ALPHA: VersionGate = until(21);
 
 /// The node authorizer does not let a node read other Node objects (AuthorizeNodeWithSelectors).
-pub const NODES_SEE_THEMSELVES_ONLY: VersionGate = since(32);
+pub const NODE_READS_ONLY_OWN_NODE_OBJECT: VersionGate = since(32);
 
 // --- kube-apiserver ---
 
@@ -87,14 +87,14 @@ pub const ETCD_CORRUPT_CHECK: VersionGate = since(22);
 pub const ETCD_WATCH_PROGRESS: VersionGate = since(25);
 /// etcd's probes use `/health` with query parameters, so that a NOSPACE alarm does not count as a
 /// dead member.
-pub const ETCD_HEALTH_QUERIES: VersionGate = between(25, 31);
+pub const ETCD_HEALTH_PROBE_QUERY_PARAMS: VersionGate = between(25, 31);
 /// etcd's probes use `/livez` and `/readyz`.
 pub const ETCD_LIVEZ: VersionGate = since(31);
 
 // --- kubelet ---
 
 /// kubelet needs `container-runtime=remote`, because the default is Docker.
-pub const KUBELET_CONTAINER_RUNTIME: VersionGate = until(26);
+pub const KUBELET_REMOTE_RUNTIME_FLAG: VersionGate = until(26);
 /// kubelet gets the container runtime's socket as a flag. Later versions get it from the config
 /// file.
 pub const KUBELET_RUNTIME_ENDPOINT_FLAG: VersionGate = until(34);
@@ -106,7 +106,7 @@ pub const KUBELET_GRACEFUL_SHUTDOWN: VersionGate = since(21);
 /// kubelet's config has the `failCgroupV1` field.
 pub const KUBELET_FAIL_CGROUP_V1: VersionGate = since(31);
 /// kubelet's `node-ip` flag accepts one address of each IP family.
-pub const KUBELET_TWO_NODE_IPS: VersionGate = since(21);
+pub const KUBELET_DUAL_STACK_NODE_IP: VersionGate = since(21);
 /// A control plane's kubelet connects to the local API server instead of the cluster endpoint.
 pub const KUBELET_LOCAL_API_SERVER: VersionGate = since(33);
 
@@ -134,7 +134,7 @@ pub const COREDNS_ANTI_AFFINITY: VersionGate = since(25);
 pub const COREDNS_SKIPS_CLUSTER_CACHE: VersionGate = since(32);
 /// A Service can prefer endpoints on the client's own node (PreferSameTrafficDistribution is
 /// enabled).
-pub const PREFER_SAME_NODE: VersionGate = since(34);
+pub const SERVICE_PREFER_SAME_NODE: VersionGate = since(34);
 /// A DaemonSet can start a new pod before it stops the old pod (DaemonSetUpdateSurge is enabled).
 pub const DAEMON_SET_SURGE: VersionGate = since(22);
 
@@ -161,15 +161,15 @@ mod tests {
 
     #[test]
     fn version_gate_includes_its_start_and_excludes_its_end() {
-        assert!(!ETCD_HEALTH_QUERIES.applies_to(v(24)));
-        assert!(ETCD_HEALTH_QUERIES.applies_to(v(25)));
-        assert!(ETCD_HEALTH_QUERIES.applies_to(v(30)));
-        assert!(!ETCD_HEALTH_QUERIES.applies_to(v(31)));
+        assert!(!ETCD_HEALTH_PROBE_QUERY_PARAMS.applies_to(v(24)));
+        assert!(ETCD_HEALTH_PROBE_QUERY_PARAMS.applies_to(v(25)));
+        assert!(ETCD_HEALTH_PROBE_QUERY_PARAMS.applies_to(v(30)));
+        assert!(!ETCD_HEALTH_PROBE_QUERY_PARAMS.applies_to(v(31)));
     }
 
     #[test]
     fn every_version_has_exactly_one_kubeadm_format_and_some_taint() {
-        for minor in KubernetesVersion::OLDEST_MINOR..=KubernetesVersion::NEWEST_MINOR {
+        for minor in KubernetesVersion::OLDEST_ACCEPTED_MINOR..=KubernetesVersion::NEWEST_MINOR {
             let formats = [KUBEADM_V1BETA2, KUBEADM_V1BETA3, KUBEADM_V1BETA4];
             assert_eq!(
                 formats

@@ -26,7 +26,7 @@ pub fn haproxy_files(
     is_joining: bool,
 ) -> Option<Vec<RenderedFile>> {
     let file = || {
-        RenderedFile::public(
+        RenderedFile::world_readable(
             CONFIG_PATH,
             config_text(&backend_servers(config, facts, is_joining)),
         )
@@ -38,7 +38,7 @@ pub fn haproxy_files(
 /// Returns the URL that clients on this node use for the Kubernetes API: the local load balancer if
 /// it is enabled, otherwise the cluster endpoint.
 #[must_use]
-pub fn api_url(config: &MachineConfig) -> String {
+pub fn kube_api_url_for_node(config: &MachineConfig) -> String {
     if config.has_node_load_balancer() {
         format!("https://127.0.0.1:{LOAD_BALANCER_PORT}")
     } else {

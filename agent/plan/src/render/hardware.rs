@@ -9,7 +9,7 @@ use crate::files::RenderedFile;
 pub const UDEV_RULES_FILE: &str = "/etc/udev/rules.d/90-machined.rules";
 /// The systemd drop-in that sets how long the hardware watchdog waits before it resets a hung
 /// machine.
-pub const WATCHDOG_FILE: &str = "/etc/systemd/system.conf.d/90-machined.conf";
+pub const WATCHDOG_DROP_IN_FILE: &str = "/etc/systemd/system.conf.d/90-machined.conf";
 /// The file with the machine's iSCSI initiator name.
 pub const ISCSI_INITIATOR_FILE: &str = "/etc/iscsi/initiatorname.iscsi";
 
@@ -29,7 +29,7 @@ pub fn kernel_cmdline_file(
     let wanted = &config.hardware().kernel_arguments;
     let text = wanted.join(" ") + "\n";
     (booted_with_extra || !wanted.is_empty())
-        .then(|| RenderedFile::public(KERNEL_CMDLINE_FILE, text))
+        .then(|| RenderedFile::world_readable(KERNEL_CMDLINE_FILE, text))
 }
 
 /// Renders the files for the udev rules, watchdog, swap and iSCSI settings that the config
@@ -39,17 +39,20 @@ pub(super) fn hardware_files(config: &MachineConfig) -> Vec<RenderedFile> {
     let mut files = Vec::new();
     if !hardware.udev_rules.is_empty() {
         let text = hardware.udev_rules.join("\n") + "\n";
-        files.push(RenderedFile::public(UDEV_RULES_FILE, text));
+        files.push(RenderedFile::world_readable(UDEV_RULES_FILE, text));
     }
     if let Some(timeout) = hardware.watchdog {
         let text = format!("[Manager]\nRuntimeWatchdogSec={}s\n", timeout.as_secs());
-        files.push(RenderedFile::public(WATCHDOG_FILE, text));
+        files.push(RenderedFile::world_readable(WATCHDOG_DROP_IN_FILE, text));
     }
     if let Some(bytes) = hardware.swap {
-        files.push(RenderedFile::public(SWAP_SIZE_FILE, format!("{bytes}\n")));
+        files.push(RenderedFile::world_readable(
+            SWAP_SIZE_FILE,
+            format!("{bytes}\n"),
+        ));
     }
     if let Some(name) = &hardware.iscsi_initiator {
-        files.push(RenderedFile::public(
+        files.push(RenderedFile::world_readable(
             ISCSI_INITIATOR_FILE,
             format!("InitiatorName={name}\n"),
         ));

@@ -59,14 +59,14 @@ pub(crate) fn host_files_with_network(
     memory: Option<u64>,
 ) -> Vec<RenderedFile> {
     let mut files = vec![
-        RenderedFile::public("/etc/hostname", format!("{}\n", config.hostname())),
+        RenderedFile::world_readable("/etc/hostname", format!("{}\n", config.hostname())),
         // Static binaries cannot use nss-myhostname, so they need this file.
-        RenderedFile::public("/etc/hosts", hosts_file_text(config)),
-        RenderedFile::public(
+        RenderedFile::world_readable("/etc/hosts", hosts_file_text(config)),
+        RenderedFile::world_readable(
             "/etc/modules-load.d/90-machined.conf",
             modules_load_text(config),
         ),
-        RenderedFile::public(
+        RenderedFile::world_readable(
             "/etc/sysctl.d/90-machined.conf",
             sysctl_file_text(config, memory),
         ),
@@ -78,7 +78,10 @@ pub(crate) fn host_files_with_network(
         .map(|(name, parameters_text)| format!("options {name} {parameters_text}\n"))
         .collect();
     if !options.is_empty() {
-        files.push(RenderedFile::public(MODULE_PARAMETERS_FILE, options));
+        files.push(RenderedFile::world_readable(
+            MODULE_PARAMETERS_FILE,
+            options,
+        ));
     }
     files.extend(network::network_files(network));
     files.extend(hardware::hardware_files(config));
@@ -96,13 +99,13 @@ fn hosts_file_text(config: &MachineConfig) -> String {
 }
 
 /// Returns the kernel modules to load for this config.
-pub(crate) fn module_names(config: &MachineConfig) -> Vec<String> {
+pub(crate) fn kernel_modules_to_load(config: &MachineConfig) -> Vec<String> {
     let mut names: Vec<&str> = if config.role().is_kubernetes_node() {
         NODE_MODULES.to_vec()
     } else {
         Vec::new()
     };
-    let proxy = config.proxy();
+    let proxy = config.kube_proxy();
     if config.role().is_kubernetes_node() && proxy.enabled && proxy.mode == ProxyMode::Ipvs {
         names.extend(IPVS_MODULES);
     }
@@ -124,7 +127,7 @@ fn modules_load_text(config: &MachineConfig) -> String {
         Some(parameters_text) => format!("# {name} {parameters_text}\n{name}\n"),
         None => format!("{name}\n"),
     };
-    module_names(config).iter().map(line).collect()
+    kernel_modules_to_load(config).iter().map(line).collect()
 }
 
 /// Returns the names of the sysctls that are set for this config.
@@ -171,7 +174,9 @@ mod tests {
     fn min_free_kbytes_is_half_a_percent_of_ram_at_most_the_kernel_default() {
         let min_free_line = |settings: &str, memory| {
             let text = DOCUMENT.replace("SETTINGS", settings);
-            let config = machine_config::read(text.as_bytes()).unwrap().config;
+            let config = machine_config::parse_and_validate(text.as_bytes())
+                .unwrap()
+                .config;
             let lines = sysctl_file_text(&config, memory);
             let line = lines.lines().find(|line| line.starts_with("vm.min_free"));
             line.map(str::to_owned)
@@ -192,7 +197,9 @@ mod tests {
             "SETTINGS",
             ", kernelModules: [nvme_tcp, nf_conntrack hashsize=131072]",
         );
-        let config = machine_config::read(text.as_bytes()).unwrap().config;
+        let config = machine_config::parse_and_validate(text.as_bytes())
+            .unwrap()
+            .config;
         let files = host_files(&config, None);
         let content_of = |path: &str| {
             files

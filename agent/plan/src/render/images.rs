@@ -1,13 +1,13 @@
 //! Chooses the container image and binary for each component, and determines the etcd version.
 
 use machine_config::{
-    ComponentSource, EMBEDDED_IMAGE, EtcdRunAs, KubernetesVersion, MachineConfig,
+    ComponentSource, EMBEDDED_CONTAINER_IMAGE_NAME, EtcdRunAs, KubernetesVersion, MachineConfig,
 };
 
 use super::gates;
 
 /// The directory of the Kubernetes binaries in the OS image.
-pub const EMBEDDED_BINARIES: &str = "/usr/lib/kubernetes/bin";
+pub const EMBEDDED_KUBERNETES_BIN_DIR: &str = "/usr/lib/kubernetes/bin";
 
 /// The image tags that kubeadm pins for each Kubernetes minor version, as `(minor, etcd, coredns)`.
 /// A minor version without a row uses the previous row. etcd 3.5.0 to 3.5.2, which shipped with
@@ -34,7 +34,7 @@ const KUBEADM_IMAGE_TAGS: [(u16, &str, &str); 17] = [
 
 /// The etcd 3 minor version that an OS image is assumed to bundle if it specifies none, regardless
 /// of its Kubernetes version.
-pub const EMBEDDED_ETCD_MINOR: u16 = 7;
+pub const DEFAULT_EMBEDDED_ETCD_MINOR: u16 = 7;
 
 /// Returns the directory of this Kubernetes version's binaries, or `None` if it is the image's
 /// newest version.
@@ -43,7 +43,7 @@ pub(super) fn older_kubernetes_dir(
     config: &MachineConfig,
     version: KubernetesVersion,
 ) -> Option<String> {
-    let versions = config.image_versions()?;
+    let versions = config.running_component_versions()?;
     (version != versions.newest)
         .then(|| format!("/usr/lib/kubernetes/{}", version.to_minor_string()))
 }
@@ -52,7 +52,7 @@ pub(super) fn older_kubernetes_dir(
 /// it uses the image's newest version.
 #[must_use]
 pub fn older_etcd_dir(config: &MachineConfig) -> Option<String> {
-    let versions = config.image_versions()?;
+    let versions = config.running_component_versions()?;
     (versions.etcd != versions.newest_etcd).then(|| format!("/usr/lib/etcd/v3.{}", versions.etcd))
 }
 
@@ -86,12 +86,12 @@ pub(super) fn component_binary(
     name: &str,
     version: KubernetesVersion,
 ) -> ContainerBinary {
-    match config.component_source() {
+    match config.control_plane_image_source() {
         ComponentSource::Embedded => {
             let older = older_kubernetes_dir(config, version);
             embedded_binary(format!(
                 "{}/{name}",
-                older.as_deref().unwrap_or(EMBEDDED_BINARIES)
+                older.as_deref().unwrap_or(EMBEDDED_KUBERNETES_BIN_DIR)
             ))
         }
         ComponentSource::Registry(prefix) => registry_binary(
@@ -109,8 +109,10 @@ pub(super) fn binary_for_any_node(
     name: &str,
     version: KubernetesVersion,
 ) -> ContainerBinary {
-    match config.component_source() {
-        ComponentSource::Embedded => embedded_binary(format!("{EMBEDDED_BINARIES}/{name}")),
+    match config.control_plane_image_source() {
+        ComponentSource::Embedded => {
+            embedded_binary(format!("{EMBEDDED_KUBERNETES_BIN_DIR}/{name}"))
+        }
         ComponentSource::Registry(_) => component_binary(config, name, version),
     }
 }
@@ -156,15 +158,15 @@ pub(super) fn coredns_image(prefix: &str, version: KubernetesVersion) -> String 
 /// Returns the major and minor version of the etcd that this machine runs.
 #[must_use]
 pub fn etcd_version(config: &MachineConfig) -> (u16, u16) {
-    match (config.component_source(), config.etcd_run_as()) {
+    match (config.control_plane_image_source(), config.etcd_run_as()) {
         (ComponentSource::Registry(_), EtcdRunAs::Pod) => {
-            parse_tag_version(kubeadm_tags(config.configured_version()).1)
+            parse_tag_version(kubeadm_tags(config.configured_kubernetes_version()).1)
         }
         _ => (
             3,
             config
-                .image_versions()
-                .map_or(EMBEDDED_ETCD_MINOR, |versions| versions.etcd),
+                .running_component_versions()
+                .map_or(DEFAULT_EMBEDDED_ETCD_MINOR, |versions| versions.etcd),
         ),
     }
 }
@@ -219,7 +221,7 @@ fn kubeadm_tags(version: KubernetesVersion) -> (u16, &'static str, &'static str)
 
 fn embedded_binary(path: String) -> ContainerBinary {
     ContainerBinary {
-        image: EMBEDDED_IMAGE.to_owned(),
+        image: EMBEDDED_CONTAINER_IMAGE_NAME.to_owned(),
         path,
         pull_policy: "Never",
         from_host: true,

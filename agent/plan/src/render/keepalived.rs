@@ -15,7 +15,7 @@ const CONFIG_PATH: &str = "/etc/keepalived/keepalived.conf";
 pub const READYZ_ENV_FILE: &str = "/etc/keepalived/readyz.env";
 /// The file to which the readiness watcher writes its result, where 0 means ready. The watcher's
 /// unit creates the directory.
-pub const UNREADY_FILE: &str = "/run/machined-readyz/unready";
+pub const READYZ_RESULT_FILE: &str = "/run/machined-readyz/unready";
 
 /// How long the readiness watcher waits for an API server that does not respond, in VRRP
 /// advertisement intervals.
@@ -41,8 +41,8 @@ pub fn keepalived_files(config: &MachineConfig, facts: &HostFacts) -> Option<Vec
             interval * READYZ_TIMEOUT_INTERVALS,
         );
         vec![
-            RenderedFile::public(CONFIG_PATH, text),
-            RenderedFile::public(READYZ_ENV_FILE, readyz),
+            RenderedFile::world_readable(CONFIG_PATH, text),
+            RenderedFile::world_readable(READYZ_ENV_FILE, readyz),
         ]
     })
 }
@@ -52,7 +52,10 @@ pub(super) fn vrrp_peers(config: &MachineConfig, facts: &HostFacts) -> BTreeSet<
     let own = facts.node_ip;
     // Include the control planes that only the config lists: a machine whose Node was deleted may
     // still hold the virtual IP.
-    let all = facts.control_planes.iter().chain(config.control_planes());
+    let all = facts
+        .control_planes
+        .iter()
+        .chain(config.control_plane_addresses());
     let others = all.filter(|ip| **ip != own && ip.is_ipv4() == own.is_ipv4());
     others.copied().collect()
 }
@@ -101,7 +104,7 @@ fn config_text(
 }}
 
 track_file unready {{
-    file \"{UNREADY_FILE}\"
+    file \"{READYZ_RESULT_FILE}\"
     weight 0
     init_file 1
 }}

@@ -11,7 +11,7 @@ const BOOTSTRAP_USER: &str = "tls-bootstrap-token-user";
 
 /// Renders a kubeconfig that authenticates with a client certificate.
 #[must_use]
-pub fn kubeconfig(
+pub fn client_cert_kubeconfig(
     cluster: &str,
     server: &str,
     ca_pem: &str,
@@ -107,7 +107,7 @@ mod tests {
     #[test]
     fn kubeconfig_fields_survive_a_yaml_round_trip() {
         let key = Secret::new("key".to_owned());
-        let config = parsed(&kubeconfig(
+        let config = parsed(&client_cert_kubeconfig(
             "yes",
             "https://[fd00::1]:6443",
             "ca",

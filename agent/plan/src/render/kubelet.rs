@@ -8,10 +8,10 @@ use machine_config::{ClusterSecrets, KubernetesVersion, MachineConfig, parse_go_
 use serde_json::{Map, Value, json};
 
 use super::args::ArgsBuilder;
-use super::marks::{kubelet_may_set, registration_taints};
+use super::marks::{kubelet_may_set_label, registration_taints};
 use super::static_pods::{CIPHER_SUITES, FLEXVOLUME_DIR, is_dual_stack};
 use super::{PKI_DIR, STATIC_POD_DIR, egress, gates, join, to_yaml};
-use crate::address::choose_second_ip;
+use crate::address::choose_dual_stack_ip;
 use crate::facts::HostFacts;
 use crate::files::RenderedFile;
 
@@ -81,11 +81,11 @@ pub fn kubelet_files(
         .map(|folder| format!("KUBELET_PROGRAMS={folder}\n"))
         .unwrap_or_default();
     let mut files = vec![
-        RenderedFile::private(
+        RenderedFile::root_only(
             CONFIG_PATH,
             capacity_comments(config) + &to_yaml(&configuration),
         ),
-        RenderedFile::public(
+        RenderedFile::world_readable(
             FLAGS_PATH,
             format!("KUBELET_KUBEADM_ARGS=\"{}\"\n{older}", flags.join(" ")),
         ),
@@ -163,32 +163,32 @@ fn flags(config: &MachineConfig, facts: &HostFacts) -> Vec<String> {
     let kubelet = config.kubelet();
     let mut args = ArgsBuilder::new();
     if gates::KUBELET_RUNTIME_ENDPOINT_FLAG.applies_to(version) {
-        args.set("container-runtime-endpoint", CONTAINERD_SOCKET);
+        args.add_default("container-runtime-endpoint", CONTAINERD_SOCKET);
     }
-    args.set_if(
-        gates::KUBELET_CONTAINER_RUNTIME.applies_to(version),
+    args.add_default_if(
+        gates::KUBELET_REMOTE_RUNTIME_FLAG.applies_to(version),
         "container-runtime",
         "remote",
     );
     // The node keeps its name even if DHCP or a missing /etc/hostname changes the host's name.
-    args.set("hostname-override", config.hostname().as_str());
-    args.set("node-ip", node_ips(config, facts));
+    args.add_default("hostname-override", config.hostname().as_str());
+    args.add_default("node-ip", node_ips(config, facts));
     let labels: Vec<String> = kubelet
         .labels
         .iter()
-        .filter(|(key, _)| kubelet_may_set(key))
+        .filter(|(key, _)| kubelet_may_set_label(key))
         .map(|(key, value)| format!("{key}={value}"))
         .collect();
-    args.set_if(!labels.is_empty(), "node-labels", join(labels));
+    args.add_default_if(!labels.is_empty(), "node-labels", join(labels));
     if gates::KUBELET_POD_INFRA_IMAGE.applies_to(version) {
-        args.set(
+        args.add_default(
             "pod-infra-container-image",
             &config.containerd().sandbox_image,
         );
     }
     let taints = registration_taints(config);
-    args.set_if(!taints.is_empty(), "register-with-taints", join(taints));
-    args.finish(&kubelet.extra_args, version)
+    args.add_default_if(!taints.is_empty(), "register-with-taints", join(taints));
+    args.finish_with_user_args(&kubelet.extra_args, version)
 }
 
 fn node_ips(config: &MachineConfig, facts: &HostFacts) -> String {
@@ -201,11 +201,11 @@ fn node_ips(config: &MachineConfig, facts: &HostFacts) -> String {
             .iter()
             .any(|net: &IpNet| net.addr().is_ipv4() == v4)
     };
-    let second = choose_second_ip(config, facts).filter(|second| {
+    let second = choose_dual_stack_ip(config, facts).filter(|second| {
         second.is_ipv4() != first.is_ipv4()
             && has_pod_family(true)
             && has_pod_family(false)
-            && gates::KUBELET_TWO_NODE_IPS.applies_to(config.kubelet_version())
+            && gates::KUBELET_DUAL_STACK_NODE_IP.applies_to(config.kubelet_version())
     });
     join([Some(first), second].into_iter().flatten())
 }
@@ -265,7 +265,9 @@ mod tests {
         let bootstraps_tls = |settings: &str| {
             let settings = format!("machine:\n{settings}");
             let document = document.replacen("machine:\n", &settings, 1);
-            let config = machine_config::read(document.as_bytes()).unwrap().config;
+            let config = machine_config::parse_and_validate(document.as_bytes())
+                .unwrap()
+                .config;
             let facts = HostFacts::with_node_ip("10.0.2.15".parse().unwrap());
             let files = kubelet_files(&config, &facts, None);
             let text = files[0].content.expose();
@@ -287,7 +289,9 @@ mod tests {
             let document = document.replacen("machine:\n", &settings, 1);
             let document =
                 document.replace("kubernetesVersion: v1.20.2", "kubernetesVersion: v1.33.0");
-            let config = machine_config::read(document.as_bytes()).unwrap().config;
+            let config = machine_config::parse_and_validate(document.as_bytes())
+                .unwrap()
+                .config;
             let files = kubelet_files(
                 &config,
                 &HostFacts::with_node_ip("10.0.2.15".parse().unwrap()),

@@ -52,7 +52,7 @@ impl LeafSpec {
     /// # Errors
     ///
     /// Returns the first reason to reissue the certificate.
-    pub fn check_certificate(
+    pub fn check_identity_and_validity(
         &self,
         found: &CertificateFacts,
         ca_not_after: i64,

@@ -7,19 +7,21 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-use machine_config::{KubernetesVersion, MACHINE_GROUP, MachineConfig, Role, SubjectAltName};
+use machine_config::{
+    KubernetesVersion, MACHINE_CERT_ORGANIZATION, MachineConfig, Role, SubjectAltName,
+};
 use machine_pki::leaf::CertificateLifetime;
 use machine_pki::{CaKind, LeafCertificateSpec, TlsUsage};
 use serde::Serialize;
 
 use super::organizations as groups;
-use super::{API_SERVER_PORT, KUBERNETES_DIR, PKI_DIR, api_url, gates};
+use super::{API_SERVER_PORT, KUBERNETES_DIR, PKI_DIR, gates, kube_api_url_for_node};
 use crate::facts::HostFacts;
 
 /// The name of the API server's serving certificate.
-pub const API_SERVER_LEAF: &str = "apiserver";
+pub const API_SERVER_LEAF_NAME: &str = "apiserver";
 /// The name of the serving certificate of a control plane's kubelet.
-pub const KUBELET_SERVING_LEAF: &str = "kubelet-server";
+pub const KUBELET_SERVING_LEAF_NAME: &str = "kubelet-server";
 /// The name of the API server's client certificate for etcd.
 const API_SERVER_ETCD_LEAF: &str = "apiserver-etcd-client";
 
@@ -102,7 +104,7 @@ fn kubelet_serving_leaf(config: &MachineConfig, facts: &HostFacts) -> Option<Lea
     let mut names = SanBuilder::new([node], &facts.addresses);
     names.ips.insert(facts.node_ip);
     Some(LeafSpec {
-        name: KUBELET_SERVING_LEAF,
+        name: KUBELET_SERVING_LEAF_NAME,
         authority: CaKind::Kubernetes,
         request: names.into_request(node, Vec::new(), TlsUsage::Server),
         place: LeafLocation::Pair {
@@ -116,7 +118,7 @@ fn kubelet_serving_leaf(config: &MachineConfig, facts: &HostFacts) -> Option<Lea
 /// 1.29 this is `super-admin.conf`, because the group of `admin.conf` first needs a role binding
 /// from an authorized user.
 #[must_use]
-pub fn cluster_admin_kubeconfig(version: KubernetesVersion) -> String {
+pub fn super_admin_kubeconfig_path(version: KubernetesVersion) -> String {
     let name = if gates::CLUSTER_ADMINS_GROUP.applies_to(version) {
         "super-admin"
     } else {
@@ -129,15 +131,15 @@ pub fn cluster_admin_kubeconfig(version: KubernetesVersion) -> String {
 /// in memory. On a control plane it also covers the cluster endpoint, where workers request
 /// certificates.
 #[must_use]
-pub fn machine_api_leaf(config: &MachineConfig, addresses: &[IpAddr]) -> LeafCertificateSpec {
+pub fn machine_api_leaf_spec(config: &MachineConfig, addresses: &[IpAddr]) -> LeafCertificateSpec {
     let mut names = SanBuilder::new([config.hostname().as_str()], addresses);
     names.add_loopback();
-    names.add(config.cert_sans());
+    names.add(config.machine_api_cert_sans());
     if config.role().is_control_plane() {
         names.add_endpoint(config);
         names.ips.extend(config.virtual_ips());
     }
-    let groups = vec![MACHINE_GROUP.to_owned()];
+    let groups = vec![MACHINE_CERT_ORGANIZATION.to_owned()];
     let request = names.into_request(config.hostname().as_str(), groups, TlsUsage::Both);
     LeafCertificateSpec {
         lifetime: CertificateLifetime::MACHINE_API,
@@ -148,8 +150,12 @@ pub fn machine_api_leaf(config: &MachineConfig, addresses: &[IpAddr]) -> LeafCer
 /// Returns the request for a kubelet's client certificate. The node authorizer identifies the
 /// kubelet by the user name and group in it.
 #[must_use]
-pub fn kubelet_leaf(node: &str, version: KubernetesVersion) -> LeafCertificateSpec {
-    client_request(&node_user(node), groups::NODES, version)
+pub fn kubelet_client_leaf_spec(node: &str, version: KubernetesVersion) -> LeafCertificateSpec {
+    client_request(
+        &node_user(node),
+        groups::KUBELET_CLIENT_CERT_GROUPS,
+        version,
+    )
 }
 
 /// Returns the Kubernetes user name of a node's kubelet, as it appears in the client certificate.
@@ -160,7 +166,7 @@ pub fn node_user(node: &str) -> String {
 
 fn pem_pair_leaves(config: &MachineConfig, facts: &HostFacts) -> Vec<LeafSpec> {
     use CaKind::{Etcd, FrontProxy, Kubernetes};
-    let version = *config.kubernetes_version();
+    let version = *config.effective_kubernetes_version();
     let node = config.hostname().as_str();
     let client = |common_name: &str, groups| client_request(common_name, groups, version);
     let etcd = |extra: &[SubjectAltName]| {
@@ -174,7 +180,7 @@ fn pem_pair_leaves(config: &MachineConfig, facts: &HostFacts) -> Vec<LeafSpec> {
     };
     [
         (
-            API_SERVER_LEAF,
+            API_SERVER_LEAF_NAME,
             Kubernetes,
             api_server_request(config, facts),
         ),
@@ -183,7 +189,7 @@ fn pem_pair_leaves(config: &MachineConfig, facts: &HostFacts) -> Vec<LeafSpec> {
             Kubernetes,
             client(
                 "kube-apiserver-kubelet-client",
-                groups::API_SERVER_KUBELET_CLIENT,
+                groups::API_SERVER_KUBELET_CERT_GROUPS,
             ),
         ),
         (
@@ -196,19 +202,25 @@ fn pem_pair_leaves(config: &MachineConfig, facts: &HostFacts) -> Vec<LeafSpec> {
         (
             "etcd/healthcheck-client",
             Etcd,
-            client("kube-etcd-healthcheck-client", groups::ETCD_CLIENT),
+            client(
+                "kube-etcd-healthcheck-client",
+                groups::ETCD_CLIENT_CERT_GROUPS,
+            ),
         ),
         (
             API_SERVER_ETCD_LEAF,
             Etcd,
-            client("kube-apiserver-etcd-client", groups::ETCD_CLIENT),
+            client(
+                "kube-apiserver-etcd-client",
+                groups::ETCD_CLIENT_CERT_GROUPS,
+            ),
         ),
     ]
     .into_iter()
     .filter(|(name, authority, _)| match (config.role(), *authority) {
         (Role::Etcd, _) => name.starts_with("etcd/"),
         // The operator of an external etcd supplies the client certificate.
-        (_, Etcd) if config.external_etcd().is_some() => false,
+        (_, Etcd) if config.external_etcd_endpoints().is_some() => false,
         (_, Etcd) => config.has_etcd_member() || *name == API_SERVER_ETCD_LEAF,
         _ => true,
     })
@@ -255,12 +267,12 @@ fn api_server_request(config: &MachineConfig, facts: &HostFacts) -> LeafCertific
 /// not ready.
 #[must_use]
 pub fn kubelet_uses_local_api(config: &MachineConfig) -> bool {
-    gates::KUBELET_LOCAL_API_SERVER.applies_to(*config.kubernetes_version())
+    gates::KUBELET_LOCAL_API_SERVER.applies_to(*config.effective_kubernetes_version())
         && !config.has_node_load_balancer()
 }
 
 fn kubeconfig_leaves(config: &MachineConfig, facts: &HostFacts) -> Vec<LeafSpec> {
-    let version = *config.kubernetes_version();
+    let version = *config.effective_kubernetes_version();
     let endpoint_url = config.control_plane_endpoint().url();
     // The controller manager and the scheduler use the local API server, which has their own
     // version.
@@ -269,20 +281,20 @@ fn kubeconfig_leaves(config: &MachineConfig, facts: &HostFacts) -> Vec<LeafSpec>
     let kubelet_server = if kubelet_uses_local_api(config) {
         local.clone()
     } else {
-        api_url(config)
+        kube_api_url_for_node(config)
     };
     let node = node_user(config.hostname().as_str());
     let mut table = vec![
         (
             "admin.conf",
             "kubernetes-admin",
-            groups::ADMIN,
+            groups::ADMIN_CERT_GROUPS,
             &endpoint_url,
         ),
         (
             "kubelet.conf",
             node.as_str(),
-            groups::NODES,
+            groups::KUBELET_CLIENT_CERT_GROUPS,
             &kubelet_server,
         ),
         (
@@ -304,7 +316,12 @@ fn kubeconfig_leaves(config: &MachineConfig, facts: &HostFacts) -> Vec<LeafSpec>
         let user = "kubernetes-super-admin";
         table.insert(
             1,
-            ("super-admin.conf", user, groups::SUPER_ADMIN, &endpoint_url),
+            (
+                "super-admin.conf",
+                user,
+                groups::SUPER_ADMIN_CERT_GROUPS,
+                &endpoint_url,
+            ),
         );
     }
     table
@@ -330,7 +347,7 @@ fn client_request(
 ) -> LeafCertificateSpec {
     SanBuilder::default().into_request(
         common_name,
-        groups::for_version(table, version),
+        groups::cert_groups_for_version(table, version),
         TlsUsage::Client,
     )
 }

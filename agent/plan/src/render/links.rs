@@ -2,7 +2,7 @@
 
 use machine_config::{Interface, InterfaceSelector, NetworkSettings, VirtualLink};
 
-use super::network::{line, section};
+use super::network::{push_key_value, push_section_header};
 use crate::files::RenderedFile;
 
 /// The parts of a `.netdev` file's path before and after the interface name.
@@ -33,7 +33,7 @@ pub(super) fn virtual_interface_files(network: &NetworkSettings) -> Vec<Rendered
             continue;
         };
         let path = NETDEV_PATH_PARTS.join(name);
-        files.push(RenderedFile::public(path, netdev_text(name, kind)));
+        files.push(RenderedFile::world_readable(path, netdev_text(name, kind)));
         let has_own_entry = |selector: &InterfaceSelector| {
             network
                 .interfaces
@@ -41,12 +41,12 @@ pub(super) fn virtual_interface_files(network: &NetworkSettings) -> Vec<Rendered
                 .any(|other| other.selector == *selector)
         };
         let nics = kind
-            .members()
+            .member_interfaces()
             .iter()
             .filter(|member| !has_own_entry(member));
         for (index, nic) in nics.enumerate() {
             let path = format!("/etc/systemd/network/09-machined-{name}@{index}.network");
-            files.push(RenderedFile::public(
+            files.push(RenderedFile::world_readable(
                 path,
                 member_network_text(nic, kind, name, interface.mtu),
             ));
@@ -67,7 +67,7 @@ pub(super) fn upper_device_settings<'a>(
     all.filter_map(|(kind, name)| match kind {
         VirtualLink::Vlan { link, .. } => (*link == interface.selector).then_some(("VLAN", name)),
         kind => {
-            let is_member = kind.members().contains(&interface.selector);
+            let is_member = kind.member_interfaces().contains(&interface.selector);
             is_member.then_some((networkd_kind(kind), name))
         }
     })
@@ -85,35 +85,35 @@ const fn networkd_kind(kind: &VirtualLink) -> &'static str {
 
 fn netdev_text(name: &str, kind: &VirtualLink) -> String {
     let mut text = String::from("[NetDev]\n");
-    line(&mut text, "Name", name);
-    line(&mut text, "Kind", networkd_kind(kind).to_ascii_lowercase());
+    push_key_value(&mut text, "Name", name);
+    push_key_value(&mut text, "Kind", networkd_kind(kind).to_ascii_lowercase());
     // Otherwise networkd derives a MAC address from the interface name and the machine ID, and DHCP
     // assigns a different IP address than it gives to the NIC.
-    if let Some(InterfaceSelector::HardwareAddress(address)) = kind.members().first()
+    if let Some(InterfaceSelector::HardwareAddress(address)) = kind.member_interfaces().first()
         && !matches!(kind, VirtualLink::Vrf { .. })
     {
-        line(&mut text, "MACAddress", address);
+        push_key_value(&mut text, "MACAddress", address);
     }
     match kind {
         VirtualLink::Bond(bond) => {
-            section(&mut text, "Bond");
-            line(&mut text, "Mode", bond.mode);
+            push_section_header(&mut text, "Bond");
+            push_key_value(&mut text, "Mode", bond.mode);
             // Without link monitoring, a NIC that has lost its link stays in use.
-            line(&mut text, "MIIMonitorSec", "100ms");
+            push_key_value(&mut text, "MIIMonitorSec", "100ms");
             if let Some(policy) = bond.hash_policy {
-                line(&mut text, "TransmitHashPolicy", policy);
+                push_key_value(&mut text, "TransmitHashPolicy", policy);
             }
             if let Some(rate) = bond.lacp_rate {
-                line(&mut text, "LACPTransmitRate", rate);
+                push_key_value(&mut text, "LACPTransmitRate", rate);
             }
         }
         VirtualLink::Vlan { id, .. } => {
-            section(&mut text, "VLAN");
-            line(&mut text, "Id", id);
+            push_section_header(&mut text, "VLAN");
+            push_key_value(&mut text, "Id", id);
         }
         VirtualLink::Vrf { table, .. } => {
-            section(&mut text, "VRF");
-            line(&mut text, "Table", table);
+            push_section_header(&mut text, "VRF");
+            push_key_value(&mut text, "Table", table);
         }
         VirtualLink::Bridge(_) => {}
     }
@@ -130,19 +130,19 @@ fn member_network_text(
 ) -> String {
     let mut text = String::from("[Match]\n");
     match nic {
-        InterfaceSelector::Name(name) => line(&mut text, "Name", name),
+        InterfaceSelector::Name(name) => push_key_value(&mut text, "Name", name),
         InterfaceSelector::HardwareAddress(address) => {
-            line(&mut text, "PermanentMACAddress", address);
+            push_key_value(&mut text, "PermanentMACAddress", address);
         }
-        InterfaceSelector::Driver(driver) => line(&mut text, "Driver", driver),
+        InterfaceSelector::Driver(driver) => push_key_value(&mut text, "Driver", driver),
     }
-    line(&mut text, "Type", "ether");
+    push_key_value(&mut text, "Type", "ether");
     if let Some(mtu) = mtu {
-        section(&mut text, "Link");
-        line(&mut text, "MTUBytes", mtu);
+        push_section_header(&mut text, "Link");
+        push_key_value(&mut text, "MTUBytes", mtu);
     }
-    section(&mut text, "Network");
-    line(&mut text, networkd_kind(kind), name);
-    line(&mut text, "LinkLocalAddressing", "no");
+    push_section_header(&mut text, "Network");
+    push_key_value(&mut text, networkd_kind(kind), name);
+    push_key_value(&mut text, "LinkLocalAddressing", "no");
     text
 }

@@ -78,7 +78,7 @@ impl From<NodePatch> for SerializedNodeChange {
 
 /// The annotation that lists the labels, annotations and taints that came from the machine config.
 /// Only these are removed when the config no longer has them.
-pub const FROM_CONFIG_ANNOTATION: &str = "machined/from-config";
+pub const MANAGED_KEYS_ANNOTATION: &str = "machined/from-config";
 
 /// The value of [`MANAGED_KEYS_ANNOTATION`]: the keys of the node metadata that came from the
 /// machine config.
@@ -101,7 +101,7 @@ impl ConfigManagedKeys {
     /// lists.
     #[must_use]
     pub fn from_annotations(annotations: &BTreeMap<String, String>) -> Self {
-        let annotation = annotations.get(FROM_CONFIG_ANNOTATION);
+        let annotation = annotations.get(MANAGED_KEYS_ANNOTATION);
         annotation
             .and_then(|text| serde_json::from_str(text).ok())
             .unwrap_or_default()
@@ -121,8 +121,8 @@ const EXCLUDE_FROM_LB_LABEL: &str = "node.kubernetes.io/exclude-from-external-lo
 /// Returns the node's labels, annotations and taints: those that kubeadm sets for this role and
 /// Kubernetes version, plus the user's.
 #[must_use]
-pub fn node_metadata(config: &MachineConfig) -> NodeMetadata {
-    let version = *config.kubernetes_version();
+pub fn desired_node_metadata(config: &MachineConfig) -> NodeMetadata {
+    let version = *config.effective_kubernetes_version();
     let mut labels = BTreeMap::new();
     if config.role().is_control_plane() {
         labels.insert(CONTROL_PLANE_ROLE.to_owned(), String::new());
@@ -165,7 +165,7 @@ pub fn node_metadata(config: &MachineConfig) -> NodeMetadata {
     if managed != ConfigManagedKeys::default()
         && let Ok(text) = serde_json::to_string(&managed)
     {
-        annotations.insert(FROM_CONFIG_ANNOTATION.to_owned(), text);
+        annotations.insert(MANAGED_KEYS_ANNOTATION.to_owned(), text);
     }
     let taints = permanent_taints(config);
     let has_taint = |key: &&str| taints.iter().any(|taint| taint.key == *key);
@@ -188,7 +188,7 @@ pub fn node_metadata(config: &MachineConfig) -> NodeMetadata {
 /// Returns the node's permanent taints. The node registers with them, so that no pod is scheduled
 /// on a control plane before it is tainted.
 pub(super) fn permanent_taints(config: &MachineConfig) -> Vec<Taint> {
-    let version = *config.kubernetes_version();
+    let version = *config.effective_kubernetes_version();
     let mut taints = config.kubelet().taints.clone();
     if !config.role().is_control_plane() || config.allow_scheduling_on_control_planes() {
         return taints;
@@ -207,7 +207,7 @@ pub(super) fn permanent_taints(config: &MachineConfig) -> Vec<Taint> {
 
 /// The taint that keeps workloads off a new node until its CoreDNS responds. kubelet registers the
 /// node with it, and the agent removes it.
-pub const DNS_NOT_READY: &str = "machined/dns-not-ready";
+pub const DNS_NOT_READY_TAINT: &str = "machined/dns-not-ready";
 
 /// Returns the taints with which a node registers. A schedulable control plane also gets
 /// [`DNS_NOT_READY_TAINT`]: a cluster's first node receives pods as soon as it is Ready, before DNS
@@ -218,12 +218,12 @@ pub(super) fn registration_taints(config: &MachineConfig) -> Vec<Taint> {
     // bundled CoreDNS with the built-in network.
     if config.role().is_control_plane()
         && config.allow_scheduling_on_control_planes()
-        && config.has_dns()
-        && *config.component_source() == ComponentSource::Embedded
+        && config.installs_coredns()
+        && *config.control_plane_image_source() == ComponentSource::Embedded
         && config.network_addon().is_built_in()
     {
         taints.push(Taint {
-            key: DNS_NOT_READY.to_owned(),
+            key: DNS_NOT_READY_TAINT.to_owned(),
             value: String::new(),
             effect: TaintEffect::NoSchedule,
         });
@@ -270,7 +270,7 @@ const KUBELET_ALLOWED_LABELS: [&str; 10] = [
 ];
 
 /// Whether the kubelet may register its node with this label.
-pub(super) fn kubelet_may_set(label: &str) -> bool {
+pub(super) fn kubelet_may_set_label(label: &str) -> bool {
     let Some((domain, _)) = label.split_once('/') else {
         return true;
     };
@@ -300,16 +300,16 @@ mod tests {
             "node.kubernetes.io/kind",
             "mykubernetes.io/x",
         ] {
-            assert!(kubelet_may_set(allowed), "{allowed}");
+            assert!(kubelet_may_set_label(allowed), "{allowed}");
         }
-        assert!(kubelet_may_set("topology.kubernetes.io/zone"));
+        assert!(kubelet_may_set_label("topology.kubernetes.io/zone"));
         for refused in [
             CONTROL_PLANE_ROLE,
             LEGACY_MASTER_ROLE,
             "node-restriction.kubernetes.io/x",
             "x.k8s.io/y",
         ] {
-            assert!(!kubelet_may_set(refused), "{refused}");
+            assert!(!kubelet_may_set_label(refused), "{refused}");
         }
     }
 }

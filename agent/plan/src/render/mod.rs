@@ -39,52 +39,57 @@ mod yaml;
 
 use std::fmt::Display;
 
-pub use ca::{BOOTSTRAP_KUBECONFIG, ca_files};
+pub use ca::{BOOTSTRAP_KUBECONFIG_PATH, ca_files};
 pub use cni::cni_config;
 pub(crate) use cni::with_chained_plugins;
 pub use containerd::HOSTS_MARKER;
 pub(crate) use containerd::REGISTRY_HOSTS_DIR;
 pub use containerd::containerd_files;
 pub use dns::dns_forward_file;
-pub use egress::proxy_for;
+pub use egress::proxy_url_for;
 pub(crate) use egress::{TRUSTED_CAS_FILE, trusted_cas_file};
-pub use encryption::{ENCRYPTED_SECRET_PREFIX, encryption_config};
+pub use encryption::{ENCRYPTED_ETCD_VALUE_PREFIX, encryption_config};
 pub use etcd::{
-    ETCD_CLIENT_PORT, ETCD_DATA_DIR, ETCD_ENV_FILE, EtcdStartMode, etcd_peer_url, etcd_start_file,
-    remote_etcd_endpoints,
+    ETCD_CLIENT_PORT, ETCD_DATA_DIR, ETCD_ENV_FILE, EtcdStartMode, etcd_manifest_or_env_file,
+    etcd_peer_url, remote_etcd_endpoints,
 };
 pub use firewall::{MACHINE_API_PORT, firewall_rules, releasing_vip_set_name};
-pub use haproxy::{LOAD_BALANCER_PORT, api_url, haproxy_files};
+pub use haproxy::{LOAD_BALANCER_PORT, haproxy_files, kube_api_url_for_node};
 pub(crate) use hardware::{ISCSI_INITIATOR_FILE, UDEV_RULES_FILE};
-pub use hardware::{KERNEL_CMDLINE_FILE, SWAP_SIZE_FILE, WATCHDOG_FILE, kernel_cmdline_file};
+pub use hardware::{
+    KERNEL_CMDLINE_FILE, SWAP_SIZE_FILE, WATCHDOG_DROP_IN_FILE, kernel_cmdline_file,
+};
 pub use host::host_files;
 pub(crate) use host::host_files_with_network;
-pub(crate) use host::{MODULE_PARAMETERS_FILE, module_names, sysctl_names};
+pub(crate) use host::{MODULE_PARAMETERS_FILE, kernel_modules_to_load, sysctl_names};
 pub use images::{
-    EMBEDDED_BINARIES, EMBEDDED_ETCD_MINOR, etcd_path_env_line, etcd_version, older_etcd_dir,
+    DEFAULT_EMBEDDED_ETCD_MINOR, EMBEDDED_KUBERNETES_BIN_DIR, etcd_path_env_line, etcd_version,
+    older_etcd_dir,
 };
-pub use keepalived::{READYZ_ENV_FILE, UNREADY_FILE, keepalived_files};
-pub use kubeconfig::{bootstrap_kubeconfig, kubeconfig};
+pub use keepalived::{READYZ_ENV_FILE, READYZ_RESULT_FILE, keepalived_files};
+pub use kubeconfig::{bootstrap_kubeconfig, client_cert_kubeconfig};
 pub use kubelet::kubelet_files;
 pub use leaf_check::ReissueReason;
 pub use leaves::{
-    API_SERVER_LEAF, KUBELET_SERVING_LEAF, LeafLocation, LeafSpec, cluster_admin_kubeconfig,
-    kubelet_leaf, kubelet_uses_local_api, leaf_specs, machine_api_leaf, node_user,
+    API_SERVER_LEAF_NAME, KUBELET_SERVING_LEAF_NAME, LeafLocation, LeafSpec,
+    kubelet_client_leaf_spec, kubelet_uses_local_api, leaf_specs, machine_api_leaf_spec, node_user,
+    super_admin_kubeconfig_path,
 };
 pub use marks::{
-    ConfigManagedKeys, DNS_NOT_READY, FROM_CONFIG_ANNOTATION, NodeMetadata, NodePatch,
-    REMOVE_WORKER_ROLE, WORKER_ROLE_ANNOTATION, node_metadata,
+    ConfigManagedKeys, DNS_NOT_READY_TAINT, MANAGED_KEYS_ANNOTATION, NodeMetadata, NodePatch,
+    REMOVE_WORKER_ROLE, WORKER_ROLE_ANNOTATION, desired_node_metadata,
 };
 pub use network::network_files;
 pub(crate) use objects::rfc3339;
 pub use objects::{
-    AppliedDigests, ApplyDecision, BootstrapToken, ClusterOwnedObject, DroppedObject,
-    EarlierConfig, IF_CHANGED_ANNOTATION, IF_CHANGED_KEEP, InvalidTokenError, ManifestError,
-    TOKEN_LIFETIME, TOKEN_SECRET_TYPE, TOKEN_USAGES, cluster_objects, cluster_owned_objects,
-    decide_apply, dropped_objects, find_manifest_path, is_token_id, join_command, object_key,
-    token_secret_name, unwanted_objects, user_objects,
+    AppliedDigests, ApplyDecision, BOOTSTRAP_TOKEN_LIFETIME, BootstrapToken,
+    CONFLICT_POLICY_ANNOTATION, CONFLICT_POLICY_KEEP_EDITS, EarlierConfig, InvalidTokenError,
+    ManifestError, ObjectRemovedFromConfig, TOKEN_SECRET_TYPE, TOKEN_USAGES, UserEditableObject,
+    decide_apply, find_manifest_config_key, is_token_id, kubeadm_cluster_objects,
+    kubeadm_join_command, object_key, objects_removed_from_config, parse_user_manifests,
+    token_secret_name, unwanted_addon_objects, user_editable_objects,
 };
-pub use pod::{STATIC_POD_DIR, with_salted_uid};
+pub use pod::{STATIC_POD_DIR, with_new_uid_to_force_restart};
 pub use pod_cidrs::{next_pod_cidrs, uses_default_leader_lease};
 pub use program_files::render_component_files;
 pub use static_pods::{LEADER_ELECTED_COMPONENTS, render_static_pods};

@@ -18,17 +18,17 @@ pub fn network_files(network: &NetworkSettings) -> Vec<RenderedFile> {
             Some(name) => format!("/etc/systemd/network/09-machined-{name}.network"),
             None => format!("/etc/systemd/network/10-machined-{index:02}.network"),
         };
-        files.push(RenderedFile::public(
+        files.push(RenderedFile::world_readable(
             path,
             interface_file(interface, network),
         ));
     }
     let mut resolve = String::new();
     if !network.nameservers.is_empty() {
-        line(&mut resolve, "DNS", join_with_spaces(&network.nameservers));
+        push_key_value(&mut resolve, "DNS", join_with_spaces(&network.nameservers));
     }
     if !network.search_domains.is_empty() {
-        line(
+        push_key_value(
             &mut resolve,
             "Domains",
             join_with_spaces(&network.search_domains),
@@ -36,12 +36,15 @@ pub fn network_files(network: &NetworkSettings) -> Vec<RenderedFile> {
     }
     if !resolve.is_empty() {
         let path = "/etc/systemd/resolved.conf.d/90-machined.conf";
-        files.push(RenderedFile::public(path, format!("[Resolve]\n{resolve}")));
+        files.push(RenderedFile::world_readable(
+            path,
+            format!("[Resolve]\n{resolve}"),
+        ));
     }
     if !network.time_servers.is_empty() {
         let servers = join_with_spaces(&network.time_servers);
         let path = "/etc/systemd/timesyncd.conf.d/90-machined.conf";
-        files.push(RenderedFile::public(
+        files.push(RenderedFile::world_readable(
             path,
             format!("[Time]\nNTP={servers}\n"),
         ));
@@ -57,20 +60,20 @@ fn interface_file(interface: &Interface, network: &NetworkSettings) -> String {
     let mut text = String::from("[Match]\n");
     // Bridges and VLANs on top of a NIC may share its MAC address, so match only the physical NIC.
     match &interface.selector {
-        InterfaceSelector::Name(name) => line(&mut text, "Name", name),
+        InterfaceSelector::Name(name) => push_key_value(&mut text, "Name", name),
         InterfaceSelector::HardwareAddress(address) => {
-            line(&mut text, "MACAddress", address);
-            line(&mut text, "Type", "ether");
-            line(&mut text, "Kind", "!*");
+            push_key_value(&mut text, "MACAddress", address);
+            push_key_value(&mut text, "Type", "ether");
+            push_key_value(&mut text, "Kind", "!*");
         }
-        InterfaceSelector::Driver(driver) => line(&mut text, "Driver", driver),
+        InterfaceSelector::Driver(driver) => push_key_value(&mut text, "Driver", driver),
     }
     let uses_dhcpv6 = interface.dhcp && interface.dhcp_ipv6;
     if let Some(mtu) = interface.mtu {
-        section(&mut text, "Link");
-        line(&mut text, "MTUBytes", mtu);
+        push_section_header(&mut text, "Link");
+        push_key_value(&mut text, "MTUBytes", mtu);
     }
-    section(&mut text, "Network");
+    push_section_header(&mut text, "Network");
     let dhcp_mode = if interface.dhcp && !uses_dhcpv6 {
         "ipv4"
     } else if uses_dhcpv6 && !interface.dhcp_ipv4 {
@@ -78,31 +81,31 @@ fn interface_file(interface: &Interface, network: &NetworkSettings) -> String {
     } else {
         yes_no(interface.dhcp)
     };
-    line(&mut text, "DHCP", dhcp_mode);
+    push_key_value(&mut text, "DHCP", dhcp_mode);
     // When the file changes, keep what other programs added to the interface, such as the virtual
     // IP and the next hops of routing daemons.
-    line(&mut text, "KeepConfiguration", "static");
+    push_key_value(&mut text, "KeepConfiguration", "static");
     let (upper_devices, addresses) = (
         links::upper_device_settings(interface, network),
         &interface.addresses,
     );
     if !interface.dhcp && addresses.is_empty() {
         // The interface only carries other interfaces, so it needs no address.
-        line(&mut text, "LinkLocalAddressing", "no");
+        push_key_value(&mut text, "LinkLocalAddressing", "no");
     }
     for (key, name) in upper_devices {
-        line(&mut text, key, name);
+        push_key_value(&mut text, key, name);
     }
     if interface.dhcp && !uses_dhcpv6 {
-        line(&mut text, "IPv6AcceptRA", "no");
+        push_key_value(&mut text, "IPv6AcceptRA", "no");
     }
     if uses_dhcpv6 {
         // With forwarding enabled, networkd acts as a router and would ignore router
         // advertisements.
-        line(&mut text, "IPv6AcceptRA", "yes");
+        push_key_value(&mut text, "IPv6AcceptRA", "yes");
     }
     for address in &interface.addresses {
-        line(&mut text, "Address", address);
+        push_key_value(&mut text, "Address", address);
     }
     if interface.dhcp {
         // DNS and NTP servers in the config replace those from DHCP, and the hostname always comes
@@ -110,62 +113,62 @@ fn interface_file(interface: &Interface, network: &NetworkSettings) -> String {
         // every boot or be the same on all boards of a model. Leases are not released at a reboot,
         // because other machines depend on the node's address.
         let dns = yes_no(network.nameservers.is_empty());
-        section(&mut text, "DHCPv4");
-        line(&mut text, "ClientIdentifier", "mac");
-        line(&mut text, "SendRelease", "no");
+        push_section_header(&mut text, "DHCPv4");
+        push_key_value(&mut text, "ClientIdentifier", "mac");
+        push_key_value(&mut text, "SendRelease", "no");
         if interface.mtu.is_none() {
             // Use the MTU from DHCP, because overlay and cloud networks often have a smaller MTU
             // than the NIC.
-            line(&mut text, "UseMTU", "yes");
+            push_key_value(&mut text, "UseMTU", "yes");
         }
-        line(&mut text, "UseDNS", dns);
-        line(&mut text, "UseHostname", "no");
-        line(&mut text, "UseNTP", yes_no(network.time_servers.is_empty()));
+        push_key_value(&mut text, "UseDNS", dns);
+        push_key_value(&mut text, "UseHostname", "no");
+        push_key_value(&mut text, "UseNTP", yes_no(network.time_servers.is_empty()));
         if let Some(metric) = interface.dhcp_metric {
-            line(&mut text, "RouteMetric", metric);
+            push_key_value(&mut text, "RouteMetric", metric);
         }
     }
     if uses_dhcpv6 {
         let dns = yes_no(network.nameservers.is_empty());
-        section(&mut text, "DHCPv6");
-        line(&mut text, "DUIDType", "link-layer");
-        line(&mut text, "SendRelease", "no");
-        line(&mut text, "UseDNS", dns);
-        line(&mut text, "UseHostname", "no");
-        line(&mut text, "UseNTP", yes_no(network.time_servers.is_empty()));
-        section(&mut text, "IPv6AcceptRA");
-        line(&mut text, "UseDNS", dns);
+        push_section_header(&mut text, "DHCPv6");
+        push_key_value(&mut text, "DUIDType", "link-layer");
+        push_key_value(&mut text, "SendRelease", "no");
+        push_key_value(&mut text, "UseDNS", dns);
+        push_key_value(&mut text, "UseHostname", "no");
+        push_key_value(&mut text, "UseNTP", yes_no(network.time_servers.is_empty()));
+        push_section_header(&mut text, "IPv6AcceptRA");
+        push_key_value(&mut text, "UseDNS", dns);
         if let Some(metric) = interface.dhcp_metric {
-            line(&mut text, "RouteMetric", metric);
+            push_key_value(&mut text, "RouteMetric", metric);
         }
     }
     for route in &interface.routes {
-        section(&mut text, "Route");
-        line(&mut text, "Destination", route.to);
+        push_section_header(&mut text, "Route");
+        push_key_value(&mut text, "Destination", route.to);
         match route.via {
-            Some(gateway) => line(&mut text, "Gateway", gateway),
-            None => line(&mut text, "Scope", "link"),
+            Some(gateway) => push_key_value(&mut text, "Gateway", gateway),
+            None => push_key_value(&mut text, "Scope", "link"),
         }
         if route.on_link {
-            line(&mut text, "GatewayOnLink", "yes");
+            push_key_value(&mut text, "GatewayOnLink", "yes");
         }
         if let Some(metric) = route.metric {
-            line(&mut text, "Metric", metric);
+            push_key_value(&mut text, "Metric", metric);
         }
         if let Some(table) = route.table {
-            line(&mut text, "Table", table);
+            push_key_value(&mut text, "Table", table);
         }
     }
     for rule in &interface.rules {
-        section(&mut text, "RoutingPolicyRule");
+        push_section_header(&mut text, "RoutingPolicyRule");
         for (key, range) in [("From", rule.from), ("To", rule.to)] {
             if let Some(range) = range {
-                line(&mut text, key, range);
+                push_key_value(&mut text, key, range);
             }
         }
-        line(&mut text, "Table", rule.table);
+        push_key_value(&mut text, "Table", rule.table);
         if let Some(priority) = rule.priority {
-            line(&mut text, "Priority", priority);
+            push_key_value(&mut text, "Priority", priority);
         }
     }
     text
@@ -175,11 +178,11 @@ fn yes_no(yes: bool) -> &'static str {
     if yes { "yes" } else { "no" }
 }
 
-pub(super) fn section(text: &mut String, name: &str) {
+pub(super) fn push_section_header(text: &mut String, name: &str) {
     let _infallible = write!(text, "\n[{name}]\n");
 }
 
-pub(super) fn line(text: &mut String, key: &str, value: impl std::fmt::Display) {
+pub(super) fn push_key_value(text: &mut String, key: &str, value: impl std::fmt::Display) {
     let _infallible = writeln!(text, "{key}={value}");
 }
 
@@ -192,8 +195,9 @@ mod tests {
     #[test]
     fn cloud_init_seed_with_static_ipv4_and_slaac_disables_dhcpv4() {
         let seed = "version: 1\nconfig: [{type: physical, name: eth0, subnets: [{type: static, address: 192.0.2.11/24}, {type: ipv6_slaac}]}]";
-        let files =
-            super::network_files(&machine_config::read_seed_network(seed.as_bytes()).unwrap());
+        let files = super::network_files(
+            &machine_config::parse_cloud_init_network_config(seed.as_bytes()).unwrap(),
+        );
         let lines: Vec<_> = files[0].content.expose().lines().collect();
         for line in ["DHCP=ipv6", "IPv6AcceptRA=yes", "Address=192.0.2.11/24"] {
             assert!(lines.contains(&line), "{line} is not in {lines:?}");
@@ -205,7 +209,9 @@ mod tests {
         let text = "apiVersion: machined/v1\nkind: MachineConfig\n\
             machine: {role: worker, hostname: w1, network: {interfaces: [{name: eth0, dhcp: true}]}}\n\
             cluster: {name: demo, id: 0123456789abcdef, controlPlaneEndpoint: 192.0.2.10, kubernetesVersion: v1.37.0}\n";
-        let config = machine_config::read(text.as_bytes()).unwrap().config;
+        let config = machine_config::parse_and_validate(text.as_bytes())
+            .unwrap()
+            .config;
         let files = super::network_files(config.network());
         let below_match = |text: &str| {
             let lines = text.lines().skip_while(|line| *line != "[Network]");

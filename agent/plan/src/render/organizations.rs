@@ -15,10 +15,10 @@ const CLUSTER_ADMINS: Option<&str> = Some("kubeadm:cluster-admins");
 type GroupsByVersion = [(u16, u16, Option<&'static str>)];
 
 /// The group of the certificate in `admin.conf`.
-pub(super) const ADMIN: &GroupsByVersion = &[(0, 0, MASTERS), (29, 0, CLUSTER_ADMINS)];
+pub(super) const ADMIN_CERT_GROUPS: &GroupsByVersion = &[(0, 0, MASTERS), (29, 0, CLUSTER_ADMINS)];
 /// The group of the API server's client certificate for kubelets. Without a group, its permissions
 /// come from a binding to its user name, which `kubeadm_cluster_objects` creates for every version.
-pub(super) const API_SERVER_KUBELET_CLIENT: &GroupsByVersion = &[
+pub(super) const API_SERVER_KUBELET_CERT_GROUPS: &GroupsByVersion = &[
     (0, 0, MASTERS),
     (29, 0, CLUSTER_ADMINS),
     (33, 12, None),
@@ -30,16 +30,19 @@ pub(super) const API_SERVER_KUBELET_CLIENT: &GroupsByVersion = &[
     (36, 1, None),
 ];
 /// The group of etcd client certificates. etcd itself ignores groups.
-pub(super) const ETCD_CLIENT: &GroupsByVersion = &[(0, 0, MASTERS), (29, 0, None)];
+pub(super) const ETCD_CLIENT_CERT_GROUPS: &GroupsByVersion = &[(0, 0, MASTERS), (29, 0, None)];
 /// The group of the certificate in `super-admin.conf`.
-pub(super) const SUPER_ADMIN: &GroupsByVersion = &[(0, 0, MASTERS)];
+pub(super) const SUPER_ADMIN_CERT_GROUPS: &GroupsByVersion = &[(0, 0, MASTERS)];
 /// The group of a kubelet's client certificate.
-pub(super) const NODES: &GroupsByVersion = &[(0, 0, Some("system:nodes"))];
+pub(super) const KUBELET_CLIENT_CERT_GROUPS: &GroupsByVersion = &[(0, 0, Some("system:nodes"))];
 /// For clients that are identified by user name only and have no group.
 pub(super) const NO_GROUP: &GroupsByVersion = &[];
 
 /// Returns the organization (O) values for a certificate's subject in this Kubernetes version.
-pub(super) fn for_version(table: &GroupsByVersion, version: KubernetesVersion) -> Vec<String> {
+pub(super) fn cert_groups_for_version(
+    table: &GroupsByVersion,
+    version: KubernetesVersion,
+) -> Vec<String> {
     let release = (version.minor(), version.patch());
     let row = table
         .iter()
@@ -73,31 +76,34 @@ mod tests {
         ];
         for (version, group) in cases {
             assert_eq!(
-                for_version(API_SERVER_KUBELET_CLIENT, version.parse().unwrap()).join(","),
+                cert_groups_for_version(API_SERVER_KUBELET_CERT_GROUPS, version.parse().unwrap())
+                    .join(","),
                 group,
                 "{version}"
             );
         }
         assert_eq!(
-            for_version(ETCD_CLIENT, "v1.28.0".parse().unwrap()),
+            cert_groups_for_version(ETCD_CLIENT_CERT_GROUPS, "v1.28.0".parse().unwrap()),
             ["system:masters"]
         );
-        assert!(for_version(ETCD_CLIENT, "v1.29.0".parse().unwrap()).is_empty());
+        assert!(
+            cert_groups_for_version(ETCD_CLIENT_CERT_GROUPS, "v1.29.0".parse().unwrap()).is_empty()
+        );
         assert_eq!(
-            for_version(ADMIN, "v1.37.0".parse().unwrap()),
+            cert_groups_for_version(ADMIN_CERT_GROUPS, "v1.37.0".parse().unwrap()),
             ["kubeadm:cluster-admins"]
         );
-        assert!(for_version(NO_GROUP, "v1.20.0".parse().unwrap()).is_empty());
+        assert!(cert_groups_for_version(NO_GROUP, "v1.20.0".parse().unwrap()).is_empty());
     }
 
     #[test]
     fn certificate_group_tables_are_sorted_by_version() {
         for table in [
-            ADMIN,
-            API_SERVER_KUBELET_CLIENT,
-            ETCD_CLIENT,
-            SUPER_ADMIN,
-            NODES,
+            ADMIN_CERT_GROUPS,
+            API_SERVER_KUBELET_CERT_GROUPS,
+            ETCD_CLIENT_CERT_GROUPS,
+            SUPER_ADMIN_CERT_GROUPS,
+            KUBELET_CLIENT_CERT_GROUPS,
             NO_GROUP,
         ] {
             assert!(table.is_sorted_by_key(|(minor, patch, _)| (*minor, *patch)));

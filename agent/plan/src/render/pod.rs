@@ -26,7 +26,7 @@ pub(super) struct HostMounts(BTreeMap<String, HostVolume>);
 
 impl HostMounts {
     /// Mounts a host path at the same path inside the container.
-    pub(super) fn add(
+    pub(super) fn mount_at_same_path(
         &mut self,
         name: &str,
         path: &str,
@@ -43,7 +43,7 @@ impl HostMounts {
     }
 
     /// Adds the user's volumes. A volume replaces a default volume with the same name.
-    pub(super) fn extend(&mut self, volumes: &[HostVolume]) {
+    pub(super) fn add_or_replace_volumes(&mut self, volumes: &[HostVolume]) {
         for volume in volumes {
             self.insert(volume.clone());
         }
@@ -120,17 +120,17 @@ impl StaticPodSpec {
         let owner = (config.cluster_id(), config.hostname().as_str());
         if self.program.from_host {
             let kind = machine_config::PathType::Directory;
-            self.mounts.add("usr", "/usr", true, kind);
+            self.mounts.mount_at_same_path("usr", "/usr", true, kind);
         }
         let path = format!("{STATIC_POD_DIR}/{}.yaml", self.name);
         let mut pod = self.pod(config);
         let uid = pod_uid(&pod, owner, self.name);
         pod["metadata"]["uid"] = uid.into();
-        RenderedFile::private(path, to_yaml(&pod))
+        RenderedFile::root_only(path, to_yaml(&pod))
     }
 
     fn pod(&self, config: &MachineConfig) -> Value {
-        let version = *config.kubernetes_version();
+        let version = *config.effective_kubernetes_version();
         let mut metadata = json!({
             "name": self.name,
             "namespace": "kube-system",
@@ -171,7 +171,7 @@ impl StaticPodSpec {
             "imagePullPolicy": self.program.pull_policy,
             "command": command,
         });
-        let named_port = gates::NAMED_PROBE_PORT.applies_to(*config.kubernetes_version());
+        let named_port = gates::NAMED_PROBE_PORT.applies_to(*config.effective_kubernetes_version());
         if named_port {
             let port = self.probes.port;
             container["ports"] =
@@ -252,7 +252,7 @@ pub(super) fn probe_host(bind: &str) -> Option<String> {
 /// Returns a copy of a static pod manifest whose UID also depends on `salt`, so that kubelet
 /// restarts the pod.
 #[must_use]
-pub fn with_salted_uid(manifest: &RenderedFile, salt: &str) -> RenderedFile {
+pub fn with_new_uid_to_force_restart(manifest: &RenderedFile, salt: &str) -> RenderedFile {
     let uid = |line: &str| line.trim_start().starts_with("uid: ");
     let lines = manifest.content.expose().lines().map(|line| {
         if !uid(line) {

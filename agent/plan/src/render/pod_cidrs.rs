@@ -85,7 +85,9 @@ mod tests {
 
     fn first_pod_cidrs(cluster: &str) -> Option<Vec<String>> {
         let text = format!("{DOCUMENT}  {cluster}\n");
-        let config = machine_config::read(text.as_bytes()).unwrap().config;
+        let config = machine_config::parse_and_validate(text.as_bytes())
+            .unwrap()
+            .config;
         let cidrs = next_pod_cidrs(&config, &[])?;
         Some(cidrs.iter().map(ToString::to_string).collect())
     }
@@ -103,7 +105,9 @@ mod tests {
         ] {
             let args = format!("[{{name: {name}, value: \"{value}\"}}]");
             let text = format!("{DOCUMENT}  controllerManager: {{extraArgs: {args}}}\n");
-            let config = machine_config::read(text.as_bytes()).unwrap().config;
+            let config = machine_config::parse_and_validate(text.as_bytes())
+                .unwrap()
+                .config;
             assert_eq!(
                 uses_default_leader_lease(&config),
                 expected,
@@ -115,7 +119,8 @@ mod tests {
     #[test]
     fn allocated_pod_cidrs_never_overlap() {
         let networking = "networking: {podSubnet: \"10.1.0.0/22,fd00:1::/62\", serviceSubnet: \"10.96.0.0/16,fd00:2::/112\"}";
-        let config = machine_config::read(format!("{DOCUMENT}  {networking}\n").as_bytes());
+        let config =
+            machine_config::parse_and_validate(format!("{DOCUMENT}  {networking}\n").as_bytes());
         let config = config.unwrap().config;
         // One node already has a subnet with a different prefix length.
         let mut taken = vec!["10.1.1.128/25".parse().unwrap()];

@@ -50,7 +50,7 @@ pub fn render_component_files(config: &MachineConfig) -> Vec<RenderedFile> {
     let files = components.iter().flat_map(|(name, component)| {
         let folder = files_directory(name, component);
         let file = move |(file, text): (&String, &String)| {
-            RenderedFile::private(format!("{folder}/{file}"), text.as_str())
+            RenderedFile::root_only(format!("{folder}/{file}"), text.as_str())
         };
         component.files.iter().map(file)
     });

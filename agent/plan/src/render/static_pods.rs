@@ -5,7 +5,9 @@ use std::net::{IpAddr, SocketAddr};
 use machine_config::{EtcdRunAs, MachineConfig, PathType};
 
 use super::args::{ArgsBuilder, last_value};
-use super::etcd::{ETCD_CLIENT_PORT, EtcdStartMode, etcd_start_file, remote_etcd_endpoints};
+use super::etcd::{
+    ETCD_CLIENT_PORT, EtcdStartMode, etcd_manifest_or_env_file, remote_etcd_endpoints,
+};
 use super::pod::{HostMounts, Probes, StaticPodSpec, probe_host};
 use super::{API_SERVER_PORT, KUBERNETES_DIR, PKI_DIR, egress, gates, images, join, program_files};
 use crate::facts::HostFacts;
@@ -51,7 +53,7 @@ pub fn render_static_pods(
     encryption: Option<&str>,
 ) -> Vec<RenderedFile> {
     let member = config.has_etcd_member() && config.etcd_run_as() == EtcdRunAs::Pod;
-    let member = member.then(|| etcd_start_file(config, facts, etcd));
+    let member = member.then(|| etcd_manifest_or_env_file(config, facts, etcd));
     let others = [
         api_server(config, facts, encryption),
         controller_manager(config, facts),
@@ -65,7 +67,7 @@ pub(super) fn pki_path(name: &str) -> String {
     format!("{PKI_DIR}/{name}")
 }
 
-pub(super) fn url(scheme: &str, address: IpAddr, port: u16) -> String {
+pub(super) fn url_from_ip_and_port(scheme: &str, address: IpAddr, port: u16) -> String {
     format!("{scheme}://{}", SocketAddr::new(address, port))
 }
 
@@ -84,7 +86,8 @@ pub(super) fn is_dual_stack(config: &MachineConfig) -> bool {
 /// Whether the `IPv6DualStack` feature gate must be set, which dual-stack clusters need before
 /// Kubernetes 1.21.
 pub(super) fn needs_dual_stack_gate(config: &MachineConfig) -> bool {
-    is_dual_stack(config) && gates::DUAL_STACK_IS_ALPHA.applies_to(*config.kubernetes_version())
+    is_dual_stack(config)
+        && gates::DUAL_STACK_IS_ALPHA.applies_to(*config.effective_kubernetes_version())
 }
 
 fn api_server(
@@ -96,86 +99,87 @@ fn api_server(
     let settings = config.api_server();
 
     let mut args = ArgsBuilder::new();
-    args.set("advertise-address", facts.node_ip.to_string());
-    args.set("allow-privileged", "true");
+    args.add_default("advertise-address", facts.node_ip.to_string());
+    args.add_default("allow-privileged", "true");
     let structured = gates::AUTHORIZATION_CONFIG.applies_to(version)
         && last_value(&settings.extra_args, "authorization-config").is_some();
-    args.set_if(!structured, "authorization-mode", "Node,RBAC");
-    args.set("client-ca-file", pki_path("ca.crt"));
-    args.set("enable-admission-plugins", "NodeRestriction");
-    args.set("enable-bootstrap-token-auth", "true");
+    args.add_default_if(!structured, "authorization-mode", "Node,RBAC");
+    args.add_default("client-ca-file", pki_path("ca.crt"));
+    args.add_default("enable-admission-plugins", "NodeRestriction");
+    args.add_default("enable-bootstrap-token-auth", "true");
     if let Some(path) = encryption {
-        args.set("encryption-provider-config", path);
+        args.add_default("encryption-provider-config", path);
     }
-    args.set("etcd-cafile", pki_path("etcd/ca.crt"));
-    args.set("etcd-certfile", pki_path("apiserver-etcd-client.crt"));
-    args.set("etcd-keyfile", pki_path("apiserver-etcd-client.key"));
+    args.add_default("etcd-cafile", pki_path("etcd/ca.crt"));
+    args.add_default("etcd-certfile", pki_path("apiserver-etcd-client.crt"));
+    args.add_default("etcd-keyfile", pki_path("apiserver-etcd-client.key"));
     let members = match remote_etcd_endpoints(config) {
         Some(endpoints) => join(endpoints),
-        None => url("https", loopback_ip(facts), ETCD_CLIENT_PORT),
+        None => url_from_ip_and_port("https", loopback_ip(facts), ETCD_CLIENT_PORT),
     };
-    args.set("etcd-servers", members);
-    args.set_if(
+    args.add_default("etcd-servers", members);
+    args.add_default_if(
         needs_dual_stack_gate(config),
         "feature-gates",
         "IPv6DualStack=true",
     );
-    args.set_if(
+    args.add_default_if(
         gates::APISERVER_INSECURE_PORT.applies_to(version),
         "insecure-port",
         "0",
     );
-    args.set(
+    args.add_default(
         "kubelet-client-certificate",
         pki_path("apiserver-kubelet-client.crt"),
     );
-    args.set(
+    args.add_default(
         "kubelet-client-key",
         pki_path("apiserver-kubelet-client.key"),
     );
-    args.set(
+    args.add_default(
         "kubelet-preferred-address-types",
         "InternalIP,ExternalIP,Hostname",
     );
-    args.set("profiling", "false");
-    args.set("proxy-client-cert-file", pki_path("front-proxy-client.crt"));
-    args.set("proxy-client-key-file", pki_path("front-proxy-client.key"));
-    args.set("requestheader-allowed-names", "front-proxy-client");
-    args.set(
+    args.add_default("profiling", "false");
+    args.add_default("proxy-client-cert-file", pki_path("front-proxy-client.crt"));
+    args.add_default("proxy-client-key-file", pki_path("front-proxy-client.key"));
+    args.add_default("requestheader-allowed-names", "front-proxy-client");
+    args.add_default(
         "requestheader-client-ca-file",
         pki_path("front-proxy-ca.crt"),
     );
-    args.set("requestheader-extra-headers-prefix", "X-Remote-Extra-");
-    args.set("requestheader-group-headers", "X-Remote-Group");
-    args.set("requestheader-username-headers", "X-Remote-User");
-    args.set("secure-port", API_SERVER_PORT.to_string());
+    args.add_default("requestheader-extra-headers-prefix", "X-Remote-Extra-");
+    args.add_default("requestheader-group-headers", "X-Remote-Group");
+    args.add_default("requestheader-username-headers", "X-Remote-User");
+    args.add_default("secure-port", API_SERVER_PORT.to_string());
     let issuer = format!("https://kubernetes.default.svc.{}", config.dns_domain());
-    args.set("service-account-issuer", issuer);
-    args.set("service-account-key-file", pki_path("sa.pub"));
-    args.set("service-account-signing-key-file", pki_path("sa.key"));
-    args.set("service-cluster-ip-range", join(config.service_subnets()));
+    args.add_default("service-account-issuer", issuer);
+    args.add_default("service-account-key-file", pki_path("sa.pub"));
+    args.add_default("service-account-signing-key-file", pki_path("sa.key"));
+    args.add_default("service-cluster-ip-range", join(config.service_subnets()));
     if let Some(delay) = shutdown_delay(config, facts) {
-        args.set("shutdown-delay-duration", delay);
+        args.add_default("shutdown-delay-duration", delay);
     }
-    args.set("tls-cert-file", pki_path("apiserver.crt"));
-    args.set("tls-cipher-suites", join(CIPHER_SUITES));
-    args.set("tls-private-key-file", pki_path("apiserver.key"));
+    args.add_default("tls-cert-file", pki_path("apiserver.crt"));
+    args.add_default("tls-cipher-suites", join(CIPHER_SUITES));
+    args.add_default("tls-private-key-file", pki_path("apiserver.key"));
 
     let mut mounts = HostMounts::default();
-    mounts.add(
+    mounts.mount_at_same_path(
         "ca-certs",
         CA_CERTIFICATES,
         true,
         PathType::DirectoryOrCreate,
     );
-    mounts.add("k8s-certs", PKI_DIR, true, PathType::DirectoryOrCreate);
-    mounts.extend(&settings.extra_volumes);
-    mounts.extend(program_files::files_volume("kube-apiserver", settings).as_slice());
+    mounts.mount_at_same_path("k8s-certs", PKI_DIR, true, PathType::DirectoryOrCreate);
+    mounts.add_or_replace_volumes(&settings.extra_volumes);
+    mounts
+        .add_or_replace_volumes(program_files::files_volume("kube-apiserver", settings).as_slice());
     let endpoint = SocketAddr::new(facts.node_ip, API_SERVER_PORT).to_string();
     StaticPodSpec {
         name: "kube-apiserver",
         program: images::component_binary(config, "kube-apiserver", version),
-        args: args.finish(&settings.extra_args, version),
+        args: args.finish_with_user_args(&settings.extra_args, version),
         mounts,
         probes: Probes {
             host: Some(facts.node_ip.to_string()),
@@ -198,73 +202,75 @@ fn api_server(
 }
 
 fn controller_manager(config: &MachineConfig, facts: &HostFacts) -> StaticPodSpec {
-    let version = *config.kubernetes_version();
+    let version = *config.effective_kubernetes_version();
     let settings = config.controller_manager();
     let kubeconfig = format!("{KUBERNETES_DIR}/controller-manager.conf");
 
     let mut args = ArgsBuilder::new();
     if !config.pod_subnets().is_empty() {
-        args.set("allocate-node-cidrs", "true");
-        args.set("cluster-cidr", join(config.pod_subnets()));
-        args.set("service-cluster-ip-range", join(config.service_subnets()));
+        args.add_default("allocate-node-cidrs", "true");
+        args.add_default("cluster-cidr", join(config.pod_subnets()));
+        args.add_default("service-cluster-ip-range", join(config.service_subnets()));
     }
-    args.set("authentication-kubeconfig", &kubeconfig);
-    args.set("authorization-kubeconfig", &kubeconfig);
-    args.set("bind-address", BIND_ADDRESS);
-    args.set("client-ca-file", pki_path("ca.crt"));
-    args.set("cluster-name", config.cluster_name());
-    args.set("cluster-signing-cert-file", pki_path("ca.crt"));
-    args.set("cluster-signing-key-file", pki_path("ca.key"));
-    args.set("controllers", "*,bootstrapsigner,tokencleaner");
-    args.set_if(
+    args.add_default("authentication-kubeconfig", &kubeconfig);
+    args.add_default("authorization-kubeconfig", &kubeconfig);
+    args.add_default("bind-address", BIND_ADDRESS);
+    args.add_default("client-ca-file", pki_path("ca.crt"));
+    args.add_default("cluster-name", config.cluster_name());
+    args.add_default("cluster-signing-cert-file", pki_path("ca.crt"));
+    args.add_default("cluster-signing-key-file", pki_path("ca.key"));
+    args.add_default("controllers", "*,bootstrapsigner,tokencleaner");
+    args.add_default_if(
         needs_dual_stack_gate(config),
         "feature-gates",
         "IPv6DualStack=true",
     );
     let flexvolume = gates::FLEXVOLUME_MOUNT.applies_to(version);
-    args.set_if(flexvolume, "flex-volume-plugin-dir", FLEXVOLUME_DIR);
-    args.set("kubeconfig", &kubeconfig);
-    args.set("leader-elect", "true");
-    args.set("profiling", "false");
-    args.set_if(
+    args.add_default_if(flexvolume, "flex-volume-plugin-dir", FLEXVOLUME_DIR);
+    args.add_default("kubeconfig", &kubeconfig);
+    args.add_default("leader-elect", "true");
+    args.add_default("profiling", "false");
+    args.add_default_if(
         gates::CONTROLLER_MANAGER_INSECURE_PORT.applies_to(version),
         "port",
         "0",
     );
-    args.set(
+    args.add_default(
         "requestheader-client-ca-file",
         pki_path("front-proxy-ca.crt"),
     );
-    args.set("root-ca-file", pki_path("ca.crt"));
-    args.set("service-account-private-key-file", pki_path("sa.key"));
-    args.set("use-service-account-credentials", "true");
+    args.add_default("root-ca-file", pki_path("ca.crt"));
+    args.add_default("service-account-private-key-file", pki_path("sa.key"));
+    args.add_default("use-service-account-credentials", "true");
 
     let mut mounts = HostMounts::default();
-    mounts.add(
+    mounts.mount_at_same_path(
         "ca-certs",
         CA_CERTIFICATES,
         true,
         PathType::DirectoryOrCreate,
     );
-    mounts.add("k8s-certs", PKI_DIR, true, PathType::DirectoryOrCreate);
-    mounts.add("kubeconfig", &kubeconfig, true, PathType::FileOrCreate);
+    mounts.mount_at_same_path("k8s-certs", PKI_DIR, true, PathType::DirectoryOrCreate);
+    mounts.mount_at_same_path("kubeconfig", &kubeconfig, true, PathType::FileOrCreate);
     if flexvolume {
         let drivers =
             last_value(&settings.extra_args, "flex-volume-plugin-dir").unwrap_or(FLEXVOLUME_DIR);
-        mounts.add(
+        mounts.mount_at_same_path(
             "flexvolume-dir",
             drivers,
             false,
             PathType::DirectoryOrCreate,
         );
     }
-    mounts.extend(&settings.extra_volumes);
-    mounts.extend(program_files::files_volume("kube-controller-manager", settings).as_slice());
+    mounts.add_or_replace_volumes(&settings.extra_volumes);
+    mounts.add_or_replace_volumes(
+        program_files::files_volume("kube-controller-manager", settings).as_slice(),
+    );
     let bind = last_value(&settings.extra_args, "bind-address").unwrap_or(BIND_ADDRESS);
     StaticPodSpec {
         name: "kube-controller-manager",
         program: images::component_binary(config, "kube-controller-manager", version),
-        args: args.finish(&settings.extra_args, version),
+        args: args.finish_with_user_args(&settings.extra_args, version),
         mounts,
         probes: Probes {
             host: probe_host(bind),
@@ -281,32 +287,33 @@ fn controller_manager(config: &MachineConfig, facts: &HostFacts) -> StaticPodSpe
 }
 
 fn scheduler(config: &MachineConfig) -> StaticPodSpec {
-    let version = *config.kubernetes_version();
+    let version = *config.effective_kubernetes_version();
     let settings = config.scheduler();
     let kubeconfig = format!("{KUBERNETES_DIR}/scheduler.conf");
 
     let mut args = ArgsBuilder::new();
-    args.set("authentication-kubeconfig", &kubeconfig);
-    args.set("authorization-kubeconfig", &kubeconfig);
-    args.set("bind-address", BIND_ADDRESS);
-    args.set_if(
+    args.add_default("authentication-kubeconfig", &kubeconfig);
+    args.add_default("authorization-kubeconfig", &kubeconfig);
+    args.add_default("bind-address", BIND_ADDRESS);
+    args.add_default_if(
         needs_dual_stack_gate(config),
         "feature-gates",
         "IPv6DualStack=true",
     );
-    args.set("kubeconfig", &kubeconfig);
-    args.set("leader-elect", "true");
-    args.set("profiling", "false");
-    args.set_if(
+    args.add_default("kubeconfig", &kubeconfig);
+    args.add_default("leader-elect", "true");
+    args.add_default("profiling", "false");
+    args.add_default_if(
         gates::SCHEDULER_INSECURE_PORT.applies_to(version),
         "port",
         "0",
     );
 
     let mut mounts = HostMounts::default();
-    mounts.add("kubeconfig", &kubeconfig, true, PathType::FileOrCreate);
-    mounts.extend(&settings.extra_volumes);
-    mounts.extend(program_files::files_volume("kube-scheduler", settings).as_slice());
+    mounts.mount_at_same_path("kubeconfig", &kubeconfig, true, PathType::FileOrCreate);
+    mounts.add_or_replace_volumes(&settings.extra_volumes);
+    mounts
+        .add_or_replace_volumes(program_files::files_volume("kube-scheduler", settings).as_slice());
     let bind = last_value(&settings.extra_args, "bind-address").unwrap_or(BIND_ADDRESS);
     let (live, ready) = if gates::SCHEDULER_LIVEZ.applies_to(version) {
         ("/livez", Some("/readyz"))
@@ -316,7 +323,7 @@ fn scheduler(config: &MachineConfig) -> StaticPodSpec {
     StaticPodSpec {
         name: "kube-scheduler",
         program: images::component_binary(config, "kube-scheduler", version),
-        args: args.finish(&settings.extra_args, version),
+        args: args.finish_with_user_args(&settings.extra_args, version),
         mounts,
         probes: Probes {
             host: probe_host(bind),
@@ -339,7 +346,7 @@ fn scheduler(config: &MachineConfig) -> StaticPodSpec {
 /// load balancer's timing is unknown: 15 s allows three checks of 5 s, and is half of the kubelet's
 /// grace period for a static pod.
 fn shutdown_delay(config: &MachineConfig, facts: &HostFacts) -> Option<&'static str> {
-    let alone = config.control_planes() == [facts.node_ip];
+    let alone = config.control_plane_addresses() == [facts.node_ip];
     let external_balancer = config.virtual_ip().is_none()
         && config.control_plane_endpoint().ip() != Some(facts.node_ip)
         && !alone;

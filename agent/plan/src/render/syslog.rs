@@ -41,11 +41,11 @@ pub(super) fn render_syslog_files(config: &MachineConfig) -> Vec<RenderedFile> {
         "[Network]\nAddress=127.0.0.1:{RELAY_PORT}\nProtocol={transport}\nConnectionRetrySec=10\n"
     );
     let mut files = vec![
-        RenderedFile::public(netlogd, conf),
-        RenderedFile::public(server, relay_environment(syslog)),
+        RenderedFile::world_readable(netlogd, conf),
+        RenderedFile::world_readable(server, relay_environment(syslog)),
     ];
     if let Some(ca) = &syslog.ca {
-        files.push(RenderedFile::public(ca_path, ca.as_str()));
+        files.push(RenderedFile::world_readable(ca_path, ca.as_str()));
     }
     files
 }

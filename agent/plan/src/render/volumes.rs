@@ -9,8 +9,11 @@ pub const VOLUMES_FILE: &str = "/etc/machined/volumes.json";
 
 /// Renders the list of data volumes, or returns `None` if the config has no volumes.
 pub(super) fn render_volumes_file(config: &MachineConfig) -> Option<RenderedFile> {
-    let volumes = config.volumes();
+    let volumes = config.data_volumes();
     let text = serde_json::to_string_pretty(volumes).ok();
     let text = text.filter(|_| !volumes.is_empty())?;
-    Some(RenderedFile::public(VOLUMES_FILE, format!("{text}\n")))
+    Some(RenderedFile::world_readable(
+        VOLUMES_FILE,
+        format!("{text}\n"),
+    ))
 }

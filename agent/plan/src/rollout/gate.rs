@@ -26,7 +26,7 @@ const MAX_VALUES_SHOWN: usize = 5;
 /// TEST] [--none] TEST`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
-pub struct Gate {
+pub struct RolloutGate {
     text: String,
     /// The resource type in lower case, in any form that kubectl accepts: plural, singular, kind or
     /// short name.
@@ -71,14 +71,17 @@ pub enum GateState {
     NoObjects,
 }
 
-impl Gate {
+impl RolloutGate {
     /// Tests one object and adds the result to the tally.
     ///
     /// An object that lacks a tested field closes the gate, even in a filter or with `--none`.
     /// Otherwise a typo in the field name would open the gate.
     pub fn tally_object(&self, object: &Value, tally: &mut GateTally) {
         let test = |predicate: &Option<Predicate>| {
-            predicate.as_ref().map(|one| one.test(object)).transpose()
+            predicate
+                .as_ref()
+                .map(|one| one.test_object(object))
+                .transpose()
         };
         let blocks = match (test(&self.filter), test(&self.test)) {
             (Ok(Some(filter)), _) if !filter.passes => return,
@@ -105,7 +108,7 @@ impl Gate {
     }
 
     /// Returns the gate's state after all objects were counted.
-    pub fn state(&self, tally: GateTally) -> GateState {
+    pub fn state_from_tally(&self, tally: GateTally) -> GateState {
         let GateTally {
             checked,
             blocking,
@@ -130,7 +133,7 @@ impl Gate {
     }
 
     /// Whether the gate uses syntax that agents without [`EXTENDED_GATES_FEATURE`] cannot parse.
-    pub const fn is_extended(&self) -> bool {
+    pub const fn uses_extended_syntax(&self) -> bool {
         self.extended
     }
 
@@ -145,7 +148,7 @@ impl Gate {
     }
 }
 
-impl FromStr for Gate {
+impl FromStr for RolloutGate {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
@@ -155,7 +158,7 @@ impl FromStr for Gate {
     }
 }
 
-impl fmt::Display for Gate {
+impl fmt::Display for RolloutGate {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.text)
     }

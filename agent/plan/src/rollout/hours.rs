@@ -56,7 +56,7 @@ impl MaintenanceWindow {
     }
 
     /// Returns a warning if the time range could have been meant as cron weekdays, such as `1-5`.
-    pub fn ambiguity_warning(&self) -> Option<String> {
+    pub fn cron_weekday_warning(&self) -> Option<String> {
         let (from, to) = self.text.split(' ').next()?.split_once('-')?;
         let (from, to) = (cron_day(from)?, cron_day(to)?);
         let (start, end) = (
@@ -338,7 +338,7 @@ mod tests {
         let warning = |text: &str| {
             text.parse::<MaintenanceWindow>()
                 .unwrap()
-                .ambiguity_warning()
+                .cron_weekday_warning()
         };
         let cron = warning("1-5").unwrap();
         assert!(

@@ -42,7 +42,7 @@ fn minor_range(
 impl TargetMinorVersions {
     /// Returns the final upgrade of each component. Machines run their preflight checks against
     /// these upgrades before the rollout starts.
-    pub fn final_upgrades(&self) -> impl Iterator<Item = MinorUpgrade> {
+    pub fn last_upgrade_per_component(&self) -> impl Iterator<Item = MinorUpgrade> {
         let ends = [
             (VersionedComponent::Etcd, self.etcd),
             (VersionedComponent::ApiServer, self.kubernetes),
@@ -135,7 +135,7 @@ impl TargetMinorVersions {
 
     /// Returns the command-line flags for a later rollout to the release's newest minor versions.
     /// Empty if this rollout already reaches them.
-    pub(super) fn further_upgrade_flags(&self, reported: &ReportedMinors<'_>) -> String {
+    pub(super) fn cli_flags_for_newest_minors(&self, reported: &ReportedMinors<'_>) -> String {
         let offer = |(flag, part, target): (&str, VersionedComponent, Option<u16>)| {
             let newest = *self.release.as_ref()?.for_component(part).iter().max()?;
             (target.unwrap_or(minor_range(reported, &[part])?.0) < newest)

@@ -141,9 +141,10 @@ impl MachineStatusReport {
     /// stage a release.
     pub(super) fn busy_reason(&self) -> Option<String> {
         match (&self.operation, &self.trial) {
-            (Some(operation), _) if operation.progress.is_empty() => {
-                Some(format!("the machine is busy with operation {}, and the rollout waits for it to finish", operation.id))
-            }
+            (Some(operation), _) if operation.progress.is_empty() => Some(format!(
+                "the machine is busy with operation {}, and the rollout waits for it to finish",
+                operation.id
+            )),
             (Some(operation), _) => Some(operation.progress.clone()),
             (_, TrialBootState::InProgress(checks)) if checks.is_empty() => {
                 Some("waiting for post-upgrade health checks".to_owned())
@@ -179,15 +180,17 @@ impl Rollout {
     pub fn machines_to_query(&self, pass: usize) -> Vec<&MachineProgress> {
         // Pending and prepared machines have separate quotas. Before the first reboot, hundreds may
         // be prepared, and they must not crowd out the machines that still need the release.
-        let (mut pending, mut prepared) =
-            (QUERY_BATCH_SIZE, self.worker_limit() + QUERY_BATCH_SIZE);
+        let (mut pending, mut prepared) = (
+            QUERY_BATCH_SIZE,
+            self.max_concurrent_workers() + QUERY_BATCH_SIZE,
+        );
         let (mut selected, rest): (Vec<_>, Vec<_>) = self.machines.iter().partition(|entry| {
             let remaining = if entry.state == MachineUpgradeState::Pending {
                 &mut pending
             } else {
                 &mut prepared
             };
-            let soon = entry.can_start() && *remaining > 0;
+            let soon = entry.is_queued_and_available() && *remaining > 0;
             *remaining -= usize::from(soon);
             soon || !entry.is_worker() || entry.state.is_unavailable()
         });

@@ -5,7 +5,7 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Gate, MaintenanceWindow};
+use super::{MaintenanceWindow, RolloutGate};
 
 use crate::drain::DrainLimits;
 use crate::machine_operation::is_zero;
@@ -39,7 +39,7 @@ pub struct RolloutSettings {
     /// The maintenance windows in which a machine may start upgrading. Empty means at any time.
     pub hours: Vec<MaintenanceWindow>,
     /// The conditions on Kubernetes objects that must hold before each machine starts upgrading.
-    pub gates: Vec<Gate>,
+    pub gates: Vec<RolloutGate>,
     /// Whether to downgrade machines that run a newer version, instead of skipping them.
     pub downgrade: bool,
 }
@@ -73,7 +73,7 @@ impl RolloutSettings {
     }
 
     /// Returns an error message for each setting that is out of range.
-    pub fn problems(&self) -> Vec<String> {
+    pub fn out_of_range_errors(&self) -> Vec<String> {
         let times = [
             (
                 "--canary",
@@ -124,7 +124,9 @@ impl RolloutSettings {
         ];
         let lists = lists.into_iter().filter(|(_, count)| *count > MAX_LIST_LEN);
         let lists = lists.map(|(name, count)| {
-            format!("the rollout option {name} is given {count} times, but the limit is {MAX_LIST_LEN}")
+            format!(
+                "the rollout option {name} is given {count} times, but the limit is {MAX_LIST_LEN}"
+            )
         });
         times.chain(lists).collect()
     }
@@ -196,7 +198,7 @@ macro_rules! as_text {
     )+};
 }
 
-as_text!(MaxUnavailable, Gate, MaintenanceWindow);
+as_text!(MaxUnavailable, RolloutGate, MaintenanceWindow);
 
 #[cfg(test)]
 mod tests {
@@ -225,13 +227,16 @@ mod tests {
 
     #[test]
     fn pod_disruption_budget_timeout_cannot_be_zero() {
-        assert_eq!(RolloutSettings::default().problems(), Vec::<String>::new());
+        assert_eq!(
+            RolloutSettings::default().out_of_range_errors(),
+            Vec::<String>::new()
+        );
         let zero_timeout = RolloutSettings {
             budget_seconds: 0,
             ..RolloutSettings::default()
         };
         assert_eq!(
-            zero_timeout.problems(),
+            zero_timeout.out_of_range_errors(),
             ["--budget-timeout is 0s, but must be between 1s and 1d"]
         );
     }

@@ -58,7 +58,7 @@ impl RolloutEffect {
 
 /// The result of planning one reconcile pass of a rollout.
 #[derive(Debug, Clone)]
-pub struct RolloutPlan {
+pub struct RolloutPassPlan {
     /// The updated rollout record, which must be stored before any effect is carried out.
     pub rollout: Rollout,
     /// The requests to send to machines after the record has been stored.
@@ -69,14 +69,14 @@ pub struct RolloutPlan {
 
 /// Plans one reconcile pass of a rollout. The function is pure and total: the same record and
 /// observation always give the same plan.
-pub fn plan_rollout(previous: &Rollout, observed: &RolloutObservation) -> RolloutPlan {
-    let mut plan = RolloutPlan {
+pub fn plan_rollout_pass(previous: &Rollout, observed: &RolloutObservation) -> RolloutPassPlan {
+    let mut plan = RolloutPassPlan {
         rollout: previous.clone(),
         effects: Vec::new(),
         needs_gate_check: false,
     };
     if let Some(listing) = &observed.listing {
-        plan.rollout.sync_machines(listing);
+        plan.rollout.sync_machine_list(listing);
     }
     plan.track_machines(observed);
     if plan.rollout.phase.continues_automatically() {
@@ -94,20 +94,20 @@ pub fn plan_rollout(previous: &Rollout, observed: &RolloutObservation) -> Rollou
     plan
 }
 
-impl RolloutPlan {
+impl RolloutPassPlan {
     fn track_machines(&mut self, observed: &RolloutObservation) {
         let rollout = &mut self.rollout;
         // Include a machine that has just become reachable again, because it may start in this same
         // pass.
         let can_start = |entry: &MachineProgress| {
-            entry.can_start()
+            entry.is_queued_and_available()
                 || (entry.state.is_queued()
                     && matches!(observed.reports.get(&entry.name), Some(Ok(report)) if report.unhealthy_reason().is_none()))
         };
         let more_to_come =
             rollout.phase.continues_automatically() && rollout.machines.iter().any(can_start);
         for index in 0..rollout.machines.len() {
-            let has_release = rollout.has_release();
+            let has_release = rollout.installs_os_release();
             let step = rollout.current_step(&rollout.machines[index]);
             let machine = &mut rollout.machines[index];
             let context = ProgressContext {
@@ -130,9 +130,9 @@ impl RolloutPlan {
             let outcome_event = observed
                 .outcomes
                 .get(&machine.name)
-                .and_then(|outcome| progress::on_outcome(machine, outcome));
+                .and_then(|outcome| progress::apply_request_outcome(machine, outcome));
             let event = outcome_event.or_else(|| match observed.reports.get(&machine.name)? {
-                Ok(report) => progress::on_report(machine, report, &context),
+                Ok(report) => progress::apply_status_report(machine, report, &context),
                 Err(why) => progress::on_unreachable(machine, why, &context),
             });
             let why = match event {
@@ -178,7 +178,7 @@ impl RolloutPlan {
 
     fn prepare_machines(&mut self, observed: &RolloutObservation) {
         let pending = self.rollout.machines.iter().filter(|entry| {
-            entry.can_start()
+            entry.is_queued_and_available()
                 && entry.state == MachineUpgradeState::Pending
                 && !observed.preparing.contains(&entry.name)
         });
@@ -300,8 +300,12 @@ fn machines_ready_to_start(
 
     // Control plane and etcd machines upgrade one at a time, and before any worker.
     let alone = !next.is_worker() || critical.clone().any(|entry| entry.state.is_unavailable());
-    let free_slots = if alone { 1 } else { rollout.worker_limit() }
-        .saturating_sub(rollout.unavailable_machines().count());
+    let free_slots = if alone {
+        1
+    } else {
+        rollout.max_concurrent_workers()
+    }
+    .saturating_sub(rollout.unavailable_machines().count());
     let ready = |(_, entry): &(usize, &MachineProgress)| {
         matches!(entry.state, MachineUpgradeState::Prepared { .. })
             && unhealthy_reason(entry).is_none()
@@ -317,8 +321,9 @@ fn machines_ready_to_start(
     // Prepare all available machines before the first reboot, so that a machine that rejects the
     // release is found early.
     let started = !rollout.proved.is_empty() || rollout.unavailable_machines().next().is_some();
-    let pending =
-        names_where(|entry| entry.can_start() && entry.state == MachineUpgradeState::Pending);
+    let pending = names_where(|entry| {
+        entry.is_queued_and_available() && entry.state == MachineUpgradeState::Pending
+    });
     if ready.is_empty() || !(started || pending.is_empty()) {
         return Err(match &observed.release_error {
             _ if pending.is_empty() => (
@@ -327,7 +332,9 @@ fn machines_ready_to_start(
             ),
             _ if !rollout.current_step(next).needs_release() => (
                 RolloutPhase::Running,
-                format!("running the preflight checks and the etcd backup for the minor version upgrade of {pending}"),
+                format!(
+                    "running the preflight checks and the etcd backup for the minor version upgrade of {pending}"
+                ),
             ),
             Some(why) => (
                 RolloutPhase::Held,

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::observation::{MachineStatusReport, RequestOutcome};
-use super::record::{MachineProgress, MachineUpgradeState, UsedBudget};
+use super::record::{MachineProgress, MachineUpgradeState, TimeAndRetriesUsed};
 use super::step::StepStatus;
 use super::{RolloutEffect, RolloutSettings, RolloutStep};
 use crate::minor_versions::MinorUpgrade;
@@ -43,7 +43,7 @@ pub(super) enum ProgressEvent {
 }
 
 /// Updates the machine's state with the outcome of a request that the leader sent earlier.
-pub(super) fn on_outcome(
+pub(super) fn apply_request_outcome(
     machine: &mut MachineProgress,
     outcome: &RequestOutcome,
 ) -> Option<ProgressEvent> {
@@ -65,7 +65,7 @@ pub(super) fn on_outcome(
         }
         (MachineUpgradeState::Upgrading { accepted, .. }, RequestOutcome::Accepted) => {
             *accepted = true;
-            machine.spent = UsedBudget::default();
+            machine.spent = TimeAndRetriesUsed::default();
         }
         (MachineUpgradeState::Upgrading { .. }, RequestOutcome::TransientFailure(why)) => {
             machine.set_note(why)
@@ -92,7 +92,7 @@ pub(super) fn on_unreachable(
     machine.absent = true;
     match machine.state {
         MachineUpgradeState::Pending | MachineUpgradeState::Prepared { .. } => {
-            machine.spent = UsedBudget::default();
+            machine.spent = TimeAndRetriesUsed::default();
             machine.set_note(&why);
             None
         }
@@ -110,7 +110,7 @@ pub(super) fn on_unreachable(
 }
 
 /// Updates the machine's state from its status report.
-pub(super) fn on_report(
+pub(super) fn apply_status_report(
     machine: &mut MachineProgress,
     report: &MachineStatusReport,
     context: &ProgressContext<'_>,
@@ -130,7 +130,7 @@ pub(super) fn on_report(
         machine.step = 0;
         return Some(unexpected_version(report));
     }
-    match context.step.status(report) {
+    match context.step.status_on_machine(report) {
         StepStatus::Applied => track_health_after_upgrade(machine, report, context),
         StepStatus::Starting(why) => {
             let report = MachineStatusReport {
@@ -287,7 +287,7 @@ fn track_prepared(
     report: &MachineStatusReport,
     context: &ProgressContext<'_>,
 ) -> Option<ProgressEvent> {
-    if let Some(why) = context.step.lost_preparation(report) {
+    if let Some(why) = context.step.reason_to_prepare_again(report) {
         machine.state = MachineUpgradeState::Pending;
         return count_failed_prepare(machine, why);
     }
@@ -316,7 +316,7 @@ fn track_upgrading(
     let action = report
         .operation
         .as_ref()
-        .filter(|operation| context.step.is_action(operation));
+        .filter(|operation| context.step.matches_operation(operation));
     machine.state = MachineUpgradeState::Upgrading {
         generation,
         boot: report.boot_id.clone(),
@@ -346,7 +346,7 @@ fn track_upgrading(
             .cancel_reason
             .as_deref()
             .unwrap_or("see machinectl events for the reason");
-        let operation = context.step.action_name();
+        let operation = context.step.operation_name();
         return Some(ProgressEvent::Failed(format!(
             "the machine's {operation} was cancelled: {why}"
         )));
@@ -362,7 +362,7 @@ fn track_upgrading(
     };
     let event = count_unhealthy_time(machine, &note, context);
     if context.step.needs_release()
-        && context.step.lost_preparation(report).is_none()
+        && context.step.reason_to_prepare_again(report).is_none()
         && report.generation == generation
     {
         machine.state = MachineUpgradeState::Prepared { generation };

@@ -124,7 +124,7 @@ pub struct MachineProgress {
     /// version is ignored.
     pub(super) retried: bool,
     /// The time and attempts used so far in the current state.
-    pub(super) spent: UsedBudget,
+    pub(super) spent: TimeAndRetriesUsed,
     /// The step that `state` refers to. 0 is the OS release; 1 is the first minor version upgrade.
     #[serde(default)]
     pub(super) step: usize,
@@ -170,7 +170,7 @@ pub enum MachineUpgradeState {
 /// leaders observed, so neither a power outage nor a wrong clock uses them up.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-pub(super) struct UsedBudget {
+pub(super) struct TimeAndRetriesUsed {
     /// How long the machine has been draining.
     pub draining_ms: u64,
     /// How long the machine has been unhealthy or unreachable.
@@ -198,7 +198,7 @@ impl RolloutPhase {
 
 impl MachineUpgradeState {
     /// The names of all machine states, as they appear in status output and metrics.
-    pub const NAMES: [&str; 7] = [
+    pub const MACHINE_STATE_NAMES: [&str; 7] = [
         "pending",
         "prepared",
         "upgrading",
@@ -210,7 +210,7 @@ impl MachineUpgradeState {
 
     /// Returns the state's name in status output and metrics.
     pub const fn as_str(&self) -> &'static str {
-        Self::NAMES[match self {
+        Self::MACHINE_STATE_NAMES[match self {
             Self::Pending => 0,
             Self::Prepared { .. } => 1,
             Self::Upgrading { .. } => 2,
@@ -243,7 +243,7 @@ impl MachineProgress {
             note: String::new(),
             absent: false,
             retried: false,
-            spent: UsedBudget::default(),
+            spent: TimeAndRetriesUsed::default(),
             step: 0,
         }
     }
@@ -253,7 +253,7 @@ impl MachineProgress {
     }
 
     /// Whether the machine has yet to start its upgrade and is available to do so.
-    pub(super) const fn can_start(&self) -> bool {
+    pub(super) const fn is_queued_and_available(&self) -> bool {
         self.state.is_queued() && !self.absent
     }
 
@@ -262,7 +262,7 @@ impl MachineProgress {
     }
 
     pub(super) fn enter_state(&mut self, state: MachineUpgradeState, note: &str) {
-        (self.state, self.spent) = (state, UsedBudget::default());
+        (self.state, self.spent) = (state, TimeAndRetriesUsed::default());
         self.set_note(note);
     }
 }
@@ -304,7 +304,7 @@ impl Rollout {
     /// has stopped or ended.
     pub fn next_machine(&self) -> Option<&MachineProgress> {
         let next = |entry: &&MachineProgress| {
-            entry.can_start() || (entry.state.is_queued() && !entry.is_worker())
+            entry.is_queued_and_available() || (entry.state.is_queued() && !entry.is_worker())
         };
         self.machines
             .iter()
@@ -314,7 +314,7 @@ impl Rollout {
 
     /// Returns how many workers may be upgrading at the same time. The limit is 1 until the canary
     /// worker has passed.
-    pub(super) fn worker_limit(&self) -> usize {
+    pub(super) fn max_concurrent_workers(&self) -> usize {
         if self.options.canary_seconds > 0 && !self.proved.contains(&Role::Worker) {
             return 1;
         }
@@ -328,7 +328,7 @@ impl Rollout {
 
     /// Adds machines that have joined the cluster and removes those that have left. A machine that
     /// is rebooting for this rollout is kept.
-    pub(super) fn sync_machines(&mut self, listing: &ClusterListing) {
+    pub(super) fn sync_machine_list(&mut self, listing: &ClusterListing) {
         let same = |entry: &MachineProgress, listed: &ListedMachine| {
             entry.name == listed.name && entry.role == listed.role
         };

@@ -67,14 +67,14 @@ impl Rollout {
 
     /// Creates the record of a new rollout, led by the control plane that received the request.
     /// Fails with the list of all failed preflight checks.
-    pub fn start(
+    pub fn create_after_preflight(
         request: RolloutRequest,
         leader: &str,
         previous: Option<&Self>,
         listing: &ClusterListing,
         replies: &BTreeMap<String, PreflightReply>,
     ) -> Result<Self, Vec<String>> {
-        let mut refused = request.options.problems();
+        let mut refused = request.options.out_of_range_errors();
         refused.extend(previous.and_then(Self::replacement_blocker));
         if listing.machines.len() > MAX_MACHINES {
             refused.push(format!(
@@ -96,12 +96,12 @@ impl Rollout {
         let steps: Vec<_> = steps.into_iter().map(RolloutStep::MinorUpgrade).collect();
         // Format 1 cannot describe a rollout without a release.
         let lowest_format = if request.digest.is_empty() { 2 } else { 1 };
-        let formats = steps.iter().map(|step| step.record_format());
+        let formats = steps.iter().map(|step| step.min_record_format());
         let mut rollout = Self {
             format: formats.fold(lowest_format, u32::max),
             steps,
             opened: 0,
-            offers: request.target_minors.further_upgrade_flags(&reported),
+            offers: request.target_minors.cli_flags_for_newest_minors(&reported),
             version: request.version,
             digest: request.digest,
             by: request.requested_by,
@@ -118,7 +118,7 @@ impl Rollout {
                 .map(|previous| previous.fell_back.clone())
                 .unwrap_or_default(),
         };
-        rollout.sync_machines(listing);
+        rollout.sync_machine_list(listing);
         if !rollout.machines.iter().any(|entry| entry.name == leader) {
             refused.push(format!(
                 "{leader} is not a node of the cluster yet: send the rollout request to another control plane"
@@ -156,7 +156,7 @@ impl Rollout {
         replies: &BTreeMap<String, PreflightReply>,
         retry: bool,
     ) -> Vec<String> {
-        let (version, has_release) = (self.version, self.has_release());
+        let (version, has_release) = (self.version, self.installs_os_release());
         let rollback_refusal = |why: &str| {
             format!(
                 "an earlier upgrade to version {version} was rolled back: {why}; pass --retry to try it again"

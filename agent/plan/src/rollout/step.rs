@@ -1,7 +1,7 @@
 //! The kinds of step that a rollout consists of, and the order in which machines take them.
 //!
 //! Each kind has a preflight check, an action and a done condition. The done condition is
-//! [`RolloutStep::status`]. The other two are requests to the machine, which the leader sends for
+//! [`RolloutStep::status_on_machine`]. The other two are requests to the machine, which the leader sends for
 //! [`Prepare`](super::RolloutEffect::Prepare) and [`Upgrade`](super::RolloutEffect::Upgrade).
 //! Ordering, limits, gates, timeouts and health checks are the same for every kind.
 
@@ -41,7 +41,7 @@ pub(super) enum StepStatus {
 impl RolloutStep {
     /// Returns the lowest record format whose readers understand this kind of step. A new kind
     /// takes the next free number, so that older agents can still lead rollouts that lack it.
-    pub(super) const fn record_format(self) -> u32 {
+    pub(super) const fn min_record_format(self) -> u32 {
         match self {
             Self::OsUpgrade(_) => 1,
             Self::MinorUpgrade(_) => 2,
@@ -64,7 +64,10 @@ impl RolloutStep {
     }
 
     /// Returns why a prepared machine must be prepared again for this step, if it must.
-    pub(super) fn lost_preparation(self, report: &MachineStatusReport) -> Option<&'static str> {
+    pub(super) fn reason_to_prepare_again(
+        self,
+        report: &MachineStatusReport,
+    ) -> Option<&'static str> {
         match self {
             Self::OsUpgrade(version) => (report.inactive_version != Some(version))
                 .then_some("the staged release is no longer in the machine's inactive slot"),
@@ -73,7 +76,7 @@ impl RolloutStep {
     }
 
     /// Whether the operation that a machine is running counts as this step's action.
-    pub(super) fn is_action(self, operation: &OperationInProgress) -> bool {
+    pub(super) fn matches_operation(self, operation: &OperationInProgress) -> bool {
         match self {
             Self::OsUpgrade(_) => operation.is_upgrade,
             // kubelet changes its minor version with a drain and a reboot.
@@ -84,7 +87,7 @@ impl RolloutStep {
     }
 
     /// Returns the name of the operation that this step's action starts, for messages.
-    pub(super) const fn action_name(self) -> &'static str {
+    pub(super) const fn operation_name(self) -> &'static str {
         match self {
             Self::OsUpgrade(_) => "upgrade",
             Self::MinorUpgrade(_) => "reboot",
@@ -92,7 +95,7 @@ impl RolloutStep {
     }
 
     /// Evaluates the step's done condition against a machine's status report.
-    pub(super) fn status(self, report: &MachineStatusReport) -> StepStatus {
+    pub(super) fn status_on_machine(self, report: &MachineStatusReport) -> StepStatus {
         match self {
             Self::OsUpgrade(version) if report.running == version => StepStatus::Applied,
             Self::OsUpgrade(_) => StepStatus::NotApplied,
@@ -129,7 +132,7 @@ impl fmt::Display for RolloutStep {
 
 impl Rollout {
     /// Whether the rollout installs an OS release. If not, it only upgrades minor versions.
-    pub fn has_release(&self) -> bool {
+    pub fn installs_os_release(&self) -> bool {
         !self.digest.is_empty()
     }
 
@@ -144,14 +147,15 @@ impl Rollout {
     /// Returns a description of every step and the index of the current step. The list is empty if
     /// the rollout only installs an OS release.
     pub fn describe_steps(&self) -> (Vec<String>, usize) {
-        let release = (self.has_release() && !self.steps.is_empty())
+        let release = (self.installs_os_release() && !self.steps.is_empty())
             .then(|| RolloutStep::OsUpgrade(self.version).to_string());
         let all = release
             .into_iter()
             .chain(self.steps.iter().map(ToString::to_string));
         (
             all.collect(),
-            self.opened.saturating_sub(usize::from(!self.has_release())),
+            self.opened
+                .saturating_sub(usize::from(!self.installs_os_release())),
         )
     }
 

@@ -422,7 +422,9 @@ fn maintenance_window_warns_about_an_unconfirmed_clock() {
             hours,
             ..RolloutSettings::default()
         });
-        let message = plan_rollout(&world.record, &observation).rollout.message;
+        let message = plan_rollout_pass(&world.record, &observation)
+            .rollout
+            .message;
         assert_eq!(message.contains("no time server"), warns, "{message}");
     }
 }
@@ -584,7 +586,7 @@ fn rollout_record_format_1_stays_readable() {
         .iter()
         .map(|machine| machine.state.as_str())
         .collect();
-    assert_eq!(states, MachineUpgradeState::NAMES);
+    assert_eq!(states, MachineUpgradeState::MACHINE_STATE_NAMES);
     assert_eq!(
         (read.options.max_unavailable, read.fell_back.len()),
         (MaxUnavailable::Percent(10), 1)

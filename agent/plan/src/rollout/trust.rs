@@ -37,7 +37,7 @@ impl RecordTrustCheck {
 
     /// Returns whether to trust the rollout record. `open` is the rollout in progress, if any,
     /// together with whether its record has a valid seal.
-    pub fn check(&mut self, open: Option<(&Rollout, bool)>) -> RecordTrust {
+    pub fn evaluate_record_seal(&mut self, open: Option<(&Rollout, bool)>) -> RecordTrust {
         match open {
             Some((rollout, false)) if self.upgraded_to == Some(rollout.version) => {
                 RecordTrust::Trusted
@@ -62,15 +62,21 @@ mod tests {
         let (sealed, unsealed) = (Some((&rollout, true)), Some((&rollout, false)));
         for upgraded_to in [None, Some("99.0.0".parse().unwrap())] {
             let mut check = RecordTrustCheck::new(upgraded_to);
-            assert_eq!(check.check(unsealed), RecordTrust::OnlyWithOlderAgent);
-            assert_eq!(check.check(sealed), RecordTrust::Trusted);
+            assert_eq!(
+                check.evaluate_record_seal(unsealed),
+                RecordTrust::OnlyWithOlderAgent
+            );
+            assert_eq!(check.evaluate_record_seal(sealed), RecordTrust::Trusted);
         }
         for ends_the_exception in [sealed, None] {
             let mut check = RecordTrustCheck::new(Some(rollout.version));
-            assert_eq!(check.check(unsealed), RecordTrust::Trusted);
-            assert_eq!(check.check(unsealed), RecordTrust::Trusted);
-            check.check(ends_the_exception);
-            assert_eq!(check.check(unsealed), RecordTrust::OnlyWithOlderAgent);
+            assert_eq!(check.evaluate_record_seal(unsealed), RecordTrust::Trusted);
+            assert_eq!(check.evaluate_record_seal(unsealed), RecordTrust::Trusted);
+            check.evaluate_record_seal(ends_the_exception);
+            assert_eq!(
+                check.evaluate_record_seal(unsealed),
+                RecordTrust::OnlyWithOlderAgent
+            );
         }
     }
 }

@@ -8,7 +8,7 @@ use ipnet::IpNet;
 use super::sanitize_for_display;
 use crate::desired::DesiredState;
 use crate::observed::{NodeAddresses, ObservedNode, ObservedPeerNode};
-use crate::render::API_SERVER_LEAF;
+use crate::render::API_SERVER_LEAF_NAME;
 
 /// A cluster node, with the facts needed to validate kubelet serving CSRs.
 #[derive(Debug, Clone, Copy)]
@@ -23,12 +23,12 @@ pub struct KnownNode<'a> {
 
 /// The cluster's nodes, and the names and addresses reserved for the cluster itself.
 #[derive(Debug)]
-pub struct KnownCluster<'a> {
+pub struct CsrValidationContext<'a> {
     nodes: Vec<KnownNode<'a>>,
     desired: &'a DesiredState,
 }
 
-impl<'a> KnownCluster<'a> {
+impl<'a> CsrValidationContext<'a> {
     /// Builds a control plane's view of the cluster from its own node and all other nodes.
     pub fn new(
         desired: &'a DesiredState,
@@ -51,7 +51,7 @@ impl<'a> KnownCluster<'a> {
         }
     }
 
-    pub(super) fn node(&self, name: &str) -> Option<&KnownNode<'a>> {
+    pub(super) fn find_node(&self, name: &str) -> Option<&KnownNode<'a>> {
         self.nodes.iter().find(|node| node.name == name)
     }
 
@@ -103,7 +103,7 @@ impl<'a> KnownCluster<'a> {
             || if node.control_plane {
                 // The cluster endpoint may be this control plane's own address, but the node's own
                 // claim is not proof of that.
-                self.desired.is_shared_ip(ip) && !self.is_verified_address(node, ip)
+                self.desired.is_endpoint_or_virtual_ip(ip) && !self.is_verified_address(node, ip)
             } else {
                 self.api_server_identities()
                     .any(|leaf| leaf.ips.contains(&ip))
@@ -120,7 +120,7 @@ impl<'a> KnownCluster<'a> {
     fn api_server_identities(&self) -> impl Iterator<Item = &machine_pki::LeafCertificateSpec> {
         let leaves = self.desired.leaves.iter();
         leaves
-            .filter(|leaf| leaf.name == API_SERVER_LEAF)
+            .filter(|leaf| leaf.name == API_SERVER_LEAF_NAME)
             .map(|leaf| &leaf.request)
     }
 }

@@ -20,7 +20,7 @@ fn desired() -> DesiredState {
         apiServer: {certSANs: [api.example.org]}\n";
     let document = DOCUMENT.replacen("cluster:\n", sans, 1);
     let document = document.replacen("hostname: w1", "hostname: cp1", 1);
-    let bundle = machine_config::read(document.as_bytes()).unwrap();
+    let bundle = machine_config::parse_and_validate(document.as_bytes()).unwrap();
     let facts = HostFacts::with_node_ip("10.0.2.15".parse().unwrap());
     let secrets = bundle.secrets.unwrap();
     DesiredState::new(&bundle.config, &secrets, &facts, Some(UNIX_EPOCH), None)
@@ -80,8 +80,8 @@ impl CsrFixture {
     }
 
     fn validate(&self, request: &KubeletServingCsr) -> Result<String, CsrRejection> {
-        let cluster = KnownCluster::new(&self.desired, Some(&self.own), &self.peers);
-        request.validate(&cluster).map(str::to_owned)
+        let cluster = CsrValidationContext::new(&self.desired, Some(&self.own), &self.peers);
+        request.validate_serving_csr(&cluster).map(str::to_owned)
     }
 
     fn observed_with(&self, requests: Vec<KubeletServingCsr>) -> ObservedState {

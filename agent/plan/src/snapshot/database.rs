@@ -73,7 +73,7 @@ pub fn for_each_change(
 
 /// Returns the cluster version that all etcd members agreed on, such as `3.6.0`. A new cluster has
 /// none yet.
-pub fn cluster_version(
+pub fn read_etcd_cluster_version(
     read: impl FnMut(u64, usize) -> io::Result<Vec<u8>>,
 ) -> Result<Option<String>, String> {
     let mut version = None;
@@ -182,7 +182,9 @@ impl<R: FnMut(u64, usize) -> io::Result<Vec<u8>>> Database<R> {
         self.page_budget = self
             .page_budget
             .checked_sub(1 + u64::from(overflow))
-            .ok_or_else(|| io::Error::other("the etcd database is corrupt: its pages form a cycle"))?;
+            .ok_or_else(|| {
+                io::Error::other("the etcd database is corrupt: its pages form a cycle")
+            })?;
         if overflow > 0 {
             let overflow = size.saturating_mul(overflow as usize);
             bytes.extend((self.read)(offset + self.page_size, overflow)?);

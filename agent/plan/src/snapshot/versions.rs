@@ -2,7 +2,7 @@
 
 use std::io;
 
-use super::database::{cluster_version, for_each_change};
+use super::database::{for_each_change, read_etcd_cluster_version};
 use crate::minor_versions::parse_minor_version;
 
 /// The suffix of the etcd key of the `kubeadm-config` ConfigMap. The key's prefix is configurable,
@@ -12,7 +12,7 @@ const KUBEADM_CONFIG: &[u8] = b"/configmaps/kube-system/kubeadm-config";
 /// The etcd and Kubernetes minor versions that wrote an etcd database, if the database records
 /// them.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct DataVersions {
+pub struct SnapshotMinorVersions {
     /// The minor version of etcd's cluster version.
     pub etcd: Option<u16>,
     /// The minor version of `kubernetesVersion` in the `kubeadm-config` ConfigMap.
@@ -21,10 +21,10 @@ pub struct DataVersions {
 
 /// Scans an etcd database for the etcd and Kubernetes versions that wrote it. `read` returns the
 /// given number of bytes at an offset of the file.
-pub fn read_data_versions(
+pub fn read_snapshot_minor_versions(
     mut read: impl FnMut(u64, usize) -> io::Result<Vec<u8>>,
-) -> Result<DataVersions, String> {
-    let etcd = cluster_version(&mut read)?;
+) -> Result<SnapshotMinorVersions, String> {
+    let etcd = read_etcd_cluster_version(&mut read)?;
     let mut location = None;
     for_each_change(&mut read, |change| {
         if change.key.ends_with(KUBEADM_CONFIG) {
@@ -35,7 +35,7 @@ pub fn read_data_versions(
     let config_map = config_map.transpose().map_err(|error| {
         format!("cannot read the kubeadm-config ConfigMap from the etcd database: {error}")
     })?;
-    Ok(DataVersions {
+    Ok(SnapshotMinorVersions {
         etcd: etcd.as_deref().and_then(parse_minor_version),
         kubernetes: config_map.as_deref().and_then(kubernetes_minor),
     })

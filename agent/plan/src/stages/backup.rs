@@ -2,15 +2,15 @@
 //! backup.
 
 use super::context::StageContext;
-use super::etcd_address::find_started_member;
+use super::etcd_address::find_local_member_by_id_or_name;
 use crate::action::Action;
-use crate::backup::{BackupTask, CurrentTime, due_task};
+use crate::backup::{BackupTask, ClockAndUptime, due_backup_task};
 use crate::observed::Probe;
 use crate::verdict::Verdict;
 
 /// Starts an etcd backup if one is due. This stage never blocks, because nothing on the machine
 /// depends on it; a failed backup is reported as a condition.
-pub(super) fn plan(ctx: &StageContext<'_>) -> Verdict {
+pub(super) fn plan_etcd_backup_if_due(ctx: &StageContext<'_>) -> Verdict {
     let observed = ctx.observed;
     let operation_open = observed
         .orders
@@ -23,12 +23,12 @@ pub(super) fn plan(ctx: &StageContext<'_>) -> Verdict {
     ) else {
         return Verdict::Settled;
     };
-    let Some(own) = find_started_member(ctx, members)
+    let Some(own) = find_local_member_by_id_or_name(ctx, members)
         .filter(|_| !operation_open && !observed.orders.going_down)
     else {
         return Verdict::Settled;
     };
-    let now = CurrentTime {
+    let now = ClockAndUptime {
         clock: ctx.now,
         uptime: observed.host.up,
     };
@@ -37,7 +37,7 @@ pub(super) fn plan(ctx: &StageContext<'_>) -> Verdict {
         Probe::Absent => Some(0),
         Probe::Unreadable(_) => None,
     };
-    match due_task(
+    match due_backup_task(
         interval,
         ctx.desired.etcd.backup_sends,
         members,
@@ -58,7 +58,7 @@ pub(super) fn plan(ctx: &StageContext<'_>) -> Verdict {
 mod tests {
     use std::time::Duration;
 
-    use crate::backup::{BackupRun, ObservedBackups, RunHistory};
+    use crate::backup::{BackupRun, LatestBackupRuns, ObservedBackups};
     use crate::observed::{ObservedState, Probe};
     use crate::stages::etcd::tests::{describe_verdict, desired_at, members};
     use crate::stages::{Stage, plan_single_stage};
@@ -79,7 +79,7 @@ mod tests {
         desired.etcd.backup_interval = Some(Duration::from_secs(3600));
         assert_eq!(planned(&desired, &observed), "take an etcd backup");
         let runs = ObservedBackups {
-            backup_runs: RunHistory {
+            backup_runs: LatestBackupRuns {
                 last: Some(BackupRun {
                     began: 0,
                     ended: None,

@@ -35,7 +35,7 @@ const OWN_NODE_WAIT: Duration = Duration::from_secs(60);
 /// controller manager, which respects existing assignments. The action holds the controller
 /// manager's Lease so that no other instance leads meanwhile. Without that Lease, only the first
 /// node gets a subnet, and only while no other machine can run a controller manager.
-pub(super) fn subnet_assignments(
+pub(super) fn pod_subnets_to_assign(
     ctx: &StageContext<'_>,
     node: &ObservedNode,
 ) -> Vec<(String, Vec<IpNet>)> {
@@ -47,7 +47,7 @@ pub(super) fn subnet_assignments(
         .flat_map(|peer| peer.pod_cidrs.clone())
         .collect();
     taken.extend(&node.pod_cidrs);
-    let by_lease = ctx.desired.uses_leader_lease();
+    let by_lease = ctx.desired.uses_controller_manager_lease();
     let own = node.pod_cidrs.is_empty() && (by_lease || is_only_assigner(ctx, peers));
     let own = Some(&ctx.desired.hostname).filter(|_| own);
     let others = peers
@@ -65,20 +65,21 @@ pub(super) fn subnet_assignments(
 }
 
 /// Returns the verdict that delays the controller manager's start, or `None` if it may start.
-pub(super) fn controller_start_delay(ctx: &StageContext<'_>) -> Option<Verdict> {
+pub(super) fn controller_manager_wait_verdict(ctx: &StageContext<'_>) -> Option<Verdict> {
     let observed = ctx.observed;
     ctx.desired.next_pod_cidrs(&[])?;
-    ctx.desired.cni_config(&[])?;
+    ctx.desired.built_in_cni_config_if_enabled(&[])?;
     if observed.orders.bootstrap_ordered
         && observed.kube.node == Probe::Absent
-        && ctx.is_within(OWN_NODE_WAIT, observed.orders.bootstrap_since)
+        && ctx.is_within_period_since(OWN_NODE_WAIT, observed.orders.bootstrap_since)
     {
         return Some(Verdict::waiting(
             "the controller manager starts after this machine's node has its pod subnets",
         ));
     }
     let node = observed.kube.node.seen()?;
-    let recently_registered = is_recently_registered(ctx, node) && ctx.desired.uses_leader_lease();
+    let recently_registered =
+        is_recently_registered(ctx, node) && ctx.desired.uses_controller_manager_lease();
     let peers = peers_to_assign(ctx, node).filter(|_| recently_registered)?;
     let own = &ctx.desired.etcd.peer_url;
     let members = ctx.observed.etcd.members.seen().into_iter().flatten();
@@ -126,7 +127,9 @@ fn peers_to_assign<'a>(
         .peers
         .seen()
         .filter(|_| is_bootstrapping && !has_controller_manifest)?;
-    desired.cni_config(&[]).map(|_| &**peers)
+    desired
+        .built_in_cni_config_if_enabled(&[])
+        .map(|_| &**peers)
 }
 
 /// Whether no other machine can have assigned a pod subnet. A machine runs a controller manager
@@ -139,7 +142,7 @@ fn is_only_assigner(ctx: &StageContext<'_>, peers: &[ObservedPeerNode]) -> bool 
 }
 
 fn is_recently_registered(ctx: &StageContext<'_>, node: &ObservedNode) -> bool {
-    ctx.is_within(JOINING_PEER_WAIT, node.registered)
+    ctx.is_within_period_since(JOINING_PEER_WAIT, node.registered)
 }
 
 #[cfg(test)]

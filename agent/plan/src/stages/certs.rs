@@ -1,14 +1,14 @@
 //! The `certs` stage, which writes the CA files and then issues the leaf certificates that are
 //! missing or outdated.
 
-use super::context::{StageContext, write_changed_files};
+use super::context::{StageContext, plan_changed_file_writes};
 use crate::action::Action;
 use crate::observed::Probe;
-use crate::render::{API_SERVER_LEAF, LeafSpec};
+use crate::render::{API_SERVER_LEAF_NAME, LeafSpec};
 use crate::verdict::Verdict;
 
-pub(super) fn plan(ctx: &StageContext<'_>) -> Verdict {
-    let mut actions = write_changed_files(ctx.observed, &ctx.desired.authorities);
+pub(super) fn plan_ca_files_and_leaf_certs(ctx: &StageContext<'_>) -> Verdict {
+    let mut actions = plan_changed_file_writes(ctx.observed, &ctx.desired.authorities);
     for leaf in &ctx.desired.leaves {
         if let Some(why) = reissue_reason(ctx, leaf) {
             let leaf = Box::new(with_former_names(ctx, leaf));
@@ -30,7 +30,7 @@ fn with_former_names(ctx: &StageContext<'_>, leaf: &LeafSpec) -> LeafSpec {
         .get(leaf.name)
         .and_then(Probe::seen);
     if let Some(current) =
-        current.filter(|current| leaf.name == API_SERVER_LEAF && current.authority_matches)
+        current.filter(|current| leaf.name == API_SERVER_LEAF_NAME && current.authority_matches)
     {
         leaf.request.dns.extend(current.facts.dns.iter().cloned());
         leaf.request.ips.extend(&current.facts.ips);
@@ -43,18 +43,23 @@ fn reissue_reason(ctx: &StageContext<'_>, leaf: &LeafSpec) -> Option<String> {
         Some(Probe::Seen(current)) if !current.key_matches => {
             Some("the private key does not match the certificate".to_owned())
         }
-        Some(Probe::Seen(current)) if !current.authority_matches => {
-            Some("the existing certificate was not signed by the CA in the machine's config".to_owned())
-        }
+        Some(Probe::Seen(current)) if !current.authority_matches => Some(
+            "the existing certificate was not signed by the CA in the machine's config".to_owned(),
+        ),
         Some(Probe::Seen(current)) if current.server.as_deref() != leaf.kubeconfig_server() => {
-            Some("the existing kubeconfig has a different API server URL than the config requires".to_owned())
+            Some(
+                "the existing kubeconfig has a different API server URL than the config requires"
+                    .to_owned(),
+            )
         }
         Some(Probe::Seen(current)) => leaf
-            .check_certificate(&current.facts, current.authority_ends, ctx.now)
+            .check_identity_and_validity(&current.facts, current.authority_ends, ctx.now)
             .err()
             .map(|w| w.to_string()),
         Some(Probe::Unreadable(why)) => Some(format!("cannot read the certificate: {why}")),
-        Some(Probe::Absent) | None => Some("the certificate has not been issued on this machine yet".to_owned()),
+        Some(Probe::Absent) | None => {
+            Some("the certificate has not been issued on this machine yet".to_owned())
+        }
     }
 }
 
@@ -65,27 +70,27 @@ mod tests {
     use super::*;
     use crate::desired::DesiredState;
     use crate::facts::HostFacts;
-    use crate::observed::{ObservedLeaf, ObservedState};
+    use crate::observed::{ObservedLeafCertificate, ObservedState};
 
     #[test]
     fn reissued_api_server_certificate_keeps_its_previous_sans() {
         const DOCUMENT: &str =
             include_str!("../../../config/tests/documents/accepted/controlplane-with-secrets.yaml");
-        let bundle = machine_config::read(DOCUMENT.as_bytes()).unwrap();
+        let bundle = machine_config::parse_and_validate(DOCUMENT.as_bytes()).unwrap();
         let facts = HostFacts::with_node_ip("192.0.2.9".parse().unwrap());
         let secrets = bundle.secrets.unwrap();
         let desired = DesiredState::new(&bundle.config, &secrets, &facts, None, None);
         let leaf = desired
             .leaves
             .iter()
-            .find(|leaf| leaf.name == API_SERVER_LEAF);
+            .find(|leaf| leaf.name == API_SERVER_LEAF_NAME);
         let leaf = leaf.unwrap();
         let mut before = leaf.request.clone();
         before.dns = ["old.example".to_owned()].into();
         let now = std::time::UNIX_EPOCH + std::time::Duration::from_secs(1_893_456_000);
         let issued =
             CertificateAuthority::generate(leaf.authority, now).and_then(|a| a.issue(&before, now));
-        let observed_leaf = ObservedLeaf {
+        let observed_leaf = ObservedLeafCertificate {
             facts: inspect_certificate(&issued.unwrap().certificate_pem).unwrap(),
             key_matches: true,
             authority_matches: true,

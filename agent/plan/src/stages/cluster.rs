@@ -11,14 +11,14 @@ use crate::action::Action;
 use crate::desired::objects_digest;
 use crate::membership::EtcdMember;
 use crate::observed::Probe;
-use crate::render::DNS_NOT_READY;
+use crate::render::DNS_NOT_READY_TAINT;
 use crate::verdict::Verdict;
 
 /// How long after its registration a node waits for CoreDNS before it accepts workloads anyway.
 /// Workloads without DNS are better than no workloads.
 const DNS_WAIT: Duration = Duration::from_secs(600);
 
-pub(super) fn plan_api(ctx: &StageContext<'_>) -> Verdict {
+pub(super) fn wait_for_local_api_server(ctx: &StageContext<'_>) -> Verdict {
     if ctx.desired.role != Role::ControlPlane {
         return Verdict::Settled;
     }
@@ -31,7 +31,7 @@ pub(super) fn plan_api(ctx: &StageContext<'_>) -> Verdict {
     }
 }
 
-pub(super) fn plan_objects(ctx: &StageContext<'_>) -> Verdict {
+pub(super) fn plan_apply_cluster_objects(ctx: &StageContext<'_>) -> Verdict {
     match ctx.desired.role {
         Role::ControlPlane => {}
         Role::Worker => return Verdict::Settled,
@@ -65,8 +65,8 @@ pub(super) fn plan_objects(ctx: &StageContext<'_>) -> Verdict {
 fn remove_dns_taint(ctx: &StageContext<'_>, actions: &mut Vec<Action>) -> Option<String> {
     let node = ctx.observed.kube.node.seen()?;
     let mut taints = node.taints.iter();
-    taints.find(|(key, ..)| key == DNS_NOT_READY)?;
-    if ctx.is_within(DNS_WAIT, node.registered) {
+    taints.find(|(key, ..)| key == DNS_NOT_READY_TAINT)?;
+    if ctx.is_within_period_since(DNS_WAIT, node.registered) {
         match &node.dns {
             Probe::Absent => {
                 return Some(
@@ -84,7 +84,7 @@ fn remove_dns_taint(ctx: &StageContext<'_>, actions: &mut Vec<Action>) -> Option
     }
     actions.push(Action::UntaintNode {
         name: ctx.desired.hostname.clone(),
-        key: DNS_NOT_READY.to_owned(),
+        key: DNS_NOT_READY_TAINT.to_owned(),
     });
     None
 }

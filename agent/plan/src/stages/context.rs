@@ -25,17 +25,18 @@ impl StageContext<'_> {
 
     /// Whether less than `wait` has passed since `then`. Returns `false` if the clock was set back
     /// to before `then`, so that a clock change cannot prolong a wait.
-    pub(crate) fn is_within(&self, wait: Duration, then: i64) -> bool {
+    pub(crate) fn is_within_period_since(&self, wait: Duration, then: i64) -> bool {
         then <= self.now && self.elapsed_since(then) < wait
     }
 }
 
 /// Returns a write action for each file whose content or mode differs from the desired state.
-pub(crate) fn write_changed_files<'a>(
+pub(crate) fn plan_changed_file_writes<'a>(
     observed: &ObservedState,
     files: impl IntoIterator<Item = &'a RenderedFile>,
 ) -> Vec<Action> {
-    let differs = |f: &&RenderedFile| !observed.has_file(&f.path, &f.digest(), f.mode);
+    let differs =
+        |f: &&RenderedFile| !observed.has_file_with_digest_and_mode(&f.path, &f.digest(), f.mode);
     files
         .into_iter()
         .filter(differs)
@@ -45,7 +46,7 @@ pub(crate) fn write_changed_files<'a>(
 
 /// Returns a remove action for each file under `directory` that an earlier config wrote and the
 /// active config does not have.
-pub(crate) fn remove_stale_files(ctx: &StageContext<'_>, directory: &str) -> Vec<Action> {
+pub(crate) fn plan_stale_file_removals(ctx: &StageContext<'_>, directory: &str) -> Vec<Action> {
     let existing = ctx.observed.host.files.iter();
     let existing =
         existing.filter(|(path, seen)| path.starts_with(directory) && seen.seen().is_some());

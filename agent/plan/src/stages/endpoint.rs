@@ -7,7 +7,7 @@ use std::net::IpAddr;
 
 use machine_config::Role;
 
-use super::context::{StageContext, remove_stale_files};
+use super::context::{StageContext, plan_stale_file_removals};
 use super::units;
 use crate::action::Action;
 use crate::desired::VIRTUAL_IP_UNIT;
@@ -15,7 +15,7 @@ use crate::membership::EtcdMember;
 use crate::observed::{ObservedPeerNode, Probe};
 use crate::verdict::Verdict;
 
-pub(super) fn plan(ctx: &StageContext<'_>) -> Verdict {
+pub(super) fn plan_load_balancer_and_vip(ctx: &StageContext<'_>) -> Verdict {
     let desired = ctx.desired;
     // A control plane must know the machines that it shares etcd with or, if it has no etcd member,
     // that a cluster exists. A worker needs the list only for its load balancer or its firewall.
@@ -81,7 +81,7 @@ fn stop_virtual_ip(ctx: &StageContext<'_>) -> Verdict {
     if ctx.observed.host.node_ip.seen().is_none() {
         return Verdict::waiting("this machine has no IP address yet");
     }
-    let mut actions = remove_stale_files(ctx, "/etc/keepalived/");
+    let mut actions = plan_stale_file_removals(ctx, "/etc/keepalived/");
     if !actions.is_empty() {
         let unit = VIRTUAL_IP_UNIT.to_owned();
         // Remove the files last, because their presence shows that the unit still has to be

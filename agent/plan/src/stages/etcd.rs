@@ -9,37 +9,37 @@ use machine_config::Role;
 
 use super::context::StageContext;
 use super::etcd_address::{
-    check_cloned_disk, find_started_member, is_listed_at_wrong_address, lacks_address,
-    plan_address_change, responds_at_current_address,
+    check_cloned_disk, find_local_member_by_id_or_name, has_unspecified_ip,
+    is_listed_at_wrong_address, plan_address_change, responds_at_current_address,
 };
 use super::etcd_bootstrap::plan_bootstrap;
-use super::etcd_dedicated::{no_etcd_peer_found, plan_external_etcd};
+use super::etcd_dedicated::{no_etcd_peer_verdict, plan_external_etcd};
 use super::etcd_members::{find_member_by_id, promote_if_caught_up};
 use super::etcd_restart::stop_api_server_first;
 use super::etcd_start::{
-    RESTART_DELAYED, is_etcd_started, restart_blocked_verdict, start_etcd, start_existing_member,
-    stop_etcd, up_to_date_file,
+    RESTART_DELAYED_PREFIX, is_etcd_started, plan_etcd_start, plan_etcd_stop,
+    plan_start_with_existing_data, restart_blocked_verdict, started_file_if_up_to_date,
 };
 use super::{etcd_dedicated, etcd_operation, leadership, maintenance_lock};
 use crate::action::Action;
 use crate::files::RenderedFile;
 use crate::maintenance_lock::LockPurpose;
 use crate::membership::{
-    EtcdMember, Membership, addition_refusal, removal_refusal, restart_refusal,
+    EtcdMember, EtcdMembershipRecord, addition_refusal, removal_refusal, restart_refusal,
 };
 use crate::observed::Probe;
 use crate::verdict::Verdict;
 
 const RESET_IN_PROGRESS: &str = "this machine is being reset";
 
-pub(super) fn plan(ctx: &StageContext<'_>) -> Verdict {
+pub(super) fn plan_local_etcd_member(ctx: &StageContext<'_>) -> Verdict {
     let Some(manifest) = &ctx.desired.etcd.start else {
         return plan_external_etcd(ctx);
     };
     let observed = ctx.observed;
     match &observed.orders.etcd {
         Probe::Seen(operation) => {
-            if let Some(verdict) = etcd_operation::plan(ctx, operation) {
+            if let Some(verdict) = etcd_operation::plan_requested_etcd_operation(ctx, operation) {
                 return verdict;
             }
         }
@@ -78,7 +78,7 @@ pub(super) fn plan(ctx: &StageContext<'_>) -> Verdict {
         (Probe::Absent, None) if observed.orders.bootstrap_ordered => plan_bootstrap(ctx, manifest),
         // A bootstrap may have been cancelled just as etcd was about to start.
         (Probe::Absent, None) if is_etcd_started(ctx, manifest) => {
-            Verdict::from_actions(stop_etcd(ctx))
+            Verdict::from_actions(plan_etcd_stop(ctx))
         }
         (Probe::Absent, None) => plan_join(ctx),
     }
@@ -89,7 +89,7 @@ fn plan_join(ctx: &StageContext<'_>) -> Verdict {
     let (observed, desired) = (ctx.observed, ctx.desired);
     let members = match &observed.etcd.members {
         Probe::Seen(members) => members,
-        _ if desired.role == Role::Etcd => return no_etcd_peer_found(ctx),
+        _ if desired.role == Role::Etcd => return no_etcd_peer_verdict(ctx),
         Probe::Unreadable(why) => {
             return Verdict::waiting(format!("no etcd member is responding: {why}"));
         }
@@ -103,7 +103,7 @@ fn plan_join(ctx: &StageContext<'_>) -> Verdict {
             );
         }
         Probe::Absent => {
-            return etcd_dedicated::no_cluster_found(ctx);
+            return etcd_dedicated::no_cluster_found_verdict(ctx);
         }
     };
     let is_local = |member: &&EtcdMember| member.peer_urls.contains(&desired.etcd.peer_url);
@@ -205,7 +205,7 @@ fn remove_stale_member(members: &[EtcdMember], local: &EtcdMember, why: &str) ->
 /// not started yet.
 fn plan_first_start(
     ctx: &StageContext<'_>,
-    stored: &Membership,
+    stored: &EtcdMembershipRecord,
     manifest: &RenderedFile,
 ) -> Verdict {
     let observed = ctx.observed;
@@ -237,11 +237,12 @@ fn plan_first_start(
             }
             Some(local) if !stored.matches_member_list(members) => {
                 let name = &ctx.desired.hostname;
-                let membership = Membership::from_member_list(members, local.id, name, false)
-                    .added_in_boot(&observed.host.boot);
+                let membership =
+                    EtcdMembershipRecord::from_member_list(members, local.id, name, false)
+                        .with_added_in_boot(&observed.host.boot);
                 Verdict::from_actions(vec![Action::KeepMembership { membership }])
             }
-            Some(_) => match start_etcd(ctx, manifest) {
+            Some(_) => match plan_etcd_start(ctx, manifest) {
                 Verdict::Settled => Verdict::waiting("etcd is starting as a learner"),
                 other => other,
             },
@@ -257,13 +258,13 @@ fn plan_first_start(
 /// voter.
 fn plan_existing_member(
     ctx: &StageContext<'_>,
-    stored: Option<&Membership>,
+    stored: Option<&EtcdMembershipRecord>,
     manifest: &RenderedFile,
 ) -> Verdict {
     let (observed, desired) = (ctx.observed, ctx.desired);
     let members = observed.etcd.members.seen();
     let local = members.and_then(|all| {
-        find_started_member(ctx, all).or_else(|| find_readded_member(ctx, stored?, all))
+        find_local_member_by_id_or_name(ctx, all).or_else(|| find_readded_member(ctx, stored?, all))
     });
     if let Some(orphaned) = check_orphaned_data(ctx, stored, members.map(Vec::as_slice), local) {
         return orphaned;
@@ -275,17 +276,22 @@ fn plan_existing_member(
     let store = |membership| Verdict::from_actions(vec![Action::KeepMembership { membership }]);
     let new_membership = match (stored, members, local) {
         // The bootstrap member is a voter from the start. Store its identity.
-        (None, Some(members), Some(local)) => Some(Membership::from_member_list(
+        (None, Some(members), Some(local)) => Some(EtcdMembershipRecord::from_member_list(
             members,
             local.id,
             &desired.hostname,
             true,
         )),
-        (Some(stored), Some(members), Some(local)) if stored.id != local.id => Some(
-            Membership::from_member_list(members, local.id, &desired.hostname, !local.learner),
-        ),
+        (Some(stored), Some(members), Some(local)) if stored.id != local.id => {
+            Some(EtcdMembershipRecord::from_member_list(
+                members,
+                local.id,
+                &desired.hostname,
+                !local.learner,
+            ))
+        }
         (Some(stored), Some(_), Some(local)) if !stored.voter && !local.learner => {
-            Some(Membership {
+            Some(EtcdMembershipRecord {
                 voter: true,
                 boot: None,
                 ..stored.clone()
@@ -293,7 +299,7 @@ fn plan_existing_member(
         }
         _ => None,
     };
-    let applied_file = up_to_date_file(ctx, manifest);
+    let applied_file = started_file_if_up_to_date(ctx, manifest);
     let restarts = applied_file.is_none() && is_etcd_started(ctx, manifest);
     let address_update = members
         .zip(local)
@@ -306,15 +312,15 @@ fn plan_existing_member(
     }
     if restarts {
         // A brief loss of the machine's address is not a reason to reconfigure etcd.
-        if lacks_address(&desired.etcd.peer_url) {
+        if has_unspecified_ip(&desired.etcd.peer_url) {
             return Verdict::waiting(
                 "this machine has no IP address yet, so etcd keeps its previous address",
             );
         }
         if members.is_none() && maintenance_lock::quorum_just_lost(ctx) {
             return Verdict::waiting(format!(
-                "{RESTART_DELAYED}: {}",
-                crate::maintenance_lock::ETCD_BRIEFLY_UNREACHABLE
+                "{RESTART_DELAYED_PREFIX}: {}",
+                crate::maintenance_lock::ETCD_BRIEFLY_UNREACHABLE_REASON
             ));
         }
         // New settings restart etcd, which must wait until the other members keep quorum without
@@ -325,7 +331,7 @@ fn plan_existing_member(
             .zip(local)
             .and_then(|(all, local)| restart_refusal(all, local.id));
         if refused.is_some() && local.is_some_and(|local| is_listed_at_wrong_address(ctx, local)) {
-            return start_existing_member(ctx);
+            return plan_start_with_existing_data(ctx);
         }
         if let Some(why) = refused {
             let wait_verdict =
@@ -335,7 +341,7 @@ fn plan_existing_member(
     }
     let Some(file) = applied_file else {
         let verdict = match (
-            address_update.unwrap_or_else(|| start_existing_member(ctx)),
+            address_update.unwrap_or_else(|| plan_start_with_existing_data(ctx)),
             restarts,
         ) {
             (Verdict::Act { actions }, true) => restart_under_lock(ctx, local, actions),
@@ -352,7 +358,7 @@ fn plan_existing_member(
     if let Some(membership) = new_membership {
         return store(membership);
     }
-    match start_etcd(ctx, file) {
+    match plan_etcd_start(ctx, file) {
         Verdict::Settled => {}
         other => return other,
     }
@@ -384,7 +390,12 @@ fn restart_under_lock(
     local: Option<&EtcdMember>,
     actions: Vec<Action>,
 ) -> Verdict {
-    match maintenance_lock::require_lock(ctx, LockPurpose::RestartEtcd, None, RESTART_DELAYED) {
+    match maintenance_lock::require_lock(
+        ctx,
+        LockPurpose::RestartEtcd,
+        None,
+        RESTART_DELAYED_PREFIX,
+    ) {
         Ok(lock_actions) => Verdict::from_actions([lock_actions, actions].concat()),
         Err(_) if local.is_some_and(|local| is_listed_at_wrong_address(ctx, local)) => {
             Verdict::from_actions(actions)
@@ -402,7 +413,7 @@ fn restart_under_lock(
 /// other machine can have started with this machine's name and address.
 fn find_readded_member<'a>(
     ctx: &StageContext<'_>,
-    stored: &Membership,
+    stored: &EtcdMembershipRecord,
     members: &'a [EtcdMember],
 ) -> Option<&'a EtcdMember> {
     let desired = ctx.desired;
@@ -418,7 +429,7 @@ fn find_readded_member<'a>(
 /// etcd was recovered elsewhere.
 fn check_orphaned_data(
     ctx: &StageContext<'_>,
-    stored: Option<&Membership>,
+    stored: Option<&EtcdMembershipRecord>,
     members: Option<&[EtcdMember]>,
     local: Option<&EtcdMember>,
 ) -> Option<Verdict> {
@@ -437,7 +448,7 @@ fn check_orphaned_data(
     // Ignore whatever responds at this machine's former address.
     let is_local = |m: &EtcdMember| m.peer_urls.contains(&ctx.desired.etcd.peer_url);
     let mut others = members.iter().filter(|m| m.id != local.id || is_local(m));
-    let other = others.find(|m| m.is_superseded())?;
+    let other = others.find(|m| m.is_replaced_by_other_cluster())?;
     let why = format!(
         "the address of etcd member {} now responds for a different cluster: this machine's etcd data is from before a recovery",
         other.display_name()
@@ -447,7 +458,7 @@ fn check_orphaned_data(
 
 /// Plans the cluster-wide etcd tasks that any voter performs: clearing the alarms of removed
 /// members, promoting other machines' learners, whose agents may be down, and moving leadership.
-pub(super) fn plan_members(ctx: &StageContext<'_>) -> Verdict {
+pub(super) fn plan_alarms_learners_and_leader(ctx: &StageContext<'_>) -> Verdict {
     let (desired, observed) = (ctx.desired, ctx.observed);
     let members = match &observed.etcd.members {
         Probe::Seen(members) => members,
@@ -466,7 +477,7 @@ pub(super) fn plan_members(ctx: &StageContext<'_>) -> Verdict {
     let is_local = |m: &EtcdMember| m.peer_urls.contains(&desired.etcd.peer_url);
     let learners = members.iter().filter(|m| m.learner && !is_local(m));
     match learners.into_iter().next() {
-        None => leadership::plan(ctx, members),
+        None => leadership::plan_etcd_leader_transfer(ctx, members),
         Some(learner) => promote_if_caught_up(members, learner).unwrap_or_else(|| {
             Verdict::waiting(format!(
                 "etcd member {} is a learner and is still catching up",

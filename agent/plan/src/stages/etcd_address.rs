@@ -19,7 +19,7 @@ pub(super) fn find_local_member<'a>(
 /// Returns this machine's entry in etcd's member list, for a member that has already started. If
 /// the bootstrap member's address changes before its ID is stored, it is found by name. That is
 /// safe because only the local member was queried.
-pub(super) fn find_started_member<'a>(
+pub(super) fn find_local_member_by_id_or_name<'a>(
     ctx: &StageContext<'_>,
     members: &'a [EtcdMember],
 ) -> Option<&'a EtcdMember> {
@@ -31,7 +31,7 @@ pub(super) fn find_started_member<'a>(
 
 /// Whether the peer URL has an unspecified address, which means that this machine has no IP
 /// address.
-pub(super) fn lacks_address(peer_url: &str) -> bool {
+pub(super) fn has_unspecified_ip(peer_url: &str) -> bool {
     peer_url_ip(peer_url).is_some_and(|ip| ip.is_unspecified())
 }
 
@@ -79,7 +79,7 @@ pub(super) fn plan_address_change(
     local: &EtcdMember,
 ) -> Option<Verdict> {
     let (url, name) = (&ctx.desired.etcd.peer_url, &ctx.desired.hostname);
-    if local.peer_urls.contains(url) || lacks_address(url) {
+    if local.peer_urls.contains(url) || has_unspecified_ip(url) {
         return None;
     }
     if let Some(other) = members.iter().find(|m| m.peer_urls.contains(url)) {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::context::StageContext;
 use super::etcd_operation::PEER_STARTUP_WAIT;
-use super::etcd_start::{start_etcd, stop_etcd};
+use super::etcd_start::{plan_etcd_start, plan_etcd_stop};
 use crate::files::RenderedFile;
 use crate::verdict::Verdict;
 
@@ -34,9 +34,9 @@ pub(super) fn plan_bootstrap(ctx: &StageContext<'_>, manifest: &RenderedFile) ->
                 ),
             );
         }
-        return start_etcd(ctx, manifest);
+        return plan_etcd_start(ctx, manifest);
     };
-    let stops = stop_etcd(ctx);
+    let stops = plan_etcd_stop(ctx);
     if !stops.is_empty() {
         return Verdict::from_actions(stops);
     }

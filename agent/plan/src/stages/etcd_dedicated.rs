@@ -40,16 +40,16 @@ pub(super) fn plan_external_etcd(ctx: &StageContext<'_>) -> Verdict {
     if observed.orders.bootstrap_ordered || observed.kube.endpoint.seen().is_some() {
         return Verdict::Settled;
     }
-    no_cluster_found(ctx)
+    no_cluster_found_verdict(ctx)
 }
 
 /// Returns the verdict for a control plane that finds no cluster. The cluster may need a bootstrap,
 /// the other machines may be off, or the endpoint may be wrong.
-pub(super) fn no_cluster_found(ctx: &StageContext<'_>) -> Verdict {
+pub(super) fn no_cluster_found_verdict(ctx: &StageContext<'_>) -> Verdict {
     Verdict::needs_bootstrap(
         format!(
             "no cluster is responding at the endpoint {}: {WAITING_FOR_BOOTSTRAP}, or for a control plane to respond there",
-            ctx.desired.endpoint()
+            ctx.desired.control_plane_endpoint()
         ),
         "if this is a new cluster, run machinectl bootstrap on exactly one control plane",
     )
@@ -57,7 +57,7 @@ pub(super) fn no_cluster_found(ctx: &StageContext<'_>) -> Verdict {
 
 /// Returns the verdict for a machine of role `etcd` that cannot reach any of the configured
 /// members. Possibly none of them has been bootstrapped yet.
-pub(super) fn no_etcd_peer_found(ctx: &StageContext<'_>) -> Verdict {
+pub(super) fn no_etcd_peer_verdict(ctx: &StageContext<'_>) -> Verdict {
     let why = match &ctx.observed.etcd.members {
         Probe::Unreadable(why) => format!(": {why}"),
         _ => String::new(),

@@ -11,12 +11,15 @@ use crate::action::Action;
 use crate::etcd_operation::{EtcdOperation, EtcdOperationKind, RecoverySource};
 use crate::maintenance_lock::LockPurpose;
 use crate::membership::removal_refusal;
-use crate::observed::{Probe, RestoreProgress};
+use crate::observed::{EtcdRestoreProgress, Probe};
 use crate::verdict::Verdict;
 
 /// Returns the verdict for an etcd operation, or `None` if the operation is finished and no longer
 /// affects the `etcd` stage.
-pub(super) fn plan(ctx: &StageContext<'_>, operation: &EtcdOperation) -> Option<Verdict> {
+pub(super) fn plan_requested_etcd_operation(
+    ctx: &StageContext<'_>,
+    operation: &EtcdOperation,
+) -> Option<Verdict> {
     match &operation.verb {
         EtcdOperationKind::Leave if operation.done => Some(Verdict::needs_operator(
             format!(
@@ -43,7 +46,7 @@ fn recover(ctx: &StageContext<'_>, operation: &EtcdOperation, source: &RecoveryS
     let finish = || Action::FinishEtcdOrder {
         order: operation.id.clone(),
     };
-    if ctx.observed.orders.restored == RestoreProgress::InPlace {
+    if ctx.observed.orders.restored == EtcdRestoreProgress::InPlace {
         return Verdict::from_actions(vec![finish()]);
     }
     let from_earlier_boot = operation.boot != ctx.observed.host.boot;
@@ -64,13 +67,13 @@ fn recover(ctx: &StageContext<'_>, operation: &EtcdOperation, source: &RecoveryS
         return verdict;
     }
     match ctx.observed.orders.restored {
-        RestoreProgress::Nothing => Verdict::from_actions(vec![Action::RestoreEtcd {
+        EtcdRestoreProgress::Nothing => Verdict::from_actions(vec![Action::RestoreEtcd {
             order: operation.id.clone(),
             from: source.clone(),
             name: ctx.desired.hostname.clone(),
             peer_url: ctx.desired.etcd.peer_url.clone(),
         }]),
-        RestoreProgress::Whole | RestoreProgress::InPlace => Verdict::from_actions(vec![
+        EtcdRestoreProgress::Whole | EtcdRestoreProgress::InPlace => Verdict::from_actions(vec![
             Action::PlaceEtcd {
                 order: operation.id.clone(),
             },
@@ -92,7 +95,7 @@ fn leave(ctx: &StageContext<'_>, operation: &EtcdOperation) -> Verdict {
         Probe::Seen(members) => members,
         // After a reboot, the others may need this member's vote to remove it.
         Probe::Unreadable(_) if etcd_start::needs_start_or_restart(ctx) => {
-            return etcd_start::start_existing_member(ctx);
+            return etcd_start::plan_start_with_existing_data(ctx);
         }
         Probe::Unreadable(why) => {
             return Verdict::waiting(format!(
@@ -139,7 +142,9 @@ fn leave(ctx: &StageContext<'_>, operation: &EtcdOperation) -> Verdict {
         act @ Verdict::Act { .. } => act,
         // Start the local member while waiting, because the cluster may need its vote to make
         // progress.
-        _ if etcd_start::is_stopped_with_data(ctx) => etcd_start::start_existing_member(ctx),
+        _ if etcd_start::is_stopped_with_data(ctx) => {
+            etcd_start::plan_start_with_existing_data(ctx)
+        }
         wait_verdict => wait_verdict,
     }
 }
@@ -184,14 +189,14 @@ fn set_data_aside(ctx: &StageContext<'_>, operation: &EtcdOperation) -> Verdict 
 fn stop_control_plane(ctx: &StageContext<'_>) -> Option<Verdict> {
     let (observed, desired) = (ctx.observed, ctx.desired);
     let clients = desired.controllers.iter().chain(&desired.api_server);
-    let clients = pods::remove_manifests(ctx, clients);
+    let clients = pods::plan_manifest_removals(ctx, clients);
     if !clients.is_empty() {
         return Some(Verdict::from_actions(clients));
     }
     if observed.kube.api_server != Probe::Absent {
         return Some(Verdict::waiting("waiting for the local API server to stop"));
     }
-    let etcd = etcd_start::stop_etcd(ctx);
+    let etcd = etcd_start::plan_etcd_stop(ctx);
     if !etcd.is_empty() {
         return Some(Verdict::from_actions(etcd));
     }

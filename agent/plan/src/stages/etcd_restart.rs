@@ -8,7 +8,7 @@
 use std::time::Duration;
 
 use super::context::StageContext;
-use super::etcd_start::{RESTART_DELAYED, is_etcd_started, up_to_date_file};
+use super::etcd_start::{RESTART_DELAYED_PREFIX, is_etcd_started, started_file_if_up_to_date};
 use super::{maintenance_lock, pods};
 use crate::action::Action;
 use crate::files::RenderedFile;
@@ -28,11 +28,11 @@ pub(super) fn stop_api_server_first(
 ) -> Verdict {
     let restarts = !ctx.desired.etcd.is_unit
         && is_etcd_started(ctx, etcd)
-        && up_to_date_file(ctx, etcd).is_none();
+        && started_file_if_up_to_date(ctx, etcd).is_none();
     if !restarts || ctx.desired.api_server.is_none() || !is_redundant_voter(ctx) {
         return verdict;
     }
-    let removals = pods::remove_manifests(ctx, &ctx.desired.api_server);
+    let removals = pods::plan_manifest_removals(ctx, &ctx.desired.api_server);
     let listens = ctx.observed.kube.api_server != Probe::Absent;
     let restart = |action: &Action| matches!(action, Action::WriteFile { file, .. } if file.path == etcd.path);
     match verdict {
@@ -43,13 +43,13 @@ pub(super) fn stop_api_server_first(
             }
             let lock = ctx.observed.etcd.maintenance_lock.seen();
             if lock.is_some_and(|observed_lock| {
-                ctx.is_within(
+                ctx.is_within_period_since(
                     API_SERVER_STOP_TIMEOUT,
                     observed_lock.maintenance_lock.since,
                 )
             }) {
                 Verdict::waiting(format!(
-                    "{RESTART_DELAYED}: waiting for the local API server to stop"
+                    "{RESTART_DELAYED_PREFIX}: waiting for the local API server to stop"
                 ))
             } else {
                 Verdict::from_actions(actions)
@@ -58,7 +58,7 @@ pub(super) fn stop_api_server_first(
         // The etcd restart is blocked after all, so restart the API server: the cluster may need it
         // in the meantime.
         Verdict::Blocked { .. } if api_server_stopped_under_lock(ctx) => {
-            match pods::plan_control_plane(ctx) {
+            match pods::plan_api_server_manifest(ctx) {
                 starts @ Verdict::Act { .. } => starts,
                 _ => verdict,
             }
@@ -72,7 +72,7 @@ fn api_server_stopped_under_lock(ctx: &StageContext<'_>) -> bool {
     let (observed, api_server) = (ctx.observed, ctx.desired.api_server.as_ref());
     let manifest = api_server.and_then(|file| observed.host.files.get(&file.path));
     let holder = observed.etcd.maintenance_lock.seen();
-    let ours = holder.zip(maintenance_lock::members_and_local(ctx));
+    let ours = holder.zip(maintenance_lock::etcd_members_and_local_member(ctx));
     manifest == Some(&Probe::Absent)
         && ours.is_some_and(|(observed_lock, (_, local))| {
             observed_lock.maintenance_lock.member == local.id
@@ -81,7 +81,7 @@ fn api_server_stopped_under_lock(ctx: &StageContext<'_>) -> bool {
 
 /// Whether the local member is a healthy voter and the other voters form a quorum without it.
 fn is_redundant_voter(ctx: &StageContext<'_>) -> bool {
-    maintenance_lock::members_and_local(ctx).is_some_and(|(members, local)| {
+    maintenance_lock::etcd_members_and_local_member(ctx).is_some_and(|(members, local)| {
         let voters = members.iter().filter(|member| !member.learner);
         local.is_responding() && !local.learner && voters.count() > 2
     })
@@ -132,7 +132,7 @@ mod tests {
             observed.kube.api_server = api_state;
             assert_eq!(
                 planned(&observed),
-                format!("{RESTART_DELAYED}: waiting for the local API server to stop / ")
+                format!("{RESTART_DELAYED_PREFIX}: waiting for the local API server to stop / ")
             );
         }
         observed.kube.api_server = Probe::Absent;

@@ -2,7 +2,7 @@
 //! full, its history is compacted too.
 
 use super::context::StageContext;
-use super::etcd_address::find_started_member;
+use super::etcd_address::find_local_member_by_id_or_name;
 use super::maintenance_lock::require_lock;
 use crate::action::Action;
 use crate::etcd_health::{DEFRAG_THRESHOLD_PERCENT, MemberStatus, NOSPACE_ALARM};
@@ -19,7 +19,7 @@ const ETCD_DATA_DIR: &str = "/var/lib/etcd";
 
 /// Defragments etcd if needed. This stage never blocks, because nothing on the machine depends on
 /// it; a failure is reported as a condition.
-pub(super) fn plan(ctx: &StageContext<'_>) -> Verdict {
+pub(super) fn plan_etcd_defragmentation(ctx: &StageContext<'_>) -> Verdict {
     let observed = ctx.observed;
     let operation_open = observed
         .orders
@@ -29,7 +29,8 @@ pub(super) fn plan(ctx: &StageContext<'_>) -> Verdict {
     let Some(members) = observed.etcd.members.seen().filter(|_| !operation_open) else {
         return Verdict::Settled;
     };
-    let Some(local) = find_started_member(ctx, members).filter(|_| !observed.orders.going_down)
+    let Some(local) =
+        find_local_member_by_id_or_name(ctx, members).filter(|_| !observed.orders.going_down)
     else {
         return Verdict::Settled;
     };
@@ -110,7 +111,8 @@ fn defragment_local_member(
     // If the cluster cannot serve without this member, pause it only once the database is half
     // full, because a full database is worse.
     let no_redundancy = members.len() == 1 || downtime_refusal(members, local.id).is_some();
-    if no_redundancy && !member_status(ctx, local).is_some_and(MemberStatus::is_half_full) {
+    if no_redundancy && !member_status(ctx, local).is_some_and(MemberStatus::is_at_least_half_full)
+    {
         return Verdict::Settled;
     }
     // Defragmenting writes a second copy of the live data while the log keeps growing, and etcd

@@ -1,8 +1,8 @@
 //! Starts and stops this machine's etcd member, which runs as a static pod or as a systemd unit.
 //! The `etcd` stage decides when to do so.
 
-use super::context::{StageContext, write_changed_files};
-use super::etcd_address::{find_started_member, is_listed_at_wrong_address};
+use super::context::{StageContext, plan_changed_file_writes};
+use super::etcd_address::{find_local_member_by_id_or_name, is_listed_at_wrong_address};
 use super::{pods, units};
 use crate::action::Action;
 use crate::desired::ETCD_UNIT;
@@ -12,21 +12,21 @@ use crate::observed::Probe;
 use crate::verdict::Verdict;
 
 /// The start of the status message for an etcd member whose restart with new settings is delayed.
-pub(super) const RESTART_DELAYED: &str = "cannot restart etcd with its new settings yet";
+pub(super) const RESTART_DELAYED_PREFIX: &str = "cannot restart etcd with its new settings yet";
 
 /// Starts etcd with this file. For a static pod, it writes the manifest and leaves the rest to the
 /// kubelet. For a systemd unit, it also starts the unit.
-pub(super) fn start_etcd(ctx: &StageContext<'_>, file: &RenderedFile) -> Verdict {
+pub(super) fn plan_etcd_start(ctx: &StageContext<'_>, file: &RenderedFile) -> Verdict {
     match ctx.desired.etcd_unit_with_args(file) {
         Some(unit) => units::restart_on_change(ctx, &unit),
-        None => Verdict::from_actions(write_changed_files(ctx.observed, [file])),
+        None => Verdict::from_actions(plan_changed_file_writes(ctx.observed, [file])),
     }
 }
 
 /// Starts an etcd member that already has data.
-pub(super) fn start_existing_member(ctx: &StageContext<'_>) -> Verdict {
+pub(super) fn plan_start_with_existing_data(ctx: &StageContext<'_>) -> Verdict {
     let latest = ctx.desired.etcd.begun.last();
-    latest.map_or(Verdict::Settled, |file| start_etcd(ctx, file))
+    latest.map_or(Verdict::Settled, |file| plan_etcd_start(ctx, file))
 }
 
 /// Whether etcd has been started on this machine: its unit is running or its static pod manifest
@@ -43,13 +43,14 @@ pub(super) fn is_etcd_started(ctx: &StageContext<'_>, manifest: &RenderedFile) -
 /// Whether etcd was started with exactly this manifest or argument file.
 pub(super) fn is_started_with_file(ctx: &StageContext<'_>, file: &RenderedFile) -> bool {
     let unit = ctx.desired.etcd_unit_with_args(file);
-    ctx.observed.has_file(&file.path, &file.digest(), file.mode)
-        && unit.is_none_or(|unit| units::was_started_with(ctx, unit.name, &unit.inputs))
+    ctx.observed
+        .has_file_with_digest_and_mode(&file.path, &file.digest(), file.mode)
+        && unit.is_none_or(|unit| units::was_started_with_inputs(ctx, unit.name, &unit.inputs))
 }
 
 /// Returns the file that etcd was started with, if that file is still acceptable and so no restart
 /// is needed.
-pub(super) fn up_to_date_file<'a>(
+pub(super) fn started_file_if_up_to_date<'a>(
     ctx: &'a StageContext<'_>,
     manifest: &'a RenderedFile,
 ) -> Option<&'a RenderedFile> {
@@ -59,13 +60,14 @@ pub(super) fn up_to_date_file<'a>(
 
 /// Whether etcd runs with outdated settings and cannot restart yet, because the other members need
 /// it for quorum.
-pub(super) fn is_restart_blocked(ctx: &StageContext<'_>) -> bool {
+pub(super) fn is_restart_blocked_by_quorum(ctx: &StageContext<'_>) -> bool {
     let Some(manifest) = &ctx.desired.etcd.start else {
         return false;
     };
-    let restarts = is_etcd_started(ctx, manifest) && up_to_date_file(ctx, manifest).is_none();
+    let restarts =
+        is_etcd_started(ctx, manifest) && started_file_if_up_to_date(ctx, manifest).is_none();
     let members = ctx.observed.etcd.members.seen();
-    let local = members.and_then(|all| Some((all, find_started_member(ctx, all)?)));
+    let local = members.and_then(|all| Some((all, find_local_member_by_id_or_name(ctx, all)?)));
     restarts
         && local.is_some_and(|(all, local)| {
             restart_refusal(all, local.id).is_some() && !is_listed_at_wrong_address(ctx, local)
@@ -79,7 +81,7 @@ pub(super) fn restart_blocked_verdict<'a>(
     local: Option<&EtcdMember>,
     why: &str,
 ) -> Verdict {
-    let reason = format!("{RESTART_DELAYED}: {why}");
+    let reason = format!("{RESTART_DELAYED_PREFIX}: {why}");
     let unreachable = members
         .find(|m| !m.learner && !m.is_responding() && Some(m.id) != local.map(|local| local.id));
     match unreachable.map(EtcdMember::display_name) {
@@ -111,8 +113,8 @@ pub(super) fn is_stopped_with_data(ctx: &StageContext<'_>) -> bool {
 
 /// Returns the actions that stop etcd and keep it from starting again. The list is empty if etcd is
 /// already stopped.
-pub(super) fn stop_etcd(ctx: &StageContext<'_>) -> Vec<Action> {
-    let mut actions = pods::remove_manifests(ctx, &ctx.desired.etcd.start);
+pub(super) fn plan_etcd_stop(ctx: &StageContext<'_>) -> Vec<Action> {
+    let mut actions = pods::plan_manifest_removals(ctx, &ctx.desired.etcd.start);
     // A unit that is waiting for an automatic restart holds no file lock, so always stop it
     // explicitly. Its argument file is removed afterwards, and the unit cannot start without that
     // file.

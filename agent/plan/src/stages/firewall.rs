@@ -7,7 +7,7 @@ use crate::verdict::Verdict;
 
 /// Reloads the firewall when its rules change. The rules are replaced atomically, so the machine is
 /// never unprotected and no connection is dropped.
-pub(super) fn plan(ctx: &StageContext<'_>) -> Verdict {
+pub(super) fn plan_firewall_reload(ctx: &StageContext<'_>) -> Verdict {
     units::reload_on_change(ctx, &ctx.desired.firewall)
 }
 

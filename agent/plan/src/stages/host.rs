@@ -1,13 +1,13 @@
 //! The `host` stage, which applies the host name, sysctls, kernel modules, network links and time
 //! servers.
 
-use super::context::{StageContext, remove_stale_files, write_changed_files};
+use super::context::{StageContext, plan_changed_file_writes, plan_stale_file_removals};
 use crate::action::Action;
 use crate::observed::Probe;
 use crate::render::{self, links};
 use crate::verdict::Verdict;
 
-pub(super) fn plan(ctx: &StageContext<'_>) -> Verdict {
+pub(super) fn plan_host_settings(ctx: &StageContext<'_>) -> Verdict {
     let mut actions = Vec::new();
     if ctx.observed.host.hostname != ctx.desired.hostname {
         actions.push(Action::SetHostname {
@@ -21,20 +21,20 @@ pub(super) fn plan(ctx: &StageContext<'_>) -> Verdict {
         render::MODULE_PARAMETERS_FILE,
         render::REGISTRY_HOSTS_DIR,
     ] {
-        actions.extend(remove_stale_files(ctx, path));
+        actions.extend(plan_stale_file_removals(ctx, path));
     }
-    actions.extend(write_changed_files(ctx.observed, &ctx.desired.names));
+    actions.extend(plan_changed_file_writes(ctx.observed, &ctx.desired.names));
     let mut query_error = None;
     for unit in &ctx.desired.host {
-        let mut files = remove_stale_files(ctx, unit.place);
-        files.extend(write_changed_files(ctx.observed, &unit.files));
+        let mut files = plan_stale_file_removals(ctx, unit.place);
+        files.extend(plan_changed_file_writes(ctx.observed, &unit.files));
         let up_to_date = super::units::is_unit_up_to_date(ctx, unit);
         if files.is_empty() && up_to_date {
             continue;
         }
         // The unit's state is unknown. Restarting it in every reconcile pass would be a busy loop.
         if let Some(Probe::Unreadable(why)) = ctx.observed.host.units.get(unit.name) {
-            query_error = Some(super::units::query_error_message(unit, why));
+            query_error = Some(super::units::unit_state_error_message(unit, why));
             continue;
         }
         // systemd-networkd creates the links in new files, but does not delete the links that old

@@ -5,7 +5,7 @@ use machine_config::Role;
 
 use super::context::StageContext;
 use super::etcd;
-use super::units::{is_unit_up_to_date, supervise, was_started_with};
+use super::units::{is_unit_up_to_date, plan_unit_files_and_start, was_started_with_inputs};
 use crate::action::Action;
 use crate::minor_versions::{VersionedComponent, skew};
 use crate::observed::Probe;
@@ -14,7 +14,7 @@ use crate::verdict::Verdict;
 /// Plans the `kubelet` stage. If a restart resets the kubelet's exclusive CPU or memory
 /// assignments, the node is drained first, because pods would otherwise share those resources. The
 /// drain is skipped if the kubelet is not running, since nothing could stop the pods.
-pub(super) fn plan(ctx: &StageContext<'_>) -> Verdict {
+pub(super) fn plan_kubelet_start_or_restart(ctx: &StageContext<'_>) -> Verdict {
     let restarts = |action: &Action| matches!(action, Action::RestartUnit { .. });
     match plan_kubelet_unit(ctx) {
         Verdict::Act { mut actions }
@@ -40,16 +40,17 @@ fn plan_kubelet_unit(ctx: &StageContext<'_>) -> Verdict {
     };
     if ctx.desired.role != Role::Worker {
         // Without a cluster, the kubelet would only send failing requests several times a second.
-        let already_started = was_started_with(ctx, unit.name, &unit.inputs);
+        let already_started = was_started_with_inputs(ctx, unit.name, &unit.inputs);
         return if already_started || has_control_plane_files(ctx) || is_about_to_join(ctx) {
-            supervise(ctx, unit, &unit.inputs)
+            plan_unit_files_and_start(ctx, unit, &unit.inputs)
         } else {
             Verdict::waiting("the kubelet has no control plane pod to run yet")
         };
     }
     if let (Some(cluster), Some(own)) = (
         ctx.observed.kube.cluster_minor,
-        ctx.desired.minor_version(VersionedComponent::Kubelet),
+        ctx.desired
+            .component_minor_version(VersionedComponent::Kubelet),
     ) && skew::is_kubelet_too_old(cluster, own)
     {
         return Verdict::needs_operator(
@@ -71,7 +72,7 @@ fn plan_kubelet_unit(ctx: &StageContext<'_>) -> Verdict {
         Probe::Seen(()) => &unit.inputs,
         _ => &by_token,
     };
-    if !was_started_with(ctx, unit.name, inputs) {
+    if !was_started_with_inputs(ctx, unit.name, inputs) {
         match certificate {
             Probe::Seen(()) => {}
             // Without a certificate or an API server to request one from, the kubelet would only
@@ -89,7 +90,7 @@ fn plan_kubelet_unit(ctx: &StageContext<'_>) -> Verdict {
             Probe::Unreadable(_) => {}
         }
     }
-    supervise(ctx, unit, inputs)
+    plan_unit_files_and_start(ctx, unit, inputs)
 }
 
 /// Keeps a new worker from joining with a kubelet that is newer than the API server. The worker would
@@ -98,7 +99,8 @@ fn refuse_newer_kubelet(ctx: &StageContext<'_>) -> Option<Verdict> {
     let observed = ctx.observed;
     let (cluster, own) = (
         observed.kube.cluster_minor?,
-        ctx.desired.minor_version(VersionedComponent::Kubelet)?,
+        ctx.desired
+            .component_minor_version(VersionedComponent::Kubelet)?,
     );
     let has_joined = observed.kube.has_stored_minors || observed.kube.node.seen().is_some();
     (own > cluster && !has_joined && !observed.host.on_trial).then(|| {
@@ -157,5 +159,8 @@ fn is_about_to_join(ctx: &StageContext<'_>) -> bool {
         None => !ctx.desired.kubelet_uses_local_api(),
     };
     let stacked = ctx.desired.etcd.start.is_some() && ctx.observed.etcd.members.seen().is_some();
-    stacked && can_reach_api && node_name_is_free && !needs_operator(etcd::plan(ctx))
+    stacked
+        && can_reach_api
+        && node_name_is_free
+        && !needs_operator(etcd::plan_local_etcd_member(ctx))
 }

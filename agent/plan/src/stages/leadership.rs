@@ -15,7 +15,7 @@ use crate::verdict::Verdict;
 /// Transfers leadership only while every member responds and nobody holds the maintenance lock.
 /// During the milliseconds of a transfer, etcd rejects some writes, and writes that a follower
 /// forwarded time out after 7 s.
-pub(super) fn plan(ctx: &StageContext<'_>, members: &[EtcdMember]) -> Verdict {
+pub(super) fn plan_etcd_leader_transfer(ctx: &StageContext<'_>, members: &[EtcdMember]) -> Verdict {
     let (desired, observed) = (ctx.desired, ctx.observed);
     let local = members
         .iter()

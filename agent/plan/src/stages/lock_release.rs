@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::context::StageContext;
-use super::maintenance_lock::members_and_local;
+use super::maintenance_lock::etcd_members_and_local_member;
 use super::{cluster, etcd, etcd_start, pods};
 use crate::action::Action;
 use crate::observed::Probe;
@@ -15,11 +15,12 @@ const MANIFEST_PICKUP: Duration = Duration::from_secs(60);
 
 /// Releases the maintenance lock once nothing on this machine needs it and the machine's etcd
 /// member and API server are healthy again.
-pub(super) fn plan(ctx: &StageContext<'_>) -> Verdict {
+pub(super) fn plan_maintenance_lock_release(ctx: &StageContext<'_>) -> Verdict {
     let observed = ctx.observed;
-    let (Some((_, own)), Probe::Seen(observed_lock)) =
-        (members_and_local(ctx), &observed.etcd.maintenance_lock)
-    else {
+    let (Some((_, own)), Probe::Seen(observed_lock)) = (
+        etcd_members_and_local_member(ctx),
+        &observed.etcd.maintenance_lock,
+    ) else {
         return Verdict::Settled;
     };
     if observed_lock.maintenance_lock.member != own.id {
@@ -39,14 +40,18 @@ pub(super) fn plan(ctx: &StageContext<'_>) -> Verdict {
     // The etcd restart is blocked by an unavailable member, and that member may need the lock to
     // come back or to leave.
     let change_picked_up = !observed_lock.maintenance_lock.purpose.is_pod_restart()
-        || !ctx.is_within(MANIFEST_PICKUP, observed_lock.maintenance_lock.since);
-    let etcd_has_actions = matches!(etcd::plan(ctx), Verdict::Act { .. });
-    if change_picked_up && !etcd_has_actions && etcd_start::is_restart_blocked(ctx) {
+        || !ctx.is_within_period_since(MANIFEST_PICKUP, observed_lock.maintenance_lock.since);
+    let etcd_has_actions = matches!(etcd::plan_local_etcd_member(ctx), Verdict::Act { .. });
+    if change_picked_up && !etcd_has_actions && etcd_start::is_restart_blocked_by_quorum(ctx) {
         return Verdict::from_actions(vec![Action::ReleaseLock {
             seen: observed_lock.clone(),
         }]);
     }
-    let planners = [etcd::plan, pods::plan_control_plane, cluster::plan_api];
+    let planners = [
+        etcd::plan_local_etcd_member,
+        pods::plan_api_server_manifest,
+        cluster::wait_for_local_api_server,
+    ];
     if !own.is_responding()
         || planners
             .iter()
@@ -55,7 +60,7 @@ pub(super) fn plan(ctx: &StageContext<'_>) -> Verdict {
         return keep_lock("the local etcd member or API server is not yet healthy and up to date");
     }
     if observed_lock.maintenance_lock.purpose.is_pod_restart()
-        && ctx.is_within(MANIFEST_PICKUP, observed_lock.maintenance_lock.since)
+        && ctx.is_within_period_since(MANIFEST_PICKUP, observed_lock.maintenance_lock.since)
     {
         return keep_lock("the kubelet may not have picked up the changed manifest yet");
     }

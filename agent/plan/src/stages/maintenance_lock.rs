@@ -2,10 +2,10 @@
 //! or API server out of service. `lock_release` releases the lock.
 
 use super::context::StageContext;
-use super::etcd_address::find_started_member;
+use super::etcd_address::find_local_member_by_id_or_name;
 use crate::action::Action;
 use crate::maintenance_lock::{
-    ETCD_BRIEFLY_UNREACHABLE, LockPurpose, LockStatus, MaintenanceLock, lock_status,
+    ETCD_BRIEFLY_UNREACHABLE_REASON, LockPurpose, LockStatus, MaintenanceLock, lock_status,
 };
 use crate::membership::EtcdMember;
 use crate::verdict::Verdict;
@@ -31,10 +31,10 @@ pub(super) fn require_lock(
     blocked_message: &str,
 ) -> Result<Vec<Action>, Verdict> {
     let (desired, observed) = (ctx.desired, ctx.observed);
-    let Some((members, own)) = members_and_local(ctx) else {
+    let Some((members, own)) = etcd_members_and_local_member(ctx) else {
         return if quorum_just_lost(ctx) {
             Err(Verdict::waiting(format!(
-                "{blocked_message}: {ETCD_BRIEFLY_UNREACHABLE}"
+                "{blocked_message}: {ETCD_BRIEFLY_UNREACHABLE_REASON}"
             )))
         } else {
             Ok(Vec::new())
@@ -52,7 +52,10 @@ pub(super) fn require_lock(
         }
         LockStatus::Held(maintenance_lock) => {
             let why = format!("{blocked_message}: {}", maintenance_lock.describe_holder());
-            return Err(Verdict::needs_operator(why, maintenance_lock.next_step()));
+            return Err(Verdict::needs_operator(
+                why,
+                maintenance_lock.hint_for_waiting_operator(),
+            ));
         }
         LockStatus::Unknown(why) => {
             return Err(Verdict::waiting(format!(
@@ -85,11 +88,11 @@ pub(super) fn require_lock(
 }
 
 /// Returns etcd's member list and this machine's member in it.
-pub(super) fn members_and_local<'a>(
+pub(super) fn etcd_members_and_local_member<'a>(
     ctx: &StageContext<'a>,
 ) -> Option<(&'a [EtcdMember], &'a EtcdMember)> {
     let members = ctx.observed.etcd.members.seen()?;
-    Some((members, find_started_member(ctx, members)?))
+    Some((members, find_local_member_by_id_or_name(ctx, members)?))
 }
 
 #[cfg(test)]

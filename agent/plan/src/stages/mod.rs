@@ -49,64 +49,108 @@ type StagePlanner = fn(&StageContext<'_>) -> Verdict;
 // checks that the pods run. A stage depends on another only if acting without it would be wrong or
 // useless.
 const STAGE_TABLE: [(Stage, &[Stage], StagePlanner); 21] = [
-    (Stage::Host, &[], host::plan),
+    (Stage::Host, &[], host::plan_host_settings),
     // Depends on `host`, because the firewall rules contain the subnets of the node's address.
-    (Stage::Firewall, &[Stage::Host], firewall::plan),
-    (Stage::Certs, &[Stage::Host], certs::plan),
-    (Stage::Runtime, &[Stage::Host], units::plan_runtime),
-    (Stage::Endpoint, &[Stage::Certs], endpoint::plan),
-    (Stage::Etcd, &[Stage::Certs], etcd::plan),
+    (
+        Stage::Firewall,
+        &[Stage::Host],
+        firewall::plan_firewall_reload,
+    ),
+    (
+        Stage::Certs,
+        &[Stage::Host],
+        certs::plan_ca_files_and_leaf_certs,
+    ),
+    (
+        Stage::Runtime,
+        &[Stage::Host],
+        units::plan_container_runtime_unit,
+    ),
+    (
+        Stage::Endpoint,
+        &[Stage::Certs],
+        endpoint::plan_load_balancer_and_vip,
+    ),
+    (Stage::Etcd, &[Stage::Certs], etcd::plan_local_etcd_member),
     (
         Stage::ControlPlane,
         &[Stage::Etcd],
-        pods::plan_control_plane,
+        pods::plan_api_server_manifest,
     ),
     (
         Stage::Kubelet,
         &[Stage::Certs, Stage::Runtime],
-        kubelet::plan,
+        kubelet::plan_kubelet_start_or_restart,
     ),
     (
         Stage::Api,
         &[Stage::ControlPlane, Stage::Kubelet],
-        cluster::plan_api,
+        cluster::wait_for_local_api_server,
     ),
     // The controllers exit if no API server responds. Started together with it, they would compete
     // for CPU, exit, and then wait for the kubelet's restart backoff.
-    (Stage::Controllers, &[Stage::Api], pods::plan_controllers),
+    (
+        Stage::Controllers,
+        &[Stage::Api],
+        pods::plan_controller_manifests,
+    ),
     // The Node object can be read and written some time before the API server reports ready.
     (Stage::Node, &[Stage::Kubelet], node::plan_node_metadata),
-    (Stage::Network, &[Stage::Kubelet], node::plan_network),
+    (
+        Stage::Network,
+        &[Stage::Kubelet],
+        node::plan_builtin_pod_network,
+    ),
     // Depends on `network`, because these objects let other nodes join, and this node's network
     // must be set up while it is still alone.
     (
         Stage::Cluster,
         &[Stage::Api, Stage::Network],
-        cluster::plan_objects,
+        cluster::plan_apply_cluster_objects,
     ),
     (
         Stage::Ready,
         &[Stage::Node, Stage::Network],
-        node::plan_ready,
+        node::wait_for_node_ready,
     ),
     // `ready` does not depend on routes, because an unreachable peer is not this node's failure.
-    (Stage::Routes, &[Stage::Network], routes::plan),
+    (
+        Stage::Routes,
+        &[Stage::Network],
+        routes::plan_pod_routes_and_proxy_cleanup,
+    ),
     // Maintains other machines' etcd members, in case their agents are down.
-    (Stage::Members, &[Stage::Etcd], etcd::plan_members),
+    (
+        Stage::Members,
+        &[Stage::Etcd],
+        etcd::plan_alarms_learners_and_leader,
+    ),
     // Also acts on behalf of other machines.
-    (Stage::Serving, &[Stage::Api], serving::plan),
+    (
+        Stage::Serving,
+        &[Stage::Api],
+        serving::plan_csr_approvals_and_role_labels,
+    ),
     // Has no dependencies: the planner runs its own checks when there is a lock to release.
-    (Stage::MaintenanceLock, &[], lock_release::plan),
+    (
+        Stage::MaintenanceLock,
+        &[],
+        lock_release::plan_maintenance_lock_release,
+    ),
     // Needs a responding etcd, which the planner checks directly.
-    (Stage::Backup, &[], backup::plan),
-    (Stage::Space, &[], etcd_size::plan),
+    (Stage::Backup, &[], backup::plan_etcd_backup_if_due),
+    (Stage::Space, &[], etcd_size::plan_etcd_defragmentation),
     // Has no dependencies, because a machine must be able to reboot even if nothing else works.
-    (Stage::Order, &[], operation::plan),
+    (Stage::Order, &[], operation::plan_drain_and_shutdown),
 ];
 
 /// Plans one reconcile pass and returns a verdict for each stage. The function is pure and total:
 /// the same inputs always give the same plan.
-pub fn plan(desired: &DesiredState, observed: &ObservedState, now: i64) -> ReconcilePlan {
+pub fn plan_all_stages(
+    desired: &DesiredState,
+    observed: &ObservedState,
+    now: i64,
+) -> ReconcilePlan {
     let ctx = StageContext {
         desired,
         observed,

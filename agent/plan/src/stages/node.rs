@@ -5,13 +5,13 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::bootstrap_subnets;
-use super::context::{StageContext, write_changed_files};
+use super::context::{StageContext, plan_changed_file_writes};
 use crate::action::Action;
 use crate::desired::DesiredState;
 use crate::files::RenderedFile;
 use crate::observed::{ObservedNode, ObservedState, Probe};
 use crate::render::{
-    self, ConfigManagedKeys, FROM_CONFIG_ANNOTATION, NodePatch, REMOVE_WORKER_ROLE,
+    self, ConfigManagedKeys, MANAGED_KEYS_ANNOTATION, NodePatch, REMOVE_WORKER_ROLE,
     WORKER_ROLE_ANNOTATION,
 };
 use crate::verdict::Verdict;
@@ -70,7 +70,7 @@ fn node_metadata_change(desired: &DesiredState, node: &ObservedNode) -> NodePatc
             .collect::<BTreeMap<_, _>>()
     };
     let mut previous_keys = previous.annotations;
-    previous_keys.push(FROM_CONFIG_ANNOTATION.to_owned());
+    previous_keys.push(MANAGED_KEYS_ANNOTATION.to_owned());
     let mut annotations = diff(&desired.node.annotations, &node.annotations, &previous_keys);
     // A node may not remove its own role label, so it asks a control plane to do that.
     if let Some(role @ None) = annotations.get_mut(WORKER_ROLE_ANNOTATION) {
@@ -101,15 +101,15 @@ fn node_metadata_change(desired: &DesiredState, node: &ObservedNode) -> NodePatc
     }
 }
 
-pub(super) fn plan_network(ctx: &StageContext<'_>) -> Verdict {
-    if ctx.desired.cni_config(&[]).is_none() {
+pub(super) fn plan_builtin_pod_network(ctx: &StageContext<'_>) -> Verdict {
+    if ctx.desired.built_in_cni_config_if_enabled(&[]).is_none() {
         return Verdict::from_actions(remove_builtin_network(ctx));
     }
     let node = match require_registered_node(ctx) {
         Ok(node) => node,
         Err(verdict) => return verdict,
     };
-    let assignments = bootstrap_subnets::subnet_assignments(ctx, node);
+    let assignments = bootstrap_subnets::pod_subnets_to_assign(ctx, node);
     let own = assignments
         .first()
         .filter(|assignments| assignments.0 == ctx.desired.hostname);
@@ -132,7 +132,7 @@ fn write_network(observed: &ObservedState, own: &RenderedFile) -> Vec<Action> {
     match current.and_then(|current| render::with_chained_plugins(own, current)) {
         Some(chained) if chained.up_to_date => Vec::new(),
         Some(chained) => vec![Action::WriteFile { file: chained.file }],
-        None => write_changed_files(observed, [own]),
+        None => plan_changed_file_writes(observed, [own]),
     }
 }
 
@@ -150,7 +150,7 @@ fn remove_builtin_network(ctx: &StageContext<'_>) -> Vec<Action> {
     Vec::new()
 }
 
-pub(super) fn plan_ready(ctx: &StageContext<'_>) -> Verdict {
+pub(super) fn wait_for_node_ready(ctx: &StageContext<'_>) -> Verdict {
     if !ctx.desired.role.is_kubernetes_node() {
         return Verdict::Settled;
     }
@@ -158,15 +158,20 @@ pub(super) fn plan_ready(ctx: &StageContext<'_>) -> Verdict {
         // The Ready status may predate the change: a kubelet that crashes on new settings is
         // noticed only after 40 s.
         Ok(node) if node.ready => {
-            if ctx.is_within(STABILIZATION_PERIOD, ctx.observed.kube.renewed) {
-                Verdict::waiting("the node is Ready; waiting to confirm that the restarted Kubernetes components stay up")
+            if ctx.is_within_period_since(STABILIZATION_PERIOD, ctx.observed.kube.renewed) {
+                Verdict::waiting(
+                    "the node is Ready; waiting to confirm that the restarted Kubernetes components stay up",
+                )
             } else {
                 Verdict::Settled
             }
         }
         // Only an add-on network needs the operator's action; the built-in network is set up
         // automatically.
-        Ok(node) if ctx.desired.cni_config(&[]).is_none() && node.lacks_pod_network() => {
+        Ok(node)
+            if ctx.desired.built_in_cni_config_if_enabled(&[]).is_none()
+                && node.lacks_pod_network() =>
+        {
             Verdict::needs_operator(
                 "the node is not Ready: no pod network is installed yet",
                 "install a CNI add-on with kubectl, because cluster.networkAddon leaves that to you; if one is installed but does not start, check kubectl get pods -A",

@@ -13,9 +13,11 @@ use super::{etcd_address, maintenance_lock};
 use crate::action::Action;
 use crate::files::RenderedFile;
 use crate::machine_operation::MachineOperation;
-use crate::maintenance_lock::{DowntimeRefusal, check_downtime_allowed, effective_purpose};
+use crate::maintenance_lock::{
+    DowntimeRefusal, check_downtime_allowed, purpose_unless_already_leaving,
+};
 use crate::membership::removal_refusal;
-use crate::observed::{Drain, PendingOperation, PodStopLevel, Probe};
+use crate::observed::{ControlPlaneStopLevel, DrainProgress, PendingOperation, Probe};
 use crate::verdict::Verdict;
 
 /// How long a forced operation is left to the API call that requested it, so that the response is
@@ -29,7 +31,7 @@ const SAFETY_CHECK_TIMEOUT: Duration = Duration::from_secs(45);
 /// How long one step may keep failing or waiting before the operation is cancelled.
 const STEP_TIMEOUT: Duration = Duration::from_secs(900);
 
-pub(super) fn plan(ctx: &StageContext<'_>) -> Verdict {
+pub(super) fn plan_drain_and_shutdown(ctx: &StageContext<'_>) -> Verdict {
     let Some(open) = &ctx.observed.orders.machine else {
         return Verdict::Settled;
     };
@@ -48,16 +50,18 @@ pub(super) fn plan(ctx: &StageContext<'_>) -> Verdict {
         Verdict::Blocked { reason, .. } if open.idle >= STEP_TIMEOUT => {
             cancel_operation(open, reason)
         }
-        _ if open.idle >= STEP_TIMEOUT => {
-            cancel_operation(open, "the next step in draining and stopping the machine kept failing until it timed out".to_owned())
-        }
+        _ if open.idle >= STEP_TIMEOUT => cancel_operation(
+            open,
+            "the next step in draining and stopping the machine kept failing until it timed out"
+                .to_owned(),
+        ),
         verdict => verdict,
     }
 }
 
 fn next_actions(ctx: &StageContext<'_>, open: &PendingOperation) -> Result<Vec<Action>, Verdict> {
     let (desired, operation_id) = (ctx.desired, || open.order.id.clone());
-    let evict = |last: Option<&Drain>| Action::EvictPods {
+    let evict = |last: Option<&DrainProgress>| Action::EvictPods {
         order: operation_id(),
         left: last.map(|drain| drain.left.len()),
         held: last.map(|drain| drain.held.clone()).unwrap_or_default(),
@@ -88,9 +92,16 @@ fn next_actions(ctx: &StageContext<'_>, open: &PendingOperation) -> Result<Vec<A
         pods,
         manifests: files.iter().map(|file| file.path.clone()).collect(),
     };
-    if desired.api_server.is_some() && ctx.observed.orders.retire < PodStopLevel::ApiServer {
-        actions.push(stop(PodStopLevel::Controllers, &desired.controllers));
-        actions.push(stop(PodStopLevel::ApiServer, desired.api_server.as_slice()));
+    if desired.api_server.is_some() && ctx.observed.orders.retire < ControlPlaneStopLevel::ApiServer
+    {
+        actions.push(stop(
+            ControlPlaneStopLevel::Controllers,
+            &desired.controllers,
+        ));
+        actions.push(stop(
+            ControlPlaneStopLevel::ApiServer,
+            desired.api_server.as_slice(),
+        ));
     } else {
         actions.extend(leave_etcd_action(ctx, &open.order));
         actions.push(Action::GoDown {
@@ -109,13 +120,14 @@ fn check_safe_to_disrupt(
     let (etcd, operation) = (&ctx.observed.etcd, &open.order);
     let was_member = etcd.data != Probe::Absent || etcd.membership != Probe::Absent;
     // The cluster may be bootstrapped here at any moment, and other machines may then join it.
-    if operation.verb.leaves_cluster() && !was_member && ctx.observed.orders.bootstrap_ordered {
+    if operation.verb.leaves_etcd_cluster() && !was_member && ctx.observed.orders.bootstrap_ordered
+    {
         return Err(cancel_operation(
             open,
             "this machine has a pending bootstrap request".to_owned(),
         ));
     }
-    if operation.verb.leaves_cluster()
+    if operation.verb.leaves_etcd_cluster()
         && ctx.desired.etcd.start.is_some()
         && was_member
         && etcd.members.seen().is_none()
@@ -129,9 +141,10 @@ fn check_safe_to_disrupt(
         ));
     }
     let (mut lock_purpose, mut refused) = (operation.verb.lock_purpose(), None);
-    if let Some((members, own)) = maintenance_lock::members_and_local(ctx) {
-        lock_purpose = effective_purpose(lock_purpose, own.id, etcd.maintenance_lock.seen());
-        refused = match operation.verb.leaves_cluster() {
+    if let Some((members, own)) = maintenance_lock::etcd_members_and_local_member(ctx) {
+        lock_purpose =
+            purpose_unless_already_leaving(lock_purpose, own.id, etcd.maintenance_lock.seen());
+        refused = match operation.verb.leaves_etcd_cluster() {
             // A member that matches only by name may belong to another machine.
             true if etcd.data != Probe::Absent && leave_etcd_action(ctx, operation).is_none() => {
                 Some(format!(
@@ -172,7 +185,7 @@ fn leave_etcd_action(ctx: &StageContext<'_>, operation: &MachineOperation) -> Op
         .etcd
         .members
         .seen()
-        .filter(|_| operation.verb.leaves_cluster())?;
+        .filter(|_| operation.verb.leaves_etcd_cluster())?;
     etcd_address::find_local_member(ctx, members).map(|own| Action::LeaveEtcd {
         id: own.id,
         name: own.display_name().to_owned(),

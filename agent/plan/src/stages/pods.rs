@@ -2,33 +2,34 @@
 //! is never removed because a component does not respond. The `order` stage removes the manifests
 //! before a reboot or shutdown.
 
-use super::context::{StageContext, write_changed_files};
+use super::context::{StageContext, plan_changed_file_writes};
 use super::{bootstrap_subnets, maintenance_lock};
 use crate::action::Action;
 use crate::files::RenderedFile;
 use crate::maintenance_lock::LockPurpose;
 use crate::minor_versions::VersionedComponent;
 use crate::observed::{PendingOperation, Probe};
-use crate::render::{STATIC_POD_DIR, with_salted_uid};
+use crate::render::{STATIC_POD_DIR, with_new_uid_to_force_restart};
 use crate::verdict::Verdict;
 
 pub(super) const GOING_DOWN_MESSAGE: &str = "this machine is about to reboot or shut down";
 
 /// Writes the API server's manifest. A changed manifest restarts the API server, which requires the
 /// maintenance lock. No lock is needed if the API server is certainly not running.
-pub(super) fn plan_control_plane(ctx: &StageContext<'_>) -> Verdict {
+pub(super) fn plan_api_server_manifest(ctx: &StageContext<'_>) -> Verdict {
     let observed = ctx.observed;
     if is_stopping_for_operation(ctx) {
         return Verdict::waiting(GOING_DOWN_MESSAGE);
     }
-    let writes = write_changed_files(observed, &ctx.desired.api_server);
+    let writes = plan_changed_file_writes(observed, &ctx.desired.api_server);
     let exists = ctx.desired.api_server.iter().any(|file| {
         let seen = observed.host.files.get(&file.path);
         matches!(seen, Some(Probe::Seen(_)))
     });
     if let (Some(cluster), Some(own), false) = (
         observed.kube.cluster_minor,
-        ctx.desired.minor_version(VersionedComponent::ApiServer),
+        ctx.desired
+            .component_minor_version(VersionedComponent::ApiServer),
         exists,
     ) && !(cluster..=cluster + 1).contains(&own)
     {
@@ -50,14 +51,14 @@ pub(super) fn plan_control_plane(ctx: &StageContext<'_>) -> Verdict {
     }
 }
 
-pub(super) fn plan_controllers(ctx: &StageContext<'_>) -> Verdict {
+pub(super) fn plan_controller_manifests(ctx: &StageContext<'_>) -> Verdict {
     if is_stopping_for_operation(ctx) {
         return Verdict::waiting(GOING_DOWN_MESSAGE);
     }
     let manifests = ctx.desired.controllers.iter();
     let manifests = manifests.filter_map(|manifest| with_certificate_serial(ctx, manifest));
-    let writes = write_changed_files(ctx.observed, &manifests.collect::<Vec<_>>());
-    match bootstrap_subnets::controller_start_delay(ctx) {
+    let writes = plan_changed_file_writes(ctx.observed, &manifests.collect::<Vec<_>>());
+    match bootstrap_subnets::controller_manager_wait_verdict(ctx) {
         Some(wait) if !writes.is_empty() => wait,
         _ => Verdict::from_actions(writes),
     }
@@ -73,7 +74,7 @@ fn with_certificate_serial(
     let name = manifest.path.strip_prefix(STATIC_POD_DIR)?;
     let name = name.trim_start_matches("/kube-").replace(".yaml", ".conf");
     let seen = ctx.observed.host.leaves.get(&name)?.seen()?;
-    Some(with_salted_uid(manifest, &seen.facts.serial))
+    Some(with_new_uid_to_force_restart(manifest, &seen.facts.serial))
 }
 
 /// Whether the `order` stage removes the manifests in this reconcile pass or has already removed
@@ -84,7 +85,7 @@ fn is_stopping_for_operation(ctx: &StageContext<'_>) -> bool {
 }
 
 /// Returns a remove action for each of these manifests that may exist.
-pub(super) fn remove_manifests<'a>(
+pub(super) fn plan_manifest_removals<'a>(
     ctx: &StageContext<'_>,
     files: impl IntoIterator<Item = &'a RenderedFile>,
 ) -> Vec<Action> {

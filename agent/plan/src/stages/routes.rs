@@ -5,11 +5,11 @@ use std::collections::BTreeSet;
 
 use super::context::StageContext;
 use crate::action::Action;
-use crate::desired::PROXY_CLEANUP_UNIT;
+use crate::desired::KUBE_PROXY_CLEANUP_UNIT;
 use crate::observed::{KubeProxyRemnants, PodRoute, Probe};
 use crate::verdict::Verdict;
 
-pub(super) fn plan(ctx: &StageContext<'_>) -> Verdict {
+pub(super) fn plan_pod_routes_and_proxy_cleanup(ctx: &StageContext<'_>) -> Verdict {
     match (plan_pod_routes(ctx), clean_up_proxy_rules(ctx)) {
         (Verdict::Act { mut actions }, cleanup) => {
             actions.extend(cleanup);
@@ -27,7 +27,7 @@ fn clean_up_proxy_rules(ctx: &StageContext<'_>) -> Option<Action> {
     let has_leftovers =
         !ctx.desired.has_kube_proxy() && ctx.observed.kube.proxy_left == KubeProxyRemnants::Rules;
     has_leftovers.then(|| Action::RestartUnit {
-        unit: PROXY_CLEANUP_UNIT.to_owned(),
+        unit: KUBE_PROXY_CLEANUP_UNIT.to_owned(),
         inputs: String::new(),
     })
 }
@@ -64,7 +64,7 @@ fn plan_pod_routes(ctx: &StageContext<'_>) -> Verdict {
 // Returns the desired routes to other nodes' pod subnets. If the node list cannot be read, the
 // result is unreadable too, so that no route is removed.
 fn desired_routes(ctx: &StageContext<'_>) -> Probe<BTreeSet<PodRoute>> {
-    if ctx.desired.cni_config(&[]).is_none() {
+    if ctx.desired.built_in_cni_config_if_enabled(&[]).is_none() {
         return Probe::Seen(BTreeSet::new());
     }
     let peers = match &ctx.observed.kube.peers {

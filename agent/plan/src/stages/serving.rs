@@ -9,7 +9,7 @@ use super::context::StageContext;
 use crate::action::Action;
 use crate::observed::{ObservedPeerNode, Probe};
 use crate::render::{NodePatch, REMOVE_WORKER_ROLE};
-use crate::serving::KnownCluster;
+use crate::serving::CsrValidationContext;
 use crate::verdict::Verdict;
 
 /// The maximum number of approvals, and of role labels, in one reconcile pass. The next pass
@@ -27,7 +27,7 @@ const UNKNOWN_NODE_GRACE: Duration = Duration::from_secs(60);
 /// Approves valid kubelet serving CSRs and sets the role labels that workers request; any control
 /// plane may do so. Invalid CSRs stay pending for an operator to decide, and never block this
 /// stage.
-pub(super) fn plan(ctx: &StageContext<'_>) -> Verdict {
+pub(super) fn plan_csr_approvals_and_role_labels(ctx: &StageContext<'_>) -> Verdict {
     let observed = ctx.observed;
     let Probe::Seen(peers) = &observed.kube.peers else {
         return Verdict::Settled;
@@ -69,12 +69,12 @@ fn csr_actions(ctx: &StageContext<'_>, peers: &[ObservedPeerNode]) -> Vec<Action
     if matches!(observed.kube.node, Probe::Unreadable(_)) {
         return Vec::new();
     }
-    let cluster = KnownCluster::new(ctx.desired, observed.kube.node.seen(), peers);
+    let cluster = CsrValidationContext::new(ctx.desired, observed.kube.node.seen(), peers);
     let mut reported = observed.kube.serving_reported.clone();
     let (mut approvals, mut reports) = (Vec::new(), Vec::new());
     for request in requests.iter() {
         let name = request.name.clone();
-        match request.validate(&cluster) {
+        match request.validate_serving_csr(&cluster) {
             Ok(node) => approvals.push(Action::ApproveServing {
                 name,
                 uid: request.uid.clone(),

@@ -16,8 +16,8 @@ use crate::action::Action;
 use crate::facts::HostFacts;
 use crate::files::RenderedFile;
 use crate::observed::{
-    Drain, ObservedFile, ObservedLeaf, ObservedNode, ObservedPeerNode, ObservedUnit,
-    PendingOperation, Probe,
+    DrainProgress, ObservedFile, ObservedLeafCertificate, ObservedNode, ObservedPeerNode,
+    ObservedUnit, PendingOperation, Probe,
 };
 
 pub(super) const DOCUMENT: &str =
@@ -39,7 +39,7 @@ fn with_etcd_as_a_unit() -> DesiredState {
 }
 
 pub(super) fn desired_of(document: &str) -> DesiredState {
-    let bundle = machine_config::read(document.as_bytes()).unwrap();
+    let bundle = machine_config::parse_and_validate(document.as_bytes()).unwrap();
     let node_ip: IpAddr = "10.0.2.15".parse().unwrap();
     let facts = HostFacts::with_node_ip(node_ip);
     let facts = HostFacts {
@@ -61,7 +61,7 @@ pub(super) fn fresh(desired: &DesiredState) -> ObservedState {
     let mut observed = ObservedState::default();
     observed.host.hostname = "machined".to_owned();
     observed.host.node_ip = Probe::Seen("10.0.2.15".parse().unwrap());
-    observed.host.units = desired.unit_names().map(unit).collect();
+    observed.host.units = desired.observed_unit_names().map(unit).collect();
     observed.host.routes = Probe::Seen(Vec::new());
     observed
 }
@@ -70,7 +70,7 @@ pub(super) fn fresh(desired: &DesiredState) -> ObservedState {
 pub(super) fn execute(desired: &DesiredState, observed: &mut ObservedState, action: &Action) {
     match action {
         Action::WriteFile { file } => {
-            if file.path == crate::desired::CNI_FILE {
+            if file.path == crate::desired::BRIDGE_CNI_CONFIG_FILE {
                 let text = file.content.expose().to_owned();
                 observed.host.pod_network = Some(machine_pki::Secret::new(text));
             }
@@ -84,7 +84,7 @@ pub(super) fn execute(desired: &DesiredState, observed: &mut ObservedState, acti
                 .insert(file.path.clone(), Probe::Seen(current));
         }
         Action::RemoveFile { path } => {
-            if path == crate::desired::CNI_FILE {
+            if path == crate::desired::BRIDGE_CNI_CONFIG_FILE {
                 observed.host.pod_network = None;
             }
             observed.host.files.remove(path);
@@ -94,7 +94,7 @@ pub(super) fn execute(desired: &DesiredState, observed: &mut ObservedState, acti
         Action::IssueLeaf { leaf, .. } => {
             let ca = machine_pki::CertificateAuthority::generate(leaf.authority, at(NOW)).unwrap();
             let issued = ca.issue(&leaf.request, at(NOW)).unwrap();
-            let current = ObservedLeaf {
+            let current = ObservedLeafCertificate {
                 facts: inspect_certificate(&issued.certificate_pem).unwrap(),
                 key_matches: true,
                 authority_matches: true,
@@ -108,7 +108,7 @@ pub(super) fn execute(desired: &DesiredState, observed: &mut ObservedState, acti
         }
         Action::ReloadManager | Action::ReleaseVirtualIp { .. } => {}
         Action::EvictPods { .. } => {
-            observed.orders.machine.as_mut().unwrap().drain = Some(Drain::default())
+            observed.orders.machine.as_mut().unwrap().drain = Some(DrainProgress::default())
         }
         Action::StopPods {
             pods, manifests, ..
@@ -234,7 +234,8 @@ pub(super) fn execute(desired: &DesiredState, observed: &mut ObservedState, acti
 
 /// Simulates what the kubelet and the control plane do automatically once they can run.
 fn simulate_cluster(desired: &DesiredState, observed: &mut ObservedState) {
-    let written = |m: &RenderedFile| observed.has_file(&m.path, &m.digest(), m.mode);
+    let written =
+        |m: &RenderedFile| observed.has_file_with_digest_and_mode(&m.path, &m.digest(), m.mode);
     let active = |name: &str| {
         let unit = observed.host.units.get(name).and_then(Probe::seen);
         unit.is_some_and(|u| u.active_state == "active")
@@ -259,7 +260,10 @@ fn simulate_cluster(desired: &DesiredState, observed: &mut ObservedState) {
     if controlled && let Probe::Seen(node) = &mut observed.kube.node {
         node.pod_cidrs = vec!["10.244.0.0/24".parse().unwrap()];
     }
-    let network = observed.host.files.contains_key(crate::desired::CNI_FILE);
+    let network = observed
+        .host
+        .files
+        .contains_key(crate::desired::BRIDGE_CNI_CONFIG_FILE);
     if let Probe::Seen(node) = &mut observed.kube.node {
         node.ready = network;
     }
@@ -278,7 +282,7 @@ pub(super) fn settle(
 ) -> ReconcilePlan {
     let mut count = 0;
     for _ in 0..200 {
-        let now = plan(desired, observed, NOW);
+        let now = plan_all_stages(desired, observed, NOW);
         let mut acted = false;
         for (_, verdict) in &now.stages {
             let Verdict::Act { actions } = verdict else {
@@ -299,7 +303,7 @@ pub(super) fn settle(
     }
     panic!(
         "the plan never converges: {:?}",
-        plan(desired, observed, NOW)
+        plan_all_stages(desired, observed, NOW)
     );
 }
 
@@ -513,7 +517,7 @@ fn failed_probes_remove_no_manifest_and_restart_nothing() {
     observed.kube.api_server = Probe::Unreadable("timeout".to_owned());
     observed.kube.node = Probe::Unreadable("timeout".to_owned());
     observed.etcd.data = Probe::Unreadable("I/O error".to_owned());
-    let now = plan(&desired, &observed, NOW);
+    let now = plan_all_stages(&desired, &observed, NOW);
     assert!(
         !now.stages
             .iter()
@@ -535,7 +539,7 @@ fn failed_unit_is_started_and_activating_unit_is_left_alone() {
         unit.active_state = state.to_owned();
     };
     set(&mut observed, "failed");
-    let now = plan(&desired, &observed, NOW);
+    let now = plan_all_stages(&desired, &observed, NOW);
     let Some(Verdict::Act { actions }) = now.verdict(Stage::Kubelet) else {
         panic!("{now:?}")
     };
@@ -544,7 +548,7 @@ fn failed_unit_is_started_and_activating_unit_is_left_alone() {
         "{actions:?}"
     );
     set(&mut observed, "activating");
-    let now = plan(&desired, &observed, NOW);
+    let now = plan_all_stages(&desired, &observed, NOW);
     assert!(matches!(
         now.verdict(Stage::Kubelet),
         Some(Verdict::Blocked { .. })
@@ -567,7 +571,7 @@ fn host_stage_blocks_certificates_until_the_machine_has_an_address() {
 #[test]
 fn plan_debug_and_json_output_contain_no_private_keys() {
     let desired = desired();
-    let now = plan(&desired, &fresh(&desired), NOW);
+    let now = plan_all_stages(&desired, &fresh(&desired), NOW);
     let shown = format!("{now:?}{}", serde_json::to_string(&now).unwrap());
     assert!(!shown.contains("PRIVATE KEY"));
 }
@@ -629,7 +633,7 @@ fn pod_routes_use_the_node_address_of_the_same_ip_family() {
     let text = "  networking: {podSubnet: \"10.244.0.0/16,fd44::/56\", \
         serviceSubnet: \"10.96.0.0/16,fd96::/112\"}\n";
     let document = DOCUMENT.replacen("cluster:\n", &format!("cluster:\n{text}"), 1);
-    let bundle = machine_config::read(document.as_bytes()).unwrap();
+    let bundle = machine_config::parse_and_validate(document.as_bytes()).unwrap();
     let facts = HostFacts::with_node_ip("10.0.2.15".parse().unwrap());
     let secrets = bundle.secrets.unwrap();
     let desired = DesiredState::new(&bundle.config, &secrets, &facts, Some(UNIX_EPOCH), None);
@@ -672,17 +676,17 @@ fn node_cordoned_by_the_agent_is_uncordoned_after_reboot() {
     node.cordoned_here = true;
     let name = desired.hostname.clone();
     let expected = Verdict::from_actions(vec![Action::UncordonNode { name }]);
-    let planned = plan(&desired, &observed, NOW);
+    let planned = plan_all_stages(&desired, &observed, NOW);
     assert_eq!(planned.verdict(Stage::Node), Some(&expected));
     settle(&desired, &mut observed, 0);
-    let planned = plan(&desired, &observed, NOW);
+    let planned = plan_all_stages(&desired, &observed, NOW);
     assert_eq!(planned.verdict(Stage::Node), Some(&Verdict::Settled));
 }
 
 #[test]
 fn worker_starts_its_kubelet_only_after_the_cluster_endpoint_responds() {
     let document = include_str!("../../../config/tests/documents/frozen/v1/worker.yaml");
-    let bundle = machine_config::read(document.as_bytes()).unwrap();
+    let bundle = machine_config::parse_and_validate(document.as_bytes()).unwrap();
     let facts = HostFacts {
         node_ip: "10.0.2.15".parse().unwrap(),
         addresses: Vec::new(),
@@ -718,7 +722,7 @@ fn worker_starts_its_kubelet_only_after_the_cluster_endpoint_responds() {
     );
     // If the certificate arrives later, the kubelet is restarted once.
     observed.kube.kubelet_certificate = Probe::Seen(());
-    let now = plan(&desired, &observed, NOW);
+    let now = plan_all_stages(&desired, &observed, NOW);
     let verdict = now.verdict(Stage::Kubelet);
     assert!(matches!(verdict, Some(Verdict::Act { .. })), "{now:?}");
     settle(&desired, &mut observed, 0);

@@ -1,20 +1,22 @@
 //! Plans the systemd units that the agent supervises. A unit is restarted only when its input files
 //! have changed.
 
-use super::context::{StageContext, remove_stale_files, write_changed_files};
+use super::context::{StageContext, plan_changed_file_writes, plan_stale_file_removals};
 use crate::action::Action;
 use crate::desired::DesiredUnit;
 use crate::observed::Probe;
 use crate::verdict::Verdict;
 
-pub(super) fn plan_runtime(ctx: &StageContext<'_>) -> Verdict {
+pub(super) fn plan_container_runtime_unit(ctx: &StageContext<'_>) -> Verdict {
     let unit = ctx.desired.runtime.as_ref();
-    unit.map_or(Verdict::Settled, |unit| supervise(ctx, unit, &unit.inputs))
+    unit.map_or(Verdict::Settled, |unit| {
+        plan_unit_files_and_start(ctx, unit, &unit.inputs)
+    })
 }
 
 /// Keeps a unit running, and restarts it when its inputs change.
 pub(super) fn restart_on_change(ctx: &StageContext<'_>, unit: &DesiredUnit) -> Verdict {
-    supervise(ctx, unit, &unit.inputs)
+    plan_unit_files_and_start(ctx, unit, &unit.inputs)
 }
 
 /// Whether the unit is starting, running or still stopping (`deactivating`). Also returns `true` if
@@ -35,7 +37,7 @@ pub(super) fn reload_on_change(ctx: &StageContext<'_>, unit: &DesiredUnit) -> Ve
     let state = ctx.observed.host.units.get(unit.name).and_then(Probe::seen);
     let is_active =
         state.is_some_and(|state| state.active_state == "active" && state.inputs.is_some());
-    let restart = supervise(ctx, unit, &unit.inputs);
+    let restart = plan_unit_files_and_start(ctx, unit, &unit.inputs);
     let Verdict::Act { actions } = restart else {
         return restart;
     };
@@ -51,24 +53,31 @@ pub(super) fn reload_on_change(ctx: &StageContext<'_>, unit: &DesiredUnit) -> Ve
 pub(super) fn is_unit_up_to_date(ctx: &StageContext<'_>, unit: &DesiredUnit) -> bool {
     let state = ctx.observed.host.units.get(unit.name).and_then(Probe::seen);
     let never_started = state.is_none_or(|state| state.inputs.is_none());
-    (unit.files.is_empty() && never_started) || was_started_with(ctx, unit.name, &unit.inputs)
+    (unit.files.is_empty() && never_started)
+        || was_started_with_inputs(ctx, unit.name, &unit.inputs)
 }
 
-pub(super) fn was_started_with(ctx: &StageContext<'_>, name: &str, inputs: &str) -> bool {
+pub(super) fn was_started_with_inputs(ctx: &StageContext<'_>, name: &str, inputs: &str) -> bool {
     let state = ctx.observed.host.units.get(name).and_then(Probe::seen);
     state.and_then(|u| u.inputs.as_deref()) == Some(inputs)
 }
 
 /// Returns the message for a unit whose state cannot be read from systemd.
-pub(super) fn query_error_message(unit: &DesiredUnit, why: &str) -> String {
+pub(super) fn unit_state_error_message(unit: &DesiredUnit, why: &str) -> String {
     format!("cannot get the state of {} from systemd: {why}", unit.name)
 }
 
 /// Plans the actions that write a unit's files and keep it running with these inputs.
-pub(super) fn supervise(ctx: &StageContext<'_>, unit: &DesiredUnit, inputs: &str) -> Verdict {
+pub(super) fn plan_unit_files_and_start(
+    ctx: &StageContext<'_>,
+    unit: &DesiredUnit,
+    inputs: &str,
+) -> Verdict {
     let state = match ctx.observed.host.units.get(unit.name) {
         Some(Probe::Seen(state)) => state,
-        Some(Probe::Unreadable(why)) => return Verdict::waiting(query_error_message(unit, why)),
+        Some(Probe::Unreadable(why)) => {
+            return Verdict::waiting(unit_state_error_message(unit, why));
+        }
         Some(Probe::Absent) | None => {
             return Verdict::needs_operator(
                 format!("systemd unit {} does not exist", unit.name),
@@ -76,9 +85,9 @@ pub(super) fn supervise(ctx: &StageContext<'_>, unit: &DesiredUnit, inputs: &str
             );
         }
     };
-    let mut actions = remove_stale_files(ctx, unit.place);
-    actions.extend(write_changed_files(ctx.observed, &unit.files));
-    let up_to_date = was_started_with(ctx, unit.name, inputs);
+    let mut actions = plan_stale_file_removals(ctx, unit.place);
+    actions.extend(plan_changed_file_writes(ctx.observed, &unit.files));
+    let up_to_date = was_started_with_inputs(ctx, unit.name, inputs);
     let (name, inputs) = (unit.name.to_owned(), inputs.to_owned());
     if !up_to_date || !actions.is_empty() {
         actions.push(Action::RestartUnit { unit: name, inputs });

@@ -7,13 +7,13 @@ use super::HealthSnapshot;
 use crate::trial_rules::{TrialEvidence, TrialResult, TrialTimeouts};
 
 /// The name of the health check for the agent's gRPC port in [`HealthSnapshot::healthy`].
-pub const MACHINE_API_CHECK: &str = "machine API";
+pub const MACHINE_API_CHECK_NAME: &str = "machine API";
 /// The name of the health check for the kubelet's `/healthz` in [`HealthSnapshot::healthy`].
-pub const KUBELET_CHECK: &str = "kubelet";
+pub const KUBELET_CHECK_NAME: &str = "kubelet";
 /// The name of the local etcd member in [`HealthSnapshot::serves`] and [`HealthSnapshot::healthy`].
-pub const ETCD_CHECK: &str = "etcd";
+pub const ETCD_CHECK_NAME: &str = "etcd";
 /// The name of the local API server in [`HealthSnapshot::serves`] and [`HealthSnapshot::healthy`].
-pub const API_SERVER_CHECK: &str = "kube-apiserver";
+pub const API_SERVER_CHECK_NAME: &str = "kube-apiserver";
 
 /// The result of one round of health checks.
 #[derive(Debug, Clone, Default)]
@@ -62,7 +62,7 @@ impl TrialHealthCheck {
     }
 
     /// Evaluates a health sample. `now` is the time since the start of the trial boot.
-    pub fn observe(&mut self, sample: &HealthSample, now: Duration) -> TrialProgress {
+    pub fn evaluate_sample(&mut self, sample: &HealthSample, now: Duration) -> TrialProgress {
         let evidence = self.evidence(sample);
         self.restarts.extend(sample.restarts.clone());
         let since = match &evidence {
@@ -77,7 +77,8 @@ impl TrialHealthCheck {
             }
         };
         match (
-            self.timeouts.evaluate(&evidence, now.saturating_sub(since)),
+            self.timeouts
+                .result_if_decided(&evidence, now.saturating_sub(since)),
             evidence,
         ) {
             (Some(verdict), _) => TrialProgress::Done(verdict),
@@ -87,7 +88,7 @@ impl TrialHealthCheck {
             (None, TrialEvidence::Passing) => {
                 let window = self
                     .timeouts
-                    .time_remaining(&TrialEvidence::Passing, Duration::ZERO)
+                    .time_until_decision(&TrialEvidence::Passing, Duration::ZERO)
                     .as_secs();
                 TrialProgress::Waiting(format!(
                     "the machine is healthy and must stay healthy for {window} s"
@@ -99,10 +100,10 @@ impl TrialHealthCheck {
     fn evidence(&self, sample: &HealthSample) -> TrialEvidence {
         let unhealthy = self.unhealthy_components(&sample.snapshot);
         let units_run = self.before.units.is_subset(&sample.snapshot.units);
-        let only_needs_etcd = |name: &&str| [ETCD_CHECK, API_SERVER_CHECK].contains(name);
-        match sample.snapshot.compare_with(&self.before) {
+        let only_needs_etcd = |name: &&str| [ETCD_CHECK_NAME, API_SERVER_CHECK_NAME].contains(name);
+        match sample.snapshot.find_health_regression(&self.before) {
             evidence if !units_run => evidence,
-            _ if unhealthy.contains(MACHINE_API_CHECK) => {
+            _ if unhealthy.contains(MACHINE_API_CHECK_NAME) => {
                 TrialEvidence::Failing("the machine API is not responding".to_owned())
             }
             no_response @ TrialEvidence::NoResponse(_) => no_response,
@@ -135,8 +136,8 @@ impl TrialHealthCheck {
             return Some(format!("{unit} keeps restarting"));
         }
         unhealthy
-            .contains(KUBELET_CHECK)
-            .then(|| format!("{KUBELET_CHECK} is failing its health check"))
+            .contains(KUBELET_CHECK_NAME)
+            .then(|| format!("{KUBELET_CHECK_NAME} is failing its health check"))
     }
 
     /// Returns the components that are required to be healthy but are not.
@@ -156,8 +157,10 @@ impl TrialHealthCheck {
             }
         };
         // A newer agent may have recorded checks that this version cannot run.
-        required.retain(|name| [KUBELET_CHECK, ETCD_CHECK, API_SERVER_CHECK].contains(name));
-        required.insert(MACHINE_API_CHECK);
+        required.retain(|name| {
+            [KUBELET_CHECK_NAME, ETCD_CHECK_NAME, API_SERVER_CHECK_NAME].contains(name)
+        });
+        required.insert(MACHINE_API_CHECK_NAME);
         required.retain(|name| {
             !now.healthy
                 .as_ref()
@@ -183,10 +186,10 @@ mod tests {
 
     fn healthy() -> HealthSample {
         let names = [
-            MACHINE_API_CHECK,
-            KUBELET_CHECK,
-            ETCD_CHECK,
-            API_SERVER_CHECK,
+            MACHINE_API_CHECK_NAME,
+            KUBELET_CHECK_NAME,
+            ETCD_CHECK_NAME,
+            API_SERVER_CHECK_NAME,
         ]
         .map(str::to_owned);
         HealthSample {
@@ -205,12 +208,12 @@ mod tests {
 
     /// Takes a sample every 10 s, and returns the verdict and its time. `change` gets the time in seconds.
     fn run(before: HealthSnapshot, change: impl Fn(&mut HealthSample, u32)) -> (TrialResult, u32) {
-        let mut check = TrialHealthCheck::new(TrialTimeouts::OS_VERSION, before);
+        let mut check = TrialHealthCheck::new(TrialTimeouts::OS_UPGRADE_TIMEOUTS, before);
         for second in (10..10_000).step_by(10) {
             let mut sample = healthy();
             change(&mut sample, second);
             if let TrialProgress::Done(verdict) =
-                check.observe(&sample, Duration::from_secs(second.into()))
+                check.evaluate_sample(&sample, Duration::from_secs(second.into()))
             {
                 return (verdict, second);
             }
@@ -230,7 +233,7 @@ mod tests {
         );
         let one_failure = |sample: &mut HealthSample, second| {
             if second == 60 {
-                fail(sample, KUBELET_CHECK);
+                fail(sample, KUBELET_CHECK_NAME);
             }
         };
         assert_eq!(
@@ -260,7 +263,7 @@ mod tests {
         ] {
             let no_pods = |sample: &mut HealthSample, second: u32| {
                 sample.snapshot.serves.clear();
-                for name in [KUBELET_CHECK, ETCD_CHECK, API_SERVER_CHECK] {
+                for name in [KUBELET_CHECK_NAME, ETCD_CHECK_NAME, API_SERVER_CHECK_NAME] {
                     fail(sample, name);
                 }
                 let restarts = second / 10 * restarts_per_sample;
@@ -279,12 +282,12 @@ mod tests {
             serde_json::from_str(OLD_RECORD).unwrap(),
         ] {
             for (name, reason) in [
-                (KUBELET_CHECK, "kubelet is failing its health check"),
+                (KUBELET_CHECK_NAME, "kubelet is failing its health check"),
                 (
-                    API_SERVER_CHECK,
+                    API_SERVER_CHECK_NAME,
                     "kube-apiserver is failing its health check",
                 ),
-                (MACHINE_API_CHECK, "the machine API is not responding"),
+                (MACHINE_API_CHECK_NAME, "the machine API is not responding"),
             ] {
                 let alternating = |sample: &mut HealthSample, second: u32| {
                     if second.is_multiple_of(20) {
@@ -299,7 +302,7 @@ mod tests {
     #[test]
     fn a_check_that_failed_before_the_upgrade_or_is_unknown_is_not_required() {
         let mut before = healthy();
-        fail(&mut before, API_SERVER_CHECK);
+        fail(&mut before, API_SERVER_CHECK_NAME);
         before
             .snapshot
             .healthy
@@ -307,7 +310,11 @@ mod tests {
             .unwrap()
             .insert("of a newer agent".to_owned());
         assert_eq!(
-            run(before.snapshot, |sample, _| fail(sample, API_SERVER_CHECK)).0,
+            run(before.snapshot, |sample, _| fail(
+                sample,
+                API_SERVER_CHECK_NAME
+            ))
+            .0,
             TrialResult::Healthy
         );
     }
@@ -319,11 +326,11 @@ mod tests {
             sample.snapshot.heard.ipv4 = second >= 1200;
             sample.etcd_lacks_quorum = second < 2400;
             if second < 2400 {
-                fail(sample, ETCD_CHECK);
+                fail(sample, ETCD_CHECK_NAME);
             }
             if second < 2700 {
-                sample.snapshot.serves.remove(API_SERVER_CHECK);
-                fail(sample, API_SERVER_CHECK);
+                sample.snapshot.serves.remove(API_SERVER_CHECK_NAME);
+                fail(sample, API_SERVER_CHECK_NAME);
             }
         };
         assert_eq!(
@@ -341,14 +348,14 @@ mod tests {
             })
         };
         assert_eq!(
-            without_quorum(API_SERVER_CHECK),
+            without_quorum(API_SERVER_CHECK_NAME),
             (
                 TrialResult::Inconclusive("etcd has no quorum".to_owned()),
                 3600
             )
         );
         assert_eq!(
-            without_quorum(KUBELET_CHECK),
+            without_quorum(KUBELET_CHECK_NAME),
             rolled_back("kubelet is failing its health check", 600)
         );
     }

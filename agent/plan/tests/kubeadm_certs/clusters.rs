@@ -70,7 +70,7 @@ fn cluster(version: &str, name: &str, config: &str, node_ip: &str) -> Cluster {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(file);
     let config = config.replace("VERSION", &format!("v{version}"));
     let node_ip: IpAddr = node_ip.parse().unwrap();
-    let config = machine_config::read(config.as_bytes())
+    let config = machine_config::parse_and_validate(config.as_bytes())
         .unwrap_or_else(|e| panic!("{e}"))
         .config;
     let authority = |kind| (kind, CertificateAuthority::generate(kind, now()).unwrap());
@@ -98,7 +98,7 @@ impl Cluster {
     /// certificate to the kubelet.
     pub(crate) fn leaves(&self) -> Vec<LeafSpec> {
         let mut leaves = render::leaf_specs(&self.config, &self.facts);
-        leaves.retain(|leaf| leaf.name != render::KUBELET_SERVING_LEAF);
+        leaves.retain(|leaf| leaf.name != render::KUBELET_SERVING_LEAF_NAME);
         leaves
     }
 

@@ -249,7 +249,7 @@ fn kubeconfigs_have_the_same_fields_as_kubeadm() {
             assert_eq!(path, &format!("/etc/kubernetes/{}", leaf.name));
             assert_eq!(leaf.kubeconfig_server(), theirs["server"].as_str());
             let (certificate, key) = cluster.issue(&leaf);
-            let text = render::kubeconfig(name, server, ca, user, &certificate, &key);
+            let text = render::client_cert_kubeconfig(name, server, ca, user, &certificate, &key);
             let shape: Vec<String> = text.expose().lines().map(without_data).collect();
             // `preferences` is always empty, and later versions omit it.
             let yaml = |text: &str| -> Value {
@@ -314,7 +314,7 @@ fn newly_issued_certificates_verify_and_need_no_renewal() {
         ));
         assert!(key_matches_certificate(&certificate, &key));
         assert_eq!(
-            leaf.check_certificate(
+            leaf.check_identity_and_validity(
                 &inspect_certificate(&certificate).unwrap(),
                 i64::MAX,
                 1_893_456_000

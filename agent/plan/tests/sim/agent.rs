@@ -8,7 +8,7 @@ use machine_plan::action::Action;
 use machine_plan::desired::ETCD_UNIT;
 use machine_plan::etcd_operation::EtcdOperationKind;
 use machine_plan::maintenance_lock::{ObservedLock, is_lock_renewal};
-use machine_plan::membership::{EtcdMember, Membership};
+use machine_plan::membership::{EtcdMember, EtcdMembershipRecord};
 use machine_plan::observed::{ObservedState, ObservedUnit, Probe};
 use machine_plan::stages::{Stage, plan_single_stage};
 use machine_plan::verdict::Verdict;
@@ -355,8 +355,8 @@ impl World {
                     let members = self.member_list(at);
                     let own = self.cluster.at(peer_url).expect("just added").member.id;
                     let boot = self.machines[at].boot.to_string();
-                    let joined = Membership::from_member_list(&members, own, name, false)
-                        .added_in_boot(&boot);
+                    let joined = EtcdMembershipRecord::from_member_list(&members, own, name, false)
+                        .with_added_in_boot(&boot);
                     self.machines[at].membership = Some(joined);
                 }
                 true

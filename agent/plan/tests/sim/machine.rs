@@ -11,9 +11,9 @@ use machine_plan::etcd_operation::{EtcdOperation, EtcdOperationKind};
 use machine_plan::facts::HostFacts;
 use machine_plan::files::RenderedFile;
 use machine_plan::maintenance_lock::ObservedLock;
-use machine_plan::membership::{EtcdMember, MemberId, Membership};
+use machine_plan::membership::{EtcdMember, EtcdMembershipRecord, MemberId};
 use machine_plan::observed::{ObservedFile, Probe};
-use machine_plan::render::{EtcdStartMode, etcd_start_file};
+use machine_plan::render::{EtcdStartMode, etcd_manifest_or_env_file};
 
 use crate::orders::Operations;
 
@@ -115,7 +115,7 @@ pub(crate) struct Machine {
     pub(crate) identity: Identity,
     // Persistent state.
     pub(crate) bootstrap: BootstrapState,
-    pub(crate) membership: Option<Membership>,
+    pub(crate) membership: Option<EtcdMembershipRecord>,
     /// The last operation on this machine's etcd member.
     pub(crate) etcd_operation: Option<EtcdOperation>,
     /// The member whose data is here.
@@ -267,7 +267,7 @@ pub(crate) fn url(address: u8) -> String {
 
 type Peers = Vec<(String, String)>;
 
-fn peers(joined: Option<&Membership>) -> Option<&Peers> {
+fn peers(joined: Option<&EtcdMembershipRecord>) -> Option<&Peers> {
     joined.map(|joined| &joined.initial_cluster)
 }
 
@@ -297,7 +297,7 @@ thread_local! {
 }
 
 impl Target {
-    fn of(identity: Identity, joined: Option<&Membership>) -> Rc<Self> {
+    fn of(identity: Identity, joined: Option<&EtcdMembershipRecord>) -> Rc<Self> {
         let key = (identity, peers(joined).cloned());
         if let Some(known) = WISHES.with_borrow(|all| all.get(&key).cloned()) {
             return known;
@@ -354,7 +354,7 @@ fn base(identity: Identity) -> Rc<Base> {
     } else {
         text.replace(version, &with)
     };
-    let bundle = machine_config::read(text.as_bytes());
+    let bundle = machine_config::parse_and_validate(text.as_bytes());
     let bundle = bundle.expect("the config is valid");
     let address = format!("192.0.2.{}", identity.address + 1);
     let facts = HostFacts::with_node_ip(address.parse().expect("the address is valid"));
@@ -380,7 +380,7 @@ fn etcd_machine_config(name: &str, heartbeat: u16) -> String {
 fn render_desired(
     bundle: &ConfigBundle,
     facts: &HostFacts,
-    joined: Option<&Membership>,
+    joined: Option<&EtcdMembershipRecord>,
 ) -> DesiredState {
     let secrets = bundle.secrets.as_ref().expect("secrets");
     let mut desired = DesiredState::new(&bundle.config, secrets, facts, None, joined);
@@ -395,13 +395,17 @@ fn render_desired(
 
 // A faster equivalent of `render_desired`. It relies on the membership affecting only one file,
 // which a test below checks.
-fn desired(identity: Identity, joined: Option<&Membership>) -> DesiredState {
+fn desired(identity: Identity, joined: Option<&EtcdMembershipRecord>) -> DesiredState {
     let base = base(identity);
     let mut desired = base.desired.clone();
     if let Some(joined) = joined {
         let initial_cluster = joined.initial_cluster.clone();
         let target = EtcdStartMode::Join { initial_cluster };
-        desired.etcd.start = Some(etcd_start_file(&base.bundle.config, &base.facts, &target));
+        desired.etcd.start = Some(etcd_manifest_or_env_file(
+            &base.bundle.config,
+            &base.facts,
+            &target,
+        ));
     }
     desired
 }
@@ -412,8 +416,8 @@ fn only_membership_peers_affect_desired_state_and_only_the_etcd_manifest() {
     for (id, voter, dedicated_etcd) in kinds {
         let identity = Machine::new(0, dedicated_etcd).identity;
         let base = base(identity);
-        let joined = Membership {
-            version: Membership::VERSION,
+        let joined = EtcdMembershipRecord {
+            version: EtcdMembershipRecord::VERSION,
             id: MemberId(id),
             initial_cluster: vec![("cp0".to_owned(), "https://192.0.2.1:2380".to_owned())],
             voter,

@@ -6,7 +6,7 @@ use machine_plan::etcd_operation::{EtcdOperation, EtcdOperationKind};
 use machine_plan::maintenance_lock::{
     self, LockPurpose, LockStatus, MaintenanceLock, check_downtime_allowed,
 };
-use machine_plan::membership::{EtcdMember, MemberId, discard_refusal, removal_refusal};
+use machine_plan::membership::{EtcdMember, MemberId, data_discard_refusal, removal_refusal};
 use machine_plan::observed::Probe;
 
 use crate::faults::Lost;
@@ -140,7 +140,8 @@ impl World {
         let refused = match own {
             Some(own) if discard => {
                 let endangers_quorum =
-                    discard_refusal(&self.mark_dataless_unreachable(&members), own.id).is_some();
+                    data_discard_refusal(&self.mark_dataless_unreachable(&members), own.id)
+                        .is_some();
                 endangers_quorum || open || !self.may_go_down(at, LockPurpose::Leave)
             }
             Some(own) => removal_refusal(&members, own.id).is_some(),
@@ -214,7 +215,7 @@ impl World {
             version: MaintenanceLock::VERSION,
             holder: machine.name(),
             member: id,
-            purpose: maintenance_lock::effective_purpose(purpose, id, over),
+            purpose: maintenance_lock::purpose_unless_already_leaving(purpose, id, over),
             boot: machine.boot.to_string(),
             since: machine.now,
             order: None,

@@ -4,13 +4,13 @@
 
 use machine_plan::action::Action;
 use machine_plan::disks::{Disk, DiskContents, DiskPartition};
-use machine_plan::drain::{DrainLimits, Drainer, NodePod};
+use machine_plan::drain::{DrainLimits, DrainTracker, NodePod};
 use machine_plan::machine_operation::{MachineOperation, MachineOperationKind};
 use machine_plan::membership::{EtcdMember, removal_refusal};
-use machine_plan::observed::{PendingOperation, PodStopLevel};
+use machine_plan::observed::{ControlPlaneStopLevel, PendingOperation};
 use machine_plan::reinstall::{self, ReinstallStep};
 use machine_plan::release::OsVersion;
-use machine_plan::reset::WipeTargets;
+use machine_plan::reset::ExtraWipeTargets;
 
 use crate::faults::Lost;
 use crate::machine::{Machine, PlannedPass, Process};
@@ -32,7 +32,7 @@ pub(crate) struct Operations {
     /// The pending operation. Its record survives an agent restart, but its observed progress does
     /// not.
     pub(crate) pending: Option<PendingOperation>,
-    pub(crate) retire: PodStopLevel,
+    pub(crate) retire: ControlPlaneStopLevel,
     /// The operation that the boot loader or the state partition's name has prepared for the next
     /// boot.
     pub(crate) prepared: Option<MachineOperation>,
@@ -52,7 +52,7 @@ impl Operations {
             ..PendingOperation::default()
         };
         self.pending = self.pending.take().map(restarted);
-        self.retire = PodStopLevel::Nothing;
+        self.retire = ControlPlaneStopLevel::Nothing;
     }
 
     /// Only a reset is stored in the ledger, so a power cut drops any other operation.
@@ -66,7 +66,7 @@ impl Operations {
     pub(crate) fn leaves(&self) -> bool {
         self.pending
             .as_ref()
-            .is_some_and(|open| open.order.verb.leaves_cluster())
+            .is_some_and(|open| open.order.verb.leaves_etcd_cluster())
     }
 
     /// Whether a boot is prepared for an operation that is no longer pending.
@@ -88,9 +88,9 @@ impl World {
             return;
         }
         let wipe = |etcd| {
-            MachineOperationKind::Reset(WipeTargets {
+            MachineOperationKind::Reset(ExtraWipeTargets {
                 etcd,
-                ..WipeTargets::default()
+                ..ExtraWipeTargets::default()
             })
         };
         let force = matches!(
@@ -113,7 +113,7 @@ impl World {
             (OperationKind::ResetState, _) => wipe(false),
             (OperationKind::Reset | OperationKind::ForcedReset, _) => wipe(true),
         };
-        let allowed = match verb.leaves_cluster() {
+        let allowed = match verb.leaves_etcd_cluster() {
             _ if force => true,
             true => self.may_leave(at),
             false => self.may_go_down(at, verb.lock_purpose()),
@@ -156,7 +156,7 @@ impl World {
                 machine.operations.pending,
                 machine.operations.prepared,
                 machine.operations.retire,
-            ) = (None, None, PodStopLevel::Nothing);
+            ) = (None, None, ControlPlaneStopLevel::Nothing);
         }
     }
 
@@ -183,16 +183,16 @@ impl World {
             // A slow machine has one pod, which is gone by the second pass.
             Action::EvictPods { left, .. } => {
                 let on_node = vec![NodePod::default(); usize::from(left.is_none() && machine.slow)];
-                let mut drainer = Drainer::new(DrainLimits::for_operation(&open.order, true));
+                let mut drainer = DrainTracker::new(DrainLimits::for_operation(&open.order, true));
                 let now = std::time::Duration::ZERO;
-                for pod in drainer.record_pods(&on_node, now) {
+                for pod in drainer.track_and_select_pods_to_evict(&on_node, now) {
                     drainer.record_eviction(&pod, Ok(()), now);
                 }
                 open.drain = Some(drainer.finish_pass(Ok(()), now, now));
             }
             Action::StopPods { pods, .. } => {
                 machine.operations.retire = *pods;
-                if *pods == PodStopLevel::ApiServer {
+                if *pods == ControlPlaneStopLevel::ApiServer {
                     (machine.api_manifest, machine.api) = (None, None);
                 }
             }
@@ -297,7 +297,7 @@ impl World {
             )
         };
         let due = done > 0
-            || reinstall::find_installed_disk(&disks)
+            || reinstall::find_disk_with_installation(&disks)
                 .is_ok_and(|disk| disk.map(due) == Some(Ok(true)));
         operations.reinstall_step = Some(done + 1);
         match reinstall::REINSTALL_STEPS.get(done).filter(|_| due) {

@@ -14,7 +14,7 @@ use serde_json::Value;
 
 /// Parses and validates a config, as the agent does.
 pub(crate) fn config(text: &str) -> MachineConfig {
-    machine_config::read(text.as_bytes())
+    machine_config::parse_and_validate(text.as_bytes())
         .unwrap_or_else(|problems| panic!("{problems}"))
         .config
 }
@@ -98,7 +98,7 @@ pub(crate) fn files(config: &MachineConfig) -> Vec<RenderedFile> {
         files.extend(render::render_static_pods(config, &facts, &wish, None));
     }
     if config.has_etcd_member() && config.etcd_run_as() == EtcdRunAs::Unit {
-        files.push(render::etcd_start_file(
+        files.push(render::etcd_manifest_or_env_file(
             config,
             &facts,
             &first_member(config),
@@ -110,5 +110,5 @@ pub(crate) fn files(config: &MachineConfig) -> Vec<RenderedFile> {
 /// Renders every Kubernetes object of the cluster.
 pub(crate) fn objects(config: &MachineConfig) -> Vec<Value> {
     let expires = SystemTime::UNIX_EPOCH + Duration::from_secs(1_800_000_000);
-    render::cluster_objects(config, &secrets(), Some(expires))
+    render::kubeadm_cluster_objects(config, &secrets(), Some(expires))
 }

@@ -11,7 +11,7 @@ use crate::rules::runtime::check_registry_host;
 use crate::secrets::{RegistryCredentials, UserCredentials};
 use crate::types::Role;
 
-pub(super) fn validate_registries(
+pub(super) fn validate_registry_credentials(
     sections: BTreeMap<String, RegistryClientSection>,
     role: Option<Role>,
     report: &mut ProblemReport<'_>,
@@ -26,7 +26,7 @@ pub(super) fn validate_registries(
         if let Err(error) = check_registry_host(&host) {
             // With wrong indentation, this key could be a secret, so the error does not include it.
             let position = report.position_of(&at);
-            report.push(position, &root, error);
+            report.push_problem(position, &root, error);
             continue;
         }
         let user = match (section.username, section.password) {
@@ -43,7 +43,8 @@ pub(super) fn validate_registries(
                 let error = ValueError::new("the registry entry has a password but no username");
                 report.reject_value(
                     &at,
-                    error.hint("add a username; with a token, many registries accept any name"),
+                    error
+                        .with_hint("add a username; with a token, many registries accept any name"),
                 );
                 None
             }
@@ -61,7 +62,7 @@ pub(super) fn validate_registries(
                 );
                 report.reject_value(
                     &at,
-                    error.hint("write the registry client certificate and key in PEM, each as a YAML block after |"),
+                    error.with_hint("write the registry client certificate and key in PEM, each as a YAML block after |"),
                 );
                 None
             }
@@ -77,7 +78,7 @@ pub fn is_pem_certificate_and_key(certificate: &str, key: &str) -> bool {
     machine_pki::inspect_certificate(certificate).is_ok() && key.contains("PRIVATE KEY-----")
 }
 
-pub(super) fn validate_proxy(
+pub(super) fn validate_proxy_credentials(
     section: Option<UserSection>,
     report: &mut ProblemReport<'_>,
 ) -> Option<UserCredentials> {
@@ -100,7 +101,7 @@ pub(super) fn validate_proxy(
     Some(UserCredentials { username, password })
 }
 
-pub(super) fn validate_backup_store(
+pub(super) fn validate_backup_s3_credentials(
     section: Option<StoreClientSection>,
     recipient: &SecretsRecipient,
     report: &mut ProblemReport<'_>,
@@ -111,7 +112,9 @@ pub(super) fn validate_backup_store(
             let error = ValueError::new("is required because cluster.etcd.backup.s3 is set");
             report.reject_value(
                 &at,
-                error.hint("set accessKey and secretKey to the credentials from your S3 provider"),
+                error.with_hint(
+                    "set accessKey and secretKey to the credentials from your S3 provider",
+                ),
             );
         }
         return None;
@@ -125,10 +128,11 @@ pub(super) fn validate_backup_store(
         ("secretKey", section.secret_key.expose()),
     ] {
         if !plain(text) {
-            let error = ValueError::new("must be an S3 key of non-empty printable ASCII without spaces");
+            let error =
+                ValueError::new("must be an S3 key of non-empty printable ASCII without spaces");
             report.reject_value(
                 &at.key(name),
-                error.hint("copy the key exactly as your S3 provider issued it"),
+                error.with_hint("copy the key exactly as your S3 provider issued it"),
             );
         }
     }

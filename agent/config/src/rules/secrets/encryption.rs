@@ -38,7 +38,7 @@ pub(super) fn validate(keys: &EncryptionKeys, role: Option<Role>, report: &mut P
         let hint = "finish the current key rotation first: rewrite all Secrets, then remove previousEncryptionKey";
         report.reject_key(
             &DocumentPath::root().key("nextEncryptionKey"),
-            error.hint(hint),
+            error.with_hint(hint),
         );
     }
 }
@@ -46,9 +46,11 @@ pub(super) fn validate(keys: &EncryptionKeys, role: Option<Role>, report: &mut P
 fn check_key(key: &Secret) -> Result<(), ValueError> {
     match BASE64.decode(key.expose().trim().as_bytes()) {
         Ok(bytes) if bytes.len() == 32 => Ok(()),
-        _ => Err(
-            ValueError::new("the encryption key for Kubernetes Secrets must be 32 bytes in base64")
-                .hint("machinectl gen secrets generates a valid encryption key for Kubernetes Secrets"),
-        ),
+        _ => Err(ValueError::new(
+            "the encryption key for Kubernetes Secrets must be 32 bytes in base64",
+        )
+        .with_hint(
+            "machinectl gen secrets generates a valid encryption key for Kubernetes Secrets",
+        )),
     }
 }

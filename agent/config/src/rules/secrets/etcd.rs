@@ -15,7 +15,7 @@ use crate::types::Role;
 
 /// Checks that `etcdCA` or `externalEtcd` is present, as the machine requires. The cluster's
 /// secrets file is not for a specific machine, so it may have both.
-pub(super) fn validate_presence(
+pub(super) fn require_etcd_ca_or_client_cert(
     document: &SecretsDocument,
     recipient: &SecretsRecipient,
     report: &mut ProblemReport<'_>,
@@ -42,15 +42,16 @@ pub(super) fn validate_presence(
                 );
                 report.reject_key(
                     &ca_at,
-                    error.hint("remove the etcd CA from this machine's secrets"),
+                    error.with_hint("remove the etcd CA from this machine's secrets"),
                 );
             }
             if !has_client {
                 let error = ValueError::new("is required because cluster.etcd.external is set");
                 report.reject_value(
                     &client_at,
-                    error
-                        .hint("get ca, certificate and key from the operator of the external etcd"),
+                    error.with_hint(
+                        "get ca, certificate and key from the operator of the external etcd",
+                    ),
                 );
             }
         }
@@ -60,7 +61,7 @@ pub(super) fn validate_presence(
             );
             report.reject_key(
                 &client_at,
-                error.hint("remove the external etcd credentials from this machine's secrets"),
+                error.with_hint("remove the external etcd credentials from this machine's secrets"),
             );
             if !present.0 {
                 report.reject_value(&ca_at, missing_for_role(Role::ControlPlane));
@@ -74,7 +75,10 @@ pub(super) fn validate_presence(
 }
 
 /// Validates the client credentials for an external etcd.
-pub(super) fn validate_client(section: &EtcdClientSection, report: &mut ProblemReport<'_>) {
+pub(super) fn validate_external_etcd_credentials(
+    section: &EtcdClientSection,
+    report: &mut ProblemReport<'_>,
+) {
     let at = DocumentPath::root().key("externalEtcd");
     if let Err(error) = check_ca_certificate(&section.ca) {
         report.reject_subtree(&at.key("ca"), error);

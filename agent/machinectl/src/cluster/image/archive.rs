@@ -7,11 +7,11 @@ use std::process::Command;
 
 use crate::context::xdg_dir;
 use crate::failure::Failure;
-use crate::fetch::{download, file_sha256, parse_digest, run_command};
+use crate::fetch::{download, file_sha256, parse_digest, run_external_command};
 
 /// Returns the directory of a node image that was given as a directory, an archive or a URL.
 /// Downloads and unpacks it if necessary.
-pub(in crate::cluster) fn ensure_unpacked(
+pub(in crate::cluster) fn fetch_and_unpack_if_needed(
     image: &Path,
     digest: Option<&str>,
 ) -> Result<PathBuf, Failure> {
@@ -97,7 +97,7 @@ fn ensure_unpacked_in(
         "--file",
     ])
     .arg(&file);
-    run_command(tar.arg("--directory").arg(&folder), "tar")?;
+    run_external_command(tar.arg("--directory").arg(&folder), "tar")?;
     // Flush before the rename, so that a directory with the final name is complete even after a
     // power cut.
     sync_tree(&folder).map_err(cache_error)?;
@@ -157,7 +157,7 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let (images, source) = (folder.path().join("images"), folder.path().join("source"));
         std::fs::create_dir(&source).unwrap();
-        files::write(
+        files::write_atomically(
             &source.join("vmlinuz"),
             b"kernel",
             files::FileAccess::Everyone,

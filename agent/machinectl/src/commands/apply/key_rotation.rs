@@ -12,7 +12,7 @@ use crate::target::Target;
 /// During a rotation of the Secret encryption key, checks with a dry run that every control plane
 /// accepts its config. All must be able to read what one encrypts with the new key. A machine that
 /// does not know that key yet rejects its config, and then no config is applied.
-pub(super) async fn check_key_rotation(
+pub(super) async fn check_control_planes_accept_new_key(
     session: &Session,
     pairs: &[(Target, ConfigDocument)],
 ) -> Result<(), Failure> {
@@ -39,7 +39,10 @@ pub(super) async fn check_key_rotation(
                 dry_run: true,
                 ..ApplyConfigRequest::default()
             });
-            connection.call("apply-config", call).await.map(drop)
+            connection
+                .await_response("apply-config", call)
+                .await
+                .map(drop)
         }
     })
     .await;

@@ -28,11 +28,12 @@ pub(super) async fn run(
         None => list(session, args.output).await,
         Some(BackupsCommand::Get { name, file, force }) => {
             let started = Instant::now();
-            let mut new = AtomicFile::open(&file, force)?;
-            let (link, backup) = find_backup(session, &name).await?;
-            let summary = download(common, &link, &backup, |chunk| new.write(chunk)).await?;
+            let mut new = AtomicFile::create_owner_only(&file, force)?;
+            let (link, backup) = find_machine_with_backup(session, &name).await?;
+            let summary =
+                download_and_verify(common, &link, &backup, |chunk| new.write(chunk)).await?;
             new.commit()?;
-            files::print(&format!(
+            files::print_to_stdout(&format!(
                 "{}: {summary}, in {}\n",
                 file.display(),
                 time::format_duration(started.elapsed())
@@ -47,7 +48,7 @@ async fn list_on_machine(
 ) -> Result<(ApiConnection, Vec<EtcdBackupInfo>), Failure> {
     let link = session.connect(target).await?;
     let mut machine = link.machine_client();
-    let listed = link.call(VERB, machine.etcd_backups(EtcdBackupsRequest {}));
+    let listed = link.await_response(VERB, machine.etcd_backups(EtcdBackupsRequest {}));
     let backups = listed.await?.backups;
     Ok((link, backups))
 }
@@ -103,7 +104,7 @@ fn backup_to_json(node: &str, backup: &EtcdBackupInfo) -> serde_json::Value {
 
 /// Finds a machine that has the named backup. Searches the selected targets first, then every other
 /// machine in the context.
-pub(super) async fn find_backup(
+pub(super) async fn find_machine_with_backup(
     session: &Session,
     name: &str,
 ) -> Result<(ApiConnection, EtcdBackupInfo), Failure> {
@@ -138,7 +139,7 @@ pub(super) async fn find_backup(
 
 /// Downloads a backup into `write` and checks it against the digest that the machine recorded when
 /// it verified the backup. Returns the size and digest as text.
-pub(super) async fn download(
+pub(super) async fn download_and_verify(
     common: &GlobalArgs,
     link: &ApiConnection,
     backup: &EtcdBackupInfo,
@@ -148,7 +149,7 @@ pub(super) async fn download(
     let mut machine = link.machine_client();
     let name = backup.name.clone();
     let call = machine.etcd_backup(EtcdBackupRequest { name });
-    let stream = link.call(verb, call).await?;
+    let stream = link.await_response(verb, call).await?;
     let (size, digest) = receive_snapshot(common, link, verb, stream, write).await?;
     if digest == backup.sha256 {
         Ok(format!("{size} bytes, sha256 {digest}"))

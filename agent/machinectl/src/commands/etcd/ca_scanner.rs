@@ -34,7 +34,7 @@ pub struct SnapshotCaScanner {
 
 impl SnapshotCaScanner {
     /// Scans the next chunk of the database. Chunks may have any length.
-    pub fn push(&mut self, chunk: &[u8]) {
+    pub fn scan_chunk(&mut self, chunk: &[u8]) {
         self.pending.extend_from_slice(chunk);
         let limit = self.pending.len().saturating_sub(SCAN_WINDOW);
         self.scan(limit);
@@ -42,7 +42,7 @@ impl SnapshotCaScanner {
     }
 
     /// Finishes the scan and returns the hex SHA-256 digest of each CA's public key.
-    pub fn finish(mut self) -> Vec<String> {
+    pub fn into_ca_fingerprints(mut self) -> Vec<String> {
         self.scan(self.pending.len());
         self.fingerprints.into_iter().collect()
     }
@@ -98,7 +98,7 @@ mod tests {
     }
 
     #[test]
-    fn cluster_ca_keys_are_found_in_an_etcd_snapshot() {
+    fn cluster_ca_certificates_are_found_in_an_etcd_snapshot() {
         let made =
             || CertificateAuthority::generate(CaKind::Kubernetes, SystemTime::now()).unwrap();
         let (old, new, other) = (made(), made(), made());
@@ -122,8 +122,8 @@ mod tests {
         };
         let scan = |bytes: &[u8], step: usize| {
             let mut whose = SnapshotCaScanner::default();
-            bytes.chunks(step).for_each(|part| whose.push(part));
-            whose.finish()
+            bytes.chunks(step).for_each(|part| whose.scan_chunk(part));
+            whose.into_ca_fingerprints()
         };
         let mut expected = vec![key(&old), key(&new)];
         expected.sort();

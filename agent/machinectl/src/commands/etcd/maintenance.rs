@@ -23,7 +23,10 @@ async fn fetch_status(session: &Session, verb: &str) -> Result<EtcdStatusRespons
     Ok(call_any_member(session, verb, call, has_members).await?.1)
 }
 
-pub(super) async fn status(session: &Session, output: OutputArgs) -> Result<(), Failure> {
+pub(super) async fn print_member_status(
+    session: &Session,
+    output: OutputArgs,
+) -> Result<(), Failure> {
     let response = fetch_status(session, "etcd status").await?;
     output::print_result(output.format, &status_to_json(&response), || {
         let header = [
@@ -88,7 +91,10 @@ pub(in crate::commands) fn status_to_json(response: &EtcdStatusResponse) -> Valu
     json!({ "members": members.collect::<Vec<_>>(), "unread": response.unread })
 }
 
-pub(super) async fn health(session: &Session, output: OutputArgs) -> Result<(), Failure> {
+pub(super) async fn check_and_print_health(
+    session: &Session,
+    output: OutputArgs,
+) -> Result<(), Failure> {
     let response = fetch_status(session, "etcd health").await?;
     let findings = response.findings.iter();
     let value = json!({
@@ -112,9 +118,9 @@ pub(super) async fn health(session: &Session, output: OutputArgs) -> Result<(), 
             for advice in &response.advice {
                 text.push_str(&format!("advice: {advice}\n"));
             }
-            files::print(&text)?;
+            files::print_to_stdout(&text)?;
         }
-        format => files::print(&output::encode(&value, format)?)?,
+        format => files::print_to_stdout(&output::to_json_or_yaml(&value, format)?)?,
     }
     match response.findings.len() {
         0 => Ok(()),
@@ -125,7 +131,10 @@ pub(super) async fn health(session: &Session, output: OutputArgs) -> Result<(), 
     }
 }
 
-pub(super) async fn alarms(session: &Session, args: &AlarmsArgs) -> Result<(), Failure> {
+pub(super) async fn list_or_disarm_alarms(
+    session: &Session,
+    args: &AlarmsArgs,
+) -> Result<(), Failure> {
     let request = EtcdAlarmsRequest {
         disarm: args.verb == AlarmsAction::Disarm,
         force: args.force,
@@ -178,9 +187,9 @@ pub(super) async fn defrag(
     while let Some(progress) = stream
         .message()
         .await
-        .map_err(|status| link.explain_status(verb, &status))?
+        .map_err(|status| link.grpc_status_to_failure(verb, &status))?
     {
-        files::print(&format!("{}: {}\n", progress.member, progress.message))?;
+        files::print_to_stdout(&format!("{}: {}\n", progress.member, progress.message))?;
     }
     Ok(())
 }

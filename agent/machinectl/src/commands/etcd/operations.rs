@@ -25,7 +25,7 @@ use crate::failure::Failure;
 use crate::files;
 use crate::session::Session;
 use crate::time;
-use machine_plan::snapshot::{EncryptedValue, SnapshotVerifier, sample_encrypted_values};
+use machine_plan::snapshot::{EncryptedValue, SnapshotChecksumVerifier, sample_encrypted_values};
 
 /// The size in bytes of each snapshot chunk that is read or uploaded.
 const CHUNK_SIZE: usize = 256 << 10;
@@ -43,7 +43,7 @@ pub(super) async fn leave(session: &Session, discard: bool, force: bool) -> Resu
     let link = session.connect(&target).await?;
     let mut machine = link.machine_client();
     let call = machine.etcd_leave(EtcdLeaveRequest { discard, force });
-    let operation_id = link.call(verb, call).await?.order;
+    let operation_id = link.await_response(verb, call).await?.order;
     let (node, node_arg) = (target.label(), session.node_arg(&target));
     let then = if discard {
         command!(
@@ -56,7 +56,7 @@ pub(super) async fn leave(session: &Session, discard: bool, force: bool) -> Resu
             node_arg
         )
     };
-    files::print(&format!(
+    files::print_to_stdout(&format!(
         "{node}: etcd leave requested (operation {operation_id}); {then}\n"
     ))
 }
@@ -66,10 +66,10 @@ pub(super) async fn join(session: &Session) -> Result<(), Failure> {
     let target = session.single_target(verb)?;
     let link = session.connect(&target).await?;
     let mut machine = link.machine_client();
-    link.call(verb, machine.etcd_join(EtcdJoinRequest {}))
+    link.await_response(verb, machine.etcd_join(EtcdJoinRequest {}))
         .await?;
     let status = command!("machinectl status --wait -n {}", session.node_arg(&target));
-    files::print(&format!(
+    files::print_to_stdout(&format!(
         "{}: joining etcd. Follow it with: {status}\n",
         target.label()
     ))
@@ -110,7 +110,7 @@ pub(super) async fn recover(
     let limit = session.limits.call + MEMBER_SURVEY_TIMEOUT;
     let preview = send_recover_request(&link, limit, dry, stream::empty()).await?;
     for line in &preview.explanation {
-        files::print(&format!("- {line}\n"))?;
+        files::print_to_stdout(&format!("- {line}\n"))?;
     }
     if !preview.refused.is_empty() {
         return Err(Failure::failed(format!(
@@ -120,7 +120,7 @@ pub(super) async fn recover(
         )));
     }
     if args.dry_run {
-        return files::print(
+        return files::print_to_stdout(
             "dry run: nothing was changed. To recover etcd, run the command again without --dry-run\n",
         );
     }
@@ -136,7 +136,7 @@ pub(super) async fn recover(
     let response = send_recover_request(&link, limit, real, parts).await?;
     let status = command!("machinectl status --wait -n {}", session.node_arg(&target));
     let (node, operation_id) = (target.label(), response.order);
-    files::print(&format!(
+    files::print_to_stdout(&format!(
         "{node}: etcd recovery requested (operation {operation_id}). Follow it with: {status}\n"
     ))
 }
@@ -154,7 +154,7 @@ async fn send_recover_request(
     let mut machine = link.machine_client();
     match tokio::time::timeout(limit, machine.etcd_recover(messages)).await {
         Ok(Ok(response)) => Ok(response.into_inner()),
-        Ok(Err(status)) => Err(link.explain_status(verb, &status)),
+        Ok(Err(status)) => Err(link.grpc_status_to_failure(verb, &status)),
         Err(_) => Err(Failure::unreachable(format!(
             "{}: {verb}: no response within {}",
             link.target(),
@@ -208,7 +208,7 @@ impl VerifiedSnapshot {
         let Some(name) = name.filter(|_| !path.exists()) else {
             return Self::open(path, identity);
         };
-        let (link, backup) = backups::find_backup(session, name).await?;
+        let (link, backup) = backups::find_machine_with_backup(session, name).await?;
         let failed = |e: std::io::Error| {
             Failure::failed(format!(
                 "cannot store etcd backup {name} in a temporary file: {e}"
@@ -217,7 +217,7 @@ impl VerifiedSnapshot {
         // The temporary file is unnamed, so nothing is left behind even if this process is killed.
         let mut file = tempfile::tempfile().map_err(failed)?;
         let write = |part: &[u8]| file.write_all(part).map_err(failed);
-        backups::download(common, &link, &backup, write).await?;
+        backups::download_and_verify(common, &link, &backup, write).await?;
         file.rewind().map_err(failed)?;
         Self::from_file(file, path)
     }
@@ -232,19 +232,21 @@ impl VerifiedSnapshot {
     fn from_file(mut file: File, path: &Path) -> Result<Self, Failure> {
         let failed =
             |e: std::io::Error| Failure::usage(format!("cannot read {}: {e}", path.display()));
-        let (mut checked, mut scanner) =
-            (SnapshotVerifier::default(), SnapshotCaScanner::default());
+        let (mut checked, mut scanner) = (
+            SnapshotChecksumVerifier::default(),
+            SnapshotCaScanner::default(),
+        );
         let mut part = vec![0; CHUNK_SIZE];
         loop {
             let read = file.read(&mut part).map_err(failed)?;
             if read == 0 {
                 break;
             }
-            checked.push(&part[..read]);
-            scanner.push(&part[..read]);
+            checked.hash_chunk(&part[..read]);
+            scanner.scan_chunk(&part[..read]);
         }
         let bytes = checked.size();
-        let sha256 = checked.finish().map_err(|_| {
+        let sha256 = checked.verify_and_return_sha256().map_err(|_| {
             Failure::usage(format!(
                 "{} is not a complete etcd snapshot",
                 path.display()
@@ -253,7 +255,7 @@ impl VerifiedSnapshot {
         Ok(Self {
             sha256,
             bytes,
-            ca_fingerprints: scanner.finish(),
+            ca_fingerprints: scanner.into_ca_fingerprints(),
             encrypted: encrypted_secrets(&file),
             file,
         })

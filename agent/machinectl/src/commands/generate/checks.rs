@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
-use machine_config::generate::NodeDocuments;
+use machine_config::generate::NodeConfigAndSecrets;
 use machine_config::{ClusterSecrets, ConfigBundle, Endpoint, IpNet, Problems, Role};
 
 use crate::args::GenConfigArgs;
@@ -14,14 +14,14 @@ use crate::files;
 
 /// Prints the warnings for the generated configs. A warning that applies to several configs is
 /// printed once.
-pub(super) fn print_warnings(
+pub(super) fn print_config_warnings(
     args: &GenConfigArgs,
     members: Option<String>,
-    documents: &[NodeDocuments],
+    documents: &[NodeConfigAndSecrets],
 ) {
     let configs = documents
         .iter()
-        .filter_map(|node| machine_config::read(node.config.as_bytes()).ok());
+        .filter_map(|node| machine_config::parse_and_validate(node.config.as_bytes()).ok());
     let all = configs.flat_map(|bundle| machine_config::warnings(&bundle.config));
     let mut lines: BTreeSet<String> = all.chain(members).collect();
     let ipv6 = |text: &String| text.matches(':').count() > 1;
@@ -47,7 +47,7 @@ pub(super) fn warn_about_endpoint_port(text: &str, machines: &[(String, Role, Ip
     let Ok(endpoint) = text.parse::<Endpoint>() else {
         return;
     };
-    let port = Endpoint::DEFAULT_PORT;
+    let port = Endpoint::DEFAULT_KUBERNETES_API_PORT;
     let servers = machines
         .iter()
         .filter(|(_, role, _)| *role == Role::ControlPlane);
@@ -67,7 +67,7 @@ pub(super) fn warn_about_endpoint_port(text: &str, machines: &[(String, Role, Ip
 /// Fails if two configs have the same name or address, for example because one patch set it for
 /// both.
 fn ensure_no_clash(bundle: &ConfigBundle, other: &ConfigBundle) -> Result<(), Failure> {
-    let clash = machine_config::duplicate_identifiers(&bundle.config, &other.config);
+    let clash = machine_config::duplicate_hostname_and_ips(&bundle.config, &other.config);
     match clash.first() {
         Some(what) => Err(Failure::usage(format!(
             "the generated configs would assign {what} to both machine {} and machine {}",
@@ -81,7 +81,7 @@ fn ensure_no_clash(bundle: &ConfigBundle, other: &ConfigBundle) -> Result<(), Fa
     }
 }
 
-pub(super) fn virtual_ip_conflict(name: &str) -> Failure {
+pub(super) fn virtual_ip_conflict_error(name: &str) -> Failure {
     Failure::usage(format!("machine {name} has the same address as the virtual IP"))
         .with_next_step("choose an unused address for the virtual IP: it moves between the control planes on failover")
 }
@@ -91,12 +91,12 @@ pub(super) fn virtual_ip_conflict(name: &str) -> Failure {
 /// otherwise a warning, because an existing cluster may be unable to change its subnets.
 pub(super) fn check_subnets(
     machines: &[(String, Role, IpAddr)],
-    new: &[NodeDocuments],
+    new: &[NodeConfigAndSecrets],
     strict: bool,
 ) -> Result<(), Failure> {
     let first = new
         .first()
-        .map(|first| machine_config::read(first.config.as_bytes()));
+        .map(|first| machine_config::parse_and_validate(first.config.as_bytes()));
     let Some(Ok(first)) = first else {
         return Ok(());
     };
@@ -108,7 +108,7 @@ pub(super) fn check_subnets(
     ];
     for (name, role, ip) in machines {
         if config.virtual_ips().any(|shared| shared == *ip) {
-            return Err(virtual_ip_conflict(name));
+            return Err(virtual_ip_conflict_error(name));
         }
         let inside = |(_, nets): &&(&str, &[IpNet])| nets.iter().any(|net| net.contains(ip));
         if let Some((purpose, nets)) = ranges.iter().find(inside) {
@@ -129,7 +129,7 @@ pub(super) fn check_subnets(
         .iter()
         .filter(|node| node.role.is_kubernetes_node())
         .count();
-    let uses_node_subnets = config.network_addon().needs_node_subnets();
+    let uses_node_subnets = config.network_addon().needs_per_node_pod_cidrs();
     for net in config.pod_subnets().iter().filter(|_| uses_node_subnets) {
         // The controller manager's default prefix length for each node's pod subnet.
         let node_prefix_len: u8 = if net.addr().is_ipv4() { 24 } else { 64 };
@@ -154,7 +154,7 @@ pub(super) fn check_subnets(
 }
 
 /// Reads the valid machine configs in a directory, sorted by file name.
-pub(in crate::commands) fn read_configs(
+pub(in crate::commands) fn read_valid_configs_in_dir(
     folder: &Path,
 ) -> impl Iterator<Item = (PathBuf, ConfigBundle)> {
     let entries = std::fs::read_dir(folder).into_iter().flatten().flatten();
@@ -165,8 +165,8 @@ pub(in crate::commands) fn read_configs(
         if path.extension().is_none_or(|kind| kind != "yaml") || !path.is_file() {
             return None;
         }
-        let text = files::read(&path).unwrap_or_default();
-        Some((path, machine_config::read(&text).ok()?))
+        let text = files::read_up_to_config_limit(&path).unwrap_or_default();
+        Some((path, machine_config::parse_and_validate(&text).ok()?))
     })
 }
 
@@ -176,8 +176,8 @@ pub(super) fn find_template_config(
     folder: &Path,
     secrets: &ClusterSecrets,
 ) -> Option<(PathBuf, ConfigBundle)> {
-    let id = machine_config::generate::cluster_id(secrets).unwrap_or_default();
-    let mut cluster_configs: Vec<_> = read_configs(folder)
+    let id = machine_config::generate::cluster_id_from_machine_ca(secrets).unwrap_or_default();
+    let mut cluster_configs: Vec<_> = read_valid_configs_in_dir(folder)
         .filter(|(_, bundle)| bundle.config.cluster_id() == id)
         .collect();
     cluster_configs.sort_by_key(|(_, bundle)| !bundle.config.role().is_control_plane());
@@ -185,12 +185,15 @@ pub(super) fn find_template_config(
 }
 
 /// Returns the control plane addresses listed in this cluster's existing configs in `folder`.
-pub(super) fn existing_control_planes(folder: &Path, secrets: &ClusterSecrets) -> Vec<String> {
-    let id = machine_config::generate::cluster_id(secrets).unwrap_or_default();
+pub(super) fn existing_control_plane_addresses(
+    folder: &Path,
+    secrets: &ClusterSecrets,
+) -> Vec<String> {
+    let id = machine_config::generate::cluster_id_from_machine_ca(secrets).unwrap_or_default();
     let cluster_configs =
-        read_configs(folder).filter(|(_, bundle)| bundle.config.cluster_id() == id);
+        read_valid_configs_in_dir(folder).filter(|(_, bundle)| bundle.config.cluster_id() == id);
     let all: BTreeSet<IpAddr> = cluster_configs
-        .flat_map(|(_, bundle)| bundle.config.control_planes().to_vec())
+        .flat_map(|(_, bundle)| bundle.config.control_plane_addresses().to_vec())
         .collect();
     all.iter().map(ToString::to_string).collect()
 }
@@ -200,9 +203,9 @@ pub(super) fn existing_control_planes(folder: &Path, secrets: &ClusterSecrets) -
 ///
 /// `force` allows different settings, because it replaces all the configs. It never allows
 /// replacing another cluster's configs, which may be the only copy of that cluster's keys.
-pub(in crate::commands) fn ensure_same_cluster(
+pub(in crate::commands) fn check_same_cluster_and_settings(
     folder: &Path,
-    new: &[NodeDocuments],
+    new: &[NodeConfigAndSecrets],
     force: bool,
 ) -> Result<(), Failure> {
     let parse_failure = |problems: Problems| {
@@ -211,8 +214,9 @@ pub(in crate::commands) fn ensure_same_cluster(
     let Some(first) = new.first() else {
         return Ok(());
     };
-    let read =
-        |node: &NodeDocuments| machine_config::read(node.config.as_bytes()).map_err(parse_failure);
+    let read = |node: &NodeConfigAndSecrets| {
+        machine_config::parse_and_validate(node.config.as_bytes()).map_err(parse_failure)
+    };
     let all = new.iter().map(read).collect::<Result<Vec<_>, _>>()?;
     for (index, bundle) in all.iter().enumerate() {
         for other in all.iter().skip(index + 1) {
@@ -220,11 +224,11 @@ pub(in crate::commands) fn ensure_same_cluster(
         }
     }
     let first = read(first)?;
-    for (path, old) in read_configs(folder) {
+    for (path, old) in read_valid_configs_in_dir(folder) {
         // A machine cannot clash with its own previous config, which is being replaced.
         let names = |bundle: &&ConfigBundle| bundle.config.hostname() != old.config.hostname();
         for bundle in all.iter().filter(names) {
-            for what in machine_config::duplicate_identifiers(&bundle.config, &old.config) {
+            for what in machine_config::duplicate_hostname_and_ips(&bundle.config, &old.config) {
                 crate::tell!(
                     "warning: {what} is used by both machine {} and the existing config {}; if the machine in that file no longer exists, delete the file",
                     bundle.config.hostname(),
@@ -241,7 +245,7 @@ pub(in crate::commands) fn ensure_same_cluster(
                 "choose another directory with -o; to add machines to that cluster, pass its secrets with --secrets",
             ));
         }
-        let differences = machine_config::mismatched_settings(&old.config, &first.config);
+        let differences = machine_config::mismatched_cluster_settings(&old.config, &first.config);
         if !differences.is_empty() && !force {
             let lines = differences.iter().map(|(field, old, new)| {
                 format!("  {field}: {old} in the existing config, {new} in the new config")

@@ -5,16 +5,18 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
-use machine_config::generate::{self as make, ClusterDescription, NodeDescription, NodeDocuments};
+use machine_config::generate::{
+    self as make, ClusterDescription, NodeConfigAndSecrets, NodeDescription,
+};
 use machine_config::{
     ConfigBundle, Endpoint, IpNet, KubernetesVersion, MachineConfig, NetworkAddon, Role,
     etcd_size_warning,
 };
 use machine_pki::Secret;
 
-use super::context::{self, PendingContext};
+use super::context::{self, UnsavedContexts};
 use super::patches::read_patches;
-use super::{checks, load_or_generate_secrets, to_failure};
+use super::{checks, generate_error_to_failure, load_or_generate_secrets};
 use crate::args::GenConfigArgs;
 use crate::command;
 use crate::failure::Failure;
@@ -62,7 +64,7 @@ fn parse_nodes(args: &GenConfigArgs) -> Result<RequestedNodes, Failure> {
             );
         }
         if args.virtual_ip.as_ref() == Some(&target.host) {
-            return Err(checks::virtual_ip_conflict(target.label()));
+            return Err(checks::virtual_ip_conflict_error(target.label()));
         }
         if role == Role::Etcd && target.name.is_none() {
             return Err(
@@ -115,7 +117,7 @@ fn describe_cluster(
         },
     };
     let external = config
-        .and_then(MachineConfig::external_etcd)
+        .and_then(MachineConfig::external_etcd_endpoints)
         .unwrap_or_default();
     let external = external.iter().map(Endpoint::url).collect();
     let given =
@@ -200,7 +202,7 @@ pub(super) fn run(args: &GenConfigArgs) -> Result<(), Failure> {
     let existing = if args.force {
         Vec::new()
     } else {
-        checks::existing_control_planes(&folder, &secrets)
+        checks::existing_control_plane_addresses(&folder, &secrets)
     };
     for ip in existing {
         if !nodes.control_planes.contains(&ip) {
@@ -216,11 +218,11 @@ pub(super) fn run(args: &GenConfigArgs) -> Result<(), Failure> {
         },
         ..describe_cluster(args, nodes, template.as_ref())
     };
-    let documents =
-        make::node_documents(&description, &secrets, SystemTime::now()).map_err(to_failure)?;
+    let documents = make::generate_node_documents(&description, &secrets, SystemTime::now())
+        .map_err(generate_error_to_failure)?;
     checks::check_subnets(&addresses, &documents, text.is_some() && !args.force)?;
-    checks::ensure_same_cluster(&folder, &documents, args.force)?;
-    checks::print_warnings(args, etcd_size_warning(members), &documents);
+    checks::check_same_cluster_and_settings(&folder, &documents, args.force)?;
+    checks::print_config_warnings(args, etcd_size_warning(members), &documents);
     // Check every path before writing: a half-written directory is harder to repair than an
     // untouched one.
     for node in &documents {
@@ -233,7 +235,7 @@ pub(super) fn run(args: &GenConfigArgs) -> Result<(), Failure> {
     let context = if args.no_context {
         None
     } else {
-        Some(PendingContext::prepare(
+        Some(UnsavedContexts::load_and_add_cluster_context(
             args,
             context_nodes.clone(),
             &secrets,
@@ -241,7 +243,7 @@ pub(super) fn run(args: &GenConfigArgs) -> Result<(), Failure> {
     };
     files::create_dirs(&folder, FileAccess::Owner)?;
     if let Some(text) = text {
-        files::write_new(
+        files::write_if_absent_or_forced(
             &secrets_path,
             text.expose().as_bytes(),
             FileAccess::Owner,
@@ -256,7 +258,7 @@ pub(super) fn run(args: &GenConfigArgs) -> Result<(), Failure> {
         let path = folder.join(format!("{}.yaml", node.hostname));
         let stream = node.to_yaml_stream();
         files::back_up_if_changed(&path, stream.expose().as_bytes())?;
-        files::write(&path, stream.expose().as_bytes(), FileAccess::Owner)?;
+        files::write_atomically(&path, stream.expose().as_bytes(), FileAccess::Owner)?;
         crate::tell!("wrote {} ({})", path.display(), node.role);
     }
     match context {
@@ -297,7 +299,7 @@ fn check_endpoint(
 /// Prints the resulting cluster settings, including the defaults, and the next command to run.
 fn print_summary(
     folder: &Path,
-    generated: &[NodeDocuments],
+    generated: &[NodeConfigAndSecrets],
     template: Option<&Path>,
 ) -> Result<(), Failure> {
     let Some(first) = generated.first() else {
@@ -305,7 +307,7 @@ fn print_summary(
     };
     let parse_failure =
         |problems| Failure::failed(format!("cannot parse a generated config: {problems}"));
-    let config = machine_config::read(first.config.as_bytes())
+    let config = machine_config::parse_and_validate(first.config.as_bytes())
         .map_err(parse_failure)?
         .config;
     let joined = |nets: &[IpNet]| {
@@ -327,12 +329,12 @@ fn print_summary(
     crate::tell!(
         "cluster {}: Kubernetes {}, API at {}, pods {} {network}, services {}, {}, {}{}",
         config.cluster_name(),
-        config.kubernetes_version(),
+        config.effective_kubernetes_version(),
         config.control_plane_endpoint(),
         joined(config.pod_subnets()),
         joined(config.service_subnets()),
-        with_or_without(config.has_dns(), "CoreDNS"),
-        with_or_without(config.proxy().enabled, "kube-proxy"),
+        with_or_without(config.installs_coredns(), "CoreDNS"),
+        with_or_without(config.kube_proxy().enabled, "kube-proxy"),
         template.map_or_else(String::new, |path| format!(
             ", with cluster settings taken from the existing config {}",
             path.display()

@@ -11,14 +11,14 @@ use crate::target::ContextNode;
 use crate::{command, identity, session};
 
 /// The contexts file with the generated cluster's context added, before it is saved.
-pub(super) struct PendingContext {
+pub(super) struct UnsavedContexts {
     contexts: Contexts,
     /// The name of the previously current context, if the new context takes its place.
     previous_current: Option<String>,
 }
 
-impl PendingContext {
-    pub(super) fn prepare(
+impl UnsavedContexts {
+    pub(super) fn load_and_add_cluster_context(
         args: &GenConfigArgs,
         mut nodes: Vec<ContextNode>,
         secrets: &ClusterSecrets,
@@ -36,17 +36,17 @@ impl PendingContext {
         let context = match previous {
             // Adding machines changes neither the client identity nor the current context.
             Some(context) if !new => Context { nodes, ..context },
-            _ => identity::new_context(
+            _ => identity::new_context_with_client_cert(
                 &args.name,
                 nodes,
                 secrets,
                 &identity::ClientCertSpec::admin(),
             )?,
         };
-        all.add(context, args.force)?;
+        all.add_or_replace(context, args.force)?;
         let mut replaces = None;
-        if new || all.current().is_none() {
-            replaces = all.current().map(str::to_owned);
+        if new || all.current_name().is_none() {
+            replaces = all.current_name().map(str::to_owned);
             all.make_current(&args.name)?;
         }
         Ok(Self {

@@ -21,18 +21,17 @@ pub(super) fn run(common: &GlobalArgs, args: &GenPrometheusArgs) -> Result<(), F
     let nodes = if common.node.is_empty() {
         let contexts = session::load_contexts()?;
         contexts
-            .select(session::requested_context(common))?
+            .requested_or_current(session::requested_context(common))?
             .nodes
             .clone()
     } else {
         crate::commands::context::parse_nodes(&common.node)?
     };
     if nodes.is_empty() {
-        return Err(
-            Failure::usage("cannot generate the Prometheus config: there are no machines to monitor").with_next_step(
-                "list the machines with -n, for example -n cp1=10.0.0.11,cp2=10.0.0.12",
-            ),
-        );
+        return Err(Failure::usage(
+            "cannot generate the Prometheus config: there are no machines to monitor",
+        )
+        .with_next_step("list the machines with -n, for example -n cp1=10.0.0.11,cp2=10.0.0.12"));
     }
     let client = ClientCertSpec {
         user: "prometheus".to_owned(),
@@ -40,7 +39,7 @@ pub(super) fn run(common: &GlobalArgs, args: &GenPrometheusArgs) -> Result<(), F
         lifetime: args.lifetime,
     };
     let secrets = documents::read_secrets(&args.secrets)?;
-    let context = identity::new_context("prometheus", nodes, &secrets, &client)?;
+    let context = identity::new_context_with_client_cert("prometheus", nodes, &secrets, &client)?;
     let folder = &args.output;
     std::fs::create_dir_all(folder).map_err(|error| {
         Failure::failed(format!(
@@ -62,7 +61,7 @@ pub(super) fn run(common: &GlobalArgs, args: &GenPrometheusArgs) -> Result<(), F
         if name.ends_with(".yml") || name.ends_with(".json") {
             files::back_up_if_changed(&path, text.as_bytes())?;
         }
-        files::write(&path, text.as_bytes(), access)?;
+        files::write_atomically(&path, text.as_bytes(), access)?;
         crate::tell!("wrote {}", path.display());
     }
     let config_path = quote_path(&folder.join("prometheus.yml"));

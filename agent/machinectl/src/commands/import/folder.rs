@@ -23,9 +23,9 @@ pub(super) struct ExistingConfigs {
 }
 
 impl ExistingConfigs {
-    pub(super) fn read(folder: &Path, hostname: Option<&str>) -> Self {
+    pub(super) fn read_from_output_dir(folder: &Path, hostname: Option<&str>) -> Self {
         let mut existing = Self::default();
-        for (path, bundle) in checks::read_configs(folder) {
+        for (path, bundle) in checks::read_valid_configs_in_dir(folder) {
             let name = bundle.config.hostname().as_str();
             if hostname == Some(name) {
                 existing.previous_role = Some(bundle.config.role());

@@ -9,7 +9,7 @@ use crate::output::format_table;
 use crate::{name, time};
 
 /// Returns the most recently updated rollout status among those that the machines report.
-pub(crate) fn newest_rollout<'a>(
+pub(crate) fn freshest_rollout_status<'a>(
     statuses: impl Iterator<Item = &'a StatusResponse>,
 ) -> Option<&'a Rollout> {
     let rollouts = statuses.filter_map(|status| status.rollout.as_ref());
@@ -25,7 +25,7 @@ pub(super) fn state_with_reason(state: &str, why: &str) -> String {
 }
 
 /// Describes the current step of a multi-step rollout, in the form `2 of 3, <step>`.
-pub(super) fn current_step(rollout: &Rollout) -> Option<String> {
+pub(super) fn format_current_step(rollout: &Rollout) -> Option<String> {
     let step = rollout
         .steps
         .get(usize::try_from(rollout.step).ok()?.checked_sub(1)?)?;
@@ -45,7 +45,7 @@ pub(crate) fn summary_line(rollout: &Rollout) -> String {
     format!(
         "rollout of {}{}: {} of {} machines done{next}; {}",
         rollout.version,
-        current_step(rollout)
+        format_current_step(rollout)
             .map(|step| format!(", step {step}"))
             .unwrap_or_default(),
         rollout.done,
@@ -112,7 +112,7 @@ pub(super) fn format_status(rollout: &Rollout) -> String {
     if !rollout.next_step.is_empty() {
         text += &format!("  next: {}\n", rollout.next_step);
     }
-    name::adapt_commands(text)
+    name::insert_program_name_and_context(text)
 }
 
 fn machine_table(rollout: &Rollout) -> String {
@@ -141,7 +141,7 @@ fn machine_table(rollout: &Rollout) -> String {
 }
 
 /// Converts a rollout to JSON without its machine list, as it appears in a machine's status.
-pub(crate) fn summary_to_json(rollout: &Rollout) -> Value {
+pub(crate) fn to_json_without_machines(rollout: &Rollout) -> Value {
     json!({
         "version": rollout.version,
         "state": rollout.state,
@@ -173,7 +173,7 @@ pub(crate) fn summary_to_json(rollout: &Rollout) -> Value {
 
 pub(super) fn rollout_to_json(rollout: &Rollout) -> Value {
     let machines = rollout.machines.iter().map(|machine| json!({ "name": machine.name, "role": machine.role, "version": machine.version, "state": machine.state, "message": machine.message }));
-    let mut value = summary_to_json(rollout);
+    let mut value = to_json_without_machines(rollout);
     value["machines"] = machines.collect();
     value["others"] = json!(rollout.others);
     value

@@ -36,7 +36,7 @@ impl SupportArchive {
     }
 
     /// Redacts the secrets in `text` and adds it as the file `name`.
-    pub(super) fn add(&mut self, name: &str, text: &str) -> Result<(), Failure> {
+    pub(super) fn add_redacted_file(&mut self, name: &str, text: &str) -> Result<(), Failure> {
         let clean = self.redactor.redact(text);
         let offset = self
             .entries
@@ -53,7 +53,7 @@ impl SupportArchive {
 
     /// Writes the archive with all files under `folder`. The file that was added last (the summary)
     /// comes first, then the others by name.
-    pub(super) fn write(
+    pub(super) fn write_tar_gz(
         mut self,
         folder: &str,
         mtime: i64,

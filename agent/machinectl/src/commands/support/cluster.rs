@@ -86,7 +86,9 @@ pub(super) async fn collect_cluster_data(
     let Some(control_plane) =
         machines.find(|machine| machine.result.as_ref().is_ok_and(is_control_plane))
     else {
-        skip_all("kubectl was not run for the support archive: no control plane is reachable to issue a kubeconfig");
+        skip_all(
+            "kubectl was not run for the support archive: no control plane is reachable to issue a kubeconfig",
+        );
         return collected;
     };
     let kubeconfig = match temporary_kubeconfig(session, &control_plane.target).await {
@@ -119,8 +121,10 @@ async fn temporary_kubeconfig(
         lifetime_seconds: KUBECONFIG_LIFETIME_SECONDS,
     };
     let mut machine = link.machine_client();
-    let issued = link.call("kubeconfig", machine.kubeconfig(request)).await?;
-    let issued = kubeconfig::from_response(target, issued)?;
+    let issued = link
+        .await_response("kubeconfig", machine.kubeconfig(request))
+        .await?;
+    let issued = kubeconfig::kubeconfig_text_from_response(target, issued)?;
     let write_failure = |error: std::io::Error| {
         Failure::failed(format!(
             "cannot write a temporary kubeconfig: {}",

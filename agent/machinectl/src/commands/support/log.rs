@@ -74,7 +74,7 @@ async fn open(
     link: &ApiConnection,
     call: impl Future<Output = Result<Response<Streaming<LogLine>>, Status>>,
 ) -> Result<Streaming<LogLine>, Failure> {
-    link.call("logs", call).await
+    link.await_response("logs", call).await
 }
 
 async fn read(
@@ -87,7 +87,7 @@ async fn read(
         while let Some(line) = stream
             .message()
             .await
-            .map_err(|status| link.explain_status("logs", &status))?
+            .map_err(|status| link.grpc_status_to_failure("logs", &status))?
         {
             tail.push(logs::format_log_line(None, &line, with_unit));
         }

@@ -79,7 +79,9 @@ pub(super) async fn collect_machine_data(
 ) -> CollectedMachineData {
     let deadline = Instant::now() + options.timeout;
     let mut collected = CollectedMachineData {
-        report: Err(Failure::failed("the machine was not queried for support data")),
+        report: Err(Failure::failed(
+            "the machine was not queried for support data",
+        )),
         files: Vec::new(),
         missing: Vec::new(),
     };
@@ -143,20 +145,21 @@ async fn build_queries<'a>(
         role: options.role,
         queries: Vec::new(),
     };
-    let to_yaml = |value: Value| output::encode(&value, OutputFormat::Yaml);
+    let to_yaml = |value: Value| output::to_json_or_yaml(&value, OutputFormat::Yaml);
     all.add(Reader, "status.yaml", async move {
         let mut machine = link.machine_client();
-        let response = link.call("status", machine.status(StatusRequest {}));
+        let response = link.await_response("status", machine.status(StatusRequest {}));
         to_yaml(status::status_to_json(&response.await?))
     });
     all.add(Reader, "version.yaml", async move {
         let mut machine = link.machine_client();
-        let response = link.call("version", machine.version(VersionRequest {}));
+        let response = link.await_response("version", machine.version(VersionRequest {}));
         to_yaml(version::version_to_json(&response.await?))
     });
     all.add(Reader, "services.yaml", async move {
         let mut machine = link.machine_client();
-        let response = link.call("services", machine.list_services(ListServicesRequest {}));
+        let response =
+            link.await_response("services", machine.list_services(ListServicesRequest {}));
         to_yaml(
             response
                 .await?
@@ -185,7 +188,8 @@ async fn build_queries<'a>(
     {
         all.add(Reader, "etcd.yaml", async move {
             let mut machine = link.machine_client();
-            let response = link.call("etcd status", machine.etcd_status(EtcdStatusRequest {}));
+            let response =
+                link.await_response("etcd status", machine.etcd_status(EtcdStatusRequest {}));
             to_yaml(etcd::maintenance::status_to_json(&response.await?))
         });
         all.add(Reader, "metrics-etcd.txt", link.http_get("/metrics/etcd"));
@@ -239,14 +243,14 @@ async fn fetch_events(link: &ApiConnection) -> Result<String, Failure> {
         follow: false,
     };
     let mut stream = link
-        .call("events", link.machine_client().events(request))
+        .await_response("events", link.machine_client().events(request))
         .await?;
     let read = async {
         let mut text = String::new();
         while let Some(event) = stream
             .message()
             .await
-            .map_err(|status| link.explain_status("events", &status))?
+            .map_err(|status| link.grpc_status_to_failure("events", &status))?
         {
             text.push_str(&events::format_event(None, &event));
         }
@@ -258,11 +262,11 @@ async fn fetch_events(link: &ApiConnection) -> Result<String, Failure> {
 async fn fetch_intermediate(link: &ApiConnection, what: Intermediate) -> Result<String, Failure> {
     let request = InspectRequest { what: what.into() };
     let response = link
-        .call("plan", link.machine_client().inspect(request))
+        .await_response("plan", link.machine_client().inspect(request))
         .await?;
     let value = serde_json::from_str::<Value>(&response.json);
     let value = value.map_err(|error| {
         Failure::failed(format!("the machine's response to the plan request for the support archive is not valid JSON: {error}"))
     })?;
-    output::encode(&value, OutputFormat::Yaml)
+    output::to_json_or_yaml(&value, OutputFormat::Yaml)
 }

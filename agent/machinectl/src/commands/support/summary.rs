@@ -2,7 +2,7 @@
 
 use crate::commands::health::{HealthFinding, MachineReport};
 use crate::fleet::{self, MachineOutcome};
-use crate::output::{format_wide_table, yes_or_no};
+use crate::output::{format_unwrapped_table, yes_or_no};
 use crate::wait;
 
 /// The contents of a support archive's `summary.txt`.
@@ -91,6 +91,6 @@ impl ArchiveSummary<'_> {
             .filter(|machine| machine.result.is_err());
         let unreachable =
             unreachable.map(|machine| vec![machine.target.label().to_owned(), "no".to_owned()]);
-        format_wide_table(&header, reachable.chain(unreachable))
+        format_unwrapped_table(&header, reachable.chain(unreachable))
     }
 }

@@ -250,7 +250,7 @@ mod tests {
         assert!(open_error(Path::new("https://releases.example/1"), None).contains("URL"));
         assert!(open_error(folder.path(), None).contains("release"));
         let other = folder.path().join("other");
-        files::write(
+        files::write_atomically(
             &other,
             b"not a tar archive at all",
             files::FileAccess::Everyone,

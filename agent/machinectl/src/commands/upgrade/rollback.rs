@@ -1,7 +1,7 @@
 //! The `rollback` command, which boots each machine into the OS version that it ran before the
 //! current one.
 
-use machine_plan::api_states::UpgradeState;
+use machine_plan::api_states::OsUpgradeState;
 use std::collections::BTreeMap;
 
 use machined_proto::v1::{CheckRollbackRequest, CheckRollbackResponse, SystemVersions};
@@ -25,8 +25,9 @@ pub(in crate::commands) async fn run(
     args: RollbackArgs,
 ) -> Result<(), Failure> {
     let session = &Session::open(common)?;
-    let checked =
-        fleet::run_concurrently(session.named_targets("rollback")?, |target| async move {
+    let checked = fleet::run_concurrently(
+        session.require_explicit_targets("rollback")?,
+        |target| async move {
             let link = session.connect(&target).await?;
             let candidate = query_candidate(&link).await?;
             let check = check_rollback(&link, &candidate.system, args.power.force).await?;
@@ -34,8 +35,9 @@ pub(in crate::commands) async fn run(
                 Some(reason) => Err(Failure::failed(format!("{target}: {reason}"))),
                 None => Ok((candidate, check)),
             }
-        })
-        .await;
+        },
+    )
+    .await;
     if checked.iter().any(|outcome| outcome.result.is_err()) {
         return fleet::report_failures(checked);
     }
@@ -56,7 +58,7 @@ pub(in crate::commands) async fn run(
     for reason in skipped {
         crate::tell!("skipping {reason}");
     }
-    drain::warn_about_hard_limit(args.power.drain, args.power.force);
+    drain::warn_if_timeout_overrides_pdbs(args.power.drain, args.power.force);
     if args.dry_run {
         let row = |(name, candidate): (&str, &UpgradeCandidate)| {
             vec![
@@ -65,12 +67,12 @@ pub(in crate::commands) async fn run(
                 versions[name].clone(),
             ]
         };
-        files::print(&format_table(
+        files::print_to_stdout(&format_table(
             &["NODE", "RUNNING", "ROLLS BACK TO"],
             fleet::successes(&machines).map(row),
         ))?;
         if !args.power.force {
-            drain::warn_about_pods(
+            drain::print_eviction_warnings(
                 session,
                 upgrade_order(machines),
                 args.power.drain.max_grace_seconds(),
@@ -153,7 +155,7 @@ async fn check_rollback(
             answer => answer,
         }
     };
-    link.call("rollback", call).await
+    link.await_response("rollback", call).await
 }
 
 /// Infers the rollback version for an older agent without `CheckRollback`, which does not report
@@ -168,9 +170,13 @@ fn check_for_older_agent(system: &SystemVersions) -> CheckRollbackResponse {
     } = system;
     let mut check = CheckRollbackResponse::default();
     if other.is_empty() {
-        check.unavailable = format!("no OS version other than the running {running} is installed to roll back to");
-    } else if system.state == UpgradeState::RolledBack && tried == other {
-        check.unavailable = format!("OS version {other} is not a rollback target, because it already failed on this machine: {}", system.message);
+        check.unavailable =
+            format!("no OS version other than the running {running} is installed to roll back to");
+    } else if system.state == OsUpgradeState::RolledBack && tried == other {
+        check.unavailable = format!(
+            "OS version {other} is not a rollback target, because it already failed on this machine: {}",
+            system.message
+        );
     } else if tried == running && is_older(other, running) {
         check.version.clone_from(other);
     } else {

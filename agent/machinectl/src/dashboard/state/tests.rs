@@ -44,24 +44,27 @@ fn unreachable_machine_keeps_its_last_status_and_recovers() {
 #[test]
 fn only_data_for_the_visible_tab_is_requested() {
     let (mut dashboard, now) = (dashboard(), Instant::now());
-    assert_eq!(dashboard.subscription(), None);
-    dashboard.apply_action(UserAction::SelectTab(DetailTab::Events));
-    assert_eq!(dashboard.subscription(), Some(Subscription::Events(0)));
-    dashboard.apply_action(UserAction::MoveMachine(5));
+    assert_eq!(dashboard.subscription_for_current_tab(), None);
+    dashboard.apply_action(NavigationAction::SelectTab(DetailTab::Events));
     assert_eq!(
-        dashboard.subscription(),
-        Some(Subscription::Events(2)),
+        dashboard.subscription_for_current_tab(),
+        Some(TabSubscription::Events(0))
+    );
+    dashboard.apply_action(NavigationAction::MoveMachine(5));
+    assert_eq!(
+        dashboard.subscription_for_current_tab(),
+        Some(TabSubscription::Events(2)),
         "the selection stops at the last machine"
     );
-    dashboard.apply_action(UserAction::NextTab);
-    dashboard.apply_action(UserAction::MoveUnit(1));
+    dashboard.apply_action(NavigationAction::NextTab);
+    dashboard.apply_action(NavigationAction::MoveUnit(1));
     assert_eq!(
-        dashboard.subscription(),
-        Some(Subscription::Log(2, "kubelet"))
+        dashboard.subscription_for_current_tab(),
+        Some(TabSubscription::Log(2, "kubelet"))
     );
-    dashboard.apply_action(UserAction::NextTab);
+    dashboard.apply_action(NavigationAction::NextTab);
     assert_eq!(
-        dashboard.subscription(),
+        dashboard.subscription_for_current_tab(),
         None,
         "no machine is known to run etcd"
     );
@@ -71,22 +74,22 @@ fn only_data_for_the_visible_tab_is_requested() {
         now,
     );
     assert_eq!(
-        dashboard.subscription(),
-        Some(Subscription::Etcd(0)),
+        dashboard.subscription_for_current_tab(),
+        Some(TabSubscription::Etcd(0)),
         "a worker runs no etcd, so a control plane is queried"
     );
     dashboard.apply_update(FeedUpdate::Unreachable(0, "off".into()), now);
-    assert_eq!(dashboard.subscription(), None);
-    dashboard.apply_action(UserAction::NextTab);
+    assert_eq!(dashboard.subscription_for_current_tab(), None);
+    dashboard.apply_action(NavigationAction::NextTab);
     assert_eq!(dashboard.view, DetailTab::Stages);
-    dashboard.apply_action(UserAction::PreviousTab);
+    dashboard.apply_action(NavigationAction::PreviousTab);
     assert_eq!(dashboard.view, DetailTab::Etcd);
 }
 
 #[test]
 fn log_buffer_is_capped_keeps_scroll_position_and_resets_per_machine() {
     let (mut dashboard, now) = (dashboard(), Instant::now());
-    dashboard.apply_action(UserAction::SelectTab(DetailTab::Logs));
+    dashboard.apply_action(NavigationAction::SelectTab(DetailTab::Logs));
     for number in 0..MAX_SCROLLBACK_LINES + 5 {
         dashboard.apply_update(log_line(&number.to_string()), now);
     }
@@ -94,24 +97,24 @@ fn log_buffer_is_capped_keeps_scroll_position_and_resets_per_machine() {
         (dashboard.lines.len(), &*dashboard.lines[0].text),
         (MAX_SCROLLBACK_LINES, "5")
     );
-    dashboard.apply_action(UserAction::Scroll(-10));
+    dashboard.apply_action(NavigationAction::Scroll(-10));
     dashboard.apply_update(log_line("a\u{1b}[2Jb"), now);
     assert_eq!(dashboard.scroll_offset, 11);
     assert_eq!(dashboard.lines.back().unwrap().text, "a [2Jb");
-    dashboard.apply_action(UserAction::End);
+    dashboard.apply_action(NavigationAction::End);
     assert_eq!(dashboard.scroll_offset, 0);
-    dashboard.apply_action(UserAction::MoveMachine(1));
+    dashboard.apply_action(NavigationAction::MoveMachine(1));
     assert!(dashboard.lines.is_empty());
 }
 
 #[test]
 fn empty_log_is_distinguished_from_a_log_that_is_still_loading() {
     let (mut dashboard, now) = (dashboard(), Instant::now());
-    dashboard.apply_action(UserAction::SelectTab(DetailTab::Logs));
+    dashboard.apply_action(NavigationAction::SelectTab(DetailTab::Logs));
     assert!(!dashboard.stream_started);
     dashboard.apply_update(FeedUpdate::StreamStarted, now);
     assert!(dashboard.stream_started);
-    dashboard.apply_action(UserAction::MoveUnit(1));
+    dashboard.apply_action(NavigationAction::MoveUnit(1));
     assert!(
         !dashboard.stream_started,
         "the other unit's log is still loading"

@@ -50,7 +50,10 @@ fn connection_state_line(dashboard: &Dashboard, theme: Theme) -> Line<'static> {
 }
 
 fn placeholder_line(dashboard: &Dashboard, none: &'static str, theme: Theme) -> Line<'static> {
-    match (&dashboard.stream_error, dashboard.subscription()) {
+    match (
+        &dashboard.stream_error,
+        dashboard.subscription_for_current_tab(),
+    ) {
         (Some(why), _) => Line::styled(why.replace('\n', " "), theme.bad()),
         (None, Some(_)) if dashboard.stream_started => Line::styled("no entries yet", theme.dim()),
         (None, Some(_)) => Line::styled("loading", theme.dim()),

@@ -13,8 +13,8 @@ use ratatui::backend::TestBackend;
 use serde_json::Value;
 
 use super::*;
-use crate::dashboard::state::{FeedUpdate, UserAction};
-use crate::files::{FileAccess, write};
+use crate::dashboard::state::{FeedUpdate, NavigationAction};
+use crate::files::{FileAccess, write_atomically};
 
 const WITH_COLOR: Theme = Theme { color: true };
 
@@ -127,7 +127,7 @@ fn assert_snapshot(name: &str, dashboard: &Dashboard, size: (u16, u16), started:
     let picture: String = lines.map(|line| format!("{}\n", line.trim_end())).collect();
     let path = folder("pictures").join(format!("{name}.txt"));
     if std::env::var_os("UPDATE").is_some() {
-        write(&path, picture.as_bytes(), FileAccess::Everyone).unwrap();
+        write_atomically(&path, picture.as_bytes(), FileAccess::Everyone).unwrap();
     }
     let expected = std::fs::read_to_string(&path).unwrap_or_default();
     assert_eq!(picture, expected, "{}", path.display());
@@ -141,8 +141,8 @@ fn every_dashboard_tab_matches_its_snapshot() {
     assert_snapshot("stages-wide", &dashboard, (132, 30), started);
     assert_snapshot("stages-small", &dashboard, (40, 10), started);
     assert_snapshot("too-small", &dashboard, (39, 9), started);
-    dashboard.apply_action(UserAction::MoveMachine(1));
-    dashboard.apply_action(UserAction::SelectTab(DetailTab::Events));
+    dashboard.apply_action(NavigationAction::MoveMachine(1));
+    dashboard.apply_action(NavigationAction::SelectTab(DetailTab::Events));
     assert_snapshot("events-asked", &dashboard, (80, 24), started);
     for event in recorded_responses("events.json") {
         let event = Event {
@@ -155,9 +155,9 @@ fn every_dashboard_tab_matches_its_snapshot() {
         dashboard.apply_update(FeedUpdate::Event(event), started);
     }
     assert_snapshot("events", &dashboard, (80, 24), started);
-    dashboard.apply_action(UserAction::Scroll(-10));
+    dashboard.apply_action(NavigationAction::Scroll(-10));
     assert_snapshot("events-before", &dashboard, (80, 24), started);
-    dashboard.apply_action(UserAction::SelectTab(DetailTab::Logs));
+    dashboard.apply_action(NavigationAction::SelectTab(DetailTab::Logs));
     dashboard.apply_update(
         FeedUpdate::StreamFailed(
             "cp2: logs is not permitted: this call requires the operator role; the role of ann is reader".into(),
@@ -176,7 +176,7 @@ fn every_dashboard_tab_matches_its_snapshot() {
     );
     dashboard.apply_update(FeedUpdate::Line(line(&"long ".repeat(30), 3)), started);
     assert_snapshot("logs", &dashboard, (80, 24), started);
-    dashboard.apply_action(UserAction::SelectTab(DetailTab::Etcd));
+    dashboard.apply_action(NavigationAction::SelectTab(DetailTab::Etcd));
     let members = etcd(&recorded_responses("etcd.json")[0]);
     dashboard.apply_update(FeedUpdate::Etcd(Box::new(members)), started);
     assert_snapshot("etcd", &dashboard, (80, 24), started);

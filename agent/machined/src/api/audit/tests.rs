@@ -50,7 +50,7 @@ async fn audit_entry_is_written_as_one_json_line_and_published_as_an_event() {
     assert_eq!(lines[0]["generation"], 7);
     assert_eq!(lines[0]["result"], "ok");
     assert_eq!(lines[1]["result"], "Aborted: stale");
-    let (events, _) = board.events_from(0);
+    let (events, _) = board.replay_events_and_subscribe(0);
     assert!(events.iter().all(|event| event.kind == "audit"));
     use std::os::unix::fs::PermissionsExt;
     assert_eq!(
@@ -66,7 +66,7 @@ async fn audit_log_is_rotated_when_full_and_the_oldest_file_is_deleted() {
     let audit = AuditLog::new(&path, Arc::new(StatusBoard::default()));
     let full = vec![b'x'; usize::try_from(ROTATE_AT_BYTES).unwrap()];
     for _ in 0..MAX_ROTATED_FILES + 2 {
-        machine_node::durable::replace(&path, &full, 0o600).unwrap();
+        machine_node::durable::write_atomically(&path, &full, 0o600).unwrap();
         audit.append(record()).await.unwrap();
     }
     let mut names: Vec<_> = std::fs::read_dir(directory.path())
@@ -93,7 +93,7 @@ async fn unwritable_audit_log_raises_a_condition() {
     let audit = AuditLog::new(directory.path(), Arc::clone(&board));
     assert!(audit.append(record()).await.is_err());
     audit.log_best_effort(record()).await;
-    let (events, _) = board.events_from(0);
+    let (events, _) = board.replay_events_and_subscribe(0);
     assert!(
         events
             .iter()
@@ -105,7 +105,7 @@ async fn unwritable_audit_log_raises_a_condition() {
 async fn partial_line_in_audit_log_does_not_corrupt_later_entries() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("audit.log");
-    machine_node::durable::replace(&path, b"{\"time_ms\":17", 0o600).unwrap();
+    machine_node::durable::write_atomically(&path, b"{\"time_ms\":17", 0o600).unwrap();
     let audit = AuditLog::new(&path, Arc::new(StatusBoard::default()));
     audit.append(record()).await.unwrap();
     audit.append(record()).await.unwrap();

@@ -101,11 +101,11 @@ fn unlisted_paths_require_the_admin_role() {
         "/machine.v1.MachineService/New",
     ] {
         assert!(
-            authorize(Some(&peer(Some(CallerRole::Operator))), path).is_err(),
+            authorize_method_call(Some(&peer(Some(CallerRole::Operator))), path).is_err(),
             "{path}"
         );
         assert!(
-            authorize(Some(&peer(Some(CallerRole::Admin))), path).is_ok(),
+            authorize_method_call(Some(&peer(Some(CallerRole::Admin))), path).is_ok(),
             "{path}"
         );
     }
@@ -117,20 +117,20 @@ fn higher_roles_include_the_permissions_of_lower_roles() {
     let reboot = "/machine.v1.MachineService/Reboot";
     let apply = "/machine.v1.MachineService/ApplyConfig";
     let health = "/grpc.health.v1.Health/Check";
-    let may = |role, path| authorize(Some(&peer(role)), path).is_ok();
+    let may = |role, path| authorize_method_call(Some(&peer(role)), path).is_ok();
     let row = |role| [health, status, reboot, apply].map(|path| may(role, path));
     assert_eq!(row(None), [true, false, false, false]);
     assert_eq!(row(Some(CallerRole::Reader)), [true, true, false, false]);
     assert_eq!(row(Some(CallerRole::Operator)), [true, true, true, false]);
     assert_eq!(row(Some(CallerRole::Admin)), [true, true, true, true]);
     assert_eq!(
-        authorize(None, health).unwrap_err().code(),
+        authorize_method_call(None, health).unwrap_err().code(),
         tonic::Code::Unauthenticated
     );
     let anonymous = Peer::new(([127, 0, 0, 1], 1).into(), None, [0; 32]);
     anonymous.mark_enrolment_code_verified();
     assert!(
-        authorize(Some(&anonymous), health).is_err(),
+        authorize_method_call(Some(&anonymous), health).is_err(),
         "the enrolment code must not replace a client certificate"
     );
 }

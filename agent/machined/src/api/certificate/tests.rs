@@ -46,7 +46,7 @@ async fn certificate_gets_the_callers_own_names_and_source_address() {
     assert!(key_matches_certificate(&certificate, &csr.key));
     let facts = inspect_certificate(&certificate).unwrap();
     assert_eq!(facts.common_name, "w1");
-    assert_eq!(facts.organizations, [MACHINE_GROUP]);
+    assert_eq!(facts.organizations, [MACHINE_CERT_ORGANIZATION]);
     assert_eq!(facts.dns, own.dns);
     assert_eq!(facts.ips, ["127.0.0.1".parse().unwrap()].into());
     assert_eq!(facts.usage, Some(machine_pki::TlsUsage::Server));
@@ -56,14 +56,14 @@ async fn certificate_gets_the_callers_own_names_and_source_address() {
 
 #[test]
 fn source_address_is_added_only_to_server_certificates() {
-    let bundle = machine_config::read(cluster().control_plane.as_bytes()).unwrap();
+    let bundle = machine_config::parse_and_validate(cluster().control_plane.as_bytes()).unwrap();
     let source: IpAddr = "10.0.0.9".parse().unwrap();
     let sign = |purpose: v1::CertificatePurpose, claimed: &[IpAddr]| {
         let request = v1::SignCertificateRequest {
             csr_pem: CsrWithKey::generate("w2").unwrap().csr_pem,
             purpose: purpose.into(),
         };
-        let signed = sign_certificate(
+        let signed = sign_machine_csr(
             &bundle,
             &w2_calling_from(source),
             &request,
@@ -88,7 +88,9 @@ fn addresses_of_other_machines_are_excluded_from_signing() {
         "cluster:\n  etcd: {members: [10.0.0.41]}\n",
         1,
     );
-    let config = machine_config::read(document.as_bytes()).unwrap().config;
+    let config = machine_config::parse_and_validate(document.as_bytes())
+        .unwrap()
+        .config;
     let ip = |text: &str| text.parse::<IpAddr>().unwrap();
     let peer = |name: &str, addresses: &[&str]| ObservedPeerNode {
         name: name.to_owned(),
@@ -105,7 +107,7 @@ fn addresses_of_other_machines_are_excluded_from_signing() {
     let mut observed = ObservedState::default();
     observed.host.addresses = vec![ip("10.0.0.11"), ip("192.168.7.11")];
     observed.kube.peers = Probe::Seen(peers.into());
-    let claimed = reserved_addresses(&config, &[ip("10.0.0.13")], Some(&observed), "w2");
+    let claimed = addresses_excluded_from_sans(&config, &[ip("10.0.0.13")], Some(&observed), "w2");
     let others = [
         "10.0.0.41",    // a dedicated etcd machine
         "10.0.0.12",    // a control plane
@@ -125,14 +127,14 @@ fn addresses_of_other_machines_are_excluded_from_signing() {
 
 #[test]
 fn kubelet_certificate_names_the_caller_and_is_refused_during_bootstrap() {
-    let bundle = machine_config::read(cluster().control_plane.as_bytes()).unwrap();
+    let bundle = machine_config::parse_and_validate(cluster().control_plane.as_bytes()).unwrap();
     let request = v1::SignCertificateRequest {
         csr_pem: CsrWithKey::generate("system:node:cp1").unwrap().csr_pem,
         purpose: v1::CertificatePurpose::KubeletClient.into(),
     };
     let peer = w2_calling_from("10.0.0.9".parse().unwrap());
     let sign = |bootstrapping| {
-        sign_certificate(
+        sign_machine_csr(
             &bundle,
             &peer,
             &request,
@@ -228,13 +230,13 @@ async fn rejects_invalid_or_oversized_csr_and_unknown_purpose() {
 
 #[test]
 fn worker_refuses_to_sign_certificates() {
-    let bundle = machine_config::read(cluster().worker.as_bytes()).unwrap();
+    let bundle = machine_config::parse_and_validate(cluster().worker.as_bytes()).unwrap();
     let request = v1::SignCertificateRequest {
         csr_pem: CsrWithKey::generate("w2").unwrap().csr_pem,
         purpose: API,
     };
     let peer = w2_calling_from("10.0.0.2".parse().unwrap());
-    let refused = sign_certificate(
+    let refused = sign_machine_csr(
         &bundle,
         &peer,
         &request,

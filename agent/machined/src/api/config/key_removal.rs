@@ -12,7 +12,7 @@ const REENCRYPT_HINT: &str = "re-encrypt all Secrets with kubectl get secrets -A
 
 /// Rejects a config that removes an encryption key while any Secret can be decrypted only with that
 /// key.
-pub(super) async fn check_key_removal(
+pub(super) async fn check_encryption_key_removal(
     old: Option<&ConfigBundle>,
     new: &ConfigBundle,
     control: &dyn NodeControl,
@@ -22,8 +22,8 @@ pub(super) async fn check_key_removal(
         return Ok(());
     };
     let removes_key = old_keys
-        .all()
-        .any(|key| new_keys.all().all(|own| own != key));
+        .all_decryption_keys()
+        .any(|key| new_keys.all_decryption_keys().all(|own| own != key));
     if !removes_key || !new_keys.can_decrypt_writes_of(&old_keys) {
         return Ok(());
     }
@@ -44,14 +44,14 @@ pub(super) async fn check_key_removal(
             let message = format!(
                 "cannot check whether Secrets are still encrypted with the key that would be removed: {why}"
             );
-            return Err(convert::conflict_status(
+            return Err(convert::config_field_conflict_status(
                 "previousEncryptionKey",
                 message,
                 "keep the previous Secret encryption key in the config until etcd responds",
             ));
         }
     };
-    Err(convert::conflict_status(
+    Err(convert::config_field_conflict_status(
         "previousEncryptionKey",
         message,
         REENCRYPT_HINT,
@@ -62,11 +62,11 @@ pub(super) async fn check_key_removal(
 mod tests {
     use std::sync::Arc;
 
-    use machine_config::generate::replace_encryption_keys;
+    use machine_config::generate::replace_encryption_keys_in_yaml;
     use machine_pki::Secret;
     use machined_proto::v1;
 
-    use super::super::{apply_config, prepare_rollback};
+    use super::super::{check_rollback_and_probe_peers, validate_and_store_config};
     use crate::api::fixture::{FakeNodeControl, cluster, configured};
 
     #[tokio::test]
@@ -74,11 +74,11 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let ledger = configured(directory.path());
         let text = Secret::new(cluster().control_plane.clone());
-        let read = machine_config::read(text.expose().as_bytes()).unwrap();
+        let read = machine_config::parse_and_validate(text.expose().as_bytes()).unwrap();
         let old = read.secrets.unwrap().encryption;
         let control = FakeNodeControl::default();
         let apply_keys = async |keys| {
-            let document = replace_encryption_keys(&text, keys)
+            let document = replace_encryption_keys_in_yaml(&text, keys)
                 .expose()
                 .as_bytes()
                 .to_vec();
@@ -86,8 +86,13 @@ mod tests {
                 document,
                 ..Default::default()
             };
-            let outcome =
-                apply_config(&Arc::clone(&ledger), request, "alice".to_owned(), &control).await;
+            let outcome = validate_and_store_config(
+                &Arc::clone(&ledger),
+                request,
+                "alice".to_owned(),
+                &control,
+            )
+            .await;
             outcome.map(|outcome| outcome.response.generation)
         };
         let new_key_added = old.next_rotation_step().unwrap().1;
@@ -103,6 +108,10 @@ mod tests {
         assert_eq!(apply_keys(&old_key_removed).await.unwrap(), 4);
         // A rollback goes through the same check. Generation 2 already has the new key, so rolling
         // back to it is allowed.
-        assert!(prepare_rollback(&ledger, 2, &control).await.is_ok());
+        assert!(
+            check_rollback_and_probe_peers(&ledger, 2, &control)
+                .await
+                .is_ok()
+        );
     }
 }

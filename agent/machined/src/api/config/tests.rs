@@ -20,7 +20,7 @@ async fn apply_as_alice(
     ledger: &Arc<Ledger>,
     request: v1::ApplyConfigRequest,
 ) -> Result<ApplyOutcome, Status> {
-    apply_config(
+    validate_and_store_config(
         ledger,
         request,
         "alice".to_owned(),
@@ -46,7 +46,7 @@ async fn config_change_is_accepted_and_returns_a_diff_without_secrets() {
         response.diff.contains("-  hostname: cp1") && response.diff.contains("+  hostname: cp2")
     );
     assert!(!response.diff.contains("PRIVATE KEY"), "{}", response.diff);
-    let shown = get_config(&ledger, 0).unwrap();
+    let shown = get_redacted_config(&ledger, 0).unwrap();
     assert_eq!(shown.generation, 2);
     assert!(shown.document.contains("hostname: cp2") && !shown.document.contains("PRIVATE KEY"));
     let history = list_generations(&ledger).generations;
@@ -70,7 +70,7 @@ async fn applying_an_unchanged_config_creates_no_generation() {
         (outcome.response.generation, &*outcome.response.diff),
         (1, "")
     );
-    assert_eq!(ledger.list().len(), 1);
+    assert_eq!(ledger.list_generations().len(), 1);
 }
 
 #[tokio::test]
@@ -115,7 +115,7 @@ async fn rejected_and_dry_run_requests_do_not_affect_a_config_in_try_mode() {
     let outcome = apply_as_alice(&ledger, attempt).await.unwrap();
     assert_eq!(outcome.response.generation, 2);
     assert!(outcome.response.revert_at_ms > machine_node::time::now_ms() + 590_000);
-    assert_eq!(ledger.pending_try().unwrap().0, 2);
+    assert_eq!(ledger.pending_try_and_remaining_ms().unwrap().0, 2);
 
     let dry = v1::ApplyConfigRequest {
         dry_run: true,
@@ -151,9 +151,13 @@ async fn rejected_and_dry_run_requests_do_not_affect_a_config_in_try_mode() {
     };
     assert!(apply_as_alice(&ledger, unknown).await.is_err());
 
-    assert_eq!(ledger.list().len(), 2, "no generation may be added");
     assert_eq!(
-        ledger.pending_try().unwrap().0,
+        ledger.list_generations().len(),
+        2,
+        "no generation may be added"
+    );
+    assert_eq!(
+        ledger.pending_try_and_remaining_ms().unwrap().0,
         2,
         "the tried config must still be pending"
     );
@@ -162,19 +166,19 @@ async fn rejected_and_dry_run_requests_do_not_affect_a_config_in_try_mode() {
         .await
         .unwrap();
     assert_eq!(reverted.response.generation, 3);
-    assert!(ledger.pending_try().is_none());
+    assert!(ledger.pending_try_and_remaining_ms().is_none());
 }
 
 #[tokio::test]
 async fn config_without_secrets_keeps_the_stored_secrets() {
     let directory = tempfile::tempdir().unwrap();
     let ledger = configured(directory.path());
-    let before = ledger.current().unwrap();
+    let before = ledger.active_config().unwrap();
     let outcome = apply_as_alice(&ledger, request(&with_new_hostname(&cluster().config)))
         .await
         .unwrap();
     assert_eq!(outcome.response.generation, 2);
-    let after = ledger.current().unwrap();
+    let after = ledger.active_config().unwrap();
     assert_eq!(after.bundle.secrets, before.bundle.secrets);
     assert_eq!(after.bundle.config.hostname().to_string(), "cp2");
 }
@@ -233,7 +237,7 @@ async fn config_rollback_creates_a_new_generation() {
         rollback_config(&ledger, &to(1, 2), by(), RespondingPeers::default()).unwrap(),
         3
     );
-    let current = ledger.current().unwrap();
+    let current = ledger.active_config().unwrap();
     assert_eq!(current.text.expose(), cluster().control_plane);
 }
 
@@ -241,23 +245,24 @@ async fn config_rollback_creates_a_new_generation() {
 fn rejects_switching_between_built_in_and_external_etcd() {
     let own = cluster().config.clone();
     let at = |host: &str| format!("  etcd: {{external: {{endpoints: ['https://{host}:2379']}}}}\n");
-    let [own, one, other] = [String::new(), at("a.example"), at("b.example")]
-        .map(|external| machine_config::read(format!("{own}{external}").as_bytes()).unwrap());
+    let [own, one, other] = [String::new(), at("a.example"), at("b.example")].map(|external| {
+        machine_config::parse_and_validate(format!("{own}{external}").as_bytes()).unwrap()
+    });
     for (old, new, expected) in [
         (&own, &one, "is stored in etcd on the control planes"),
         (&one, &own, "is stored in an external etcd"),
     ] {
-        let refused = check_role_and_cluster(old, new).unwrap_err();
+        let refused = check_same_role_and_cluster(old, new).unwrap_err();
         assert!(refused.to_string().contains(expected), "{refused}");
     }
-    check_role_and_cluster(&one, &other).unwrap();
+    check_same_role_and_cluster(&one, &other).unwrap();
 }
 
 #[test]
 fn rejects_switching_to_or_from_dedicated_etcd_but_allows_member_changes() {
     let with = |role: &str, etcd: &str| {
         let text = cluster().config.replace("role: controlplane", role);
-        machine_config::read(format!("{text}{etcd}").as_bytes()).unwrap()
+        machine_config::parse_and_validate(format!("{text}{etcd}").as_bytes()).unwrap()
     };
     let (one, two) = (
         "  etcd: {members: [10.0.2.21]}\n",
@@ -271,14 +276,14 @@ fn rejects_switching_to_or_from_dedicated_etcd_but_allows_member_changes() {
         (one, external, "is stored on dedicated etcd machines"),
         (external, one, "is not stored on dedicated etcd machines"),
     ] {
-        let refused = check_role_and_cluster(&with(cp, old), &with(cp, new)).unwrap_err();
+        let refused = check_same_role_and_cluster(&with(cp, old), &with(cp, new)).unwrap_err();
         assert!(refused.to_string().contains(expected), "{refused}");
     }
     for role in [cp, "role: etcd"] {
-        check_role_and_cluster(&with(role, one), &with(role, two)).unwrap();
+        check_same_role_and_cluster(&with(role, one), &with(role, two)).unwrap();
     }
-    check_role_and_cluster(&with("role: worker", ""), &with("role: worker", one)).unwrap();
-    let other = check_role_and_cluster(&with(cp, one), &with("role: etcd", one)).unwrap_err();
+    check_same_role_and_cluster(&with("role: worker", ""), &with("role: worker", one)).unwrap();
+    let other = check_same_role_and_cluster(&with(cp, one), &with("role: etcd", one)).unwrap_err();
     assert!(other.to_string().contains("machine.role"), "{other}");
 }
 
@@ -286,9 +291,9 @@ fn rejects_switching_to_or_from_dedicated_etcd_but_allows_member_changes() {
 fn rejects_switching_etcd_between_pod_and_systemd_unit() {
     let with_run_as = |text: &str, run_as: &str| {
         let text = format!("{text}  etcd: {{runAs: {run_as}}}\n");
-        machine_config::read(text.as_bytes()).unwrap()
+        machine_config::parse_and_validate(text.as_bytes()).unwrap()
     };
-    let unset = machine_config::read(cluster().config.as_bytes()).unwrap();
+    let unset = machine_config::parse_and_validate(cluster().config.as_bytes()).unwrap();
     let [pod, unit] = ["pod", "unit"].map(|run_as| with_run_as(&cluster().config, run_as));
     for (old, new, expected) in [
         (
@@ -307,20 +312,20 @@ fn rejects_switching_etcd_between_pod_and_systemd_unit() {
             "runs as a unit, and cannot be converted to a pod",
         ),
     ] {
-        let refused = check_role_and_cluster(old, new).unwrap_err();
+        let refused = check_same_role_and_cluster(old, new).unwrap_err();
         assert!(
             refused.to_string().starts_with("cluster.etcd.runAs: "),
             "{refused}"
         );
         assert!(refused.to_string().contains(expected), "{refused}");
     }
-    check_role_and_cluster(&unset, &pod).unwrap();
+    check_same_role_and_cluster(&unset, &pod).unwrap();
     // A worker has no etcd member, so `runAs` may change in its config.
     let config = cluster()
         .config
         .replace("role: controlplane", "role: worker");
     let worker = |run_as| with_run_as(&config, run_as);
-    check_role_and_cluster(&worker("pod"), &worker("unit")).unwrap();
+    check_same_role_and_cluster(&worker("pod"), &worker("unit")).unwrap();
 }
 
 #[test]
@@ -335,10 +340,10 @@ fn rejects_config_that_would_downgrade_etcd() {
             version_line.unwrap(),
             &format!("  kubernetesVersion: {version}"),
         );
-        machine_config::read(text.as_bytes()).unwrap()
+        machine_config::parse_and_validate(text.as_bytes()).unwrap()
     };
     let (embedded, registry) = ("embedded", "registry.example/k8s");
-    let refused = check_etcd_version(
+    let refused = check_no_etcd_downgrade(
         &with("v1.36.0", embedded),
         &with("v1.36.0", registry),
         false,
@@ -355,18 +360,18 @@ fn rejects_config_that_would_downgrade_etcd() {
         (with("v1.36.0", registry), with("v1.36.0", embedded)),
         (with("v1.35.0", registry), with("v1.36.0", registry)),
     ] {
-        check_etcd_version(&old, &new, false).unwrap();
+        check_no_etcd_downgrade(&old, &new, false).unwrap();
     }
     // Try mode is refused, because reverting the config would downgrade etcd.
     let (old, new) = (with("v1.36.0", registry), with("v1.36.0", embedded));
-    let refused = check_etcd_version(&old, &new, true).unwrap_err();
+    let refused = check_no_etcd_downgrade(&old, &new, true).unwrap_err();
     assert!(
         refused
             .to_string()
             .contains("cannot upgrade to etcd 3.7 in try mode"),
         "{refused}"
     );
-    check_etcd_version(&old, &old, true).unwrap();
+    check_no_etcd_downgrade(&old, &old, true).unwrap();
 }
 
 #[test]
@@ -375,7 +380,7 @@ fn rejects_encryption_key_changes_that_make_secrets_unreadable() {
     let line = text.lines().find(|line| line.starts_with("encryptionKey:"));
     let line = line.unwrap().to_owned() + "\n";
     let other = format!("encryptionKey: {}=\n", "A".repeat(43));
-    let read = |text: &str| machine_config::read(text.as_bytes()).unwrap();
+    let read = |text: &str| machine_config::parse_and_validate(text.as_bytes()).unwrap();
     let (with, without, new_key_only) = (
         read(text),
         read(&text.replace(&line, "")),

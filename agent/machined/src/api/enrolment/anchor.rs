@@ -35,7 +35,7 @@ pub enum EnrolmentBundleError {
 }
 
 /// How a machine without a config and its first client authenticate each other.
-pub enum TrustAnchor {
+pub enum EnrolmentAuthMethod {
     /// Mutual TLS, with the certificates from an enrolment bundle that was provided before boot.
     Credential(ServerCredentials),
     /// An enrolment code that is visible only on the machine's console.
@@ -45,7 +45,7 @@ pub enum TrustAnchor {
     },
 }
 
-impl TrustAnchor {
+impl EnrolmentAuthMethod {
     /// Parses an enrolment bundle: the machine's certificate, its key and the machine CA
     /// certificate, as PEM in any order.
     pub fn from_bundle(bundle: &Secret) -> Result<Self, EnrolmentBundleError> {
@@ -124,9 +124,9 @@ mod tests {
     }
 
     fn read(parts: &[&str]) -> Result<ServerCredentials, EnrolmentBundleError> {
-        match TrustAnchor::from_bundle(&Secret::new(parts.join("\n")))? {
-            TrustAnchor::Credential(credentials) => Ok(credentials),
-            TrustAnchor::Code { .. } => {
+        match EnrolmentAuthMethod::from_bundle(&Secret::new(parts.join("\n")))? {
+            EnrolmentAuthMethod::Credential(credentials) => Ok(credentials),
+            EnrolmentAuthMethod::Code { .. } => {
                 unreachable!("an enrolment bundle never yields an enrolment code")
             }
         }

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use machine_pki::PkiError;
 use machine_pki::code::{EnrolmentCode, ProofSender};
 
-use crate::api::listen::source_key;
+use crate::api::listen::client_rate_limit_key;
 
 /// The number of wrong proofs at which the backoff starts, which allows for typing mistakes.
 const FREE_ATTEMPTS: u32 = 5;
@@ -74,15 +74,15 @@ impl CodeVerifier {
         proof: &[u8],
         now: Instant,
     ) -> Result<[u8; 32], ProofError> {
-        let (from, mut state) = (source_key(from), self.lock());
+        let (from, mut state) = (client_rate_limit_key(from), self.lock());
         let code = state.code.as_ref().ok_or(ProofError::CodeUsed)?;
         if let Some(not_before) = state.not_before.filter(|at| *at > now)
             && state.failed_sources.contains(&from)
         {
             return Err(ProofError::RateLimited(not_before - now));
         }
-        if code.verify(ProofSender::Client, exporter, proof) {
-            return Ok(code.proof(ProofSender::Machine, exporter));
+        if code.verify_proof(ProofSender::Client, exporter, proof) {
+            return Ok(code.compute_proof(ProofSender::Machine, exporter));
         }
         state.wrong_proofs = state.wrong_proofs.saturating_add(1);
         if state.failed_sources.len() >= MAX_TRACKED_SOURCES {
@@ -124,11 +124,11 @@ mod tests {
     fn valid_proof_is_accepted_but_replayed_or_echoed_proof_is_rejected() {
         let (attempts, code) = attempts();
         let now = Instant::now();
-        let valid = code.proof(ProofSender::Client, b"channel");
+        let valid = code.compute_proof(ProofSender::Client, b"channel");
         let machine_proof = attempts
             .verify_proof(OPERATOR, b"channel", &valid, now)
             .unwrap();
-        assert!(code.verify(ProofSender::Machine, b"channel", &machine_proof));
+        assert!(code.verify_proof(ProofSender::Machine, b"channel", &machine_proof));
         assert_eq!(
             attempts.verify_proof(OPERATOR, b"other", &valid, now),
             Err(ProofError::WrongProof)
@@ -169,7 +169,7 @@ mod tests {
             Err(wait)
         );
 
-        let valid = code.proof(ProofSender::Client, b"y");
+        let valid = code.compute_proof(ProofSender::Client, b"y");
         assert!(attempts.verify_proof(OPERATOR, b"y", &valid, later).is_ok());
         assert!(matches!(
             attempts.verify_proof(GUESSER, b"y", &valid, later),
@@ -185,7 +185,7 @@ mod tests {
             let guesser = IpAddr::from([10, 0, 3, guesser]);
             let _ = attempts.verify_proof(guesser, b"x", b"guess", now);
         }
-        let valid = code.proof(ProofSender::Client, b"y");
+        let valid = code.compute_proof(ProofSender::Client, b"y");
         assert!(attempts.verify_proof(OPERATOR, b"y", &valid, now).is_ok());
     }
 
@@ -193,7 +193,7 @@ mod tests {
     fn used_enrolment_code_is_rejected() {
         let (attempts, code) = attempts();
         attempts.invalidate_code();
-        let proof = code.proof(ProofSender::Client, b"x");
+        let proof = code.compute_proof(ProofSender::Client, b"x");
         let machine_proof = attempts.verify_proof(OPERATOR, b"x", &proof, Instant::now());
         assert_eq!(machine_proof, Err(ProofError::CodeUsed));
     }

@@ -39,19 +39,19 @@ pub async fn handle_install(
     let (text, bundle) = parse_first_config(request.document).await?;
     let requested = selector_from_proto(request.disk.unwrap_or_default())?;
     let disk_selector = if requested.is_empty() {
-        bundle.config.install_disk()
+        bundle.config.install_disk_selector()
     } else {
         &requested
     };
     let disk = install::select_install_disk(&disks, disk_selector).map_err(|refusal| {
-        convert::conflict_status("machine.install.disk", refusal.reason, &refusal.hint)
+        convert::config_field_conflict_status("machine.install.disk", refusal.reason, &refusal.hint)
     })?;
     let plan = plan_response(&disks, &disk.path);
     if request.dry_run {
         return Ok(stream::iter([Ok(plan)]).boxed());
     }
     let accepted = ConfigSubmission {
-        sent_ms: convert::optional_timestamp(request.sent_ms),
+        sent_ms: convert::timestamp_if_positive(request.sent_ms),
         ..ConfigSubmission::new(text, bundle, by)
     };
     installer.start_install(disk, accepted);

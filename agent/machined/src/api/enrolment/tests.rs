@@ -25,7 +25,7 @@ struct MaintenanceServer {
     directory: tempfile::TempDir,
 }
 
-async fn start_server(anchor: TrustAnchor, codes: Codes) -> MaintenanceServer {
+async fn start_server(anchor: EnrolmentAuthMethod, codes: Codes) -> MaintenanceServer {
     let directory = tempfile::tempdir().unwrap();
     let ledger = fixture::ledger(directory.path());
     let board = Arc::new(StatusBoard::default());
@@ -55,7 +55,7 @@ async fn start_server_with_code() -> MaintenanceServer {
     let codes = Codes::default();
     let keep = Arc::clone(&codes);
     let show = Box::new(move |code: &EnrolmentCode| keep.lock().unwrap().push(code.clone()));
-    let server = start_server(TrustAnchor::Code { show }, codes).await;
+    let server = start_server(EnrolmentAuthMethod::Code { show }, codes).await;
     while server.codes.lock().unwrap().is_empty() {
         tokio::task::yield_now().await;
     }
@@ -103,11 +103,14 @@ async fn enrolment_with_code_validates_stores_and_audits_the_config() {
     let mut client = EnrolmentClient::new(channel_);
     let code = machine.code();
 
-    let machine_proof = prove(&mut client, &code.proof(ProofSender::Client, &exporter))
-        .await
-        .unwrap();
+    let machine_proof = prove(
+        &mut client,
+        &code.compute_proof(ProofSender::Client, &exporter),
+    )
+    .await
+    .unwrap();
     assert!(
-        code.verify(ProofSender::Machine, &exporter, &machine_proof),
+        code.verify_proof(ProofSender::Machine, &exporter, &machine_proof),
         "the machine must also prove that it knows the code"
     );
 
@@ -118,7 +121,7 @@ async fn enrolment_with_code_validates_stores_and_audits_the_config() {
         0
     );
     assert!(
-        machine.ledger.current().is_none(),
+        machine.ledger.active_config().is_none(),
         "a dry run stores nothing"
     );
 
@@ -154,7 +157,7 @@ async fn enrolment_with_code_validates_stores_and_audits_the_config() {
     );
     let outcome = machine.task.await.unwrap().unwrap();
     assert_eq!(outcome, MaintenanceOutcome::Enrolled { generation: 1 });
-    let current = machine.ledger.current().unwrap();
+    let current = machine.ledger.active_config().unwrap();
     assert_eq!(current.generation.by, "enrolment code");
     assert_eq!(current.generation.sent_ms, Some(1_700_000_000_000));
     assert_eq!(current.text.expose(), cluster().control_plane);
@@ -193,7 +196,7 @@ async fn config_from_an_unauthenticated_client_is_rejected_without_parsing() {
     );
     let wrong = EnrolmentCode::generate()
         .unwrap()
-        .proof(ProofSender::Client, &exporter);
+        .compute_proof(ProofSender::Client, &exporter);
     assert_eq!(
         prove(&mut client, &wrong).await.unwrap_err().code(),
         Code::Unauthenticated
@@ -202,7 +205,7 @@ async fn config_from_an_unauthenticated_client_is_rejected_without_parsing() {
         .await
         .unwrap_err();
     assert_eq!(refused.code(), Code::Unauthenticated);
-    assert!(machine.ledger.current().is_none());
+    assert!(machine.ledger.active_config().is_none());
     assert!(
         machine.audit().contains("stranger"),
         "a wrong proof must be in the audit log"
@@ -214,7 +217,7 @@ async fn proof_of_enrolment_code_is_valid_only_on_its_own_connection() {
     let machine = start_server_with_code().await;
     let (first, exporter) = channel(machine.address, None).await.unwrap();
     let (second, _) = channel(machine.address, None).await.unwrap();
-    let proof = machine.code().proof(ProofSender::Client, &exporter);
+    let proof = machine.code().compute_proof(ProofSender::Client, &exporter);
     prove(&mut EnrolmentClient::new(first), &proof)
         .await
         .unwrap();
@@ -236,7 +239,7 @@ async fn man_in_the_middle(
     let (listener, address) = fixture::listener().await;
     tokio::spawn(async move {
         let front = ServerTls::new(
-            &ServerCredentials::ephemeral(SystemTime::now()).unwrap(),
+            &ServerCredentials::temporary_for_enrolment(SystemTime::now()).unwrap(),
             Arc::default(),
         )
         .unwrap();
@@ -264,24 +267,27 @@ async fn man_in_the_middle_is_detected_by_both_client_and_machine() {
     let code = machine.code();
 
     // The machine rejects the operator's proof, because the proof is bound to another connection.
-    let refused = prove(&mut client, &code.proof(ProofSender::Client, &exporter))
-        .await
-        .unwrap_err();
+    let refused = prove(
+        &mut client,
+        &code.compute_proof(ProofSender::Client, &exporter),
+    )
+    .await
+    .unwrap_err();
     assert_eq!(refused.code(), Code::Unauthenticated);
     let refused = enrol(&mut client, &cluster().control_plane, false)
         .await
         .unwrap_err();
     assert_eq!(refused.code(), Code::Unauthenticated);
-    assert!(machine.ledger.current().is_none());
+    assert!(machine.ledger.active_config().is_none());
 
     // The operator would likewise reject a proof that the machine made for its connection to the
     // proxy.
     let proxy_exporter = exporter_receiver.await.unwrap();
     assert_ne!(proxy_exporter, exporter);
-    assert!(!code.verify(
+    assert!(!code.verify_proof(
         ProofSender::Machine,
         &exporter,
-        &code.proof(ProofSender::Machine, &proxy_exporter)
+        &code.compute_proof(ProofSender::Machine, &proxy_exporter)
     ));
 }
 
@@ -292,12 +298,18 @@ async fn only_one_of_two_concurrent_enrolments_succeeds() {
     let (second, other) = channel(machine.address, None).await.unwrap();
     let (mut first, mut second) = (EnrolmentClient::new(first), EnrolmentClient::new(second));
     let code = machine.code();
-    prove(&mut first, &code.proof(ProofSender::Client, &exporter))
-        .await
-        .unwrap();
-    prove(&mut second, &code.proof(ProofSender::Client, &other))
-        .await
-        .unwrap();
+    prove(
+        &mut first,
+        &code.compute_proof(ProofSender::Client, &exporter),
+    )
+    .await
+    .unwrap();
+    prove(
+        &mut second,
+        &code.compute_proof(ProofSender::Client, &other),
+    )
+    .await
+    .unwrap();
     // One call wins. The other gets an error, or finds that the server has stopped.
     let document = &cluster().control_plane;
     let (one, two) = tokio::join!(
@@ -313,15 +325,15 @@ async fn only_one_of_two_concurrent_enrolments_succeeds() {
         machine.task.await.unwrap().unwrap(),
         MaintenanceOutcome::Enrolled { generation: 1 }
     );
-    assert_eq!(machine.ledger.list().len(), 1);
+    assert_eq!(machine.ledger.list_generations().len(), 1);
     assert!(
         channel(machine.address, None).await.is_err(),
         "the enrolment server must have stopped listening"
     );
 }
 
-fn anchor() -> TrustAnchor {
-    TrustAnchor::Credential(credentials())
+fn anchor() -> EnrolmentAuthMethod {
+    EnrolmentAuthMethod::Credential(credentials())
 }
 
 #[tokio::test]
@@ -368,7 +380,10 @@ async fn enrolment_with_bundle_requires_an_admin_certificate() {
         machine.task.await.unwrap().unwrap(),
         MaintenanceOutcome::Enrolled { generation: 1 }
     );
-    assert_eq!(machine.ledger.current().unwrap().generation.by, "alice");
+    assert_eq!(
+        machine.ledger.active_config().unwrap().generation.by,
+        "alice"
+    );
 }
 
 /// In TLS 1.3, the client finishes its handshake before the server verifies the client certificate,
@@ -455,9 +470,12 @@ async fn enrolment_is_atomic_when_the_client_disconnects() {
     let (channel_, exporter) = channel(machine.address, None).await.unwrap();
     let mut client = EnrolmentClient::new(channel_);
     let code = machine.code();
-    prove(&mut client, &code.proof(ProofSender::Client, &exporter))
-        .await
-        .unwrap();
+    prove(
+        &mut client,
+        &code.compute_proof(ProofSender::Client, &exporter),
+    )
+    .await
+    .unwrap();
     // Disconnect just after sending the config. If the config arrived, the enrolment must complete.
     let call = async move { enrol(&mut client, &cluster().control_plane, false).await };
     let _ = tokio::time::timeout(std::time::Duration::from_millis(3), call).await;
@@ -468,8 +486,8 @@ async fn enrolment_is_atomic_when_the_client_disconnects() {
                 outcome.unwrap().unwrap(),
                 MaintenanceOutcome::Enrolled { generation: 1 }
             );
-            assert!(machine.ledger.current().is_some());
+            assert!(machine.ledger.active_config().is_some());
         }
-        Err(_) => assert!(machine.ledger.current().is_none()),
+        Err(_) => assert!(machine.ledger.active_config().is_none()),
     }
 }

@@ -5,7 +5,8 @@ use std::sync::Arc;
 use futures_util::StreamExt;
 use futures_util::stream::BoxStream;
 use machine_plan::etcd_health::{
-    CLUSTER_ALARM_ID, DEFRAG_THRESHOLD_PERCENT, NOSPACE_ALARM, ObservedEtcdCluster, ObservedMember,
+    CLUSTER_WIDE_ALARM_MEMBER_ID, DEFRAG_THRESHOLD_PERCENT, NOSPACE_ALARM, ObservedEtcdCluster,
+    ObservedMember,
 };
 use machine_plan::membership::{EtcdMember, MemberId, downtime_refusal};
 use machine_plan::observed::Probe;
@@ -37,7 +38,7 @@ pub(in crate::api) async fn etcd_status(
     });
     Ok(v1::EtcdStatusResponse {
         findings: findings.collect(),
-        advice: etcd.advice(),
+        advice: etcd.voter_advice_and_lock_note(),
         unread: match &etcd.read {
             Probe::Unreadable(why) => why.clone(),
             _ => String::new(),
@@ -81,7 +82,7 @@ pub(in crate::api) async fn list_or_disarm_alarms(
         alarms.map(move |alarm| (id, name.clone(), alarm))
     };
     let leftover_alarm = |(id, alarm): &(MemberId, String)| {
-        let label = if *id == CLUSTER_ALARM_ID {
+        let label = if *id == CLUSTER_WIDE_ALARM_MEMBER_ID {
             ALL_MEMBERS_LABEL
         } else {
             REMOVED_MEMBER_LABEL
@@ -128,7 +129,7 @@ pub(in crate::api) async fn defragment(
     let chosen = select_members(&etcd, &request)?;
     // The API server cannot compact an etcd that rejects writes, so old revisions still occupy the
     // space. Compact first in that case.
-    let full = etcd.is_full();
+    let full = etcd.has_nospace_alarm();
     let (sender, receiver) = mpsc::channel(16);
     // If the caller disconnects, the current member finishes and the next one is not started.
     tokio::spawn(async move {
@@ -191,7 +192,8 @@ where
         Output = Result<(), mpsc::error::SendError<Result<v1::EtcdDefragmentResponse, Status>>>,
     >,
 {
-    let disconnected = "the client that requested the etcd defragmentation has disconnected".to_owned();
+    let disconnected =
+        "the client that requested the etcd defragmentation has disconnected".to_owned();
     // The leader may have changed since the members were listed.
     if let Some(next) = control.replace_leader(member.clone()).await?
         && send_progress(format!("transferred leadership to {next}"))
@@ -201,16 +203,21 @@ where
         return Err(disconnected);
     }
     let before = db_size_if_healthy(control, member, force).await?;
-    if send_progress(format!("defragmenting; the etcd database has {before} bytes"))
-        .await
-        .is_err()
+    if send_progress(format!(
+        "defragmenting; the etcd database has {before} bytes"
+    ))
+    .await
+    .is_err()
     {
         return Err(disconnected);
     }
     control.defragment(member.clone()).await?;
     let after = db_size_if_healthy(control, member, force).await?;
     // The work is done, so it does not matter if this progress message is lost.
-    let _ = send_progress(format!("defragmented the etcd database from {before} to {after} bytes")).await;
+    let _ = send_progress(format!(
+        "defragmented the etcd database from {before} to {after} bytes"
+    ))
+    .await;
     Ok(())
 }
 
@@ -229,9 +236,10 @@ async fn db_size_if_healthy(
         .iter()
         .find(|observed| observed.member.id == member.id);
     let report = observed.and_then(|observed| observed.told.seen());
-    report
-        .map(|report| report.db_bytes)
-        .ok_or_else(|| "cannot read the database size for defragmentation: the etcd member is not responding".to_owned())
+    report.map(|report| report.db_bytes).ok_or_else(|| {
+        "cannot read the database size for defragmentation: the etcd member is not responding"
+            .to_owned()
+    })
 }
 
 // Returns the first health problem. A NOSPACE alarm does not count, because defragmentation is its

@@ -10,10 +10,10 @@ use machine_node::etcd::cluster::filter_undecryptable;
 use machine_node::ledger::Ledger;
 use machine_plan::etcd_operation::{EtcdOperationKind, RecoverySource};
 use machine_plan::maintenance_lock::LockPurpose;
-use machine_plan::membership::{EtcdMember, MemberId, discard_refusal, removal_refusal};
+use machine_plan::membership::{EtcdMember, MemberId, data_discard_refusal, removal_refusal};
 use machine_plan::observed::Probe;
 use machine_plan::recovery::undecryptable_refusal;
-use machine_plan::render::ENCRYPTED_SECRET_PREFIX;
+use machine_plan::render::ENCRYPTED_ETCD_VALUE_PREFIX;
 use machine_plan::snapshot::EncryptedValue;
 use machined_proto::v1;
 use machined_proto::v1::etcd_recover_request::Part;
@@ -40,7 +40,7 @@ const PARTIAL_EXTENSION: &str = "part";
 static UPLOAD_COUNTER: AtomicU64 = AtomicU64::new(0);
 
 /// Checks that this machine may leave etcd or discard its data, and returns the operation to store.
-pub(in crate::api) async fn check_leave(
+pub(in crate::api) async fn check_leave_or_discard_data(
     control: &dyn NodeControl,
     request: v1::EtcdLeaveRequest,
 ) -> Result<EtcdOperationKind, Status> {
@@ -65,7 +65,7 @@ pub(in crate::api) async fn check_leave(
                 // be preserved.
                 Some(id)
                     if survey.own_id == Some(id)
-                        && members.iter().any(EtcdMember::is_superseded) => {}
+                        && members.iter().any(EtcdMember::is_replaced_by_other_cluster) => {}
                 Some(id) => check_can_discard(control, &members, id).await?,
                 None if survey.own_id.is_none() && survey.data != Probe::Absent => {
                     return Err(Status::failed_precondition(format!(
@@ -92,7 +92,7 @@ pub(in crate::api) async fn check_leave(
 
 /// Checks that the open etcd operation may be cancelled. A leave whose member is already removed
 /// must finish, because nothing else would set the member's stale data aside.
-pub(in crate::api) async fn check_can_cancel(
+pub(in crate::api) async fn check_can_cancel_operation(
     control: &dyn NodeControl,
     ledger: &Ledger,
 ) -> Result<(), Status> {
@@ -127,7 +127,7 @@ async fn check_can_discard(
     members: &[EtcdMember],
     id: MemberId,
 ) -> Result<(), Status> {
-    match discard_refusal(members, id) {
+    match data_discard_refusal(members, id) {
         Some(why) => Err(Status::failed_precondition(format!(
             "{why}: run machinectl etcd leave and then etcd join, which removes the member before its data is discarded"
         ))),
@@ -163,7 +163,7 @@ pub(in crate::api) async fn plan_recovery(
     // imply accepting a cluster with unreadable Secrets.
     let key_problem = missing_key_problem(control, ledger, &from, options).await;
     let refused = refused.or_else(|| key_problem.clone().filter(|_| !options.without_key));
-    let mut explanation = survey.explain(&from);
+    let mut explanation = survey.describe_state_and_consequences(&from);
     explanation.extend(foreign_warning.map(str::to_owned));
     explanation.extend(key_problem);
     let response = v1::EtcdRecoverResponse {
@@ -195,15 +195,17 @@ async fn missing_key_problem(
         // The current data was written with the current keys.
         RecoverySource::Data => return None,
     };
-    let entry = ledger.current()?;
+    let entry = ledger.active_config()?;
     // On an etcd-only machine, other machines' API servers decrypt the data.
     if !entry.bundle.config.role().is_control_plane() {
         return None;
     }
     let keys = &entry.bundle.secrets.as_ref()?.encryption;
     let undecryptable = filter_undecryptable(&encrypted, keys);
-    let secretbox =
-        |one: &&EncryptedValue| one.value.starts_with(ENCRYPTED_SECRET_PREFIX.as_bytes());
+    let secretbox = |one: &&EncryptedValue| {
+        one.value
+            .starts_with(ENCRYPTED_ETCD_VALUE_PREFIX.as_bytes())
+    };
     let secretbox = undecryptable.iter().any(secretbox);
     let names: Vec<_> = undecryptable.iter().map(|one| one.name.as_str()).collect();
     undecryptable_refusal(&names, secretbox)
@@ -261,7 +263,11 @@ pub(in crate::api) async fn receive_snapshot(
         Some(dir) => machine_node::durable::sync(dir),
         None => Ok(()),
     });
-    synced.map_err(|e| Status::internal(format!("cannot store the etcd snapshot that was uploaded for recovery: {e}")))
+    synced.map_err(|e| {
+        Status::internal(format!(
+            "cannot store the etcd snapshot that was uploaded for recovery: {e}"
+        ))
+    })
 }
 
 /// A partial upload. It contains every Secret, so it is deleted when the call ends, even if the
@@ -279,8 +285,11 @@ async fn write_and_verify(
     request: &v1::EtcdRecoverWish,
     parts: impl Stream<Item = Result<v1::EtcdRecoverRequest, Status>>,
 ) -> Result<(), Status> {
-    let failed =
-        |e: std::io::Error| Status::internal(format!("cannot write the etcd snapshot that is being uploaded for recovery: {e}"));
+    let failed = |e: std::io::Error| {
+        Status::internal(format!(
+            "cannot write the etcd snapshot that is being uploaded for recovery: {e}"
+        ))
+    };
     let _ = tokio::fs::remove_file(path).await;
     let mut options = OpenOptions::new();
     let file = options.write(true).create_new(true).mode(0o600).open(path);

@@ -471,9 +471,9 @@ async fn etcd_calls_are_refused_if_etcd_is_external() {
     *server.control.observed_etcd.lock().unwrap() = Some(observed_etcd(&[Some(10)], true));
     let external = "  etcd: {external: {endpoints: ['https://etcd.example:2379']}}\n";
     let text = format!("{}{external}", cluster().config);
-    let bundle = machine_config::read(text.as_bytes()).unwrap();
+    let bundle = machine_config::parse_and_validate(text.as_bytes()).unwrap();
     let accepted = ConfigSubmission::new(text, bundle, "test".to_owned());
-    server.ledger.accept(accepted).unwrap();
+    server.ledger.store_config(accepted).unwrap();
     let whole = [v1::EtcdRecoverRequest {
         part: Some(Part::Wish(v1::EtcdRecoverWish::default())),
     }];
@@ -521,12 +521,13 @@ async fn etcd_calls_are_refused_if_etcd_is_external() {
 #[tokio::test]
 async fn readers_list_backups_and_only_admins_download_them_by_valid_name() {
     let (server, scratch) = (start_api().await, Scratch::new());
-    let folder = BackupDirectory::at(scratch.path().join("backups"));
+    let folder = BackupDirectory::at_path(scratch.path().join("backups"));
     folder.create_if_missing().unwrap();
     let (old, new) = (fake_backup(1_800_000_000), fake_backup(1_800_003_600));
     put(&folder, &old);
     put(&folder, &new);
-    machine_node::durable::replace(&scratch.path().join("secret.db"), b"mine", 0o600).unwrap();
+    machine_node::durable::write_atomically(&scratch.path().join("secret.db"), b"mine", 0o600)
+        .unwrap();
     *server.control.backups.lock().unwrap() = Some(folder);
 
     let reader = cluster().client("bob", "machined:reader");

@@ -77,7 +77,7 @@ fn pending_handshakes_are_limited_and_slots_are_freed_on_drop() {
 
 #[test]
 fn addresses_in_one_ipv6_64_prefix_count_as_one_source() {
-    let source_of = |text: &str| source_key(text.parse().unwrap());
+    let source_of = |text: &str| client_rate_limit_key(text.parse().unwrap());
     assert_eq!(source_of("fd00::1"), source_of("fd00::ffff:1"));
     assert_ne!(source_of("fd00::1"), source_of("fd00:0:0:1::1"));
     assert_eq!(source_of("::ffff:10.0.2.2"), source_of("10.0.2.2"));

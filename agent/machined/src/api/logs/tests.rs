@@ -4,11 +4,11 @@ use futures_util::StreamExt;
 
 use super::*;
 
-fn journal(directory: &tempfile::TempDir, script: &str) -> Journal {
+fn journal(directory: &tempfile::TempDir, script: &str) -> JournalReader {
     let path = directory.path().join("journalctl");
     let text = format!("#!/bin/sh\n{script}\n");
-    machine_node::durable::replace(&path, text.as_bytes(), 0o755).unwrap();
-    Journal::with_program(path)
+    machine_node::durable::write_atomically(&path, text.as_bytes(), 0o755).unwrap();
+    JournalReader::with_journalctl_path(path)
 }
 
 async fn all(
@@ -47,13 +47,19 @@ fn logs_request_is_translated_to_journalctl_arguments() {
 
 #[test]
 fn rejects_invalid_unit_name_boot_offset_and_start_time() {
-    assert_eq!(full_unit_name("kubelet").unwrap(), "kubelet.service");
-    assert_eq!(full_unit_name("etcd.scope").unwrap(), "etcd.scope");
+    assert_eq!(
+        validate_and_expand_unit_name("kubelet").unwrap(),
+        "kubelet.service"
+    );
+    assert_eq!(
+        validate_and_expand_unit_name("etcd.scope").unwrap(),
+        "etcd.scope"
+    );
     let long = "x".repeat(256);
     for bad in [
         "", "*", "-f", "a b", "../x", "a\nb", "a;b", "kubelet?", &long,
     ] {
-        assert!(full_unit_name(bad).is_err(), "{bad:?}");
+        assert!(validate_and_expand_unit_name(bad).is_err(), "{bad:?}");
     }
     let wrong = v1::LogsRequest {
         boot: 1,
@@ -158,7 +164,7 @@ async fn journalctl_is_killed_when_the_stream_is_dropped() {
 async fn config_secrets_are_redacted_from_logs_when_redaction_is_on() {
     let directory = tempfile::tempdir().unwrap();
     let ledger = machine_node::testing::cluster::configured(directory.path());
-    let entry = ledger.current().unwrap();
+    let entry = ledger.active_config().unwrap();
     let secrets = entry.bundle.secrets.as_ref().unwrap();
     let token = secrets.bootstrap_token.as_ref().unwrap().expose();
     let journal = journal(

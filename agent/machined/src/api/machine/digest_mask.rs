@@ -26,7 +26,9 @@ impl DigestMasker {
     /// Serializes a value as JSON, with its digests masked.
     pub fn to_masked_json<T: Serialize>(&self, value: Option<&T>) -> Result<String, Status> {
         let failed = |e: serde_json::Error| {
-            Status::internal(format!("cannot serialize the reconciler's state or plan as JSON for the Inspect call: {e}"))
+            Status::internal(format!(
+                "cannot serialize the reconciler's state or plan as JSON for the Inspect call: {e}"
+            ))
         };
         let mut value = serde_json::to_value(value).map_err(failed)?;
         self.mask(&mut value);

@@ -19,9 +19,11 @@ impl MachineHandler {
     /// Fails with a hint if the cluster's etcd is external, or runs on dedicated machines that do
     /// not include this one.
     pub(super) fn require_local_etcd(&self) -> Result<(), Status> {
-        let current = self.parts.ledger.current();
+        let current = self.parts.ledger.active_config();
         if let Some(config) = current.as_ref().map(|c| &c.bundle.config)
-            && let Some(members) = config.etcd_members().filter(|_| !config.has_etcd_member())
+            && let Some(members) = config
+                .dedicated_etcd_addresses()
+                .filter(|_| !config.has_etcd_member())
         {
             let at: Vec<_> = members.iter().map(ToString::to_string).collect();
             let message =
@@ -30,7 +32,7 @@ impl MachineHandler {
                 "send the request to one of the etcd machines: {}",
                 at.join(", ")
             );
-            return Err(convert::conflict_status(
+            return Err(convert::config_field_conflict_status(
                 "cluster.etcd.members",
                 message,
                 &hint,
@@ -38,7 +40,7 @@ impl MachineHandler {
         }
         let external = current
             .as_ref()
-            .and_then(|c| c.bundle.config.external_etcd());
+            .and_then(|c| c.bundle.config.external_etcd_endpoints());
         let Some(endpoints) = external else {
             return Ok(());
         };
@@ -48,7 +50,7 @@ impl MachineHandler {
             "contact the operators of the external etcd at {}",
             urls.join(", ")
         );
-        Err(convert::conflict_status(
+        Err(convert::config_field_conflict_status(
             "cluster.etcd.external",
             message,
             &hint,
@@ -62,7 +64,7 @@ impl MachineHandler {
     ) -> RpcResult<v1::EtcdRemoveMemberResponse> {
         let removed = async {
             self.require_local_etcd()?;
-            etcd::remove_member(&*self.parts.control, &request).await
+            etcd::remove_dead_member(&*self.parts.control, &request).await
         };
         let result = removed.await;
         let id = MemberId(request.id);
@@ -120,7 +122,8 @@ impl MachineHandler {
         let stored = async {
             self.require_local_etcd()?;
             let force = request.force;
-            let verb = etcd::operations::check_leave(&*self.parts.control, request).await?;
+            let verb = etcd::operations::check_leave_or_discard_data(&*self.parts.control, request)
+                .await?;
             self.store_etcd_operation((verb, force), &peer).await
         };
         let result = stored.await;
@@ -133,7 +136,7 @@ impl MachineHandler {
         let ledger = Arc::clone(&self.parts.ledger);
         let cleared = async {
             self.require_local_etcd()?;
-            etcd::operations::check_can_cancel(&*self.parts.control, &ledger).await?;
+            etcd::operations::check_can_cancel_operation(&*self.parts.control, &ledger).await?;
             let cleared = document::run_blocking(move || ledger.cancel_etcd_operation()).await?;
             cleared.map_err(|e| convert::ledger_error_status(&e))?;
             let cancelled = self.parts.control.cancel_bootstrap().await;
@@ -222,7 +225,7 @@ impl MachineHandler {
         operation: (EtcdOperationKind, bool),
         peer: &Peer,
     ) -> Result<String, Status> {
-        let current = self.parts.ledger.current();
+        let current = self.parts.ledger.active_config();
         if !current.is_some_and(|entry| entry.bundle.config.has_etcd_member()) {
             return Err(Status::failed_precondition(
                 "cannot start the etcd operation: this machine is not configured to run an etcd member",

@@ -5,7 +5,7 @@ use machine_config::{KubernetesVersion, minor_upgrade_problems};
 use machine_node::boot;
 use machine_node::ledger::ConfigEntry;
 use machine_plan::machine_operation::MachineOperationKind;
-use machine_plan::minor_versions::{MinorUpgrade, OsImage, VersionedComponent};
+use machine_plan::minor_versions::{MinorUpgrade, OsImageVersions, VersionedComponent};
 use machined_proto::v1;
 use tonic::Status;
 
@@ -19,9 +19,9 @@ impl MachineHandler {
         let ledger = &self.parts.ledger;
         let bundled = ledger
             .image()
-            .map(OsImage::bundled_minors)
+            .map(OsImageVersions::bundled_minors)
             .unwrap_or_default();
-        let (current, mut parts) = (ledger.current(), Vec::new());
+        let (current, mut parts) = (ledger.active_config(), Vec::new());
         for part in VersionedComponent::ALL {
             if let Some(desired) = current
                 .as_ref()
@@ -39,7 +39,7 @@ impl MachineHandler {
             kubernetes: bundled.kubernetes.into_iter().map(Into::into).collect(),
             etcd: bundled.etcd.into_iter().map(Into::into).collect(),
             parts,
-            went_back: ledger.pins().went_back.unwrap_or_default(),
+            went_back: ledger.pinned_versions().went_back.unwrap_or_default(),
         }
     }
 
@@ -50,9 +50,11 @@ impl MachineHandler {
     ) -> Result<v1::RaiseMinorResponse, Status> {
         let (upgrade, mode) = parse_request(&request).map_err(Status::invalid_argument)?;
         let (ledger, control) = (&self.parts.ledger, &self.parts.control);
-        let entry = ledger
-            .current()
-            .ok_or_else(|| Status::failed_precondition("cannot upgrade the Kubernetes or etcd minor version: this machine has no config"))?;
+        let entry = ledger.active_config().ok_or_else(|| {
+            Status::failed_precondition(
+                "cannot upgrade the Kubernetes or etcd minor version: this machine has no config",
+            )
+        })?;
         let (config, mut response) = (&entry.bundle.config, v1::RaiseMinorResponse::default());
         // There is nothing to do if the component already has this minor version or does not run on
         // this machine.
@@ -69,7 +71,7 @@ impl MachineHandler {
                     config,
                     &ledger
                         .image()
-                        .map(OsImage::bundled_minors)
+                        .map(OsImageVersions::bundled_minors)
                         .unwrap_or_default(),
                 ),
             );
@@ -113,7 +115,7 @@ impl MachineHandler {
         from: u16,
     ) -> Result<Vec<String>, Status> {
         let parse_known =
-            |minor| KubernetesVersion::parse_minor(&upgrade.part.format_version(minor));
+            |minor| KubernetesVersion::parse_without_patch(&upgrade.part.format_version(minor));
         let mut found = match parse_known(from).zip(parse_known(upgrade.minor)) {
             Some((from, to)) => {
                 let text = entry.text.clone();
@@ -144,13 +146,13 @@ impl MachineHandler {
             () if system.on_trial || system.version_on_trial().is_some() => Err(
                 "this machine is still waiting for its post-upgrade health checks, so a minor version upgrade cannot start yet",
             ),
-            () if ledger.pending_try().is_some() => Err(
+            () if ledger.pending_try_and_remaining_ms().is_some() => Err(
                 "this machine has an unconfirmed config in try mode, so a minor version upgrade cannot start yet",
             ),
-            () if self.parts.operations.open_operation().is_some() => Err(
+            () if self.parts.operations.current_operation().is_some() => Err(
                 "this machine is about to reboot or shut down, so a minor version upgrade cannot start yet",
             ),
-            () if ledger.pins().is_api_server_on_trial() => Err(
+            () if ledger.pinned_versions().is_api_server_on_trial() => Err(
                 "this machine's API server is not ready yet after its last minor version upgrade",
             ),
             () => Ok(()),
@@ -180,7 +182,9 @@ impl MachineHandler {
             self.parts.control.installed_versions().running,
         );
         let stored = document::run_blocking(move || {
-            ledger.change_pins(|pins| pins.with_upgrade(upgrade, from, system, &boot::boot_id()))
+            ledger.update_pinned_versions(|pins| {
+                pins.with_upgrade(upgrade, from, system, &boot::boot_id())
+            })
         })
         .await?;
         let record = AuditRecord::new(peer, "RaiseMinor").with_object(upgrade.to_string());

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use machine_node::time::now_ms;
 use machine_plan::machine_operation::{MachineOperation, MachineOperationKind};
-use machine_plan::reset::WipeTargets;
+use machine_plan::reset::ExtraWipeTargets;
 use tonic::Status;
 
 use super::MachineHandler;
@@ -70,7 +70,8 @@ pub(super) fn build_operation(
 /// Returns the error message for a request that is refused because the operation `id` is in
 /// progress.
 pub(super) fn in_progress_message(id: &str) -> String {
-    let force = if id.starts_with(MachineOperationKind::Reset(WipeTargets::default()).as_str()) {
+    let force = if id.starts_with(MachineOperationKind::Reset(ExtraWipeTargets::default()).as_str())
+    {
         "A forced reboot or shutdown only delays a reset until the next boot"
     } else {
         "--force replaces the reboot, shutdown or upgrade that is in progress"
@@ -88,12 +89,12 @@ impl MachineHandler {
     ) -> Result<String, Status> {
         let (parts, force, purpose) = (&self.parts, operation.force, operation.verb.lock_purpose());
         let stored = async {
-            let _request_guard = parts.operations.request_guard();
+            let _request_guard = parts.operations.pending_request_guard();
             // A member that leaves etcd has already had its own check, because the remaining
             // members need a smaller quorum.
             if !force
-                && !operation.verb.leaves_cluster()
-                && parts.operations.open_operation().is_none()
+                && !operation.verb.leaves_etcd_cluster()
+                && parts.operations.current_operation().is_none()
             {
                 parts.control.acquire_maintenance_lock(purpose).await?;
             }
@@ -121,8 +122,12 @@ impl MachineHandler {
     }
 
     /// Cancels the operation with this ID, or the open operation if `id` is empty.
-    pub(super) async fn handle_cancel(&self, peer: &Peer, id: &str) -> Result<String, Status> {
-        let cancelled = match self.parts.operations.open_operation() {
+    pub(super) async fn handle_cancel_operation(
+        &self,
+        peer: &Peer,
+        id: &str,
+    ) -> Result<String, Status> {
+        let cancelled = match self.parts.operations.current_operation() {
             None => Err(
                 "nothing to cancel: no reboot, shutdown, upgrade or reset is in progress"
                     .to_owned(),

@@ -37,9 +37,10 @@ impl MachineHandler {
                 "cannot reset: the request names more than {MAX_DISKS} disks"
             )));
         }
-        let entry = self.parts.ledger.current();
-        let entry =
-            entry.ok_or_else(|| Status::failed_precondition("cannot reset: this machine has no config"))?;
+        let entry = self.parts.ledger.active_config();
+        let entry = entry.ok_or_else(|| {
+            Status::failed_precondition("cannot reset: this machine has no config")
+        })?;
         let (config, control) = (&entry.bundle.config, &self.parts.control);
         let storage = control.storage(config.clone()).await;
         let mut preview = preview_reset(&storage, scope, &request.disks);
@@ -51,7 +52,7 @@ impl MachineHandler {
             .map(DiskId::confirmation_token)
             .collect();
         match &request.confirmed {
-            Some(confirmed) => preview.require_confirmed(&confirmed.ids),
+            Some(confirmed) => preview.refuse_unconfirmed_disks(&confirmed.ids),
             None if request.dry_run || ids.is_empty() => {}
             None => preview.warnings.push("the reset request has no confirmed list of disks, so the disks that are attached now will be wiped".to_owned()),
         }
@@ -86,12 +87,12 @@ impl MachineHandler {
         let other = self
             .parts
             .operations
-            .open_operation()
+            .current_operation()
             .filter(|open| !request.force && !open.verb.satisfies(&operation.verb));
         response
             .refused
             .extend(other.map(|other| power::in_progress_message(&other.id)));
-        let (name, leaves) = (config.hostname(), operation.verb.leaves_cluster());
+        let (name, leaves) = (config.hostname(), operation.verb.leaves_etcd_cluster());
         if leaves && config.role().is_kubernetes_node() {
             response.node = name.to_string();
             response.lost.push(format!("node {name}"));

@@ -13,7 +13,7 @@ use super::MachineHandler;
 use super::digest_mask::DigestMasker;
 use crate::api::authz::{CallerRole, RequiredAccess, required_access};
 use crate::api::budget::{KeyedRateLimiter, RateLimit};
-use crate::api::limited::SizeLimitedService;
+use crate::api::limited::MessageSizeLimitRouter;
 use crate::api::rollout::RolloutApi;
 use crate::api::{ApiContext, metrics};
 
@@ -41,7 +41,7 @@ pub(in crate::api) async fn build_routes(parts: ApiContext, stop: &CancellationT
     let is_admin_call =
         |path: &str| required_access(path) == RequiredAccess::Role(CallerRole::Admin);
     let rollouts = RolloutServiceServer::new(RolloutApi(parts.clone()));
-    let rollouts = SizeLimitedService {
+    let rollouts = MessageSizeLimitRouter {
         small: rollouts
             .clone()
             .max_decoding_message_size(SMALL_MESSAGE_LIMIT),
@@ -60,7 +60,7 @@ pub(in crate::api) async fn build_routes(parts: ApiContext, stop: &CancellationT
     let machine = MachineServiceServer::new(machine)
         .max_encoding_message_size(4 * machined_proto::MESSAGE_LIMIT);
     let limited = |bytes| machine.clone().max_decoding_message_size(bytes);
-    let machine = SizeLimitedService {
+    let machine = MessageSizeLimitRouter {
         small: limited(SMALL_MESSAGE_LIMIT),
         large: limited(machined_proto::MESSAGE_LIMIT),
         needs_large_limit: is_admin_call,

@@ -16,13 +16,14 @@ impl MachineHandler {
         peer: Peer,
         lifetime: u32,
     ) -> RpcResult<v1::KubeconfigResponse> {
-        let current = self.parts.ledger.current();
-        let current =
-            current.ok_or_else(|| Status::failed_precondition("cannot generate a kubeconfig: this machine has no config"))?;
+        let current = self.parts.ledger.active_config();
+        let current = current.ok_or_else(|| {
+            Status::failed_precondition("cannot generate a kubeconfig: this machine has no config")
+        })?;
         let make =
             move || kubeconfig::generate_kubeconfig(&current.bundle, lifetime, SystemTime::now());
         let result = document::run_blocking(make).await?;
-        let seconds = kubeconfig::effective_lifetime(lifetime).as_secs();
+        let seconds = kubeconfig::certificate_lifetime_or_default(lifetime).as_secs();
         let record =
             AuditRecord::new(&peer, "Kubeconfig").with_object(format!("lifetime {seconds} s"));
         let text = self.audit_result(record, result, |_| None).await?;
@@ -35,33 +36,39 @@ impl MachineHandler {
         peer: Peer,
         request: v1::SignCertificateRequest,
     ) -> RpcResult<v1::SignCertificateResponse> {
-        let current = self.parts.ledger.current();
-        let current =
-            current.ok_or_else(|| Status::failed_precondition("cannot sign the certificate: the signing machine has no config"))?;
+        let current = self.parts.ledger.active_config();
+        let current = current.ok_or_else(|| {
+            Status::failed_precondition(
+                "cannot sign the certificate: the signing machine has no config",
+            )
+        })?;
         let record =
             AuditRecord::new(&peer, "SignCertificate").with_object(request.purpose().as_str_name());
         let bootstrapping = self.parts.ledger.is_bootstrapping();
         let name = peer.audit_name();
-        if !self.signing_limiter.try_take(&name, Instant::now()) {
+        if !self
+            .signing_limiter
+            .try_take_token_for(&name, Instant::now())
+        {
             let status = Status::resource_exhausted(
                 "the calling machine has requested too many certificates recently: retry in ten minutes",
             );
             self.parts
                 .audit
-                .log_denied(record.with_error(&status))
+                .log_denied_rate_limited(record.with_error(&status))
                 .await;
             return Err(status);
         }
         let last = self.parts.board.last_pass();
-        let reserved = certificate::reserved_addresses(
+        let reserved = certificate::addresses_excluded_from_sans(
             &current.bundle.config,
-            &self.parts.ledger.control_planes(),
+            &self.parts.ledger.control_plane_addresses(),
             last.as_deref().map(|last| &last.observed),
             &name,
         );
         let sign = move || {
             let now = SystemTime::now();
-            certificate::sign_certificate(
+            certificate::sign_machine_csr(
                 &current.bundle,
                 &peer,
                 &request,
@@ -76,7 +83,7 @@ impl MachineHandler {
         if let Err(not_ready) = &result
             && not_ready.code() == Code::Unavailable
         {
-            self.signing_limiter.refund(&name);
+            self.signing_limiter.refund_token_for(&name);
             return Err(not_ready.clone());
         }
         let certificate_pem = self.audit_result(record, result, |_| None).await?;

@@ -4,7 +4,7 @@ use machine_config::MachineConfig;
 use machine_node::conditions::ConditionKind;
 use machine_node::host::cmdline;
 use machine_node::host::image;
-use machine_node::ledger::{Generation, GenerationState};
+use machine_node::ledger::{GenerationMetadata, GenerationState};
 use machine_node::time::now_ms;
 use machine_node::{boot, facts};
 use machine_plan::machine_operation::MachineOperationKind;
@@ -14,13 +14,13 @@ use machined_proto::v1;
 use tonic::Status;
 
 use super::MachineHandler;
-use super::upgrade::system_versions;
-use crate::api::rollout::messages::rollout_summary;
+use super::upgrade::os_versions_and_upgrade_status;
+use crate::api::rollout::messages::rollout_summary_to_proto;
 use crate::api::{convert, logs};
 
 impl MachineHandler {
     pub(super) fn version_response(&self) -> v1::VersionResponse {
-        let current = self.parts.ledger.current();
+        let current = self.parts.ledger.active_config();
         let config = current.as_ref().map(|entry| &entry.bundle.config);
         v1::VersionResponse {
             features: [EXTENDED_GATES_FEATURE, SEALED_ROLLOUTS_FEATURE]
@@ -30,7 +30,7 @@ impl MachineHandler {
             hostname: config.map(|c| c.hostname().to_string()).unwrap_or_default(),
             role: config.map(|c| c.role().to_string()).unwrap_or_default(),
             kubernetes_version: config
-                .map(|c| c.kubernetes_version().to_string())
+                .map(|c| c.effective_kubernetes_version().to_string())
                 .unwrap_or_default(),
             os: os_name(),
             kernel: first_line("/proc/sys/kernel/osrelease"),
@@ -42,12 +42,12 @@ impl MachineHandler {
     pub(super) fn status_response(&self) -> v1::StatusResponse {
         let status = self.parts.board.status();
         let active_conditions = self.parts.board.conditions();
-        let current = self.parts.ledger.current();
+        let current = self.parts.ledger.active_config();
         let config = current.as_ref().map(|entry| &entry.bundle.config);
         let generation = current.as_ref().map_or(0, |entry| entry.generation.number);
-        let revert_at = self.parts.ledger.pending_try();
+        let revert_at = self.parts.ledger.pending_try_and_remaining_ms();
         let etcd_operation = self.parts.ledger.etcd_operation().ok().flatten();
-        let operation = self.parts.operations.open_operation();
+        let operation = self.parts.operations.current_operation();
         v1::StatusResponse {
             hostname: config.map(|c| c.hostname().to_string()).unwrap_or_default(),
             role: config.map(|c| c.role().to_string()).unwrap_or_default(),
@@ -91,18 +91,20 @@ impl MachineHandler {
                 .board
                 .rollout()
                 .filter(|last| last.needs_leader())
-                .map(|open| rollout_summary(&open)),
-            system: Some(system_versions(&self.parts.control.installed_versions())),
+                .map(|open| rollout_summary_to_proto(&open)),
+            system: Some(os_versions_and_upgrade_status(
+                &self.parts.control.installed_versions(),
+            )),
         }
     }
 
     /// Describes the changes that will take effect at the next boot.
     fn next_boot_changes(&self, generation: u64, config: Option<&MachineConfig>) -> Vec<String> {
         let ledger = &self.parts.ledger;
-        let is_staged = |(one, state): &(Generation, GenerationState)| {
+        let is_staged = |(one, state): &(GenerationMetadata, GenerationState)| {
             *state == GenerationState::Staged && one.number > generation
         };
-        let staged = ledger.list().into_iter().rfind(is_staged);
+        let staged = ledger.list_generations().into_iter().rfind(is_staged);
         let staged = staged.map(|(staged, _)| {
             format!(
                 "staged config generation {} replaces generation {generation}",
@@ -150,7 +152,7 @@ impl MachineHandler {
     }
 
     /// Returns the observed state, desired state or plan of the last reconcile pass, as JSON.
-    pub(super) fn inspect_json(&self, what: i32) -> Result<String, Status> {
+    pub(super) fn inspect_last_pass_as_json(&self, what: i32) -> Result<String, Status> {
         let last = self.parts.board.last_pass();
         let last = last.as_deref();
         match v1::Intermediate::try_from(what) {

@@ -21,7 +21,7 @@ use crate::api::{convert, document, logs};
 const AGENT_UNIT: &str = "machined.service";
 
 impl MachineHandler {
-    pub(super) fn announce_new_config(&self, generation: u64, by: &str) {
+    pub(super) fn emit_config_event_and_wake(&self, generation: u64, by: &str) {
         let object = format!("generation {generation}");
         self.parts
             .board
@@ -56,7 +56,7 @@ impl MachineHandler {
 
     pub(super) async fn request_bootstrap(&self, by: &str) -> Result<String, Status> {
         let ledger = Arc::clone(&self.parts.ledger);
-        let current = ledger.current();
+        let current = ledger.active_config();
         if !current.is_some_and(|entry| entry.bundle.config.role().holds_ca_keys()) {
             return Err(Status::failed_precondition(
                 "a worker cannot bootstrap a cluster: send the request to a control plane machine",
@@ -105,7 +105,7 @@ impl MachineHandler {
         if name == AGENT_UNIT {
             let board = Arc::clone(&self.parts.board);
             tokio::spawn(async move {
-                tokio::time::sleep(machine_node::node::operations::RESPONSE_GRACE_PERIOD).await;
+                tokio::time::sleep(machine_node::node::operations::MIN_DELAY_BEFORE_SHUTDOWN).await;
                 if let Err(why) = control.restart_service(name).await {
                     board.emit_event("order", "restart", format!("agent restart failed: {why}"));
                 }
@@ -141,9 +141,9 @@ impl MachineHandler {
 
     /// Fails if this machine has no log for the unit. An empty response would look like a unit that
     /// has logged nothing.
-    pub(super) async fn require_log(&self, unit: &str) -> Result<(), Status> {
+    pub(super) async fn require_unit_has_log(&self, unit: &str) -> Result<(), Status> {
         let parts = &self.parts;
-        let current = parts.ledger.current();
+        let current = parts.ledger.active_config();
         let config = current.as_ref().map(|entry| &entry.bundle.config);
         if let Some(why) = config.and_then(|config| logs::pod_logs_hint(config, unit)) {
             return Err(Status::not_found(why));
@@ -165,24 +165,24 @@ impl MachineHandler {
         )))
     }
 
-    pub(super) fn stream_response<T: Send + 'static>(
+    pub(super) fn stream_ending_on_shutdown<T: Send + 'static>(
         &self,
         items: impl Stream<Item = Result<T, Status>> + Send + 'static,
     ) -> RpcResult<BoxStream<'static, Result<T, Status>>> {
-        self.open_stream(&self.streams, items, None)
+        self.open_stream_within_limit(&self.streams, items, None)
     }
 
     /// Returns a stream that is useless if incomplete. If the agent stops first, the stream ends
     /// with an error.
-    pub(super) fn all_or_error_stream<T: Send + 'static>(
+    pub(super) fn stream_failing_on_shutdown<T: Send + 'static>(
         &self,
         items: impl Stream<Item = Result<T, Status>> + Send + 'static,
     ) -> RpcResult<BoxStream<'static, Result<T, Status>>> {
         let why = "the machine API response stream was interrupted because this machine's agent is stopping: retry the request";
-        self.open_stream(&self.streams, items, Some(Status::unavailable(why)))
+        self.open_stream_within_limit(&self.streams, items, Some(Status::unavailable(why)))
     }
 
-    pub(super) fn open_stream<T: Send + 'static>(
+    pub(super) fn open_stream_within_limit<T: Send + 'static>(
         &self,
         slots: &Arc<Semaphore>,
         items: impl Stream<Item = Result<T, Status>> + Send + 'static,

@@ -13,8 +13,12 @@ use crate::api::{peer_of, run_to_completion, tokens};
 
 impl MachineHandler {
     fn active_config(&self) -> Result<Arc<ConfigEntry>, Status> {
-        let current = self.parts.ledger.current();
-        current.ok_or_else(|| Status::failed_precondition("cannot manage bootstrap tokens: this machine has no config"))
+        let current = self.parts.ledger.active_config();
+        current.ok_or_else(|| {
+            Status::failed_precondition(
+                "cannot manage bootstrap tokens: this machine has no config",
+            )
+        })
     }
 
     pub(super) async fn handle_create_token(
@@ -26,9 +30,13 @@ impl MachineHandler {
         run_to_completion(async move {
             let current = this.active_config()?;
             let requested = tokens::token_from_request(&current.bundle, request, SystemTime::now());
-            let object = tokens::audit_object(requested.as_ref().map_or("", |token| token.id()));
+            let object =
+                tokens::token_name_for_audit_log(requested.as_ref().map_or("", |token| token.id()));
             let result = match requested {
-                Ok(token) => tokens::create(&*this.parts.control, &current.bundle, &token).await,
+                Ok(token) => {
+                    tokens::create_bootstrap_token(&*this.parts.control, &current.bundle, &token)
+                        .await
+                }
                 Err(status) => Err(status),
             };
             let record = AuditRecord::new(&peer, "CreateToken").with_object(object);
@@ -40,7 +48,7 @@ impl MachineHandler {
 
     pub(super) async fn handle_list_tokens(&self) -> RpcResult<v1::ListTokensResponse> {
         let current = self.active_config()?;
-        let listed = tokens::list(&*self.parts.control, &current.bundle).await?;
+        let listed = tokens::list_bootstrap_tokens(&*self.parts.control, &current.bundle).await?;
         Ok(Response::new(listed))
     }
 
@@ -52,9 +60,10 @@ impl MachineHandler {
         let id = request.into_inner().id;
         run_to_completion(async move {
             let current = this.active_config()?;
-            let result = tokens::delete(&*this.parts.control, &current.bundle, &id).await;
-            let record =
-                AuditRecord::new(&peer, "DeleteToken").with_object(tokens::audit_object(&id));
+            let result =
+                tokens::delete_bootstrap_token(&*this.parts.control, &current.bundle, &id).await;
+            let record = AuditRecord::new(&peer, "DeleteToken")
+                .with_object(tokens::token_name_for_audit_log(&id));
             this.audit_result(record, result, |()| None).await?;
             Ok(Response::new(v1::DeleteTokenResponse {}))
         })

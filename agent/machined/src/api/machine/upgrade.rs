@@ -5,7 +5,7 @@ use futures_util::stream::BoxStream;
 use futures_util::{Stream, StreamExt};
 use machine_node::upgrade::release::{self, InstalledVersions};
 use machine_pki::{ReleasePublicKeys, SignedManifest};
-use machine_plan::api_states::UpgradeState;
+use machine_plan::api_states::OsUpgradeState;
 use machine_plan::machine_operation::MachineOperationKind;
 use machine_plan::minor_versions::BundledMinorVersions;
 use machine_plan::release::{
@@ -93,7 +93,7 @@ impl MachineHandler {
             let _staging_lock = staging_lock;
             let object = format!("version {}", manifest.version);
             let prepared = async {
-                let blobs = parts.map(|part| part.map(release::release_chunk));
+                let blobs = parts.map(|part| part.map(release::extract_release_chunk));
                 // A client that reads too slowly misses this progress update.
                 let on_progress = |percent| {
                     drop(sender.try_send(Ok(progress_response(
@@ -148,12 +148,10 @@ impl MachineHandler {
                 "the release's manifest or key list is too large: is the file a machined release?",
             ));
         }
-        let entry = self
-            .parts
-            .ledger
-            .current()
-            .ok_or_else(|| refused("cannot verify the release: this machine has no config".to_owned()))?;
-        let config_keys = entry.bundle.config.release_keys().join("\n");
+        let entry = self.parts.ledger.active_config().ok_or_else(|| {
+            refused("cannot verify the release: this machine has no config".to_owned())
+        })?;
+        let config_keys = entry.bundle.config.extra_release_public_keys().join("\n");
         let config_keys = ReleasePublicKeys::from_pem(config_keys.as_bytes()).unwrap_or_default();
         let roots = std::fs::read(&system.roots_path).unwrap_or_default();
         let roots = ReleasePublicKeys::from_pem(&roots).unwrap_or_default();
@@ -167,7 +165,7 @@ impl MachineHandler {
             .verify(&roots, system.min_keys_serial, &config_keys)
             .map_err(|e| refused(e.to_string()))?;
         let manifest = ReleaseManifest::parse(verified_manifest).map_err(refused)?;
-        let pins = self.parts.ledger.pins();
+        let pins = self.parts.ledger.pinned_versions();
         let context = PreflightContext {
             version: system.running,
             min_version: system.min_version,
@@ -181,7 +179,7 @@ impl MachineHandler {
         let mut problems = preflight_failures(&manifest, &context);
         // During an open operation, staging could overwrite the version that is about to boot, or
         // be interrupted by the reboot.
-        let open = self.parts.operations.open_operation();
+        let open = self.parts.operations.current_operation();
         problems.extend(open.map(|open| {
             format!(
                 "operation {} is in progress: wait for it to finish, or cancel it with machinectl cancel",
@@ -194,11 +192,11 @@ impl MachineHandler {
     /// Returns the minor version of the cluster's API server. Queries the cluster only if a release
     /// with these bundled minor versions lacks a version that this machine runs.
     async fn cluster_minor(&self, bundled: &BundledMinorVersions) -> Option<u16> {
-        let entry = self.parts.ledger.current()?;
+        let entry = self.parts.ledger.active_config()?;
         self.parts
             .ledger
-            .pins()
-            .missing_versions(&entry.bundle.config, bundled, None)
+            .pinned_versions()
+            .describe_unbundled_versions(&entry.bundle.config, bundled, None)
             .first()?;
         self.parts.control.cluster_minor().await
     }
@@ -208,20 +206,20 @@ impl MachineHandler {
     /// bundled minor versions are unknown, so any minor upgrade since then is an error.
     async fn missing_minor_version(&self, system: &InstalledVersions) -> Option<String> {
         let (pins, other, entry) = (
-            self.parts.ledger.pins(),
+            self.parts.ledger.pinned_versions(),
             system.inactive?,
-            self.parts.ledger.current()?,
+            self.parts.ledger.active_config()?,
         );
         match &system.inactive_minors {
             Some(bundled) => {
-                let missing = pins.missing_versions(
+                let missing = pins.describe_unbundled_versions(
                     &entry.bundle.config,
                     bundled,
                     self.cluster_minor(bundled).await,
                 );
                 missing.first().map(|why| format!("version {other} {why}"))
             }
-            None => pins.was_upgraded_on(system.running).then(|| {
+            None => pins.was_upgraded_on_os_version(system.running).then(|| {
                 format!(
                     "Kubernetes or etcd was upgraded to a new minor version since OS version \
                      {other} ran on this machine. To roll back, run machinectl upgrade with the \
@@ -245,7 +243,7 @@ impl MachineHandler {
             on_trial: system.on_trial || system.version_on_trial().is_some(),
             staging: self.staging_lock.try_lock().is_err(),
         };
-        match preflight.check(version) {
+        match preflight.check_can_boot_version(version) {
             Ok(()) => self.missing_minor_version(system).await,
             Err(refusal) => Some(refusal.to_string()),
         }
@@ -282,7 +280,7 @@ impl MachineHandler {
     pub(super) async fn rollback_preflight(&self, force: bool) -> v1::CheckRollbackResponse {
         let system = self.parts.control.installed_versions();
         let mut response = v1::CheckRollbackResponse::default();
-        match system.previous_version() {
+        match system.rollback_target_version() {
             Err(reason) => response.unavailable = reason,
             Ok(version) => {
                 response.version = version.to_string();
@@ -312,7 +310,7 @@ impl MachineHandler {
 
     /// Submits an operation that reboots the machine into the OS version in the inactive slot.
     /// Returns the operation's ID.
-    pub(super) async fn boot_inactive_version(
+    pub(super) async fn submit_reboot_into_inactive_slot(
         &self,
         peer: &Peer,
         request: v1::UpgradeRequest,
@@ -320,7 +318,7 @@ impl MachineHandler {
         let invalid = |why: String| Status::invalid_argument(why);
         let version: OsVersion = request.version.parse().map_err(invalid)?;
         let system = self.parts.control.installed_versions();
-        let refused = match system.previous_version() {
+        let refused = match system.rollback_target_version() {
             Err(reason) if request.rollback => Some(reason),
             _ => self.refusal_to_boot(&system, version).await,
         };
@@ -356,14 +354,14 @@ impl MachineHandler {
 
 /// Builds the OS version section of the machine's status: the versions in both slots and the result
 /// of the last upgrade.
-pub(super) fn system_versions(system: &InstalledVersions) -> v1::SystemVersions {
+pub(super) fn os_versions_and_upgrade_status(system: &InstalledVersions) -> v1::SystemVersions {
     let trial = system.trial.as_ref().filter(|trial| trial.to.is_some());
     let outcome = trial.and_then(|trial| trial.outcome.as_ref());
     let state = match (trial, outcome) {
         (None, _) => "",
-        (_, None) => UpgradeState::Trying.as_str(),
-        (_, Some(outcome)) if outcome.kept => UpgradeState::Kept.as_str(),
-        _ => UpgradeState::RolledBack.as_str(),
+        (_, None) => OsUpgradeState::Trying.as_str(),
+        (_, Some(outcome)) if outcome.kept => OsUpgradeState::Kept.as_str(),
+        _ => OsUpgradeState::RolledBack.as_str(),
     };
     let text = |version: Option<OsVersion>| {
         version

@@ -61,7 +61,7 @@ pub(super) fn parse_target_minors(
 }
 
 /// Converts a rollout to protobuf, without the per-machine details.
-pub(in crate::api) fn rollout_summary(rollout: &Rollout) -> v1::Rollout {
+pub(in crate::api) fn rollout_summary_to_proto(rollout: &Rollout) -> v1::Rollout {
     let (options, count) = (&rollout.options, |count: usize| {
         u32::try_from(count).unwrap_or(u32::MAX)
     });
@@ -106,7 +106,7 @@ pub(in crate::api) fn rollout_summary(rollout: &Rollout) -> v1::Rollout {
     }
 }
 
-pub(super) fn rollout_details(rollout: &Rollout) -> v1::Rollout {
+pub(super) fn rollout_with_machines_to_proto(rollout: &Rollout) -> v1::Rollout {
     let machines = rollout.machines.iter().map(|one| v1::RolloutMachine {
         name: one.name.clone(),
         role: one.role.to_string(),
@@ -120,7 +120,7 @@ pub(super) fn rollout_details(rollout: &Rollout) -> v1::Rollout {
     v1::Rollout {
         machines: machines.collect(),
         others: rollout.others.clone(),
-        ..rollout_summary(rollout)
+        ..rollout_summary_to_proto(rollout)
     }
 }
 
@@ -133,7 +133,7 @@ pub(super) fn start_response(started: RolloutStartOutcome) -> v1::StartRolloutRe
         },
         RolloutStartOutcome::New(one) | RolloutStartOutcome::AlreadyOpen(one) => {
             v1::StartRolloutResponse {
-                rollout: Some(rollout_details(&one)),
+                rollout: Some(rollout_with_machines_to_proto(&one)),
                 was_open,
                 ..Default::default()
             }
@@ -155,7 +155,7 @@ mod tests {
             "../../../../plan/src/rollout/tests/format-1.json"
         ))
         .unwrap();
-        let shown = rollout_summary(&record);
+        let shown = rollout_summary_to_proto(&record);
         assert_eq!((shown.done, shown.total, shown.next.as_str()), (1, 7, ""));
         assert_eq!(parse_options(&shown.options.unwrap()), Ok(record.options));
         let wrong = v1::RolloutOptions {

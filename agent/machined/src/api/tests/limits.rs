@@ -7,7 +7,7 @@ use machine_plan::desired::DesiredState;
 use machine_plan::facts::HostFacts;
 use machine_plan::files::FileContent;
 use machine_plan::observed::{ObservedFile, ObservedState, Probe};
-use machine_plan::stages::plan;
+use machine_plan::stages::plan_all_stages;
 use tokio::io::AsyncWriteExt;
 
 use super::*;
@@ -98,7 +98,7 @@ async fn inspect_output_has_no_digests_that_let_readers_guess_passwords() {
     let server = start_api().await;
     let password = "registries:\n  docker.io: {username: nodes, password: harbour}\n";
     let document = format!("{}{password}", cluster().control_plane);
-    let bundle = machine_config::read(document.as_bytes()).unwrap();
+    let bundle = machine_config::parse_and_validate(document.as_bytes()).unwrap();
     let facts = HostFacts::with_node_ip("10.0.2.15".parse().unwrap());
     let secrets = bundle.secrets.as_ref().unwrap();
     let desired = DesiredState::new(&bundle.config, secrets, &facts, None, None);
@@ -117,11 +117,13 @@ async fn inspect_output_has_no_digests_that_let_readers_guess_passwords() {
     let mut observed = ObservedState::default();
     observed.host.files = observed_files.collect();
     let last = ReconcilePass {
-        plan: plan(&desired, &observed, 0),
+        plan: plan_all_stages(&desired, &observed, 0),
         observed,
         desired: Arc::new(desired),
     };
-    server.board.publish(MachineStatus::default(), last);
+    server
+        .board
+        .publish_reconcile_pass(MachineStatus::default(), last);
     let mut reader = client(&server, "machined:reader").await;
     for what in [
         v1::Intermediate::Observed,
@@ -143,7 +145,7 @@ async fn inspect_output_has_no_digests_that_let_readers_guess_passwords() {
 
 #[tokio::test]
 async fn logs_are_redacted_unless_an_admin_requests_raw_output() {
-    let bundle = machine_config::read(cluster().control_plane.as_bytes()).unwrap();
+    let bundle = machine_config::parse_and_validate(cluster().control_plane.as_bytes()).unwrap();
     let secrets = bundle.secrets.unwrap();
     let key = secrets.encryption.key.unwrap();
     let folder = tempfile::tempdir().unwrap();
@@ -152,7 +154,7 @@ async fn logs_are_redacted_unless_an_admin_requests_raw_output() {
         "#!/bin/sh\necho '{{\"MESSAGE\":\"it is {}\"}}'\n",
         key.expose()
     );
-    machine_node::durable::replace(&journal, script.as_bytes(), 0o755).unwrap();
+    machine_node::durable::write_atomically(&journal, script.as_bytes(), 0o755).unwrap();
     let server = fixture::start_api_with_journal(journal).await;
     for (organization, raw, expected) in [
         (

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use machine_config::KubernetesVersion;
 use machine_node::testing::cluster::enrolled;
 use machine_node::upgrade::release::InstalledVersions;
-use machine_plan::minor_versions::{BundledMinorVersions, OsImage};
+use machine_plan::minor_versions::{BundledMinorVersions, OsImageVersions};
 
 use super::*;
 use crate::api::fixture::start_api_with_ledger;
@@ -21,7 +21,7 @@ fn config_with(lines: &str) -> String {
 /// Starts the API of a machine with OS version 1.1.0, whose image bundles Kubernetes 1.35 to 1.37.
 /// `lines` sets the cluster's version.
 async fn machine(lines: &str) -> TestApiServer {
-    let image = OsImage::from_os_release(
+    let image = OsImageVersions::from_os_release(
         "MACHINED_KUBERNETES=v1.37.3 v1.36.8 v1.35.12\nMACHINED_ETCD=v3.7.4",
     );
     let ledger = |folder: &std::path::Path| {
@@ -32,10 +32,10 @@ async fn machine(lines: &str) -> TestApiServer {
         )
     };
     let server = start_api_with_ledger("/bin/true".into(), ledger).await;
-    let config = &server.ledger.current().unwrap().bundle.config;
+    let config = &server.ledger.active_config().unwrap().bundle.config;
     server
         .ledger
-        .change_pins(|pins| pins.pin_running_versions(config, true, true))
+        .update_pinned_versions(|pins| pins.pin_running_versions(config, true, true))
         .unwrap();
     *server.control.system.lock().unwrap() = InstalledVersions {
         running: "1.1.0".parse().unwrap(),
@@ -135,10 +135,10 @@ async fn api_server_upgrade_waits_for_etcd_backup_and_kubelet_upgrade_reboots() 
     );
     server
         .ledger
-        .change_pins(|pins| pins.finish_api_server_trial(None))
+        .update_pinned_versions(|pins| pins.finish_api_server_trial(None))
         .unwrap();
     assert_eq!(upgrade_minor(&server, "kubelet", 36).await, "");
-    assert!(server.operations.open_operation().unwrap().strict_drain);
+    assert!(server.operations.current_operation().unwrap().strict_drain);
     assert_eq!(desired(&server).await, [7, 36, 35, 35]);
 }
 
@@ -150,7 +150,7 @@ async fn kubernetes_upgrade_blocks_incompatible_configs_and_os_rollbacks() {
         assert_eq!(upgrade_minor(&server, "api-server", minor).await, "");
         server
             .ledger
-            .change_pins(|pins| pins.finish_api_server_trial(None))
+            .update_pinned_versions(|pins| pins.finish_api_server_trial(None))
             .unwrap();
     }
     for named in ["v1.35", "v1.36", "v1.37"] {

@@ -11,7 +11,7 @@ async fn reboot_is_recorded_shown_in_status_and_can_be_cancelled() {
         ..Default::default()
     };
     let id = client.reboot(request).await.unwrap().into_inner().order;
-    let order = served.operations.open_operation().unwrap();
+    let order = served.operations.current_operation().unwrap();
     assert_eq!(
         (&order.id, order.drain_seconds, order.budget_seconds),
         (&id, 60, 600)
@@ -50,7 +50,7 @@ async fn machine_needed_for_quorum_refuses_reboot_unless_forced() {
         .unwrap_err();
     assert_eq!(refused.code(), Code::FailedPrecondition);
     assert_eq!(served.audit().last().unwrap()["method"], "Reboot");
-    assert!(!served.operations.in_progress());
+    assert!(!served.operations.has_open_or_pending_operation());
     let request = v1::ShutdownRequest {
         drain_seconds: 3601,
         ..Default::default()
@@ -82,7 +82,7 @@ async fn repeated_shutdown_is_idempotent_and_blocks_a_reboot() {
     let expected = format!("operation {} is in progress", first.order);
     assert!(refused.message().starts_with(&expected), "{refused}");
     assert_eq!(
-        served.operations.open_operation().unwrap().verb,
+        served.operations.current_operation().unwrap().verb,
         MachineOperationKind::Shutdown
     );
 }
@@ -109,10 +109,13 @@ async fn reset_requires_a_scope_and_passing_preflight_checks() {
     for (request, refused) in [(dry, 0), (wrong, 1)] {
         let answer = client.reset(request).await.unwrap().into_inner();
         assert_eq!((answer.order.as_str(), answer.refused.len()), ("", refused));
-        assert!(!answer.lost.is_empty() && !served.operations.in_progress());
+        assert!(!answer.lost.is_empty() && !served.operations.has_open_or_pending_operation());
     }
     let answer = client.reset(request).await.unwrap().into_inner();
-    assert_eq!(served.operations.open_operation().unwrap().id, answer.order);
+    assert_eq!(
+        served.operations.current_operation().unwrap().id,
+        answer.order
+    );
 }
 
 #[tokio::test]
@@ -129,12 +132,12 @@ async fn max_grace_period_is_validated_previewed_and_recorded() {
     };
     let refused = client.reboot(request(86_401)).await.unwrap_err();
     assert!(refused.message().contains("max_grace_seconds"), "{refused}");
-    assert!(!served.operations.in_progress());
+    assert!(!served.operations.has_open_or_pending_operation());
     client.reboot(request(7200)).await.unwrap();
     assert_eq!(
         served
             .operations
-            .open_operation()
+            .current_operation()
             .unwrap()
             .max_grace_seconds,
         7200

@@ -41,7 +41,7 @@ fn public_key_pem(key: &Ed25519KeyPair) -> String {
 async fn machine(key: &Ed25519KeyPair) -> (TestApiServer, tempfile::TempDir) {
     let (served, folder) = (start_api().await, tempfile::tempdir().unwrap());
     let roots = folder.path().join("roots.pem");
-    machine_node::durable::replace(&roots, public_key_pem(key).as_bytes(), 0o600).unwrap();
+    machine_node::durable::write_atomically(&roots, public_key_pem(key).as_bytes(), 0o600).unwrap();
     *served.control.system.lock().unwrap() = InstalledVersions {
         running: "1.1.0".parse().unwrap(),
         boots_from_disk: true,
@@ -106,8 +106,8 @@ async fn admin_can_upload_stage_and_boot_a_release() {
     );
     client.upgrade(request("1.2.0")).await.unwrap();
     assert_eq!(served.control.calls.lock().unwrap()[0], "write the release");
-    assert!(served.operations.open_operation().unwrap().strict_drain);
-    let verb = served.operations.open_operation().unwrap().verb;
+    assert!(served.operations.current_operation().unwrap().strict_drain);
+    let verb = served.operations.current_operation().unwrap().verb;
     assert!(
         matches!(verb, MachineOperationKind::Upgrade { version, .. } if version.to_string() == "1.2.0")
     );
@@ -227,7 +227,7 @@ async fn rollback_rejects_staged_only_too_old_or_config_incompatible_versions() 
             check.contains(reason) && status.message().contains(reason),
             "{check} {status}"
         );
-        assert!(!served.operations.in_progress());
+        assert!(!served.operations.has_open_or_pending_operation());
     };
     let change = |change: &dyn Fn(&mut InstalledVersions)| {
         change(&mut served.control.system.lock().unwrap())
@@ -271,5 +271,5 @@ async fn rollback_rejects_staged_only_too_old_or_config_incompatible_versions() 
         assert_eq!(warnings.contains("keeps /opt"), warns, "{warnings}");
     }
     client.clone().upgrade(rollback.clone()).await.unwrap();
-    assert!(served.operations.in_progress());
+    assert!(served.operations.has_open_or_pending_operation());
 }

@@ -3,7 +3,7 @@ use machine_node::testing::cluster::cluster;
 use super::*;
 
 fn bundle() -> ConfigBundle {
-    machine_config::read(cluster().control_plane.as_bytes()).unwrap()
+    machine_config::parse_and_validate(cluster().control_plane.as_bytes()).unwrap()
 }
 
 fn request() -> v1::CreateTokenRequest {
@@ -68,7 +68,7 @@ fn ca_hashes_cover_the_public_key_of_each_kubernetes_ca() {
 
 #[test]
 fn worker_refuses_to_create_tokens() {
-    let worker = machine_config::read(cluster().worker.as_bytes()).unwrap();
+    let worker = machine_config::parse_and_validate(cluster().worker.as_bytes()).unwrap();
     let refused = token_from_request(&worker, request(), SystemTime::now()).unwrap_err();
     assert!(
         refused

@@ -17,7 +17,7 @@ async fn worker_exchanges_its_enrolment_identity_for_a_stored_identity() {
     let directory = tempfile::tempdir().unwrap();
     let worker = enrolled(directory.path(), &cluster().worker);
     let (entry, identity_path) = (
-        worker.current().unwrap(),
+        worker.active_config().unwrap(),
         directory.path().join("identity.pem"),
     );
     let enrolment_identity = entry
@@ -31,7 +31,7 @@ async fn worker_exchanges_its_enrolment_identity_for_a_stored_identity() {
     assert_eq!(before.certificate_pem, enrolment_identity.certificate);
 
     let at = ("127.0.0.1", control_plane.address.port());
-    let day = fetch_server_certificate(&entry, &identity_path, at)
+    let day = fetch_server_cert_and_renew_identity(&entry, &identity_path, at)
         .await
         .unwrap();
     assert_eq!(certificate_facts(&day).common_name, "w1");
@@ -53,7 +53,7 @@ async fn worker_exchanges_its_enrolment_identity_for_a_stored_identity() {
         super::select_identity(&entry, secrets, &identity_path, later).unwrap(),
         own
     );
-    fetch_server_certificate(&entry, &identity_path, at)
+    fetch_server_cert_and_renew_identity(&entry, &identity_path, at)
         .await
         .unwrap();
     assert_eq!(
@@ -68,7 +68,7 @@ async fn kubelet_certificate_is_issued_only_after_bootstrap_finishes() {
     let control_plane = start_api().await;
     let directory = tempfile::tempdir().unwrap();
     let worker = enrolled(directory.path(), &cluster().worker);
-    let entry = worker.current().unwrap();
+    let entry = worker.active_config().unwrap();
     let (identity_path, pki) = (
         directory.path().join("identity.pem"),
         directory.path().join("pki"),
@@ -90,7 +90,11 @@ async fn kubelet_certificate_is_issued_only_after_bootstrap_finishes() {
     fetch_kubelet_certificate(&entry, &identity_path, at, &pki)
         .await
         .unwrap();
-    assert!(kubelet::has_certificate(&pki, "w1", SystemTime::now()));
+    assert!(kubelet::has_valid_client_certificate(
+        &pki,
+        "w1",
+        SystemTime::now()
+    ));
     let current = std::fs::read_to_string(pki.join("kubelet-client-current.pem")).unwrap();
     assert_eq!(
         inspect_certificate(&current).unwrap().common_name,
@@ -111,7 +115,7 @@ fn stored_identity_is_ignored_if_foreign_misnamed_or_corrupt() {
     let directory = tempfile::tempdir().unwrap();
     let worker = enrolled(directory.path(), &cluster().worker);
     let (entry, identity_path) = (
-        worker.current().unwrap(),
+        worker.active_config().unwrap(),
         directory.path().join("identity.pem"),
     );
     let secrets = entry.bundle.secrets.as_ref().unwrap();
@@ -121,10 +125,10 @@ fn stored_identity_is_ignored_if_foreign_misnamed_or_corrupt() {
         SystemTime::now(),
     )
     .unwrap();
-    let issue = |ca: &machine_pki::CertificateAuthority, name: &str| -> MachineIdentity {
+    let issue = |ca: &machine_pki::CertificateAuthority, name: &str| -> WorkerCertAndKey {
         let request = machine_pki::LeafCertificateSpec {
             common_name: name.to_owned(),
-            organizations: vec![machine_config::MACHINE_GROUP.to_owned()],
+            organizations: vec![machine_config::MACHINE_CERT_ORGANIZATION.to_owned()],
             usage: TlsUsage::Both,
             dns: [name.to_owned()].into(),
             ips: [].into(),
@@ -134,7 +138,7 @@ fn stored_identity_is_ignored_if_foreign_misnamed_or_corrupt() {
             certificate_pem: certificate,
             key,
         } = ca.issue(&request, SystemTime::now()).unwrap();
-        MachineIdentity { certificate, key }
+        WorkerCertAndKey { certificate, key }
     };
     for bad in [issue(&foreign, "w1"), issue(&cluster().authority, "w2")] {
         store_identity(&identity_path, &bad).unwrap();
@@ -144,7 +148,7 @@ fn stored_identity_is_ignored_if_foreign_misnamed_or_corrupt() {
         );
     }
     for text in ["", "junk", "-----BEGIN PRIVATE KEY-----\n"] {
-        durable::replace(&identity_path, text.as_bytes(), 0o600).unwrap();
+        durable::write_atomically(&identity_path, text.as_bytes(), 0o600).unwrap();
         assert_eq!(
             select_identity(&entry, secrets, &identity_path, SystemTime::now()),
             Some(enrolment_identity.clone())
@@ -159,7 +163,7 @@ fn worker_without_a_machine_identity_can_still_serve_tls() {
     let at = text.find("machineIdentity:").unwrap();
     let end = text[at..].find("bootstrapToken:").unwrap() + at;
     let worker = enrolled(directory.path(), &(text[..at].to_owned() + &text[end..]));
-    let entry = worker.current().unwrap();
+    let entry = worker.active_config().unwrap();
     let credentials = initial_credentials(&entry, &directory.path().join("identity.pem")).unwrap();
     crate::api::ServerTls::new(&credentials, std::sync::Arc::default()).unwrap();
 }

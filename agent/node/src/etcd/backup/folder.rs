@@ -30,7 +30,7 @@ pub struct BackupDirectory(PathBuf);
 /// The metadata file of a stored etcd backup. Only verified backups have one.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackupMetadata {
-    /// The format version of this file. See [`Self::VERSION`].
+    /// The format version of this file. See [`Self::METADATA_FORMAT_VERSION`].
     pub version: u32,
     /// The backup's name, which is also the stem of its file names.
     pub name: String,
@@ -55,12 +55,12 @@ pub struct BackupMetadata {
 
 impl BackupMetadata {
     /// The current format version of the metadata file.
-    pub const VERSION: u32 = 1;
+    pub const METADATA_FORMAT_VERSION: u32 = 1;
 }
 
 impl Default for BackupDirectory {
     fn default() -> Self {
-        Self::at(paths::BACKUPS_DIR)
+        Self::at_path(paths::BACKUPS_DIR)
     }
 }
 
@@ -72,7 +72,7 @@ impl fmt::Display for BackupDirectory {
 
 impl BackupDirectory {
     /// Uses the directory at the given path instead of the default location.
-    pub fn at(folder: impl Into<PathBuf>) -> Self {
+    pub fn at_path(folder: impl Into<PathBuf>) -> Self {
         Self(folder.into())
     }
 
@@ -83,7 +83,7 @@ impl BackupDirectory {
 
     /// Returns the directory for test restores, which run one at a time. Its name omits the machine
     /// name because it contains Unix sockets, whose paths are limited to 107 bytes.
-    pub fn scratch_dir(&self) -> PathBuf {
+    pub fn test_restore_dir(&self) -> PathBuf {
         self.0.join(SCRATCH_DIR_NAME)
     }
 
@@ -109,8 +109,8 @@ impl BackupDirectory {
 
     /// Removes the files that an interrupted run left behind.
     pub fn remove_incomplete(&self) -> std::io::Result<()> {
-        if self.scratch_dir().exists() {
-            durable::remove_all(&self.scratch_dir())?;
+        if self.test_restore_dir().exists() {
+            durable::remove_tree_without_sync(&self.test_restore_dir())?;
         }
         for entry in std::fs::read_dir(&self.0)? {
             let path = entry?.path();
@@ -122,7 +122,7 @@ impl BackupDirectory {
             {
                 continue;
             }
-            durable::remove(&path)?;
+            durable::remove_without_sync(&path)?;
         }
         durable::sync(&self.0)
     }
@@ -130,14 +130,14 @@ impl BackupDirectory {
     /// Removes the named backup's partial snapshot, if any, and the test restore directory.
     pub fn remove_temporary_files(&self, name: &str) {
         // The next run removes anything that cannot be removed now.
-        let _ = durable::remove_all(&self.scratch_dir());
-        let _ = durable::remove(&self.partial_path(name));
+        let _ = durable::remove_tree_without_sync(&self.test_restore_dir());
+        let _ = durable::remove_without_sync(&self.partial_path(name));
     }
 
     /// Turns a verified partial snapshot into a backup. The metadata is written last, because a
     /// snapshot without metadata does not count as a backup.
-    pub fn commit(&self, metadata: &BackupMetadata) -> std::io::Result<()> {
-        durable::rename(
+    pub fn commit_verified_backup(&self, metadata: &BackupMetadata) -> std::io::Result<()> {
+        durable::rename_without_sync(
             &self.partial_path(&metadata.name),
             &self.snapshot_path(&metadata.name),
         )?;
@@ -148,19 +148,22 @@ impl BackupDirectory {
     /// Writes a backup's metadata file atomically.
     pub fn write_metadata(&self, metadata: &BackupMetadata) -> std::io::Result<()> {
         let text = serde_json::to_vec(metadata)?;
-        durable::replace(&self.metadata_path(&metadata.name), &text, 0o600)
+        durable::write_atomically(&self.metadata_path(&metadata.name), &text, 0o600)
     }
 
     /// Removes a backup. The metadata is removed first, so a listed backup always has its snapshot.
-    pub fn remove(&self, name: &str) -> std::io::Result<()> {
-        durable::remove(&self.metadata_path(name))?;
+    pub fn remove_backup(&self, name: &str) -> std::io::Result<()> {
+        durable::remove_without_sync(&self.metadata_path(name))?;
         durable::sync(&self.0)?;
-        durable::remove(&self.snapshot_path(name))
+        durable::remove_without_sync(&self.snapshot_path(name))
     }
 
     /// Streams the named backup in chunks, each with the number of bytes that remain. Returns
     /// `None` if there is no such backup.
-    pub async fn read(&self, name: &str) -> std::io::Result<Option<SnapshotStream>> {
+    pub async fn open_snapshot_stream(
+        &self,
+        name: &str,
+    ) -> std::io::Result<Option<SnapshotStream>> {
         if !is_backup_name(name) || !self.metadata_path(name).exists() {
             return Ok(None);
         }
@@ -177,7 +180,7 @@ impl BackupDirectory {
     }
 
     /// Lists all complete backups, newest first.
-    pub fn list(&self) -> std::io::Result<Vec<BackupMetadata>> {
+    pub fn list_complete_backups(&self) -> std::io::Result<Vec<BackupMetadata>> {
         let entries = match std::fs::read_dir(&self.0) {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
             entries => entries?,
@@ -210,7 +213,8 @@ fn read_metadata(path: &std::path::Path) -> std::io::Result<Option<BackupMetadat
     let metadata: Result<BackupMetadata, _> = serde_json::from_slice(&text);
     match metadata {
         Ok(metadata)
-            if metadata.version == BackupMetadata::VERSION && is_backup_name(&metadata.name) =>
+            if metadata.version == BackupMetadata::METADATA_FORMAT_VERSION
+                && is_backup_name(&metadata.name) =>
         {
             Ok(Some(metadata))
         }

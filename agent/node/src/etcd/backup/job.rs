@@ -5,18 +5,18 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
 use anyhow::Context;
-use machine_config::{BackupStore, ClusterSecrets, MachineConfig};
+use machine_config::{ClusterSecrets, MachineConfig, S3BackupStore};
 use machine_pki::Secret;
-use machine_plan::backup::{BackupRun, BackupRunResult, RunHistory, S3Target};
+use machine_plan::backup::{BackupRun, BackupRunResult, LatestBackupRuns, S3Target};
 use machine_plan::membership::MemberId;
 use serde::{Deserialize, Serialize};
 
 use crate::durable;
-use crate::paths::NOTES_DIR;
+use crate::paths::PER_BOOT_NOTES_DIR;
 use crate::time::now_ms;
 
 /// A helper process that reads a job file, does the job, writes a result file and exits.
-pub struct HelperProcess {
+pub struct BackupHelperProcess {
     /// The systemd unit that runs the process.
     pub unit: &'static str,
     /// The name of the file in which the agent describes the job.
@@ -78,10 +78,10 @@ impl BackupJob {
         let prefix = prefix.map_or(DEFAULT_ETCD_PREFIX, |arg| arg.value.trim_end_matches('/'));
         let user = secrets.and_then(|secrets| secrets.backup_store.as_ref());
         let cluster = format!("{}-{}", config.cluster_name(), config.cluster_id());
-        let store = |store: &BackupStore| {
+        let store = |store: &S3BackupStore| {
             let user = user?;
             Some(S3Target {
-                place: BackupStore {
+                place: S3BackupStore {
                     prefix: format!("{}{cluster}/", store.prefix),
                     ..store.clone()
                 },
@@ -114,14 +114,14 @@ impl BackupJob {
     }
 }
 
-impl HelperProcess {
+impl BackupHelperProcess {
     /// Returns the path of the job file.
     pub fn job_path(&self) -> PathBuf {
-        Path::new(NOTES_DIR).join(self.job_file)
+        Path::new(PER_BOOT_NOTES_DIR).join(self.job_file)
     }
 
     /// Reads the job file, runs `work` on the job, and writes the result file.
-    pub async fn run(
+    pub async fn run_job_from_file(
         &self,
         work: impl AsyncFnOnce(&BackupJob) -> BackupRunResult,
     ) -> anyhow::Result<()> {
@@ -145,8 +145,8 @@ impl HelperProcess {
             began: job.began,
             ended: Some(result),
         };
-        let path = Path::new(NOTES_DIR).join(self.result_file);
-        durable::replace(&path, &serde_json::to_vec(&run)?, 0o600).with_context(|| {
+        let path = Path::new(PER_BOOT_NOTES_DIR).join(self.result_file);
+        durable::write_atomically(&path, &serde_json::to_vec(&run)?, 0o600).with_context(|| {
             format!(
                 "cannot write the etcd backup result file {}",
                 path.display()
@@ -156,11 +156,11 @@ impl HelperProcess {
 
     /// Returns the latest run of this boot and the latest result. While a run is in progress, the
     /// result is that of the previous run.
-    pub fn read_runs(&self) -> RunHistory {
-        self.read_runs_in(Path::new(NOTES_DIR))
+    pub fn read_run_history(&self) -> LatestBackupRuns {
+        self.read_run_history_in(Path::new(PER_BOOT_NOTES_DIR))
     }
 
-    pub(super) fn read_runs_in(&self, folder: &Path) -> RunHistory {
+    pub(super) fn read_run_history_in(&self, folder: &Path) -> LatestBackupRuns {
         #[derive(Deserialize)]
         struct JobStart {
             began: u64,
@@ -169,7 +169,7 @@ impl HelperProcess {
         let began = job.and_then(|job| serde_json::from_slice::<JobStart>(&job).ok());
         let result = std::fs::read(folder.join(self.result_file)).ok();
         let ended = result.and_then(|result| serde_json::from_slice::<BackupRun>(&result).ok());
-        RunHistory {
+        LatestBackupRuns {
             end: ended.as_ref().and_then(|run| run.ended.clone()),
             last: began.map(|JobStart { began }| {
                 let ended = ended.filter(|run| run.began == began);

@@ -4,9 +4,9 @@ use std::path::Path;
 use std::pin::pin;
 
 use futures_util::StreamExt;
-use machine_plan::backup::{BackupFailure, space_shortage};
+use machine_plan::backup::{BackupFailure, disk_space_failure};
 use machine_plan::observed::FileSystemSpace;
-use machine_plan::snapshot::SnapshotVerifier;
+use machine_plan::snapshot::SnapshotChecksumVerifier;
 use tokio::fs::OpenOptions;
 use tokio::io::AsyncWriteExt;
 
@@ -35,12 +35,12 @@ pub(super) async fn download_snapshot(
     let addresses = [job.address].into();
     let chunks = executor
         .etcd
-        .snapshot(&addresses, Some(&job.peer_url))
+        .stream_snapshot(&addresses, Some(&job.peer_url))
         .await;
     let chunks =
         chunks.map_err(|why| backup_failure(format!("cannot get a snapshot from etcd: {why}")))?;
     let mut chunks = pin!(chunks);
-    let (mut file, mut verifier) = (None, SnapshotVerifier::default());
+    let (mut file, mut verifier) = (None, SnapshotChecksumVerifier::default());
     while let Some(chunk) = chunks.next().await {
         let (chunk, left) = chunk.map_err(|why| {
             backup_failure(format!(
@@ -52,7 +52,7 @@ pub(super) async fn download_snapshot(
             None => {
                 let size = left.saturating_add(chunk.len() as u64);
                 if let Some(refused) =
-                    space_shortage((executor.disk_space)(path).map_err(write_failure)?, size)
+                    disk_space_failure((executor.disk_space)(path).map_err(write_failure)?, size)
                 {
                     return Err(refused);
                 }
@@ -61,7 +61,7 @@ pub(super) async fn download_snapshot(
                 file.insert(options.open(path).await.map_err(write_failure)?)
             }
         };
-        verifier.push(&chunk);
+        verifier.hash_chunk(&chunk);
         file.write_all(&chunk).await.map_err(write_failure)?;
     }
     let Some(mut file) = file else {
@@ -71,7 +71,7 @@ pub(super) async fn download_snapshot(
     file.sync_all().await.map_err(write_failure)?;
     let bytes = verifier.size();
     let sha256 = verifier
-        .finish()
+        .verify_and_return_sha256()
         .map_err(|why| backup_failure(format!("the snapshot from etcd is corrupt: {why}")))?;
     Ok(DownloadedSnapshot { bytes, sha256 })
 }

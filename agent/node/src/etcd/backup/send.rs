@@ -65,11 +65,14 @@ impl BackupJobExecutor {
         let place = &store.place;
         let failed = |name: &str, why: String| BackupFailure {
             next: upload_error_hint(&why).to_owned(),
-            why: format!("cannot upload etcd backup {name} to bucket {}: {why}", place.bucket),
+            why: format!(
+                "cannot upload etcd backup {name} to bucket {}: {why}",
+                place.bucket
+            ),
         };
         let mut unpruned = None;
         loop {
-            let backups = self.folder.list();
+            let backups = self.folder.list_complete_backups();
             let backups = backups.map_err(|error| failed("an etcd backup", error.to_string()))?;
             let names: Vec<_> = backups.iter().map(|backup| backup.name.as_str()).collect();
             // Skip backups that the bucket's retention limit would delete immediately.
@@ -145,7 +148,9 @@ impl BackupJobExecutor {
             run_uploader(&program, request, on_progress),
         )
         .await;
-        done.with_context(|| format!("the S3 backup uploader {UPLOADER_BINARY} did not exit in time"))??;
+        done.with_context(|| {
+            format!("the S3 backup uploader {UPLOADER_BINARY} did not exit in time")
+        })??;
         tracing::info!(
             "uploaded etcd backup {} to bucket {}",
             backup.name,
@@ -195,7 +200,8 @@ async fn run_uploader(
     };
     let ((), (), errors, status) =
         tokio::join!(write_request, read_progress, read_stderr, child.wait());
-    let status = status.with_context(|| format!("cannot wait for the S3 backup uploader {program} to exit"))?;
+    let status = status
+        .with_context(|| format!("cannot wait for the S3 backup uploader {program} to exit"))?;
     if !status.success() {
         let errors = String::from_utf8_lossy(&errors);
         let last = errors.lines().rfind(|line| !line.trim().is_empty());

@@ -1,5 +1,5 @@
 use machine_plan::backup::{
-    BackupFailure, BackupRun, BackupRunResult, ObservedBackups, RunHistory, backup_name,
+    BackupFailure, BackupRun, BackupRunResult, LatestBackupRuns, ObservedBackups, backup_name,
     is_backup_name,
 };
 use machine_plan::observed::Probe;
@@ -22,8 +22,8 @@ const NOON: i64 = 1_800_000_000;
 fn incomplete_backups_are_not_listed_and_are_cleaned_up() {
     let scratch = Scratch::new();
     let place = scratch.path().join("state/backups");
-    let folder = BackupDirectory::at(&place);
-    assert_eq!(folder.list().unwrap(), []);
+    let folder = BackupDirectory::at_path(&place);
+    assert_eq!(folder.list_complete_backups().unwrap(), []);
     folder.create_if_missing().unwrap();
     let (old, new) = (fake_backup(NOON), fake_backup(NOON + 60));
     put(&folder, &old);
@@ -31,16 +31,22 @@ fn incomplete_backups_are_not_listed_and_are_cleaned_up() {
     // Four incomplete backups: partly received, partly test-restored, data without metadata, and
     // metadata without data.
     let cut = |seconds: i64| backup_name(NOON + seconds, "cp1");
-    durable::replace(&folder.partial_path(&cut(120)), b"da", 0o600).unwrap();
-    std::fs::create_dir_all(folder.scratch_dir().join("data/member")).unwrap();
-    durable::replace(&folder.snapshot_path(&cut(180)), b"data", 0o600).unwrap();
+    durable::write_atomically(&folder.partial_path(&cut(120)), b"da", 0o600).unwrap();
+    std::fs::create_dir_all(folder.test_restore_dir().join("data/member")).unwrap();
+    durable::write_atomically(&folder.snapshot_path(&cut(180)), b"data", 0o600).unwrap();
     folder.write_metadata(&fake_backup(NOON + 240)).unwrap();
     // An unrelated file, which must be left alone.
-    durable::replace(&place.join("notes.db"), b"mine", 0o600).unwrap();
-    assert_eq!(folder.list().unwrap(), [new.clone(), old.clone()]);
+    durable::write_atomically(&place.join("notes.db"), b"mine", 0o600).unwrap();
+    assert_eq!(
+        folder.list_complete_backups().unwrap(),
+        [new.clone(), old.clone()]
+    );
     folder.remove_incomplete().unwrap();
     folder.remove_incomplete().unwrap();
-    assert_eq!(folder.list().unwrap(), [new.clone(), old.clone()]);
+    assert_eq!(
+        folder.list_complete_backups().unwrap(),
+        [new.clone(), old.clone()]
+    );
     let mut files: Vec<_> = std::fs::read_dir(&place)
         .unwrap()
         .map(|file| file.unwrap().file_name().into_string().unwrap())
@@ -48,8 +54,8 @@ fn incomplete_backups_are_not_listed_and_are_cleaned_up() {
         .collect();
     assert_eq!(files.pop().as_deref(), Some("notes.db"));
     assert_eq!(std::fs::read_dir(&place).unwrap().count(), 5);
-    folder.remove(&old.name).unwrap();
-    assert_eq!(folder.list().unwrap(), [new]);
+    folder.remove_backup(&old.name).unwrap();
+    assert_eq!(folder.list_complete_backups().unwrap(), [new]);
 }
 
 #[test]
@@ -58,7 +64,7 @@ fn backup_and_upload_failures_are_reported_until_resolved() {
         why: why.to_owned(),
         next: "free space".to_owned(),
     };
-    let ended = |end: BackupRunResult| RunHistory {
+    let ended = |end: BackupRunResult| LatestBackupRuns {
         last: None,
         end: Some(BackupRunResult { at: NOON, ..end }),
     };
@@ -66,7 +72,8 @@ fn backup_and_upload_failures_are_reported_until_resolved() {
         record: match record {
             "" => Probe::Absent,
             text => Probe::Seen(machine_plan::backup::ObservedBackupRecord {
-                record: machine_plan::backup::BackupRecord::from_bytes(text.as_bytes()).unwrap(),
+                record: machine_plan::backup::SharedBackupRecord::from_bytes(text.as_bytes())
+                    .unwrap(),
                 revision: 4,
             }),
         },
@@ -122,15 +129,15 @@ fn backup_and_upload_failures_are_reported_until_resolved() {
 fn backup_run_counts_as_finished_only_when_its_own_result_is_stored() {
     let scratch = Scratch::new();
     let at = scratch.path();
-    let observe = || BACKUP_HELPER.read_runs_in(at);
-    assert_eq!(observe(), RunHistory::default());
+    let observe = || BACKUP_HELPER.read_run_history_in(at);
+    assert_eq!(observe(), LatestBackupRuns::default());
     let write = |name: &str, text: String| {
-        durable::replace(&at.join(name), text.as_bytes(), 0o600).unwrap();
+        durable::write_atomically(&at.join(name), text.as_bytes(), 0o600).unwrap();
     };
     write(BACKUP_HELPER.job_file, r#"{"began":7}"#.to_owned());
     let runs = |began| Some(BackupRun { began, ended: None });
     let (last, end) = (runs(7), None);
-    assert_eq!(observe(), RunHistory { last, end });
+    assert_eq!(observe(), LatestBackupRuns { last, end });
     let ended = BackupRun {
         began: 7,
         ended: Some(BackupRunResult::default()),
@@ -143,7 +150,7 @@ fn backup_run_counts_as_finished_only_when_its_own_result_is_stored() {
     let last = Some(ended);
     assert_eq!(
         observe(),
-        RunHistory {
+        LatestBackupRuns {
             last,
             end: end.clone()
         }
@@ -152,7 +159,7 @@ fn backup_run_counts_as_finished_only_when_its_own_result_is_stored() {
     let last = runs(9);
     assert_eq!(
         observe(),
-        RunHistory { last, end },
+        LatestBackupRuns { last, end },
         "the stored result belongs to the previous run"
     );
 }

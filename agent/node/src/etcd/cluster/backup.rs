@@ -5,12 +5,14 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use etcd_client::{Compare, CompareOp, KeyValue, Txn, TxnOp};
-use machine_plan::backup::{BackupInProgress, BackupRecord, LastBackup, ObservedBackupRecord};
+use machine_plan::backup::{
+    BackupInProgress, LastBackup, ObservedBackupRecord, SharedBackupRecord,
+};
 use machine_plan::membership::MemberId;
 use machine_plan::observed::Probe;
 
 use super::EtcdClient;
-use super::connection::{RequestError, describe_error, with_timeout};
+use super::connection::{RequestErrorMessage, describe_error, with_timeout};
 
 /// The etcd key of the backup record.
 pub(super) const BACKUP_RECORD_KEY: &str = "/machined/v1/backup";
@@ -28,15 +30,15 @@ impl EtcdClient {
         addresses: &BTreeSet<IpAddr>,
         taking: BackupInProgress,
         expected_revision: i64,
-    ) -> Result<Option<Option<LastBackup>>, RequestError> {
+    ) -> Result<Option<Option<LastBackup>>, RequestErrorMessage> {
         let voter = self.connect_to_voter(addresses).await?;
         let last = match voter.backup {
             Probe::Seen(observed) if observed.revision == expected_revision => observed.record.last,
             Probe::Absent if expected_revision == 0 => None,
             _ => return Ok(None),
         };
-        let record = BackupRecord {
-            version: BackupRecord::VERSION,
+        let record = SharedBackupRecord {
+            version: SharedBackupRecord::VERSION,
             last,
             taking: Some(taking),
         };
@@ -52,7 +54,7 @@ impl EtcdClient {
         addresses: &BTreeSet<IpAddr>,
         member: MemberId,
         last: Option<LastBackup>,
-    ) -> Result<(), RequestError> {
+    ) -> Result<(), RequestErrorMessage> {
         for _ in 0..MAX_UPDATE_ATTEMPTS {
             let voter = self.connect_to_voter(addresses).await?;
             let (before, expected_revision) = match voter.backup {
@@ -61,8 +63,8 @@ impl EtcdClient {
                 Probe::Unreadable(why) => return Err(why),
             };
             let (stored_last, taking) = before.map_or((None, None), |it| (it.last, it.taking));
-            let record = BackupRecord {
-                version: BackupRecord::VERSION,
+            let record = SharedBackupRecord {
+                version: SharedBackupRecord::VERSION,
                 last: last.clone().or(stored_last),
                 taking: taking.filter(|taking| taking.member != member),
             };
@@ -76,9 +78,9 @@ impl EtcdClient {
 
 async fn compare_and_swap(
     client: &mut etcd_client::Client,
-    record: &BackupRecord,
+    record: &SharedBackupRecord,
     expected_revision: i64,
-) -> Result<bool, RequestError> {
+) -> Result<bool, RequestErrorMessage> {
     let txn = Txn::new()
         // A missing key has revision 0.
         .when([Compare::mod_revision(
@@ -101,11 +103,13 @@ pub(super) fn parse_backup_record(stored: &[KeyValue]) -> Probe<ObservedBackupRe
     else {
         return Probe::Absent;
     };
-    match BackupRecord::from_bytes(stored.value()) {
+    match SharedBackupRecord::from_bytes(stored.value()) {
         Ok(record) => Probe::Seen(ObservedBackupRecord {
             record,
             revision: stored.mod_revision(),
         }),
-        Err(why) => Probe::Unreadable(format!("cannot parse the backup record in etcd key {BACKUP_RECORD_KEY}: {why}")),
+        Err(why) => Probe::Unreadable(format!(
+            "cannot parse the backup record in etcd key {BACKUP_RECORD_KEY}: {why}"
+        )),
     }
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use etcd_client::{Client, Compare, CompareOp, PutOptions, Txn, TxnOp};
 use tokio::time::Instant;
 
-use super::connection::{RequestError, with_timeout};
+use super::connection::{RequestErrorMessage, with_timeout};
 
 /// The lock's etcd key. Its value is the peer URL or the ID of the member that is being changed.
 const CHANGE_LOCK_KEY: &str = "/machined/v1/change";
@@ -27,7 +27,10 @@ impl MemberChangeLock {
     /// Waits for the lock and takes it. If etcd rejects the write, as it does while it is full or
     /// corrupt, the caller continues without the lock, because a membership change may be needed to
     /// repair the cluster.
-    pub(super) async fn acquire(client: &mut Client, subject: &str) -> Result<Self, RequestError> {
+    pub(super) async fn acquire(
+        client: &mut Client,
+        subject: &str,
+    ) -> Result<Self, RequestErrorMessage> {
         let Ok(lease) = with_timeout(client.lease_grant(LEASE_SECONDS, None)).await else {
             return Ok(Self(None));
         };

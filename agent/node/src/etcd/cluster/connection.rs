@@ -28,11 +28,11 @@ const ERR_NO_SPACE: &str = "database space exceeded";
 const NO_SPACE_HINT: &str = "to free space in etcd's full database, run machinectl etcd defrag, then machinectl etcd alarm disarm";
 
 /// The error message of a failed etcd connection or request.
-pub(super) type RequestError = String;
+pub(super) type RequestErrorMessage = String;
 
 impl EtcdClient {
     /// Opens a new connection to the member at `ip`. Error messages start with the address.
-    pub(super) async fn connect(&self, ip: IpAddr) -> Result<Box<Client>, RequestError> {
+    pub(super) async fn connect(&self, ip: IpAddr) -> Result<Box<Client>, RequestErrorMessage> {
         let connected = async {
             let tls = self.tls_config()?;
             let stream = async {
@@ -101,7 +101,7 @@ impl EtcdClient {
         exists("ca.crt") && own.iter().all(|name| exists(name))
     }
 
-    fn tls_config(&self) -> Result<Arc<rustls::ClientConfig>, RequestError> {
+    fn tls_config(&self) -> Result<Arc<rustls::ClientConfig>, RequestErrorMessage> {
         let read = |name: &str| {
             let path = self.pki.join(name);
             std::fs::read_to_string(&path)
@@ -129,7 +129,7 @@ pub(super) async fn with_timeout<T>(
 }
 
 /// Converts an etcd client error to a message, and adds a hint if the database is full.
-pub(super) fn describe_error(error: etcd_client::Error) -> RequestError {
+pub(super) fn describe_error(error: etcd_client::Error) -> RequestErrorMessage {
     match error {
         etcd_client::Error::GRpcStatus(status) if status.message().contains(ERR_NO_SPACE) => {
             format!("{}: {NO_SPACE_HINT}", status.message())
@@ -141,7 +141,7 @@ pub(super) fn describe_error(error: etcd_client::Error) -> RequestError {
 }
 
 /// Converts an etcd client error to a message that starts with the member's address.
-pub(super) fn describe_member_error(ip: IpAddr, error: etcd_client::Error) -> RequestError {
+pub(super) fn describe_member_error(ip: IpAddr, error: etcd_client::Error) -> RequestErrorMessage {
     format!("{ip}: {}", describe_error(error))
 }
 

@@ -8,12 +8,12 @@ use std::time::Duration;
 use etcd_client::{AlarmAction, AlarmType, Client, CompactionOptions, StatusResponse};
 use futures_util::future::join_all;
 use machine_plan::etcd_health::{
-    CLUSTER_ALARM_ID, MemberStatus, NOSPACE_ALARM, ObservedEtcdCluster, ObservedMember,
+    CLUSTER_WIDE_ALARM_MEMBER_ID, MemberStatus, NOSPACE_ALARM, ObservedEtcdCluster, ObservedMember,
 };
 use machine_plan::membership::{EtcdMember, MemberId};
 use machine_plan::observed::Probe;
 
-use super::connection::{RequestError, describe_error, describe_member_error, with_timeout};
+use super::connection::{RequestErrorMessage, describe_error, describe_member_error, with_timeout};
 use super::maintenance_lock::LOCK_KEY;
 use super::{EtcdClient, Voter, member_address};
 
@@ -32,7 +32,10 @@ const ALARM_NAMES: [(AlarmType, &str); 2] = [
 impl EtcdClient {
     /// Collects the members, their status, the alarms and the maintenance lock. Without quorum, it
     /// still returns the members and their status.
-    pub async fn observe(&self, addresses: &BTreeSet<IpAddr>) -> ObservedEtcdCluster {
+    pub async fn observe_members_alarms_and_lock(
+        &self,
+        addresses: &BTreeSet<IpAddr>,
+    ) -> ObservedEtcdCluster {
         let why = match self.connect_to_voter(addresses).await {
             Ok(voter) => {
                 let mut alarms = list_alarms(&mut voter.client.clone()).await;
@@ -109,7 +112,8 @@ impl EtcdClient {
     // connection, whatever address it is listed under.
     async fn member_status(&self, member: &EtcdMember, voter: &Voter) -> Probe<StatusResponse> {
         let request = async {
-            let listed = member_address(member).ok_or("cannot query the etcd member's status: its address is unknown");
+            let listed = member_address(member)
+                .ok_or("cannot query the etcd member's status: its address is unknown");
             let (ip, mut client) = if member.id == voter.id {
                 (voter.ip, voter.client.clone())
             } else {
@@ -131,7 +135,7 @@ impl EtcdClient {
                 None => Ok(status),
             }
         };
-        let status: Result<StatusResponse, RequestError> = request.await;
+        let status: Result<StatusResponse, RequestErrorMessage> = request.await;
         match status {
             Ok(status) if responder_id(&status) == member.id.0 => Probe::Seen(status),
             Ok(_) => Probe::Absent,
@@ -189,7 +193,7 @@ impl EtcdClient {
 
     /// Defragments the member at `ip` as automatic maintenance does. Compacts first if etcd is
     /// `full`, and transfers leadership first if the member is this machine's (`own`).
-    pub async fn reclaim_space(
+    pub async fn prepare_and_defragment(
         &self,
         own: (IpAddr, &str),
         ip: IpAddr,
@@ -207,7 +211,7 @@ impl EtcdClient {
     }
 
     /// Clears the named alarm of one member.
-    pub async fn disarm(
+    pub async fn disarm_alarm(
         &self,
         addresses: &BTreeSet<IpAddr>,
         id: MemberId,
@@ -244,10 +248,15 @@ fn contains_alarm(errors: &[String]) -> bool {
 type Alarms = Vec<(MemberId, String)>;
 
 /// Splits alarms into those of current members and those of removed members.
-pub(super) fn partition_alarms(members: &[ObservedMember], alarms: Alarms) -> (Alarms, Alarms) {
+pub(super) fn split_current_and_stale_alarms(
+    members: &[ObservedMember],
+    alarms: Alarms,
+) -> (Alarms, Alarms) {
     let listed =
         |(id, _): &(MemberId, String)| members.iter().any(|observed| observed.member.id == *id);
-    let alarms = alarms.into_iter().filter(|(id, _)| *id != CLUSTER_ALARM_ID);
+    let alarms = alarms
+        .into_iter()
+        .filter(|(id, _)| *id != CLUSTER_WIDE_ALARM_MEMBER_ID);
     alarms.partition(listed)
 }
 

@@ -20,13 +20,16 @@ impl EtcdClient {
     /// Tries to replace the observed lock, `expected`, with `maintenance_lock`. Losing to another
     /// machine is not an error: the next reconcile pass sees the new holder. Failing to renew this
     /// machine's own lock is an error.
-    pub async fn acquire_lock(
+    pub async fn try_acquire_or_renew_lock(
         &self,
         addresses: &BTreeSet<IpAddr>,
         maintenance_lock: &MaintenanceLock,
         expected: Option<&ObservedLock>,
     ) -> Result<(), NodeError> {
-        match self.try_lock(addresses, maintenance_lock, expected).await {
+        match self
+            .compare_and_swap_lock(addresses, maintenance_lock, expected)
+            .await
+        {
             Ok(false) if is_lock_renewal(maintenance_lock, expected) => Err(acquire_error(
                 "this machine no longer holds the lock, so it cannot renew it".to_owned(),
             )),
@@ -36,7 +39,7 @@ impl EtcdClient {
 
     /// Writes the lock if it is unchanged since `expected` was observed. Returns whether this
     /// machine now holds it.
-    pub async fn try_lock(
+    pub async fn compare_and_swap_lock(
         &self,
         addresses: &BTreeSet<IpAddr>,
         maintenance_lock: &MaintenanceLock,
@@ -102,7 +105,9 @@ pub(super) fn parse_lock(stored: &[KeyValue]) -> Probe<ObservedLock> {
             maintenance_lock,
             revision: stored.mod_revision(),
         }),
-        Err(why) => Probe::Unreadable(format!("cannot parse the maintenance lock in etcd key {LOCK_KEY}: {why}")),
+        Err(why) => Probe::Unreadable(format!(
+            "cannot parse the maintenance lock in etcd key {LOCK_KEY}: {why}"
+        )),
     }
 }
 

@@ -1,10 +1,10 @@
 //! Chooses which etcd members a machine queries for the state of its cluster.
 
-use machine_plan::membership::Membership;
+use machine_plan::membership::EtcdMembershipRecord;
 
 /// The etcd members that this machine queries for the state of the cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum EtcdPeers {
+pub enum MembersToQuery {
     /// The local member, because it is a voter or it bootstrapped the cluster.
     Own,
     /// No member, because this machine is bootstrapping. The endpoint was checked before the
@@ -14,10 +14,14 @@ pub enum EtcdPeers {
     Others,
 }
 
-impl EtcdPeers {
+impl MembersToQuery {
     /// Chooses the members to query. `has_data` means that etcd has data on this machine;
     /// `bootstrapping` means that a bootstrap operation is still open.
-    pub fn choose(has_data: bool, bootstrapping: bool, joined: Option<&Membership>) -> Self {
+    pub fn choose(
+        has_data: bool,
+        bootstrapping: bool,
+        joined: Option<&EtcdMembershipRecord>,
+    ) -> Self {
         match joined {
             None if has_data => Self::Own,
             None if bootstrapping => Self::Nobody,

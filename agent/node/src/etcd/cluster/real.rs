@@ -108,7 +108,7 @@ async fn concurrent_joins_both_return_and_add_exactly_one_learner() {
         let url = machine.desired().etcd.peer_url;
         machine
             .cluster
-            .join(&at, machine.name.as_str(), url.as_str(), &machine.ledger)
+            .join_as_learner(&at, machine.name.as_str(), url.as_str(), &machine.ledger)
             .await
     };
     // etcd drops one of two concurrent membership changes and never answers that request.
@@ -121,7 +121,7 @@ async fn concurrent_joins_both_return_and_add_exactly_one_learner() {
     let joined = |index: &usize| {
         machines.machines[*index]
             .ledger
-            .membership()
+            .etcd_membership()
             .unwrap()
             .is_some()
     };
@@ -188,7 +188,7 @@ async fn check_snapshot_is_complete(machines: &Machines) {
         1,
         "{members:?}"
     );
-    let mut parts = machine.cluster.snapshot(&at, None).await.unwrap();
+    let mut parts = machine.cluster.stream_snapshot(&at, None).await.unwrap();
     let mut bytes = Vec::new();
     let mut left = u64::MAX;
     while let Some(part) = parts.next().await {
@@ -199,7 +199,7 @@ async fn check_snapshot_is_complete(machines: &Machines) {
     assert_eq!(left, 0);
     // etcdutl rejects a snapshot whose trailing digest is wrong.
     let file = machine.scratch.path().join("snapshot.db");
-    crate::durable::replace(&file, &bytes, 0o600).unwrap();
+    crate::durable::write_atomically(&file, &bytes, 0o600).unwrap();
     let restored = Command::new(etcd_tool("etcdutl"))
         .args(["snapshot", "restore"])
         .arg(&file)

@@ -7,14 +7,14 @@ use hyper_util::rt::TokioIo;
 use tokio::net::UnixStream;
 use tonic::transport::Endpoint;
 
-use super::connection::{RequestError, describe_error, with_timeout};
+use super::connection::{RequestErrorMessage, describe_error, with_timeout};
 
 /// Returns the number of keys at `revision`, and whether `key` is among them.
-pub async fn count_keys(
+pub async fn count_keys_and_check_key(
     socket: &Path,
     revision: i64,
     key: &str,
-) -> Result<(i64, bool), RequestError> {
+) -> Result<(i64, bool), RequestErrorMessage> {
     let socket = socket.to_owned();
     let connector = tower::service_fn(move |_: http::Uri| {
         let socket = socket.clone();

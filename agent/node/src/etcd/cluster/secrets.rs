@@ -10,11 +10,11 @@ use data_encoding::BASE64;
 use etcd_client::{Client, GetOptions};
 use futures_util::{StreamExt, TryStreamExt};
 use machine_config::{EncryptionKeys, MachineConfig};
-use machine_plan::render::ENCRYPTED_SECRET_PREFIX;
+use machine_plan::render::ENCRYPTED_ETCD_VALUE_PREFIX;
 use machine_plan::snapshot::EncryptedValue;
 
 use super::EtcdClient;
-use super::connection::{RequestError, describe_error, with_timeout};
+use super::connection::{RequestErrorMessage, describe_error, with_timeout};
 
 /// The prefix that the API server writes before the key name in an encrypted value.
 const SECRETBOX_PREFIX: &[u8] = b"k8s:enc:secretbox:v1:";
@@ -51,9 +51,9 @@ impl EtcdClient {
         keys: &EncryptionKeys,
         addresses: &BTreeSet<IpAddr>,
         prefix: &str,
-    ) -> Result<Vec<String>, RequestError> {
+    ) -> Result<Vec<String>, RequestErrorMessage> {
         let keys: Vec<_> = keys
-            .all()
+            .all_decryption_keys()
             .filter_map(|key| cipher_for_key(key.expose()))
             .collect();
         let all = async {
@@ -70,7 +70,7 @@ impl EtcdClient {
                         .kvs()
                         .first()
                         .is_some_and(|kv| !can_decrypt(kv.value(), keys));
-                    Ok::<_, RequestError>(unreadable.then_some(name))
+                    Ok::<_, RequestErrorMessage>(unreadable.then_some(name))
                 }
             });
             let read = futures_util::stream::iter(read).buffered(CONCURRENT_READS);
@@ -101,17 +101,19 @@ pub fn filter_undecryptable<'a>(
     keys: &EncryptionKeys,
 ) -> Vec<&'a EncryptedValue> {
     let keys: Vec<_> = keys
-        .all()
+        .all_decryption_keys()
         .filter_map(|key| cipher_for_key(key.expose()))
         .collect();
     let read = |secret: &&EncryptedValue| {
-        secret.value.starts_with(ENCRYPTED_SECRET_PREFIX.as_bytes())
+        secret
+            .value
+            .starts_with(ENCRYPTED_ETCD_VALUE_PREFIX.as_bytes())
             && can_decrypt(&secret.value, &keys)
     };
     data.iter().filter(|secret| !read(secret)).collect()
 }
 
-async fn list_keys(client: &mut Client, prefix: &str) -> Result<Vec<Vec<u8>>, RequestError> {
+async fn list_keys(client: &mut Client, prefix: &str) -> Result<Vec<Vec<u8>>, RequestErrorMessage> {
     let mut names: Vec<Vec<u8>> = Vec::new();
     // The range ends just after the prefix: `0` is the byte after `/`.
     let end = format!("{}0", prefix.trim_end_matches('/'));

@@ -14,7 +14,7 @@ use super::{EtcdClient, member_address};
 impl EtcdClient {
     /// Streams a snapshot from a voter. Each item is a chunk of the file and the number of bytes
     /// that remain.
-    pub async fn snapshot(
+    pub async fn stream_snapshot(
         &self,
         addresses: &BTreeSet<IpAddr>,
         own_url: Option<&str>,
@@ -22,7 +22,9 @@ impl EtcdClient {
         let members = match self.members(addresses).await {
             Probe::Seen(members) => members,
             Probe::Unreadable(why) => return Err(format!("no etcd member responds: {why}")),
-            Probe::Absent => return Err("no etcd member is known to take the snapshot from".to_owned()),
+            Probe::Absent => {
+                return Err("no etcd member is known to take the snapshot from".to_owned());
+            }
         };
         let chosen = choose_snapshot_source(&members, own_url);
         let ip = chosen

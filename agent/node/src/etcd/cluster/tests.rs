@@ -9,11 +9,11 @@ async fn etcd_join_is_refused_while_the_ledger_is_unwritable() {
     let folder = scratch.path().join("ledger");
     let (cluster, no_endpoints) = (EtcdClient::new(scratch.path()), BTreeSet::new());
     let join = async || {
-        let done = cluster.join(&no_endpoints, "cp2", "https://b:2380", &ledger);
+        let done = cluster.join_as_learner(&no_endpoints, "cp2", "https://b:2380", &ledger);
         done.await.unwrap_err().to_string()
     };
     std::fs::remove_dir_all(&folder).unwrap();
-    assert!(ledger.store_control_planes(&[]).is_err());
+    assert!(ledger.store_control_plane_addresses(&[]).is_err());
     let why = join().await;
     assert!(
         why.contains("membership cannot be stored, because the ledger is not writable"),

@@ -60,7 +60,7 @@ mod real {
             let [_, _, high, low] = std::process::id().to_be_bytes();
             let address = IpAddr::from(Ipv4Addr::new(127, 86, high, low));
             let (_, [node, _]) = cluster::documents(&format!("{address}:6443"));
-            let read = |text: &str| machine_config::read(text.as_bytes()).unwrap();
+            let read = |text: &str| machine_config::parse_and_validate(text.as_bytes()).unwrap();
             let text = node.to_yaml_stream().expose().to_owned();
             let unit = "cluster:\n  etcd: { runAs: unit }\n";
             let unit = text.replacen("cluster:\n", unit, 1);
@@ -122,7 +122,7 @@ mod real {
         }
 
         fn data(&self) -> EtcdDataDir {
-            EtcdDataDir::at(self.relocate("/var/lib/etcd"))
+            EtcdDataDir::at_path(self.relocate("/var/lib/etcd"))
         }
 
         async fn unit(&self) -> ObservedUnit {
@@ -142,7 +142,7 @@ mod real {
             // report the desired file's digest.
             let desired_files = desired.etcd.start.iter().chain(&desired.etcd.begun);
             let path = desired.etcd.start.as_ref().unwrap().path.clone();
-            let there = files::observe_file(&self.relocate(&path));
+            let there = files::probe_digest_and_mode(&self.relocate(&path));
             let seen = desired_files
                 .filter(|file| {
                     there
@@ -172,8 +172,12 @@ mod real {
             };
             for action in &actions {
                 match action {
-                    Action::WriteFile { file } => files::write(&self.file(file)).unwrap(),
-                    Action::RemoveFile { path } => files::remove(&self.relocate(path)).unwrap(),
+                    Action::WriteFile { file } => {
+                        files::write_atomically(&self.file(file)).unwrap()
+                    }
+                    Action::RemoveFile { path } => {
+                        files::remove_if_present(&self.relocate(path)).unwrap()
+                    }
                     Action::RestartUnit { unit, inputs } => {
                         self.bench.systemd.restart(unit).await.unwrap();
                         self.inputs = Some(inputs.clone());

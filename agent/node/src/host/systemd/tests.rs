@@ -65,7 +65,7 @@ mod queue {
                 ("later.service", Behaviour::Needs("stuck.service")),
             ]);
             let systemd = &bench.systemd;
-            assert!(systemd.has_finished("later.service").await);
+            assert!(systemd.has_oneshot_finished("later.service").await);
             systemd
                 .start_without_waiting("later.service")
                 .await
@@ -73,10 +73,10 @@ mod queue {
             let later = systemd.unit_state("later.service").await;
             assert_eq!(later.seen().unwrap().active_state, "inactive");
             for unit in ["later.service", "stuck.service"] {
-                assert!(!systemd.has_finished(unit).await, "{unit}");
+                assert!(!systemd.has_oneshot_finished(unit).await, "{unit}");
             }
             systemd.stop("stuck.service").await.unwrap();
-            assert!(systemd.has_finished("stuck.service").await);
+            assert!(systemd.has_oneshot_finished("stuck.service").await);
         }
 
         #[tokio::test]
@@ -92,7 +92,7 @@ mod queue {
             );
             let systemd = &bench.systemd;
             let restart_kubelet = async {
-                while systemd.has_finished("down.target").await {
+                while systemd.has_oneshot_finished("down.target").await {
                     tokio::task::yield_now().await;
                 }
                 systemd.start("kubelet.service").await

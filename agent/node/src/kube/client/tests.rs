@@ -25,7 +25,7 @@ async fn sequential_requests_reuse_one_connection() {
         assert_eq!(response["path"], path);
     }
     assert_eq!(api.connections(), 1);
-    let at_once = (0..10).map(|_| client.check("/readyz"));
+    let at_once = (0..10).map(|_| client.check_get_succeeds("/readyz"));
     let all = futures_util::future::join_all(at_once).await;
     assert!(all.iter().all(Result::is_ok), "{all:?}");
     let idle = client.0.idle.lock().unwrap().len();
@@ -37,10 +37,10 @@ async fn client_reconnects_when_an_idle_connection_was_closed() {
     let api = ApiServer::start_with(|_| (200, stream::iter([Bytes::from("{}")]).boxed()));
     let api = api.await;
     let client = api.client();
-    client.check("/").await.unwrap();
+    client.check_get_succeeds("/").await.unwrap();
     api.hang_up();
     // The request must succeed whether or not the client has noticed the close yet.
-    client.check("/").await.unwrap();
+    client.check_get_succeeds("/").await.unwrap();
     assert_eq!(api.connections(), 2);
 }
 
@@ -59,18 +59,18 @@ async fn errors_distinguish_api_rejection_tls_failure_and_refused_connection() {
         "{why:?}"
     );
     assert_eq!(why.to_string(), "nodes \"a/b\" not found");
-    let why = client.check("/readyz").await.unwrap_err();
+    let why = client.check_get_succeeds("/readyz").await.unwrap_err();
     assert_eq!(why.to_string(), "\"[-]etcd failed\"");
     assert!(!why.is_connection_refused());
 
     let anonymous = api.client_with(None);
-    let why = anonymous.check("/readyz").await.unwrap_err();
+    let why = anonymous.check_get_succeeds("/readyz").await.unwrap_err();
     assert!(!matches!(why, KubeError::Refused { .. }), "{why:?}");
 
     api.stop();
     let gone = async {
         loop {
-            match api.client().check("/readyz").await {
+            match api.client().check_get_succeeds("/readyz").await {
                 Err(why) if why.is_connection_refused() => break,
                 _ => tokio::time::sleep(Duration::from_millis(20)).await,
             }

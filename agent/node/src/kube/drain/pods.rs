@@ -83,7 +83,7 @@ struct Status {
 }
 
 impl DrainPod {
-    pub(super) fn facts(&self) -> NodePod {
+    pub(super) fn to_planner_pod(&self) -> NodePod {
         let Self { metadata, spec, .. } = self;
         let controller = metadata
             .owner_references
@@ -116,7 +116,7 @@ impl DrainPod {
     }
 
     /// Returns the API paths of the pod's PersistentVolumeClaims.
-    pub(super) fn claim_paths(&self) -> Vec<String> {
+    pub(super) fn pvc_api_paths(&self) -> Vec<String> {
         let claim_name =
             |volume: &Volume| match (&volume.persistent_volume_claim, &volume.ephemeral) {
                 (Some(claim), _) => Some(claim.claim_name.clone()),
@@ -144,7 +144,10 @@ impl Toleration {
     }
 }
 
-pub(super) async fn list(client: &KubeClient, node: &str) -> Result<Vec<DrainPod>, KubeError> {
+pub(super) async fn list_on_node(
+    client: &KubeClient,
+    node: &str,
+) -> Result<Vec<DrainPod>, KubeError> {
     let selector = percent_encode(&format!("spec.nodeName={node}"));
     let path = format!("/api/v1/pods?fieldSelector={selector}");
     Ok(client.get::<ObjectList<DrainPod>>(&path).await?.items())

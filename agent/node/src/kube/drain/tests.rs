@@ -48,7 +48,7 @@ fn merge(into: &mut Value, change: Value) {
 fn facts(change: Value) -> rules::NodePod {
     serde_json::from_value::<pods::DrainPod>(pod(change))
         .unwrap()
-        .facts()
+        .to_planner_pod()
 }
 
 #[test]

@@ -8,7 +8,7 @@ use super::pods::DrainPod;
 use crate::kube::{KubeClient, KubeError, node_path, percent_encode};
 
 /// Returns the volumes that are attached to the node or in use there, except the CSI volumes of `remaining` pods.
-pub(super) async fn unused(
+pub(super) async fn list_awaiting_detach(
     client: &KubeClient,
     node: &str,
     remaining: &[DrainPod],
@@ -21,7 +21,7 @@ pub(super) async fn unused(
         .filter_map(Value::as_str);
     let mut volumes: BTreeSet<_> = names.map(str::to_owned).collect();
     let running = remaining.iter().filter(|pod| !pod.is_finished());
-    for claim in running.flat_map(DrainPod::claim_paths) {
+    for claim in running.flat_map(DrainPod::pvc_api_paths) {
         if volumes.is_empty() {
             break;
         }

@@ -31,9 +31,9 @@ async fn does_not_wait_for_pods_to_stop_if_kubelet_is_not_running() {
 async fn detects_whether_a_local_port_is_open() {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let port = listener.local_addr().unwrap().port();
-    assert!(is_listening(port).await);
+    assert!(is_localhost_port_open(port).await);
     drop(listener);
-    assert!(!is_listening(port).await);
+    assert!(!is_localhost_port_open(port).await);
 }
 
 #[tokio::test]

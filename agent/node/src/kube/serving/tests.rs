@@ -76,17 +76,27 @@ fn csr_is_parsed_or_reported_unreadable_with_a_reason() {
 
 #[test]
 fn reported_csr_problem_is_remembered_while_the_user_has_a_pending_csr() {
-    let reported = ReportedRemarks::default();
+    let reported = ReportedCsrDeclineReasons::default();
     let one = KubeletServingCsr {
         username: "alice".to_owned(),
         ..KubeletServingCsr::default()
     };
-    reported.record("alice", "why");
-    reported.record("bob", "why");
-    assert_eq!(reported.prune_and_list(&Probe::Absent).len(), 2);
-    let left = reported.prune_and_list(&Probe::Seen([one].into()));
+    reported.record_reported_reason("alice", "why");
+    reported.record_reported_reason("bob", "why");
+    assert_eq!(
+        reported
+            .prune_and_list_reported_reasons(&Probe::Absent)
+            .len(),
+        2
+    );
+    let left = reported.prune_and_list_reported_reasons(&Probe::Seen([one].into()));
     assert_eq!(left.keys().collect::<Vec<_>>(), ["alice"]);
-    assert_eq!(reported.prune_and_list(&Probe::Seen([].into())).len(), 0);
+    assert_eq!(
+        reported
+            .prune_and_list_reported_reasons(&Probe::Seen([].into()))
+            .len(),
+        0
+    );
 }
 
 #[tokio::test]

@@ -15,7 +15,7 @@ use std::time::Duration;
 use data_encoding::BASE64;
 use machine_config::generate;
 use machine_plan::observed::Probe;
-use machine_plan::render::{BOOTSTRAP_KUBECONFIG, NodePatch};
+use machine_plan::render::{BOOTSTRAP_KUBECONFIG_PATH, NodePatch};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
@@ -37,7 +37,7 @@ fn resource_versions(cluster: &ControlPlane) -> BTreeMap<String, String> {
     let version = |object: &Value| {
         let version = object["metadata"]["resourceVersion"].as_str().unwrap();
         (
-            machine_plan::action::object_name(object),
+            machine_plan::action::format_kind_and_name(object),
             version.to_owned(),
         )
     };
@@ -56,7 +56,7 @@ async fn applying_cluster_objects_is_idempotent_and_reverts_edits() {
     assert!(objects.len() > 10, "{}", objects.len());
     cluster
         .kube
-        .apply(
+        .server_side_apply_objects(
             &cluster.access,
             objects,
             &cluster.desired.objects.cluster_owned,
@@ -68,7 +68,7 @@ async fn applying_cluster_objects_is_idempotent_and_reverts_edits() {
     assert_eq!(first.len(), objects.len());
     cluster
         .kube
-        .apply(
+        .server_side_apply_objects(
             &cluster.access,
             objects,
             &cluster.desired.objects.cluster_owned,
@@ -92,7 +92,7 @@ async fn applying_cluster_objects_is_idempotent_and_reverts_edits() {
     stdout_of(cluster.kubectl(&change, ""));
     cluster
         .kube
-        .apply(
+        .server_side_apply_objects(
             &cluster.access,
             objects,
             &cluster.desired.objects.cluster_owned,
@@ -135,7 +135,7 @@ async fn api_server_works_with_an_external_etcd() {
     let objects = &cluster.desired.objects.wanted;
     cluster
         .kube
-        .apply(
+        .server_side_apply_objects(
             &cluster.access,
             objects,
             &cluster.desired.objects.cluster_owned,
@@ -285,7 +285,7 @@ async fn hung_or_stopped_api_server_yields_errors_instead_of_blocking() {
     cluster.api_server.signal(Signal::STOP);
     let (kube, access) = (super::super::KubeApi::default(), cluster.access.clone());
     let probes = async {
-        let ready = crate::probe::with_probe_timeout(kube.probe_readiness(&access));
+        let ready = crate::probe::with_probe_timeout(kube.probe_api_server_readiness(&access));
         let node = crate::probe::with_probe_timeout(kube.observe_node(&access, NODE));
         futures_util::join!(ready, node)
     };
@@ -295,18 +295,21 @@ async fn hung_or_stopped_api_server_yields_errors_instead_of_blocking() {
     }
     cluster.api_server.signal(Signal::CONT);
     let back = async {
-        while kube.probe_readiness(&access).await != Probe::Seen(()) {
+        while kube.probe_api_server_readiness(&access).await != Probe::Seen(()) {
             tokio::time::sleep(Duration::from_millis(200)).await;
         }
     };
     within(Duration::from_secs(60), "ready again", back).await;
 
     cluster.api_server.kill();
-    assert_eq!(kube.probe_readiness(&access).await, Probe::Absent);
+    assert_eq!(
+        kube.probe_api_server_readiness(&access).await,
+        Probe::Absent
+    );
     let node = kube.observe_node(&access, NODE).await;
     assert!(matches!(&node, Probe::Unreadable(_)), "{node:?}");
     let why = kube
-        .apply(
+        .server_side_apply_objects(
             &access,
             &cluster.desired.objects.wanted,
             &cluster.desired.objects.cluster_owned,
@@ -335,7 +338,7 @@ async fn applied_objects_grant_the_permissions_that_nodes_need_to_join() {
     let objects = &cluster.desired.objects.wanted;
     cluster
         .kube
-        .apply(
+        .server_side_apply_objects(
             &cluster.access,
             objects,
             &cluster.desired.objects.cluster_owned,
@@ -439,10 +442,10 @@ async fn check_anonymous_cluster_info(cluster: &ControlPlane) {
 
 /// Sends a worker's first request with the bootstrap kubeconfig that the agent writes.
 fn check_bootstrap_token(cluster: &ControlPlane) {
-    let ours = |file: &&machine_plan::files::RenderedFile| file.path == BOOTSTRAP_KUBECONFIG;
+    let ours = |file: &&machine_plan::files::RenderedFile| file.path == BOOTSTRAP_KUBECONFIG_PATH;
     let file = cluster.worker.authorities.iter().find(ours).unwrap();
     cluster.write(file);
-    let config = cluster.path(BOOTSTRAP_KUBECONFIG);
+    let config = cluster.path(BOOTSTRAP_KUBECONFIG_PATH);
     let request = json!({
         "apiVersion": "certificates.k8s.io/v1", "kind": "CertificateSigningRequest",
         "metadata": { "name": "w1" },
@@ -476,8 +479,8 @@ async fn existing_cluster_is_detected_only_if_it_responds_and_has_the_same_ca() 
     let mut cluster = ControlPlane::start().await;
     let config = cluster.bundle.config.clone();
     let ours = cluster.bundle.secrets.clone().unwrap();
-    let foreign = generate::new_secrets(std::time::SystemTime::now()).unwrap();
-    let foreign = machine_config::read_secrets(foreign.expose().as_bytes()).unwrap();
+    let foreign = generate::generate_secrets_yaml(std::time::SystemTime::now()).unwrap();
+    let foreign = machine_config::parse_secrets_file(foreign.expose().as_bytes()).unwrap();
     assert!(endpoint::is_cluster_reachable(&config, &ours).await);
     assert!(!endpoint::is_cluster_reachable(&config, &foreign).await);
     cluster.api_server.signal(Signal::STOP);

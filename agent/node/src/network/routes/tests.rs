@@ -10,7 +10,7 @@ fn route(to: &str, via: &str) -> PodRoute {
 }
 
 async fn observed_routes() -> Vec<PodRoute> {
-    let Probe::Seen(mut routes) = observe_routes().await else {
+    let Probe::Seen(mut routes) = observe_pod_routes().await else {
         panic!("the routes cannot be read")
     };
     routes.sort();
@@ -24,7 +24,7 @@ fn in_network_namespace<F: Future<Output = ()>>(test: impl FnOnce() -> F + Send 
         let mut runtime = tokio::runtime::Builder::new_current_thread();
         let runtime = runtime.enable_all().build().unwrap();
         runtime.block_on(async {
-            let handle = connect().unwrap();
+            let handle = connect_netlink().unwrap();
             let pair = rtnetlink::LinkVeth::new("here", "there").up().build();
             handle.link().add(pair).execute().await.unwrap();
             let mut link = handle.link().get().match_name("here".to_owned()).execute();
@@ -47,17 +47,19 @@ fn adding_changing_and_removing_routes_is_idempotent() {
             route("fd44:0:0:2::/64", "fd09::3"),
         );
         for _ in 0..2 {
-            update_routes(&[w1.clone(), w2.clone()], &[]).await.unwrap();
+            update_pod_routes(&[w1.clone(), w2.clone()], &[])
+                .await
+                .unwrap();
             assert_eq!(observed_routes().await, [w1.clone(), w2.clone()]);
         }
         let moved = [
             route("10.244.1.0/24", "10.9.0.4"),
             route("fd44:0:0:2::/64", "fd09::4"),
         ];
-        update_routes(&moved, &[]).await.unwrap();
+        update_pod_routes(&moved, &[]).await.unwrap();
         assert_eq!(observed_routes().await, moved);
         for _ in 0..2 {
-            update_routes(&[], &moved).await.unwrap();
+            update_pod_routes(&[], &moved).await.unwrap();
             assert_eq!(observed_routes().await, []);
         }
     });
@@ -66,7 +68,7 @@ fn adding_changing_and_removing_routes_is_idempotent() {
 #[test]
 fn routes_added_by_other_programs_are_ignored() {
     in_network_namespace(|| async {
-        let handle = connect().unwrap();
+        let handle = connect_netlink().unwrap();
         let mut foreign = route_message(&route("10.244.7.0/24", "10.9.0.2")).unwrap();
         foreign.header.protocol = RouteProtocol::Static;
         handle.route().add(foreign).execute().await.unwrap();
@@ -81,7 +83,7 @@ fn rejected_route_is_reported_and_does_not_block_other_routes() {
             route("10.244.1.0/24", "192.0.2.1"),
             route("10.244.2.0/24", "10.9.0.2"),
         );
-        let refused = update_routes(&[far, near.clone()], &[])
+        let refused = update_pod_routes(&[far, near.clone()], &[])
             .await
             .unwrap_err()
             .to_string();

@@ -1,7 +1,7 @@
 //! Observes etcd for a reconcile pass.
 
 use machine_plan::backup::ObservedBackups;
-use machine_plan::observed::{ObservedEtcd, Probe, SlowWrites};
+use machine_plan::observed::{ObservedEtcd, Probe, SlowWalSyncStats};
 
 use super::ObserveContext;
 use crate::etcd::cluster::MembersReport;
@@ -14,16 +14,16 @@ pub(super) struct EtcdResponses {
     health: Probe<()>,
     report: MembersReport,
     existing_cluster: Option<String>,
-    slow_writes: Option<SlowWrites>,
+    slow_writes: Option<SlowWalSyncStats>,
     external_etcd: Probe<()>,
 }
 
-pub(super) async fn query(context: &ObserveContext<'_>) -> EtcdResponses {
+pub(super) async fn query_etcd_state(context: &ObserveContext<'_>) -> EtcdResponses {
     let (node, entry, desired) = (context.node, context.entry, context.desired);
     let address = context.facts.node_ip;
     let members = async {
         let health = etcd::local_member_health(desired, address).await;
-        let report = node.query_etcd(entry, desired, address, &health);
+        let report = node.query_etcd_members_and_lock(entry, desired, address, &health);
         let report = tokio::time::timeout(PROBE_TIMEOUT, Box::pin(report)).await;
         let report =
             report.unwrap_or_else(|_| MembersReport::unreachable(&probe_timeout_message()));
@@ -39,7 +39,7 @@ pub(super) async fn query(context: &ObserveContext<'_>) -> EtcdResponses {
     };
     let writes = async {
         if desired.etcd.start.is_some() {
-            node.etcd_history.writes.observe().await
+            node.etcd_history.writes.detect_slow_fsyncs().await
         } else {
             None
         }
@@ -47,7 +47,7 @@ pub(super) async fn query(context: &ObserveContext<'_>) -> EtcdResponses {
     let not_bootstrapped = context.is_searching_for_cluster() || context.bootstrap_requested;
     let machines = probe_if(
         not_bootstrapped,
-        etcd::probe_any_member(&desired.etcd.machines),
+        etcd::probe_any_member_tcp_port(&desired.etcd.machines),
     );
     let ((health, report), existing_cluster, slow_writes, external_etcd) =
         futures_util::join!(members, search, writes, machines);
@@ -78,7 +78,7 @@ impl EtcdResponses {
         ObservedEtcd {
             // Check for data after listing the members. Otherwise a member that started in between
             // would be listed by name but appear to have lost its data.
-            data: files::has_etcd_member(),
+            data: files::probe_local_etcd_data(),
             health: self.health,
             listens: self.external_etcd,
             membership: probe_membership(&node.ledger),
@@ -87,7 +87,7 @@ impl EtcdResponses {
             alarms_left: report.stale_alarms,
             alarms: report.alarms,
             told: report.statuses,
-            defragmented: history.defragmented.recent_members(),
+            defragmented: history.defragmented.recently_defragmented(),
             leads_though_slow: history.slow_disk.should_wait(self.slow_writes.is_some()),
             slow_writes: self.slow_writes,
             begun_elsewhere: self.existing_cluster,

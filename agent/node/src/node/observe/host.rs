@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use machine_plan::desired::{CNI_FILE, MANAGED_PATHS};
+use machine_plan::desired::{BRIDGE_CNI_CONFIG_FILE, MANAGED_PATH_PATTERNS};
 use machine_plan::observed::{ObservedHost, ObservedUnit, PodRoute, Probe};
 
 use super::ObserveContext;
@@ -20,23 +20,23 @@ pub(super) struct HostResponses {
     routes: Probe<Vec<PodRoute>>,
 }
 
-pub(super) async fn query(context: &ObserveContext<'_>) -> HostResponses {
+pub(super) async fn query_units_and_routes(context: &ObserveContext<'_>) -> HostResponses {
     let (units, routes) = futures_util::join!(
         query_units(context),
-        with_probe_timeout(routes::observe_routes())
+        with_probe_timeout(routes::observe_pod_routes())
     );
     HostResponses { units, routes }
 }
 
 async fn query_units(context: &ObserveContext<'_>) -> BTreeMap<String, Probe<ObservedUnit>> {
-    let names: Vec<&str> = context.desired.unit_names().collect();
+    let names: Vec<&str> = context.desired.observed_unit_names().collect();
     let listed =
         tokio::time::timeout(PROBE_TIMEOUT, context.node.systemd.unit_states(&names)).await;
     let listed =
         listed.unwrap_or_else(|_| vec![Probe::Unreadable(probe_timeout_message()); names.len()]);
     let with_inputs = |(name, mut observed): (&str, Probe<ObservedUnit>)| {
         if let Probe::Seen(unit) = &mut observed {
-            unit.inputs = files::read_note(&unit_note_path(name));
+            unit.inputs = files::read_per_boot_note(&unit_note_path(name));
         }
         (name.to_owned(), observed)
     };
@@ -50,15 +50,15 @@ impl HostResponses {
         holds_virtual_ip: bool,
     ) -> ObservedHost {
         let bundle = &context.entry.bundle;
-        volumes::invalidate_unit_if_volume_lost(&mut self.units, bundle.config.volumes());
+        volumes::invalidate_unit_if_volume_lost(&mut self.units, bundle.config.data_volumes());
         let desired_paths = context.desired.files().map(|f| f.path.clone());
-        let managed = MANAGED_PATHS
+        let managed = MANAGED_PATH_PATTERNS
             .iter()
             .flat_map(|pattern| files::expand_pattern(pattern));
-        let managed = managed.filter(|path| !files::belongs_to_addon(path));
+        let managed = managed.filter(|path| !files::is_foreign_hosts_toml(path));
         let paths: BTreeSet<String> = desired_paths.chain(managed).collect();
         let file = |path: String| {
-            let observed = files::observe_file(&path);
+            let observed = files::probe_digest_and_mode(&path);
             (path, observed)
         };
         ObservedHost {
@@ -73,7 +73,7 @@ impl HostResponses {
             addresses: context.facts.addresses.clone(),
             holds_virtual_ip,
             files: paths.into_iter().map(file).collect(),
-            pod_network: files::read_shared_file(CNI_FILE),
+            pod_network: files::read_file_shared_with_addons(BRIDGE_CNI_CONFIG_FILE),
             leaves: certs::observe_leaves(&context.desired.leaves, bundle, &context.node.leaves),
             units: self.units,
             routes: self.routes,

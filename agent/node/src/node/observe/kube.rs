@@ -32,13 +32,14 @@ pub(super) struct KubeResponses {
     serving_reported: BTreeMap<String, BTreeSet<String>>,
 }
 
-pub(super) async fn query(context: &ObserveContext<'_>) -> KubeResponses {
+pub(super) async fn query_api_servers(context: &ObserveContext<'_>) -> KubeResponses {
     let (machine, entry) = (context.node, context.entry);
     let (role, name) = (context.desired.role, &context.desired.hostname);
     let folder = Path::new(kubelet::KUBELET_PKI_DIR);
-    let certificate = machine
-        .certificate_requests
-        .observe(folder, name, SystemTime::now());
+    let certificate =
+        machine
+            .certificate_requests
+            .probe_client_certificate(folder, name, SystemTime::now());
     let (serving, serving_reported) = machine.kube.pending_serving_csrs();
     let (api_server, endpoint, minors, node, peers) = futures_util::join!(
         probe_if(
@@ -48,8 +49,14 @@ pub(super) async fn query(context: &ObserveContext<'_>) -> KubeResponses {
         probe_endpoint(context, &certificate),
         Box::pin(query_minors(context)),
         // A machine without a Node has no API server to query about Nodes.
-        probe_if(role.is_kubernetes_node(), machine.own_node(entry, name)),
-        probe_if(role.is_kubernetes_node(), machine.other_nodes(entry, name)),
+        probe_if(
+            role.is_kubernetes_node(),
+            machine.fetch_own_node(entry, name)
+        ),
+        probe_if(
+            role.is_kubernetes_node(),
+            machine.fetch_other_nodes(entry, name)
+        ),
     );
     KubeResponses {
         certificate,
@@ -87,7 +94,7 @@ async fn probe_endpoint(context: &ObserveContext<'_>, certificate: &Probe<()>) -
 /// queried only just before starting a component that must be compatible with it, and the second
 /// only while the local server is trying a new version.
 async fn query_minors(context: &ObserveContext<'_>) -> (Option<u16>, Option<u16>) {
-    let (desired, pins) = (context.desired, context.node.ledger.pins());
+    let (desired, pins) = (context.desired, context.node.ledger.pinned_versions());
     let is_about_to_start = match &desired.api_server {
         Some(manifest) => {
             !pins.is_kubernetes_pinned()
@@ -96,14 +103,18 @@ async fn query_minors(context: &ObserveContext<'_>) -> (Option<u16>, Option<u16>
         }
         None => !unit_note_path(kubelet::KUBELET_UNIT).exists(),
     };
-    let cluster =
-        if is_about_to_start && desired.minor_version(VersionedComponent::Kubelet).is_some() {
-            context.node.cluster_minor(context.entry).await
-        } else {
-            // If the image lacks the data's version, this keeps an older API server from starting.
-            pins.kubernetes_of_data
-                .filter(|minor| Some(*minor) > desired.minor_version(VersionedComponent::ApiServer))
-        };
+    let cluster = if is_about_to_start
+        && desired
+            .component_minor_version(VersionedComponent::Kubelet)
+            .is_some()
+    {
+        context.node.endpoint_api_server_minor(context.entry).await
+    } else {
+        // If the image lacks the data's version, this keeps an older API server from starting.
+        pins.kubernetes_of_data.filter(|minor| {
+            Some(*minor) > desired.component_minor_version(VersionedComponent::ApiServer)
+        })
+    };
     let own = if pins.is_api_server_on_trial() {
         context.node.api_server_minor(context.entry).await
     } else {
@@ -134,17 +145,19 @@ impl KubeResponses {
         });
         let address = context.facts.node_ip;
         ObservedKubernetes {
-            locked_secrets: machine
-                .locked_secrets
-                .observe(entry, address, &self.api_server),
+            locked_secrets: machine.locked_secrets.poll_undecryptable_secrets(
+                entry,
+                address,
+                &self.api_server,
+            ),
             api_server: self.api_server,
             endpoint: self.endpoint,
             cluster_minor: self.minors.0,
             api_server_minor: self.minors.1,
-            has_stored_minors: machine.ledger.pins().is_kubernetes_pinned(),
+            has_stored_minors: machine.ledger.pinned_versions().is_kubernetes_pinned(),
             endpoint_silence: machine
                 .endpoint_monitor
-                .observe(entry, joined, &host.addresses),
+                .poll_outage(entry, joined, &host.addresses),
             kubelet_certificate: self.certificate,
             kubelet_gives_anew: resets_assignments,
             node: self.node,
@@ -152,13 +165,13 @@ impl KubeResponses {
             serving: self.serving,
             serving_reported: self.serving_reported,
             proxy_left: if desired.role.is_kubernetes_node() && !desired.has_kube_proxy() {
-                proxy::observe_kube_proxy()
+                proxy::observe_kube_proxy_remnants()
             } else {
                 KubeProxyRemnants::Nothing
             },
-            applied: files::read_note(&note_path("applied")),
+            applied: files::read_per_boot_note(&note_path("applied")),
             renewed: machine.last_restart.load(Ordering::Relaxed),
-            static_pods: pods::restart_counts(desired.pod_logs_dir(), &desired.hostname),
+            static_pods: pods::static_pod_restart_counts(desired.pod_logs_dir(), &desired.hostname),
         }
     }
 }

@@ -6,18 +6,18 @@ use std::time::Duration;
 
 use machine_plan::drain::DrainLimits;
 use machine_plan::machine_operation::{MachineOperation, MachineOperationKind};
-use machine_plan::observed::{PodStopLevel, Probe};
+use machine_plan::observed::{ControlPlaneStopLevel, Probe};
 use machine_plan::render::etcd_peer_url;
-use machine_plan::stable_text::operation_ended;
+use machine_plan::stable_text::operation_ended_message;
 
-use super::{RESPONSE_GRACE_PERIOD, virtual_ip};
+use super::{MIN_DELAY_BEFORE_SHUTDOWN, virtual_ip};
 use crate::host::logind;
 use crate::kube::KubeApi;
 use crate::kube::access::access_for_drain;
 use crate::kube::drain::{self, DrainPreview, DrainSession};
 use crate::kube::{kubelet, retire};
 use crate::ledger::ConfigEntry;
-use crate::paths::LEAVING_MARKER;
+use crate::paths::SHUTDOWN_MARKER_FILE;
 use crate::provision::reset;
 use crate::upgrade::release;
 use crate::{Node, NodeError, facts, files};
@@ -44,7 +44,7 @@ impl Node {
         self.operations.step(id, |_| ())?;
         self.report_failure(
             "virtual IP",
-            virtual_ip::release(&entry.bundle.config).await,
+            virtual_ip::hand_over_virtual_ip(&entry.bundle.config).await,
         );
         Ok(())
     }
@@ -94,18 +94,20 @@ impl Node {
         result.unwrap_or_else(|_| Err("the API server did not respond".to_owned()))
     }
 
-    pub(crate) async fn stop_pods(
+    pub(crate) async fn stop_control_plane_pods(
         &self,
         entry: &ConfigEntry,
         id: &str,
-        pods: PodStopLevel,
+        pods: ControlPlaneStopLevel,
         manifests: &[String],
     ) -> Result<(), NodeError> {
         self.operations.step(id, |_| ())?;
-        let access = self.access(entry);
+        let access = self.default_cluster_access(entry);
         let ended = async {
-            manifests.iter().try_for_each(|path| files::remove(path))?;
-            if pods == PodStopLevel::ApiServer {
+            manifests
+                .iter()
+                .try_for_each(|path| files::remove_if_present(path))?;
+            if pods == ControlPlaneStopLevel::ApiServer {
                 return retire::wait_for_api_server_exit(&KubeApi::default(), &access).await;
             }
             retire::wait_for_controllers_exit().await?;
@@ -145,7 +147,7 @@ impl Node {
             return Ok(());
         };
         if let Some(accepted_at) = self.operations.step(id, |open| open.accepted_at)? {
-            tokio::time::sleep_until((accepted_at + RESPONSE_GRACE_PERIOD).into()).await;
+            tokio::time::sleep_until((accepted_at + MIN_DELAY_BEFORE_SHUTDOWN).into()).await;
         }
         let config = &entry.bundle.config;
         // Transfer etcd leadership first, because a leader that just disappears forces an election.
@@ -173,9 +175,12 @@ impl Node {
             // Prepare the next boot only now, so that any earlier reboot starts the system
             // unchanged.
             self.prepare_next_boot(&operation, "start").await?;
-            self.report_failure("virtual IP", virtual_ip::release(config).await);
-            if operation.verb.leaves_cluster() && config.role().is_kubernetes_node() {
-                self.report_failure("node", reset::node::deregister_node(entry, id).await);
+            self.report_failure("virtual IP", virtual_ip::hand_over_virtual_ip(config).await);
+            if operation.verb.leaves_etcd_cluster() && config.role().is_kubernetes_node() {
+                self.report_failure(
+                    "node",
+                    reset::node::mark_or_delete_own_node(entry, id).await,
+                );
             }
             match operation.verb {
                 MachineOperationKind::Shutdown => logind::power_off(&self.systemd).await,
@@ -220,10 +225,10 @@ impl Node {
         reason: &str,
     ) -> Result<(), NodeError> {
         let reverted = self.prepare_next_boot(operation, "stay").await;
-        files::remove_note(Path::new(LEAVING_MARKER))?;
+        files::remove_per_boot_note(Path::new(SHUTDOWN_MARKER_FILE))?;
         self.operations.remove(&operation.id)?;
         let verb = operation.verb.as_str();
-        (self.operations.record_event)(verb, operation_ended(verb, outcome, reason));
+        (self.operations.record_event)(verb, operation_ended_message(verb, outcome, reason));
         reverted.map_err(|why| {
             NodeError::Operation(format!(
                 "cannot revert the boot preparation, so the next boot may still carry out the {verb}: {why}"
@@ -243,7 +248,7 @@ impl Node {
             MachineOperationKind::Reset(wipe) => reset::store_wipe_request(wipe).map(|()| "reset"),
             MachineOperationKind::Upgrade { version, works } => {
                 let (version, by, works) = (*version, operation.by.clone(), works.clone());
-                release::store_boot_request(&release::BootRequest { version, by, works })
+                release::store_boot_request(&release::BootVersionRequest { version, by, works })
                     .map(|()| "release")
             }
         };

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::durable::steps;
-use machine_plan::reset::WipeTargets;
+use machine_plan::reset::ExtraWipeTargets;
 
 struct Machine(tempfile::TempDir, Arc<Mutex<Vec<String>>>);
 
@@ -38,16 +38,16 @@ fn operation(verb: MachineOperationKind, force: bool) -> MachineOperation {
 fn reboot_and_reset_are_accepted_when_the_disk_is_not_writable() {
     for verb in [
         MachineOperationKind::Reboot,
-        MachineOperationKind::Reset(WipeTargets::default()),
+        MachineOperationKind::Reset(ExtraWipeTargets::default()),
     ] {
         let machine = Machine::new();
         let agent = machine.agent();
         steps::record(0);
         let id = agent.submit(operation(verb, false));
         steps::recorded();
-        assert_eq!(id.ok(), agent.open_operation().map(|open| open.id));
+        assert_eq!(id.ok(), agent.current_operation().map(|open| open.id));
         assert!(
-            agent.in_progress()
+            agent.has_open_or_pending_operation()
                 && machine.1.lock().unwrap()[0].starts_with("the operation may not survive")
         );
     }
@@ -59,7 +59,7 @@ fn only_a_forced_reboot_postpones_a_pending_reset() {
     let agent = machine.agent();
     agent
         .submit(operation(
-            MachineOperationKind::Reset(WipeTargets::default()),
+            MachineOperationKind::Reset(ExtraWipeTargets::default()),
             false,
         ))
         .unwrap();
@@ -76,11 +76,13 @@ fn only_a_forced_reboot_postpones_a_pending_reset() {
     agent
         .submit(operation(MachineOperationKind::Reboot, true))
         .unwrap();
-    assert_eq!(machine.agent().open_operation().unwrap().id, "reboot");
+    assert_eq!(machine.agent().current_operation().unwrap().id, "reboot");
     agent.remove("reboot").unwrap();
-    assert_eq!(agent.open_operation().unwrap().id, "reset");
+    assert_eq!(agent.current_operation().unwrap().id, "reset");
     agent.remove("reset").unwrap();
-    assert!(!agent.in_progress() && !machine.agent().in_progress());
+    assert!(
+        !agent.has_open_or_pending_operation() && !machine.agent().has_open_or_pending_operation()
+    );
 }
 
 /// The format must stay stable, because later releases read the record.
@@ -89,12 +91,12 @@ fn reset_record_format_is_stable_and_a_truncated_record_is_ignored() {
     let text = r#"{"id":"reset-1","by":"admin","ordered_ms":1,"verb":{"reset":{"etcd":true,"disks":[{"serial":"S1","wwn":"","bytes":9}],"quick":false}},"force":false,"drain_seconds":60,"budget_seconds":600}"#;
     let machine = Machine::new();
     let path = machine.0.path().join("ledger").join(FILE);
-    durable::replace(&path, text.as_bytes(), 0o600).unwrap();
+    durable::write_atomically(&path, text.as_bytes(), 0o600).unwrap();
     assert_eq!(
-        serde_json::to_string(&machine.agent().open_operation().unwrap()).unwrap(),
+        serde_json::to_string(&machine.agent().current_operation().unwrap()).unwrap(),
         text
     );
-    durable::replace(&path, &text.as_bytes()[..90], 0o600).unwrap();
-    assert_eq!(machine.agent().open_operation(), None);
+    durable::write_atomically(&path, &text.as_bytes()[..90], 0o600).unwrap();
+    assert_eq!(machine.agent().current_operation(), None);
     assert!(machine.1.lock().unwrap()[0].contains("ignoring the damaged operation record"));
 }

@@ -11,7 +11,7 @@ use tokio::process::Command;
 
 use crate::files;
 use crate::network::interfaces;
-use crate::paths::LEAVING_MARKER;
+use crate::paths::SHUTDOWN_MARKER_FILE;
 
 /// How long to wait for keepalived to release the virtual IP.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -31,7 +31,7 @@ const NFT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Hands the virtual IP to another machine, while the local API server keeps running for the
 /// clients that used it.
-pub(super) async fn release(config: &MachineConfig) -> Result<(), String> {
+pub(super) async fn hand_over_virtual_ip(config: &MachineConfig) -> Result<(), String> {
     let Some(virtual_ip) = config.virtual_ip() else {
         return Ok(());
     };
@@ -46,7 +46,7 @@ pub(super) async fn release(config: &MachineConfig) -> Result<(), String> {
     if blocked {
         tokio::time::sleep(CONNECTION_DRAIN_TIME).await;
     }
-    files::set_note(Path::new(LEAVING_MARKER), "").map_err(|e| e.to_string())?;
+    files::write_per_boot_note(Path::new(SHUTDOWN_MARKER_FILE), "").map_err(|e| e.to_string())?;
     let released = async {
         while held() {
             tokio::time::sleep(POLL_INTERVAL).await;

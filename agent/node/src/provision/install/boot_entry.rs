@@ -10,7 +10,7 @@ use anyhow::Context;
 use machine_plan::disks::Disk;
 use rustix::fs::{IFlags, ioctl_getflags, ioctl_setflags};
 
-use crate::host::firmware::{EFIVARS_DIR, SENT_TO_DISK_VARIABLE};
+use crate::host::firmware::{BOOT_REDIRECTED_TO_DISK_VARIABLE, EFIVARS_DIR};
 use crate::host::programs;
 
 /// Timeout for `efibootmgr`. Firmware can be slow to write variables.
@@ -70,7 +70,7 @@ pub async fn set_next_boot_disk(disk: &Disk) -> anyhow::Result<bool> {
         // The state partition is created when the machine first boots from the disk.
         None => MountStamp::default(),
     };
-    let variable = Path::new(EFIVARS_DIR).join(SENT_TO_DISK_VARIABLE);
+    let variable = Path::new(EFIVARS_DIR).join(BOOT_REDIRECTED_TO_DISK_VARIABLE);
     let Some(record) = next_attempt_record(&std::fs::read(&variable).unwrap_or_default(), mounts)
     else {
         return Ok(false);

@@ -144,7 +144,7 @@ mod tests {
             args.push(device);
             run("mkfs.vfat", &args);
             let text = "a line\n".repeat(5000);
-            crate::durable::replace(&test_file, text.as_bytes(), 0o600).unwrap();
+            crate::durable::write_atomically(&test_file, text.as_bytes(), 0o600).unwrap();
             run(
                 "mcopy",
                 &["-i", device, test_file.to_str().unwrap(), "::own"],

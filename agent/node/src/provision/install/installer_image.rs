@@ -13,7 +13,7 @@ pub const INSTALLER_IMAGE_DIR: &str = "/run/medium";
 
 /// Returns the paths of the files to install, or `None` if the machine did not boot from an
 /// installer image.
-pub fn install_source(dir: &Path) -> Option<InstallSource> {
+pub fn install_source_paths(dir: &Path) -> Option<InstallSource> {
     dir.is_dir().then(|| InstallSource {
         table: dir.join("table"),
         esp: dir.join("esp"),
@@ -32,7 +32,7 @@ pub fn read_operator_settings(dir: &Path) -> anyhow::Result<InstallerData> {
             Err(e) if e.kind() == std::io::ErrorKind::NotFound => continue,
             bytes => bytes.with_context(|| format!("cannot read {}", path.display()))?,
         };
-        let settings = InstallerData::read(&bytes).map_err(|why| {
+        let settings = InstallerData::parse_data_area(&bytes).map_err(|why| {
             anyhow::anyhow!("invalid operator settings in the installer image: {why}")
         })?;
         if settings.enrolment.is_some() || !settings.machines.is_empty() || settings.renew {
@@ -66,7 +66,7 @@ mod tests {
 
     #[test]
     fn missing_installer_image_is_no_error_but_unknown_settings_format_is() {
-        assert!(install_source(Path::new("/nowhere")).is_none());
+        assert!(install_source_paths(Path::new("/nowhere")).is_none());
         assert!(
             read_operator_settings(Path::new("/nowhere"))
                 .unwrap()
@@ -74,8 +74,9 @@ mod tests {
                 .is_empty()
         );
         let folder = tempfile::tempdir().unwrap();
-        assert!(install_source(folder.path()).is_some());
-        crate::durable::replace(&folder.path().join("operator.disk"), b"other", 0o600).unwrap();
+        assert!(install_source_paths(folder.path()).is_some());
+        crate::durable::write_atomically(&folder.path().join("operator.disk"), b"other", 0o600)
+            .unwrap();
         let message = read_operator_settings(folder.path())
             .unwrap_err()
             .to_string();

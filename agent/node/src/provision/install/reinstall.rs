@@ -8,7 +8,7 @@ use std::path::Path;
 
 use anyhow::{Context, ensure};
 use machine_plan::disks::Disk;
-use machine_plan::minor_versions::OsImage;
+use machine_plan::minor_versions::OsImageVersions;
 use machine_plan::reinstall::{REINSTALL_STEPS, ReinstallStep, SlotHistory};
 
 use super::layout::{PartitionOffsets, PartitionSpec};
@@ -93,7 +93,7 @@ impl Reinstall {
             ReinstallStep::DisableBoot => write::clear_boot_block(&disk, layout.esp, &[]),
             ReinstallStep::CopyImage => {
                 run_blocking(move || {
-                    write::copy_image(&source, &disk, layout, |_, _| {})?;
+                    write::copy_image_except_boot_block(&source, &disk, layout, |_, _| {})?;
                     write::drop_page_cache(&disk)?;
                     verify_copy(&source.usr, &disk, layout.usr)?;
                     verify_copy(&source.verity, &disk, layout.verity)
@@ -102,12 +102,16 @@ impl Reinstall {
             }
             ReinstallStep::NameSlots => {
                 for (entry, new) in &self.slot {
-                    entry.rename(&disk, &new.name, Some(&new.id)).await?;
+                    entry
+                        .set_name_and_uuid(&disk, &new.name, Some(&new.id))
+                        .await?;
                 }
                 // The old slot's kernel image is gone, so mark the slot empty to prevent a
                 // rollback.
                 for entry in &self.old {
-                    entry.rename(&disk, EMPTY_SLOT_NAME, None).await?;
+                    entry
+                        .set_name_and_uuid(&disk, EMPTY_SLOT_NAME, None)
+                        .await?;
                 }
                 Ok(())
             }
@@ -141,31 +145,31 @@ fn verify_copy(from: &Path, disk: &Path, start: u64) -> anyhow::Result<()> {
 /// returns the config's kernel arguments.
 pub(super) fn check_stored_config(
     var: &Path,
-    own_image: Option<&OsImage>,
+    own_image: Option<&OsImageVersions>,
 ) -> anyhow::Result<Vec<String>> {
-    let dir = paths::under_mount(var, paths::LEDGER_DIR);
+    let dir = paths::path_under_state_mount(var, paths::LEDGER_DIR);
     if !dir.exists() {
         return Ok(Vec::new());
     }
-    let ledger = Ledger::open(&dir, boot::clock())?;
+    let ledger = Ledger::open(&dir, boot::ledger_clock_fn())?;
     if let Some(why) = ledger.unreadable_files().first() {
         anyhow::bail!(
             "the OS version on the installer image cannot read the newest config on the disk: {why}"
         );
     }
-    let Some(entry) = ledger.current() else {
+    let Some(entry) = ledger.active_config() else {
         return Ok(Vec::new());
     };
     let config = &entry.bundle.config;
     // An agent that predates releases accepts configs only for its own Kubernetes patch version, so
     // the operator could not have prepared a matching config.
-    let pins = ledger.pins();
+    let pins = ledger.pinned_versions();
     let mismatch = own_image
         .filter(|own_image| {
             !own_image
                 .bundled_minors()
                 .kubernetes
-                .contains(&config.configured_version().minor())
+                .contains(&config.configured_kubernetes_version().minor())
         })
         .and_then(|own_image| pins.version_mismatch(config, own_image));
     if let Some(mismatch) = mismatch {
@@ -174,9 +178,9 @@ pub(super) fn check_stored_config(
             mismatch.reason
         );
     }
-    if let Some(why) = own_image
-        .and_then(|own_image| pins.first_missing_version(config, &own_image.bundled_minors()))
-    {
+    if let Some(why) = own_image.and_then(|own_image| {
+        pins.describe_first_unbundled_pin(config, &own_image.bundled_minors())
+    }) {
         anyhow::bail!("the OS version on the installer image {why}");
     }
     Ok(config.hardware().kernel_arguments.clone())
@@ -204,7 +208,10 @@ impl Installer {
     /// already running.
     pub async fn reinstall(&self, disk: &Path) -> anyhow::Result<()> {
         let device = disk.display().to_string();
-        ensure!(self.try_claim(&device), "an OS install is already in progress on this machine");
+        ensure!(
+            self.try_claim(&device),
+            "an OS install is already in progress on this machine"
+        );
         match self.run_reinstall(disk, &device).await {
             Ok(()) => {
                 self.report(
@@ -240,7 +247,7 @@ impl Installer {
             read.context("cannot read the installer image, which may be damaged")?;
             state.map_or(Ok(Vec::new()), |state| {
                 state::with_read_only_state(&state.node, |var| {
-                    check_stored_config(var, image::running_image().as_ref())
+                    check_stored_config(var, image::running_image_versions().as_ref())
                 })
             })
         });

@@ -62,26 +62,34 @@ pub fn with_mounted_state<T>(
 /// Writes the first config, the seed's network config and the audit log to the state partition
 /// mounted at `var`.
 pub fn write_initial_state(var: &Path, accepted: ConfigSubmission) -> anyhow::Result<()> {
-    let dir = paths::under_mount(var, paths::STATE_DIR);
+    let dir = paths::path_under_state_mount(var, paths::STATE_DIR);
     durable::make_directories(&var.join("lib"))
         .context("cannot create /var/lib on the newly installed state partition")?;
-    durable::make_directory(&dir, 0o700)
-        .context("cannot create the agent's state directory on the newly installed state partition")?;
+    durable::make_directory(&dir, 0o700).context(
+        "cannot create the agent's state directory on the newly installed state partition",
+    )?;
     // The installed machine has a config, so it does not read the seed again.
-    if let Ok(network) = std::fs::read(paths::SEED_NETWORK) {
-        durable::replace(
-            &paths::under_mount(var, paths::SEED_NETWORK),
+    if let Ok(network) = std::fs::read(paths::SEED_NETWORK_CONFIG_FILE) {
+        durable::write_atomically(
+            &paths::path_under_state_mount(var, paths::SEED_NETWORK_CONFIG_FILE),
             &network,
             0o600,
         )
         .context("cannot copy the seed's network-config to the state partition")?;
     }
-    let ledger = Ledger::open(&paths::under_mount(var, paths::LEDGER_DIR), boot::clock())?;
-    ledger.accept(accepted)?;
+    let ledger = Ledger::open(
+        &paths::path_under_state_mount(var, paths::LEDGER_DIR),
+        boot::ledger_clock_fn(),
+    )?;
+    ledger.store_config(accepted)?;
     // The audit log records who requested the install, but so far it exists only in memory.
     if let Ok(written) = std::fs::read(paths::AUDIT_LOG) {
-        durable::replace(&paths::under_mount(var, paths::AUDIT_LOG), &written, 0o600)
-            .context("cannot copy the installer's audit log to the newly installed state partition")?;
+        durable::write_atomically(
+            &paths::path_under_state_mount(var, paths::AUDIT_LOG),
+            &written,
+            0o600,
+        )
+        .context("cannot copy the installer's audit log to the newly installed state partition")?;
     }
     Ok(())
 }

@@ -1,6 +1,6 @@
 //! Tests installing and reinstalling the OS on a disk, including power loss at each step.
 
-use machine_config::read;
+use machine_config::parse_and_validate;
 
 use super::*;
 use crate::ledger::Ledger;
@@ -9,7 +9,7 @@ use crate::testing::cluster::cluster;
 
 fn accepted() -> ConfigSubmission {
     let text = cluster().control_plane.clone();
-    let bundle = read(text.as_bytes()).unwrap();
+    let bundle = parse_and_validate(text.as_bytes()).unwrap();
     ConfigSubmission::new(text, bundle, "medium".to_owned())
 }
 
@@ -25,7 +25,7 @@ fn slot_history_is_read_from_the_trial_record() {
         let record = format!(
             r#"{{"version":1,"number":2,"from":"1.1.0","to":"1.2.0","outcome":{outcome}}}"#
         );
-        crate::durable::replace(
+        crate::durable::write_atomically(
             &var.path().join("lib/machined/trial"),
             record.as_bytes(),
             0o600,
@@ -57,14 +57,18 @@ fn reinstall_requires_an_image_that_supports_the_config_on_disk() {
         "the disk has no config"
     );
     state::write_initial_state(var.path(), accepted()).unwrap();
-    let minor = accepted().bundle.config.configured_version().minor();
+    let minor = accepted()
+        .bundle
+        .config
+        .configured_kubernetes_version()
+        .minor();
     assert_eq!(check_image(&format!("v1.{minor}.99")), Ok(Vec::new()));
     assert!(
         check_image("v1.30.0")
             .unwrap_err()
             .contains("is not compatible with this OS image")
     );
-    crate::durable::replace(
+    crate::durable::write_atomically(
         &var.path().join("lib/machined/ledger/0000000002.generation"),
         b"of another day",
         0o600,
@@ -133,13 +137,13 @@ start=97MiB, size=8MiB, type=77FF5F63-E7B6-4633-ACF4-1565B864C0E6, name=\"usr-ve
                 usr: at("usr"),
                 verity: at("usr-verity"),
             };
-            crate::durable::replace(&source.table, TABLE.as_bytes(), 0o600).unwrap();
+            crate::durable::write_atomically(&source.table, TABLE.as_bytes(), 0o600).unwrap();
             let file = File::create(&source.esp).unwrap();
             file.set_len(64 << 20).unwrap();
             run("mkfs.vfat", &["-F", "32", "-s", "1", path_str(&source.esp)]);
             file.set_len(9 << 20).unwrap();
             for (path, byte) in [(&source.usr, 1_u8), (&source.verity, 2)] {
-                crate::durable::replace(path, &vec![byte; 5_000_000], 0o600).unwrap();
+                crate::durable::write_atomically(path, &vec![byte; 5_000_000], 0o600).unwrap();
             }
             let disk = at("disk");
             File::create(&disk).unwrap().set_len(DISK).unwrap();
@@ -211,14 +215,20 @@ start=97MiB, size=8MiB, type=77FF5F63-E7B6-4633-ACF4-1565B864C0E6, name=\"usr-ve
             match steps {
                 1 => return,
                 2 => {
-                    write::copy_image(&unreadable_source, disk, layout, |_, _| {}).unwrap_err();
+                    write::copy_image_except_boot_block(
+                        &unreadable_source,
+                        disk,
+                        layout,
+                        |_, _| {},
+                    )
+                    .unwrap_err();
                     return;
                 }
-                _ => write::copy_image(source, disk, layout, |_, _| {}).unwrap(),
+                _ => write::copy_image_except_boot_block(source, disk, layout, |_, _| {}).unwrap(),
             }
             let definitions =
                 Path::new(env!("CARGO_MANIFEST_DIR")).join("../../image/tree/usr/lib/repart.d");
-            write::create_state_partitions(disk, &definitions)
+            write::create_etcd_and_state_partitions(disk, &definitions)
                 .await
                 .unwrap();
             if steps > 3 {
@@ -243,9 +253,12 @@ start=97MiB, size=8MiB, type=77FF5F63-E7B6-4633-ACF4-1565B864C0E6, name=\"usr-ve
                 assert!(found == expected, "{}", path.display());
             }
             let generation = self.with_state(|var| {
-                let ledger =
-                    Ledger::open(&var.join("lib/machined/ledger"), crate::boot::clock()).unwrap();
-                ledger.current().unwrap().generation.clone()
+                let ledger = Ledger::open(
+                    &var.join("lib/machined/ledger"),
+                    crate::boot::ledger_clock_fn(),
+                )
+                .unwrap();
+                ledger.active_config().unwrap().generation.clone()
             });
             assert_eq!((generation.number, generation.by.as_str()), (1, "medium"));
         }

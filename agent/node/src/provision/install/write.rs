@@ -89,7 +89,7 @@ fn open(disk: &Path) -> anyhow::Result<File> {
 
 /// Copies the whole image to the disk except the boot block. Calls `on_progress` with the bytes
 /// written and the total. Blocks the thread.
-pub fn copy_image(
+pub fn copy_image_except_boot_block(
     source: &InstallSource,
     disk: &Path,
     layout: PartitionOffsets,
@@ -163,12 +163,20 @@ fn esp_reserved_area(source: &InstallSource, disk: &File) -> anyhow::Result<Vec<
 fn size_in_bytes(path: &Path) -> anyhow::Result<u64> {
     use std::io::{Seek, SeekFrom};
     let length = File::open(path).and_then(|mut file| file.seek(SeekFrom::End(0)));
-    length.with_context(|| format!("cannot read the size of the installer's partition image {}", path.display()))
+    length.with_context(|| {
+        format!(
+            "cannot read the size of the installer's partition image {}",
+            path.display()
+        )
+    })
 }
 
 /// Creates and formats the etcd and state partitions. Uses the same `systemd-repart` definitions as
 /// the first boot of a raw disk image.
-pub async fn create_state_partitions(disk: &Path, definitions: &Path) -> anyhow::Result<()> {
+pub async fn create_etcd_and_state_partitions(
+    disk: &Path,
+    definitions: &Path,
+) -> anyhow::Result<()> {
     let definitions = format!("--definitions={}", definitions.display());
     let disk = disk.display().to_string();
     let args = ["--dry-run=no", "--no-pager", &definitions, &disk];
@@ -183,7 +191,12 @@ pub async fn create_state_partitions(disk: &Path, definitions: &Path) -> anyhow:
 pub fn drop_page_cache(partition: &Path) -> anyhow::Result<()> {
     File::open(partition)
         .and_then(|file| Ok(fadvise(&file, 0, None, Advice::DontNeed)?))
-        .with_context(|| format!("cannot drop the page cache of the install target {}", partition.display()))
+        .with_context(|| {
+            format!(
+                "cannot drop the page cache of the install target {}",
+                partition.display()
+            )
+        })
 }
 
 /// Writes the boot block, which makes the disk bootable. This is the last step of an install.

@@ -22,11 +22,14 @@ const API_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Annotates this machine's Node as reset. A control plane machine also deletes the Node, through
 /// another machine's API server.
-pub(crate) async fn deregister_node(entry: &ConfigEntry, operation_id: &str) -> Result<(), String> {
+pub(crate) async fn mark_or_delete_own_node(
+    entry: &ConfigEntry,
+    operation_id: &str,
+) -> Result<(), String> {
     let config = &entry.bundle.config;
     let (name, deletes) = (config.hostname().as_str(), config.role().is_control_plane());
     let access = if deletes {
-        ClusterAccess::via_endpoint(config)
+        ClusterAccess::admin_via_cluster_endpoint(config)
     } else {
         cluster_access(entry)
     };
@@ -43,8 +46,12 @@ pub(crate) async fn deregister_node(entry: &ConfigEntry, operation_id: &str) -> 
     };
     let result = tokio::time::timeout(API_TIMEOUT, result)
         .await
-        .unwrap_or_else(|_| Err("the request to deregister the Node from the Kubernetes API timed out".to_owned()));
-    result.map_err(|why| format!("Node {name} may still be registered in the cluster after the reset: {why}"))
+        .unwrap_or_else(|_| {
+            Err("the request to deregister the Node from the Kubernetes API timed out".to_owned())
+        });
+    result.map_err(|why| {
+        format!("Node {name} may still be registered in the cluster after the reset: {why}")
+    })
 }
 
 /// Deletes a Node only if this reset operation annotated it. A newer Node with the same name is

@@ -23,13 +23,13 @@ const FILE: &str = "machined-not-wiped";
 pub(super) struct SkippedDisks(Vec<String>);
 
 impl SkippedDisks {
-    pub(super) fn add(&mut self, reason: String) {
+    pub(super) fn add_skipped_disk(&mut self, reason: String) {
         log_progress(&format!("NOT wiped by the reset: {reason}"));
         self.0.push(reason);
     }
 
     /// Writes the list to the state partition, which must not be mounted.
-    pub(super) fn store(&self, partition: &Path) -> anyhow::Result<()> {
+    pub(super) fn write_to_state_partition(&self, partition: &Path) -> anyhow::Result<()> {
         if self.0.is_empty() {
             return Ok(());
         }
@@ -37,7 +37,7 @@ impl SkippedDisks {
             durable::make_directories(&var.join("lib"))
                 .context("cannot create /var/lib on the state partition for the list of disks that the reset did not wipe")?;
             let path = var.join("lib").join(FILE);
-            durable::replace(&path, self.0.join("; ").as_bytes(), 0o600)
+            durable::write_atomically(&path, self.0.join("; ").as_bytes(), 0o600)
                 .context("cannot write the list of disks that the reset did not wipe")
         })
     }
@@ -49,10 +49,11 @@ pub fn not_wiped_condition() -> Option<Condition> {
 }
 
 pub(super) fn take_stored_condition(stored: &Path, this_boot: &Path) -> Option<Condition> {
-    let list = files::read_note(stored).or_else(|| files::read_note(this_boot))?;
+    let list =
+        files::read_per_boot_note(stored).or_else(|| files::read_per_boot_note(this_boot))?;
     // If either step fails, the condition comes back after the next boot.
-    if stored.exists() && files::set_note(this_boot, &list).is_ok() {
-        let _ = durable::remove(stored);
+    if stored.exists() && files::write_per_boot_note(this_boot, &list).is_ok() {
+        let _ = durable::remove_without_sync(stored);
     }
     let message = format!("the last reset did not wipe everything: {list}");
     Some(Condition::new(

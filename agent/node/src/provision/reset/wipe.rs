@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context;
 use machine_plan::disks::{Disk, DisplaySize};
-use machine_plan::reset::WipeTargets;
+use machine_plan::reset::ExtraWipeTargets;
 use rustix::fs::{FallocateFlags, OFlags, fallocate};
 
 use super::not_wiped::SkippedDisks;
@@ -59,7 +59,7 @@ pub(super) fn log_progress(message: &str) {
     boot::write_to_consoles(&format!("machined: reset: {message}"));
 }
 
-pub(super) async fn run(disk: &Path) -> anyhow::Result<()> {
+pub(super) async fn run_pending_wipe(disk: &Path) -> anyhow::Result<()> {
     if find_state_partition(disk).await?.name != PENDING_WIPE_NAME {
         return Ok(());
     }
@@ -67,8 +67,8 @@ pub(super) async fn run(disk: &Path) -> anyhow::Result<()> {
     let wipe = with_mounted_esp(read_wipe_request)
         .await
         .unwrap_or_else(|error| {
-            not_wiped.add(format!("everything except the state partition was skipped, because the wipe request cannot be read: {error:#}"));
-            WipeTargets::default()
+            not_wiped.add_skipped_disk(format!("everything except the state partition was skipped, because the wipe request cannot be read: {error:#}"));
+            ExtraWipeTargets::default()
         });
     if let Err(error) = release::remove_other_versions(disk).await {
         log_progress(&format!(
@@ -76,13 +76,14 @@ pub(super) async fn run(disk: &Path) -> anyhow::Result<()> {
         ));
     }
     firmware::clear_boot_overrides();
-    firmware::delete_variable(firmware::SENT_TO_DISK_VARIABLE);
+    firmware::delete_variable(firmware::BOOT_REDIRECTED_TO_DISK_VARIABLE);
     let found = find_extra_disks(&wipe, &mut not_wiped).await;
     for step in plan_steps(disk, &wipe, &found).await? {
         run_step(disk, &step, wipe.quick, &mut not_wiped).await?;
     }
     // The record has no effect now that the state partition has its normal name, so ignore errors.
-    let _ = with_mounted_esp(|root| Ok(durable::remove(&root.join(RECORD_FILE))?)).await;
+    let _ =
+        with_mounted_esp(|root| Ok(durable::remove_without_sync(&root.join(RECORD_FILE))?)).await;
     log_progress("done");
     if cmdline::has_config_arguments() {
         log_progress("rebooting to drop the kernel arguments of the previous config");
@@ -95,11 +96,11 @@ async fn with_mounted_esp<T>(work: impl FnOnce(&Path) -> anyhow::Result<T>) -> a
     work(
         MountedEsp::mount(Path::new(esp::SYSTEM_ESP_DEVICE))
             .await?
-            .path(),
+            .mount_point(),
     )
 }
 
-fn read_wipe_request(root: &Path) -> anyhow::Result<WipeTargets> {
+fn read_wipe_request(root: &Path) -> anyhow::Result<ExtraWipeTargets> {
     let read = || {
         anyhow::Ok(serde_json::from_slice(&std::fs::read(
             root.join(RECORD_FILE),
@@ -110,12 +111,14 @@ fn read_wipe_request(root: &Path) -> anyhow::Result<WipeTargets> {
 
 /// Finds the additional disks to wipe under their device names in this boot, and waits for missing
 /// disks to appear.
-async fn find_extra_disks(wipe: &WipeTargets, not_wiped: &mut SkippedDisks) -> Vec<Disk> {
+async fn find_extra_disks(wipe: &ExtraWipeTargets, not_wiped: &mut SkippedDisks) -> Vec<Disk> {
     let started = Instant::now();
     while !wipe.disks.is_empty() {
         let all = disks::list_disks().await.unwrap_or_default();
-        let found =
-            |id: &machine_plan::reset::DiskId| id.find(&all).filter(|disk| disk.unusable.is_none());
+        let found = |id: &machine_plan::reset::DiskId| {
+            id.find_unique_disk(&all)
+                .filter(|disk| disk.unusable.is_none())
+        };
         let mut missing = wipe
             .disks
             .iter()
@@ -124,7 +127,10 @@ async fn find_extra_disks(wipe: &WipeTargets, not_wiped: &mut SkippedDisks) -> V
         if missing.peek().is_none() || started.elapsed() >= DISK_WAIT_TIMEOUT {
             missing.for_each(|id| {
                 let names = format!("{} {}", id.serial, id.wwn);
-                not_wiped.add(format!("disk {} was not wiped, because it is missing or in use", names.trim()));
+                not_wiped.add_skipped_disk(format!(
+                    "disk {} was not wiped, because it is missing or in use",
+                    names.trim()
+                ));
             });
             return wipe.disks.iter().filter_map(found).cloned().collect();
         }
@@ -135,7 +141,7 @@ async fn find_extra_disks(wipe: &WipeTargets, not_wiped: &mut SkippedDisks) -> V
 
 async fn plan_steps(
     disk: &Path,
-    wipe: &WipeTargets,
+    wipe: &ExtraWipeTargets,
     extra_disks: &[Disk],
 ) -> anyhow::Result<Vec<WipeStep>> {
     let mut steps = Vec::new();
@@ -180,7 +186,7 @@ async fn run_step(
     match step {
         WipeStep::EraseExtra(device) => {
             if let Err(error) = erase(device, quick).await {
-                not_wiped.add(format!("{error:#}"));
+                not_wiped.add_skipped_disk(format!("{error:#}"));
             }
             Ok(())
         }
@@ -212,7 +218,9 @@ async fn run_step(
         WipeStep::Finish => {
             // Store the list before renaming the partition, so that after a power failure the wipe
             // runs and reports again.
-            if let Err(error) = not_wiped.store(&find_state_partition(disk).await?.node) {
+            if let Err(error) =
+                not_wiped.write_to_state_partition(&find_state_partition(disk).await?.node)
+            {
                 log_progress(&format!(
                     "cannot store the list of disks that were not wiped: {error:#}"
                 ));

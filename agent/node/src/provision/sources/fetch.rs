@@ -74,8 +74,9 @@ pub async fn download_config(
         actual.eq_ignore_ascii_case(digest),
         "the config downloaded from {description} has SHA-256 {actual}, but the kernel command line specifies {digest}"
     );
-    super::decode(body.into())
-        .with_context(|| format!("the config downloaded from {description} is not UTF-8 or UTF-16 text"))
+    super::decode(body.into()).with_context(|| {
+        format!("the config downloaded from {description} is not UTF-8 or UTF-16 text")
+    })
 }
 
 async fn http_get(uri: &Uri, pin: Option<&str>) -> anyhow::Result<Bytes> {

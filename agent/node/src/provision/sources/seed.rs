@@ -28,7 +28,7 @@ pub struct NoCloudSeed {
 }
 
 /// Mounts and reads the NoCloud seed. Returns `None` if the device does not exist.
-pub async fn read(device: &Path) -> anyhow::Result<Option<NoCloudSeed>> {
+pub async fn read_nocloud_seed(device: &Path) -> anyhow::Result<Option<NoCloudSeed>> {
     if !device.exists() {
         return Ok(None);
     }
@@ -96,7 +96,12 @@ mod tests {
 
     #[tokio::test]
     async fn missing_seed_is_no_error_and_cloud_init_user_data_is_detected() {
-        assert!(read(Path::new("/nowhere")).await.unwrap().is_none());
+        assert!(
+            read_nocloud_seed(Path::new("/nowhere"))
+                .await
+                .unwrap()
+                .is_none()
+        );
         for text in ["#cloud-config\nusers: []", "#!/bin/sh\n", "#cloud-boothook"] {
             assert!(is_cloud_init(text), "{text}");
         }
@@ -108,12 +113,12 @@ mod tests {
     fn seed_reader_rejects_symlinks_special_files_and_oversized_files() {
         let disk = tempfile::tempdir().unwrap();
         let at = |name: &str| disk.path().join(name);
-        crate::durable::replace(&at("good"), b"apiVersion", 0o600).unwrap();
+        crate::durable::write_atomically(&at("good"), b"apiVersion", 0o600).unwrap();
         assert_eq!(
             read_untrusted_file(&at("good")).unwrap().expose(),
             "apiVersion"
         );
-        crate::durable::replace(&at("utf16"), b"\xff\xfea\0p\0i\0", 0o600).unwrap();
+        crate::durable::write_atomically(&at("utf16"), b"\xff\xfea\0p\0i\0", 0o600).unwrap();
         assert_eq!(read_untrusted_file(&at("utf16")).unwrap().expose(), "api");
         std::os::unix::fs::symlink("good", at("link")).unwrap();
         std::fs::create_dir(at("folder")).unwrap();

@@ -7,7 +7,7 @@ use std::path::Path;
 use std::sync::{Mutex, PoisonError};
 
 use anyhow::{Context, anyhow};
-use machine_config::{NetworkSettings, read_seed_network};
+use machine_config::{NetworkSettings, parse_cloud_init_network_config};
 use machine_plan::render;
 
 use crate::host::systemd::Systemd;
@@ -23,16 +23,16 @@ const RENDERED_FILE_PATTERNS: [&str; 2] = [
 /// Returns the network config stored from a seed. It is empty if the machine never had a seed with
 /// a network config.
 pub fn stored_seed_network() -> NetworkSettings {
-    let bytes = std::fs::read(paths::SEED_NETWORK).ok();
+    let bytes = std::fs::read(paths::SEED_NETWORK_CONFIG_FILE).ok();
     bytes
-        .and_then(|bytes| read_seed_network(&bytes).ok())
+        .and_then(|bytes| parse_cloud_init_network_config(&bytes).ok())
         .unwrap_or_default()
 }
 
 /// Stores the seed's file if there is one, and applies the stored network.
 ///
 /// A failure does not stop the search for a config. It is printed on the console once.
-pub(super) async fn update(from_seed: Option<anyhow::Result<String>>) {
+pub(super) async fn store_and_apply_seed_network(from_seed: Option<anyhow::Result<String>>) {
     static LAST_MESSAGE: Mutex<String> = Mutex::new(String::new());
     let saved = from_seed.map_or(Ok(()), |text| store(&text?));
     let message = match (saved, apply(&stored_seed_network()).await) {
@@ -50,12 +50,16 @@ pub(super) async fn update(from_seed: Option<anyhow::Result<String>>) {
 }
 
 fn store(text: &str) -> anyhow::Result<()> {
-    read_seed_network(text.as_bytes()).map_err(|problems| anyhow!("{problems}"))?;
-    if std::fs::read_to_string(paths::SEED_NETWORK).is_ok_and(|stored| stored == text) {
+    parse_cloud_init_network_config(text.as_bytes()).map_err(|problems| anyhow!("{problems}"))?;
+    if std::fs::read_to_string(paths::SEED_NETWORK_CONFIG_FILE).is_ok_and(|stored| stored == text) {
         return Ok(());
     }
-    durable::replace(Path::new(paths::SEED_NETWORK), text.as_bytes(), 0o600)
-        .with_context(|| format!("cannot write {}", paths::SEED_NETWORK))
+    durable::write_atomically(
+        Path::new(paths::SEED_NETWORK_CONFIG_FILE),
+        text.as_bytes(),
+        0o600,
+    )
+    .with_context(|| format!("cannot write {}", paths::SEED_NETWORK_CONFIG_FILE))
 }
 
 /// Writes the network files, and reloads networkd and resolved if needed. Returns whether any file
@@ -69,23 +73,23 @@ async fn apply(network: &NetworkSettings) -> anyhow::Result<bool> {
     let mut changed = false;
     for file in &wanted {
         stale.remove(&file.path);
-        if files::observe_file(&file.path)
+        if files::probe_digest_and_mode(&file.path)
             .seen()
             .is_none_or(|seen| seen.digest != file.digest())
         {
-            files::write(file)?;
+            files::write_atomically(file)?;
             changed = true;
         }
     }
     for path in &stale {
-        files::remove(path)?;
+        files::remove_if_present(path)?;
         changed = true;
     }
     if changed && let Err(error) = reload().await {
         // Remove the files so that the next attempt writes them and reloads again.
         wanted
             .iter()
-            .try_for_each(|file| files::remove(&file.path))?;
+            .try_for_each(|file| files::remove_if_present(&file.path))?;
         return Err(error);
     }
     Ok(changed)
@@ -93,6 +97,8 @@ async fn apply(network: &NetworkSettings) -> anyhow::Result<bool> {
 
 async fn reload() -> anyhow::Result<()> {
     let systemd = Systemd::default();
-    systemd.reload("systemd-networkd.service").await?;
+    systemd
+        .reload_or_start_unit("systemd-networkd.service")
+        .await?;
     Ok(systemd.restart("systemd-resolved.service").await?)
 }

@@ -25,7 +25,7 @@ const EDGE_BYTES: u64 = 4096;
 
 /// Returns a description of the data on a device, or `None` if it is empty. `has_partitions` is
 /// whether the kernel shows partitions on it.
-pub async fn detect_hidden_content(device: &str, has_partitions: bool) -> Option<String> {
+pub async fn describe_existing_data(device: &str, has_partitions: bool) -> Option<String> {
     match probe_device(device, has_partitions).await {
         Ok(found) => found,
         Err(error) => Some(format!("unreadable data ({error:#})")),
@@ -178,7 +178,7 @@ pub(crate) mod tests {
             }
 
             async fn contents(&self) -> Option<String> {
-                detect_hidden_content(self.path().to_str().unwrap(), false).await
+                describe_existing_data(self.path().to_str().unwrap(), false).await
             }
         }
 
@@ -236,7 +236,7 @@ pub(crate) mod tests {
         #[tokio::test]
         async fn unreadable_device_is_not_treated_as_empty() {
             // The first page of the address space is unmapped, so the read fails.
-            let found = detect_hidden_content("/proc/self/mem", false)
+            let found = describe_existing_data("/proc/self/mem", false)
                 .await
                 .unwrap();
             assert!(found.contains("unreadable data"), "{found}");

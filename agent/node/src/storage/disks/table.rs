@@ -68,7 +68,12 @@ pub fn parse_partitions(json: &str) -> anyhow::Result<Vec<PartitionEntry>> {
 impl PartitionEntry {
     /// Sets the partition's UUID, if given, and then its name. Each change is atomic because GPT
     /// keeps two checksummed copies.
-    pub async fn rename(&self, disk: &Path, name: &str, id: Option<&str>) -> anyhow::Result<()> {
+    pub async fn set_name_and_uuid(
+        &self,
+        disk: &Path,
+        name: &str,
+        id: Option<&str>,
+    ) -> anyhow::Result<()> {
         let (disk, node) = (disk.display().to_string(), self.node.to_string_lossy());
         let number = node
             .rsplit(|c: char| !c.is_ascii_digit())

@@ -231,7 +231,7 @@ fn pod_traffic_is_masqueraded_except_between_pods() {
             .build()
             .unwrap();
         runtime
-            .block_on(crate::network::routes::update_routes(&routes, &[]))
+            .block_on(crate::network::routes::update_pod_routes(&routes, &[]))
             .unwrap();
     });
     // To do neighbor discovery for a pod's packet, the interface needs its link-local address. Wait

@@ -32,7 +32,7 @@ pub(super) fn unpack(archive: &str, folder: &Path) {
 }
 
 async fn assert_stored_objects_are_readable(scratch: Scratch, ledger: &Ledger) {
-    let document = ledger.current().unwrap().bundle.clone();
+    let document = ledger.active_config().unwrap().bundle.clone();
     let cluster = ControlPlane::start_in(scratch, [document.clone(), document], None);
     let cluster = Box::pin(cluster).await;
     // Apply this release's objects over those of the earlier release, as the agent does once the
@@ -40,7 +40,7 @@ async fn assert_stored_objects_are_readable(scratch: Scratch, ledger: &Ledger) {
     let objects = &cluster.desired.objects.wanted;
     cluster
         .kube
-        .apply(
+        .server_side_apply_objects(
             &cluster.access,
             objects,
             &cluster.desired.objects.cluster_owned,
@@ -85,7 +85,8 @@ async fn control_plane_recovers_from_a_snapshot_of_an_earlier_release() {
         .unwrap()
         .stdout;
     let sha256 = data_encoding::HEXLOWER.encode(&Sha256::digest(&snapshot));
-    crate::durable::replace(&ledger.etcd_snapshot_path(&sha256), &snapshot, 0o600).unwrap();
+    crate::durable::write_atomically(&ledger.etcd_snapshot_path(&sha256), &snapshot, 0o600)
+        .unwrap();
     let from = RecoverySource::Snapshot { sha256 };
     let operation =
         ledger.request_etcd_operation((EtcdOperationKind::Recover(from.clone()), false), "test");
@@ -93,16 +94,17 @@ async fn control_plane_recovers_from_a_snapshot_of_an_earlier_release() {
 
     let folder = reroot(scratch.path(), "/var/lib/etcd");
     std::fs::create_dir_all(&folder).unwrap();
-    let data = EtcdDataDir::at(folder);
+    let data = EtcdDataDir::at_path(folder);
     restore(
         &data
-            .prepare_restore(&operation, &from, "cp1", "https://10.0.2.15:2380", &ledger)
+            .prepare_restore_env_file(&operation, &from, "cp1", "https://10.0.2.15:2380", &ledger)
             .unwrap(),
     )
     .await;
-    data.commit_restore(&operation).unwrap();
+    data.sync_and_mark_restore_complete(&operation).unwrap();
     data.install_restored(&operation, &ledger).unwrap();
-    data.finish(&operation, &ledger).unwrap();
+    data.finish_operation_and_clean_up(&operation, &ledger)
+        .unwrap();
     Box::pin(assert_stored_objects_are_readable(scratch, &ledger)).await;
 }
 

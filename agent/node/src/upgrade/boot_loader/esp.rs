@@ -15,7 +15,7 @@ use crate::host::programs;
 
 /// The EFI variable that identifies the partition from which the boot loader started, as defined by
 /// systemd's boot loader interface.
-pub const BOOT_PARTITION_VARIABLE: &str =
+pub const BOOT_PARTITION_EFI_VARIABLE: &str =
     "LoaderDevicePartUUID-4a67b082-0a4c-41cf-b6c7-440b29bb8c4f";
 
 /// The ESP of the running system's disk, as linked by the initrd's udev rule. The UUID is not
@@ -50,7 +50,7 @@ impl MountedEsp {
     /// Mounts the ESP that this machine booted from. Returns `None` if the kernel was not loaded
     /// from a disk.
     pub async fn mount_booted() -> anyhow::Result<Option<Self>> {
-        let Some(id) = read_variable(BOOT_PARTITION_VARIABLE) else {
+        let Some(id) = read_variable(BOOT_PARTITION_EFI_VARIABLE) else {
             return Ok(None);
         };
         if Path::new(SYSTEM_ESP_DEVICE).exists() {
@@ -82,19 +82,19 @@ impl MountedEsp {
     }
 
     /// Returns the device path of the disk that contains this ESP.
-    pub fn disk(&self) -> anyhow::Result<PathBuf> {
+    pub fn containing_disk(&self) -> anyhow::Result<PathBuf> {
         parent_disk(&self.0)
     }
 
     /// Remounts the ESP without synchronous writes, for copying large files. The caller must then
     /// sync explicitly.
-    pub fn remount_async(&self) -> anyhow::Result<()> {
+    pub fn remount_without_sync_writes(&self) -> anyhow::Result<()> {
         mount_remount(MOUNT_POINT, MOUNT_FLAGS, "")
             .with_context(|| format!("cannot remount {}", self.0.display()))
     }
 
     /// Returns the mount point of the ESP.
-    pub fn path(&self) -> &Path {
+    pub fn mount_point(&self) -> &Path {
         Path::new(MOUNT_POINT)
     }
 }
@@ -103,7 +103,12 @@ impl MountedEsp {
 pub fn parent_disk(partition: &Path) -> anyhow::Result<PathBuf> {
     let found = parent_disk_in_sysfs(partition)
         .and_then(|disk| Some(Path::new("/dev").join(disk.file_name()?)));
-    found.with_context(|| format!("cannot find the disk that contains partition {}", partition.display()))
+    found.with_context(|| {
+        format!(
+            "cannot find the disk that contains partition {}",
+            partition.display()
+        )
+    })
 }
 
 /// Returns the sysfs directory of the disk that contains a partition.
@@ -114,7 +119,7 @@ fn parent_disk_in_sysfs(partition: &Path) -> Option<PathBuf> {
 }
 
 /// Returns the partition names of the running system's disk.
-pub fn partition_names() -> Vec<String> {
+pub fn system_disk_partition_names() -> Vec<String> {
     parent_disk_in_sysfs(Path::new(SYSTEM_ESP_DEVICE)).map_or_else(Vec::new, |disk| {
         read_partition_names(&disk, Path::new(UDEV_DATA_DIR))
     })
@@ -158,8 +163,12 @@ impl SmallSectorLoopDevice {
             file.read_exact_at(&mut fs_sector_size, SECTOR_SIZE_OFFSET)?;
             Ok(ioctl_blksszget(&file)?)
         });
-        let disk_sector_size = disk_sector_size
-            .with_context(|| format!("cannot read the sector size of the EFI system partition {}", device.display()))?;
+        let disk_sector_size = disk_sector_size.with_context(|| {
+            format!(
+                "cannot read the sector size of the EFI system partition {}",
+                device.display()
+            )
+        })?;
         let fs_sector_size = u16::from_le_bytes(fs_sector_size);
         if u32::from(fs_sector_size) >= disk_sector_size {
             return Ok(None);
@@ -292,7 +301,7 @@ pub(crate) mod tests {
         bytes.push(0);
         let folder = root.join(KERNEL_IMAGE_DIRS[0]);
         std::fs::create_dir_all(&folder).unwrap();
-        crate::durable::replace(&folder.join("machined-1.efi"), &bytes, 0o600).unwrap();
+        crate::durable::write_atomically(&folder.join("machined-1.efi"), &bytes, 0o600).unwrap();
     }
 
     #[test]
@@ -307,10 +316,11 @@ pub(crate) mod tests {
             std::fs::create_dir_all(&folder).unwrap();
             if !number.is_empty() {
                 let line = format!("{number}\n");
-                crate::durable::replace(&folder.join("dev"), line.as_bytes(), 0o600).unwrap();
+                crate::durable::write_atomically(&folder.join("dev"), line.as_bytes(), 0o600)
+                    .unwrap();
                 let udev_record = format!("S:disk/by-id/x\nE:ID_PART_ENTRY_NAME={part_name}\n");
                 let at = udev.path().join(format!("b{number}"));
-                crate::durable::replace(&at, udev_record.as_bytes(), 0o600).unwrap();
+                crate::durable::write_atomically(&at, udev_record.as_bytes(), 0o600).unwrap();
             }
         }
         let mut found = read_partition_names(disk.path(), udev.path());
@@ -329,7 +339,7 @@ pub(crate) mod tests {
         let later = root.join(KERNEL_IMAGE_DIRS[1]);
         std::fs::create_dir_all(&later).unwrap();
         for name in ["broken.efi", ".half.efi.new", "1.2.0.part"] {
-            crate::durable::replace(&later.join(name), b"MZ", 0o600).unwrap();
+            crate::durable::write_atomically(&later.join(name), b"MZ", 0o600).unwrap();
         }
         assert_eq!(list_kernel_images(root), [found]);
         assert!(find_kernel_image(root, "1").is_err());

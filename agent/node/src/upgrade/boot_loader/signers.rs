@@ -43,8 +43,12 @@ pub fn check_secure_boot_signer(image: &Path, running: &Path) -> anyhow::Result<
         .flat_map(|list| parse_signature_lists(&list))
         .collect();
     let read = |path: &Path| {
-        read_signatures(path)
-            .with_context(|| format!("cannot read the Secure Boot signatures of kernel image {}", path.display()))
+        read_signatures(path).with_context(|| {
+            format!(
+                "cannot read the Secure Boot signatures of kernel image {}",
+                path.display()
+            )
+        })
     };
     let (new, running) = (read(image)?, read(running)?);
     let names: Vec<_> = trusted
@@ -201,9 +205,9 @@ mod tests {
         bytes[0x40 + 168..][..4].copy_from_slice(&500_u32.to_le_bytes());
         bytes[0x40 + 172] = 12;
         bytes[500..].fill(7);
-        crate::durable::replace(&path, &bytes, 0o600).unwrap();
+        crate::durable::write_atomically(&path, &bytes, 0o600).unwrap();
         assert_eq!(read_signatures(&path).unwrap(), [7; 12]);
-        crate::durable::replace(&path, &bytes[..505], 0o600).unwrap();
+        crate::durable::write_atomically(&path, &bytes[..505], 0o600).unwrap();
         assert!(
             read_signatures(&path).is_err(),
             "a truncated image must be rejected"

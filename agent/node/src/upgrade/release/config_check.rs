@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use machine_config::KubernetesVersion;
-use machine_plan::minor_versions::{OsImage, PinnedVersions};
+use machine_plan::minor_versions::{OsImageVersions, PinnedVersions};
 use machine_plan::release::ReleaseManifest;
 use rustix::mount::{MountFlags, UnmountFlags, mount, unmount};
 use serde::{Deserialize, Serialize};
@@ -21,7 +21,7 @@ use super::{StagingProgress, USR_PARTITION_PREFIX, inactive_version, report_prog
 use crate::files;
 use crate::host::systemd::Systemd;
 use crate::host::{image, programs};
-use crate::ledger::{self, ConfigEntry, Generation, GenerationState, Ledger};
+use crate::ledger::{self, ConfigEntry, GenerationMetadata, GenerationState, Ledger};
 use crate::paths;
 use crate::storage::disks::table;
 use crate::upgrade::boot_loader::esp;
@@ -37,7 +37,7 @@ const LIBRARY_DIR: &str = "lib/x86_64-linux-gnu";
 
 const KUBERNETES_VERSION: &str = "lib/kubernetes/version";
 
-/// The agent cannot mount a partition, so this unit runs [`check_inactive_slot`].
+/// The agent cannot mount a partition, so this unit runs [`check_config_with_inactive_slot`].
 const CHECK_UNIT: &str = "machined-release@check.service";
 const CHECK_RESULT: &str = "/run/machined/release-check";
 
@@ -50,7 +50,7 @@ struct ConfigCheckResult {
 
 /// Checks that the newly written version accepts this machine's config. Its `/usr` is on the first
 /// of the partitions.
-pub async fn check_staged_release(
+pub async fn check_config_with_staged_release(
     partitions: &[InactivePartition],
     manifest: &ReleaseManifest,
 ) -> anyhow::Result<()> {
@@ -79,7 +79,7 @@ pub async fn check_staged_release(
 
 /// Runs the config check of the version in the inactive slot, and saves the result for
 /// [`inactive_slot_config_problems`].
-pub(super) async fn check_inactive_slot() -> anyhow::Result<()> {
+pub(super) async fn check_config_with_inactive_slot() -> anyhow::Result<()> {
     let name = format!(
         "{USR_PARTITION_PREFIX}{}",
         inactive_version(image::os_version()).context("the inactive slot is empty, so there is no other OS version to check the config against")?
@@ -87,17 +87,19 @@ pub(super) async fn check_inactive_slot() -> anyhow::Result<()> {
     let partitions =
         table::read_partitions(&esp::parent_disk(Path::new(esp::SYSTEM_ESP_DEVICE))?).await?;
     let usr = partitions.iter().find(|partition| partition.name == name);
-    let usr = usr.with_context(|| format!("the system disk has no partition {name} for the OS version in the inactive slot"))?;
+    let usr = usr.with_context(|| {
+        format!("the system disk has no partition {name} for the OS version in the inactive slot")
+    })?;
     let refused = run_config_check(&usr.node, None).await?;
-    Ok(files::set_note(
+    Ok(files::write_per_boot_note(
         Path::new(CHECK_RESULT),
         &serde_json::to_string(&ConfigCheckResult { refused })?,
     )?)
 }
 
 /// Returns the problems that the version in the inactive slot finds in this machine's config.
-pub async fn config_problems(systemd: &Systemd) -> anyhow::Result<Vec<String>> {
-    files::remove_note(Path::new(CHECK_RESULT))?;
+pub async fn inactive_slot_config_problems(systemd: &Systemd) -> anyhow::Result<Vec<String>> {
+    files::remove_per_boot_note(Path::new(CHECK_RESULT))?;
     systemd.start(CHECK_UNIT).await?;
     let result: ConfigCheckResult = super::read_json(CHECK_RESULT.into())?;
     Ok(result.refused)
@@ -107,7 +109,7 @@ pub async fn config_problems(systemd: &Systemd) -> anyhow::Result<Vec<String>> {
 async fn run_config_check(usr: &Path, kubernetes: Option<&str>) -> anyhow::Result<Vec<String>> {
     let configs = configs_to_check(&Ledger::open(
         Path::new(paths::LEDGER_DIR),
-        crate::boot::clock(),
+        crate::boot::ledger_clock_fn(),
     )?)?;
     std::fs::create_dir_all(MOUNT_POINT)
         .with_context(|| format!("cannot create directory {MOUNT_POINT}"))?;
@@ -159,14 +161,21 @@ async fn run_config_check(usr: &Path, kubernetes: Option<&str>) -> anyhow::Resul
 /// Returns the active config and, if it differs, the config of the next boot: a staged config, or
 /// the last confirmed config during a try.
 fn configs_to_check(ledger: &Ledger) -> anyhow::Result<Vec<Arc<ConfigEntry>>> {
-    let current = ledger.current().context("this machine has no config to check against the other OS version")?;
-    let survives_reboot = |(_, state): &(Generation, GenerationState)| {
+    let current = ledger
+        .active_config()
+        .context("this machine has no config to check against the other OS version")?;
+    let survives_reboot = |(_, state): &(GenerationMetadata, GenerationState)| {
         matches!(state, GenerationState::Confirmed | GenerationState::Staged)
     };
-    let generations = ledger.list().into_iter().filter(survives_reboot);
+    let generations = ledger
+        .list_generations()
+        .into_iter()
+        .filter(survives_reboot);
     let next_boot = generations.map(|(generation, _)| generation.number).max();
     let other = next_boot.filter(|number| *number != current.generation.number);
-    let other = other.map(|number| ledger.get(number)).transpose()?;
+    let other = other
+        .map(|number| ledger.generation_or_newest(number))
+        .transpose()?;
     Ok([current].into_iter().chain(other).collect())
 }
 
@@ -184,21 +193,21 @@ pub fn run_accepts_command() -> anyhow::Result<()> {
     let mut args = std::env::args();
     let usr = args
         .next()
-        .and_then(|program| image::read_image(Path::new(&program).ancestors().nth(2)?));
+        .and_then(|program| image::read_image_versions(Path::new(&program).ancestors().nth(2)?));
     let named = args
         .nth(1)
         .and_then(|version| version.parse::<KubernetesVersion>().ok());
     let mut own = usr
-        .or(named.map(OsImage::from))
-        .or_else(image::running_image);
+        .or(named.map(OsImageVersions::from))
+        .or_else(image::running_image_versions);
     if let Some((own, named)) = own.as_mut().zip(named) {
         own.kubernetes = named;
     }
     let refused = find_problems(
         &text,
         own.as_ref(),
-        ledger::read_pins(Path::new(paths::LEDGER_DIR)),
-        image::running_image(),
+        ledger::read_pinned_versions(Path::new(paths::LEDGER_DIR)),
+        image::running_image_versions(),
     );
     println!("{}", serde_json::to_string(&ConfigCheckResult { refused })?);
     Ok(())
@@ -208,11 +217,11 @@ pub fn run_accepts_command() -> anyhow::Result<()> {
 /// versions, and `running_image` is the image that it runs now.
 fn find_problems(
     text: &[u8],
-    own: Option<&OsImage>,
+    own: Option<&OsImageVersions>,
     pins: PinnedVersions,
-    running_image: Option<OsImage>,
+    running_image: Option<OsImageVersions>,
 ) -> Vec<String> {
-    let config = match machine_config::read_stored(text) {
+    let config = match machine_config::parse_stored_config(text) {
         Err(problems) => return problems.iter().map(ToString::to_string).collect(),
         Ok(bundle) => bundle.config,
     };
@@ -254,12 +263,12 @@ mod tests {
             (trying, &[2, 1]),
         ] {
             let folder = tempfile::tempdir().unwrap();
-            let ledger = Ledger::open(folder.path(), crate::boot::clock()).unwrap();
+            let ledger = Ledger::open(folder.path(), crate::boot::ledger_clock_fn()).unwrap();
             for mode in [ActivationMode::Auto, mode] {
-                let bundle = machine_config::read_stored(text.as_bytes()).unwrap();
+                let bundle = machine_config::parse_stored_config(text.as_bytes()).unwrap();
                 let acceptance = ConfigSubmission::new(text.clone(), bundle, "admin".to_owned());
                 ledger
-                    .accept(ConfigSubmission { mode, ..acceptance })
+                    .store_config(ConfigSubmission { mode, ..acceptance })
                     .unwrap();
             }
             let configs = configs_to_check(&ledger).unwrap();

@@ -80,12 +80,12 @@ async fn write_parts(
         file.sync_all().await.map_err(failed)?;
     }
     let received = serde_json::to_vec(manifest).map_err(|e| Status::internal(e.to_string()))?;
-    durable::replace(&dir.join(RECEIVED_MANIFEST_FILE), &received, 0o600).map_err(failed)
+    durable::write_atomically(&dir.join(RECEIVED_MANIFEST_FILE), &received, 0o600).map_err(failed)
 }
 
 /// Returns the release data in an upload message. The result is empty if the message is another
 /// header.
-pub fn release_chunk(message: PrepareUpgradeRequest) -> Vec<u8> {
+pub fn extract_release_chunk(message: PrepareUpgradeRequest) -> Vec<u8> {
     match message.part {
         Some(Part::Blob(blob)) => blob,
         _ => Vec::new(),

@@ -70,7 +70,7 @@ fn select_inactive(
 }
 
 /// Marks every slot on the disk as empty, except the slot with the root hash `running`.
-pub async fn clear_inactive_slots(disk: &Path, running: &str) -> anyhow::Result<()> {
+pub async fn mark_inactive_slots_empty(disk: &Path, running: &str) -> anyhow::Result<()> {
     for entry in table::read_partitions(disk).await? {
         if entry.name.starts_with(super::USR_PARTITION_PREFIX)
             && !uuid_matches_root_hash(running, &entry.uuid)
@@ -79,7 +79,7 @@ pub async fn clear_inactive_slots(disk: &Path, running: &str) -> anyhow::Result<
                 disk: disk.to_owned(),
                 entry,
             }
-            .clear()
+            .mark_empty()
             .await?;
         }
     }
@@ -88,20 +88,23 @@ pub async fn clear_inactive_slots(disk: &Path, running: &str) -> anyhow::Result<
 
 impl InactivePartition {
     /// Marks the partition as empty by giving it the empty name and a random UUID.
-    pub async fn clear(&self) -> anyhow::Result<()> {
-        let id = std::fs::read_to_string("/proc/sys/kernel/random/uuid")
-            .context("cannot generate a random partition UUID to mark the inactive slot as empty")?;
+    pub async fn mark_empty(&self) -> anyhow::Result<()> {
+        let id = std::fs::read_to_string("/proc/sys/kernel/random/uuid").context(
+            "cannot generate a random partition UUID to mark the inactive slot as empty",
+        )?;
         self.rename(EMPTY_SLOT_NAME, id.trim()).await
     }
 
     /// Gives the partition the release's name and UUID, which makes the written version
     /// discoverable.
-    pub async fn assign_identity(&self, to: &TargetPartition) -> anyhow::Result<()> {
+    pub async fn assign_release_name_and_uuid(&self, to: &TargetPartition) -> anyhow::Result<()> {
         self.rename(&to.name, &to.id).await
     }
 
     async fn rename(&self, name: &str, id: &str) -> anyhow::Result<()> {
-        self.entry.rename(&self.disk, name, Some(id)).await?;
+        self.entry
+            .set_name_and_uuid(&self.disk, name, Some(id))
+            .await?;
         // Wait for udev, because the agent reads versions from udev and may be asked to boot this
         // version immediately.
         let node = self.entry.node.display().to_string();

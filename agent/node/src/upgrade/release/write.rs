@@ -47,25 +47,29 @@ pub async fn stage_release(dir: &Path) -> anyhow::Result<()> {
     )?;
     ensure!(
         !manifest
-            .partitions()
+            .partition_parts()
             .any(|(_, to)| uuid_matches_root_hash(usr, &to.id)),
         "release {} has the same contents as the running system under a different version number",
         manifest.version
     );
-    let running_image = esp::find_kernel_image(esp.path(), usr)?;
+    let running_image = esp::find_kernel_image(esp.mount_point(), usr)?;
     for (part, _) in manifest
-        .files()
+        .efi_file_parts()
         .filter(|(_, path)| **path == manifest.start.image)
     {
         signers::check_secure_boot_signer(
             &dir.join(&part.name),
-            &esp.path().join(&running_image.path),
+            &esp.mount_point().join(&running_image.path),
         )?;
     }
     remove_if_exists(&dir.join(STAGED_MANIFEST_FILE))?;
-    remove_other_boot_entries(esp.path(), usr)?;
-    let images = manifest.files().map(|(part, _)| part.bytes).sum::<u64>();
-    let free = statvfs(esp.path()).context("cannot read the free space of the boot partition")?;
+    remove_other_boot_entries(esp.mount_point(), usr)?;
+    let images = manifest
+        .efi_file_parts()
+        .map(|(part, _)| part.bytes)
+        .sum::<u64>();
+    let free =
+        statvfs(esp.mount_point()).context("cannot read the free space of the boot partition")?;
     let free = free.f_bavail.saturating_mul(free.f_frsize);
     ensure!(
         images <= free,
@@ -73,9 +77,9 @@ pub async fn stage_release(dir: &Path) -> anyhow::Result<()> {
         free / 1_000_000,
         images / 1_000_000
     );
-    let disk = esp.disk()?;
+    let disk = esp.containing_disk()?;
     let mut inactive = Vec::new();
-    for (part, to) in manifest.partitions() {
+    for (part, to) in manifest.partition_parts() {
         let target_partition = slot::find_inactive_partition(&disk, &to.kind, usr).await?;
         ensure!(
             part.bytes <= target_partition.entry.size,
@@ -84,7 +88,7 @@ pub async fn stage_release(dir: &Path) -> anyhow::Result<()> {
             part.bytes,
             target_partition.entry.size
         );
-        target_partition.clear().await?;
+        target_partition.mark_empty().await?;
         inactive.push(target_partition);
     }
 
@@ -92,19 +96,19 @@ pub async fn stage_release(dir: &Path) -> anyhow::Result<()> {
         total: manifest.total_bytes().saturating_mul(2),
         ..ProgressTracker::default()
     };
-    for ((part, _), target_partition) in manifest.partitions().zip(&inactive) {
+    for ((part, _), target_partition) in manifest.partition_parts().zip(&inactive) {
         copy_and_verify(dir, part, &target_partition.entry.node, &mut progress)?;
     }
-    esp.remount_async()?;
-    for (part, path) in manifest.files() {
-        install_kernel_image(dir, part, &esp.path().join(path), &mut progress)?;
+    esp.remount_without_sync_writes()?;
+    for (part, path) in manifest.efi_file_parts() {
+        install_kernel_image(dir, part, &esp.mount_point().join(path), &mut progress)?;
     }
     drop(esp);
-    config_check::check_staged_release(&inactive, &manifest).await?;
-    for ((_, to), target_partition) in manifest.partitions().zip(&inactive) {
-        target_partition.assign_identity(to).await?;
+    config_check::check_config_with_staged_release(&inactive, &manifest).await?;
+    for ((_, to), target_partition) in manifest.partition_parts().zip(&inactive) {
+        target_partition.assign_release_name_and_uuid(to).await?;
     }
-    durable::replace(
+    durable::write_atomically(
         &dir.join(STAGED_MANIFEST_FILE),
         &serde_json::to_vec(&manifest)?,
         0o600,
@@ -153,7 +157,7 @@ fn remove_other_boot_entries(root: &Path, usr: &str) -> anyhow::Result<()> {
         };
         boot_loader::add_entry(
             root,
-            &BootEntry::new_trial(&entries, target, ReachablePeers::default()).marked_good(),
+            &BootEntry::new_trial_entry(&entries, target, ReachablePeers::default()).marked_good(),
         )?;
     }
     for entry in others {
@@ -178,7 +182,7 @@ pub(super) fn reset_boot_entries(root: &Path, usr: &str) -> anyhow::Result<()> {
     };
     boot_loader::add_entry(
         root,
-        &BootEntry::new_trial(&entries, target, ReachablePeers::default()).marked_good(),
+        &BootEntry::new_trial_entry(&entries, target, ReachablePeers::default()).marked_good(),
     )?;
     entries
         .iter()
@@ -187,7 +191,7 @@ pub(super) fn reset_boot_entries(root: &Path, usr: &str) -> anyhow::Result<()> {
 }
 
 fn remove_if_exists(path: &Path) -> anyhow::Result<()> {
-    let removed = match durable::remove(path) {
+    let removed = match durable::remove_without_sync(path) {
         Err(e) if e.kind() == ErrorKind::NotFound => return Ok(()),
         removed => removed,
     };
@@ -264,7 +268,13 @@ fn verify_written(
     at: &Path,
     progress: &mut ProgressTracker,
 ) -> anyhow::Result<()> {
-    let read = || format!("cannot read release part {} back from {} to verify its checksum", part.name, at.display());
+    let read = || {
+        format!(
+            "cannot read release part {} back from {} to verify its checksum",
+            part.name,
+            at.display()
+        )
+    };
     fadvise(target, 0, None, Advice::DontNeed).with_context(read)?;
     let (mut digest, mut chunk, mut offset) = (Sha256::new(), vec![0; CHUNK_SIZE], 0);
     while offset < part.bytes {
@@ -305,7 +315,7 @@ fn install_kernel_image(
     File::create(&partial_path)
         .with_context(|| format!("cannot create {}", partial_path.display()))?;
     let written = copy_and_verify(dir, part, &partial_path, progress).and_then(|()| {
-        durable::rename(&partial_path, to)
+        durable::rename_without_sync(&partial_path, to)
             .and_then(|()| durable::sync(parent))
             .with_context(|| format!("cannot write {}", to.display()))
     });
@@ -335,7 +345,7 @@ mod tests {
     fn kernel_image_is_written_completely_or_not_at_all() {
         let folder = tempfile::tempdir().unwrap();
         let (folder, content) = (folder.path(), vec![7; 3 * CHUNK_SIZE + 5]);
-        durable::replace(&folder.join("kernel"), &content, 0o600).unwrap();
+        durable::write_atomically(&folder.join("kernel"), &content, 0o600).unwrap();
         let (good, to) = (part("kernel", &content), folder.join("esp/EFI/1.efi"));
         install_kernel_image(folder, &good, &to, &mut ProgressTracker::default()).unwrap();
         assert!(std::fs::read(&to).unwrap() == content);
@@ -377,7 +387,7 @@ mod tests {
             };
             boot_loader::add_entry(
                 root,
-                &BootEntry::new_trial(&[], with_arguments, ReachablePeers::default()),
+                &BootEntry::new_trial_entry(&[], with_arguments, ReachablePeers::default()),
             )
             .unwrap();
             steps::record(count);
@@ -418,10 +428,10 @@ mod tests {
                 arguments: None,
             };
             durable::make_directories(&root.join("EFI/machined")).unwrap();
-            durable::replace(&root.join(&old.image), b"MZ", 0o600).unwrap();
+            durable::write_atomically(&root.join(&old.image), b"MZ", 0o600).unwrap();
             boot_loader::add_entry(
                 root,
-                &BootEntry::new_trial(&[], old, ReachablePeers::default()).marked_good(),
+                &BootEntry::new_trial_entry(&[], old, ReachablePeers::default()).marked_good(),
             )
             .unwrap();
             let running = BootTarget {
@@ -431,7 +441,7 @@ mod tests {
             };
             boot_loader::add_entry(
                 root,
-                &BootEntry::new_trial(
+                &BootEntry::new_trial_entry(
                     &boot_loader::list_and_repair_entries(root).unwrap(),
                     running,
                     ReachablePeers::default(),

@@ -5,11 +5,11 @@ use std::net::IpAddr;
 
 use machine_config::Role;
 use machine_plan::minor_versions::{parse_minor_version, skew};
-use machine_plan::rollout::{ClusterListing, Gate, GateState, GateTally, ListedMachine};
+use machine_plan::rollout::{ClusterListing, GateState, GateTally, ListedMachine, RolloutGate};
 use serde_json::Value;
 
 use crate::kube::{
-    CACHED_NODES_PATH, KubeClient, NodeObject, ObjectList, collection_path, percent_encode,
+    CACHED_NODES_PATH, KubeClient, NodeObject, ObjectList, percent_encode, resolve_collection_path,
 };
 
 /// The prefix of `PRETTY_NAME` in the image's os-release. kubelet reports that name as the node's
@@ -88,7 +88,7 @@ pub async fn list_machines(
 /// the API request fails.
 pub async fn gate_closed_reason(
     client: &KubeClient,
-    gate: &Gate,
+    gate: &RolloutGate,
 ) -> Result<Option<String>, String> {
     match query_gate(client, gate).await? {
         GateState::Open(_) => Ok(None),
@@ -98,7 +98,7 @@ pub async fn gate_closed_reason(
 }
 
 /// Describes the current state of a gate, for a dry run.
-pub async fn describe_gate(client: &KubeClient, gate: &Gate) -> String {
+pub async fn describe_gate(client: &KubeClient, gate: &RolloutGate) -> String {
     match query_gate(client, gate).await {
         Ok(GateState::Open(found)) => format!("gate '{gate}' is open: {found}"),
         Ok(GateState::Closed(reason)) => format!("gate '{gate}' is closed: {reason}"),
@@ -107,9 +107,9 @@ pub async fn describe_gate(client: &KubeClient, gate: &Gate) -> String {
     }
 }
 
-async fn query_gate(client: &KubeClient, gate: &Gate) -> Result<GateState, String> {
+async fn query_gate(client: &KubeClient, gate: &RolloutGate) -> Result<GateState, String> {
     let fail = |why: String| format!("--wait-for '{gate}': {why}");
-    let path = collection_path(
+    let path = resolve_collection_path(
         client,
         &gate.resource,
         gate.group.as_deref(),
@@ -151,14 +151,14 @@ async fn query_gate(client: &KubeClient, gate: &Gate) -> Result<GateState, Strin
             gate.tally_object(object, &mut tally);
         }
         match page["metadata"]["continue"].as_str() {
-            None | Some("") => return Ok(gate.state(tally)),
+            None | Some("") => return Ok(gate.state_from_tally(tally)),
             Some(token) => token.clone_into(&mut continue_token),
         }
     }
 }
 
 /// Succeeds if all gates are open. Otherwise returns the reason for the first gate that is not.
-pub async fn check_gates(client: &KubeClient, gates: &[Gate]) -> Result<(), String> {
+pub async fn check_gates(client: &KubeClient, gates: &[RolloutGate]) -> Result<(), String> {
     for gate in gates {
         gate_closed_reason(client, gate)
             .await?

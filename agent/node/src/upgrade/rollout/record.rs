@@ -52,7 +52,9 @@ struct ConfigMap {
 }
 
 /// Reads the record of the cluster's most recent rollout. Returns `None` if there is no record.
-pub async fn read(client: &KubeClient) -> Result<Option<StoredRollout>, RecordError> {
+pub async fn read_rollout_record(
+    client: &KubeClient,
+) -> Result<Option<StoredRollout>, RecordError> {
     let found = match client
         .get::<ConfigMap>(&format!("{CONFIG_MAPS_PATH}/{NAME}"))
         .await
@@ -74,7 +76,7 @@ pub async fn read(client: &KubeClient) -> Result<Option<StoredRollout>, RecordEr
 }
 
 /// Seals and stores the record. Replaces `revision` if given, and otherwise creates a new record.
-pub async fn write(
+pub async fn seal_and_write_record(
     client: &KubeClient,
     rollout: &Rollout,
     revision: Option<&str>,
@@ -84,7 +86,7 @@ pub async fn write(
 
 /// Replaces a record whose contents the caller has not verified. The new record is sealed only if
 /// `before` was, so that pausing or resuming a forged rollout does not make it valid.
-pub async fn update(
+pub async fn update_unverified_record(
     client: &KubeClient,
     rollout: &Rollout,
     before: &StoredRollout,

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use data_encoding::HEXLOWER;
 use futures_util::{Stream, StreamExt, stream};
 use machine_plan::digest::digest;
-use machine_plan::release::{ReleaseManifest, insufficient_space};
+use machine_plan::release::{ReleaseManifest, insufficient_space_message};
 use machined_proto::v1::prepare_upgrade_request::Part;
 use machined_proto::v1::{PrepareUpgradeRequest, UpgradeWish};
 use sha2::{Digest, Sha256};
@@ -60,7 +60,7 @@ impl ReleaseCache {
     }
 
     /// Returns the cached release if its manifest has the digest `wanted`.
-    pub fn open(&self, wanted: &str) -> Option<CachedRelease> {
+    pub fn find_by_digest(&self, wanted: &str) -> Option<CachedRelease> {
         let [keys, keys_signatures, manifest_signatures, manifest] =
             METADATA_FILES.map(|name| std::fs::read(self.dir.join(name)).ok());
         let manifest = manifest.filter(|manifest| digest(manifest) == wanted)?;
@@ -130,7 +130,7 @@ impl ReleaseCacheWriter {
         let replaced: u64 = parts
             .filter_map(|part| Some(part.metadata().ok()?.len()))
             .sum();
-        insufficient_space(
+        insufficient_space_message(
             manifest.total_bytes().saturating_mul(2),
             stats
                 .f_bavail
@@ -141,7 +141,7 @@ impl ReleaseCacheWriter {
 
     /// Receives a release and replaces the cached one. If the transfer fails, the cache is left
     /// empty.
-    pub async fn receive(
+    pub async fn receive_and_replace(
         &self,
         metadata: &UpgradeWish,
         blobs: impl Stream<Item = Result<Vec<u8>, Status>> + Unpin,
@@ -169,7 +169,9 @@ impl ReleaseCacheWriter {
             ];
             let mut files = METADATA_FILES.iter().zip(files);
             files
-                .try_for_each(|(name, bytes)| durable::replace(&self.dir.join(name), bytes, 0o600))
+                .try_for_each(|(name, bytes)| {
+                    durable::write_atomically(&self.dir.join(name), bytes, 0o600)
+                })
                 .map_err(failed)
         };
         stored.await.inspect_err(|_| drop(self.clear()))
@@ -206,10 +208,10 @@ impl ReleaseCacheWriter {
         }
         let [.., manifest] = METADATA_FILES.map(|name| self.dir.join(name));
         if manifest.exists() {
-            durable::remove(&manifest)?;
+            durable::remove_without_sync(&manifest)?;
             durable::sync(&self.dir)?;
         }
-        durable::remove_all(&self.dir)
+        durable::remove_tree_without_sync(&self.dir)
     }
 }
 
@@ -256,16 +258,16 @@ mod tests {
         let (manifest_digest, writer) = (digest(&head.manifest), cache.try_lock().unwrap());
         assert!(cache.try_lock().is_none());
         writer
-            .receive(
+            .receive_and_replace(
                 &head,
                 stream::iter([Ok(usr.clone()), Ok(kernel.clone())]),
                 drop,
             )
             .await
             .unwrap();
-        assert!(cache.open(&digest(b"another")).is_none());
+        assert!(cache.find_by_digest(&digest(b"another")).is_none());
         let sent: Vec<_> = cache
-            .open(&manifest_digest)
+            .find_by_digest(&manifest_digest)
             .unwrap()
             .into_upload_stream()
             .map(|sent| sent.part.unwrap())
@@ -283,24 +285,24 @@ mod tests {
 
         let assert_not_served = |_| {
             assert!(
-                cache.open(&manifest_digest).is_none(),
+                cache.find_by_digest(&manifest_digest).is_none(),
                 "the release must not be served while its parts are replaced"
             )
         };
         writer
-            .receive(&head, stream::iter([Ok(usr.clone())]), assert_not_served)
+            .receive_and_replace(&head, stream::iter([Ok(usr.clone())]), assert_not_served)
             .await
             .unwrap_err();
         assert!(!cache.dir.exists());
 
         writer
-            .receive(&head, stream::iter([Ok(usr), Ok(vec![2; 7])]), drop)
+            .receive_and_replace(&head, stream::iter([Ok(usr), Ok(vec![2; 7])]), drop)
             .await
             .unwrap();
         drop(writer);
         cache.remove_if_damaged().await;
-        assert!(cache.open(&manifest_digest).is_some());
-        durable::replace(
+        assert!(cache.find_by_digest(&manifest_digest).is_some());
+        durable::write_atomically(
             &scratch.path().join("rollout/parts/kernel.efi"),
             &[3; 7],
             0o600,
@@ -321,9 +323,13 @@ mod tests {
         };
         let receive = async |byte| {
             let blobs = stream::iter([Ok(vec![byte; 16])]);
-            writer.receive(&head(byte), blobs, drop).await
+            writer.receive_and_replace(&head(byte), blobs, drop).await
         };
-        let has = |byte| cache.open(&digest(&head(byte).manifest)).is_some();
+        let has = |byte| {
+            cache
+                .find_by_digest(&digest(&head(byte).manifest))
+                .is_some()
+        };
         for count in 0.. {
             receive(1).await.unwrap();
             assert!(has(1) && writer.is_intact(), "after step {count}");

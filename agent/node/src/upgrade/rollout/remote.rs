@@ -9,10 +9,10 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use futures_util::StreamExt;
-use machine_config::{MachineIdentity, Role};
+use machine_config::{Role, WorkerCertAndKey};
 use machine_pki::leaf::CertificateLifetime;
 use machine_pki::{CaKind, LeafCertificateSpec, TlsUsage};
-use machine_plan::api_states::{StageVerdict, UpgradeState};
+use machine_plan::api_states::{OsUpgradeState, StageVerdict};
 use machine_plan::digest::digest;
 use machine_plan::release::OsVersion;
 use machine_plan::rollout::{
@@ -53,7 +53,7 @@ pub type MachineTarget<'a> = (&'a str, Role, Option<IpAddr>);
 #[derive(Clone)]
 pub struct RolloutClient {
     entry: Arc<ConfigEntry>,
-    identity: Arc<MachineIdentity>,
+    identity: Arc<WorkerCertAndKey>,
 }
 
 fn target_of(machine: &MachineProgress) -> MachineTarget<'_> {
@@ -79,7 +79,7 @@ impl RolloutClient {
         };
         let issued = certs::load_ca(secrets, CaKind::Machine)?.issue(&request, SystemTime::now());
         let issued = issued.map_err(|e| crate::error::format_error_chain(&e))?;
-        let identity = MachineIdentity {
+        let identity = WorkerCertAndKey {
             certificate: issued.certificate_pem,
             key: issued.key,
         };
@@ -129,7 +129,10 @@ impl RolloutClient {
 
     /// Returns the name and address of each configured machine with role `etcd`. The name comes
     /// from `known`, else from the machine itself, else it is the address.
-    pub async fn list_etcd_machines(&self, known: &[MachineProgress]) -> Vec<(String, IpAddr)> {
+    pub async fn list_dedicated_etcd_machines(
+        &self,
+        known: &[MachineProgress],
+    ) -> Vec<(String, IpAddr)> {
         let named = async |address: IpAddr| {
             let known = known.iter().find(|one| {
                 one.role == Role::Etcd
@@ -156,7 +159,12 @@ impl RolloutClient {
             };
             (name, address)
         };
-        let addresses = self.entry.bundle.config.etcd_members().unwrap_or_default();
+        let addresses = self
+            .entry
+            .bundle
+            .config
+            .dedicated_etcd_addresses()
+            .unwrap_or_default();
         futures_util::future::join_all(addresses.iter().copied().map(named)).await
     }
 
@@ -201,7 +209,7 @@ impl RolloutClient {
                 None => Vec::new(),
             };
             for upgrade in goal
-                .final_upgrades()
+                .last_upgrade_per_component()
                 .filter(|upgrade| report.minors.is_some() && upgrade.part.runs_on_role(target.1))
             {
                 refused.extend(minors::minor_preflight(&mut client, upgrade).await?);
@@ -363,9 +371,9 @@ impl RolloutClient {
         };
         let (metadata, parts) = with_timeout(QUERY_TIMEOUT, started).await?;
         cache_writer
-            .receive(
+            .receive_and_replace(
                 &metadata,
-                parts.map(|part| part.map(crate::upgrade::release::release_chunk)),
+                parts.map(|part| part.map(crate::upgrade::release::extract_release_chunk)),
                 drop,
             )
             .await
@@ -473,9 +481,9 @@ fn report_from_status(
         generation: status.generation,
         running: system.running.parse()?,
         inactive_version: system.other.parse().ok(),
-        trial: match (UpgradeState::parse(&system.state), system.tried.parse()) {
-            (Some(UpgradeState::Trying), _) => TrialBootState::InProgress(system.message),
-            (Some(UpgradeState::RolledBack), Ok(version)) => {
+        trial: match (OsUpgradeState::parse(&system.state), system.tried.parse()) {
+            (Some(OsUpgradeState::Trying), _) => TrialBootState::InProgress(system.message),
+            (Some(OsUpgradeState::RolledBack), Ok(version)) => {
                 TrialBootState::RolledBack(version, system.message)
             }
             _ => TrialBootState::Finished,

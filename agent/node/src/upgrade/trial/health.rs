@@ -9,7 +9,8 @@ use machine_config::MachineConfig;
 use machine_plan::observed::Probe;
 use machine_plan::render::{API_SERVER_PORT, ETCD_CLIENT_PORT};
 use machine_plan::trial::{
-    API_SERVER_CHECK, ETCD_CHECK, HealthSample, HealthSnapshot, KUBELET_CHECK, MACHINE_API_CHECK,
+    API_SERVER_CHECK_NAME, ETCD_CHECK_NAME, HealthSample, HealthSnapshot, KUBELET_CHECK_NAME,
+    MACHINE_API_CHECK_NAME,
 };
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpStream, ToSocketAddrs};
@@ -39,10 +40,10 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Checks the machine's health once. Without a ledger, the control plane counts as unhealthy.
 pub async fn sample_health(ledger: Option<&Ledger>) -> HealthSample {
-    let entry = ledger.and_then(Ledger::current);
+    let entry = ledger.and_then(Ledger::active_config);
     let reachable = async {
         match ledger {
-            Some(ledger) => reachability::probe_peers(ledger).await,
+            Some(ledger) => reachability::probe_gateways_and_control_planes(ledger).await,
             None => reachability::probe_gateways().await,
         }
     };
@@ -54,7 +55,7 @@ pub async fn sample_health(ledger: Option<&Ledger>) -> HealthSample {
         accepts_connections(local(ETCD_CLIENT_PORT)),
         accepts_connections(local(API_SERVER_PORT)),
         serves_connections(local(machined_proto::PORT)),
-        etcd::http_check(local(KUBELET_HEALTH_PORT), "/healthz"),
+        etcd::check_http_health_endpoint(local(KUBELET_HEALTH_PORT), "/healthz"),
         Box::pin(control_plane_health(entry.as_deref())),
     );
     let units = || {
@@ -67,12 +68,15 @@ pub async fn sample_health(ledger: Option<&Ledger>) -> HealthSample {
         snapshot: HealthSnapshot {
             heard: reachable_peers,
             units: passed_checks(units().map(|(name, unit)| (name, unit.active_state == "active"))),
-            serves: passed_checks([(ETCD_CHECK, etcd_listens), (API_SERVER_CHECK, api_listens)]),
+            serves: passed_checks([
+                (ETCD_CHECK_NAME, etcd_listens),
+                (API_SERVER_CHECK_NAME, api_listens),
+            ]),
             healthy: Some(passed_checks([
-                (MACHINE_API_CHECK, machine_api),
-                (KUBELET_CHECK, kubelet.seen().is_some()),
-                (ETCD_CHECK, control_plane.etcd_healthy),
-                (API_SERVER_CHECK, control_plane.api_server_ready),
+                (MACHINE_API_CHECK_NAME, machine_api),
+                (KUBELET_CHECK_NAME, kubelet.seen().is_some()),
+                (ETCD_CHECK_NAME, control_plane.etcd_healthy),
+                (API_SERVER_CHECK_NAME, control_plane.api_server_ready),
             ])),
         },
         restarts: units()
@@ -114,16 +118,16 @@ async fn control_plane_health(entry: Option<&ConfigEntry>) -> ControlPlaneHealth
             KubeApi::default(),
             crate::kube::access::cluster_access(entry),
         );
-        let ready = timeout(RESPONSE_TIMEOUT, kube.probe_readiness(&access)).await;
+        let ready = timeout(RESPONSE_TIMEOUT, kube.probe_api_server_readiness(&access)).await;
         health.api_server_ready = ready.is_ok_and(|ready| ready.seen().is_some());
     }
     health
 }
 
 async fn remote_majority_listens(config: &MachineConfig) -> bool {
-    let machines = config.etcd_members().unwrap_or_default().iter();
+    let machines = config.dedicated_etcd_addresses().unwrap_or_default().iter();
     let machines = machines.map(|ip| SocketAddr::new(*ip, ETCD_CLIENT_PORT).to_string());
-    let external = config.external_etcd().unwrap_or_default().iter();
+    let external = config.external_etcd_endpoints().unwrap_or_default().iter();
     let members = machines.chain(external.map(ToString::to_string));
     let results = join_all(members.map(accepts_connections)).await;
     2 * results.iter().filter(|listens| **listens).count() > results.len()

@@ -14,7 +14,7 @@ fn config(role: &str, machine: &str, cluster: &str) -> MachineConfig {
          cluster:\n  name: demo\n  id: 0123456789abcdef\n  controlPlaneEndpoint: api.demo.example\n  \
          kubernetesVersion: v1.33.0\n{cluster}"
     );
-    let read = machine_config::read(text.as_bytes());
+    let read = machine_config::parse_and_validate(text.as_bytes());
     read.unwrap_or_else(|problems| panic!("{problems}\n{text}"))
         .config
 }
@@ -196,7 +196,7 @@ proptest! {
             hostname: n1\n{machine}cluster:\n  name: demo\n  id: 0123456789abcdef\n  \
             controlPlaneEndpoint: api.demo.example\n  kubernetesVersion: v1.33.0\n{cluster}");
         // Config validation rejects duplicate ingress entries, so those cases are skipped.
-        if let Ok(bundle) = machine_config::read(text.as_bytes()) {
+        if let Ok(bundle) = machine_config::parse_and_validate(text.as_bytes()) {
             let rules = rules(&bundle.config, &facts(&["10.0.2.15/24"], &["10.0.2.16"]));
             let said: Vec<&str> = rules.lines().map(str::trim).filter(|l| !l.starts_with('#')).collect();
             let chain = said.iter().position(|line| *line == "chain input {").unwrap();

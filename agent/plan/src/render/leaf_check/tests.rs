@@ -46,7 +46,7 @@ fn newly_issued_certificate_is_kept() {
     for lifetime in [CertificateLifetime::LEAF, CertificateLifetime::MACHINE_API] {
         let leaf = leaf(lifetime);
         assert_eq!(
-            leaf.check_certificate(&issued(&leaf, NOW), i64::MAX, NOW),
+            leaf.check_identity_and_validity(&issued(&leaf, NOW), i64::MAX, NOW),
             Ok(())
         );
     }
@@ -59,7 +59,8 @@ fn each_certificate_mismatch_has_its_own_reissue_reason() {
     let reason = |change: &dyn Fn(&mut CertificateFacts)| {
         let mut facts = valid.clone();
         change(&mut facts);
-        leaf.check_certificate(&facts, i64::MAX, NOW).unwrap_err()
+        leaf.check_identity_and_validity(&facts, i64::MAX, NOW)
+            .unwrap_err()
     };
     assert_eq!(reason(&|f| f.is_ca = true), ReissueReason::IsCa);
     assert_eq!(
@@ -95,7 +96,10 @@ fn certificate_with_extra_sans_is_kept() {
     let mut facts = issued(&leaf, NOW);
     facts.dns.insert("old".to_owned());
     facts.ips.insert("192.0.2.99".parse().unwrap());
-    assert_eq!(leaf.check_certificate(&facts, i64::MAX, NOW), Ok(()));
+    assert_eq!(
+        leaf.check_identity_and_validity(&facts, i64::MAX, NOW),
+        Ok(())
+    );
 }
 
 #[test]
@@ -103,22 +107,28 @@ fn yearly_certs_renew_at_two_thirds_and_daily_certs_at_half_lifetime() {
     let year = leaf(CertificateLifetime::LEAF);
     let facts = issued(&year, NOW);
     let due = NOW - 300 + (365 * DAY + 300) / 3 * 2;
-    assert_eq!(year.check_certificate(&facts, i64::MAX, due - 1), Ok(()));
     assert_eq!(
-        year.check_certificate(&facts, i64::MAX, due),
+        year.check_identity_and_validity(&facts, i64::MAX, due - 1),
+        Ok(())
+    );
+    assert_eq!(
+        year.check_identity_and_validity(&facts, i64::MAX, due),
         Err(ReissueReason::RenewalDue)
     );
     assert_eq!(
-        year.check_certificate(&facts, i64::MAX, facts.not_after),
+        year.check_identity_and_validity(&facts, i64::MAX, facts.not_after),
         Err(ReissueReason::Expired)
     );
 
     let day = leaf(CertificateLifetime::MACHINE_API);
     let facts = issued(&day, NOW);
     let due = NOW - 300 + (DAY + 300) / 2;
-    assert_eq!(day.check_certificate(&facts, i64::MAX, due - 1), Ok(()));
     assert_eq!(
-        day.check_certificate(&facts, i64::MAX, due),
+        day.check_identity_and_validity(&facts, i64::MAX, due - 1),
+        Ok(())
+    );
+    assert_eq!(
+        day.check_identity_and_validity(&facts, i64::MAX, due),
         Err(ReissueReason::RenewalDue)
     );
 }
@@ -128,22 +138,23 @@ fn certificate_issued_with_a_wrong_clock_is_reissued() {
     let leaf = leaf(CertificateLifetime::LEAF);
     let facts = issued(&leaf, NOW + 365 * DAY);
     assert_eq!(
-        leaf.check_certificate(&facts, i64::MAX, NOW),
+        leaf.check_identity_and_validity(&facts, i64::MAX, NOW),
         Err(ReissueReason::NotYetValid)
     );
     assert!(
-        leaf.check_certificate(&facts, i64::MAX, NOW)
+        leaf.check_identity_and_validity(&facts, i64::MAX, NOW)
             .unwrap_err()
             .to_string()
             .contains("clock")
     );
     // A certificate that becomes valid in an hour is rejected by peers until then, so it is
     // reissued too. A few minutes of clock skew are tolerated.
-    let ahead = |seconds| leaf.check_certificate(&issued(&leaf, NOW + seconds), i64::MAX, NOW);
+    let ahead =
+        |seconds| leaf.check_identity_and_validity(&issued(&leaf, NOW + seconds), i64::MAX, NOW);
     assert_eq!(ahead(HOUR), Err(ReissueReason::NotYetValid));
     assert_eq!(ahead(240), Ok(()));
     assert_eq!(
-        leaf.check_certificate(&issued(&leaf, NOW - 365 * DAY), i64::MAX, NOW),
+        leaf.check_identity_and_validity(&issued(&leaf, NOW - 365 * DAY), i64::MAX, NOW),
         Err(ReissueReason::Expired)
     );
 }
@@ -159,20 +170,23 @@ fn certificate_capped_by_ca_expiry_is_not_renewed_until_the_ca_is() {
     let issued = ca.issue(&leaf.request, at(late)).unwrap();
     let facts = inspect_certificate(&issued.certificate_pem).unwrap();
     assert_eq!(
-        leaf.check_certificate(&facts, ca_expiry, facts.not_after - 1),
+        leaf.check_identity_and_validity(&facts, ca_expiry, facts.not_after - 1),
         Ok(())
     );
     assert_eq!(
-        leaf.check_certificate(&facts, ca_expiry, facts.not_after),
+        leaf.check_identity_and_validity(&facts, ca_expiry, facts.not_after),
         Err(ReissueReason::Expired)
     );
     // The CA certificate was renewed with the same key. Normal renewal resumes, so that the leaf
     // certificates do not all expire in the same minute.
     let renewed = ca_expiry + 3650 * DAY;
     let due = late - 300 + (facts.not_after - late + 300) / 3 * 2;
-    assert_eq!(leaf.check_certificate(&facts, renewed, due - 1), Ok(()));
     assert_eq!(
-        leaf.check_certificate(&facts, renewed, due),
+        leaf.check_identity_and_validity(&facts, renewed, due - 1),
+        Ok(())
+    );
+    assert_eq!(
+        leaf.check_identity_and_validity(&facts, renewed, due),
         Err(ReissueReason::RenewalDue)
     );
 }
@@ -183,7 +197,7 @@ proptest! {
     fn validity_check_never_panics_for_any_dates(not_before: i64, not_after: i64, ends: i64, now: i64) {
         let leaf = leaf(CertificateLifetime::LEAF);
         let facts = CertificateFacts { not_before, not_after, ..valid_certificate() };
-        let _ = leaf.check_certificate(&facts, ends, now);
+        let _ = leaf.check_identity_and_validity(&facts, ends, now);
     }
 }
 

@@ -4,7 +4,7 @@
 use machine_config::{CaPair, ClusterSecrets, EncryptionKeys};
 use machine_pki::Secret;
 
-use super::super::ca::{BOOTSTRAP_KUBECONFIG, ca_files};
+use super::super::ca::{BOOTSTRAP_KUBECONFIG_PATH, ca_files};
 use super::*;
 
 fn config(role: &str, version: &str) -> MachineConfig {
@@ -19,7 +19,7 @@ fn config_with(role: &str, version: &str, kubelet: &str) -> MachineConfig {
          cluster:\n  name: demo\n  id: 3f0c1d2e4b5a69788796a5b4c3d2e1f0\n  \
          controlPlaneEndpoint: 192.0.2.100:6443\n  kubernetesVersion: {version}\n"
     );
-    machine_config::read(text.as_bytes())
+    machine_config::parse_and_validate(text.as_bytes())
         .unwrap_or_else(|problems| panic!("{problems}"))
         .config
 }
@@ -68,7 +68,7 @@ fn worker_gets_only_the_ca_certificate_and_a_bootstrap_token() {
     let ca = "/etc/kubernetes/pki/ca.crt";
     assert_eq!(
         written,
-        [(ca, 0o644, false), (BOOTSTRAP_KUBECONFIG, 0o600, true)]
+        [(ca, 0o644, false), (BOOTSTRAP_KUBECONFIG_PATH, 0o600, true)]
     );
     assert!(
         !files
@@ -92,7 +92,7 @@ fn worker_gets_only_the_ca_certificate_and_a_bootstrap_token() {
 #[test]
 fn system_masters_kubeconfig_is_super_admin_conf_from_1_29() {
     for (version, admin) in [("v1.28.0", "admin"), ("v1.29.0", "super-admin")] {
-        let path = cluster_admin_kubeconfig(version.parse().unwrap());
+        let path = super_admin_kubeconfig_path(version.parse().unwrap());
         assert_eq!(path, format!("/etc/kubernetes/{admin}.conf"));
         let leaf = find(version, &format!("{admin}.conf")).unwrap();
         assert_eq!(leaf.request.organizations, ["system:masters"]);
@@ -129,7 +129,9 @@ fn kubelet_uses_the_node_load_balancer_when_enabled() {
              cluster:\n  name: demo\n  id: 3f0c1d2e4b5a69788796a5b4c3d2e1f0\n  \
              controlPlaneEndpoint: 192.0.2.100:6443\n  kubernetesVersion: v1.33.0\n  {setting}\n"
         );
-        let config = machine_config::read(text.as_bytes()).unwrap().config;
+        let config = machine_config::parse_and_validate(text.as_bytes())
+            .unwrap()
+            .config;
         let leaves = leaf_specs(&config, &facts());
         let leaf = |name| leaves.iter().find(|leaf| leaf.name == name).unwrap();
         let server = leaf("kubelet.conf").kubeconfig_server();
@@ -145,7 +147,7 @@ fn kubelet_uses_the_node_load_balancer_when_enabled() {
 
 #[test]
 fn certificate_names_are_unique_and_paths_follow_kubeadm() {
-    for minor in KubernetesVersion::OLDEST_MINOR..=KubernetesVersion::NEWEST_MINOR {
+    for minor in KubernetesVersion::OLDEST_ACCEPTED_MINOR..=KubernetesVersion::NEWEST_MINOR {
         let leaves = leaf_specs(&config("controlplane", &format!("v1.{minor}.0")), &facts());
         let names: BTreeSet<_> = leaves.iter().map(|leaf| leaf.name).collect();
         assert_eq!(names.len(), leaves.len());
@@ -156,7 +158,7 @@ fn certificate_names_are_unique_and_paths_follow_kubeadm() {
         );
         for leaf in leaves
             .into_iter()
-            .filter(|leaf| leaf.name != KUBELET_SERVING_LEAF)
+            .filter(|leaf| leaf.name != KUBELET_SERVING_LEAF_NAME)
         {
             let path = match leaf.place {
                 LeafLocation::Pair { certificate, .. } => certificate,
@@ -174,7 +176,7 @@ fn control_plane_issues_kubelet_serving_cert_unless_tls_bootstrap_is_on() {
         let leaves = leaf_specs(&config, &facts());
         leaves
             .into_iter()
-            .find(|leaf| leaf.name == KUBELET_SERVING_LEAF)
+            .find(|leaf| leaf.name == KUBELET_SERVING_LEAF_NAME)
     };
     let leaf = serving_leaf("controlplane", "{}").unwrap();
     let LeafLocation::Pair { certificate, .. } = &leaf.place else {
@@ -194,7 +196,7 @@ fn machine_api_certificate_covers_all_sans_and_lasts_a_day() {
         "192.0.2.10".parse().unwrap(),
         "2001:db8::10".parse().unwrap(),
     ];
-    let leaf = machine_api_leaf(&config("worker", "v1.33.0"), &addresses);
+    let leaf = machine_api_leaf_spec(&config("worker", "v1.33.0"), &addresses);
     assert_eq!(leaf.common_name, "n1");
     assert_eq!(leaf.organizations, ["machined:node"]);
     assert_eq!(leaf.lifetime, CertificateLifetime::MACHINE_API);

@@ -13,7 +13,7 @@ use crate::render::to_yaml;
 
 /// Returns the `cluster-info` ConfigMap, which anyone may read and which the controller manager
 /// signs with each bootstrap token.
-pub(super) fn cluster_info(config: &MachineConfig, secrets: &ClusterSecrets) -> Value {
+pub(super) fn cluster_info_config_map(config: &MachineConfig, secrets: &ClusterSecrets) -> Value {
     let ca_data = secrets.kubernetes_ca.as_ref();
     let ca_data = ca_data.map_or("", |ca| ca.certificate.as_str());
     let ca_data = BASE64.encode(ca_data.as_bytes());

@@ -6,14 +6,14 @@ use std::collections::BTreeMap;
 use machine_config::MachineConfig;
 use serde_json::{Value, json};
 
-use super::{IF_CHANGED_ANNOTATION, IF_CHANGED_KEEP, coredns, proxy};
-use crate::action::object_name;
+use super::{CONFLICT_POLICY_ANNOTATION, CONFLICT_POLICY_KEEP_EDITS, coredns, proxy};
+use crate::action::format_kind_and_name;
 use crate::digest::digest;
 
 /// Describes an object that users may change or delete once it has been applied. A deleted object
 /// is recreated only when its config changes.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ClusterOwnedObject {
+pub struct UserEditableObject {
     /// A short digest of the part of the config that produced the object.
     pub config_digest: String,
     /// The key of the workload that this object supports, or the object's own key. If that workload
@@ -47,22 +47,22 @@ pub enum ApplyDecision {
 #[must_use]
 pub fn object_key(object: &Value) -> String {
     let version = object["apiVersion"].as_str().unwrap_or_default();
-    format!("{version} {}", object_name(object))
+    format!("{version} {}", format_kind_and_name(object))
 }
 
 /// Returns the add-on objects and the user's objects, by key. The objects that machines need to
 /// join and authenticate are not included, because they are reapplied at every boot.
-pub fn cluster_owned_objects(
+pub fn user_editable_objects(
     config: &MachineConfig,
     from_user: &[Value],
-) -> BTreeMap<String, ClusterOwnedObject> {
+) -> BTreeMap<String, UserEditableObject> {
     let mut all = BTreeMap::new();
-    if config.proxy().enabled {
-        let proxy_settings = config.proxy();
+    if config.kube_proxy().enabled {
+        let proxy_settings = config.kube_proxy();
         let source = json!({ "mode": proxy_settings.mode.as_str(), "extraConfig": proxy_settings.extra_config });
         all.extend(addon_entries(&proxy::kube_proxy_objects(config), &source));
     }
-    if config.has_dns() {
+    if config.installs_coredns() {
         all.extend(addon_entries(
             &coredns::coredns_objects(config),
             &Value::Null,
@@ -72,7 +72,7 @@ pub fn cluster_owned_objects(
         let (source, workload_key) = (short_digest(object), object_key(object));
         (
             workload_key.clone(),
-            ClusterOwnedObject {
+            UserEditableObject {
                 config_digest: source,
                 workload_key,
             },
@@ -83,10 +83,10 @@ pub fn cluster_owned_objects(
 
 /// Returns the entries for an add-on's objects. All of them refer to the add-on's workload, which
 /// is the object that users delete.
-fn addon_entries(objects: &[Value], source: &Value) -> BTreeMap<String, ClusterOwnedObject> {
+fn addon_entries(objects: &[Value], source: &Value) -> BTreeMap<String, UserEditableObject> {
     let workload = objects.iter().find(|one| one["apiVersion"] == "apps/v1");
     let workload_key = workload.map(object_key).unwrap_or_default();
-    let cluster_owned = ClusterOwnedObject {
+    let cluster_owned = UserEditableObject {
         config_digest: short_digest(source),
         workload_key,
     };
@@ -98,7 +98,7 @@ fn short_digest(value: &Value) -> String {
     digest(value.to_string().as_bytes())[..16].to_owned()
 }
 
-impl ClusterOwnedObject {
+impl UserEditableObject {
     /// Returns the digests to store for an object that is being applied.
     #[must_use]
     pub fn applied_digests(&self, object: &Value) -> AppliedDigests {
@@ -119,7 +119,8 @@ pub fn decide_apply(
     previous: Option<&AppliedDigests>,
     exists: (bool, bool),
 ) -> ApplyDecision {
-    let force = object["metadata"]["annotations"][IF_CHANGED_ANNOTATION] != IF_CHANGED_KEEP;
+    let force =
+        object["metadata"]["annotations"][CONFLICT_POLICY_ANNOTATION] != CONFLICT_POLICY_KEEP_EDITS;
     let (Some(current), Some(previous)) = (current, previous) else {
         return ApplyDecision::Apply { force };
     };
@@ -145,7 +146,7 @@ mod tests {
             json!({ "apiVersion": "apps/v1", "kind": "DaemonSet", "metadata": { "name": "p" } });
         let settings =
             json!({ "apiVersion": "v1", "kind": "ConfigMap", "metadata": { "name": "p" } });
-        let kept_by_name = json!({ "kind": "Service", "metadata": { "annotations": { IF_CHANGED_ANNOTATION: IF_CHANGED_KEEP } } });
+        let kept_by_name = json!({ "kind": "Service", "metadata": { "annotations": { CONFLICT_POLICY_ANNOTATION: CONFLICT_POLICY_KEEP_EDITS } } });
         let applied = |config_digest: &str, object: &str| AppliedDigests {
             config_digest: config_digest.to_owned(),
             object_digest: object.to_owned(),

@@ -34,7 +34,7 @@ pub(super) fn kubeadm_config_objects(config: &MachineConfig) -> Vec<Value> {
 
 /// Returns the kubelet ConfigMap and its RBAC objects, for nodes that join with kubeadm.
 pub(super) fn kubelet_config_objects(config: &MachineConfig) -> Vec<Value> {
-    let version = *config.kubernetes_version();
+    let version = *config.effective_kubernetes_version();
     let suffix = if gates::KUBELET_CONFIG_MAP_BY_MINOR.applies_to(version) {
         format!("-{}.{}", version.major(), version.minor())
     } else {
@@ -64,7 +64,7 @@ pub(super) fn kubelet_config_objects(config: &MachineConfig) -> Vec<Value> {
 }
 
 fn cluster_configuration_for_kubeadm(config: &MachineConfig) -> Value {
-    let version = *config.kubernetes_version();
+    let version = *config.effective_kubernetes_version();
     let as_list = gates::KUBEADM_V1BETA4.applies_to(version);
     let api_version = if as_list {
         "v1beta4"
@@ -116,7 +116,7 @@ fn cluster_configuration_for_kubeadm(config: &MachineConfig) -> Value {
     if gates::KUBEADM_V1BETA2.applies_to(version) {
         configuration["dns"] = json!({ "type": "CoreDNS" });
     }
-    if let ComponentSource::Registry(prefix) = config.component_source() {
+    if let ComponentSource::Registry(prefix) = config.control_plane_image_source() {
         configuration["imageRepository"] = prefix.trim_end_matches('/').into();
     }
     if needs_dual_stack_gate(config) {

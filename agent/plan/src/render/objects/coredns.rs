@@ -4,9 +4,10 @@
 use machine_config::{ComponentSource, MachineConfig};
 use serde_json::{Value, json};
 
-use super::rbac::{cluster_binding, cluster_role, service_account_subject};
+use super::rbac::{cluster_role, cluster_role_binding, service_account_subject};
 use super::{
-    IF_CHANGED_ANNOTATION, IF_CHANGED_KEEP, SYSTEM_NAMESPACE, config_map, service_account,
+    CONFLICT_POLICY_ANNOTATION, CONFLICT_POLICY_KEEP_EDITS, SYSTEM_NAMESPACE, config_map,
+    service_account,
 };
 use crate::render::dns::DNS_FORWARD_DIR;
 use crate::render::kubelet::cluster_dns_address;
@@ -17,7 +18,7 @@ const NAME: &str = "coredns";
 const ROLE: &str = "system:coredns";
 
 pub(super) fn coredns_objects(config: &MachineConfig) -> Vec<Value> {
-    let version = *config.kubernetes_version();
+    let version = *config.effective_kubernetes_version();
     let mut rules = vec![json!({
         "apiGroups": [""],
         "resources": ["endpoints", "services", "pods", "namespaces"],
@@ -35,9 +36,9 @@ pub(super) fn coredns_objects(config: &MachineConfig) -> Vec<Value> {
     vec![
         service_account(NAME),
         cluster_role(ROLE, rules.into()),
-        cluster_binding(ROLE, ROLE, &[service_account_subject(NAME)]),
+        cluster_role_binding(ROLE, ROLE, &[service_account_subject(NAME)]),
         corefile(config),
-        match config.component_source() {
+        match config.control_plane_image_source() {
             ComponentSource::Embedded => daemon_set(config),
             ComponentSource::Registry(prefix) => deployment(config, prefix),
         },
@@ -49,7 +50,7 @@ pub(super) fn coredns_objects(config: &MachineConfig) -> Vec<Value> {
 /// Deployment.
 pub(super) fn all_possible_objects(config: &MachineConfig) -> Vec<Value> {
     let mut objects = coredns_objects(config);
-    let other = match config.component_source() {
+    let other = match config.control_plane_image_source() {
         ComponentSource::Embedded => "Deployment",
         ComponentSource::Registry(_) => "DaemonSet",
     };
@@ -61,13 +62,15 @@ pub(super) fn all_possible_objects(config: &MachineConfig) -> Vec<Value> {
 /// preserved.
 fn corefile(config: &MachineConfig) -> Value {
     let domain = config.dns_domain();
-    let upstream = match config.component_source() {
+    let upstream = match config.control_plane_image_source() {
         ComponentSource::Embedded => format!("import {DNS_FORWARD_DIR}/*.conf"),
         ComponentSource::Registry(_) => {
             "forward . /etc/resolv.conf {\n       max_concurrent 1000\n    }".to_owned()
         }
     };
-    let cache = if gates::COREDNS_SKIPS_CLUSTER_CACHE.applies_to(*config.kubernetes_version()) {
+    let cache = if gates::COREDNS_SKIPS_CLUSTER_CACHE
+        .applies_to(*config.effective_kubernetes_version())
+    {
         format!(
             "cache 30 {{\n       disable success {domain}\n       disable denial {domain}\n    }}"
         )
@@ -96,7 +99,8 @@ fn corefile(config: &MachineConfig) -> Value {
 "
     );
     let mut object = config_map(SYSTEM_NAMESPACE, NAME, json!({ "Corefile": text }));
-    object["metadata"]["annotations"] = json!({ IF_CHANGED_ANNOTATION: IF_CHANGED_KEEP });
+    object["metadata"]["annotations"] =
+        json!({ CONFLICT_POLICY_ANNOTATION: CONFLICT_POLICY_KEEP_EDITS });
     object
 }
 
@@ -104,7 +108,7 @@ fn corefile(config: &MachineConfig) -> Value {
 /// Names are then resolved on the pod's own node, even while that node is cut off, and DNS is ready
 /// before the first workload.
 fn daemon_set(config: &MachineConfig) -> Value {
-    let version = *config.kubernetes_version();
+    let version = *config.effective_kubernetes_version();
     let binary = images::binary_for_any_node(config, NAME, version);
     let mut container = container(binary.image);
     container["command"] = json!([binary.path]);
@@ -141,7 +145,7 @@ fn daemon_set(config: &MachineConfig) -> Value {
 }
 
 fn deployment(config: &MachineConfig, prefix: &str) -> Value {
-    let version = *config.kubernetes_version();
+    let version = *config.effective_kubernetes_version();
     let mut tolerations = vec![json!({ "key": "CriticalAddonsOnly", "operator": "Exists" })];
     for key in role_toleration_keys(version) {
         tolerations.push(json!({ "key": key, "effect": "NoSchedule" }));
@@ -250,7 +254,7 @@ fn service(config: &MachineConfig) -> Value {
             // Keep a Service that someone else created earlier, because pods already use its
             // address.
             "annotations": {
-                IF_CHANGED_ANNOTATION: IF_CHANGED_KEEP,
+                CONFLICT_POLICY_ANNOTATION: CONFLICT_POLICY_KEEP_EDITS,
                 "prometheus.io/port": "9153",
                 "prometheus.io/scrape": "true",
             },
@@ -266,8 +270,8 @@ fn service(config: &MachineConfig) -> Value {
         },
     });
     // Pods use the CoreDNS on their own node, and other nodes only while that is not ready.
-    if *config.component_source() == ComponentSource::Embedded
-        && gates::PREFER_SAME_NODE.applies_to(*config.kubernetes_version())
+    if *config.control_plane_image_source() == ComponentSource::Embedded
+        && gates::SERVICE_PREFER_SAME_NODE.applies_to(*config.effective_kubernetes_version())
     {
         service["spec"]["trafficDistribution"] = "PreferSameNode".into();
     }

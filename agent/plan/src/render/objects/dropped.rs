@@ -6,8 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use machine_config::MachineConfig;
 use serde_json::Value;
 
-use super::{object_identity, user_objects};
-use crate::action::object_name;
+use super::{object_identity, parse_user_manifests};
+use crate::action::format_kind_and_name;
 
 /// The kinds that are never deleted automatically, because that would also delete other objects or
 /// data.
@@ -28,7 +28,7 @@ pub struct EarlierConfig<'a> {
 
 /// An object that an earlier config contained and the active config does not.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct DroppedObject {
+pub struct ObjectRemovedFromConfig {
     /// The object's identity: its kind and name, without its content.
     pub object: Value,
     /// When this machine's config dropped the object, in Unix milliseconds. If the object was
@@ -36,7 +36,7 @@ pub struct DroppedObject {
     pub since_ms: i64,
 }
 
-impl DroppedObject {
+impl ObjectRemovedFromConfig {
     /// Whether the object must be deleted manually, because deleting it would also delete other
     /// objects or data.
     #[must_use]
@@ -50,13 +50,16 @@ impl DroppedObject {
 /// Returns the objects that only `earlier` configs contained, in deletion order. `wanted` holds all
 /// objects of the active config.
 #[must_use]
-pub fn dropped_objects(earlier: &[EarlierConfig<'_>], wanted: &[Value]) -> Vec<DroppedObject> {
-    let wanted: BTreeSet<String> = wanted.iter().map(object_name).collect();
+pub fn objects_removed_from_config(
+    earlier: &[EarlierConfig<'_>],
+    wanted: &[Value],
+) -> Vec<ObjectRemovedFromConfig> {
+    let wanted: BTreeSet<String> = wanted.iter().map(format_kind_and_name).collect();
     let mut since = BTreeMap::new();
     let mut all = Vec::new();
     for EarlierConfig { config, until_ms } in earlier {
-        for object in user_objects(config).unwrap_or_default() {
-            let name = object_name(&object);
+        for object in parse_user_manifests(config).unwrap_or_default() {
+            let name = format_kind_and_name(&object);
             if wanted.contains(&name) {
                 continue;
             }
@@ -66,8 +69,8 @@ pub fn dropped_objects(earlier: &[EarlierConfig<'_>], wanted: &[Value]) -> Vec<D
         }
     }
     all.reverse();
-    let to_dropped = |object: Value| DroppedObject {
-        since_ms: since[&object_name(&object)],
+    let to_dropped = |object: Value| ObjectRemovedFromConfig {
+        since_ms: since[&format_kind_and_name(&object)],
         object,
     };
     all.into_iter().map(to_dropped).collect()
@@ -86,7 +89,9 @@ mod tests {
         let manifests: String = names.iter().map(one).collect();
         let manifests = format!("cluster:\n  extraManifests:\n{manifests}");
         let text = CONFIG.replacen("cluster:\n", &manifests, 1);
-        machine_config::read(text.as_bytes()).unwrap().config
+        machine_config::parse_and_validate(text.as_bytes())
+            .unwrap()
+            .config
     }
 
     #[test]
@@ -97,11 +102,11 @@ mod tests {
             .zip([10, 20, 30])
             .map(|(config, until_ms)| EarlierConfig { config, until_ms })
             .collect();
-        let now = user_objects(&config(&["c"])).unwrap();
-        let left = dropped_objects(&earlier, &now);
+        let now = parse_user_manifests(&config(&["c"])).unwrap();
+        let left = objects_removed_from_config(&earlier, &now);
         let left: Vec<_> = left
             .iter()
-            .map(|one| (object_name(&one.object), one.since_ms))
+            .map(|one| (format_kind_and_name(&one.object), one.since_ms))
             .collect();
         let one = |name: &str, since| (format!("ConfigMap {name}"), since);
         assert_eq!(left, [one("b", 20), one("a", 30)]);

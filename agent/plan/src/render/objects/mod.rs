@@ -17,23 +17,23 @@ use machine_config::{ClusterSecrets, MachineConfig};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use crate::action::object_name;
+use crate::action::format_kind_and_name;
 use crate::yaml;
 
 pub use cluster_owned::{
-    AppliedDigests, ApplyDecision, ClusterOwnedObject, cluster_owned_objects, decide_apply,
-    object_key,
+    AppliedDigests, ApplyDecision, UserEditableObject, decide_apply, object_key,
+    user_editable_objects,
 };
-pub use dropped::{DroppedObject, EarlierConfig, dropped_objects};
+pub use dropped::{EarlierConfig, ObjectRemovedFromConfig, objects_removed_from_config};
 pub(crate) use time::rfc3339;
 pub use token::{
-    BootstrapToken, InvalidTokenError, TOKEN_SECRET_TYPE, TOKEN_USAGES, is_token_id, join_command,
-    token_secret_name,
+    BootstrapToken, InvalidTokenError, TOKEN_SECRET_TYPE, TOKEN_USAGES, is_token_id,
+    kubeadm_join_command, token_secret_name,
 };
 
 /// kubeadm's default lifetime of a bootstrap token. Callers add it to the current time to get the
 /// expiry time.
-pub const TOKEN_LIFETIME: Duration = Duration::from_secs(24 * 60 * 60);
+pub const BOOTSTRAP_TOKEN_LIFETIME: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// The group that a bootstrap token gives to a joining node.
 const JOINING_NODES_GROUP: &str = "system:bootstrappers:kubeadm:default-node-token";
@@ -44,10 +44,10 @@ const PUBLIC_NAMESPACE: &str = "kube-public";
 
 /// The annotation that controls what happens to an object that someone else has changed. Without
 /// it, an apply overwrites their changes.
-pub const IF_CHANGED_ANNOTATION: &str = "machined/if-changed";
+pub const CONFLICT_POLICY_ANNOTATION: &str = "machined/if-changed";
 /// The value of [`CONFLICT_POLICY_ANNOTATION`] that preserves other people's changes: the agent
 /// neither overwrites nor deletes a changed object.
-pub const IF_CHANGED_KEEP: &str = "keep";
+pub const CONFLICT_POLICY_KEEP_EDITS: &str = "keep";
 
 /// Returns every object that kubeadm creates for this Kubernetes version. RBAC comes first, so that
 /// permissions exist before they are needed, followed by configuration and add-ons.
@@ -57,20 +57,20 @@ pub const IF_CHANGED_KEEP: &str = "keep";
 /// the same effect. Choose the time once, for example [`BOOTSTRAP_TOKEN_LIFETIME`] after the
 /// bootstrap request.
 #[must_use]
-pub fn cluster_objects(
+pub fn kubeadm_cluster_objects(
     config: &MachineConfig,
     secrets: &ClusterSecrets,
     token_expires: Option<SystemTime>,
 ) -> Vec<Value> {
     let mut objects = rbac::base_rbac_objects(config);
-    objects.push(bootstrap::cluster_info(config, secrets));
+    objects.push(bootstrap::cluster_info_config_map(config, secrets));
     objects.extend(bootstrap::token_secret(secrets, token_expires));
     objects.extend(config_maps::kubeadm_config_objects(config));
     objects.extend(config_maps::kubelet_config_objects(config));
-    if config.proxy().enabled {
+    if config.kube_proxy().enabled {
         objects.extend(proxy::kube_proxy_objects(config));
     }
-    if config.has_dns() {
+    if config.installs_coredns() {
         objects.extend(coredns::coredns_objects(config));
     }
     objects
@@ -80,11 +80,11 @@ pub fn cluster_objects(
 /// identified by kind and name, in deletion order. `wanted` holds all objects of this config,
 /// including the user's.
 #[must_use]
-pub fn unwanted_objects(config: &MachineConfig, wanted: &[Value]) -> Vec<Value> {
-    let wanted: BTreeSet<String> = wanted.iter().map(object_name).collect();
+pub fn unwanted_addon_objects(config: &MachineConfig, wanted: &[Value]) -> Vec<Value> {
+    let wanted: BTreeSet<String> = wanted.iter().map(format_kind_and_name).collect();
     let mut unwanted = proxy::kube_proxy_objects(config);
     unwanted.extend(coredns::all_possible_objects(config));
-    unwanted.retain(|object| !wanted.contains(&object_name(object)));
+    unwanted.retain(|object| !wanted.contains(&format_kind_and_name(object)));
     unwanted.reverse();
     unwanted.iter().map(object_identity).collect()
 }
@@ -120,7 +120,7 @@ impl std::error::Error for ManifestError {}
 /// # Errors
 ///
 /// Fails if a manifest is not valid YAML, or is not an object with `apiVersion`, `kind` and a name.
-pub fn user_objects(config: &MachineConfig) -> Result<Vec<Value>, ManifestError> {
+pub fn parse_user_manifests(config: &MachineConfig) -> Result<Vec<Value>, ManifestError> {
     let mut objects = Vec::new();
     let addon = config.network_addon().manifests();
     parse_manifests("cluster.networkAddon.manifests", addon, &mut objects)?;
@@ -135,7 +135,7 @@ pub fn user_objects(config: &MachineConfig) -> Result<Vec<Value>, ManifestError>
 /// Returns the config location, such as `cluster.extraManifests[2]`, of the user's manifest that
 /// defines the object with this kind and name.
 #[must_use]
-pub fn find_manifest_path(config: &MachineConfig, name: &str) -> Option<String> {
+pub fn find_manifest_config_key(config: &MachineConfig, name: &str) -> Option<String> {
     let addon = config.network_addon().manifests();
     let lists = [
         ("cluster.networkAddon.manifests", addon),
@@ -144,7 +144,9 @@ pub fn find_manifest_path(config: &MachineConfig, name: &str) -> Option<String> 
     lists.into_iter().find_map(|(list, manifests)| {
         let defines_object = |text: &String| {
             let objects = yaml::parse_documents(text).unwrap_or_default();
-            objects.iter().any(|object| object_name(object) == name)
+            objects
+                .iter()
+                .any(|object| format_kind_and_name(object) == name)
         };
         let index = manifests.iter().position(defines_object)?;
         Some(format!("{list}[{index}]"))

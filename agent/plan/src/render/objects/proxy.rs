@@ -4,14 +4,14 @@ use machine_config::{ComponentSource, MachineConfig};
 use serde_json::{Value, json};
 
 use super::rbac::{
-    cluster_binding, group_subject, reader_role_and_binding, service_account_subject,
+    cluster_role_binding, group_subject, reader_role_and_binding, service_account_subject,
 };
 use super::{JOINING_NODES_GROUP, SYSTEM_NAMESPACE, config_map, service_account};
 use crate::digest::digest;
 use crate::render::images::{self, ContainerBinary};
 use crate::render::kubelet::merge_patch;
 use crate::render::static_pods::needs_dual_stack_gate;
-use crate::render::{api_url, join, to_yaml};
+use crate::render::{join, kube_api_url_for_node, to_yaml};
 
 const NAME: &str = "kube-proxy";
 const CONFIG_DIR: &str = "/var/lib/kube-proxy";
@@ -19,7 +19,7 @@ const CONFIG_DIR: &str = "/var/lib/kube-proxy";
 pub(super) fn kube_proxy_objects(config: &MachineConfig) -> Vec<Value> {
     let mut objects = vec![
         service_account(NAME),
-        cluster_binding(
+        cluster_role_binding(
             "kubeadm:node-proxier",
             "system:node-proxier",
             &[service_account_subject(NAME)],
@@ -56,17 +56,17 @@ fn configuration(config: &MachineConfig) -> Value {
         "clientConnection": { "kubeconfig": format!("{CONFIG_DIR}/kubeconfig.conf") },
         "clusterCIDR": join(config.pod_subnets()),
         // kubeadm omits the mode until 1.37, which selects iptables.
-        "mode": config.proxy().mode.as_str(),
+        "mode": config.kube_proxy().mode.as_str(),
     });
     if needs_dual_stack_gate(config) {
         proxy["featureGates"] = json!({ "IPv6DualStack": true });
     }
-    merge_patch(&mut proxy, &config.proxy().extra_config.clone().into());
+    merge_patch(&mut proxy, &config.kube_proxy().extra_config.clone().into());
     let account = "/var/run/secrets/kubernetes.io/serviceaccount";
     // Only machined nodes can run the bundled kube-proxy, and they may have a node-local load
     // balancer. The registry image may also run on kubeadm nodes, so it uses the cluster endpoint.
-    let server = match config.component_source() {
-        ComponentSource::Embedded => api_url(config),
+    let server = match config.control_plane_image_source() {
+        ComponentSource::Embedded => kube_api_url_for_node(config),
         ComponentSource::Registry(_) => config.control_plane_endpoint().url(),
     };
     let kubeconfig = json!({
@@ -93,7 +93,8 @@ fn configuration(config: &MachineConfig) -> Value {
 }
 
 fn daemon_set(config: &MachineConfig) -> Value {
-    let mut binary = images::binary_for_any_node(config, NAME, *config.kubernetes_version());
+    let mut binary =
+        images::binary_for_any_node(config, NAME, *config.effective_kubernetes_version());
     if !binary.from_host {
         binary.path = format!("/usr/local/bin/{NAME}");
     }

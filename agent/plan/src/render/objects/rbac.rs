@@ -12,11 +12,11 @@ const RBAC_V1: &str = "rbac.authorization.k8s.io/v1";
 /// Returns the roles and bindings that are not rendered together with a specific ConfigMap or
 /// add-on.
 pub(super) fn base_rbac_objects(config: &MachineConfig) -> Vec<Value> {
-    let version = *config.kubernetes_version();
+    let version = *config.effective_kubernetes_version();
     let mut objects = Vec::new();
     if gates::CLUSTER_ADMINS_GROUP.applies_to(version) {
         let name = "kubeadm:cluster-admins";
-        objects.push(cluster_binding(
+        objects.push(cluster_role_binding(
             name,
             "cluster-admin",
             &[group_subject(name)],
@@ -25,23 +25,23 @@ pub(super) fn base_rbac_objects(config: &MachineConfig) -> Vec<Value> {
     // kubeadm creates this binding from 1.37, and in late patches of earlier versions. Without it,
     // every kubelet returns 403 to an API server whose client certificate has no group. It is
     // harmless on older versions.
-    objects.push(cluster_binding(
+    objects.push(cluster_role_binding(
         "kubeadm:apiserver-kubelet-client",
         "system:kubelet-api-admin",
         &[user_subject("kube-apiserver-kubelet-client")],
     ));
     let joining = [group_subject(JOINING_NODES_GROUP)];
-    objects.push(cluster_binding(
+    objects.push(cluster_role_binding(
         "kubeadm:kubelet-bootstrap",
         "system:node-bootstrapper",
         &joining,
     ));
-    objects.push(cluster_binding(
+    objects.push(cluster_role_binding(
         "kubeadm:node-autoapprove-bootstrap",
         "system:certificates.k8s.io:certificatesigningrequests:nodeclient",
         &joining,
     ));
-    objects.push(cluster_binding(
+    objects.push(cluster_role_binding(
         "kubeadm:node-autoapprove-certificate-rotation",
         "system:certificates.k8s.io:certificatesigningrequests:selfnodeclient",
         &[group_subject(NODES_GROUP)],
@@ -52,12 +52,12 @@ pub(super) fn base_rbac_objects(config: &MachineConfig) -> Vec<Value> {
         "metadata": { "name": "kubeadm:get-nodes" },
         "rules": [{ "apiGroups": [""], "resources": ["nodes"], "verbs": ["get"] }],
     }));
-    objects.push(cluster_binding(
+    objects.push(cluster_role_binding(
         "kubeadm:get-nodes",
         "kubeadm:get-nodes",
         &joining,
     ));
-    if gates::NODES_SEE_THEMSELVES_ONLY.applies_to(version) {
+    if gates::NODE_READS_ONLY_OWN_NODE_OBJECT.applies_to(version) {
         // A worker's agent reads the other nodes to check that one can take its pods before it goes
         // down, to discover control planes, and to set the routes of the built-in network.
         let name = "machined:read-nodes";
@@ -71,7 +71,11 @@ pub(super) fn base_rbac_objects(config: &MachineConfig) -> Vec<Value> {
                 "verbs": ["get", "list", "watch"],
             }],
         }));
-        objects.push(cluster_binding(name, name, &[group_subject(NODES_GROUP)]));
+        objects.push(cluster_role_binding(
+            name,
+            name,
+            &[group_subject(NODES_GROUP)],
+        ));
     }
     objects.extend(reader_role_and_binding(
         SYSTEM_NAMESPACE,
@@ -121,7 +125,7 @@ pub(super) fn reader_role_and_binding(
     ]
 }
 
-pub(super) fn cluster_binding(name: &str, role: &str, subjects: &[Value]) -> Value {
+pub(super) fn cluster_role_binding(name: &str, role: &str, subjects: &[Value]) -> Value {
     json!({
         "apiVersion": RBAC_V1,
         "kind": "ClusterRoleBinding",

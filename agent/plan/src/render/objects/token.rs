@@ -190,7 +190,7 @@ impl BootstrapToken {
 /// Returns the `kubeadm join` command for this token, as kubeadm prints it. The command contains
 /// the token and is therefore secret.
 #[must_use]
-pub fn join_command(endpoint: &str, token: &Secret, ca_hashes: &[String]) -> Secret {
+pub fn kubeadm_join_command(endpoint: &str, token: &Secret, ca_hashes: &[String]) -> Secret {
     let hashes = ca_hashes.iter();
     let hashes: String = hashes
         .map(|hash| format!(" --discovery-token-ca-cert-hash {hash}"))

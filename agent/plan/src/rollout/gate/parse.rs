@@ -1,13 +1,15 @@
 //! Parses the text of a rollout gate (`--wait-for`).
 
-use super::Gate;
+use super::RolloutGate;
 use super::predicate::Predicate;
 
 const MAX_GATE_BYTES: usize = 500;
 
-pub(super) fn parse_gate(text: &str) -> Result<Gate, String> {
+pub(super) fn parse_gate(text: &str) -> Result<RolloutGate, String> {
     if text.len() > MAX_GATE_BYTES {
-        return Err(format!("the rollout gate expression is longer than {MAX_GATE_BYTES} bytes"));
+        return Err(format!(
+            "the rollout gate expression is longer than {MAX_GATE_BYTES} bytes"
+        ));
     }
     // Older agents remove all quotes before they split the text, and gates that they stored must
     // still parse.
@@ -23,7 +25,7 @@ pub(super) fn parse_gate(text: &str) -> Result<Gate, String> {
         return as_plain();
     };
     match from_words(text.trim().to_owned(), &words) {
-        Ok(gate) => Ok(Gate {
+        Ok(gate) => Ok(RolloutGate {
             extended: true,
             ..gate
         }),
@@ -104,7 +106,7 @@ fn parse_args(words: &[String]) -> Result<GateArgs<'_>, String> {
     Ok(args)
 }
 
-fn from_words(text: String, words: &[String]) -> Result<Gate, String> {
+fn from_words(text: String, words: &[String]) -> Result<RolloutGate, String> {
     let args = parse_args(words)?;
     let (kind, name) = match args.names[..] {
         [kind] => (kind, None),
@@ -149,7 +151,7 @@ fn from_words(text: String, words: &[String]) -> Result<Gate, String> {
         None => return Err("the gate has no condition or field test to wait for".to_owned()),
     };
     let filter = args.filter.map(Predicate::parse).transpose()?;
-    Ok(Gate {
+    Ok(RolloutGate {
         text,
         resource: resource.to_owned(),
         group: group.map(str::to_owned),
@@ -160,7 +162,7 @@ fn from_words(text: String, words: &[String]) -> Result<Gate, String> {
         extended: none
             || filter.is_some()
             || args.field_selector.is_some()
-            || test.as_ref().is_none_or(Predicate::is_extended),
+            || test.as_ref().is_none_or(Predicate::uses_extended_syntax),
         filter,
         none,
         test,

@@ -41,12 +41,12 @@ impl FieldPath {
     }
 
     /// Whether the path uses indexes, filters or escapes, which older agents cannot parse.
-    pub(super) fn is_extended(&self) -> bool {
+    pub(super) fn uses_extended_syntax(&self) -> bool {
         self.text.contains(['[', '\\'])
     }
 
     /// Returns all values that the path selects.
-    pub(super) fn select<'a>(&self, object: &'a Value) -> Vec<&'a Value> {
+    pub(super) fn select_values<'a>(&self, object: &'a Value) -> Vec<&'a Value> {
         let mut values = vec![object];
         for segment in &self.segments {
             values = values
@@ -80,7 +80,7 @@ impl PathSegment {
                 value,
             } => {
                 let matches = |item: &&Value| {
-                    let found = path.select(item).into_iter().find_map(scalar_text);
+                    let found = path.select_values(item).into_iter().find_map(scalar_text);
                     found.is_some_and(|found| (found == *value) == *equals)
                 };
                 items.iter().filter(matches).collect()

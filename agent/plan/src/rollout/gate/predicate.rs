@@ -52,7 +52,7 @@ impl Predicate {
             .strip_suffix('!')
             .map_or((left, true), |left| (left, false));
         let path = FieldPath::parse(left)?;
-        if (condition.is_some() && path.is_extended()) || (values.is_none() && !equals) {
+        if (condition.is_some() && path.uses_extended_syntax()) || (values.is_none() && !equals) {
             return Err(format!(
                 "the rollout gate expression {text:?} is neither a condition test nor a field test"
             ));
@@ -66,8 +66,9 @@ impl Predicate {
         })
     }
 
-    pub(super) fn is_extended(&self) -> bool {
-        self.values.is_none() || matches!(&self.subject, Subject::Field(path) if path.is_extended())
+    pub(super) fn uses_extended_syntax(&self) -> bool {
+        self.values.is_none()
+            || matches!(&self.subject, Subject::Field(path) if path.uses_extended_syntax())
     }
 
     /// Returns an error message if the value after `!=` looks like an expression or a pattern. No
@@ -97,9 +98,9 @@ impl Predicate {
     }
 
     /// Tests an object. The error text is meant to be appended to the object's name.
-    pub(super) fn test(&self, object: &Value) -> Result<TestResult, String> {
+    pub(super) fn test_object(&self, object: &Value) -> Result<TestResult, String> {
         let (subject, found) = match &self.subject {
-            Subject::Field(path) => (path.to_string(), path.select(object)),
+            Subject::Field(path) => (path.to_string(), path.select_values(object)),
             Subject::Condition(kind) => (
                 format!("condition {kind}"),
                 Vec::from_iter(condition_status(object, kind)?),

@@ -6,18 +6,18 @@ use super::*;
 
 #[test]
 fn short_form_and_kubectl_wait_form_parse_to_the_same_gate() {
-    let short: Gate =
+    let short: RolloutGate =
         "CephCluster.ceph.rook.io/main -n rook -l a=b,c!=d .status.ceph.health=HEALTH_OK"
             .parse()
             .unwrap();
-    let parts = |gate: &Gate| {
+    let parts = |gate: &RolloutGate| {
         [&gate.group, &gate.name, &gate.namespace, &gate.selector].map(|part| part.clone().unwrap())
     };
     assert_eq!(parts(&short), ["ceph.rook.io", "main", "rook", "a=b,c!=d"]);
     let long = "--for=jsonpath='{.status.ceph.health}'=HEALTH_OK --namespace=rook cephcluster.ceph.rook.io main --selector a=b,c!=d";
-    let long: Gate = long.parse().unwrap();
+    let long: RolloutGate = long.parse().unwrap();
     assert_eq!(
-        Gate {
+        RolloutGate {
             text: short.text.clone(),
             ..long
         },
@@ -85,13 +85,13 @@ fn gate_parse_errors_name_the_problem() {
         ("volumes/ .a=b", "not a valid Kubernetes name"),
         ("Secrets/key .data.key=x", "Secrets"),
     ] {
-        let error = text.parse::<Gate>().unwrap_err();
+        let error = text.parse::<RolloutGate>().unwrap_err();
         assert!(error.contains(expected), "{text}: {error}");
     }
 }
 
 fn state(gate: &str, objects: &[Value]) -> GateState {
-    let (gate, mut tally): (Gate, _) = (gate.parse().unwrap(), GateTally::default());
+    let (gate, mut tally): (RolloutGate, _) = (gate.parse().unwrap(), GateTally::default());
     assert_eq!(
         gate.to_string().parse().as_ref(),
         Ok(&gate),
@@ -100,7 +100,7 @@ fn state(gate: &str, objects: &[Value]) -> GateState {
     for object in objects {
         gate.tally_object(object, &mut tally);
     }
-    gate.state(tally)
+    gate.state_from_tally(tally)
 }
 
 fn is_open(gate: &str, objects: &[Value]) -> bool {
@@ -225,12 +225,12 @@ fn always_true_negation_is_flagged_but_still_parses() {
         (".status.robustness!=degr*", "patterns"),
         (".status.robustness!=~degraded", "patterns"),
     ] {
-        let gate: Gate = format!("volumes.longhorn.io {test}").parse().unwrap();
+        let gate: RolloutGate = format!("volumes.longhorn.io {test}").parse().unwrap();
         assert!(gate.likely_mistake().unwrap().contains(hint), "{test}");
     }
     assert_eq!(
         "v .a!=degraded,faulted"
-            .parse::<Gate>()
+            .parse::<RolloutGate>()
             .unwrap()
             .likely_mistake(),
         None
@@ -253,7 +253,7 @@ fn only_syntax_unknown_to_older_agents_is_marked_extended() {
         ("volumes --for=jsonpath={.x}", true),
     ] {
         assert_eq!(
-            text.parse::<Gate>().unwrap().is_extended(),
+            text.parse::<RolloutGate>().unwrap().uses_extended_syntax(),
             extended,
             "{text}"
         );

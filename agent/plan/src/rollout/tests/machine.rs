@@ -319,7 +319,9 @@ impl SimulatedMachine {
             }
             () => TrialEvidence::Passing,
         };
-        match TrialTimeouts::OS_VERSION.evaluate(&evidence, Duration::from_secs(elapsed)) {
+        match TrialTimeouts::OS_UPGRADE_TIMEOUTS
+            .result_if_decided(&evidence, Duration::from_secs(elapsed))
+        {
             None => {}
             Some(TrialResult::Healthy) => {
                 (self.state, self.report.trial) =

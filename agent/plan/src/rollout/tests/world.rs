@@ -107,7 +107,7 @@ pub(super) fn start_rollout(
                 .map(|report| (report, Vec::new())),
         )
     });
-    Rollout::start(
+    Rollout::create_after_preflight(
         request,
         "cp1",
         before,
@@ -315,10 +315,10 @@ impl World {
             preparing: agent.preparing.keys().cloned().collect(),
             ..RolloutObservation::default()
         };
-        let mut next = plan_rollout(record, &observation);
+        let mut next = plan_rollout_pass(record, &observation);
         if next.needs_gate_check {
             observation.gates = Some(self.gates.clone());
-            next = plan_rollout(record, &observation);
+            next = plan_rollout_pass(record, &observation);
         }
         self.survives()?;
         if *revision != self.revision {

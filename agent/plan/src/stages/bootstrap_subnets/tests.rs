@@ -7,7 +7,7 @@ use crate::action::Action;
 use crate::desired::DesiredState;
 use crate::membership::{EtcdMember, MemberId};
 use crate::observed::{ObservedNode, ObservedPeerNode, ObservedState, Probe};
-use crate::stages::{Stage, plan, plan_single_stage};
+use crate::stages::{Stage, plan_all_stages, plan_single_stage};
 use crate::verdict::Verdict;
 
 /// Returns the bootstrapping machine's state when its API server first responds: the node has no
@@ -77,7 +77,7 @@ fn first_control_plane_assigns_pod_subnets_until_controller_manager_runs() {
     );
     // Subnets are assigned before the objects that let other nodes join are applied.
     assert_eq!(
-        plan(&desired, &observed, NOW).verdict(Stage::Cluster),
+        plan_all_stages(&desired, &observed, NOW).verdict(Stage::Cluster),
         Some(&Verdict::Held { by: Stage::Network })
     );
     // Each node gets a different subnet that is not in use.

@@ -1,13 +1,13 @@
 //! Tests the startup taint that keeps workloads off a node until CoreDNS responds.
 
 use super::super::tests::{DOCUMENT, NOW, desired_of, fresh, settle};
-use super::super::{Stage, plan};
+use super::super::{Stage, plan_all_stages};
 use super::DNS_WAIT;
 use crate::action::Action;
 use crate::desired::DesiredState;
 use crate::files::FileContent;
 use crate::observed::Probe;
-use crate::render::DNS_NOT_READY;
+use crate::render::DNS_NOT_READY_TAINT;
 use crate::verdict::Verdict;
 
 const SCHEDULABLE: &str = "cluster:\n  allowSchedulingOnControlPlanes: true\n";
@@ -21,7 +21,7 @@ fn registers_with_dns_taint(desired: &DesiredState) -> bool {
     let Some(FileContent::Plain(flags)) = flags.map(|file| &file.content) else {
         panic!("expected a plain-text kubelet flags file");
     };
-    flags.contains(&format!("{DNS_NOT_READY}:NoSchedule"))
+    flags.contains(&format!("{DNS_NOT_READY_TAINT}:NoSchedule"))
 }
 
 #[test]
@@ -36,16 +36,16 @@ fn first_workloads_wait_until_coredns_responds() {
         let Probe::Seen(node) = &mut observed.kube.node else {
             panic!("expected a registered node");
         };
-        let taint = (DNS_NOT_READY, "", "NoSchedule");
+        let taint = (DNS_NOT_READY_TAINT, "", "NoSchedule");
         let taint = (taint.0.to_owned(), taint.1.to_owned(), taint.2.to_owned());
         node.taints.push(taint);
         node.registered = NOW - waited;
         node.dns = dns;
-        let plan = plan(&desired, &observed, NOW);
+        let plan = plan_all_stages(&desired, &observed, NOW);
         plan.verdict(Stage::Cluster).cloned().unwrap()
     };
     let name = desired.hostname.clone();
-    let key = DNS_NOT_READY.to_owned();
+    let key = DNS_NOT_READY_TAINT.to_owned();
     let untaint = Verdict::from_actions(vec![Action::UntaintNode { name, key }]);
     assert_eq!(
         cluster_verdict(Probe::Absent, 5),

@@ -8,7 +8,7 @@ use crate::action::Action;
 use crate::desired::{DesiredState, LOAD_BALANCER_UNIT, VIRTUAL_IP_UNIT};
 use crate::facts::HostFacts;
 use crate::files::FileContent;
-use crate::membership::{EtcdMember, MemberId, Membership};
+use crate::membership::{EtcdMember, EtcdMembershipRecord, MemberId};
 use crate::observed::{ObservedFile, ObservedPeerNode, ObservedState, ObservedUnit, Probe};
 use crate::stages::{Stage, plan_single_stage};
 use crate::verdict::Verdict;
@@ -32,14 +32,15 @@ fn desired_as(virtual_ip: bool, control_planes: &[&str], voter: Option<bool>) ->
     if virtual_ip {
         document = document.replacen("cluster:\n", settings, 1);
     }
-    let bundle = machine_config::read(document.as_bytes()).unwrap();
+    let bundle = machine_config::parse_and_validate(document.as_bytes()).unwrap();
     let facts = HostFacts {
         interface: Some("eth1".to_owned()),
         control_planes: control_planes.iter().map(|text| ip(text)).collect(),
         ..HostFacts::with_node_ip(ip("10.0.2.15"))
     };
     let secrets = bundle.secrets.unwrap();
-    let joined = voter.map(|voter| Membership::from_member_list(&[], MemberId(7), "own", voter));
+    let joined =
+        voter.map(|voter| EtcdMembershipRecord::from_member_list(&[], MemberId(7), "own", voter));
     let expires = Some(UNIX_EPOCH);
     DesiredState::new(&bundle.config, &secrets, &facts, expires, joined.as_ref())
 }

@@ -16,13 +16,16 @@ const DOCUMENT: &str =
     include_str!("../../../../config/tests/documents/accepted/controlplane-with-secrets.yaml");
 const OWN_PEER_URL: &str = "https://192.0.2.9:2380";
 
-fn desired(joined: Option<&Membership>) -> DesiredState {
+fn desired(joined: Option<&EtcdMembershipRecord>) -> DesiredState {
     desired_at("192.0.2.9", joined)
 }
 
-pub(in crate::stages) fn desired_at(address: &str, joined: Option<&Membership>) -> DesiredState {
+pub(in crate::stages) fn desired_at(
+    address: &str,
+    joined: Option<&EtcdMembershipRecord>,
+) -> DesiredState {
     let document = DOCUMENT.replace("hostname: w1", "hostname: own");
-    let bundle = machine_config::read(document.as_bytes()).unwrap();
+    let bundle = machine_config::parse_and_validate(document.as_bytes()).unwrap();
     let address = address.parse().unwrap();
     let facts = HostFacts::with_node_ip(address);
     DesiredState::new(
@@ -220,8 +223,8 @@ fn alarms_of_removed_members_are_disarmed() {
 #[test]
 fn new_member_starts_as_learner_and_is_promoted_once_caught_up() {
     let added = members(&["a cp1 a 100", "b _ own l-"]);
-    let joined =
-        Membership::from_member_list(&added, MemberId(0xb), "own", false).added_in_boot("now");
+    let joined = EtcdMembershipRecord::from_member_list(&added, MemberId(0xb), "own", false)
+        .with_added_in_boot("now");
     let desired = desired(Some(&joined));
     let manifest = desired.etcd.start.clone().unwrap();
     let initial_cluster = format!("--initial-cluster=cp1=https://a:2380,own={OWN_PEER_URL}");
@@ -413,7 +416,8 @@ fn member_with_data_never_restarts_with_bootstrap_arguments() {
             assert_eq!(file, restart_manifest);
         }
     }
-    let joined = Membership::from_member_list(&members(&three), MemberId(0xa), "own", true);
+    let joined =
+        EtcdMembershipRecord::from_member_list(&members(&three), MemberId(0xa), "own", true);
     let mut observed = ObservedState::default();
     observed.etcd.data = Probe::Seen(());
     observed.etcd.membership = Probe::Seen(joined);
@@ -455,8 +459,9 @@ fn any_voter_promotes_another_machines_learner() {
 #[test]
 fn learner_added_twice_is_identified_by_name_and_peer_url() {
     let added = members(&["a cp1 a 100", "b _ own l-"]);
-    let stored = |voter| Membership::from_member_list(&added, MemberId(0xb), "own", voter);
-    let planned = |joined: Membership, rows: &[&str]| {
+    let stored =
+        |voter| EtcdMembershipRecord::from_member_list(&added, MemberId(0xb), "own", voter);
+    let planned = |joined: EtcdMembershipRecord, rows: &[&str]| {
         let desired = desired(Some(&joined));
         let manifest = desired.etcd.start.as_ref().unwrap();
         let present = crate::observed::ObservedFile {

@@ -2,7 +2,7 @@
 
 use super::super::etcd::tests::{describe_verdict, desired_at, members};
 use crate::maintenance_lock::{LockPurpose, MaintenanceLock, ObservedLock};
-use crate::membership::{MemberId, Membership};
+use crate::membership::{EtcdMembershipRecord, MemberId};
 use crate::observed::{ObservedFile, ObservedState, Probe};
 use crate::stages::{Stage, plan_single_stage};
 
@@ -44,8 +44,8 @@ fn describe_plan(
     rows: &[&str],
 ) -> String {
     let listed = members(rows);
-    let joined =
-        voter.map(|voter| Membership::from_member_list(&listed, MemberId(0xa), "own", voter));
+    let joined = voter
+        .map(|voter| EtcdMembershipRecord::from_member_list(&listed, MemberId(0xa), "own", voter));
     let desired = desired_at(address, joined.as_ref());
     let manifest = desired.etcd.begun.last().unwrap();
     let digest = match file {
@@ -229,7 +229,7 @@ fn member_unreachable_by_peers_changes_address_without_waiting_for_lock() {
         ),
     ] {
         let listed = rows(own, third);
-        let joined = Membership::from_member_list(&listed, MemberId(0xa), "own", true);
+        let joined = EtcdMembershipRecord::from_member_list(&listed, MemberId(0xa), "own", true);
         let desired = desired_at(NODE_IP, Some(&joined));
         let manifest = desired.etcd.begun.last().unwrap();
         let observed_file = ObservedFile {
@@ -256,7 +256,7 @@ fn member_unreachable_by_peers_changes_address_without_waiting_for_lock() {
 #[test]
 fn foreign_member_at_own_old_address_does_not_mark_data_as_stale() {
     let mut listed = members(&["a own old -", "b cp2 b 100", "c cp3 c 100"]);
-    let joined = Membership::from_member_list(&listed, MemberId(0xa), "own", true);
+    let joined = EtcdMembershipRecord::from_member_list(&listed, MemberId(0xa), "own", true);
     listed[0].applied = Probe::Absent;
     let desired = desired_at(NODE_IP, Some(&joined));
     let mut observed = ObservedState::default();
@@ -319,8 +319,8 @@ fn learner_peer_url_is_never_updated() {
     }
     // A learner that has not started is removed, so that it can be added again.
     let listed = members(&["a _ old l-", "b cp2 b 100"]);
-    let joined =
-        Membership::from_member_list(&listed, MemberId(0xa), "own", false).added_in_boot("now");
+    let joined = EtcdMembershipRecord::from_member_list(&listed, MemberId(0xa), "own", false)
+        .with_added_in_boot("now");
     let desired = desired_at(NODE_IP, Some(&joined));
     let mut observed = ObservedState::default();
     observed.host.boot = "now".to_owned();

@@ -9,7 +9,7 @@ use crate::stages::{Stage, plan_single_stage};
 #[test]
 fn with_external_etcd_only_the_first_api_server_waits_for_bootstrap() {
     let document = include_str!("../../../../config/tests/documents/accepted/external-etcd.yaml");
-    let bundle = machine_config::read(document.as_bytes()).unwrap();
+    let bundle = machine_config::parse_and_validate(document.as_bytes()).unwrap();
     let secrets = bundle.secrets.unwrap();
     let facts = HostFacts::with_node_ip("192.0.2.9".parse().unwrap());
     let desired = DesiredState::new(&bundle.config, &secrets, &facts, None, None);

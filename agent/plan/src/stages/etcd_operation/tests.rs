@@ -7,8 +7,8 @@ use crate::desired::DesiredState;
 use crate::facts::HostFacts;
 use crate::files::RenderedFile;
 use crate::maintenance_lock::{MaintenanceLock, ObservedLock};
-use crate::membership::{EtcdMember, MemberId, Membership};
-use crate::observed::{ObservedFile, ObservedState, RestoreProgress};
+use crate::membership::{EtcdMember, EtcdMembershipRecord, MemberId};
+use crate::observed::{EtcdRestoreProgress, ObservedFile, ObservedState};
 use crate::stages::{Stage, plan_single_stage};
 
 const DOCUMENT: &str =
@@ -16,7 +16,7 @@ const DOCUMENT: &str =
 
 fn desired() -> DesiredState {
     let document = DOCUMENT.replace("hostname: w1", "hostname: own");
-    let bundle = machine_config::read(document.as_bytes()).unwrap();
+    let bundle = machine_config::parse_and_validate(document.as_bytes()).unwrap();
     let address = "192.0.2.9".parse().unwrap();
     let facts = HostFacts::with_node_ip(address);
     DesiredState::new(&bundle.config, &bundle.secrets.unwrap(), &facts, None, None)
@@ -100,9 +100,9 @@ fn apply_plan(observed: &mut ObservedState) {
             Action::RemoveFile { path } => {
                 observed.host.files.insert(path, Probe::Absent);
             }
-            Action::RestoreEtcd { .. } => observed.orders.restored = RestoreProgress::Whole,
+            Action::RestoreEtcd { .. } => observed.orders.restored = EtcdRestoreProgress::Whole,
             Action::PlaceEtcd { .. } => {
-                observed.orders.restored = RestoreProgress::InPlace;
+                observed.orders.restored = EtcdRestoreProgress::InPlace;
                 observed.etcd.membership = Probe::Absent;
                 observed.etcd.data = Probe::Seen(());
             }
@@ -166,7 +166,7 @@ fn recovery_stops_components_then_restores_swaps_data_and_restarts_etcd() {
     );
     // The agent was interrupted between the two actions.
     let mut interrupted = state.clone();
-    interrupted.orders.restored = RestoreProgress::InPlace;
+    interrupted.orders.restored = EtcdRestoreProgress::InPlace;
     assert_eq!(describe_plan(&interrupted), "finish recover-7");
     apply_plan(&mut state);
     // From here on, the machine behaves like any member with data.
@@ -238,7 +238,7 @@ fn leave_removes_the_member_safely_and_does_not_rejoin() {
         "write /etc/kubernetes/manifests/etcd.yaml"
     );
     state.host.files.insert(path, manifest.unwrap());
-    let joined = Membership::from_member_list(&three(true), MemberId(1), "own", true);
+    let joined = EtcdMembershipRecord::from_member_list(&three(true), MemberId(1), "own", true);
     state.etcd.membership = Probe::Seen(joined);
     state.etcd.members = Probe::Seen(three(false));
     assert!(
@@ -347,7 +347,7 @@ fn member_with_pre_recovery_data_is_blocked_and_suggests_discard() {
             leader: false,
             applied: Probe::Seen(9),
         }];
-        Probe::Seen(Membership::from_member_list(
+        Probe::Seen(EtcdMembershipRecord::from_member_list(
             &own,
             MemberId(1),
             "own",

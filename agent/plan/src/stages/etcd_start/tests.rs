@@ -7,8 +7,10 @@ use crate::etcd_operation::{EtcdOperation, EtcdOperationKind, RecoverySource};
 use crate::facts::HostFacts;
 use crate::files::RenderedFile;
 use crate::maintenance_lock::{LockPurpose, MaintenanceLock, ObservedLock};
-use crate::membership::{EtcdMember, MemberId, Membership};
-use crate::observed::{ObservedFile, ObservedNode, ObservedState, ObservedUnit, RestoreProgress};
+use crate::membership::{EtcdMember, EtcdMembershipRecord, MemberId};
+use crate::observed::{
+    EtcdRestoreProgress, ObservedFile, ObservedNode, ObservedState, ObservedUnit,
+};
 use crate::stages::etcd::tests::members;
 use crate::stages::{Stage, plan_single_stage};
 
@@ -16,15 +18,15 @@ const DOCUMENT: &str =
     include_str!("../../../../config/tests/documents/accepted/controlplane-with-secrets.yaml");
 const OWN_PEER_URL: &str = "https://192.0.2.9:2380";
 
-fn desired(run_as: &str, joined: Option<&Membership>) -> DesiredState {
+fn desired(run_as: &str, joined: Option<&EtcdMembershipRecord>) -> DesiredState {
     desired_of(DOCUMENT, run_as, joined)
 }
 
-fn desired_of(document: &str, run_as: &str, joined: Option<&Membership>) -> DesiredState {
+fn desired_of(document: &str, run_as: &str, joined: Option<&EtcdMembershipRecord>) -> DesiredState {
     let text = format!("cluster:\n  etcd: {{ runAs: {run_as} }}\n");
     let document = document.replace("hostname: w1", "hostname: own");
     let document = document.replacen("cluster:\n", &text, 1);
-    let bundle = machine_config::read(document.as_bytes()).unwrap();
+    let bundle = machine_config::parse_and_validate(document.as_bytes()).unwrap();
     let facts = HostFacts::with_node_ip("192.0.2.9".parse().unwrap());
     let secrets = bundle.secrets.unwrap();
     DesiredState::new(&bundle.config, &secrets, &facts, None, joined)
@@ -98,7 +100,7 @@ const WRITE_AND_RESTART: &str = "write /etc/etcd/etcd.env, restart etcd.service"
 #[test]
 fn etcd_unit_gets_the_same_arguments_as_the_static_pod() {
     let added = voters(&[true, true]);
-    let joined = Membership::from_member_list(&added, MemberId(0), "own", false);
+    let joined = EtcdMembershipRecord::from_member_list(&added, MemberId(0), "own", false);
     for joined in [None, Some(&joined)] {
         let (pod, unit) = (desired("pod", joined), desired("unit", joined));
         let manifests = pod.etcd.start.iter().chain(&pod.etcd.begun);
@@ -116,8 +118,8 @@ fn etcd_unit_gets_the_same_arguments_as_the_static_pod() {
             assert_eq!(pod_args, text.split(' ').collect::<Vec<_>>());
             assert!(pod_args.len() > 15, "{pod_args:?}");
         }
-        assert!(pod.unit_names().all(|name| name != ETCD_UNIT));
-        assert!(unit.unit_names().any(|name| name == ETCD_UNIT));
+        assert!(pod.observed_unit_names().all(|name| name != ETCD_UNIT));
+        assert!(unit.observed_unit_names().any(|name| name == ETCD_UNIT));
         // Everything else is the same in both modes.
         assert_eq!(pod.api_server, unit.api_server);
         assert_eq!(pod.leaves, unit.leaves);
@@ -184,8 +186,8 @@ fn bootstrap_request_starts_the_etcd_unit_and_retries_until_it_runs() {
 #[test]
 fn new_learner_starts_only_in_the_boot_in_which_it_was_added() {
     let added = voters(&[false, true]);
-    let joined =
-        Membership::from_member_list(&added, MemberId(0), "own", false).added_in_boot("now");
+    let joined = EtcdMembershipRecord::from_member_list(&added, MemberId(0), "own", false)
+        .with_added_in_boot("now");
     let desired = desired("unit", Some(&joined));
     let file = desired.etcd.start.clone().unwrap();
     let inputs = unit(&desired, &file).inputs;
@@ -238,12 +240,12 @@ fn new_learner_starts_only_in_the_boot_in_which_it_was_added() {
 fn changed_settings_restart_etcd_only_if_quorum_is_kept() {
     let desired = desired("unit", None);
     let begun = desired.etcd.begun.last().unwrap();
-    let other = RenderedFile::private(begun.path.clone(), "other");
+    let other = RenderedFile::root_only(begun.path.clone(), "other");
     let current_inputs = unit(&desired, begun).inputs;
     let three = |responding: [bool; 3]| Probe::Seen(voters(&responding));
     let member = |members: Probe<Vec<EtcdMember>>, mut observed: ObservedState| {
         observed.etcd.data = Probe::Seen(());
-        observed.etcd.membership = Probe::Seen(Membership::from_member_list(
+        observed.etcd.membership = Probe::Seen(EtcdMembershipRecord::from_member_list(
             &voters(&[true; 3]),
             MemberId(0),
             "own",
@@ -454,7 +456,7 @@ fn recover_and_discard_stop_the_etcd_unit_before_touching_its_data() {
             } else {
                 Probe::Absent
             };
-            observed.orders.restored = RestoreProgress::Nothing;
+            observed.orders.restored = EtcdRestoreProgress::Nothing;
             let summary = describe_plan(&desired, &observed);
             assert!(summary.starts_with(expected), "{expected}: {summary}");
         }
@@ -465,7 +467,7 @@ fn recover_and_discard_stop_the_etcd_unit_before_touching_its_data() {
 fn etcd_is_started_again_after_power_loss_to_finish_leaving() {
     let desired = desired("unit", None);
     let begun = desired.etcd.begun.last().unwrap();
-    let other = RenderedFile::private(begun.path.clone(), "other");
+    let other = RenderedFile::root_only(begun.path.clone(), "other");
     let inputs = unit(&desired, begun).inputs;
     for (file, unit, expected) in [
         (

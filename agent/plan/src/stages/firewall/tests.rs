@@ -16,7 +16,7 @@ const DOCUMENT: &str =
 
 fn desired(machine: &str, control_planes: &[&str]) -> DesiredState {
     let document = DOCUMENT.replacen("machine:\n", &format!("machine:\n{machine}"), 1);
-    let bundle = machine_config::read(document.as_bytes()).unwrap();
+    let bundle = machine_config::parse_and_validate(document.as_bytes()).unwrap();
     let facts = HostFacts {
         control_planes: control_planes
             .iter()

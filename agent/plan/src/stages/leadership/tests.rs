@@ -3,7 +3,7 @@
 use super::*;
 use crate::maintenance_lock::{LockPurpose, MaintenanceLock, ObservedLock};
 use crate::membership::MemberId;
-use crate::observed::{ObservedState, Probe, SlowWrites};
+use crate::observed::{ObservedState, Probe, SlowWalSyncStats};
 use crate::stages::etcd::tests::{describe_verdict, desired_at, members};
 use crate::stages::{Stage, plan_single_stage};
 
@@ -101,7 +101,7 @@ fn etcd_leadership_is_kept_when_a_transfer_is_needless_or_unsafe() {
 fn etcd_leader_with_a_slow_disk_transfers_leadership() {
     let mut slow = leader_with_virtual_ip();
     slow.host.holds_virtual_ip = false;
-    slow.etcd.slow_writes = Some(SlowWrites {
+    slow.etcd.slow_writes = Some(SlowWalSyncStats {
         slow: 30,
         all: 300,
         seconds: 60,

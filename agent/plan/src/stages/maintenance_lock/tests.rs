@@ -7,7 +7,7 @@ use crate::etcd_operation::{EtcdOperation, EtcdOperationKind};
 use crate::facts::HostFacts;
 use crate::files::RenderedFile;
 use crate::maintenance_lock::ObservedLock;
-use crate::membership::{EtcdMember, MemberId, Membership};
+use crate::membership::{EtcdMember, EtcdMembershipRecord, MemberId};
 use crate::observed::{ObservedFile, ObservedNode, ObservedState, ObservedUnit, Probe};
 use crate::stages::{Stage, plan_single_stage};
 
@@ -17,7 +17,7 @@ const NOW: i64 = 1_795_219_260;
 
 pub(in crate::stages) fn desired() -> DesiredState {
     let document = DOCUMENT.replace("hostname: w1", "hostname: own");
-    let bundle = machine_config::read(document.as_bytes()).unwrap();
+    let bundle = machine_config::parse_and_validate(document.as_bytes()).unwrap();
     let facts = HostFacts::with_node_ip("192.0.2.9".parse().unwrap());
     DesiredState::new(&bundle.config, &bundle.secrets.unwrap(), &facts, None, None)
 }
@@ -79,8 +79,12 @@ pub(in crate::stages) fn healthy_state(desired: &DesiredState, count: u64) -> Ob
     observed.host.boot = "now".to_owned();
     observed.host.files = files.map(present).collect();
     observed.etcd.data = Probe::Seen(());
-    observed.etcd.membership =
-        Probe::Seen(Membership::from_member_list(&all, MemberId(1), "own", true));
+    observed.etcd.membership = Probe::Seen(EtcdMembershipRecord::from_member_list(
+        &all,
+        MemberId(1),
+        "own",
+        true,
+    ));
     observed.etcd.members = Probe::Seen(all);
     observed.kube.api_server = Probe::Seen(());
     observed

@@ -4,13 +4,13 @@ use machine_config::WORKER_ROLE_LABEL;
 use serde_json::{Value, json};
 
 use super::super::tests::{DOCUMENT, NOW, desired, desired_of, execute, fresh, peer, settle};
-use super::super::{Stage, plan, plan_single_stage};
+use super::super::{Stage, plan_all_stages, plan_single_stage};
 use crate::action::Action;
-use crate::desired::{CNI_FILE, DesiredState};
+use crate::desired::{BRIDGE_CNI_CONFIG_FILE, DesiredState};
 use crate::facts::HostFacts;
 use crate::files::RenderedFile;
 use crate::observed::{ObservedFile, ObservedNode, ObservedPeerNode, ObservedState, Probe};
-use crate::render::{ConfigManagedKeys, NodePatch, WORKER_ROLE_ANNOTATION, node_metadata};
+use crate::render::{ConfigManagedKeys, NodePatch, WORKER_ROLE_ANNOTATION, desired_node_metadata};
 use crate::verdict::Verdict;
 
 #[test]
@@ -22,9 +22,9 @@ fn disabling_the_built_in_network_removes_only_its_own_cni_file() {
     let mut observed = fresh(&bridge);
     observed.orders.bootstrap_ordered = true;
     assert!(settle(&bridge, &mut observed, 0).is_settled());
-    assert!(observed.host.files.contains_key(CNI_FILE));
+    assert!(observed.host.files.contains_key(BRIDGE_CNI_CONFIG_FILE));
     settle(&none, &mut observed, 0);
-    assert!(!observed.host.files.contains_key(CNI_FILE));
+    assert!(!observed.host.files.contains_key(BRIDGE_CNI_CONFIG_FILE));
 
     let third_party = Probe::Seen(ObservedFile {
         digest: "another network's".to_owned(),
@@ -33,10 +33,13 @@ fn disabling_the_built_in_network_removes_only_its_own_cni_file() {
     observed
         .host
         .files
-        .insert(CNI_FILE.to_owned(), third_party.clone());
+        .insert(BRIDGE_CNI_CONFIG_FILE.to_owned(), third_party.clone());
     settle(&none, &mut observed, 0);
-    assert_eq!(observed.host.files.get(CNI_FILE), Some(&third_party));
-    let now = plan(&none, &observed, NOW);
+    assert_eq!(
+        observed.host.files.get(BRIDGE_CNI_CONFIG_FILE),
+        Some(&third_party)
+    );
+    let now = plan_all_stages(&none, &observed, NOW);
     assert_eq!(now.verdict(Stage::Network), Some(&Verdict::Settled));
 }
 
@@ -50,7 +53,7 @@ fn a_plugin_that_an_addon_appends_to_the_built_in_network_is_kept() {
         serde_json::from_str(observed.host.pod_network.as_ref().unwrap().expose()).unwrap()
     };
     let write = |observed: &mut ObservedState, text: String| {
-        let file = RenderedFile::public(CNI_FILE, text);
+        let file = RenderedFile::world_readable(BRIDGE_CNI_CONFIG_FILE, text);
         execute(&bridge, observed, &Action::WriteFile { file });
     };
     let own = content(&observed);
@@ -60,13 +63,13 @@ fn a_plugin_that_an_addon_appends_to_the_built_in_network_is_kept() {
 
     // The add-on writes the file with its own formatting and mode.
     write(&mut observed, chained.to_string());
-    assert!(plan(&bridge, &observed, NOW).is_settled());
+    assert!(plan_all_stages(&bridge, &observed, NOW).is_settled());
 
     // A change to the built-in plugins is undone, and the add-on's settings are never printed.
     let mut changed = chained.clone();
     changed["plugins"][0]["bridge"] = "other0".into();
     write(&mut observed, changed.to_string());
-    let shown = json!([plan(&bridge, &observed, NOW), observed]).to_string();
+    let shown = json!([plan_all_stages(&bridge, &observed, NOW), observed]).to_string();
     assert!(!shown.contains("example-token"));
     settle(&bridge, &mut observed, 0);
     assert_eq!(content(&observed), chained);
@@ -81,7 +84,7 @@ fn a_plugin_that_an_addon_appends_to_the_built_in_network_is_kept() {
     write(&mut observed, chained.to_string());
     let none = DOCUMENT.replacen("cluster:\n", "cluster:\n  networkAddon: {type: none}\n", 1);
     settle(&desired_of(&none), &mut observed, 0);
-    assert!(!observed.host.files.contains_key(CNI_FILE));
+    assert!(!observed.host.files.contains_key(BRIDGE_CNI_CONFIG_FILE));
 }
 
 #[test]
@@ -96,7 +99,7 @@ fn a_registry_mirror_is_added_and_removed_without_restarting_containerd() {
     let mut observed = fresh(&plain);
     settle(&plain, &mut observed, 0);
     for (desired, has_file) in [(&mirrored, true), (&plain, false)] {
-        let next = plan(desired, &observed, NOW);
+        let next = plan_all_stages(desired, &observed, NOW);
         assert!(!matches!(
             next.verdict(Stage::Runtime),
             Some(Verdict::Act { .. })
@@ -178,7 +181,7 @@ fn role_taints_follow_the_config_and_user_taints_are_kept() {
 #[test]
 fn a_worker_does_not_try_to_change_its_taints() {
     let document = include_str!("../../../../config/tests/documents/frozen/v1/worker.yaml");
-    let bundle = machine_config::read(document.as_bytes()).unwrap();
+    let bundle = machine_config::parse_and_validate(document.as_bytes()).unwrap();
     let facts = HostFacts::with_node_ip("10.0.2.15".parse().unwrap());
     let mut worker =
         DesiredState::new(&bundle.config, &bundle.secrets.unwrap(), &facts, None, None);
@@ -193,8 +196,9 @@ fn worker_requests_its_role_label_and_a_control_plane_sets_it() {
     let document = include_str!("../../../../config/tests/documents/accepted/least.yaml");
     let label =
         "machine:\n  kubelet: {nodeLabels: {node-role.kubernetes.io/worker: yes, tier: a}}\n";
-    let bundle = machine_config::read(document.replacen("machine:\n", label, 1).as_bytes());
-    let marks = node_metadata(&bundle.unwrap().config);
+    let bundle =
+        machine_config::parse_and_validate(document.replacen("machine:\n", label, 1).as_bytes());
+    let marks = desired_node_metadata(&bundle.unwrap().config);
     let pair = |key: &str, value: &str| (key.to_owned(), value.to_owned());
     assert_eq!(marks.labels, [pair("tier", "a")].into());
     assert_eq!(

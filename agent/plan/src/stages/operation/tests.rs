@@ -1,11 +1,11 @@
 //! Tests the steps and safety checks of machine operations: reboot, shutdown and reset.
 
 use super::*;
-use crate::drain::{DrainLimits, Drainer, NodePod};
+use crate::drain::{DrainLimits, DrainTracker, NodePod};
 use crate::machine_operation::MachineOperationKind;
 use crate::maintenance_lock::LockPurpose;
-use crate::observed::{Drain, ObservedState};
-use crate::reset::WipeTargets;
+use crate::observed::{DrainProgress, ObservedState};
+use crate::reset::ExtraWipeTargets;
 use crate::stages::maintenance_lock::tests::{desired, healthy_state, maintenance_lock as lock};
 use crate::stages::{Stage, plan_single_stage};
 
@@ -32,8 +32,8 @@ fn with_operation(verb: MachineOperationKind) -> ObservedState {
 /// stopped.
 fn stopped(verb: MachineOperationKind) -> ObservedState {
     let mut observed = with_operation(verb);
-    open_operation(&mut observed).drain = Some(Drain::default());
-    observed.orders.retire = PodStopLevel::ApiServer;
+    open_operation(&mut observed).drain = Some(DrainProgress::default());
+    observed.orders.retire = ControlPlaneStopLevel::ApiServer;
     observed
 }
 
@@ -42,9 +42,9 @@ fn open_operation(observed: &mut ObservedState) -> &mut PendingOperation {
 }
 
 fn reset(etcd: bool) -> MachineOperationKind {
-    MachineOperationKind::Reset(WipeTargets {
+    MachineOperationKind::Reset(ExtraWipeTargets {
         etcd,
-        ..WipeTargets::default()
+        ..ExtraWipeTargets::default()
     })
 }
 
@@ -75,10 +75,10 @@ fn every_reboot_step_runs_under_the_maintenance_lock() {
         describe_plan(&observed),
         format!("{renew} | drain the node (o)")
     );
-    open_operation(&mut observed).drain = Some(Drain::default());
+    open_operation(&mut observed).drain = Some(DrainProgress::default());
     let stops = "stop controller manager and scheduler (o) | stop the API server (o)";
     assert_eq!(describe_plan(&observed), format!("{renew} | {stops}"));
-    observed.orders.retire = PodStopLevel::ApiServer;
+    observed.orders.retire = ControlPlaneStopLevel::ApiServer;
     assert_eq!(
         describe_plan(&observed),
         format!("{renew} | reboot or power off the machine (o)")
@@ -111,12 +111,12 @@ fn pod_disruption_budget_blocks_shutdown_if_a_budget_timeout_is_set() {
     ] {
         let mut observed = with_operation(MachineOperationKind::Shutdown);
         open_operation(&mut observed).order.budget_seconds = budget_seconds;
-        let mut drainer = Drainer::new(DrainLimits::for_operation(
+        let mut drainer = DrainTracker::new(DrainLimits::for_operation(
             &open_operation(&mut observed).order,
             true,
         ));
         let pod = NodePod::default();
-        drainer.record_pods(std::slice::from_ref(&pod), Duration::ZERO);
+        drainer.track_and_select_pods_to_evict(std::slice::from_ref(&pod), Duration::ZERO);
         let eviction = if held {
             Err("db holds it".to_owned())
         } else {

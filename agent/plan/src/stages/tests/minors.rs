@@ -4,16 +4,18 @@
 use machine_config::KubernetesVersion;
 
 use super::*;
-use crate::minor_versions::{PinnedVersions, api_server_evidence};
+use crate::minor_versions::{PinnedVersions, upgraded_api_server_health};
 use crate::trial_rules::TrialEvidence;
 
 fn desired_state(role: &str, version: &str) -> DesiredState {
-    let bundle = machine_config::read(DOCUMENT.as_bytes()).unwrap();
+    let bundle = machine_config::parse_and_validate(DOCUMENT.as_bytes()).unwrap();
     let config = format!(
         "apiVersion: machined/v1\nkind: MachineConfig\nmachine: {{role: {role}, hostname: m}}\n\
          cluster: {{name: demo, id: 0123456789abcdef, controlPlaneEndpoint: '192.0.2.10:6443', kubernetesVersion: {version}}}\n"
     );
-    let config = machine_config::read(config.as_bytes()).unwrap().config;
+    let config = machine_config::parse_and_validate(config.as_bytes())
+        .unwrap()
+        .config;
     let config = PinnedVersions::default().resolve_versions(
         config,
         &version.parse::<KubernetesVersion>().unwrap().into(),
@@ -82,7 +84,7 @@ fn new_api_server_counts_as_failed_only_if_manifest_is_written_and_etcd_is_up() 
         } else {
             Verdict::waiting("lock")
         };
-        api_server_evidence(
+        upgraded_api_server_health(
             &desired,
             &observed,
             &ReconcilePlan {

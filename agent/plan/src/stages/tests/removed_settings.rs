@@ -7,8 +7,8 @@ use machine_config::MachineConfig;
 use serde_json::Value;
 
 use super::{DOCUMENT, execute, fresh};
-use crate::action::{Action, object_name};
-use crate::desired::{DesiredState, MANAGED_PATHS};
+use crate::action::{Action, format_kind_and_name};
+use crate::desired::{DesiredState, MANAGED_PATH_PATTERNS};
 use crate::facts::HostFacts;
 use crate::observed::{ObservedFile, ObservedState, Probe};
 use crate::render::EarlierConfig;
@@ -88,14 +88,14 @@ impl Machine {
         (self.observed.host.files, self.unobserved_files) = all
             .into_iter()
             .partition(|(path, _)| wanted.contains(path.as_str()) || is_managed_path(path));
-        for unit in desired.unit_names() {
+        for unit in desired.observed_unit_names() {
             let units = &mut self.observed.host.units;
             units
                 .entry(unit.to_owned())
                 .or_insert(Probe::Seen(Default::default()));
         }
         for _ in 0..200 {
-            let now = plan(desired, &self.observed, super::NOW);
+            let now = plan_all_stages(desired, &self.observed, super::NOW);
             let verdicts = now.stages.iter().map(|(_, verdict)| verdict);
             let actions = verdicts.filter_map(|verdict| match verdict {
                 Verdict::Act { actions } => Some(actions),
@@ -126,10 +126,11 @@ impl Machine {
                 left_out,
                 ..
             } => {
-                self.objects.extend(objects.iter().map(object_name));
+                self.objects
+                    .extend(objects.iter().map(format_kind_and_name));
                 let left_out = left_out.iter().filter(|one| !one.needs_manual_delete());
                 for object in unwanted.iter().chain(left_out.map(|one| &one.object)) {
-                    self.objects.remove(&object_name(object));
+                    self.objects.remove(&format_kind_and_name(object));
                 }
             }
             _ => {}
@@ -172,7 +173,7 @@ impl Machine {
 
 /// Whether the agent observes this path even if the config does not ask for the file.
 fn is_managed_path(path: &str) -> bool {
-    MANAGED_PATHS
+    MANAGED_PATH_PATTERNS
         .iter()
         .any(|shape| match shape.split_once('*') {
             Some((before, after)) => {
@@ -217,7 +218,7 @@ fn collect_setting_paths(part: &Value, path: &str, all: &mut BTreeSet<String>) {
 }
 
 fn desired(config: &MachineConfig) -> DesiredState {
-    let bundle = machine_config::read(DOCUMENT.as_bytes()).unwrap();
+    let bundle = machine_config::parse_and_validate(DOCUMENT.as_bytes()).unwrap();
     let node_ip = "10.0.2.15".parse().unwrap();
     let facts = HostFacts {
         control_planes: vec![node_ip],
@@ -245,7 +246,11 @@ fn removing_a_setting_from_the_config_reverts_its_effects() {
         let document = crate::yaml::parse_documents(text).unwrap().remove(0);
         collect_setting_paths(&document, "", &mut all);
         let without = crate::render::to_yaml(&identity_only(&document, "").unwrap());
-        let read = |text: &str| machine_config::read(text.as_bytes()).unwrap().config;
+        let read = |text: &str| {
+            machine_config::parse_and_validate(text.as_bytes())
+                .unwrap()
+                .config
+        };
         let (first, then) = (read(text), read(&without));
         let arguments = &first.hardware().kernel_arguments;
         let arguments: Vec<_> = arguments.iter().map(String::as_str).collect();
@@ -262,7 +267,7 @@ fn removing_a_setting_from_the_config_reverts_its_effects() {
         };
         let (with, without) = (
             desired(&first),
-            desired(&then).with_earlier_configs(&[earlier]),
+            desired(&then).with_dropped_objects(&[earlier]),
         );
         let mut never = Machine::new(&without);
         never.settle(&without);

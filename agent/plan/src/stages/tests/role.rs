@@ -19,7 +19,7 @@ const CONTROL_PLANE_WITHOUT_ETCD: &str =
 const OWN_PEER_URL: &str = "https://10.0.2.21:2380";
 
 fn desired(document: &str, control_planes: &[&str]) -> DesiredState {
-    let bundle = machine_config::read(document.as_bytes()).unwrap();
+    let bundle = machine_config::parse_and_validate(document.as_bytes()).unwrap();
     let address = |ip: &&str| ip.parse().unwrap();
     let facts = HostFacts {
         control_planes: control_planes.iter().map(address).collect(),
@@ -106,11 +106,13 @@ fn etcd_machine_runs_etcd_and_no_kubernetes_components() {
             "{paths:?}"
         );
     }
-    let units: Vec<_> = desired.unit_names().collect();
+    let units: Vec<_> = desired.observed_unit_names().collect();
     assert!(units.contains(&crate::desired::ETCD_UNIT));
     assert!(!units.contains(&"kubelet.service") && !units.contains(&"containerd.service"));
     assert!(desired.api_server.is_none() && desired.controllers.is_empty());
-    assert!(desired.objects.wanted.is_empty() && desired.cni_config(&[]).is_none());
+    assert!(
+        desired.objects.wanted.is_empty() && desired.built_in_cni_config_if_enabled(&[]).is_none()
+    );
 }
 
 #[test]
@@ -147,11 +149,11 @@ fn etcd_bootstrap_needs_a_request_and_finishes_when_member_serves() {
     // An unreachable member may belong to an existing cluster, so the machine reports the error and
     // does not bootstrap.
     observed.etcd.members = Probe::Unreadable("10.0.2.22: no route".to_owned());
-    let (reason, _) = blocked(&plan(&desired, &observed, NOW), Stage::Etcd);
+    let (reason, _) = blocked(&plan_all_stages(&desired, &observed, NOW), Stage::Etcd);
     assert!(reason.contains("10.0.2.22: no route"), "{reason}");
     let mut former_member = observed.clone();
     former_member.orders.bootstrap_done = true;
-    let (reason, _) = blocked(&plan(&desired, &former_member, NOW), Stage::Etcd);
+    let (reason, _) = blocked(&plan_all_stages(&desired, &former_member, NOW), Stage::Etcd);
     assert!(
         reason.contains("will not bootstrap a second cluster"),
         "{reason}"
@@ -205,7 +207,7 @@ fn etcd_machine_joins_the_members_listed_in_its_config() {
         ..member(true)
     };
     observed.etcd.members = Probe::Seen(vec![other.clone()]);
-    let now = plan(&desired, &observed, NOW);
+    let now = plan_all_stages(&desired, &observed, NOW);
     let Some(Verdict::Act { actions }) = now.verdict(Stage::Etcd) else {
         panic!("{now:?}")
     };
@@ -222,7 +224,7 @@ fn etcd_machine_joins_the_members_listed_in_its_config() {
         ..member(true)
     };
     observed.etcd.members = Probe::Seen(vec![member(false), other, third]);
-    let now = plan(&desired, &observed, NOW);
+    let now = plan_all_stages(&desired, &observed, NOW);
     let Some(Verdict::Act { actions }) = now.verdict(Stage::Etcd) else {
         panic!("{now:?}")
     };

@@ -11,8 +11,8 @@ use machine_plan::desired::DesiredState;
 use machine_plan::facts::HostFacts;
 use machine_plan::membership::{EtcdMember, MemberId};
 use machine_plan::observed::{FileSystemSpace, Probe};
-use machine_plan::render::{EMBEDDED_ETCD_MINOR, ENCRYPTED_SECRET_PREFIX};
-use machine_plan::snapshot::{read_data_versions, sample_encrypted_values};
+use machine_plan::render::{DEFAULT_EMBEDDED_ETCD_MINOR, ENCRYPTED_ETCD_VALUE_PREFIX};
+use machine_plan::snapshot::{read_snapshot_minor_versions, sample_encrypted_values};
 use sha2::{Digest, Sha256};
 
 use crate::etcd::backup::folder::BackupDirectory;
@@ -39,7 +39,8 @@ impl BackupFixture {
         let [_, _, high, low] = std::process::id().to_be_bytes();
         let address = IpAddr::from(Ipv4Addr::new(127, 93, high, low));
         let (_, [node, _]) = cluster::documents(&format!("{address}:6443"));
-        let bundle = machine_config::read(node.to_yaml_stream().expose().as_bytes()).unwrap();
+        let bundle =
+            machine_config::parse_and_validate(node.to_yaml_stream().expose().as_bytes()).unwrap();
         let secrets = bundle.secrets.as_ref().unwrap();
         let desired = DesiredState::new(
             &bundle.config,
@@ -76,7 +77,7 @@ impl BackupFixture {
         for name in ["etcd", "etcdutl"] {
             std::os::unix::fs::symlink(etcd_tool(name), programs.join(name)).unwrap();
         }
-        let folder = BackupDirectory::at(root.join("backups"));
+        let folder = BackupDirectory::at_path(root.join("backups"));
         folder.create_if_missing().unwrap();
         let backup = BackupJobExecutor {
             folder,
@@ -118,7 +119,11 @@ impl BackupFixture {
     }
 
     async fn revision(&self) -> i64 {
-        let report = self.backup.etcd.query_cluster(&[self.address].into()).await;
+        let report = self
+            .backup
+            .etcd
+            .query_members_report(&[self.address].into())
+            .await;
         match report.backup {
             Probe::Seen(seen) => seen.revision,
             Probe::Absent => 0,
@@ -144,7 +149,7 @@ impl BackupFixture {
     }
 
     fn backup_names(&self) -> Vec<String> {
-        let kept = self.backup.folder.list().unwrap();
+        let kept = self.backup.folder.list_complete_backups().unwrap();
         kept.into_iter().map(|one| one.name).collect()
     }
 }
@@ -160,7 +165,13 @@ async fn backup_is_kept_only_after_a_successful_test_restore() {
     );
     fixture.put(&["/registry/namespaces/kube-system", "/registry/pods/a"]);
     assert_eq!(fixture.take_backup(|_| {}).await.failed, None);
-    let kept = fixture.backup.folder.list().unwrap().pop().unwrap();
+    let kept = fixture
+        .backup
+        .folder
+        .list_complete_backups()
+        .unwrap()
+        .pop()
+        .unwrap();
     // Three Kubernetes keys, plus the keys that the agents use to coordinate.
     assert!(
         (4..=5).contains(&kept.keys) && kept.revision > 4,
@@ -175,7 +186,7 @@ async fn backup_is_kept_only_after_a_successful_test_restore() {
     let report = fixture
         .backup
         .etcd
-        .query_cluster(&[fixture.address].into())
+        .query_members_report(&[fixture.address].into())
         .await;
     let record = report.backup.seen().unwrap().record.clone();
     let last = record.last.unwrap();
@@ -264,7 +275,7 @@ async fn no_backup_is_kept_if_verification_fails_or_disk_is_full() {
 async fn encrypted_secrets_and_data_versions_are_read_from_a_backup() {
     let fixture = BackupFixture::new().await;
     fixture.put(&["/registry/namespaces/kube-system"]);
-    let ciphertext = format!("{ENCRYPTED_SECRET_PREFIX}{}", "x".repeat(60_000));
+    let ciphertext = format!("{ENCRYPTED_ETCD_VALUE_PREFIX}{}", "x".repeat(60_000));
     let put = |name: &str, value: &str| {
         fixture.etcdctl(&["put", &format!("/registry/secrets/{name}"), value]);
     };
@@ -274,7 +285,7 @@ async fn encrypted_secrets_and_data_versions_are_read_from_a_backup() {
     }
     put("a/0", "k8s: rewritten without encryption");
     fixture.etcdctl(&["del", "/registry/secrets/a/1"]);
-    put("a/2", ENCRYPTED_SECRET_PREFIX);
+    put("a/2", ENCRYPTED_ETCD_VALUE_PREFIX);
     assert_eq!(fixture.take_backup(|_| {}).await.failed, None);
     let [name] = &fixture.backup_names()[..] else {
         panic!()
@@ -285,15 +296,15 @@ async fn encrypted_secrets_and_data_versions_are_read_from_a_backup() {
         file.read_exact_at(&mut part, at)?;
         Ok(part)
     };
-    let versions = read_data_versions(read).unwrap();
+    let versions = read_snapshot_minor_versions(read).unwrap();
     assert_eq!(
         (versions.etcd, versions.kubernetes),
-        (Some(EMBEDDED_ETCD_MINOR), None)
+        (Some(DEFAULT_EMBEDDED_ETCD_MINOR), None)
     );
     let found = sample_encrypted_values(read).unwrap();
     let names: Vec<_> = found.iter().map(|one| one.name.as_str()).collect();
     assert_eq!(names[..5], ["a/3", "a/2", "a/4", "a/29", "a/5"]);
     assert!((8..12).contains(&names.len()), "{names:?}");
     assert_eq!(found[0].value, ciphertext.as_bytes());
-    assert_eq!(found[1].value, ENCRYPTED_SECRET_PREFIX.as_bytes());
+    assert_eq!(found[1].value, ENCRYPTED_ETCD_VALUE_PREFIX.as_bytes());
 }

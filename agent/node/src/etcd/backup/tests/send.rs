@@ -3,7 +3,7 @@
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
-use machine_config::BackupStore;
+use machine_config::S3BackupStore;
 use machine_pki::Secret;
 use machine_plan::backup::{BackupRunResult, S3Target};
 use machine_plan::membership::MemberId;
@@ -15,7 +15,7 @@ use crate::etcd::backup::job::BackupJob;
 use crate::testing::Scratch;
 
 fn job(keep: usize) -> BackupJob {
-    let place = BackupStore {
+    let place = S3BackupStore {
         endpoint: "https://s3.example".to_owned(),
         region: "us-east-1".to_owned(),
         bucket: "backups".to_owned(),
@@ -54,7 +54,7 @@ fn mock_uploader(folder: &Path, text: &str) {
 async fn upload_failures_are_reported_and_each_backup_is_uploaded_once() {
     let scratch = Scratch::new();
     let backup = BackupJobExecutor {
-        folder: BackupDirectory::at(scratch.path().join("backups")),
+        folder: BackupDirectory::at_path(scratch.path().join("backups")),
         binary_dir: scratch.path().to_owned(),
         ..BackupJobExecutor::default()
     };

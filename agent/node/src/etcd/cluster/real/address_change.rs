@@ -12,7 +12,10 @@ async fn three_voters() -> Machines {
         .unwrap();
     machines.until_three_voters().await;
     let all_stored = async |this: &mut Machines| {
-        let mut stored = this.machines.iter().map(|m| m.ledger.membership().unwrap());
+        let mut stored = this
+            .machines
+            .iter()
+            .map(|m| m.ledger.etcd_membership().unwrap());
         stored.all(|stored| stored.is_some_and(|stored| stored.voter))
     };
     machines

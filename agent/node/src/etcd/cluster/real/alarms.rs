@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use etcd_client::{AlarmAction, AlarmOptions, AlarmType};
-use machine_plan::etcd_health::{CLUSTER_ALARM_ID, NOSPACE_ALARM};
+use machine_plan::etcd_health::{CLUSTER_WIDE_ALARM_MEMBER_ID, NOSPACE_ALARM};
 use machine_plan::membership::MemberId;
 use machine_plan::observed::Probe;
 
@@ -68,14 +68,14 @@ async fn full_etcd_recovers_space_and_corruption_alarm_is_reported() {
         "etcd never reached its quota"
     );
     assert!(cluster.is_alarmed(own).await);
-    let report = cluster.query_cluster(&at).await;
+    let report = cluster.query_members_report(&at).await;
     assert!(report.members.seen().is_some_and(|all| all.len() == 1));
     assert_eq!(
         (report.maintenance_lock, report.stale_alarms),
         (Probe::Absent, Vec::new())
     );
-    let mut etcd = cluster.observe(&at).await;
-    assert!(etcd.is_full());
+    let mut etcd = cluster.observe_members_alarms_and_lock(&at).await;
+    assert!(etcd.has_nospace_alarm());
     let member = etcd.members[0].member.clone();
     let member_status =
         |etcd: &mut machine_plan::etcd_health::ObservedEtcdCluster| match &mut etcd.members[0].told
@@ -89,18 +89,29 @@ async fn full_etcd_recovers_space_and_corruption_alarm_is_reported() {
     member_status(&mut etcd);
     assert!(etcd.disarm_refusal(member.id, NOSPACE_ALARM).is_some());
     cluster.defragment(own).await.unwrap();
-    assert!(member_status(&mut cluster.observe(&at).await).db_bytes > QUOTA / 2);
+    assert!(
+        member_status(&mut cluster.observe_members_alarms_and_lock(&at).await).db_bytes > QUOTA / 2
+    );
 
     // Compacts twice, because an interrupted compaction is retried.
     for _ in 0..2 {
         assert!(cluster.compact(&at).await.unwrap() > 50);
     }
     cluster.defragment(own).await.unwrap();
-    let mut etcd = cluster.observe(&at).await;
+    let mut etcd = cluster.observe_members_alarms_and_lock(&at).await;
     assert!(member_status(&mut etcd).db_bytes < QUOTA / 8);
     assert_eq!(etcd.disarm_refusal(member.id, NOSPACE_ALARM), None);
-    cluster.disarm(&at, member.id, NOSPACE_ALARM).await.unwrap();
-    assert!(machines.accepts_write("small") && !cluster.observe(&at).await.is_full());
+    cluster
+        .disarm_alarm(&at, member.id, NOSPACE_ALARM)
+        .await
+        .unwrap();
+    assert!(
+        machines.accepts_write("small")
+            && !cluster
+                .observe_members_alarms_and_lock(&at)
+                .await
+                .has_nospace_alarm()
+    );
 
     // Then let the agent recover automatically.
     machines.agents[0] = spawn_agent(&machine);
@@ -112,7 +123,9 @@ async fn full_etcd_recovers_space_and_corruption_alarm_is_reported() {
     machines
         .until("the agent frees database space", writes)
         .await;
-    assert!(member_status(&mut cluster.observe(&at).await).db_bytes < QUOTA / 8);
+    assert!(
+        member_status(&mut cluster.observe_members_alarms_and_lock(&at).await).db_bytes < QUOTA / 8
+    );
 
     // The agent clears the alarm of a member that no longer exists.
     cluster.raise_nospace_alarm(own, MemberId(7)).await;
@@ -124,24 +137,35 @@ async fn full_etcd_recovers_space_and_corruption_alarm_is_reported() {
         .raise_alarm(own, member.id, AlarmType::Corrupt)
         .await;
     assert!(cluster.is_alarmed(own).await);
-    let etcd = cluster.observe(&at).await;
+    let etcd = cluster.observe_members_alarms_and_lock(&at).await;
     assert_eq!(etcd.members[0].alarms, ["CORRUPT"]);
     assert!(
         !machines.accepts_write("small")
-            && cluster.query_cluster(&at).await.members.seen().is_some()
+            && cluster
+                .query_members_report(&at)
+                .await
+                .members
+                .seen()
+                .is_some()
     );
-    cluster.disarm(&at, member.id, "CORRUPT").await.unwrap();
+    cluster
+        .disarm_alarm(&at, member.id, "CORRUPT")
+        .await
+        .unwrap();
     assert!(!cluster.is_alarmed(own).await);
     // An alarm that names no single member is left for an operator to evaluate.
     cluster
-        .raise_alarm(own, CLUSTER_ALARM_ID, AlarmType::Corrupt)
+        .raise_alarm(own, CLUSTER_WIDE_ALARM_MEMBER_ID, AlarmType::Corrupt)
         .await;
-    assert_eq!(cluster.query_cluster(&at).await.stale_alarms, []);
-    let etcd = cluster.observe(&at).await;
+    assert_eq!(cluster.query_members_report(&at).await.stale_alarms, []);
+    let etcd = cluster.observe_members_alarms_and_lock(&at).await;
     assert!(
         etcd.findings()[0]
             .cause
             .contains("cannot determine which member is wrong")
     );
-    assert!(etcd.disarm_refusal(CLUSTER_ALARM_ID, "CORRUPT").is_some());
+    assert!(
+        etcd.disarm_refusal(CLUSTER_WIDE_ALARM_MEMBER_ID, "CORRUPT")
+            .is_some()
+    );
 }

@@ -41,7 +41,7 @@ async fn maintenance_lock_is_exclusive_until_released_or_holder_is_removed() {
     machines.agents[0].abort();
     let machine = machines.machines[0].clone();
     let (cluster, at) = (&machine.cluster, [machine.address()].into());
-    let query = async || match cluster.query_cluster(&at).await {
+    let query = async || match cluster.query_members_report(&at).await {
         MembersReport {
             members: Probe::Seen(members),
             maintenance_lock,
@@ -56,8 +56,8 @@ async fn maintenance_lock_is_exclusive_until_released_or_holder_is_removed() {
     // learns its result.
     let (one, other) = (maintenance_lock(1, 10), maintenance_lock(2, 10));
     let taken = tokio::join!(
-        cluster.try_lock(&at, &one, None),
-        cluster.try_lock(&at, &other, None)
+        cluster.compare_and_swap_lock(&at, &one, None),
+        cluster.compare_and_swap_lock(&at, &other, None)
     );
     let taken = (taken.0.unwrap(), taken.1.unwrap());
     assert_ne!(taken.0, taken.1);
@@ -65,8 +65,16 @@ async fn maintenance_lock_is_exclusive_until_released_or_holder_is_removed() {
     assert_eq!(observed_lock().await.maintenance_lock, one);
     // An agent that was killed before it got the response can repeat the request. For the other
     // machine, losing is not an error.
-    assert!(cluster.try_lock(&at, &one, None).await.unwrap());
-    cluster.acquire_lock(&at, &other, None).await.unwrap();
+    assert!(
+        cluster
+            .compare_and_swap_lock(&at, &one, None)
+            .await
+            .unwrap()
+    );
+    cluster
+        .try_acquire_or_renew_lock(&at, &other, None)
+        .await
+        .unwrap();
     let first = observed_lock().await;
     assert_eq!(first.maintenance_lock, one);
 
@@ -76,7 +84,7 @@ async fn maintenance_lock_is_exclusive_until_released_or_holder_is_removed() {
         ..one.clone()
     };
     cluster
-        .acquire_lock(&at, &renewed, Some(&first))
+        .try_acquire_or_renew_lock(&at, &renewed, Some(&first))
         .await
         .unwrap();
     cluster.release_lock(&at, &first).await.unwrap();
@@ -86,7 +94,9 @@ async fn maintenance_lock_is_exclusive_until_released_or_holder_is_removed() {
         since: 30,
         ..one.clone()
     };
-    let why = cluster.acquire_lock(&at, &lost, Some(&first)).await;
+    let why = cluster
+        .try_acquire_or_renew_lock(&at, &lost, Some(&first))
+        .await;
     let why = why.unwrap_err().to_string();
     assert_eq!(
         why,
@@ -99,7 +109,10 @@ async fn maintenance_lock_is_exclusive_until_released_or_holder_is_removed() {
 
     // Any member may take over the lock of a removed member, but only if the lock is unchanged
     // since it was observed.
-    cluster.acquire_lock(&at, &one, None).await.unwrap();
+    cluster
+        .try_acquire_or_renew_lock(&at, &one, None)
+        .await
+        .unwrap();
     let (members, left) = query().await;
     let own = members[0].id;
     assert_eq!(lock_status(&members, own, &left), LockStatus::NotNeeded);
@@ -108,9 +121,17 @@ async fn maintenance_lock_is_exclusive_until_released_or_holder_is_removed() {
         panic!("{left:?}")
     };
     let next = maintenance_lock(own.0, 40);
-    cluster.acquire_lock(&at, &next, over).await.unwrap();
+    cluster
+        .try_acquire_or_renew_lock(&at, &next, over)
+        .await
+        .unwrap();
     assert_eq!(observed_lock().await.maintenance_lock, next);
-    assert!(!cluster.try_lock(&at, &other, over).await.unwrap());
+    assert!(
+        !cluster
+            .compare_and_swap_lock(&at, &other, over)
+            .await
+            .unwrap()
+    );
     assert_eq!(
         lock_status(&two, own, &query().await.1),
         LockStatus::Ours(&observed_lock().await)

@@ -14,11 +14,11 @@ use machine_plan::etcd_operation::EtcdOperationKind;
 use machine_plan::facts::HostFacts;
 use machine_plan::files::RenderedFile;
 use machine_plan::membership::EtcdMember;
-use machine_plan::observed::{ObservedFile, ObservedState, Probe, RestoreProgress};
+use machine_plan::observed::{EtcdRestoreProgress, ObservedFile, ObservedState, Probe};
 use machine_plan::stages::{Stage, plan_single_stage};
 use machine_plan::verdict::Verdict;
 
-use crate::etcd::cluster::{EtcdClient, EtcdPeers, MembersReport, stored_peer_addresses};
+use crate::etcd::cluster::{EtcdClient, MembersReport, MembersToQuery, stored_peer_addresses};
 use crate::etcd::data::EtcdDataDir;
 use crate::ledger::{BootstrapState, Ledger};
 use crate::testing::control_plane::{Ports, arguments, etcd_program, reroot, write_pki};
@@ -89,7 +89,7 @@ impl EtcdMachine {
     }
 
     pub(super) fn desired(&self) -> DesiredState {
-        let joined = self.ledger.membership().unwrap();
+        let joined = self.ledger.etcd_membership().unwrap();
         let secrets = self.bundle.secrets.as_ref().unwrap();
         DesiredState::new(
             &self.bundle.config,
@@ -105,15 +105,15 @@ impl EtcdMachine {
     }
 
     pub(super) fn endpoints(&self, desired: &DesiredState) -> BTreeSet<IpAddr> {
-        let joined = self.ledger.membership().unwrap();
-        match EtcdPeers::choose(
+        let joined = self.ledger.etcd_membership().unwrap();
+        match MembersToQuery::choose(
             self.has_etcd_data(),
             self.ledger.is_bootstrapping(),
             joined.as_ref(),
         ) {
-            EtcdPeers::Own => [self.address()].into(),
-            EtcdPeers::Nobody => BTreeSet::new(),
-            EtcdPeers::Others => {
+            MembersToQuery::Own => [self.address()].into(),
+            MembersToQuery::Nobody => BTreeSet::new(),
+            MembersToQuery::Others => {
                 let known =
                     joined.map(|joined| stored_peer_addresses(&joined, &desired.etcd.peer_url));
                 known
@@ -135,21 +135,21 @@ impl EtcdMachine {
     // Mirrors the agent: if the local member does not answer, the other members may report that it
     // was removed.
     async fn query_members(&self, desired: &DesiredState) -> MembersReport {
-        let joined = self.ledger.membership().unwrap();
+        let joined = self.ledger.etcd_membership().unwrap();
         let operation = self.ledger.etcd_operation().unwrap();
         let leaving = operation.is_some_and(|o| !o.done && o.verb == EtcdOperationKind::Leave);
         let mut at = self.endpoints(desired);
         if leaving {
             at.extend(&self.others());
         }
-        let report = self.cluster.query_cluster(&at).await;
+        let report = self.cluster.query_members_report(&at).await;
         let own = joined.as_ref().is_some_and(|joined| joined.voter);
         if report.members.seen().is_some() || !own {
             return report;
         }
         // The agent queries its loopback address, but the machines of this test share that address.
         if let Some(former) = self.previous_address() {
-            let report = self.cluster.query_cluster(&[former].into()).await;
+            let report = self.cluster.query_members_report(&[former].into()).await;
             if report.members.seen().is_some() {
                 return MembersReport {
                     loopback_only: true,
@@ -157,7 +157,7 @@ impl EtcdMachine {
                 };
             }
         }
-        let elsewhere = self.cluster.query_cluster(&self.others()).await;
+        let elsewhere = self.cluster.query_members_report(&self.others()).await;
         let here = |m: &EtcdMember| {
             Some(m.id) == joined.as_ref().map(|j| j.id)
                 && m.peer_urls.contains(&desired.etcd.peer_url)
@@ -175,7 +175,7 @@ impl EtcdMachine {
         let operation = self.ledger.bootstrap_operation().unwrap().map(|o| o.state);
         let etcd_operation = self.ledger.etcd_operation().unwrap();
         let open = etcd_operation.as_ref().filter(|operation| !operation.done);
-        let membership = self.ledger.membership().unwrap();
+        let membership = self.ledger.etcd_membership().unwrap();
         // Like the agent, query the members before checking for data.
         let report = self.query_members(desired).await;
         let mut observed = ObservedState::default();
@@ -194,14 +194,14 @@ impl EtcdMachine {
         observed.etcd.alarms = report.alarms;
         observed.etcd.told = report.statuses;
         observed.host.addresses = self.facts().addresses;
-        observed.orders.restored = open.map_or(RestoreProgress::Nothing, |operation| {
+        observed.orders.restored = open.map_or(EtcdRestoreProgress::Nothing, |operation| {
             self.data.restore_progress(&operation.id)
         });
         observed.orders.etcd_runs = open.map_or(Probe::Absent, |_| self.data.probe_in_use());
         observed.orders.etcd = etcd_operation.map_or(Probe::Absent, Probe::Seen);
         observed.orders.bootstrap_ordered = operation == Some(BootstrapState::Ordered);
         observed.orders.bootstrap_done = operation == Some(BootstrapState::Done);
-        observed.host.files = [(path, files::observe_file(&self.manifest()))].into();
+        observed.host.files = [(path, files::probe_digest_and_mode(&self.manifest()))].into();
         observed
     }
 
@@ -275,15 +275,19 @@ impl EtcdMachine {
         match action {
             Action::WriteFile { file } => {
                 let path = self.manifest();
-                files::write(&RenderedFile {
+                files::write_atomically(&RenderedFile {
                     path,
                     ..file.clone()
                 })
             }
             Action::JoinEtcd { name, peer_url } => {
-                self.cluster.join(&at, name, peer_url, &self.ledger).await
+                self.cluster
+                    .join_as_learner(&at, name, peer_url, &self.ledger)
+                    .await
             }
-            Action::PromoteMember { id, name } => self.cluster.promote(&at, *id, name).await,
+            Action::PromoteMember { id, name } => {
+                self.cluster.promote_learner(&at, *id, name).await
+            }
             Action::UpdateMember { id, name, peer_url } => {
                 let at = self.all_endpoints();
                 self.cluster.update_peer_url(&at, *id, name, peer_url).await
@@ -294,36 +298,38 @@ impl EtcdMachine {
                         .transfer_leadership(self.address(), &desired.etcd.peer_url, true);
                 forfeited.await.map(drop).map_err(|why| panic!("{why}"))
             }
-            Action::RemoveMember { id, name, .. } => self.cluster.remove(&at, *id, name).await,
+            Action::RemoveMember { id, name, .. } => {
+                self.cluster.remove_member(&at, *id, name).await
+            }
             Action::AcquireLock {
                 maintenance_lock,
                 over,
             } => {
                 let at = self.all_endpoints();
                 self.cluster
-                    .acquire_lock(&at, maintenance_lock, over.as_ref())
+                    .try_acquire_or_renew_lock(&at, maintenance_lock, over.as_ref())
                     .await
             }
             Action::ReleaseLock { seen } => self.cluster.release_lock(&at, seen).await,
             Action::DefragmentEtcd { ip, full, .. } => {
                 let url = &desired.etcd.peer_url;
                 let own = (self.address(), url.as_str());
-                let done = self.cluster.reclaim_space(own, *ip, *full).await;
+                let done = self.cluster.prepare_and_defragment(own, *ip, *full).await;
                 done.map_err(|why| panic!("{why}"))
             }
             Action::DisarmAlarm { id, alarm, .. } => {
-                let disarmed = self.cluster.disarm(&at, *id, alarm).await;
+                let disarmed = self.cluster.disarm_alarm(&at, *id, alarm).await;
                 disarmed.map_err(|why| panic!("{why}"))
             }
-            Action::RemoveFile { path } => files::remove(&self.path(path)),
-            Action::LeaveEtcd { id, name } => self.cluster.remove(&at, *id, name).await,
+            Action::RemoveFile { path } => files::remove_if_present(&self.path(path)),
+            Action::LeaveEtcd { id, name } => self.cluster.remove_member(&at, *id, name).await,
             Action::RestoreEtcd {
                 order: operation,
                 from,
                 name,
                 peer_url,
             } => {
-                let restore_job = self.data.prepare_restore(
+                let restore_job = self.data.prepare_restore_env_file(
                     operation,
                     from,
                     name.as_str(),
@@ -331,7 +337,7 @@ impl EtcdMachine {
                     &self.ledger,
                 )?;
                 restore(&restore_job).await;
-                self.data.commit_restore(operation)
+                self.data.sync_and_mark_restore_complete(operation)
             }
             Action::PlaceEtcd { order: operation } => {
                 self.data.install_restored(operation, &self.ledger)
@@ -339,11 +345,11 @@ impl EtcdMachine {
             Action::SetEtcdAside { order: operation } => {
                 self.data.set_aside(operation, &self.ledger)
             }
-            Action::FinishEtcdOrder { order: operation } => {
-                Ok(self.data.finish(operation, &self.ledger)?)
-            }
+            Action::FinishEtcdOrder { order: operation } => Ok(self
+                .data
+                .finish_operation_and_clean_up(operation, &self.ledger)?),
             Action::KeepMembership { membership } => {
-                Ok(self.ledger.store_membership(membership)?)
+                Ok(self.ledger.store_etcd_membership(membership)?)
             }
             other => panic!("not an etcd action: {other}"),
         }

@@ -67,8 +67,8 @@ impl Machines {
             hostname: name.to_owned(),
             role: Role::ControlPlane,
         };
-        let secrets = generate::new_secrets(SystemTime::now()).unwrap();
-        let secrets = machine_config::read_secrets(secrets.expose().as_bytes()).unwrap();
+        let secrets = generate::generate_secrets_yaml(SystemTime::now()).unwrap();
+        let secrets = machine_config::parse_secrets_file(secrets.expose().as_bytes()).unwrap();
         let description = ClusterDescription {
             name: "demo".to_owned(),
             endpoint: "192.0.2.1:6443".to_owned(),
@@ -77,15 +77,15 @@ impl Machines {
             ..ClusterDescription::default()
         };
         let documents =
-            generate::node_documents(&description, &secrets, SystemTime::now()).unwrap();
-        let machine = |(index, document): (u8, &generate::NodeDocuments)| {
+            generate::generate_node_documents(&description, &secrets, SystemTime::now()).unwrap();
+        let machine = |(index, document): (u8, &generate::NodeConfigAndSecrets)| {
             let scratch = Scratch::new();
             let own = format!("kubernetesVersion: {}\n", kubernetes_version());
             let text = document
                 .to_yaml_stream()
                 .expose()
                 .replace(&own, &format!("{own}{extra}"));
-            let bundle = machine_config::read(text.as_bytes()).unwrap();
+            let bundle = machine_config::parse_and_validate(text.as_bytes()).unwrap();
             let others = (0..3)
                 .filter(|other| *other != index)
                 .map(address)
@@ -94,10 +94,14 @@ impl Machines {
                 name: names[usize::from(index)].to_owned(),
                 addresses: Mutex::new((address(index), None)),
                 others: Mutex::new(others),
-                ledger: Ledger::open(&scratch.path().join("ledger"), crate::boot::clock()).unwrap(),
+                ledger: Ledger::open(
+                    &scratch.path().join("ledger"),
+                    crate::boot::ledger_clock_fn(),
+                )
+                .unwrap(),
                 cluster: EtcdClient::new(reroot(scratch.path(), ETCD_PKI_DIR)),
                 ports: Ports::free(),
-                data: EtcdDataDir::at(reroot(scratch.path(), "/var/lib/etcd")),
+                data: EtcdDataDir::at_path(reroot(scratch.path(), "/var/lib/etcd")),
                 last_status: Mutex::default(),
                 bundle,
                 scratch,

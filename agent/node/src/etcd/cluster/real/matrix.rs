@@ -109,7 +109,7 @@ impl EtcdMachine {
     /// etcd's manifest.
     async fn assert_joined(&self, other: &Self) {
         self.advance_to("WriteFile").await;
-        let stored = self.ledger.membership().unwrap().unwrap();
+        let stored = self.ledger.etcd_membership().unwrap().unwrap();
         assert_eq!(self.listed_by(other).await, [(stored.id, false)]);
     }
 
@@ -117,9 +117,9 @@ impl EtcdMachine {
     async fn undo_join(&self, other: &Self) -> Action {
         for (id, _) in self.listed_by(other).await {
             let at = [other.address()].into();
-            other.cluster.remove(&at, id, "cp2").await.unwrap();
+            other.cluster.remove_member(&at, id, "cp2").await.unwrap();
         }
-        self.ledger.remove_membership().unwrap();
+        self.ledger.remove_etcd_membership().unwrap();
         let next = self.next_action().await.unwrap();
         assert_eq!(kind(&next), "JoinEtcd");
         next
@@ -137,7 +137,7 @@ async fn etcd_cluster_actions_survive_a_crash_at_any_step() {
     one.ledger.request_bootstrap("test").unwrap();
     let bootstrapped = async |_: &mut Machines| {
         let order = one.ledger.bootstrap_operation().unwrap().unwrap();
-        order.state == BootstrapState::Done && one.ledger.membership().unwrap().is_some()
+        order.state == BootstrapState::Done && one.ledger.etcd_membership().unwrap().is_some()
     };
     machines
         .until("a single-member cluster", bootstrapped)
@@ -160,7 +160,7 @@ async fn join(one: &EtcdMachine, two: &EtcdMachine) {
     // Killed before the action: the same action is planned again.
     let action = two.undo_join(one).await;
     assert_eq!(two.next_action().await, Some(action.clone()));
-    two.ledger.store_control_planes(&[]).unwrap();
+    two.ledger.store_control_plane_addresses(&[]).unwrap();
     let before = disk::read(&roots);
     steps::record(usize::MAX);
     two.act(&action).await;
@@ -195,7 +195,7 @@ async fn remove(one: &EtcdMachine, two: &EtcdMachine) {
     // The member was added, but its machine has not stored the membership.
     let action = two.undo_join(one).await;
     two.act(&action).await;
-    two.ledger.remove_membership().unwrap();
+    two.ledger.remove_etcd_membership().unwrap();
     let action = two.next_action().await.unwrap();
     assert_eq!(kind(&action), "RemoveMember");
     assert_eq!(two.next_action().await, Some(action.clone()));
@@ -217,7 +217,7 @@ async fn promote(machines: &mut Machines, one: &EtcdMachine, two: &EtcdMachine) 
     machines.until("the learner catches up", caught_up).await;
     let action = two.next_action().await.unwrap();
     assert_eq!(two.next_action().await, Some(action.clone()));
-    let stored = two.ledger.membership().unwrap().unwrap();
+    let stored = two.ledger.etcd_membership().unwrap().unwrap();
     // etcd may briefly report that the learner is not ready for promotion.
     let promoted = async |_: &mut Machines| two.execute(&two.desired(), &action).await.is_ok();
     machines.until("the learner is promoted", promoted).await;
@@ -242,7 +242,7 @@ async fn check_maintenance_lock(one: &EtcdMachine, two: &EtcdMachine) {
         .map(|path| std::fs::read(path).unwrap());
     for (path, original) in manifests.iter().zip(&original) {
         let other = [original, &b"# another\n"[..]].concat();
-        crate::durable::replace(path.as_ref(), &other, 0o600).unwrap();
+        crate::durable::write_atomically(path.as_ref(), &other, 0o600).unwrap();
     }
     let action = two.advance_to("AcquireLock").await;
     let late = one.advance_to("AcquireLock").await;
@@ -270,7 +270,7 @@ async fn check_maintenance_lock(one: &EtcdMachine, two: &EtcdMachine) {
     assert_tested_cells("AcquireLock", [true, false, true, false, false, false]);
 
     for (path, original) in manifests.iter().zip(&original) {
-        crate::durable::replace(path.as_ref(), original, 0o600).unwrap();
+        crate::durable::write_atomically(path.as_ref(), original, 0o600).unwrap();
     }
     assert_eq!(
         one.next_lock_action().await,
@@ -298,11 +298,21 @@ async fn alarm(one: &EtcdMachine) {
     one.cluster.raise_nospace_alarm(one.address(), gone).await;
     let action = one.next_alarm_action().await.unwrap();
     assert_eq!(one.next_alarm_action().await, Some(action.clone()));
-    assert!(one.cluster.observe(&at).await.is_full());
+    assert!(
+        one.cluster
+            .observe_members_alarms_and_lock(&at)
+            .await
+            .has_nospace_alarm()
+    );
     for _ in 0..2 {
         one.act(&action).await;
         assert_eq!(one.next_alarm_action().await, None);
-        assert!(!one.cluster.observe(&at).await.is_full());
+        assert!(
+            !one.cluster
+                .observe_members_alarms_and_lock(&at)
+                .await
+                .has_nospace_alarm()
+        );
     }
     assert_tested_cells("DisarmAlarm", [true, false, true, false, false, false]);
 }
@@ -321,7 +331,7 @@ async fn defragment(one: &EtcdMachine) {
         }
     };
     assert_eq!(next().await, None);
-    let own = one.ledger.membership().unwrap().unwrap().id;
+    let own = one.ledger.etcd_membership().unwrap().unwrap().id;
     one.cluster.raise_nospace_alarm(one.address(), own).await;
     let action = next().await.unwrap();
     assert_eq!(kind(&action), "DefragmentEtcd");
@@ -340,11 +350,16 @@ async fn defragment(one: &EtcdMachine) {
         panic!("{:?}", observed.etcd.alarms)
     };
     one.act(&actions[0]).await;
-    assert!(!one.cluster.observe(&at).await.is_full());
+    assert!(
+        !one.cluster
+            .observe_members_alarms_and_lock(&at)
+            .await
+            .has_nospace_alarm()
+    );
 }
 
 async fn update(machines: &mut Machines, one: &EtcdMachine, two: &EtcdMachine) {
-    let stored = two.ledger.membership().unwrap().unwrap();
+    let stored = two.ledger.etcd_membership().unwrap().unwrap();
     two.change_address(alternate_address(1));
     one.add_peer_address(two.address());
     let action = two.advance_to("UpdateMember").await;
@@ -399,7 +414,7 @@ async fn leave(machines: &mut Machines, one: &EtcdMachine, two: &std::sync::Arc<
             machines.until("LeaveEtcd is planned again", again).await;
         }
         let left = async |_: &mut Machines| {
-            let result = two.cluster.remove(&at, *id, name).await;
+            let result = two.cluster.remove_member(&at, *id, name).await;
             result.is_ok()
         };
         machines.until("the member is removed", left).await;

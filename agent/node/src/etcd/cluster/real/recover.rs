@@ -36,7 +36,7 @@ impl Machines {
         let machine = &self.machines[at];
         let parts = machine
             .cluster
-            .snapshot(&[machine.address()].into(), None)
+            .stream_snapshot(&[machine.address()].into(), None)
             .await;
         let parts = parts.unwrap().map(|part| part.unwrap().0);
         parts.collect::<Vec<_>>().await.concat()
@@ -76,16 +76,19 @@ impl Machines {
 
     async fn survey(&self, at: usize) -> RecoveryPreflight {
         let machine = &self.machines[at];
-        let own = machine.ledger.membership().unwrap();
+        let own = machine.ledger.etcd_membership().unwrap();
         let mut addresses: BTreeSet<_> = machine.others();
         addresses.insert(machine.address());
         RecoveryPreflight {
             name: machine.name.clone(),
             peer_url: machine.desired().etcd.peer_url,
             own_id: own.map(|own| own.id),
-            etcd: machine.cluster.observe(&addresses).await,
+            etcd: machine
+                .cluster
+                .observe_members_alarms_and_lock(&addresses)
+                .await,
             data: Probe::Seen(()),
-            set_aside: machine.data.set_aside_ids(),
+            set_aside: machine.data.set_aside_operation_ids(),
             endpoint_responds: false,
             has_remote_api_servers: false,
             bootstrapping: false,
@@ -225,7 +228,7 @@ async fn lost_quorum_is_recovered_from_local_data_and_from_a_snapshot() {
     machines.machines[2].wipe();
     let sha256 = data_encoding::HEXLOWER.encode(&Sha256::digest(&snapshot));
     let file = machines.machines[0].ledger.etcd_snapshot_path(&sha256);
-    crate::durable::replace(&file, &snapshot, 0o600).unwrap();
+    crate::durable::write_atomically(&file, &snapshot, 0o600).unwrap();
     machines.power_on(0);
     machines
         .recover_with_kills(RecoverySource::Snapshot { sha256 })

@@ -34,7 +34,11 @@ pub(super) async fn start_restart_and_reload_wait_for_the_job_to_finish(bench: B
     bench.systemd.start("steady.service").await.unwrap();
     bench.systemd.restart("steady.service").await.unwrap();
     assert_eq!(unit_state(&bench, "steady.service").await, steady);
-    bench.systemd.reload("steady.service").await.unwrap();
+    bench
+        .systemd
+        .reload_or_start_unit("steady.service")
+        .await
+        .unwrap();
     assert_eq!(unit_state(&bench, "steady.service").await, steady);
 }
 
@@ -168,7 +172,13 @@ pub(super) async fn waiting_for_a_job_fails_when_systemd_disconnects(mut bench: 
 
 pub(super) async fn change_stream_reports_finished_jobs_and_crashed_units(bench: Bench) {
     bench.write(&[("steady.service", Behaviour::Works)]);
-    let mut changes = std::pin::pin!(bench.systemd.watch_units().await.unwrap());
+    let mut changes = std::pin::pin!(
+        bench
+            .systemd
+            .watch_finished_or_failed_units()
+            .await
+            .unwrap()
+    );
     bench.systemd.start("steady.service").await.unwrap();
     assert_eq!(changes.next().await.as_deref(), Some("steady.service"));
     bench.crash("steady.service").await;
@@ -181,7 +191,7 @@ pub(super) async fn change_stream_reports_finished_jobs_and_crashed_units(bench:
 
 pub(super) async fn change_stream_ends_when_systemd_disconnects(mut bench: Bench) {
     let systemd = bench.systemd.clone();
-    let mut changes = std::pin::pin!(systemd.watch_units().await.unwrap());
+    let mut changes = std::pin::pin!(systemd.watch_finished_or_failed_units().await.unwrap());
     bench.kill_manager().await;
     assert_eq!(changes.next().await, None);
 }

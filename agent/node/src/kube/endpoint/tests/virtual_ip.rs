@@ -47,7 +47,7 @@ impl KeepalivedMachine {
         let files = render::keepalived_files(&config(virtual_ip), &facts)
             .expect("the config has a virtual IP");
         let text = files[0].content.expose();
-        let text = text.replace(render::UNREADY_FILE, &unready.display().to_string());
+        let text = text.replace(render::READYZ_RESULT_FILE, &unready.display().to_string());
         put(&unready, "1");
         put(&at("keepalived.conf"), &text);
         let flag_arg = |flag: &str, name: &str| format!("--{flag}={}", at(name).display());
@@ -147,6 +147,6 @@ fn config(virtual_ip: IpAddr) -> machine_config::MachineConfig {
          podSubnet: \"{pods}\"\n    serviceSubnet: \"{services}\"\n",
         second_virtual_ip(virtual_ip)
     );
-    let read = machine_config::read(text.as_bytes());
+    let read = machine_config::parse_and_validate(text.as_bytes());
     read.unwrap_or_else(|problems| panic!("{problems}")).config
 }

@@ -44,7 +44,10 @@ async fn releases_own_leader_leases_and_leaves_those_of_other_machines() {
         assert_eq!(spec("kube-scheduler").await["holderIdentity"], "cp2_b");
     }
     // The API server counts as stopped only after its process has exited.
-    let served = cluster.kube.probe_readiness(&cluster.access).await;
+    let served = cluster
+        .kube
+        .probe_api_server_readiness(&cluster.access)
+        .await;
     assert_ne!(served, Probe::Absent);
     drop(cluster.api_server);
     wait_for_api_server_exit(&cluster.kube, &cluster.access)

@@ -2,7 +2,7 @@
 //! API server. Run them with `just adapters`.
 
 use machine_plan::observed::Probe;
-use machine_plan::render::DNS_NOT_READY;
+use machine_plan::render::DNS_NOT_READY_TAINT;
 use serde_json::json;
 
 use super::NODE;
@@ -16,7 +16,7 @@ async fn only_local_coredns_counts_as_ready_and_untaint_keeps_other_taints() {
     let client = kube.client(access).unwrap();
     let node = |name: &str| {
         json!({ "apiVersion": "v1", "kind": "Node", "metadata": { "name": name }, "spec": { "taints": [
-            { "key": DNS_NOT_READY, "effect": "NoSchedule" },
+            { "key": DNS_NOT_READY_TAINT, "effect": "NoSchedule" },
             { "key": "theirs", "value": "stays", "effect": "NoExecute" },
         ] } })
     };
@@ -57,10 +57,12 @@ async fn only_local_coredns_counts_as_ready_and_untaint_keeps_other_taints() {
     }
 
     for _ in 0..2 {
-        kube.untaint(access, NODE, DNS_NOT_READY).await.unwrap();
+        kube.untaint(access, NODE, DNS_NOT_READY_TAINT)
+            .await
+            .unwrap();
         let taints = observe().await.taints;
         assert!(
-            taints.iter().all(|(key, ..)| key != DNS_NOT_READY),
+            taints.iter().all(|(key, ..)| key != DNS_NOT_READY_TAINT),
             "{taints:?}"
         );
         let theirs = ("theirs", "stays", "NoExecute");
@@ -68,7 +70,7 @@ async fn only_local_coredns_counts_as_ready_and_untaint_keeps_other_taints() {
         assert!(found.any(|(k, v, e)| (k.as_str(), v.as_str(), e.as_str()) == theirs));
     }
     let why = kube
-        .untaint(access, "gone", DNS_NOT_READY)
+        .untaint(access, "gone", DNS_NOT_READY_TAINT)
         .await
         .unwrap_err();
     assert_eq!(

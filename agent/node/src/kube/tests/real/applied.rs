@@ -4,7 +4,9 @@
 use std::collections::BTreeMap;
 
 use machine_plan::release::OsVersion;
-use machine_plan::render::{ClusterOwnedObject, DroppedObject, object_key, unwanted_objects};
+use machine_plan::render::{
+    ObjectRemovedFromConfig, UserEditableObject, object_key, unwanted_addon_objects,
+};
 use serde_json::{Value, json};
 
 use crate::testing::control_plane::{ControlPlane, stdout_of};
@@ -29,7 +31,7 @@ async fn disabling_addons_deletes_owned_objects_and_keeps_an_edited_corefile() {
     let cluster = ControlPlane::start().await;
     let (kube, access) = (&cluster.kube, &cluster.access);
     let objects = &cluster.desired.objects.wanted;
-    kube.apply(
+    kube.server_side_apply_objects(
         access,
         objects,
         &cluster.desired.objects.cluster_owned,
@@ -38,7 +40,7 @@ async fn disabling_addons_deletes_owned_objects_and_keeps_an_edited_corefile() {
     .await
     .unwrap();
     // Treat all add-on objects as unwanted from now on.
-    let unwanted = unwanted_objects(&cluster.bundle.config, &[]);
+    let unwanted = unwanted_addon_objects(&cluster.bundle.config, &[]);
 
     let corefile = [
         "-n",
@@ -59,7 +61,7 @@ async fn disabling_addons_deletes_owned_objects_and_keeps_an_edited_corefile() {
         COREFILE,
     ];
     stdout_of(cluster.kubectl(&change, ""));
-    kube.apply(
+    kube.server_side_apply_objects(
         access,
         objects,
         &cluster.desired.objects.cluster_owned,
@@ -138,7 +140,7 @@ async fn user_edits_and_deletions_of_addons_persist_until_the_config_changes() {
         let (said, serves) = (object.to_string().len().to_string(), object_key(object));
         (
             serves.clone(),
-            ClusterOwnedObject {
+            UserEditableObject {
                 config_digest: said,
                 workload_key: serves,
             },
@@ -150,10 +152,10 @@ async fn user_edits_and_deletions_of_addons_persist_until_the_config_changes() {
     );
     objects.push(text("one"));
     kept.extend([users(&text("one"))]);
-    let apply = async |objects: &[Value], kept: &BTreeMap<String, ClusterOwnedObject>| {
+    let apply = async |objects: &[Value], kept: &BTreeMap<String, UserEditableObject>| {
         let applied = cluster
             .kube
-            .apply(&cluster.access, objects, kept, Some(OsVersion::default()))
+            .server_side_apply_objects(&cluster.access, objects, kept, Some(OsVersion::default()))
             .await;
         applied.unwrap();
     };
@@ -241,7 +243,7 @@ async fn user_edits_and_deletions_of_addons_persist_until_the_config_changes() {
     );
 
     // Disabling and enabling an add-on recreates it.
-    let unwanted = unwanted_objects(&cluster.bundle.config, &[]);
+    let unwanted = unwanted_addon_objects(&cluster.bundle.config, &[]);
     let deleted = cluster
         .kube
         .delete_managed(&cluster.access, &unwanted)
@@ -278,7 +280,7 @@ async fn addon_deleted_from_a_kubeadm_cluster_is_not_recreated() {
         );
         cluster
             .kube
-            .apply(&cluster.access, objects, kept, Some(OsVersion::default()))
+            .server_side_apply_objects(&cluster.access, objects, kept, Some(OsVersion::default()))
             .await
             .unwrap();
         assert!(
@@ -306,7 +308,7 @@ async fn rejected_object_does_not_prevent_applying_the_others() {
     ];
     let why = cluster
         .kube
-        .apply(
+        .server_side_apply_objects(
             &cluster.access,
             &objects,
             &BTreeMap::new(),
@@ -335,7 +337,7 @@ async fn objects_removed_from_the_config_are_deleted_unless_a_user_edited_them()
         map
     });
     let all = [&objects[..], &[object("Namespace", "full")]].concat();
-    kube.apply(access, &all, &BTreeMap::new(), Some(OsVersion::default()))
+    kube.server_side_apply_objects(access, &all, &BTreeMap::new(), Some(OsVersion::default()))
         .await
         .unwrap();
     let edit = [
@@ -348,10 +350,10 @@ async fn objects_removed_from_the_config_are_deleted_unless_a_user_edited_them()
         r#"{"data":{"a":"c"}}"#,
     ];
     stdout_of(cluster.kubectl(&edit, ""));
-    let left_out = |since_ms| -> Vec<DroppedObject> {
+    let left_out = |since_ms| -> Vec<ObjectRemovedFromConfig> {
         let mut all = all.clone();
         all.push(json!({ "apiVersion": "example.org/v1", "kind": "Nobodys", "metadata": { "name": "one" } }));
-        let one = |object| DroppedObject { object, since_ms };
+        let one = |object| ObjectRemovedFromConfig { object, since_ms };
         all.into_iter().map(one).collect()
     };
     // Another machine applied the objects after this machine's config dropped them.
@@ -383,7 +385,7 @@ async fn older_release_does_not_overwrite_objects_applied_by_a_newer_one() {
         let mut object = role(verb);
         object["metadata"]["name"] = "addon".into();
         let key = object_key(&object);
-        let kept = ClusterOwnedObject {
+        let kept = UserEditableObject {
             config_digest: said.to_owned(),
             workload_key: key.clone(),
         };
@@ -393,7 +395,9 @@ async fn older_release_does_not_overwrite_objects_applied_by_a_newer_one() {
         let (object, kept) = addon(verb, said);
         let release = release.map(|release| release.parse().unwrap());
         let all = [role(verb), object];
-        let applied = cluster.kube.apply(&cluster.access, &all, &kept, release);
+        let applied = cluster
+            .kube
+            .server_side_apply_objects(&cluster.access, &all, &kept, release);
         applied.await.unwrap();
         let verb = |name: &str| {
             let args = [

@@ -1,6 +1,6 @@
 //! Tests Secrets in etcd during an encryption key rotation. Run them with `just adapters`.
 
-use machine_config::generate::replace_encryption_keys;
+use machine_config::generate::replace_encryption_keys_in_yaml;
 
 use crate::etcd::cluster::EtcdClient;
 use crate::testing::Scratch;
@@ -9,12 +9,14 @@ use crate::testing::control_plane::{ControlPlane, stdout_of};
 #[tokio::test]
 async fn secrets_stay_readable_at_every_step_of_key_rotation() {
     let [control_plane, worker] = ControlPlane::documents();
-    let read = |text: &machine_pki::Secret| machine_config::read(text.expose().as_bytes()).unwrap();
+    let read = |text: &machine_pki::Secret| {
+        machine_config::parse_and_validate(text.expose().as_bytes()).unwrap()
+    };
     let mut keys = read(&control_plane).secrets.unwrap().encryption;
     let mut scratch = Scratch::new();
     for step in 0..4 {
         let documents = [
-            read(&replace_encryption_keys(&control_plane, &keys)),
+            read(&replace_encryption_keys_in_yaml(&control_plane, &keys)),
             read(&worker),
         ];
         let cluster = Box::pin(ControlPlane::start_in(scratch, documents, None)).await;

@@ -83,7 +83,9 @@ async fn planned(
     let mut observed = ObservedState::default();
     observed.kube.serving = serving;
     observed.kube.serving_reported = serving_reported;
-    observed.kube.peers = kube.list_peers(access, &cluster.desired.hostname).await;
+    observed.kube.peers = kube
+        .list_other_nodes(access, &cluster.desired.hostname)
+        .await;
     match plan_single_stage(Stage::Serving, &cluster.desired, &observed, FAR_FUTURE).unwrap() {
         Verdict::Act { actions } => actions,
         Verdict::Settled => Vec::new(),
@@ -169,7 +171,7 @@ async fn serving_csr_is_approved_only_for_the_nodes_own_names_and_addresses() {
     assert_eq!(approved, ["denied", "denied", "right", "right"]);
     for (name, ..) in bad {
         assert_eq!(conditions(&cluster, name), "", "{name}");
-        let reports = |a: &&Action| kind(a) == "TellServing" && a.object().ends_with(name);
+        let reports = |a: &&Action| kind(a) == "TellServing" && a.target_name().ends_with(name);
         assert!(actions.iter().any(|a| reports(&a)), "{name}");
     }
     assert_tested_cells("ApproveServing", [true, false, true, false, false, false]);

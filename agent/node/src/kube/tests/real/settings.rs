@@ -47,7 +47,7 @@ const PRIVILEGED: &str = r#"{"apiVersion":"v1","kind":"Pod","metadata":{"name":"
 async fn api_server_and_scheduler_use_config_files_embedded_in_the_config() {
     let cluster = ControlPlane::start_with_settings(SETTINGS).await;
     // An unauthenticated client can read the health endpoint and nothing else.
-    let anonymous = RenderedFile::public(
+    let anonymous = RenderedFile::world_readable(
         "/etc/kubernetes/nobody.conf",
         cluster.path(ANONYMOUS_KUBECONFIG),
     );

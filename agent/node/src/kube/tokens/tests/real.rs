@@ -5,7 +5,7 @@ use machine_plan::release::OsVersion;
 use std::time::Duration;
 
 use machine_pki::{inspect_certificate, random_bootstrap_token};
-use machine_plan::render::{BootstrapToken, join_command};
+use machine_plan::render::{BootstrapToken, kubeadm_join_command};
 use serde_json::Value;
 
 use crate::kube::KubeClient;
@@ -34,7 +34,7 @@ impl RealCluster {
         let objects = &running.desired.objects.wanted;
         running
             .kube
-            .apply(
+            .server_side_apply_objects(
                 &running.access,
                 objects,
                 &running.desired.objects.cluster_owned,
@@ -112,7 +112,7 @@ async fn kubeadm_joins_with_the_printed_command_but_not_with_a_bad_token_or_ca()
     let (running, objects) = (&cluster.running, &cluster.running.desired.objects.wanted);
     running
         .kube
-        .apply(
+        .server_side_apply_objects(
             &running.access,
             objects,
             &running.desired.objects.cluster_owned,
@@ -125,7 +125,7 @@ async fn kubeadm_joins_with_the_printed_command_but_not_with_a_bad_token_or_ca()
 
     // The command pins the key of a different CA.
     let other = format!("sha256:{}", "0f".repeat(32));
-    let command = join_command(&cluster.endpoint, token.token(), &[other]);
+    let command = kubeadm_join_command(&cluster.endpoint, token.token(), &[other]);
     let (status, output) = joiner.join(command.expose()).await;
     assert!(
         !status.success() && output.contains("none of the public keys"),
@@ -137,14 +137,14 @@ async fn kubeadm_joins_with_the_printed_command_but_not_with_a_bad_token_or_ca()
     let (id, secret) = token.token().expose().split_once('.').unwrap();
     let backwards: String = secret.chars().rev().collect();
     let wrong = machine_pki::Secret::new(format!("{id}.{backwards}"));
-    let command = join_command(&cluster.endpoint, &wrong, &cluster.hashes);
+    let command = kubeadm_join_command(&cluster.endpoint, &wrong, &cluster.hashes);
     let (status, output) = joiner.join(command.expose()).await;
     assert!(
         !status.success() && output.contains("failed to verify JWS"),
         "{output}"
     );
 
-    let command = join_command(&cluster.endpoint, token.token(), &cluster.hashes);
+    let command = kubeadm_join_command(&cluster.endpoint, token.token(), &cluster.hashes);
     let (status, output) = joiner.join(command.expose()).await;
     assert!(status.success(), "{output}");
     assert!(

@@ -63,7 +63,7 @@ mod real {
     #[tokio::test]
     async fn wipe_interrupted_at_any_step_is_completed_on_the_next_boot() {
         for (etcd, quick) in [(true, false), (false, false), (true, true)] {
-            let wipe = WipeTargets {
+            let wipe = ExtraWipeTargets {
                 etcd,
                 quick,
                 disks: Vec::new(),

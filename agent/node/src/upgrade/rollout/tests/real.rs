@@ -54,7 +54,9 @@ async fn begin_rollout_from_node_list(client: &KubeClient) -> Rollout {
         except: Vec::new(),
         retry: false,
     };
-    let rollout = Rollout::start(request, "cp1", None, &list().await, &BTreeMap::new()).unwrap();
+    let rollout =
+        Rollout::create_after_preflight(request, "cp1", None, &list().await, &BTreeMap::new())
+            .unwrap();
     let machines: Vec<_> = rollout
         .machines
         .iter()
@@ -75,43 +77,69 @@ async fn begin_rollout_from_node_list(client: &KubeClient) -> Rollout {
 async fn assert_record_writes_detect_conflicts(client: &KubeClient, rollout: Rollout) {
     let conflicts = async |revision| {
         matches!(
-            record::write(client, &rollout, revision).await,
+            record::seal_and_write_record(client, &rollout, revision).await,
             Err(RecordError::Changed)
         )
     };
-    assert!(record::read(client).await.unwrap().is_none());
+    assert!(record::read_rollout_record(client).await.unwrap().is_none());
     assert!(
         conflicts(Some("1")).await,
         "an update must not recreate a deleted record"
     );
-    record::write(client, &rollout, None).await.unwrap();
+    record::seal_and_write_record(client, &rollout, None)
+        .await
+        .unwrap();
     assert!(conflicts(None).await);
-    let first = record::read(client).await.unwrap().unwrap();
+    let first = record::read_rollout_record(client).await.unwrap().unwrap();
     let paused = first
         .rollout
         .apply_command(RolloutControlCommand::Pause, "ann")
         .unwrap();
-    record::write(client, &paused, Some(&first.revision))
+    record::seal_and_write_record(client, &paused, Some(&first.revision))
         .await
         .unwrap();
     assert!(conflicts(Some(&first.revision)).await);
-    assert_eq!(record::read(client).await.unwrap().unwrap().rollout, paused);
+    assert_eq!(
+        record::read_rollout_record(client)
+            .await
+            .unwrap()
+            .unwrap()
+            .rollout,
+        paused
+    );
 
     let path = "/api/v1/namespaces/kube-system/configmaps/machined-rollout";
-    assert!(record::read(client).await.unwrap().unwrap().sealed);
+    assert!(
+        record::read_rollout_record(client)
+            .await
+            .unwrap()
+            .unwrap()
+            .sealed
+    );
     // Change the record without updating its seal, as an older agent also does.
     let forged = json!({ "data": { "rollout.json": serde_json::to_string(&rollout).unwrap() } });
     client.patch(path, PatchType::Merge, &forged).await.unwrap();
-    let forged = record::read(client).await.unwrap().unwrap();
+    let forged = record::read_rollout_record(client).await.unwrap().unwrap();
     assert!(!forged.sealed);
-    record::update(client, &paused, &forged).await.unwrap();
-    assert!(!record::read(client).await.unwrap().unwrap().sealed);
+    record::update_unverified_record(client, &paused, &forged)
+        .await
+        .unwrap();
+    assert!(
+        !record::read_rollout_record(client)
+            .await
+            .unwrap()
+            .unwrap()
+            .sealed
+    );
 
     client
         .patch(path, PatchType::Merge, &json!({ "data": null }))
         .await
         .unwrap();
-    let message = record::read(client).await.unwrap_err().to_string();
+    let message = record::read_rollout_record(client)
+        .await
+        .unwrap_err()
+        .to_string();
     assert!(
         message.contains("corrupt") && message.contains("kubectl -n kube-system delete"),
         "{message}"
