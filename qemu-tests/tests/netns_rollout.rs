@@ -36,7 +36,7 @@ fn rollout_finishes_although_the_only_control_plane_reboots() -> anyhow::Result<
         (
             &["start", &release, "--dry-run"],
             0,
-            "version 1.1.0 passed the preflight checks",
+            "version 1.1.0 passed the rollout's preflight checks",
         ),
         (
             &[

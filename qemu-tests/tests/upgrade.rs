@@ -41,7 +41,7 @@ fn upgrade_keeps_a_healthy_version_and_rolls_back_an_unbootable_version() -> any
     ensure!(health.contains("upgrade-failed"), "{health}");
     let refused = failure_output(home, &["rollback", "-n", &node], 60)?;
     ensure!(
-        refused.contains("0.0.1 failed on this machine"),
+        refused.contains("0.0.1 failed its trial boot on this machine"),
         "{refused}"
     );
 

@@ -219,7 +219,7 @@ mod tests {
         assert!(
             problems
                 .to_string()
-                .contains("encryptionKey: the secret is redacted"),
+                .contains("encryptionKey: the secret in the ClusterSecrets is a <redacted>"),
             "{problems}"
         );
     }

@@ -54,7 +54,7 @@ fn errors_in_short_form_extra_args_have_the_right_line_and_column() {
         ),
         (
             "{v: 1, v: 2}",
-            "8:23 machine.kubelet.extraArgs.v: duplicate key",
+            "8:23 machine.kubelet.extraArgs.v: duplicate YAML key",
         ),
         (
             "{v: }",
@@ -174,7 +174,7 @@ fn invalid_short_forms_are_rejected_with_the_field_path() {
             "[disk]",
             "machine.kubelet.nodeLabels: must be a mapping, but is a list",
         ),
-        ("LABELS", "[a=b, a=c]", "nodeLabels.a: duplicate key"),
+        ("LABELS", "[a=b, a=c]", "nodeLabels.a: duplicate YAML key"),
         (
             "DNS",
             "'false'",

@@ -447,9 +447,9 @@ fn talos_settings_are_either_imported_or_reported() {
         &[
             "!10.0.0.3/32 excludes a subnet",
             "time.disabled: time sync cannot be disabled",
-            "time.bootTimeout: booting does not wait",
-            "diskSelector.type: disks",
-            "diskSelector.busPath: disks",
+            "time.bootTimeout: the time sync boot timeout does not apply: booting does not wait",
+            "diskSelector.type: the install disk cannot be selected",
+            "diskSelector.busPath: the install disk cannot be selected",
             "machine.containerd.extraConfig",
             "cloud-provider: external",
         ],

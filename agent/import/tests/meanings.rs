@@ -313,7 +313,7 @@ fn unindented_kubeadm_field_is_reported_with_its_correct_parent() {
         "{config}"
     );
     for place in [
-        "ClusterConfiguration.podSubnet: is a field of networking, and kubeadm ignores it at this position (indent the field",
+        "ClusterConfiguration.podSubnet: is a field of networking, and kubeadm ignores it at this position (indent the misplaced kubeadm field",
         "InitConfiguration.advertiseAddress: is a field of localAPIEndpoint",
     ] {
         assert!(report.contains(place), "{report}");
@@ -416,7 +416,7 @@ fn volume_is_dropped_with_the_only_flag_that_uses_it() {
     );
     assert!(!config.contains("extraVolumes"), "{config}");
     assert!(
-        report.contains("only for --authentication-config"),
+        report.contains("only for the argument --authentication-config"),
         "{report}"
     );
     // kubeadm has no `extraVolumes` field for etcd.

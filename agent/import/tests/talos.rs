@@ -97,7 +97,7 @@ fn nic_selector_with_two_conditions_is_never_widened_to_match_more_nics() {
         &[&chosen("ring0", whole)],
         &["hardwareAddress: \"58:47:ca:00:00:01\""],
         &["igc"],
-        &["the condition link.driver is ignored"],
+        &["the link alias condition link.driver is ignored"],
     );
     assert_imports(
         &[&chosen("ring0", r#"link.driver == "igc""#)],
@@ -540,7 +540,10 @@ fn unsupported_nic_selector_error_names_its_file_and_line() {
             &control_plane_with(&document("LinkConfig", STATIC_LINK)),
             &alias,
         ],
-        &["the selector is at b.yaml:5", "link.driver == alone"],
+        &[
+            "the link alias's NIC selector is at b.yaml:5",
+            "link.driver == alone",
+        ],
     );
 }
 

@@ -102,7 +102,7 @@ fn url_as_endpoint_is_rejected_with_the_host_and_port_to_use() {
         ("https://[2001:db8::1]:6443", "write [2001:db8::1]:6443"),
         (
             "https://api.example",
-            "write api.example:6443, or use port 443",
+            "write the endpoint as api.example:6443, or use port 443",
         ),
     ] {
         let (code, _, stderr) = run(&home, &format!("{args_text} {url}"));

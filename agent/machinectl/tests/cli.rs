@@ -335,7 +335,10 @@ fn refused_connection_and_invalid_port_have_clear_errors() {
     let value: serde_json::Value = serde_json::from_str(&out).unwrap();
     assert_eq!(value[0]["error"]["code"], 4);
     let (code, _, err) = run(&home, &["status", "-n", "cp1=10.0.0.1:99999"]);
-    assert!(code == 2 && err.contains("is not a port"), "{err}");
+    assert!(
+        code == 2 && err.contains("is not a number from 1 to 65535"),
+        "{err}"
+    );
     let (code, out, _) = run(&home, &["health"]);
     assert!(code == 4 && out.contains("connection"), "{out}");
 }
@@ -607,7 +610,10 @@ fn local_cluster_requires_a_valid_image_and_name() {
         "{err}"
     );
     let (code, _, err) = run(&home, &["cluster", "create", "--image", "."]);
-    assert!(code == 2 && err.contains("has no file vmlinuz"), "{err}");
+    assert!(
+        code == 2 && err.contains("lacks the required file vmlinuz"),
+        "{err}"
+    );
     let (code, _, err) = run(&home, &["cluster", "destroy", "../x"]);
     assert!(code == 2 && err.contains("invalid cluster name"), "{err}");
     assert_eq!(run(&home, &["cluster", "destroy", "local"]).0, 2);

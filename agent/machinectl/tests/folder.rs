@@ -54,7 +54,7 @@ fn added_machines_inherit_settings_and_bad_patches_are_reported() {
 
     let output = run_ok(home, "gen config --name demo --workers w1 --no-context");
     assert!(
-        output.contains("with settings taken from demo/cp1.yaml"),
+        output.contains("with cluster settings taken from the existing config demo/cp1.yaml"),
         "{output}"
     );
     let worker = read(home, "demo/w1.yaml");

@@ -404,7 +404,9 @@ fn rollback_never_boots_a_version_that_is_only_staged_or_was_just_left() {
         "{out}{err}"
     );
     assert!(
-        err.contains("skipping w2: version 1.2.0 failed") && err.contains("skipping w3"),
+        err.contains(
+            "skipping w2: OS version 1.2.0 is not a rollback target, because it already failed"
+        ) && err.contains("skipping w3"),
         "{err}"
     );
     let (exit, _, err) = workstation.run(&["rollback"]);
@@ -432,7 +434,7 @@ fn upgrade_stops_at_first_machine_that_rolls_back() {
     );
     assert_eq!(rows(&out)[1], ["w2", "not started"], "{out}");
     let next = format!(
-        "continue with: machinectl upgrade 'new release' -n {} --drain-timeout 5s",
+        "continue with the remaining machines: machinectl upgrade 'new release' -n {} --drain-timeout 5s",
         workstation.nodes[1]
     );
     assert!(err.contains(&next), "{err}");

@@ -110,7 +110,10 @@ mod tests {
             first_missing_mount("/dev/a / x\n/dev/b /var ext4\n").0,
             "/var/lib/etcd"
         );
-        assert!(console_text.starts_with("machined: state-unreadable /var: the partition cannot"));
+        assert!(
+            console_text
+                .starts_with("machined: state-unreadable /var: the state or etcd partition cannot")
+        );
         assert!(
             console_text.ends_with("| line 8") && !console_text.contains("line 3"),
             "{console_text}"

@@ -99,7 +99,7 @@ mod tests {
             ("staged after an upgrade", 2, 3, Some(3), Some(trial(1, 2)), "only staged"),
             ("a staged downgrade", 3, 1, Some(1), Some(trial(2, 3)), "only staged"),
             ("staged, then an interrupted transfer", 2, 3, None, Some(trial(1, 2)), "only staged"),
-            ("a failed upgrade", 1, 2, Some(2), Some(failed), "failed on this machine: kubelet crashed"),
+            ("a failed upgrade", 1, 2, Some(2), Some(failed), "failed its trial boot on this machine, so it is not a rollback target: kubelet crashed"),
             ("a rollback", 1, 2, None, Some(rollback), "already rolled back"),
             ("a rollback by an older agent", 1, 2, Some(2), Some(trial(2, 1)), "already rolled back"),
         ];

@@ -111,11 +111,11 @@ async fn defrag_runs_one_member_at_a_time_leader_last_and_only_if_safe() {
     let progress = defragment(&server, &[], false).await.unwrap();
     let expected_progress = [
         "cp2: defragmenting;",
-        "cp2: defragmented from",
+        "cp2: defragmented the etcd database from",
         "cp3: skipped: only 30 %",
         "cp1: transferred leadership to cp2",
         "cp1: defragmenting;",
-        "cp1: defragmented from",
+        "cp1: defragmented the etcd database from",
     ];
     assert_eq!(progress.len(), expected_progress.len(), "{progress:?}");
     for (progress, expected) in progress.iter().zip(expected_progress) {

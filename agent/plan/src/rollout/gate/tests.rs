@@ -71,7 +71,7 @@ fn gate_stays_closed_if_a_field_or_condition_is_missing_or_wrong() {
 #[test]
 fn gate_parse_errors_name_the_problem() {
     for (text, expected) in [
-        ("", "one resource"),
+        ("", "one Kubernetes resource"),
         ("volumes", "no condition or field test"),
         ("volumes .a=b .c=d", "may be given only once"),
         ("volumes .a=b -n", "requires a value"),
@@ -222,8 +222,14 @@ fn always_true_negation_is_flagged_but_still_parses() {
             "--where",
         ),
         (".status.robustness!=degraded|faulted", "!=degraded,faulted"),
-        (".status.robustness!=degr*", "patterns"),
-        (".status.robustness!=~degraded", "patterns"),
+        (
+            ".status.robustness!=degr*",
+            "wildcards and regular expressions",
+        ),
+        (
+            ".status.robustness!=~degraded",
+            "wildcards and regular expressions",
+        ),
     ] {
         let gate: RolloutGate = format!("volumes.longhorn.io {test}").parse().unwrap();
         assert!(gate.likely_mistake().unwrap().contains(hint), "{test}");
