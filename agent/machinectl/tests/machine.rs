@@ -571,7 +571,8 @@ fn etcd_maintenance_backup_and_recovery_commands_work() {
     );
     let (exit, out, _) = run(&["leave", "--discard"]);
     assert!(
-        exit == 0 && out.contains("(discard-7); the machine will rejoin etcd with empty data"),
+        exit == 0
+            && out.contains("(operation discard-7); the machine will rejoin etcd with empty data"),
         "{out}"
     );
     assert_eq!(run(&["join"]).0, 0);
@@ -586,7 +587,7 @@ fn etcd_maintenance_backup_and_recovery_commands_work() {
     assert!(err.contains("refused: cp2 still answers"), "{err}");
     let (exit, out, _) = run(&["recover", "--from-data", "--force"]);
     assert!(
-        exit == 0 && out.contains("recovery requested (recover-true)"),
+        exit == 0 && out.contains("recovery requested (operation recover-true)"),
         "{out}"
     );
     assert_eq!(run(&["snapshot", "etcd.db"]).0, 0);
@@ -597,7 +598,7 @@ fn etcd_maintenance_backup_and_recovery_commands_work() {
     );
     let (exit, out, _) = run(&["recover", "--from", "etcd.db"]);
     assert!(
-        exit == 0 && out.contains("recovery requested (recover-true)"),
+        exit == 0 && out.contains("recovery requested (operation recover-true)"),
         "{out}"
     );
     let (good, bad) = ("etcd-20270115T080000Z-cp1", "etcd-20270115T020000Z-cp1");
@@ -628,7 +629,7 @@ fn etcd_maintenance_backup_and_recovery_commands_work() {
     assert!(!workstation.home.path().join("bad.db").exists());
     let (exit, out, err) = run(&["recover", "--from", good]);
     assert!(
-        exit == 0 && out.contains("recovery requested (recover-true)"),
+        exit == 0 && out.contains("recovery requested (operation recover-true)"),
         "{out}{err}"
     );
     let (exit, _, err) = run(&["recover", "--from", "etcd-20270115T090000Z-cp1"]);

@@ -56,7 +56,7 @@ pub(super) fn draw(frame: &mut Frame<'_>, dashboard: &Dashboard, theme: Theme, n
     let area = frame.area();
     if area.width < MIN_TERMINAL_SIZE.0 || area.height < MIN_TERMINAL_SIZE.1 {
         let text = format!(
-            "terminal too small: the dashboard needs {}x{}; q quits",
+            "terminal too small: need {}x{}; q quits",
             MIN_TERMINAL_SIZE.0, MIN_TERMINAL_SIZE.1
         );
         frame.render_widget(Line::from(text), area);

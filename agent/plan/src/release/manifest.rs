@@ -337,7 +337,11 @@ pub(super) mod tests {
         };
         for (path, wrong, expected) in [
             ("/product", json!("other"), "release of other"),
-            ("/architecture", json!("arm64"), "for arm64"),
+            (
+                "/architecture",
+                json!("arm64"),
+                "for CPU architecture arm64",
+            ),
             ("/version", json!("d025f1"), "three numbers"),
             (
                 "/floor",
