@@ -170,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn machine_gets_its_own_embedded_config_or_else_the_default_config() {
+    fn embedded_config_is_selected_by_mac_or_serial_number_or_else_the_default_is_used() {
         let medium = InstallerData {
             enrolment: Some(Secret::new("bundle\n".to_owned())),
             machines: vec![

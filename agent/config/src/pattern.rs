@@ -14,7 +14,7 @@ pub(crate) fn glob_matches(pattern: &[u8], name: &[u8]) -> bool {
 #[cfg(test)]
 mod tests {
     #[test]
-    fn wildcard_patterns_match_like_shell_globs() {
+    fn glob_supports_star_and_question_mark_and_must_match_the_whole_name() {
         for (pattern, name, expected) in [
             ("eth*", "eth0", true),
             ("*", "anything", true),

@@ -185,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn redaction_placeholder_is_never_accepted_as_a_secret() {
+    fn redacted_placeholder_is_rejected_in_extra_manifests_and_among_real_secrets() {
         let secret = "  extraManifests:\n  - |\n    apiVersion: v1\n    kind: Secret\n    metadata: {name: a, namespace: b}\n    \
                       stringData: {password: correct-horse}\n";
         let whole = config(secret);

@@ -69,7 +69,7 @@ fn invalid_example_configs_are_rejected_with_the_expected_errors() {
 /// A validation rule that was added after a release rejects new configs, but a machine that has
 /// already stored such a config can still read it.
 #[test]
-fn stored_configs_stay_readable_after_validation_gets_stricter() {
+fn configs_rejected_by_newer_validation_rules_still_parse_as_stored_configs() {
     for path in corpus_files("later") {
         let bytes = std::fs::read(&path).unwrap();
         let Err(problems) = parse_and_validate(&bytes) else {

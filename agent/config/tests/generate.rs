@@ -307,7 +307,7 @@ fn etcd_machines_get_the_machine_and_etcd_cas_but_no_kubernetes_secrets() {
 }
 
 #[test]
-fn config_lists_control_plane_addresses_only_if_other_machines_need_them() {
+fn control_plane_addresses_are_omitted_for_a_single_control_plane_with_local_etcd() {
     let text = generate_secrets_yaml(SystemTime::now()).unwrap();
     let cluster = parse_secrets_file(text.expose().as_bytes()).unwrap();
     let named = |nodes: &[&str], control_planes: &[&str], etcd_members: &[&str]| {

@@ -128,7 +128,7 @@ fn jwt_issuer_requires_an_https_url_audiences_and_claim_mappings() {
 }
 
 #[test]
-fn every_spelling_of_anonymous_auth_off_keeps_the_health_endpoints_open() {
+fn anonymous_auth_values_0_f_and_uppercase_false_parse_the_same_as_false() {
     let (start, _) = MACHINE.split_once("    files:").unwrap();
     let api_server = |value: &str| {
         let text = format!("{start}    extraArgs: [{{name: anonymous-auth, value: '{value}'}}]\n");

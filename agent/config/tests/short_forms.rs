@@ -198,7 +198,7 @@ fn invalid_short_forms_are_rejected_with_the_field_path() {
 }
 
 #[test]
-fn kubernetes_version_may_omit_the_patch_only_with_embedded_images() {
+fn kubernetes_version_without_patch_matches_any_patch_but_fails_with_a_custom_registry() {
     let with = |version: &str, more: &str| {
         let text = MACHINE
             .replace("DISK", "/dev/sda")

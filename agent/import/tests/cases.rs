@@ -84,7 +84,7 @@ fn assert_rejected(import: Import, text: &str, reported: &[&str]) {
 }
 
 #[test]
-fn drops_cluster_dns_addresses_that_pods_cannot_reach() {
+fn drops_cluster_dns_if_default_or_outside_the_service_subnet_but_keeps_link_local() {
     let kubelet = |addresses: &str| {
         kubeadm_input("")
             + &format!(
@@ -136,7 +136,7 @@ fn drops_cluster_dns_addresses_that_pods_cannot_reach() {
 }
 
 #[test]
-fn imports_extra_args_that_are_only_partly_migrated_to_kubeadm_v1beta4() {
+fn kubeadm_v1beta4_extra_args_list_accepts_old_style_maps_and_flag_strings() {
     let more = "apiServer:\n  timeoutForControlPlane: 6m0s\n  extraArgs:\n\
                 \x20   - profiling: \"false\"\n      v: \"2\"\n    - --max-requests-inflight=800\n";
     let text = kubeadm_input(more).replace(
@@ -241,7 +241,7 @@ fn audit_log_volume_is_imported_as_directory_or_create() {
 }
 
 #[test]
-fn conflicting_extra_volumes_are_dropped_or_renamed() {
+fn extra_volume_is_dropped_for_a_ca_certs_path_and_renamed_if_the_agent_uses_its_name() {
     let volume = |name: &str, path: &str| {
         kubeadm_input(&format!(
             "controllerManager:\n  extraVolumes: [{{name: {name}, hostPath: {path}, mountPath: {path}}}]\n"
@@ -327,7 +327,7 @@ fn imports_scheduler_config_and_audit_policy_documents_from_the_input() {
 }
 
 #[test]
-fn talos_device_selector_is_converted_or_fails_the_import() {
+fn talos_device_selector_imports_exact_mac_or_physical_but_rejects_a_mac_wildcard() {
     let interfaces = |selector: &str, rest: &str| {
         talos_input("", "").replace(
             "network: {hostname: cp1}",
@@ -363,7 +363,7 @@ fn talos_device_selector_is_converted_or_fails_the_import() {
 }
 
 #[test]
-fn talos_vlan_without_address_and_extra_vip_do_not_fail_the_import() {
+fn talos_import_keeps_an_addressless_vlan_and_the_endpoints_vip_and_reports_other_vips() {
     let network = "  kernel: {}\n".to_owned();
     let interfaces = "interfaces: [{interface: eth0, addresses: [10.5.0.11/24], vlans: [{vlanId: 70, dhcp: false}]}, \
                       {interface: eth1, dhcp: true, vip: {ip: 10.9.0.9}}, {interface: eth2, dhcp: true, vip: {ip: 10.9.0.10}}], \
@@ -417,7 +417,7 @@ fn talos_endpoint_url_without_a_port_is_imported_with_port_443() {
 }
 
 #[test]
-fn talos_settings_are_either_imported_or_reported() {
+fn talos_import_keeps_volumes_and_kubeprism_but_reports_time_and_disk_type_settings() {
     let server = "  apiServer:\n    image: registry.k8s.io/kube-apiserver:v1.37.1\n    \
                   extraVolumes: [{hostPath: /var/log/audit, mountPath: /var/log/audit}]\n    \
                   extraArgs: {service-account-issuer: [\"https://a.lan\", \"https://b.lan\"]}\n";

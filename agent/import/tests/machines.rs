@@ -59,7 +59,7 @@ fn first_control_plane_is_imported_without_an_init_configuration() {
 }
 
 #[test]
-fn additional_machines_are_imported_without_a_join_configuration() {
+fn machine_added_from_the_init_config_keeps_the_endpoint_but_not_the_first_node_ip() {
     let text = control_plane_input("kubeletExtraArgs: {node-ip: 10.0.0.10}", "clusterName: lab")
         .replace("controlPlaneEndpoint: api.example\n", "")
         .replace("\n---", "\nskipPhases: [addon/kube-proxy]\n---");

@@ -74,7 +74,7 @@ fn spaces_are_removed_from_comma_separated_flag_values() {
 }
 
 #[test]
-fn pod_and_service_subnets_are_also_taken_from_component_settings() {
+fn unset_pod_and_service_subnets_are_taken_from_cidr_flags_or_kube_proxy_config() {
     let import_cluster =
         |cluster: &str| import_ok(&control_plane_input("", cluster), &newest_version_options());
     let (config, report) = import_cluster(
@@ -157,7 +157,7 @@ fn unknown_kubelet_and_kube_proxy_fields_are_dropped_and_reported() {
 }
 
 #[test]
-fn field_in_the_wrong_kubeadm_document_is_reported_with_the_right_one() {
+fn field_in_the_wrong_kubeadm_document_is_ignored_and_report_names_the_right_document() {
     let text = control_plane_input(
         "",
         "featureGates: {PublicKeysECDSA: true}\nnodeRegistration: {name: x}",
@@ -178,7 +178,7 @@ fn field_in_the_wrong_kubeadm_document_is_reported_with_the_right_one() {
 }
 
 #[test]
-fn every_entry_of_a_dropped_list_flag_is_reported() {
+fn feature_gates_flag_with_only_invalid_gates_is_dropped_and_each_gate_is_reported() {
     let cluster =
         "apiServer: {extraArgs: {feature-gates: \"TTLAfterFinished=true,RemoveSelfLink=false\"}}";
     let rest = "---\napiVersion: kubelet.config.k8s.io/v1beta1\nkind: KubeletConfiguration\nauthorization: {mode: RBAC}\n";
@@ -225,7 +225,7 @@ fn host_bits_are_cleared_from_imported_subnets() {
 }
 
 #[test]
-fn endpoint_inside_the_pod_subnet_suggests_the_pod_subnet_option() {
+fn endpoint_inside_the_pod_subnet_is_rejected_with_a_hint_to_pass_pod_subnet() {
     let cluster =
         "networking: {podSubnet: 192.168.0.0/16, serviceSubnet: '10.96.0.0/16,fd00:1::/112'}";
     let text = control_plane_input("", cluster).replace("api.example", "192.168.1.10");
@@ -321,7 +321,7 @@ fn unindented_kubeadm_field_is_reported_with_its_correct_parent() {
 }
 
 #[test]
-fn read_only_volumes_of_the_original_machines_files_are_dropped() {
+fn read_only_extra_volume_is_dropped_under_etc_or_var_lib_but_kept_under_run() {
     let volume = |path: &str| {
         format!(
             "scheduler: {{extraVolumes: [{{name: own, hostPath: {path}, mountPath: {path}, readOnly: true}}]}}"
@@ -346,7 +346,7 @@ fn read_only_volumes_of_the_original_machines_files_are_dropped() {
 }
 
 #[test]
-fn component_image_repository_is_reported_only_if_it_differs() {
+fn dns_or_etcd_image_repository_is_reported_only_if_it_differs_from_the_clusters() {
     let cluster = "imageRepository: mirror.example/k8s\ndns: {imageRepository: mirror.example/k8s}\n\
                    etcd: {local: {imageRepository: other.example}}";
     let (config, report) = import_ok(&control_plane_input("", cluster), &newest_version_options());
@@ -385,7 +385,7 @@ fn each_invalid_admission_plugin_is_reported_with_its_own_reason() {
 }
 
 #[test]
-fn import_does_not_request_the_file_of_an_agent_managed_flag() {
+fn encryption_provider_config_report_suggests_encryption_key_not_the_file_option() {
     let cluster = "apiServer:\n  extraArgs: {encryption-provider-config: /etc/kubernetes/enc/enc.yaml}\n  \
                    extraVolumes: [{name: enc, hostPath: /etc/kubernetes/enc, mountPath: /etc/kubernetes/enc, readOnly: true}]";
     let (_, report) = import_ok(&control_plane_input("", cluster), &newest_version_options());
@@ -404,7 +404,7 @@ fn empty_oidc_issuer_url_does_not_conflict_with_anonymous_auth_false() {
 }
 
 #[test]
-fn volume_is_dropped_with_the_only_flag_that_uses_it() {
+fn extra_volume_is_dropped_if_the_only_flag_that_uses_it_is_dropped() {
     let volume = "extraVolumes: [{name: own, hostPath: /etc/own, mountPath: /etc/own}]";
     let cluster = format!(
         "apiServer: {{extraArgs: {{authentication-config: /etc/own/a.yaml}}, {volume}}}\n\

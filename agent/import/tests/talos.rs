@@ -73,7 +73,7 @@ const STATIC_LINK: &str =
     "name: ring0\naddresses: [{address: 192.0.2.11/24}]\nroutes: [{gateway: 192.0.2.1}]";
 
 #[test]
-fn nic_selector_with_two_conditions_is_never_widened_to_match_more_nics() {
+fn nic_selector_with_two_conditions_is_rejected_unless_it_requires_an_exact_mac() {
     let chosen = |name: &str, condition: &str| {
         let alias = format!("name: {name}\nselector: {{match: '{condition}'}}");
         control_plane_with(
@@ -491,7 +491,7 @@ fn error_identifies_templates_scripts_and_files_of_other_tools() {
 }
 
 #[test]
-fn registry_mirror_override_path_is_preserved() {
+fn registry_mirror_override_path_is_kept_only_if_all_endpoints_set_it() {
     let mirror = |more: &str| {
         let endpoint = "{url: 'https://cache.example.com/dockerhub', overridePath: true}";
         let fields = format!("name: docker.io\nendpoints: [{endpoint}{more}]");
@@ -503,7 +503,7 @@ fn registry_mirror_override_path_is_preserved() {
 }
 
 #[test]
-fn control_plane_without_a_taint_accepts_pods() {
+fn untainted_control_plane_is_imported_with_allow_scheduling_on_control_planes() {
     let labels = "labels: {node-role.kubernetes.io/control-plane: ''}";
     let allowed = ["allowSchedulingOnControlPlanes: true"];
     let untainted = control_plane_with(&document("KubeNodeConfig", labels));
@@ -548,7 +548,7 @@ fn unsupported_nic_selector_error_names_its_file_and_line() {
 }
 
 #[test]
-fn gpu_node_import_keeps_its_taint_and_reports_missing_kernel_modules() {
+fn register_with_taints_is_imported_and_nvidia_module_and_user_volume_are_reported() {
     let patch = "machine:\n  kernel: {modules: [{name: nvidia_uvm}, {name: nvme_tcp}]}\n  kubelet:\n    extraConfig:\n      \
                  registerWithTaints: [{key: example.com/gpu, value: 'true', effect: NoSchedule}]\n";
     let volume =

@@ -316,7 +316,7 @@ mod tests {
     }
 
     #[test]
-    fn context_of_another_cluster_is_replaced_only_with_force() {
+    fn same_named_context_with_a_different_ca_is_replaced_only_with_force() {
         let mut contexts = contexts_with(vec![context("demo", "one")]);
         contexts
             .add_or_replace(context("demo", "one\n"), false)
@@ -333,7 +333,7 @@ mod tests {
     }
 
     #[test]
-    fn node_list_is_kept_when_the_client_certificate_is_renewed() {
+    fn replacing_a_context_keeps_its_node_list_unless_the_ca_changes() {
         let mut contexts = contexts_with(vec![context("demo", "one")]);
         let mut renewed = context("demo", "one");
         renewed.nodes.clear();

@@ -89,7 +89,7 @@ mod tests {
     }
 
     #[test]
-    fn encrypted_backup_needs_the_right_identity_and_errors_explain_why() {
+    fn age_file_needs_the_matching_identity_and_a_plain_file_is_read_unchanged() {
         let folder = tempfile::tempdir().unwrap();
         let path = |name: &str| folder.path().join(name);
         let key = age::pq::Identity::generate();

@@ -410,7 +410,7 @@ mod tests {
     }
 
     #[test]
-    fn file_over_the_size_limit_is_rejected_rather_than_truncated() {
+    fn reading_a_text_file_over_16_mib_fails() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("large");
         let file = File::create(&path).unwrap();

@@ -209,7 +209,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn parallel_results_keep_their_order_and_survive_one_failure() {
+    async fn concurrent_run_returns_every_machines_result_in_order_even_if_one_fails() {
         let targets: Vec<Target> = ["a", "b", "c"]
             .iter()
             .map(|name| name.parse().unwrap())

@@ -124,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn relative_and_absolute_times_are_parsed_and_formatted() {
+    fn since_accepts_a_duration_or_timestamp_and_both_types_are_formatted() {
         let now: Timestamp = "2026-01-01T00:10:00Z".parse().unwrap();
         assert_eq!(
             parse_since_to_epoch_ms("10m", now),

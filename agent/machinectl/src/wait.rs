@@ -325,7 +325,7 @@ mod tests {
     }
 
     #[test]
-    fn reminders_name_only_the_stages_that_are_in_progress() {
+    fn still_waiting_message_names_the_machine_api_blocked_stage_or_node_readiness() {
         assert_eq!(waiting_for(None), "the machine API");
         let dns = status(&[("settled", ""), ("blocked", "CoreDNS"), ("held", "by s")]);
         assert_eq!(waiting_for(Some(&dns)), "stage s (CoreDNS)");
@@ -350,7 +350,7 @@ mod tests {
     }
 
     #[test]
-    fn wait_fails_when_a_setting_of_the_applied_config_is_rejected() {
+    fn wait_for_apply_fails_if_the_settled_generation_has_a_not_applied_condition() {
         let target: Target = "cp1=192.0.2.11".parse().unwrap();
         let with = |name: &str, settled| StatusResponse {
             generation: 2,

@@ -31,7 +31,7 @@ fn run_ok(home: &TempDir, args: &str) -> (String, String) {
 }
 
 #[test]
-fn worker_config_gets_only_the_worker_subset_of_the_secrets() {
+fn worker_rendered_with_a_secrets_file_gets_proxy_credentials_and_at_most_one_key() {
     let home = home();
     let id = std::fs::read_to_string(home.path().join("demo/cp1.yaml")).unwrap();
     let id = id.lines().find(|line| line.starts_with("  id: ")).unwrap();
@@ -70,7 +70,7 @@ fn worker_config_gets_only_the_worker_subset_of_the_secrets() {
 }
 
 #[test]
-fn validate_recognizes_files_of_other_tools() {
+fn validate_rejects_scripts_netplan_templates_and_talhelper_files_naming_the_type() {
     let home = home();
     for (text, what) in [
         ("#!/bin/bash\napt-get update\n", "is a script"),
@@ -111,7 +111,7 @@ fn url_as_endpoint_is_rejected_with_the_host_and_port_to_use() {
 }
 
 #[test]
-fn talos_import_merges_patches_and_moves_passwords_to_the_secrets() {
+fn talos_import_merges_patches_and_stores_the_proxy_password_without_printing_it() {
     let home = home();
     let config = "machine:\n  type: controlplane\n  token: abcdef.0123456789abcdef\n  network: {hostname: cp1}\n  \
                   env: {https_proxy: 'http://u:hidden1@192.0.2.8:8080/'}\n\

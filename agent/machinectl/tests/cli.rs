@@ -93,7 +93,7 @@ fn commands_complete_when_stderr_is_not_writable() {
 }
 
 #[test]
-fn adding_machines_keeps_the_client_role_and_current_context() {
+fn gen_config_for_a_new_worker_keeps_the_context_role_and_the_current_context() {
     let home = tempfile::tempdir().unwrap();
     let run = |args: &[&str]| {
         let ran = Command::new(env!("CARGO_BIN_EXE_machinectl"))
@@ -207,7 +207,7 @@ fn gen_config_writes_valid_private_configs_and_a_context() {
 }
 
 #[test]
-fn gen_commands_overwrite_nothing_without_force() {
+fn gen_secrets_and_gen_config_refuse_to_overwrite_files_without_force() {
     let home = home();
     run_ok(&home, &["gen", "secrets"]);
     let path = home.path().join("secrets.yaml");
@@ -308,7 +308,7 @@ fn missing_context_error_explains_how_to_create_a_context() {
 }
 
 #[test]
-fn empty_patches_change_nothing() {
+fn gen_config_accepts_empty_or_comment_only_patch_files() {
     let home = home();
     for (index, text) in ["", "---\n", "# a template left nothing\n"]
         .into_iter()
@@ -324,7 +324,7 @@ fn empty_patches_change_nothing() {
 }
 
 #[test]
-fn refused_connection_and_invalid_port_have_clear_errors() {
+fn refused_connection_exits_with_4_and_an_out_of_range_port_exits_with_2() {
     let home = home();
     generate_demo_cluster(&home);
     let (code, _, err) = run(&home, &["status", "-n", "cp1"]);
@@ -374,7 +374,7 @@ fn unknown_node_error_lists_known_nodes_and_other_contexts() {
 }
 
 #[test]
-fn mistyped_command_line_gets_a_corrected_suggestion() {
+fn node_name_without_n_flag_or_in_typographic_quotes_gets_a_corrected_command() {
     let home = home();
     generate_demo_cluster(&home);
     for (typed, meant) in [
@@ -460,7 +460,7 @@ fn render_redacts_secrets_unless_show_secrets_is_set() {
 }
 
 #[test]
-fn render_uses_the_static_address_if_it_is_unambiguous() {
+fn render_uses_a_sole_static_ipv4_address_without_dhcp_as_node_ip_else_a_placeholder() {
     let home = home();
     generate_demo_cluster(&home);
     let config = home.path().join("demo/cp1.yaml");
@@ -600,7 +600,7 @@ fn man_pages_completions_and_schema_are_generated() {
 }
 
 #[test]
-fn local_cluster_requires_a_valid_image_and_name() {
+fn cluster_create_rejects_a_missing_image_and_destroy_an_invalid_or_unknown_name() {
     let home = home();
     let (code, _, err) = run(&home, &["cluster", "create"]);
     assert!(code == 2 && err.contains("--image"), "{err}");
@@ -658,7 +658,7 @@ fn destroy_stops_machines_even_if_the_state_file_is_corrupt() {
 }
 
 #[test]
-fn destroy_kills_only_processes_that_belong_to_the_cluster() {
+fn cluster_destroy_kills_its_vm_but_not_a_process_that_reused_a_stale_pid() {
     let home = home();
     let folder = home.path().join(".local/state/machinectl/clusters/local");
     std::fs::create_dir_all(&folder).unwrap();
@@ -918,7 +918,7 @@ fn gen_config_supports_dedicated_etcd_machines_with_addresses() {
 }
 
 #[test]
-fn configs_in_a_directory_must_share_secrets_and_cluster_settings() {
+fn gen_config_refuses_a_subnet_or_secrets_that_differ_from_the_existing_configs() {
     let home = home();
     let words = |text: &str| -> Vec<String> { text.split(' ').map(str::to_owned).collect() };
     let run = |text: &str| {

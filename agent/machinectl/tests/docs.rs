@@ -112,7 +112,7 @@ fn unquoted(source: &str) -> Vec<String> {
 }
 
 #[test]
-fn commands_in_messages_are_quoted_for_a_shell() {
+fn source_interpolates_values_into_suggested_commands_only_with_the_quoting_macro() {
     let mut folders = vec![root().join("agent/machinectl/src")];
     let (mut count, mut wrong) = (0, Vec::new());
     while let Some(folder) = folders.pop() {

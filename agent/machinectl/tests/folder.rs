@@ -31,7 +31,7 @@ const GEN_FIRST_CONTROL_PLANE: &str =
     "gen config --name demo --virtual-ip 10.0.0.100 --control-planes cp1=10.0.0.11 --no-context";
 
 #[test]
-fn added_machines_inherit_settings_and_bad_patches_are_reported() {
+fn gen_config_copies_cluster_settings_to_new_machines_and_locates_patch_errors() {
     let home = tempfile::tempdir().unwrap();
     let home = home.path();
     std::fs::write(
@@ -118,7 +118,7 @@ fn added_machines_inherit_settings_and_bad_patches_are_reported() {
 }
 
 #[test]
-fn force_keeps_a_backup_of_each_replaced_file() {
+fn gen_with_force_backs_up_replaced_files_but_refuses_to_replace_secrets_in_use() {
     let home = tempfile::tempdir().unwrap();
     let home = home.path();
     run_ok(home, GEN_FIRST_CONTROL_PLANE);

@@ -65,7 +65,7 @@ fn run_ok(home: &TempDir, args: &str) -> (String, String) {
 }
 
 #[test]
-fn imported_control_plane_and_worker_share_one_cluster() {
+fn kubeadm_init_and_join_imports_yield_valid_configs_from_one_secrets_file() {
     let home = home();
     let (_, stderr) = run_ok(&home, "import kubeadm init.yaml cluster.yaml");
     assert!(stderr.contains("1 setting has no equivalent"), "{stderr}");
@@ -127,7 +127,7 @@ fn imported_control_plane_and_worker_share_one_cluster() {
 }
 
 #[test]
-fn import_refuses_another_cluster_with_the_same_name() {
+fn import_refuses_an_endpoint_that_differs_from_the_existing_cluster_directory() {
     let home = home();
     run_ok(&home, "import kubeadm init.yaml cluster.yaml");
     let other = CLUSTER.replace("10.0.0.10", "10.7.0.10");
@@ -234,7 +234,7 @@ fn suggested_command(home: &TempDir, args: &str, input: &str) -> String {
 }
 
 #[test]
-fn suggested_pod_subnet_overlaps_no_other_range() {
+fn pod_subnet_overlapping_services_or_machines_gets_a_working_pod_subnet_suggestion() {
     let home = home();
     let endpoint = "controlPlaneEndpoint: 10.0.0.10";
     let both = "networking: {podSubnet: '10.1.0.0/16,fd00:5::/56', serviceSubnet: '10.1.0.0/16,fd00:6::/112'}";
@@ -271,7 +271,7 @@ fn suggested_pod_subnet_overlaps_no_other_range() {
 }
 
 #[test]
-fn invalid_cluster_name_gets_the_closest_valid_suggestion() {
+fn invalid_cluster_name_suggests_the_existing_sanitized_or_output_directory_name() {
     let home = home();
     let name = |written: &str, args: &str| {
         let text = CLUSTER.replace("clusterName: lab", &format!("clusterName: {written}"));
@@ -288,7 +288,7 @@ fn invalid_cluster_name_gets_the_closest_valid_suggestion() {
 }
 
 #[test]
-fn later_imports_reuse_the_existing_cluster_directory() {
+fn later_imports_reuse_the_endpoint_and_secrets_of_the_existing_cluster_directory() {
     let home = home();
     let text = CLUSTER.replace("controlPlaneEndpoint: 10.0.0.10\n", "");
     std::fs::write(home.path().join("bare.yaml"), text).unwrap();

@@ -220,7 +220,7 @@ fn network_boot_image_gets_keys_only_with_closed_network_flag() {
 
 /// Anyone with the installer image has its certificate, and can respond at any address.
 #[test]
-fn installer_image_certificate_is_trusted_only_for_install() {
+fn non_install_commands_refuse_a_machine_with_the_installer_image_certificate() {
     let home = home();
     let ca = machine_ca(home.path());
     let (port, state) = start_as(

@@ -207,7 +207,7 @@ mod firmware {
         }
 
         #[test]
-        fn swtpm_runs_from_start_to_stop() {
+        fn cluster_start_attaches_swtpm_to_qemu_and_stop_or_destroy_ends_the_swtpm_process() {
             let cluster = firmware_cluster(0);
             install_as_swtpm(&cluster, "/usr/bin/swtpm");
             for stop in ["cluster stop local", "cluster destroy local"] {

@@ -126,7 +126,7 @@ fn config_is_not_sent_to_an_impostor_that_echoes_the_proof() {
 }
 
 #[test]
-fn enrolment_code_for_a_configured_machine_gives_a_clear_error() {
+fn enrolling_a_configured_machine_with_a_code_reports_that_it_already_has_a_config() {
     let workstation = Workstation::new();
     let (port, _) = start(&workstation.machine_ca, FakeMode::Configured);
     let (exit, _, err) = workstation.enrol(port, &random_code());
@@ -210,7 +210,7 @@ fn rejected_client_certificate_is_reported_as_the_cause() {
 }
 
 #[test]
-fn non_tls_server_on_the_api_port_gives_a_clear_error() {
+fn status_reports_that_the_server_on_the_api_port_does_not_use_tls() {
     let workstation = Workstation::new();
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let port = listener.local_addr().unwrap().port();
@@ -227,7 +227,7 @@ fn non_tls_server_on_the_api_port_gives_a_clear_error() {
 }
 
 #[test]
-fn common_commands_work_against_a_configured_machine() {
+fn status_config_logs_bootstrap_and_power_commands_succeed_against_a_fake_machine() {
     let workstation = Workstation::new();
     let (port, state) = start(&workstation.machine_ca, FakeMode::Configured);
     let node = format!("cp1=127.0.0.1:{port}");
@@ -436,7 +436,7 @@ fn token_commands_work_and_never_print_the_secret_to_stderr() {
 }
 
 #[test]
-fn api_errors_map_to_their_exit_codes() {
+fn permission_denied_exits_5_and_stale_generation_or_nothing_to_confirm_exits_1() {
     let workstation = Workstation::new();
     let (port, _) = start(&workstation.machine_ca, FakeMode::Configured);
     let node = format!("cp1=127.0.0.1:{port}");
@@ -497,7 +497,7 @@ fn redacted_config_can_be_applied_and_is_sent_without_secrets() {
 }
 
 #[test]
-fn kubeconfig_is_merged_and_readable_only_by_its_owner() {
+fn kubeconfig_is_written_with_mode_0600_and_server_override_sets_tls_server_name() {
     use std::os::unix::fs::PermissionsExt;
     let workstation = Workstation::new();
     let (port, _) = start(&workstation.machine_ca, FakeMode::Configured);
@@ -526,7 +526,7 @@ fn kubeconfig_is_merged_and_readable_only_by_its_owner() {
 }
 
 #[test]
-fn etcd_maintenance_backup_and_recovery_commands_work() {
+fn etcd_health_alarms_defrag_leave_backups_and_recover_print_results_and_refusals() {
     let workstation = Workstation::new();
     let (port, _) = start(&workstation.machine_ca, FakeMode::Configured);
     let node = format!("cp1=127.0.0.1:{port}");
@@ -647,7 +647,7 @@ fn etcd_maintenance_backup_and_recovery_commands_work() {
 }
 
 #[test]
-fn second_bootstrap_wrong_address_and_try_mode_enrolment_are_refused() {
+fn refuses_bootstrap_of_second_machine_config_to_wrong_address_and_try_mode_enrolment() {
     let workstation = Workstation::new();
     let (own, _) = start(&workstation.machine_ca, FakeMode::Configured);
     let (other, _) = start_as(

@@ -188,7 +188,7 @@ fn shutdown_is_sent_to_all_machines_and_reports_refusals() {
 }
 
 #[test]
-fn apply_config_with_wait_updates_machines_one_at_a_time() {
+fn apply_config_with_wait_goes_one_machine_at_a_time_and_stops_at_an_unhealthy_one() {
     let files = ["-f", "demo/w1.yaml", "demo/w2.yaml", "demo/w3.yaml"];
     let workstation = Workstation::new(&[
         FakeBehavior::Healthy,
@@ -265,7 +265,7 @@ fn reboot_fails_without_waiting_when_disruption_budget_blocks_drain() {
 }
 
 #[test]
-fn dry_runs_name_the_pods_that_lose_data_and_change_nothing() {
+fn reboot_shutdown_and_upgrade_dry_runs_warn_of_emptydir_data_loss_and_change_nothing() {
     let workstation = Workstation::new(&[FakeBehavior::Healthy]);
     write_release_file(workstation.home.path());
     for command in [&["reboot"][..], &["shutdown"], &["upgrade", "new release"]] {
@@ -290,7 +290,7 @@ fn control_characters_from_machines_and_files_do_not_reach_the_terminal() {
 }
 
 #[test]
-fn a_drain_timeout_that_overrides_budgets_prints_a_warning() {
+fn drain_timeout_without_budget_timeout_warns_that_it_is_a_hard_limit() {
     let workstation = Workstation::new(&[FakeBehavior::Healthy]);
     let warns = |flags: &[&str]| {
         let (_, _, err) = workstation.run(&[&["reboot", "--dry-run"], flags].concat());
@@ -373,7 +373,7 @@ fn upgrade_stages_release_on_all_machines_before_the_first_reboot() {
 }
 
 #[test]
-fn rollback_never_boots_a_version_that_is_only_staged_or_was_just_left() {
+fn rollback_skips_a_version_that_failed_is_only_staged_or_was_just_rolled_back_from() {
     // w2 fails the upgrade, so w3 has 1.2.0 only staged.
     let workstation = Workstation::new(&[
         FakeBehavior::Healthy,
@@ -457,7 +457,7 @@ fn upgrade_reports_all_preflight_failures_before_sending_the_release() {
 }
 
 #[test]
-fn reset_requires_passing_checks_on_all_machines_and_user_confirmation() {
+fn reset_needs_yes_flag_and_resets_no_machine_if_one_refuses_unless_forced() {
     let workstation = Workstation::new(&[FakeBehavior::Healthy, FakeBehavior::Refuses]);
     for (flags, code, expected) in [
         (&["--yes"][..], 1, "the last member\n  no such disk"),
@@ -490,7 +490,7 @@ fn reset_requires_passing_checks_on_all_machines_and_user_confirmation() {
 }
 
 #[test]
-fn cancelled_reset_leaves_remaining_machines_untouched() {
+fn reset_cancelled_by_a_blocked_drain_does_not_start_on_the_remaining_machines() {
     let workstation = Workstation::new(&[FakeBehavior::DrainBlocked, FakeBehavior::Healthy]);
     let (exit, _, err) = workstation.run(&["reset", "--yes", "--wipe", "state"]);
     assert!(

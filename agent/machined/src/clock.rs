@@ -300,7 +300,7 @@ mod tests {
     }
 
     #[test]
-    fn clock_is_wrong_while_its_offset_from_the_client_clock_persists() {
+    fn large_offset_from_the_config_senders_clock_is_reported_until_corrected_or_synced() {
         // The client's clock was correct when it sent the config, and the machine's clock was off
         // by `by` milliseconds. The machine's clock now reads `now_ms`.
         let diagnosis = |by: i64, now_ms: i64, synchronized: bool| {
@@ -356,7 +356,7 @@ mod tests {
     }
 
     #[test]
-    fn future_config_timestamp_does_not_advance_the_clock() {
+    fn clock_is_not_advanced_if_only_the_machine_or_client_config_timestamp_is_ahead() {
         let accepted = ConfigAcceptanceTimes {
             machine_ms: NOW + YEAR,
             client_ms: Some(NOW),
@@ -400,7 +400,7 @@ mod tests {
     }
 
     #[test]
-    fn clock_is_never_set_back_or_advanced_for_a_small_offset() {
+    fn clock_only_advances_if_over_a_day_behind_or_a_certificate_is_not_yet_valid() {
         assert_eq!(
             clock_advance_target(NOW, [NOW - YEAR, NOW + DAY_MS], Some(NOW)),
             None
@@ -420,7 +420,7 @@ mod tests {
     }
 
     #[test]
-    fn certificate_is_renewed_at_half_life_or_when_the_clock_is_set_back() {
+    fn certificate_needs_renewal_after_half_its_lifetime_or_if_signed_in_the_future() {
         let half = 12 * 60 * 60 * 1000;
         assert!(!certificate_needs_renewal(NOW, NOW + half, half));
         assert!(certificate_needs_renewal(NOW, NOW + half + 1, half));

@@ -102,7 +102,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_unknown_command_does_not_start_the_daemon() {
+    fn unknown_or_incomplete_command_fails_to_parse_with_an_error_that_quotes_it() {
         for arguments in [
             &["volume"][..],
             &["--help"],

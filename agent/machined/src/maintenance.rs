@@ -260,7 +260,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn late_config_source_is_found_and_each_error_is_reported_once() {
+    async fn polling_continues_until_a_config_appears_and_reports_a_repeated_error_once() {
         let mut poll_results = vec![
             Ok(Some(1)),
             Err("no user-data"),

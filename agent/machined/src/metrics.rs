@@ -424,7 +424,7 @@ mod tests {
     }
 
     #[test]
-    fn every_metric_of_8e6b4cd4_keeps_its_name() {
+    fn previously_published_metric_names_still_appear_in_the_source() {
         let (source, _) = include_str!("metrics.rs")
             .split_once("#[cfg(test)]")
             .unwrap();

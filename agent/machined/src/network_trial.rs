@@ -121,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn network_change_is_reverted_only_if_it_cuts_the_machine_off() {
+    fn network_change_is_reverted_if_control_plane_peers_stay_unreachable_until_timeout() {
         let directory = tempfile::tempdir().unwrap();
         let ledger = configured(directory.path());
         let board = StatusBoard::default();

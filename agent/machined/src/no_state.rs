@@ -102,7 +102,7 @@ mod tests {
     use super::{first_missing_mount, mount_failure_condition};
 
     #[test]
-    fn console_shows_the_condition_mount_point_and_last_log_lines() {
+    fn mount_failure_console_text_shows_the_missing_mount_point_and_last_log_lines() {
         let log = (0..9).map(|n| format!("line {n}")).collect();
         let console_text = mount_failure_condition("/var", log).console_text_when_raised();
         assert_eq!(first_missing_mount("tmpfs / tmpfs\n").0, "/var");

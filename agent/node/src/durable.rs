@@ -151,7 +151,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn replace_sets_requested_file_mode_regardless_of_umask() {
+    fn write_atomically_sets_the_requested_file_mode_regardless_of_umask() {
         let before = nix::sys::stat::umask(nix::sys::stat::Mode::from_bits_truncate(0o077));
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("file");

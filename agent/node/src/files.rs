@@ -208,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn hosts_file_without_the_marker_belongs_to_an_addon() {
+    fn containerd_hosts_toml_without_the_machined_marker_counts_as_foreign() {
         let folder = tempfile::tempdir().unwrap();
         let spegel = "[host.'http://192.0.2.21:30020']\ncapabilities = ['pull', 'resolve']\n";
         for (name, text, expected) in [

@@ -318,7 +318,7 @@ fn signing_a_csr_uses_only_its_public_key_and_checks_its_signature() {
 }
 
 #[test]
-fn service_account_keys_round_trip() {
+fn service_account_key_reloads_from_pem_and_matches_only_its_own_public_key() {
     let generated = ServiceAccountKey::generate().unwrap();
     assert!(
         generated

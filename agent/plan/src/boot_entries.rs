@@ -368,7 +368,7 @@ mod tests {
     }
 
     #[test]
-    fn only_kernel_arguments_of_good_boot_entries_are_carried_over() {
+    fn last_good_kernel_args_come_from_the_newest_good_entry_of_the_same_image() {
         let with = |entries: &[BootEntry], added: &str| {
             let arguments =
                 (!added.is_empty()).then(|| format!("quiet {CONFIG_ARGS_MARKER} {added}"));

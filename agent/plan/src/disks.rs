@@ -342,7 +342,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn minimum_disk_size_fits_all_partitions_of_the_os_image() {
+    fn minimum_disk_size_is_the_sum_of_the_image_partitions_rounded_up_to_a_gb() {
         let number = |text: &str, key: &str| -> u64 {
             let value = text
                 .split_whitespace()

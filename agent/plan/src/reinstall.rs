@@ -107,7 +107,7 @@ mod tests {
     use crate::disks::tests::disk;
 
     #[test]
-    fn disk_is_reinstalled_only_once_and_never_downgraded() {
+    fn reinstalls_an_older_installation_or_a_damaged_one_not_newer_than_the_installer() {
         let installer = "1.2.0".parse().unwrap();
         for (holds, name, expected) in [
             (DiskContents::Installation, "usr-3fa9c2d1e0b7", Some(true)),
@@ -147,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn reinstall_version_check_ignores_staged_or_failed_versions() {
+    fn reinstall_ignores_unconfirmed_versions_and_downgrades_on_request_to_the_minimum() {
         let version = |minor: u8| format!("1.{minor}.0").parse::<OsVersion>().unwrap();
         // The disk has 1.1.0 and 1.2.0, and its minimum allowed version is 1.1.0.
         for (holds, kept, staged, installer, downgrade, expected) in [

@@ -301,7 +301,7 @@ mod tests {
     }
 
     #[test]
-    fn wipes_only_selected_disks_and_lists_every_disk() {
+    fn scope_and_named_disks_select_what_is_wiped_and_preview_lists_disks_as_lost_or_kept() {
         for (scope, named, wiped) in [
             (WipeScope::State, "", ""),
             (WipeScope::State, "DATA ,data", "data"),
@@ -422,7 +422,7 @@ mod tests {
     }
 
     #[test]
-    fn reset_is_refused_if_a_disk_appears_after_confirmation() {
+    fn reset_is_refused_if_a_disk_to_wipe_appears_after_confirmation_but_not_if_one_is_gone() {
         let mut storage = storage();
         let listed = preview(&storage, WipeScope::Everything, "").wipe.disks;
         let confirmed: Vec<_> = listed.iter().map(DiskId::confirmation_token).collect();

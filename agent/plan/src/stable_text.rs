@@ -41,14 +41,14 @@ mod tests {
     }
 
     #[test]
-    fn next_step_separator_stays_compatible_with_machinectl_9005063() {
+    fn next_step_is_appended_after_semicolon_next_as_older_machinectl_expects() {
         let message = with_next_step("etcd is down", "machinectl logs etcd");
         let parts = message.split_once("; next: ");
         assert_eq!(parts, Some(("etcd is down", "machinectl logs etcd")));
     }
 
     #[test]
-    fn upgrade_failure_event_stays_parsable_by_rollout_leader_8e6b4cd4() {
+    fn upgrade_failure_event_has_its_reason_after_the_first_colon_as_older_leaders_expect() {
         let reason = "default/db-0: the eviction was refused";
         let event = operation_ended_message("upgrade", "failed", reason);
         assert_eq!(event.split_once(": ").map(|parts| parts.1), Some(reason));

@@ -117,7 +117,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn trial_result_is_decided_exactly_at_the_documented_timeout() {
+    fn each_trial_kind_decides_its_result_exactly_at_its_timeout_and_not_earlier() {
         let why = || "why".to_owned();
         let passing = || (TrialEvidence::Passing, TrialResult::Healthy);
         let failing = || (TrialEvidence::Failing(why()), TrialResult::Unhealthy(why()));

@@ -89,7 +89,7 @@ fn coredns_runs_on_every_node_and_pods_prefer_the_local_instance() {
 }
 
 #[test]
-fn dns_objects_that_the_config_no_longer_needs_are_deleted() {
+fn unused_coredns_workload_is_deleted_and_disabling_dns_deletes_all_dns_objects() {
     let registry = desired(&config("v1.37.0", "registry.example/k8s", ""));
     assert!(names(&registry.objects.wanted).contains(DEPLOYMENT));
     assert_eq!(

@@ -63,7 +63,7 @@ fn removed_kubernetes_flags_are_not_rendered_for_newer_versions() {
 /// Without the delay, a client that a load balancer has just routed to the API server gets
 /// "apiserver is shutting down".
 #[test]
-fn api_server_delays_shutdown_until_load_balancers_notice() {
+fn api_server_shutdown_delay_is_15s_or_8s_with_vip_and_unset_for_single_control_plane() {
     for (cluster, delay) in [
         ("controlPlaneEndpoint: 192.0.2.100", Some("15s")),
         ("controlPlaneEndpoint: api.demo.example", Some("15s")),
@@ -99,7 +99,7 @@ fn api_server_delays_shutdown_until_load_balancers_notice() {
 /// etcd 3.5.0 to 3.5.2 can lose data if a machine crashes under load. Kubernetes 1.22 and 1.23 were
 /// released with those versions.
 #[test]
-fn registry_etcd_image_avoids_versions_with_the_data_loss_bug() {
+fn registry_etcd_image_is_never_3_5_0_to_3_5_2_and_checks_corruption_from_k8s_1_22() {
     for minor in KubernetesVersion::OLDEST_ACCEPTED_MINOR..=KubernetesVersion::NEWEST_MINOR {
         let text = content(minor, "registry.example.org/k8s", "etcd.yaml");
         let image = text.lines().find(|line| line.contains("/etcd:")).unwrap();
@@ -113,7 +113,7 @@ fn registry_etcd_image_avoids_versions_with_the_data_loss_bug() {
 
 /// The agent detects crash loops and quotes their logs from this directory.
 #[test]
-fn pod_logs_are_read_from_the_configured_kubelet_directory() {
+fn pod_logs_dir_is_var_log_pods_unless_kubelet_extra_config_overrides_it() {
     let logs = |kubelet: &str| {
         let words = format!("machine:\n  kubelet: {kubelet}\n");
         let text = include_str!("../../config/tests/documents/accepted/least.yaml");
@@ -129,7 +129,7 @@ fn pod_logs_are_read_from_the_configured_kubelet_directory() {
 }
 
 #[test]
-fn etcd_flags_match_the_etcd_version_in_use() {
+fn etcd_gets_feature_gates_instead_of_experimental_flags_if_embedded_or_from_k8s_1_34() {
     for minor in KubernetesVersion::OLDEST_ACCEPTED_MINOR..=KubernetesVersion::NEWEST_MINOR {
         // The OS image's etcd is 3.7 whatever the Kubernetes version.
         let embedded = content(minor, "embedded", "etcd.yaml");
@@ -221,7 +221,7 @@ fn static_pod_uid_depends_only_on_manifest_content_and_node() {
 /// Components exit if they get mutually exclusive settings, so a setting in the config replaces our
 /// conflicting default.
 #[test]
-fn kubelet_default_is_dropped_if_config_sets_a_conflicting_option() {
+fn kubelet_shutdown_grace_period_defaults_are_dropped_if_set_by_pod_priority() {
     let list =
         "{shutdownGracePeriodByPodPriority: [{priority: 0, shutdownGracePeriodSeconds: 20}]}";
     let text = config_text(37, "embedded");
@@ -253,7 +253,7 @@ fn kubelet_default_is_dropped_if_config_sets_a_conflicting_option() {
 
 /// A worker's agent lists the nodes to check that another node can take its pods.
 #[test]
-fn workers_may_read_nodes_with_any_network_addon() {
+fn read_nodes_rbac_is_rendered_with_bridge_network_and_with_no_network_addon() {
     for network in ["bridge", "none"] {
         let text = config_text(37, "embedded");
         let text = text.replacen(
@@ -287,7 +287,7 @@ fn dollar_signs_in_extra_args_are_escaped_in_static_pods() {
 }
 
 #[test]
-fn older_components_use_versioned_paths_but_kube_proxy_uses_default_path() {
+fn components_pinned_to_older_minor_run_versioned_binaries_but_kube_proxy_does_not() {
     let image = |kubernetes, etcd| {
         OsImageVersions::from_os_release(&format!(
             "MACHINED_KUBERNETES={kubernetes}\nMACHINED_ETCD={etcd}\n"

@@ -58,7 +58,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn removed_api_loses_objects_only_if_no_other_api_version_serves_them() {
+    fn removed_api_table_marks_which_resources_have_no_other_api_version() {
         let lost = |minor| {
             let all = removed_apis(minor)
                 .into_iter()

@@ -176,7 +176,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn rejects_flag_values_that_would_crash_a_component() {
+    fn rejects_invalid_admission_plugin_authorization_mode_and_etcd_flag_values() {
         let error = |program, name, value, version: &str| {
             let result =
                 check_component_accepts_value(program, name, value, version.parse().unwrap());

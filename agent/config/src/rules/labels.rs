@@ -119,7 +119,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn allowed_node_role_labels_depend_on_the_machine_role() {
+    fn custom_node_role_label_is_refused_on_workers_and_control_plane_label_on_both_roles() {
         let refused = |name: &str, role| {
             let key = format!("node-role.kubernetes.io/{name}");
             check_node_label_allowed(&key, role).is_err()

@@ -31,7 +31,7 @@ fn config_network(section: &str) -> NetworkSettings {
 }
 
 #[test]
-fn proxmox_network_config_equals_the_matching_machine_config() {
+fn proxmox_cloud_init_network_config_parses_to_the_equivalent_network_settings() {
     let expected = config_network(
         "{interfaces: [{hardwareAddress: 'bc:24:11:00:00:01', addresses: [192.0.2.11/24], routes: [{to: default, via: 192.0.2.1}]}], \
          nameservers: [192.0.2.1], searchDomains: [example]}",

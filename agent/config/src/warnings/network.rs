@@ -283,7 +283,7 @@ mod tests {
     }
 
     #[test]
-    fn warns_if_the_virtual_ip_is_on_a_vlan_but_the_node_address_is_not() {
+    fn warns_if_the_virtual_ip_is_on_a_vlan_but_the_default_route_is_not() {
         let network = ", nameservers: [10.0.0.1], interfaces: [\
             {name: eno1, addresses: [203.0.113.47/26], routes: [{to: default, via: 203.0.113.1}]}, \
             {name: eno1.4000, vlan: {id: 4000, link: eno1}, mtu: 1400, addresses: [192.168.100.2/24]}]";

@@ -40,7 +40,7 @@ fn warns_if_an_etcd_machine_is_missing_from_the_etcd_member_list() {
 }
 
 #[test]
-fn warns_about_unreachable_endpoints_and_risky_component_settings() {
+fn warns_about_a_bad_endpoint_host_or_port_and_risky_flags_like_no_node_restriction() {
     let warned = |endpoint: &str, more: &str| {
         let text = format!(
             "apiVersion: machined/v1\nkind: MachineConfig\n\

@@ -27,7 +27,7 @@ const CORPUS: (&str, &str) = (
 );
 const STORED_CONFIGS: (&str, &str) = (
     "agent/config/tests/corpus.rs",
-    "stored_configs_stay_readable_after_validation_gets_stricter",
+    "configs_rejected_by_newer_validation_rules_still_parse_as_stored_configs",
 );
 const FLAGS: (&str, &str) = (
     "agent/config/src/rules/known.rs",
@@ -107,7 +107,7 @@ pub const ROWS: &[Row] = &[
         when_removed: "no more backups are taken; existing backups are kept",
         tests: &[(
             "agent/node/src/etcd/backup/tests.rs",
-            "backup_and_upload_failures_are_reported_until_resolved",
+            "failures_raise_conditions_and_a_newer_backup_clears_backup_but_not_upload_failure",
         )],
     },
     Row {
@@ -187,7 +187,7 @@ pub const ROWS: &[Row] = &[
         tests: &[
             (
                 "agent/node/src/storage/swap.rs",
-                "swap_file_is_fully_allocated_and_leaves_20_percent_of_disk_free",
+                "swap_file_is_fully_allocated_or_refused_if_under_20_percent_of_disk_would_be_free",
             ),
             WHOLE_PATH,
         ],

@@ -220,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn earlier_command_and_flag_names_still_parse() {
+    fn old_command_and_flag_names_still_parse_as_aliases() {
         for (line, command) in [
             (
                 "machinectl services restart kubelet -n cp1",

@@ -140,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn drain_timeout_is_a_hard_limit_only_without_other_drain_flags() {
+    fn drain_timeout_flag_alone_disables_the_extra_wait_for_disruption_budgets() {
         for (flags, request) in [
             ("", (60, 600, 0)),
             ("--drain-timeout 90s", (90, 0, 0)),
@@ -164,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn the_default_timeout_covers_the_longest_drain() {
+    fn wait_timeout_defaults_to_the_longest_possible_drain_plus_a_margin() {
         let minute = Duration::from_secs(60);
         let timeout = |flags, given| parsed(flags).total_wait_timeout(given, minute).as_secs();
         assert_eq!(timeout("", None), 60 + 600 + 1830 + 120 + 60);

@@ -106,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn cluster_can_use_the_older_kubernetes_version_in_the_image() {
+    fn requested_kubernetes_version_must_match_one_of_the_two_in_the_image_manifest() {
         let folder = tempfile::tempdir().unwrap();
         let image = image_in(folder.path());
         let manifest =

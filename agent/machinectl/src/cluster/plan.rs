@@ -294,7 +294,7 @@ mod tests {
     }
 
     #[test]
-    fn costly_features_are_disabled_only_on_emulated_machines() {
+    fn without_kvm_single_control_plane_leader_election_and_old_api_fairness_are_disabled() {
         let speed = |kvm| HostSpeed { kvm, factor: 1.0 };
         let (one, three) = (args(1, 0), args(3, 0));
         let fairness = ("apiServer", "enable-priority-and-fairness");

@@ -270,7 +270,7 @@ mod tests {
     use super::overlay;
 
     #[test]
-    fn overlay_is_applied_correctly_for_every_chunk_size() {
+    fn overlay_writes_the_bytes_at_their_file_offset_across_chunk_boundaries() {
         let over = b"abcdef";
         for size in 1..12 {
             let mut all = vec![b'.'; 12];

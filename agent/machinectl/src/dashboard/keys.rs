@@ -59,7 +59,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn key_presses_map_to_the_documented_actions() {
+    fn q_and_ctrl_c_quit_down_selects_the_next_machine_and_3_opens_logs() {
         let key = |code| interpret_event(&Event::Key(KeyEvent::new(code, KeyModifiers::NONE)));
         assert_eq!(key(KeyCode::Char('q')), InputEffect::Quit);
         assert_eq!(key(KeyCode::Char('c')), InputEffect::Redraw);

@@ -68,7 +68,7 @@ fn server_override_keeps_the_original_tls_server_name() {
 }
 
 #[test]
-fn current_context_is_kept_on_request_but_never_left_empty() {
+fn merge_with_keep_current_sets_the_current_context_only_if_there_is_none() {
     let other = kubeconfig_text("other", "b3RoZXI=", "https://10.1.1.1:6443");
     let demo = kubeconfig_text("demo", "ZGVtbw==", "https://10.0.0.1:6443");
     let how = MergeOptions {

@@ -117,7 +117,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn polling_an_unchanged_state_also_prints_reminders() {
+    async fn polling_an_unchanged_state_prints_a_still_waiting_line_after_30_seconds() {
         let (start, mut progress) = (Instant::now(), ProgressPrinter::new("cp1"));
         for _ in 0..45 {
             progress

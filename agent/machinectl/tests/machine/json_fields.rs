@@ -74,7 +74,7 @@ fn json_fields() -> BTreeSet<String> {
 }
 
 #[test]
-fn json_output_keeps_every_field_of_8e6b4cd4() {
+fn json_output_keeps_every_field_and_type_recorded_at_commit_8e6b4cd4() {
     let fields = json_fields();
     let frozen = include_str!("../answers/json-fields-8e6b4cd4.txt").lines();
     assert!(frozen.clone().count() > 200);

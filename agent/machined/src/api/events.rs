@@ -119,7 +119,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn replays_stored_events_and_ends_unless_following() {
+    async fn stream_without_follow_replays_events_from_the_requested_number_and_ends() {
         let stream = stream_events(board(5), 3, false);
         let numbers: Vec<_> = stream.map(|e| e.number).collect().await;
         assert_eq!(numbers, [3, 4, 5]);
@@ -177,7 +177,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn event_number_from_before_an_agent_restart_yields_a_gap_and_all_events() {
+    async fn start_number_beyond_the_newest_event_yields_a_gap_and_then_all_events() {
         let events: Vec<_> = stream_events(board(2), 900, false).collect().await;
         assert_eq!(events[0].kind, "gap");
         assert_eq!((events[1].number, events[2].number), (1, 2));

@@ -56,7 +56,7 @@ mod tests {
     use crate::api::fixture::{channel, cluster, credentials, start_api};
 
     #[tokio::test]
-    async fn metrics_require_the_reader_role_and_others_get_http_403() {
+    async fn metrics_are_served_to_a_reader_and_a_certificate_without_a_role_gets_http_403() {
         let server = start_api().await;
         for (organization, expected) in [
             ("machined:reader", StatusCode::OK),

@@ -333,7 +333,7 @@ async fn bootstrap_is_idempotent_and_refused_if_etcd_data_exists() {
 }
 
 #[tokio::test]
-async fn kubeconfig_is_generated_and_its_lifetime_is_audited() {
+async fn admin_kubeconfig_lifetime_is_audited_defaults_to_a_year_and_is_refused_if_too_short() {
     let server = start_api().await;
     let mut client = client(&server, "machined:admin").await;
     let request = v1::KubeconfigRequest {
@@ -568,7 +568,7 @@ async fn refuses_to_restart_services_that_the_agent_does_not_manage() {
 }
 
 #[tokio::test]
-async fn logs_error_for_unknown_unit_lists_units_or_suggests_kubectl_logs() {
+async fn logs_error_lists_units_for_a_typo_and_suggests_kubectl_logs_for_a_static_pod() {
     let server = start_api().await;
     let mut client = client(&server, "machined:operator").await;
     let mut logs = async |unit: &str| {
@@ -619,7 +619,7 @@ async fn events_are_replayed_and_streams_end_with_the_server() {
 }
 
 #[tokio::test]
-async fn tls_credentials_are_replaced_without_dropping_open_connections() {
+async fn replacing_the_client_ca_keeps_open_connections_but_rejects_new_ones_of_the_old_ca() {
     let server = start_api().await;
     let mut before = client(&server, "machined:reader").await;
     before.version(v1::VersionRequest {}).await.unwrap();

@@ -200,7 +200,7 @@ fn crash_without_known_good_settings_drops_the_extra_settings() {
 }
 
 #[test]
-fn known_good_settings_are_dropped_only_after_an_image_change() {
+fn crash_drops_known_good_kubelet_settings_only_after_an_image_change() {
     let (_scratch, ledger, mut fallback) = machine();
     let entry = accept(&ledger, 50);
     run_until_stable(&mut fallback, &entry);
@@ -216,7 +216,7 @@ fn known_good_settings_are_dropped_only_after_an_image_change() {
 }
 
 #[test]
-fn new_image_starts_with_the_existing_fallback_settings() {
+fn new_image_keeps_the_fallback_settings_and_drops_them_if_the_kubelet_crashes() {
     let (_scratch, ledger, mut fallback) = machine();
     run_until_stable(&mut fallback, &accept(&ledger, 50));
     let entry = accept(&ledger, 60);

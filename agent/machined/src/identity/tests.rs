@@ -3,7 +3,7 @@ use machine_node::testing::cluster::{documents_on, enrolled};
 use super::*;
 
 #[tokio::test]
-async fn identity_is_created_even_if_the_ca_is_not_valid_yet() {
+async fn api_certificate_renewer_starts_with_renewal_pending_if_the_ca_is_not_valid_yet() {
     let tomorrow = SystemTime::now() + Duration::from_secs(24 * 3600);
     let (_, nodes) = documents_on("10.0.2.15:6443", None, tomorrow);
     for node in nodes {

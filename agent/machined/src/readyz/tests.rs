@@ -48,7 +48,7 @@ async fn check_slow_server() -> Readiness {
 }
 
 #[tokio::test]
-async fn slow_api_server_is_distinguished_from_a_hung_api_server() {
+async fn slow_api_server_that_answers_version_is_ready_but_a_hung_one_is_unreachable() {
     // This server answers `/readyz` only after the hang timeout, but it responds to the liveness
     // request.
     assert_eq!(check_slow_server().await, Readiness::Ready);

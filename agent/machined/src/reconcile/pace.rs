@@ -104,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn pauses_back_off_and_limit_cpu_use() {
+    fn unsettled_pause_grows_with_pass_count_and_cpu_time_up_to_a_cap() {
         let quick = Duration::from_millis(10);
         let pauses: Vec<_> = (0..60)
             .map(|looks| unsettled_pause(looks, quick, quick))

@@ -167,7 +167,7 @@ cluster:
     }
 
     #[test]
-    fn failure_unrelated_to_the_config_is_reported_under_the_unit_name() {
+    fn load_failure_of_a_module_not_in_the_config_is_reported_under_the_unit_name() {
         let config = CONFIG.replace(", vm.no_such: \"1\"", "");
         let config = machine_config::parse_and_validate(config.as_bytes())
             .unwrap()

@@ -50,7 +50,7 @@ fn config(lines: &str) -> machine_config::MachineConfig {
 }
 
 #[test]
-fn rejected_manifest_is_reported_with_its_config_path() {
+fn next_step_for_an_unapplied_object_names_its_extra_manifests_index() {
     let lines = "  extraManifests:\n  - '{apiVersion: v1, kind: ConfigMap, metadata: {name: z}}'\n  - '{apiVersion: v1, kind: ConfigMap, metadata: {name: a, namespace: b}}'\n";
     let config = config(lines);
     let next = |object: &str| {
@@ -280,7 +280,7 @@ fn crash_loop_is_reported_until_the_unit_stays_up() {
 }
 
 #[test]
-fn deliberate_restart_clears_a_crash_loop_immediately() {
+fn restart_counter_reset_clears_a_crash_loop_and_infrequent_restarts_are_no_loop() {
     let mut crashes = CrashLoopDetector::default();
     let mut at = |seconds, restarts, up| {
         crashes.record_restarts_and_detect_loop(
@@ -300,7 +300,7 @@ fn deliberate_restart_clears_a_crash_loop_immediately() {
 }
 
 #[test]
-fn restarts_caused_by_another_component_are_not_a_crash_loop() {
+fn restarts_before_the_history_is_forgotten_do_not_count_toward_a_crash_loop() {
     let mut crashes = CrashLoopDetector::default();
     let note = |crashes: &mut CrashLoopDetector, restarts, seconds| {
         crashes.record_restarts_and_detect_loop(
@@ -347,7 +347,7 @@ fn condition_is_printed_once_when_raised_and_once_when_resolved() {
 }
 
 #[test]
-fn etcd_full_and_slow_conditions_include_measurements() {
+fn etcd_full_reports_quota_usage_and_etcd_slow_reports_the_slow_wal_write_count() {
     let id = MemberId(1);
     let joined = EtcdMembershipRecord::from_member_list(&[], id, "cp1", true);
     let filled = |used: u64, alarm: &[&str]| {

@@ -97,7 +97,7 @@ pub(super) const LEASE: &Argument = &Argument {
      the agent acquires it again; otherwise it expires after 15 s.",
     tests: &[test(
         "agent/node/src/kube/leases/tests.rs",
-        "lease_is_acquired_only_if_missing_free_or_already_held",
+        "lease_is_acquired_if_missing_free_or_ours_and_refused_if_another_holds_it",
     )],
 };
 
@@ -154,7 +154,7 @@ pub(super) const BACKUPS: &[Test] = &[
     ),
     test(
         "agent/plan/src/backup/tests.rs",
-        "only_one_etcd_member_takes_a_backup_at_a_time",
+        "backup_in_progress_blocks_other_members_until_it_times_out_or_its_member_is_gone",
     ),
 ];
 
@@ -203,7 +203,9 @@ pub(super) const RELOADS: &[Test] = &[test(
     "changed_unit_files_take_effect_after_one_daemon_reload",
 )];
 pub(super) const OBJECTS: &[Test] = &[real("apply_objects_survives_a_crash_at_any_step")];
-pub(super) const NODES: &[Test] = &[real("node_updates_are_idempotent_after_a_crash")];
+pub(super) const NODES: &[Test] = &[real(
+    "node_mark_uncordon_pod_cidr_and_untaint_actions_are_idempotent",
+)];
 pub(super) const MEMBERS: &[Test] = &[test(
     "agent/node/src/etcd/cluster/real/matrix.rs",
     "etcd_cluster_actions_survive_a_crash_at_any_step",

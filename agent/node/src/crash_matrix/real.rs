@@ -28,22 +28,22 @@ fn on_systemd(scenario: scenes::Scenario) {
 }
 
 #[test]
-fn restart_unit() {
+fn restart_unit_action_survives_a_crash_at_any_step_on_real_systemd() {
     on_systemd(scenes::restart_unit());
 }
 
 #[test]
-fn reload_unit() {
+fn reload_unit_action_survives_a_crash_at_any_step_on_real_systemd() {
     on_systemd(scenes::reload_unit());
 }
 
 #[test]
-fn start_unit() {
+fn start_unit_action_survives_a_crash_at_any_step_on_real_systemd() {
     on_systemd(scenes::start_unit());
 }
 
 #[test]
-fn stop_unit() {
+fn stop_unit_action_survives_a_crash_at_any_step_on_real_systemd() {
     on_systemd(scenes::stop_unit());
 }
 
@@ -144,7 +144,7 @@ async fn node(cluster: &ControlPlane) -> ObservedNode {
 }
 
 #[tokio::test]
-async fn node_updates_are_idempotent_after_a_crash() {
+async fn node_mark_uncordon_pod_cidr_and_untaint_actions_are_idempotent() {
     let cluster = ControlPlane::start().await;
     let (kube, access) = (&cluster.kube, &cluster.access);
     let client = kube.client(access).unwrap();

@@ -61,7 +61,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn leadership_is_not_transferred_until_the_virtual_ip_is_stable() {
+    async fn leadership_transfer_waits_until_the_virtual_ip_has_been_held_continuously() {
         let leadership_backoff = LeadershipBackoff::default();
         assert!(leadership_backoff.should_wait(true));
         advance(TRIGGER_STABLE_FOR / 2).await;

@@ -287,7 +287,7 @@ mod tests {
     }
 
     #[test]
-    fn objects_reapplied_later_or_edited_by_users_are_not_pruned() {
+    fn objects_reapplied_since_the_cutoff_or_edited_with_kubectl_are_not_prunable() {
         let by = |manager: &str, time: &str| json!({ "manager": manager, "operation": "Update", "time": time });
         let is_prunable = |managers: &[Value]| {
             let metadata = json!({ "name": "a", "managedFields": managers });

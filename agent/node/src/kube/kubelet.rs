@@ -173,7 +173,7 @@ pub fn install_client_certificate(
 #[cfg(test)]
 mod tests {
     #[test]
-    fn certificate_request_failure_is_reported_only_after_the_endpoint_responds() {
+    fn certificate_request_failure_is_cleared_by_endpoint_up_and_later_ones_are_reported() {
         let folder = Path::new("/nonexistent");
         let (tracker, now) = (CertRequestFailureTracker::default(), SystemTime::now());
         let before = Instant::now();

@@ -140,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn etcd_operation_is_stored_once_and_its_snapshot_is_deleted_when_done() {
+    fn repeated_recover_request_gets_the_same_id_and_its_snapshot_is_deleted_when_done() {
         let scratch = Scratch::new();
         let at = scratch.path();
         let recover = |sha256: &str| {

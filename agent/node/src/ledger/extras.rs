@@ -83,7 +83,7 @@ mod tests {
     use crate::testing::Scratch;
 
     #[test]
-    fn version_1_record_stays_readable_and_a_damaged_file_reads_as_default() {
+    fn settings_history_v1_round_trips_and_a_damaged_or_newer_file_reads_as_default() {
         let scratch = Scratch::new();
         assert_eq!(read_settings_history(scratch.path()), None);
         let text = r#"{"version":1,"ran":{"kubelet":{"generation":3,"kubernetes":"v1.37.3"}},"refused":{"kube-apiserver":{"generation":4,"log":["bye"]}}}"#;

@@ -130,7 +130,7 @@ mod tests {
         "raisedOn":"1.2.0","apiServerBefore":36,"wentBack":null,"ofALaterRelease":true}"#;
 
     #[test]
-    fn pinned_minor_versions_stay_readable_and_survive_one_damaged_file() {
+    fn minor_version_pins_revert_on_failed_api_server_trial_and_survive_one_damaged_copy() {
         let scratch = Scratch::new();
         let open = || {
             let image = OsImageVersions::from_os_release(

@@ -158,7 +158,7 @@ fn staged_config_becomes_active_at_the_next_boot() {
 }
 
 #[test]
-fn old_staged_config_generations_are_pruned() {
+fn staged_configs_activated_by_reboots_are_pruned_to_the_generation_limit() {
     let (fake_clock, directory) = (FakeClock::default(), tempfile::tempdir().unwrap());
     let ledger = open(&fake_clock, directory.path());
     for number in 1..=100 {
@@ -523,7 +523,7 @@ fn previously_active_configs_are_listed_with_their_end_time() {
 /// Users may depend on objects that an earlier release left in the cluster. Objects are deleted
 /// only if a config accepted by this release drops them.
 #[test]
-fn objects_dropped_from_the_config_under_an_older_release_are_not_pruned() {
+fn generation_replaced_under_an_older_release_is_not_marked_for_object_pruning() {
     let (fake_clock, directory) = (FakeClock::default(), tempfile::tempdir().unwrap());
     let ledger = open(&fake_clock, directory.path());
     for comment in ["one", "two"] {

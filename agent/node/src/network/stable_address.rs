@@ -49,7 +49,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn node_ip_does_not_depend_on_the_order_of_ipv6_addresses() {
+    fn ipv6_node_ip_prefers_configured_then_permanent_then_slaac_then_dhcp_addresses() {
         let table = "\
             fd000000000000000000000000000aaa 02 80 00 00     eth0\n\
             fd00000000000000505400fffe123456 02 40 00 00     eth0\n\

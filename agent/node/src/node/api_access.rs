@@ -225,7 +225,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn worker_uses_kubelet_credentials_even_during_shutdown() {
+    async fn worker_uses_its_kubelet_credentials_for_its_own_node_and_for_the_drain() {
         let scratch = Scratch::new();
         let (node, _, entry) = node(scratch.path(), &cluster().worker).await;
         assert_eq!(
@@ -236,7 +236,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn shutdown_uses_cluster_endpoint_if_local_api_server_is_down() {
+    async fn control_plane_drain_uses_cluster_endpoint_if_local_api_server_is_down() {
         let scratch = Scratch::new();
         let (_, _, entry) = node(scratch.path(), &cluster().control_plane).await;
         let remote_access = ClusterAccess::admin_via_cluster_endpoint(&entry.bundle.config);

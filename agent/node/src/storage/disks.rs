@@ -295,7 +295,7 @@ mod tests {
     }
 
     #[test]
-    fn nvme_over_tcp_is_a_remote_disk() {
+    fn nvme_fabric_is_detected_for_tcp_and_rdma_transports_but_not_pcie() {
         for (controller, transport, expected) in [
             ("device", "pcie\n", None),
             ("device", "tcp\n", Some("tcp")),

@@ -155,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn in_memory_data_condition_names_the_pod_and_clears_when_it_exits() {
+    fn writable_host_path_on_tmpfs_raises_a_condition_naming_the_pod_until_it_exits() {
         let folder = tempfile::tempdir().unwrap();
         let (containers, mountinfo) =
             (folder.path().join("tasks"), folder.path().join("mountinfo"));

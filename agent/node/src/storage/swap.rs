@@ -131,7 +131,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn swap_file_is_fully_allocated_and_leaves_20_percent_of_disk_free() {
+    fn swap_file_is_fully_allocated_or_refused_if_under_20_percent_of_disk_would_be_free() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("swap");
         let metadata = allocate_file(&path, 1 << 20, 10 << 20, 3 << 20)

@@ -73,7 +73,7 @@ fn version_1_ledger_keeps_generations_bootstrap_state_and_etcd_membership() {
 }
 
 #[test]
-fn ledgers_of_9005063_and_8e6b4cd4_open_whole() {
+fn ledgers_written_by_two_earlier_releases_load_without_losing_record_fields() {
     for release in ["9005063", "8e6b4cd4"] {
         let scratch = Scratch::new();
         let archive = format!("../{release}/state-lib-machined.tar.zst");

@@ -467,7 +467,7 @@ mod tests {
     }
 
     #[test]
-    fn reverting_an_upgrade_removes_only_the_new_versions_boot_entry() {
+    fn removing_the_pending_boot_entry_keeps_the_running_one_and_is_idempotent() {
         let root = tempfile::tempdir().unwrap();
         let all = || boot_loader::list_and_repair_entries(root.path()).unwrap();
         for version in ["1.1.0", "1.2.0"] {

@@ -212,7 +212,7 @@ fn start_stalled_upload(server: &Server, job: &Value) -> Child {
 }
 
 #[test]
-fn interrupted_multipart_uploads_are_cleaned_up() {
+fn own_multipart_upload_is_aborted_on_sigterm_or_by_the_next_run_after_a_crash() {
     let server = Server::start(Bucket::default());
     let (name, file) = (backup_name(now(), "cp1"), backup_file(MULTIPART_SIZE));
     let job = upload_job(&server, &name, file.path());

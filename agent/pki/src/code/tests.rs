@@ -59,7 +59,7 @@ fn enrolment_code_errors_distinguish_wrong_length_and_invalid_character() {
 /// This test is exhaustive: it tries all 31 other characters in each of the 20 positions, and every
 /// swap of two characters in the random part.
 #[test]
-fn enrolment_code_checksum_detects_every_single_typo_and_swap() {
+fn enrolment_code_checksum_detects_one_wrong_character_or_two_swapped_ones() {
     let text: Vec<char> = with_checksum("7Q2MK4F0ZTXW9B3RC6").chars().collect();
     let parse = |text: &[char]| EnrolmentCode::parse(&text.iter().collect::<String>());
     assert!(parse(&text).is_ok());

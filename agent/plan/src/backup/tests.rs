@@ -82,7 +82,7 @@ fn follower_takes_the_backup_and_other_members_take_over_after_a_delay() {
 }
 
 #[test]
-fn only_one_etcd_member_takes_a_backup_at_a_time() {
+fn backup_in_progress_blocks_other_members_until_it_times_out_or_its_member_is_gone() {
     let members = three_members();
     let due = NOON + 7200;
     let taking = record(NOON, Some((3, due - 60)));
@@ -104,7 +104,7 @@ fn only_one_etcd_member_takes_a_backup_at_a_time() {
 }
 
 #[test]
-fn backup_timestamp_in_the_future_causes_only_one_extra_backup() {
+fn future_backup_timestamp_makes_a_backup_due_and_uptime_paces_the_next_ones() {
     let members = three_members();
     let future = record(NOON + 864_000, None);
     assert_eq!(
@@ -218,7 +218,7 @@ fn upload_timeout_grows_with_the_backup_size() {
 }
 
 #[test]
-fn pruning_deletes_the_oldest_backups_and_ignores_other_files() {
+fn pruning_deletes_future_dated_then_oldest_backups_and_ignores_other_files() {
     let name = |day: i64| backup_name(NOON + (day - 15) * 86_400, "cp1.example");
     assert_eq!(name(3), "etcd-20270103T080000Z-cp1.example");
     let days: Vec<_> = [3, 1, 9, 2, 4].map(name).into();

@@ -118,7 +118,7 @@ fn scenario(grace: u64, allowed_at: u64, stops_in: u64) -> Scenario {
 }
 
 #[test]
-fn each_pod_gets_its_grace_period_from_its_own_eviction() {
+fn drain_waits_for_a_pods_capped_grace_period_counted_from_its_eviction() {
     for (grace, allowed_at, stops_in, goes_down) in [
         (30, 0, 5, 5),
         (600, 0, 500, 500),
@@ -157,7 +157,7 @@ fn maximum_grace_period_is_configurable_and_reported() {
 }
 
 #[test]
-fn a_refused_eviction_cancels_the_operation_and_is_reported_once() {
+fn eviction_refused_until_the_timeout_cancels_the_operation_and_is_reported_once() {
     let (end, events) = scenario(30, NEVER, 0).run(limits(|_| {}));
     assert_eq!(end, End::Cancelled(660));
     assert_eq!(events[1], "cannot evict db/pg-1: budget");
@@ -165,7 +165,7 @@ fn a_refused_eviction_cancels_the_operation_and_is_reported_once() {
 }
 
 #[test]
-fn a_drain_timeout_without_a_budget_timeout_is_a_hard_limit() {
+fn with_zero_pdb_timeout_drain_ends_at_its_timeout_despite_remaining_pods_or_volumes() {
     let volume = Scenario {
         detaches_in: NEVER,
         ..scenario(30, 0, 5)
@@ -199,7 +199,7 @@ fn volumes_get_two_minutes_to_detach() {
 }
 
 #[test]
-fn api_errors_are_retried_and_do_not_shorten_a_pods_grace_period() {
+fn api_outage_keeps_grace_periods_and_if_lasting_cancels_a_strict_or_refused_drain() {
     use End::{Cancelled, GoesDown};
     for (allowed_at, api_down, lenient, strict) in [
         (0, 0..1, GoesDown(901), GoesDown(901)),

@@ -47,7 +47,7 @@ fn observed_cluster(rows: &[&str], read_succeeds: bool) -> ObservedEtcdCluster {
 }
 
 #[test]
-fn reports_every_etcd_health_problem_with_its_next_step() {
+fn reports_unreachable_members_lost_quorum_missing_leader_learners_and_alarms() {
     for (rows, read_succeeds, expected) in [
         (
             &["cp1 leads", "cp2 follows", "cp3 follows"][..],
@@ -120,7 +120,7 @@ fn advises_against_one_an_even_number_or_more_than_seven_etcd_voters() {
 }
 
 #[test]
-fn etcd_alarm_cannot_be_disarmed_until_its_cause_is_resolved() {
+fn disarm_is_refused_for_corrupt_alarm_unreachable_member_or_database_near_quota() {
     let mut etcd = observed_cluster(&["cp1 leads NOSPACE", "cp2 follows", "cp3 -"], true);
     let refused = |etcd: &ObservedEtcdCluster, id, alarm| etcd.disarm_refusal(MemberId(id), alarm);
     assert_eq!(refused(&etcd, 10, "NOSPACE"), None);

@@ -13,7 +13,7 @@ fn maintenance_lock(member: u64) -> MaintenanceLock {
 }
 
 #[test]
-fn lock_record_format_is_compatible_with_other_releases() {
+fn lock_json_is_stable_ignores_unknown_fields_and_rejects_a_newer_format_version() {
     let frozen = r#"{"version":1,"holder":"cp2","member":"2","purpose":"reboot","boot":"b","since":1795219200,"order":"reboot-7"}"#;
     let expected = MaintenanceLock {
         purpose: LockPurpose::Reboot,
@@ -47,7 +47,7 @@ fn lock_record_format_is_compatible_with_other_releases() {
 }
 
 #[test]
-fn lock_is_exclusive_and_becomes_free_if_its_holder_left_etcd() {
+fn lock_is_free_if_its_holder_left_etcd_and_not_needed_by_non_voters_or_a_sole_voter() {
     let member = |id, learner| EtcdMember {
         id: MemberId(id),
         name: format!("cp{id}"),

@@ -90,7 +90,7 @@ fn new_machine_runs_the_configured_version_and_existing_one_stays_pinned() {
 }
 
 #[test]
-fn missing_versions_are_taken_from_etcd_data() {
+fn unpinned_etcd_and_kubernetes_versions_come_from_etcd_data_or_else_the_defaults() {
     let data = |etcd, kubernetes| crate::snapshot::SnapshotMinorVersions { etcd, kubernetes };
     for (configured, found, expected) in [
         ("v1.35", data(Some(6), Some(37)), [6, 37, 37, 37]),
@@ -129,7 +129,7 @@ fn missing_versions_are_taken_from_etcd_data() {
 }
 
 #[test]
-fn components_upgrade_one_at_a_time_and_the_old_config_stays_valid() {
+fn components_upgrade_separately_kubelet_after_a_reboot_and_old_config_stays_valid() {
     for (version, source, etcd) in [("v1.35", "embedded", 1), ("v1.35.4", REGISTRY, 0)] {
         let config = config("controlplane", version, source);
         let mut pins = existing_pins(&config);
@@ -222,7 +222,7 @@ fn api_server_upgrade_rolls_back_only_if_it_never_became_ready() {
 }
 
 #[test]
-fn new_os_image_must_bundle_the_running_versions_except_an_outdated_kubelet() {
+fn new_os_must_bundle_running_versions_unless_kubelet_can_move_to_the_api_servers() {
     let lacking = |role, (version, source), has: OsImageVersions, api_server| {
         let config = config(role, version, source);
         let pins = existing_pins(&config);
@@ -263,7 +263,7 @@ fn new_os_image_must_bundle_the_running_versions_except_an_outdated_kubelet() {
 }
 
 #[test]
-fn configured_version_must_match_the_image_or_be_within_kubelet_skew() {
+fn embedded_kubernetes_must_match_the_image_and_registry_version_fit_kubelet_skew() {
     for (configured, source, kubelet, fits) in [
         ("v1.37.3", "embedded", "v1.37.3", true),
         ("v1.37.2", "embedded", "v1.37.3", false),

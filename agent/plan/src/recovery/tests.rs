@@ -118,7 +118,7 @@ fn recovery_is_refused_while_other_members_or_the_cluster_respond() {
 }
 
 #[test]
-fn impossible_recovery_is_rejected_and_possible_recovery_is_explained() {
+fn recovery_is_refused_without_source_data_or_during_bootstrap_else_lists_its_effects() {
     let lost = preflight(&[("cp1", true), ("cp2", false), ("cp3", false)], false);
     assert_eq!(lost.hard_refusal(&RecoverySource::Data), None);
     let wiped = RecoveryPreflight {

@@ -85,7 +85,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn boot_requires_allowed_version_in_slot_and_no_upgrade_in_progress() {
+    fn booting_the_inactive_slot_needs_an_allowed_version_in_it_and_no_trial_or_staging() {
         let [version, running] = ["1.1.0", "1.2.0"].map(|text| text.parse().unwrap());
         let idle = BootPreflight {
             running,

@@ -95,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn extra_args_replace_defaults_with_the_same_name() {
+    fn extra_args_replace_same_name_defaults_and_flags_are_sorted_on_kubernetes_1_35() {
         assert_eq!(
             finish("v1.35.0"),
             "--audit=yes --bind=127.0.0.1 --issuer=second --issuer=first --v=1"
@@ -103,7 +103,7 @@ mod tests {
     }
 
     #[test]
-    fn extra_args_keep_their_order_from_kubernetes_1_36() {
+    fn extra_args_follow_the_defaults_unsorted_from_kubernetes_1_36() {
         assert_eq!(
             finish("v1.36.0"),
             "--bind=127.0.0.1 --v=1 --issuer=second --issuer=first --audit=yes"

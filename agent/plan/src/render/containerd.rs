@@ -274,7 +274,7 @@ mod tests {
     }
 
     #[test]
-    fn override_path_is_passed_to_containerd() {
+    fn mirror_hosts_toml_sets_override_path_if_the_mirror_enables_it() {
         for override_path in [false, true] {
             let endpoints = vec!["https://cache.example/dockerhub".to_owned()];
             let text = mirror_sections(
@@ -289,7 +289,7 @@ mod tests {
     }
 
     #[test]
-    fn mirrors_keep_their_order() {
+    fn mirror_endpoints_keep_order_are_deduplicated_and_set_override_path_for_v2_paths() {
         let hosts = |endpoints: &[&str]| {
             let endpoints: Vec<_> = endpoints
                 .iter()

@@ -168,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn every_version_has_exactly_one_kubeadm_format_and_some_taint() {
+    fn every_minor_version_has_one_kubeadm_api_version_and_a_master_or_control_plane_taint() {
         for minor in KubernetesVersion::OLDEST_ACCEPTED_MINOR..=KubernetesVersion::NEWEST_MINOR {
             let formats = [KUBEADM_V1BETA2, KUBEADM_V1BETA3, KUBEADM_V1BETA4];
             assert_eq!(

@@ -293,7 +293,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_kubelet_may_not_set_role_labels() {
+    fn kubelet_may_set_custom_and_topology_labels_but_not_role_or_other_reserved_labels() {
         for allowed in [
             "tier",
             "example.org/x",

@@ -205,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn configured_dhcp_settings_match_the_image_default() {
+    fn dhcp_interface_renders_the_same_networkd_settings_as_the_images_default_file() {
         let text = "apiVersion: machined/v1\nkind: MachineConfig\n\
             machine: {role: worker, hostname: w1, network: {interfaces: [{name: eth0, dhcp: true}]}}\n\
             cluster: {name: demo, id: 0123456789abcdef, controlPlaneEndpoint: 192.0.2.10, kubernetesVersion: v1.37.0}\n";

@@ -93,7 +93,7 @@ mod tests {
     }
 
     #[test]
-    fn controller_manager_lease_is_used_only_with_compatible_election_flags() {
+    fn default_leader_lease_is_not_assumed_if_election_is_off_renamed_or_its_lease_short() {
         for (name, value, expected) in [
             ("v", "2", true),
             ("leader-elect", "false", false),
@@ -117,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn allocated_pod_cidrs_never_overlap() {
+    fn dual_stack_pod_cidrs_are_allocated_in_order_skipping_taken_ones_until_exhausted() {
         let networking = "networking: {podSubnet: \"10.1.0.0/22,fd00:1::/62\", serviceSubnet: \"10.96.0.0/16,fd00:2::/112\"}";
         let config =
             machine_config::parse_and_validate(format!("{DOCUMENT}  {networking}\n").as_bytes());

@@ -287,7 +287,7 @@ mod tests {
     const MONDAY: i64 = 1_797_811_200;
 
     #[test]
-    fn overnight_maintenance_window_belongs_to_its_start_day() {
+    fn maintenance_window_is_open_according_to_start_weekday_time_range_and_utc_offset() {
         for (text, day, hour, minute, inside) in [
             ("Mon-Fri 22:00-06:00", 0, 21, 59, false),
             ("Mon-Fri 22:00-06:00", 0, 22, 0, true),
@@ -319,7 +319,7 @@ mod tests {
     }
 
     #[test]
-    fn alternative_time_formats_are_stored_in_syntax_older_agents_read() {
+    fn am_pm_times_and_compact_utc_offsets_are_normalized_to_24_hour_hh_mm() {
         for (text, stored) in [
             ("sun,sat 2am-5am", "sun,sat 02:00-05:00 UTC"),
             ("10:30PM-12am", "22:30-00:00 UTC"),

@@ -196,7 +196,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn minor_upgrade_step_is_stored_as_in_record_format_2() {
+    fn minor_upgrade_step_round_trips_as_json_with_part_and_minor_keys() {
         let upgrade = MinorUpgrade {
             part: VersionedComponent::Etcd,
             minor: 7,

@@ -105,7 +105,7 @@ fn rollout_of_200_machines_never_exceeds_max_unavailable() {
 }
 
 #[test]
-fn rollout_reboots_each_machine_once_despite_random_failures() {
+fn rollout_reboots_each_machine_once_despite_random_power_cuts_crashes_and_pauses() {
     for seed in 0..200 {
         let shape = [
             (0, 1, 0),
@@ -351,7 +351,7 @@ fn canary_upgrades_alone_and_is_monitored_before_others_start() {
 }
 
 #[test]
-fn upgraded_machine_that_turns_unhealthy_counts_as_unavailable() {
+fn rollout_stops_if_an_upgraded_worker_stays_not_ready_and_does_not_resume_on_recovery() {
     let mut world = small_cluster(RolloutSettings {
         pause_seconds: 600,
         ..RolloutSettings::default()
@@ -483,7 +483,7 @@ fn pause_lets_upgrades_finish_and_abort_cancels_drains() {
 }
 
 #[test]
-fn rollout_includes_new_machines_and_skips_newer_or_removed_ones() {
+fn rollout_upgrades_added_machines_drops_removed_ones_and_skips_those_on_a_newer_os() {
     let mut world = small_cluster(RolloutSettings::default());
     world.machine("w4").cut_power(u64::MAX);
     world.run_until_phase(RolloutPhase::Waiting);
@@ -499,7 +499,7 @@ fn rollout_includes_new_machines_and_skips_newer_or_removed_ones() {
 }
 
 #[test]
-fn downgrade_option_includes_machines_with_a_newer_version() {
+fn downgrade_option_moves_a_machine_on_a_newer_os_to_the_target_version() {
     let mut machines = cluster(0, 3, 2);
     machines[0].report.running = "1.3.0".parse().unwrap();
     let mut world = World::new(

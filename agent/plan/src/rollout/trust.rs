@@ -57,7 +57,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn unsealed_record_is_trusted_only_right_after_the_upgrade_from_an_older_agent() {
+    fn unsealed_record_is_trusted_if_an_older_agent_exists_or_was_just_upgraded() {
         let rollout = Rollout::from_json(include_str!("tests/format-1.json")).unwrap();
         let (sealed, unsealed) = (Some((&rollout, true)), Some((&rollout, false)));
         for upgraded_to in [None, Some("99.0.0".parse().unwrap())] {

@@ -360,7 +360,7 @@ fn node_cannot_claim_names_of_the_cluster_or_of_other_nodes() {
 }
 
 #[test]
-fn false_claims_cannot_block_node_names_or_control_plane_addresses() {
+fn csr_for_own_node_name_or_control_plane_ip_is_approved_even_if_a_worker_claims_it() {
     // w2 claims the names and addresses of w1 and cp2.
     let mut fixture = CsrFixture::new();
     fixture.peers[1].known_by =
@@ -480,7 +480,7 @@ fn csr_approvals_and_events_are_limited_per_reconcile_pass() {
 }
 
 #[test]
-fn csrs_are_ignored_on_workers_and_when_nodes_cannot_be_listed() {
+fn csrs_are_ignored_on_workers_and_when_nodes_or_csrs_cannot_be_listed() {
     let fixture = CsrFixture::new();
     let full = fixture.observed_with(vec![valid_request(), request_from("w9", &["w9"])]);
     assert_eq!(actions(&full, &fixture.desired, NOW).len(), 2);

@@ -66,7 +66,7 @@ mod tests {
     type Change = fn(&mut ObservedState, ObservedBackups);
 
     #[test]
-    fn etcd_backup_starts_only_if_configured_and_the_machine_is_idle() {
+    fn backup_needs_an_interval_live_etcd_membership_no_running_backup_and_no_shutdown() {
         let mut desired = desired_at("192.0.2.9", None);
         let mut observed = ObservedState::default();
         observed.etcd.members = Probe::Seen(members(&["1 own own 90", "2 b b 90"]));

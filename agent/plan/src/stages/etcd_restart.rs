@@ -166,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn api_server_is_restored_if_restarting_etcd_would_now_break_quorum() {
+    fn stopped_api_server_is_started_again_if_restarting_etcd_would_now_break_quorum() {
         let desired = desired();
         let mut observed = without_api_manifest(restarting(&desired, 10));
         let Probe::Seen(members) = &mut observed.etcd.members else {

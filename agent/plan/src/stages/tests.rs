@@ -349,7 +349,7 @@ fn bootstrap_reaches_a_ready_node_even_if_actions_are_lost() {
 }
 
 #[test]
-fn restarted_components_must_stay_up_before_the_machine_is_ready() {
+fn ready_stage_waits_90_seconds_after_components_were_restarted() {
     let desired = desired();
     let mut observed = fresh(&desired);
     observed.orders.bootstrap_ordered = true;
@@ -367,7 +367,7 @@ fn restarted_components_must_stay_up_before_the_machine_is_ready() {
 }
 
 #[test]
-fn controllers_restart_only_when_their_certificate_is_reissued() {
+fn scheduler_manifest_changes_if_its_certificate_is_reissued_but_not_if_unreadable() {
     let desired = desired();
     let mut observed = fresh(&desired);
     observed.orders.bootstrap_ordered = true;
@@ -400,7 +400,7 @@ fn controllers_restart_only_when_their_certificate_is_reissued() {
 }
 
 #[test]
-fn going_down_stops_controllers_and_api_server_but_not_etcd() {
+fn pending_machine_operation_removes_all_static_pods_but_etcd_until_cancelled() {
     let desired = desired();
     let mut observed = fresh(&desired);
     observed.orders.bootstrap_ordered = true;
@@ -509,7 +509,7 @@ fn etcd_member_that_lost_its_data_never_starts_a_second_cluster() {
 }
 
 #[test]
-fn failed_probes_remove_no_manifest_and_restart_nothing() {
+fn no_actions_are_planned_if_api_server_node_and_etcd_data_are_unreadable() {
     let desired = desired();
     let mut observed = fresh(&desired);
     observed.orders.bootstrap_ordered = true;
@@ -665,7 +665,7 @@ fn pod_routes_use_the_node_address_of_the_same_ip_family() {
 }
 
 #[test]
-fn node_cordoned_by_the_agent_is_uncordoned_after_reboot() {
+fn node_cordoned_by_the_agent_is_uncordoned_if_no_operation_is_pending() {
     let desired = desired();
     let mut observed = fresh(&desired);
     observed.orders.bootstrap_ordered = true;
@@ -684,7 +684,7 @@ fn node_cordoned_by_the_agent_is_uncordoned_after_reboot() {
 }
 
 #[test]
-fn worker_starts_its_kubelet_only_after_the_cluster_endpoint_responds() {
+fn worker_kubelet_waits_for_cluster_endpoint_then_certificate_or_falls_back_to_token() {
     let document = include_str!("../../../config/tests/documents/frozen/v1/worker.yaml");
     let bundle = machine_config::parse_and_validate(document.as_bytes()).unwrap();
     let facts = HostFacts {

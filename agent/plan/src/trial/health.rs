@@ -320,7 +320,7 @@ mod tests {
     }
 
     #[test]
-    fn a_site_that_recovers_from_a_power_cut_does_not_roll_back() {
+    fn trial_passes_if_gateway_quorum_and_api_server_take_45_minutes_to_return() {
         // The router returns after 20 minutes, etcd's quorum after 40, and the API server 5 minutes later.
         let recovery = |sample: &mut HealthSample, second: u32| {
             sample.snapshot.heard.ipv4 = second >= 1200;

@@ -12,7 +12,7 @@ fn read_single(text: &str) -> Value {
 }
 
 #[test]
-fn scalars_get_the_same_types_as_in_kubectl() {
+fn scalars_parse_with_yaml_1_1_booleans_and_octals_but_dates_stay_strings() {
     for (text, value) in [
         ("", json!(null)),
         ("~", json!(null)),

@@ -230,7 +230,7 @@ fn listed_differences_from_kubeadm_match_the_actual_differences() {
 }
 
 #[test]
-fn every_listed_api_server_default_occurs_in_kubeadm_objects() {
+fn list_of_server_defaulted_object_fields_has_no_entry_unused_by_kubeadm_objects() {
     let texts = KUBEADMS.map(|kubeadm| kubeadm.read_objects());
     let unused = objects::unused_defaults(&texts);
     assert!(unused.is_empty(), "{unused:?}");

@@ -191,7 +191,7 @@ fn assert_only_listed_differences(version: &str, differences: &[Difference]) {
 /// `DIFFERENCES` lists the fields that may differ. This test checks that they differ only as
 /// described there.
 #[test]
-fn key_usages_match_kubeadm_except_for_ecdsa_and_crl_signing() {
+fn key_usages_are_kubeadms_without_key_encipherment_and_with_crl_sign_for_cas() {
     for cluster in clusters() {
         for (name, pem) in cluster.certificates() {
             let in_kubeconfig = cluster.kubeadm["kubeconfigs"].get(&name);

@@ -411,7 +411,7 @@ fn desired(identity: Identity, joined: Option<&EtcdMembershipRecord>) -> Desired
 }
 
 #[test]
-fn only_membership_peers_affect_desired_state_and_only_the_etcd_manifest() {
+fn cached_desired_state_with_patched_etcd_manifest_equals_full_render_after_joining() {
     let kinds = [(1, false, false), (2, true, false), (3, true, true)];
     for (id, voter, dedicated_etcd) in kinds {
         let identity = Machine::new(0, dedicated_etcd).identity;

@@ -25,7 +25,7 @@ fn machine(name: &str, kubernetes: &str, status: StatusResponse) -> MachineOutco
 }
 
 #[test]
-fn every_health_problem_is_reported_with_a_next_step() {
+fn condition_blocked_stage_failed_service_and_unready_node_each_get_a_next_step() {
     let stage = |verdict: &str| Stage {
         name: "etcd".into(),
         verdict: verdict.into(),
@@ -102,7 +102,7 @@ fn next_step_is_printed_once_and_uses_the_node_argument_as_typed() {
 }
 
 #[test]
-fn version_skew_is_reported_as_a_cluster_finding() {
+fn differing_kubernetes_versions_are_reported_as_a_cluster_finding() {
     let one = || machine("a", "v1.37.3", StatusResponse::default());
     let other = machine("b", "v1.36.0", StatusResponse::default());
     assert_eq!(cluster_findings(&[one(), one()]), []);
@@ -146,7 +146,7 @@ fn stopped_rollout_is_reported_only_if_the_newest_status_shows_it() {
 }
 
 #[test]
-fn two_etcd_clusters_bootstrapped_with_the_same_secrets_are_detected() {
+fn machines_with_no_etcd_member_in_common_are_reported_as_a_cluster_finding() {
     let of = |lists: [&[u64]; 3]| {
         let entry = ["cp1", "cp2", "cp3"].into_iter().zip(lists);
         let outcomes = entry.map(|(name, members)| {

@@ -108,7 +108,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn address_and_code_come_from_the_last_console_banner() {
+    fn address_and_enrolment_code_are_parsed_from_the_last_console_banner() {
         let banner = |at: &str, code: &str| {
             format!(
                 "\u{1b}[2J{ADDRESS_PREFIX}{at}\r\n{CODE_PREFIX}{code}\r\nmachined: machinectl install -n ADDRESS\r\n"

@@ -210,7 +210,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn release_parts_are_sent_in_manifest_order() {
+    async fn release_stream_sends_the_signed_header_then_usr_then_the_kernel() {
         let folder = tempfile::tempdir().unwrap();
         let kernel = vec![7; CHUNK_SIZE + 1];
         let path = write_release_file(folder.path(), &kernel, kernel.len());

@@ -108,7 +108,7 @@ fn log_buffer_is_capped_keeps_scroll_position_and_resets_per_machine() {
 }
 
 #[test]
-fn empty_log_is_distinguished_from_a_log_that_is_still_loading() {
+fn log_is_loading_until_its_stream_starts_and_again_after_switching_unit() {
     let (mut dashboard, now) = (dashboard(), Instant::now());
     dashboard.apply_action(NavigationAction::SelectTab(DetailTab::Logs));
     assert!(!dashboard.stream_started);

@@ -14,7 +14,7 @@ fn record() -> AuditRecord {
 }
 
 #[tokio::test]
-async fn change_returns_an_error_if_its_audit_entry_cannot_be_written() {
+async fn failed_audit_write_returns_an_error_stating_that_the_change_was_applied() {
     let directory = tempfile::tempdir().unwrap();
     let audit = AuditLog::new(directory.path(), Arc::new(StatusBoard::default()));
     let error = audit.log_change(record()).await.unwrap_err();

@@ -148,7 +148,7 @@ fn role_is_the_highest_among_the_certificates_organizations() {
 }
 
 #[test]
-fn threat_model_doc_lists_the_methods_of_each_role() {
+fn threat_model_doc_role_table_matches_the_role_that_each_api_method_requires() {
     let rows = [
         (
             "any certificate issued by the machine CA",

@@ -31,7 +31,7 @@ async fn request_certificate(
 const API: i32 = v1::CertificatePurpose::MachineApi as i32;
 
 #[tokio::test]
-async fn certificate_gets_the_callers_own_names_and_source_address() {
+async fn server_certificate_gets_the_callers_names_and_source_ip_not_the_name_in_the_csr() {
     let caller = cluster().machine("w1");
     let own = inspect_certificate(&caller.certificate_pem).unwrap();
     // The name in the CSR is not trusted.
@@ -55,7 +55,7 @@ async fn certificate_gets_the_callers_own_names_and_source_address() {
 }
 
 #[test]
-fn source_address_is_added_only_to_server_certificates() {
+fn source_ip_is_added_only_to_server_certificates_and_not_if_another_machine_owns_it() {
     let bundle = machine_config::parse_and_validate(cluster().control_plane.as_bytes()).unwrap();
     let source: IpAddr = "10.0.0.9".parse().unwrap();
     let sign = |purpose: v1::CertificatePurpose, claimed: &[IpAddr]| {
@@ -82,7 +82,7 @@ fn source_address_is_added_only_to_server_certificates() {
 }
 
 #[test]
-fn addresses_of_other_machines_are_excluded_from_signing() {
+fn ips_excluded_from_sans_cover_other_machines_and_the_endpoint_but_not_the_caller() {
     let document = cluster().config.replacen(
         "cluster:\n",
         "cluster:\n  etcd: {members: [10.0.0.41]}\n",

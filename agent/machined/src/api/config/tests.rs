@@ -288,7 +288,7 @@ fn rejects_switching_to_or_from_dedicated_etcd_but_allows_member_changes() {
 }
 
 #[test]
-fn rejects_switching_etcd_between_pod_and_systemd_unit() {
+fn rejects_switching_etcd_between_pod_and_systemd_unit_except_on_a_worker() {
     let with_run_as = |text: &str, run_as: &str| {
         let text = format!("{text}  etcd: {{runAs: {run_as}}}\n");
         machine_config::parse_and_validate(text.as_bytes()).unwrap()
@@ -375,7 +375,7 @@ fn rejects_config_that_would_downgrade_etcd() {
 }
 
 #[test]
-fn rejects_encryption_key_changes_that_make_secrets_unreadable() {
+fn rejects_dropping_the_active_encryption_key_or_introducing_one_in_try_mode() {
     let text = &cluster().control_plane;
     let line = text.lines().find(|line| line.starts_with("encryptionKey:"));
     let line = line.unwrap().to_owned() + "\n";

@@ -133,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn enrolment_bundle_parts_may_be_in_any_order_but_must_match() {
+    fn bundle_needs_a_certificate_with_its_key_and_issuing_ca_in_any_pem_order() {
         let (ours, theirs) = (generate_ca(), generate_ca());
         let (certificate, key) = issue_leaf(&ours);
         let (_, other_key) = issue_leaf(&ours);

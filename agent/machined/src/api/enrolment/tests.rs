@@ -258,7 +258,7 @@ async fn man_in_the_middle(
 }
 
 #[tokio::test]
-async fn man_in_the_middle_is_detected_by_both_client_and_machine() {
+async fn code_proof_relayed_by_a_tls_proxy_is_rejected_by_both_machine_and_client() {
     let machine = start_server_with_code().await;
     let (exporter_sender, exporter_receiver) = tokio::sync::oneshot::channel();
     let proxy = man_in_the_middle(machine.address, exporter_sender).await;
@@ -465,7 +465,7 @@ async fn idle_connections_do_not_delay_server_shutdown() {
 }
 
 #[tokio::test]
-async fn enrolment_is_atomic_when_the_client_disconnects() {
+async fn client_disconnect_during_enrolment_either_completes_it_or_stores_no_config() {
     let machine = start_server_with_code().await;
     let (channel_, exporter) = channel(machine.address, None).await.unwrap();
     let mut client = EnrolmentClient::new(channel_);

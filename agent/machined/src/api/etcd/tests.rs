@@ -85,7 +85,7 @@ async fn defragment(
 }
 
 #[tokio::test]
-async fn defrag_runs_one_member_at_a_time_leader_last_and_only_if_safe() {
+async fn defrag_goes_member_by_member_leader_last_and_needs_three_healthy_members() {
     let server = start_api().await;
     let set = |etcd| *server.control.observed_etcd.lock().unwrap() = Some(etcd);
     for (etcd, expected) in [
@@ -145,7 +145,7 @@ async fn defrag_is_allowed_during_a_nospace_alarm_but_not_a_corrupt_alarm() {
 }
 
 #[tokio::test]
-async fn alarm_can_be_disarmed_only_after_its_cause_is_resolved_or_with_force() {
+async fn disarming_needs_force_for_a_corrupt_alarm_or_for_nospace_while_still_over_quota() {
     let server = start_api().await;
     let mut client = admin(&server).await;
     let mut etcd = observed_etcd(&[Some(10), Some(10), Some(10)], true);
@@ -185,7 +185,7 @@ async fn alarm_can_be_disarmed_only_after_its_cause_is_resolved_or_with_force() 
 }
 
 #[tokio::test]
-async fn etcd_recovery_is_stored_only_after_its_preflight_checks_pass() {
+async fn recover_refuses_working_quorum_and_foreign_undecryptable_or_truncated_snapshot() {
     let server = start_api().await;
     let mut client = admin(&server).await;
     let stored_operation = || {

@@ -25,7 +25,7 @@ fn one_source_address_cannot_use_all_connection_slots() {
 }
 
 #[test]
-fn stalled_tls_handshakes_do_not_lock_out_other_clients() {
+fn new_client_evicts_the_oldest_stalled_tls_handshake_when_handshake_slots_are_full() {
     let limit = Arc::new(ConnectionLimiter::default());
     let enter = |host| ConnectionLimiter::admit(&limit, IpAddr::from([10, 0, 2, host]));
     let held: Vec<_> = (1..=3)

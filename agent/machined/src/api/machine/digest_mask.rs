@@ -86,7 +86,7 @@ mod tests {
     }
 
     #[test]
-    fn masked_digests_are_consistent_only_within_one_agent_run() {
+    fn equal_digests_mask_alike_only_within_one_masker_and_spki_sha256_is_not_masked() {
         let (one, other) = (digest(b"harbour"), digest(b"quay"));
         let value = json!({ "a": one, "b": [one, other], "spki_sha256": one, "text": "etcd" });
         let shown: Value =

@@ -169,7 +169,7 @@ impl MachineHandler {
 #[cfg(test)]
 mod tests {
     #[test]
-    fn force_is_not_offered_as_a_way_to_stop_a_reset() {
+    fn in_progress_message_suggests_force_for_a_reboot_but_cancel_for_a_reset() {
         assert!(super::in_progress_message("reboot-1").contains("--force replaces"));
         let reset = super::in_progress_message("reset-1");
         assert!(

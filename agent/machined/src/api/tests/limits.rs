@@ -33,7 +33,7 @@ async fn connection_is_closed_when_the_client_certificate_expires() {
 }
 
 #[tokio::test]
-async fn clients_without_a_role_cannot_send_large_requests() {
+async fn oversized_health_and_signing_requests_with_a_worker_certificate_are_rejected_unread() {
     let server = start_api().await;
     let machine = cluster().machine("w1");
     let (channel, _) = channel(server.address, Some(&machine)).await.unwrap();
@@ -94,7 +94,7 @@ async fn signing_is_rate_limited_per_machine_to_protect_the_audit_log() {
 }
 
 #[tokio::test]
-async fn inspect_output_has_no_digests_that_let_readers_guess_passwords() {
+async fn inspect_output_for_the_reader_role_omits_digests_of_secret_files() {
     let server = start_api().await;
     let password = "registries:\n  docker.io: {username: nodes, password: harbour}\n";
     let document = format!("{}{password}", cluster().control_plane);

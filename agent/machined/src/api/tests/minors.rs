@@ -95,7 +95,7 @@ async fn desired(server: &TestApiServer) -> Vec<u32> {
 }
 
 #[tokio::test]
-async fn api_server_upgrade_waits_for_etcd_backup_and_kubelet_upgrade_reboots() {
+async fn api_server_upgrade_needs_etcd_backup_and_kubelet_upgrade_needs_ready_api_server() {
     let server = machine("  kubernetesVersion: v1.35\n").await;
     assert_eq!(
         upgrade_minor(&server, "api-server", 36).await,
@@ -143,7 +143,7 @@ async fn api_server_upgrade_waits_for_etcd_backup_and_kubelet_upgrade_reboots() 
 }
 
 #[tokio::test]
-async fn kubernetes_upgrade_blocks_incompatible_configs_and_os_rollbacks() {
+async fn minor_upgrade_blocks_removed_feature_gates_and_os_images_without_the_new_minor() {
     let server = machine("  kubernetesVersion: v1.35\n").await;
     *server.control.backup_result.lock().unwrap() = Some(Ok(()));
     for minor in [36, 37] {

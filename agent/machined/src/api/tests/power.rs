@@ -88,7 +88,7 @@ async fn repeated_shutdown_is_idempotent_and_blocks_a_reboot() {
 }
 
 #[tokio::test]
-async fn reset_requires_a_scope_and_passing_preflight_checks() {
+async fn reset_starts_no_operation_without_a_scope_on_dry_run_or_with_a_wrong_disk() {
     let served = start_api().await;
     let mut client = client(&served, "machined:admin").await;
     let refused = client.reset(v1::ResetRequest::default()).await.unwrap_err();

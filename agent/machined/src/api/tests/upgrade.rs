@@ -119,7 +119,7 @@ async fn admin_can_upload_stage_and_boot_a_release() {
 }
 
 #[tokio::test]
-async fn rejected_release_is_reported_with_reasons_and_not_stored() {
+async fn release_upload_is_refused_for_untrusted_key_failed_preflight_or_truncation() {
     let key = Ed25519KeyPair::from_seed_unchecked(&[7; 32]).unwrap();
     let (served, folder) = machine(&key).await;
     let mut client = client(&served, "machined:admin").await;

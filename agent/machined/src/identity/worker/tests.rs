@@ -111,7 +111,7 @@ async fn kubelet_certificate_is_issued_only_after_bootstrap_finishes() {
 }
 
 #[test]
-fn stored_identity_is_ignored_if_foreign_misnamed_or_corrupt() {
+fn enrolment_identity_is_used_if_stored_one_has_wrong_ca_wrong_name_or_is_corrupt() {
     let directory = tempfile::tempdir().unwrap();
     let worker = enrolled(directory.path(), &cluster().worker);
     let (entry, identity_path) = (

@@ -59,7 +59,7 @@ fn incomplete_backups_are_not_listed_and_are_cleaned_up() {
 }
 
 #[test]
-fn backup_and_upload_failures_are_reported_until_resolved() {
+fn failures_raise_conditions_and_a_newer_backup_clears_backup_but_not_upload_failure() {
     let failure = |why: &str| BackupFailure {
         why: why.to_owned(),
         next: "free space".to_owned(),

@@ -162,7 +162,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn encrypted_secret_is_readable_only_with_the_matching_key() {
+    fn encrypted_secret_is_decryptable_only_with_matching_key_key_name_and_provider() {
         let key = |byte: u8| cipher_for_key(&BASE64.encode(&[byte; 32])).unwrap();
         let nonce = [7; NONCE_LEN];
         let sealed = key(1).encrypt(Nonce::from_slice(&nonce), b"k8s\0..".as_slice());

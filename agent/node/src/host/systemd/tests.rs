@@ -118,7 +118,7 @@ async fn job_that_finishes_before_the_dbus_reply_is_not_missed() {
 }
 
 #[tokio::test]
-async fn one_daemon_reload_covers_all_changed_units() {
+async fn explicit_daemon_reload_runs_once_and_starting_a_unit_triggers_no_reload() {
     let bench = Bench::scripted().await;
     bench.write(&[
         ("one.service", bench::Behaviour::Works),

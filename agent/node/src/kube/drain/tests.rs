@@ -113,7 +113,7 @@ async fn drain_events(client: Result<KubeClient, String>, limit: Duration) -> Ve
 }
 
 #[tokio::test]
-async fn an_unreachable_api_does_not_delay_a_kubelet_restart() {
+async fn drain_before_kubelet_restart_gives_up_at_once_if_the_api_is_unavailable() {
     let unavailable = Err("/etc/kubernetes/admin.conf: not there".to_owned());
     let events = drain_events(unavailable, Duration::from_secs(60)).await;
     assert_eq!(
@@ -243,7 +243,7 @@ async fn only_node_of_a_cluster_is_not_cordoned_or_drained() {
 }
 
 #[tokio::test]
-async fn strict_drain_is_blocked_by_api_errors_and_refused_evictions() {
+async fn drain_set_to_hold_on_api_errors_reports_them_and_refused_evictions_as_blockers() {
     let mut drain = DrainSession::new(STRICT);
     let nodes = vec![node("cp1", json!({})), node("w1", json!({}))];
     let twice = vec![pod(json!({"metadata": {"name": "twice"}}))];

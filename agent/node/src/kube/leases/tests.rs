@@ -45,7 +45,7 @@ async fn try_acquire(holder: Option<&'static str>) -> (Result<(), String>, Vec<S
 }
 
 #[tokio::test]
-async fn lease_is_acquired_only_if_missing_free_or_already_held() {
+async fn lease_is_acquired_if_missing_free_or_ours_and_refused_if_another_holds_it() {
     let get = "GET kube-controller-manager";
     let patch = "PATCH kube-controller-manager";
     let created = [get, "POST leases", "POST namespaces", "POST leases"];

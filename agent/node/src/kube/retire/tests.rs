@@ -16,7 +16,7 @@ fn lease_holder_must_match_the_whole_machine_name() {
 }
 
 #[tokio::test]
-async fn does_not_wait_for_pods_to_stop_if_kubelet_is_not_running() {
+async fn wait_for_pods_to_stop_fails_early_if_kubelet_is_not_running() {
     use std::future::{pending, ready};
     let why = wait_while_kubelet_runs(pending(), ready(()))
         .await
@@ -37,7 +37,7 @@ async fn detects_whether_a_local_port_is_open() {
 }
 
 #[tokio::test]
-async fn lease_release_continues_after_an_error_and_ignores_conflicts() {
+async fn unreadable_leader_lease_is_an_error_but_release_of_the_next_is_still_attempted() {
     // Reading the first lease fails. The second lease has changed by the time it is released.
     let asked = std::sync::Arc::new(Mutex::new(Vec::new()));
     let log = std::sync::Arc::clone(&asked);

@@ -75,7 +75,7 @@ fn csr_is_parsed_or_reported_unreadable_with_a_reason() {
 }
 
 #[test]
-fn reported_csr_problem_is_remembered_while_the_user_has_a_pending_csr() {
+fn reported_csr_decline_reason_is_forgotten_once_the_user_has_no_pending_csr() {
     let reported = ReportedCsrDeclineReasons::default();
     let one = KubeletServingCsr {
         username: "alice".to_owned(),
@@ -185,7 +185,7 @@ async fn approve_on_mock_server(
 }
 
 #[tokio::test]
-async fn approval_applies_only_to_the_csr_that_was_validated() {
+async fn approval_skips_a_csr_that_was_denied_deleted_or_recreated_with_another_uid() {
     let open = || csr("a", "", condition("Theirs"));
     let mut recreated = open();
     recreated["metadata"]["uid"] = "another".into();

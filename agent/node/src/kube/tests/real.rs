@@ -166,7 +166,7 @@ async fn api_server_works_with_an_external_etcd() {
 }
 
 #[tokio::test]
-async fn node_labels_and_taints_are_updated_without_losing_others() {
+async fn node_update_sets_labels_annotations_and_taints_and_keeps_those_set_by_others() {
     let cluster = ControlPlane::start().await;
     let (kube, access) = (&cluster.kube, &cluster.access);
     assert_eq!(kube.observe_node(access, NODE).await, Probe::Absent);
@@ -475,7 +475,7 @@ fn check_bootstrap_token(cluster: &ControlPlane) {
 }
 
 #[tokio::test]
-async fn existing_cluster_is_detected_only_if_it_responds_and_has_the_same_ca() {
+async fn cluster_endpoint_is_reachable_only_if_api_server_responds_and_has_the_same_ca() {
     let mut cluster = ControlPlane::start().await;
     let config = cluster.bundle.config.clone();
     let ours = cluster.bundle.secrets.clone().unwrap();

@@ -48,7 +48,7 @@ async fn creating_a_token_is_idempotent_but_a_different_secret_conflicts() {
 }
 
 #[tokio::test]
-async fn token_list_reports_problems_and_omits_the_secret() {
+async fn token_list_flags_expired_or_malformed_tokens_and_omits_the_secret() {
     let with = |key: &str, value: &str, name: &str| {
         let mut secret = token("abcdef.0123456789abcdef").to_secret_object();
         secret["data"][key] = BASE64.encode(value.as_bytes()).into();

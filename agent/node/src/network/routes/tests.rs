@@ -66,7 +66,7 @@ fn adding_changing_and_removing_routes_is_idempotent() {
 }
 
 #[test]
-fn routes_added_by_other_programs_are_ignored() {
+fn observed_pod_routes_omit_a_route_with_another_routing_protocol() {
     in_network_namespace(|| async {
         let handle = connect_netlink().unwrap();
         let mut foreign = route_message(&route("10.244.7.0/24", "10.9.0.2")).unwrap();

@@ -141,7 +141,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn disk_gets_three_boot_attempts_and_a_successful_boot_resets_the_count() {
+    fn installer_sets_boot_next_at_most_three_times_until_the_disk_has_booted() {
         let (before, after) = (MountStamp::default(), [1; 10]);
         let mut record = Vec::new();
         for _ in 0..MAX_BOOT_ATTEMPTS {

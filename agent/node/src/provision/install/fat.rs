@@ -85,7 +85,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sector_size_conversion_rejects_unaligned_fat_layout() {
+    fn conversion_to_4096_byte_sectors_rescales_fat_header_and_rejects_unaligned_layout() {
         let mut small = vec![0; 64 * IMAGE_SECTOR_SIZE];
         (
             small[CLUSTER_SIZE_OFFSET],

@@ -63,7 +63,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn reports_99th_percentile_sync_latency() {
+    fn p99_sync_latency_is_reported_as_too_slow_or_fast_enough_for_etcd() {
         let milliseconds = |slow: usize| {
             let times = (0..100).map(|n| if n < slow { 50 } else { 2 });
             describe_latency(times.map(Duration::from_millis).collect())

@@ -14,7 +14,7 @@ fn accepted() -> ConfigSubmission {
 }
 
 #[test]
-fn slot_history_is_read_from_the_trial_record() {
+fn kept_os_version_is_the_new_one_if_the_trial_passed_and_the_old_one_if_it_failed() {
     let var = tempfile::tempdir().unwrap();
     std::fs::create_dir_all(var.path().join("lib/machined")).unwrap();
     for (outcome, kept) in [
@@ -37,7 +37,7 @@ fn slot_history_is_read_from_the_trial_record() {
 }
 
 #[test]
-fn reinstall_requires_an_image_that_supports_the_config_on_disk() {
+fn reinstall_rejects_unreadable_stored_config_or_incompatible_kubernetes_version() {
     let var = tempfile::tempdir().unwrap();
     let check_image = |image_version: &str| {
         reinstall::check_stored_config(
@@ -460,7 +460,7 @@ size=8MiB, name=state
     }
 
     #[test]
-    fn each_mount_of_the_state_partition_is_detectable_on_disk() {
+    fn ext4_superblock_mount_stamp_changes_with_each_mount() {
         let folder = tempfile::tempdir().unwrap();
         let (state, place) = (folder.path().join("state"), folder.path().join("var"));
         File::create(&state).unwrap().set_len(16 << 20).unwrap();

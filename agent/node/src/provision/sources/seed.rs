@@ -95,7 +95,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn missing_seed_is_no_error_and_cloud_init_user_data_is_detected() {
+    async fn missing_seed_is_no_error_and_cloud_init_data_is_distinguished_from_machine_config() {
         assert!(
             read_nocloud_seed(Path::new("/nowhere"))
                 .await

@@ -185,7 +185,7 @@ pub(crate) mod tests {
         /// `lsblk` reports each of these disks as empty, even after udev and the kernel have probed
         /// them.
         #[tokio::test]
-        async fn detects_data_that_lsblk_misses() {
+        async fn detects_old_zfs_labels_multiple_signatures_and_unreadable_partition_tables() {
             let ext4 = ["-q", "-F", "-E", "nodiscard"];
             let table = "label: gpt\nsize=64MiB\n";
             let large = Disk::new();

@@ -47,7 +47,7 @@ mod tests {
     }
 
     #[test]
-    fn mounted_encrypted_and_raw_csi_volumes_are_found() {
+    fn finds_disks_used_by_csi_directly_via_device_mapper_or_as_raw_block_volumes() {
         let staged =
             "/var/lib/kubelet/plugins/kubernetes.io/csi/csi.vsphere.vmware.com/0a1b/globalmount";
         let published = "/var/lib/kubelet/pods/1234/volumes/kubernetes.io~csi/pvc-1/mount";

@@ -91,7 +91,7 @@ impl FirewallLab {
 }
 
 #[test]
-fn each_role_opens_only_the_ports_it_needs() {
+fn ports_open_to_nodes_outsiders_and_pods_follow_the_role_and_firewall_config() {
     let lab = lab();
     assert_eq!(
         lab.reachable_ports(),

@@ -150,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn rejects_kernel_image_not_signed_by_a_secure_boot_trusted_key() {
+    fn new_kernel_needs_a_secure_boot_trusted_signer_if_the_running_kernel_has_one() {
         let der = |kind| {
             let authority = CertificateAuthority::generate(kind, SystemTime::now()).unwrap();
             CertificateDer::from_pem_slice(authority.certificate_pem().as_bytes())

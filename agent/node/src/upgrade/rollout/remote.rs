@@ -545,7 +545,7 @@ mod tests {
     }
 
     #[test]
-    fn machine_is_unhealthy_for_rollout_until_required_stages_settle() {
+    fn unreconciled_config_or_unsettled_stage_is_unhealthy_but_a_failed_backup_is_not() {
         assert_eq!(
             unhealthy_reason(&[("ready", "settled"), ("backup", "failed")], 2),
             None

@@ -83,7 +83,7 @@ fn etcd_ports_are_closed_when_no_node_subnet_is_known() {
 }
 
 #[test]
-fn node_port_range_is_parsed_like_kube_apiserver_parses_it() {
+fn node_port_range_parses_dash_plus_and_single_port_forms_and_is_opened() {
     for (text, expected) in [
         ("30000-32767", Some(30_000..=32_767)),
         ("30000+100", Some(30_000..=30_100)),

@@ -134,7 +134,7 @@ fn yearly_certs_renew_at_two_thirds_and_daily_certs_at_half_lifetime() {
 }
 
 #[test]
-fn certificate_issued_with_a_wrong_clock_is_reissued() {
+fn not_yet_valid_or_expired_certificate_is_reissued_but_small_clock_skew_is_tolerated() {
     let leaf = leaf(CertificateLifetime::LEAF);
     let facts = issued(&leaf, NOW + 365 * DAY);
     assert_eq!(
@@ -161,7 +161,7 @@ fn certificate_issued_with_a_wrong_clock_is_reissued() {
 
 /// Otherwise leaf certificates would be reissued more and more often during the CA's last year.
 #[test]
-fn certificate_capped_by_ca_expiry_is_not_renewed_until_the_ca_is() {
+fn certificate_capped_by_ca_expiry_is_not_renewed_early_unless_the_ca_is_extended() {
     let leaf = leaf(CertificateLifetime::LEAF);
     let at = |now: i64| UNIX_EPOCH + Duration::from_secs(now.try_into().unwrap());
     let ca = CertificateAuthority::generate(CaKind::Etcd, at(NOW)).unwrap();

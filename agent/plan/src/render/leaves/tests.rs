@@ -146,7 +146,7 @@ fn kubelet_uses_the_node_load_balancer_when_enabled() {
 }
 
 #[test]
-fn certificate_names_are_unique_and_paths_follow_kubeadm() {
+fn leaf_certificates_have_unique_names_at_most_one_group_and_paths_in_etc_kubernetes() {
     for minor in KubernetesVersion::OLDEST_ACCEPTED_MINOR..=KubernetesVersion::NEWEST_MINOR {
         let leaves = leaf_specs(&config("controlplane", &format!("v1.{minor}.0")), &facts());
         let names: BTreeSet<_> = leaves.iter().map(|leaf| leaf.name).collect();

@@ -183,7 +183,7 @@ fn condition_with_stale_observed_generation_keeps_the_gate_closed() {
 }
 
 #[test]
-fn a_filter_selects_objects_and_a_typo_in_it_keeps_the_gate_closed() {
+fn where_filter_limits_the_checked_objects_and_a_typo_in_it_does_not_open_the_gate() {
     let volume = |state, robustness| with_status(json!({"state": state, "robustness": robustness}));
     let healthy = [volume("attached", "healthy"), volume("detached", "unknown")];
     let gate = "volumes --where .status.state=attached .status.robustness=healthy";
@@ -215,7 +215,7 @@ fn only_none_and_delete_gates_are_open_without_matching_objects() {
 }
 
 #[test]
-fn always_true_negation_is_flagged_but_still_parses() {
+fn not_equal_gate_with_pipes_wildcards_or_regex_parses_but_gets_a_mistake_hint() {
     for (test, hint) in [
         (
             r#"status.state!="attached"||status.robustness=="healthy""#,

@@ -179,7 +179,7 @@ fn rejects_minor_version_that_is_not_bundled_or_is_a_downgrade() {
 }
 
 #[test]
-fn suggested_command_accepts_only_version_flags_from_the_record() {
+fn operator_hint_is_empty_if_the_records_suggested_flags_contain_a_shell_command() {
     let mut rollout = Rollout::from_json(include_str!("format-1.json")).unwrap();
     rollout.phase = RolloutPhase::Done;
     rollout.offers = "--etcd 3.7 --kubernetes v1.37".to_owned();

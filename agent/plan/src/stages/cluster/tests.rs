@@ -25,7 +25,7 @@ fn registers_with_dns_taint(desired: &DesiredState) -> bool {
 }
 
 #[test]
-fn first_workloads_wait_until_coredns_responds() {
+fn dns_taint_is_removed_when_coredns_responds_or_the_wait_times_out() {
     let desired = desired_with(SCHEDULABLE);
     assert!(registers_with_dns_taint(&desired));
     let mut observed = fresh(&desired);
@@ -61,7 +61,7 @@ fn first_workloads_wait_until_coredns_responds() {
 }
 
 #[test]
-fn dns_taint_is_set_only_when_bundled_coredns_can_run_on_the_node() {
+fn no_dns_taint_if_node_is_unschedulable_dns_or_cni_is_off_or_image_registry_is_custom() {
     for settings in [
         "cluster:\n",
         &format!("{SCHEDULABLE}  dns: {{enabled: false}}\n"),

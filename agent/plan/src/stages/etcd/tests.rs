@@ -80,7 +80,7 @@ pub(in crate::stages) fn describe_verdict(verdict: &Verdict) -> String {
 }
 
 #[test]
-fn machine_without_etcd_data_joins_only_when_safe() {
+fn machine_without_data_joins_unless_learner_pending_name_or_url_taken_or_quorum_at_risk() {
     for (rows, expected) in [
         (&["a cp1 a 100"][..], "add etcd member own as a learner"),
         // Members join one at a time.
@@ -159,7 +159,7 @@ fn machine_without_etcd_data_joins_only_when_safe() {
 }
 
 #[test]
-fn stale_bootstrap_request_does_not_create_a_second_cluster() {
+fn old_bootstrap_request_waits_after_boot_and_is_blocked_if_a_peer_has_bootstrapped() {
     let desired = desired(None);
     let manifest = desired.etcd.start.as_ref().unwrap();
     let mut observed = ObservedState::default();
@@ -457,7 +457,7 @@ fn any_voter_promotes_another_machines_learner() {
 }
 
 #[test]
-fn learner_added_twice_is_identified_by_name_and_peer_url() {
+fn stored_learner_but_not_voter_adopts_a_new_member_id_with_the_same_name_and_peer_url() {
     let added = members(&["a cp1 a 100", "b _ own l-"]);
     let stored =
         |voter| EtcdMembershipRecord::from_member_list(&added, MemberId(0xb), "own", voter);

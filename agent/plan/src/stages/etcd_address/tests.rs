@@ -149,7 +149,7 @@ fn voter_peer_url_is_updated_before_etcd_restarts_at_the_new_address() {
 }
 
 #[test]
-fn member_unreachable_by_peers_changes_address_without_waiting_for_lock() {
+fn etcd_address_change_skips_the_lock_if_peers_can_no_longer_reach_the_member() {
     let rows = |own: &str, third: &str| members(&[own, "b cp2 b 100", third]);
     let (unreachable, responding) = ("c cp3 c -", "c cp3 c 100");
     for (own, third, at_old_address, address, expected) in [
@@ -277,7 +277,7 @@ fn foreign_member_at_own_old_address_does_not_mark_data_as_stale() {
 }
 
 #[test]
-fn clone_of_a_running_control_plane_does_not_take_its_member() {
+fn peer_url_is_not_updated_while_the_same_etcd_member_responds_at_another_address() {
     let verdict = |own| {
         describe_plan(
             NODE_IP,
@@ -299,7 +299,7 @@ fn clone_of_a_running_control_plane_does_not_take_its_member() {
 }
 
 #[test]
-fn learner_peer_url_is_never_updated() {
+fn learner_whose_address_changed_is_promoted_first_or_must_be_removed() {
     let others = ["b cp2 b 100", "c cp3 c 100"];
     for (file, own, expected) in [
         (

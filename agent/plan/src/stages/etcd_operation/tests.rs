@@ -177,7 +177,7 @@ fn recovery_stops_components_then_restores_swaps_data_and_restarts_etcd() {
 }
 
 #[test]
-fn leave_removes_the_member_safely_and_does_not_rejoin() {
+fn leave_needs_quorum_and_lock_then_removes_member_sets_data_aside_and_stays_out() {
     let member = |id, name: &str, url: &str, responds| EtcdMember {
         id: MemberId(id),
         name: name.to_owned(),
@@ -337,7 +337,7 @@ fn machine_rejoins_as_a_learner_after_discarding_its_data() {
 }
 
 #[test]
-fn member_with_pre_recovery_data_is_blocked_and_suggests_discard() {
+fn discard_is_suggested_if_member_was_removed_or_a_peer_is_in_another_cluster() {
     let joined = |voter| {
         let own = [EtcdMember {
             id: MemberId(1),

@@ -184,7 +184,7 @@ fn bootstrap_request_starts_the_etcd_unit_and_retries_until_it_runs() {
 }
 
 #[test]
-fn new_learner_starts_only_in_the_boot_in_which_it_was_added() {
+fn learner_without_data_starts_in_the_boot_it_was_added_and_is_removed_after_a_reboot() {
     let added = voters(&[false, true]);
     let joined = EtcdMembershipRecord::from_member_list(&added, MemberId(0), "own", false)
         .with_added_in_boot("now");

@@ -56,7 +56,7 @@ fn planned_actions(desired: &DesiredState, observed: &ObservedState) -> Vec<Stri
 }
 
 #[test]
-fn firewall_rules_are_loaded_once_and_then_replaced_by_reload() {
+fn firewall_unit_is_restarted_for_the_first_rules_and_reloaded_when_they_change() {
     let (alone, three) = (desired("", &[]), desired("", &["10.9.0.1", "10.9.0.2"]));
     let mut fresh = loaded(&alone);
     fresh.host.files.clear();

@@ -63,7 +63,7 @@ fn virtual_ip_holder_transfers_etcd_leadership() {
 }
 
 #[test]
-fn etcd_leadership_is_kept_when_a_transfer_is_needless_or_unsafe() {
+fn vip_holder_keeps_leadership_on_quorum_risk_held_lock_shutdown_or_recent_transfer() {
     let changes: [(&str, Change); 8] = [
         ("another member is the leader", |o| {
             o.etcd.members = members_led_by(&ROWS, 1)

@@ -120,7 +120,7 @@ pub(in crate::stages) fn describe_stage(
 }
 
 #[test]
-fn disruptive_actions_acquire_the_maintenance_lock_first() {
+fn etcd_restart_api_server_restart_and_etcd_leave_acquire_the_lock_first() {
     let desired = desired();
     let mut etcd = healthy_state(&desired, 3);
     mark_outdated(&mut etcd, desired.etcd.start.as_ref());
@@ -204,7 +204,7 @@ fn disruptive_actions_acquire_the_maintenance_lock_first() {
 }
 
 #[test]
-fn lock_takeover_compares_the_observed_lock_and_resets_its_timestamp() {
+fn own_or_removed_members_lock_is_replaced_by_compare_and_swap_with_timestamp_reset() {
     let desired = desired();
     let mut observed = healthy_state(&desired, 3);
     mark_outdated(&mut observed, desired.etcd.start.as_ref());
@@ -227,7 +227,7 @@ fn lock_takeover_compares_the_observed_lock_and_resets_its_timestamp() {
 }
 
 #[test]
-fn changes_that_disrupt_no_other_machine_do_not_wait_for_the_lock() {
+fn etcd_or_api_server_change_skips_the_lock_if_single_control_plane_or_already_down() {
     let desired = desired();
     for (stage, file) in [
         (Stage::Etcd, &desired.etcd.start),
@@ -277,7 +277,7 @@ fn changes_that_disrupt_no_other_machine_do_not_wait_for_the_lock() {
 }
 
 #[test]
-fn voter_that_responded_recently_counts_as_available() {
+fn voter_counts_as_active_if_it_responds_or_etcd_only_just_became_unreachable() {
     let mut observed = healthy_state(&desired(), 3);
     assert!(observed.was_voter_recently_active(MemberId(1)));
     assert!(

@@ -157,7 +157,7 @@ const ROLE: &str = "node-role.kubernetes.io/control-plane";
 const OLD_ROLE: &str = "node-role.kubernetes.io/master";
 
 #[test]
-fn role_taints_follow_the_config_and_user_taints_are_kept() {
+fn control_plane_taint_follows_allow_scheduling_setting_and_user_taints_are_kept() {
     let base = desired();
     let schedulable = "cluster:\n  allowSchedulingOnControlPlanes: true\n";
     let schedulable = desired_of(&DOCUMENT.replacen("cluster:\n", schedulable, 1));

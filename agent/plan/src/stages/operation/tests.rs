@@ -96,7 +96,7 @@ fn every_reboot_step_runs_under_the_maintenance_lock() {
 }
 
 #[test]
-fn pod_disruption_budget_blocks_shutdown_if_a_budget_timeout_is_set() {
+fn pod_disruption_budget_delays_then_cancels_shutdown_if_a_budget_timeout_is_set() {
     for (seconds, held, budget_seconds, expected) in [
         (59, false, 600, "drain the node (o), 1 pod left"),
         (60, false, 600, "stop the API server (o)"),
@@ -132,7 +132,7 @@ fn pod_disruption_budget_blocks_shutdown_if_a_budget_timeout_is_set() {
 }
 
 #[test]
-fn last_step_is_blocked_by_quorum_risk_or_a_lost_lock_unless_forced() {
+fn reboot_or_reset_waits_then_is_cancelled_on_quorum_risk_or_lost_lock_unless_forced() {
     type Change = fn(&mut ObservedState);
     let reasons: [(&str, Change); 3] = [
         // The member keeps running without its data directory, and still counts toward quorum.
@@ -190,7 +190,7 @@ fn unreachable_etcd_blocks_a_reboot_only_if_quorum_was_lost_recently() {
 }
 
 #[test]
-fn learner_is_not_promoted_while_its_machine_is_being_reset() {
+fn etcd_stage_is_blocked_for_a_learner_whose_machine_is_being_reset() {
     let mut observed = with_operation(reset(true));
     observed.etcd.membership = Probe::Absent;
     members(&mut observed)[0].learner = true;
@@ -215,7 +215,7 @@ fn reset_waits_if_an_etcd_member_matches_by_name_but_not_address() {
 }
 
 #[test]
-fn reset_removes_the_etcd_member_before_wiping_its_data() {
+fn reset_that_wipes_etcd_data_removes_the_member_before_rebooting() {
     assert!(!describe_plan(&stopped(reset(false))).contains("from the cluster, as requested"));
     let mut observed = stopped(reset(true));
     assert!(

@@ -239,7 +239,7 @@ const UNTIL_BOOT: [&str; 7] = [
 ];
 
 #[test]
-fn removing_a_setting_from_the_config_reverts_its_effects() {
+fn removing_all_optional_settings_leaves_only_namespaces_and_changes_pending_reboot() {
     let mut all = BTreeSet::new();
     let (mut left, mut until) = (Vec::new(), BTreeSet::new());
     for text in DOCUMENTS {

@@ -196,7 +196,7 @@ fn etcd_bootstrap_needs_a_request_and_finishes_when_member_serves() {
 }
 
 #[test]
-fn etcd_machine_joins_the_members_listed_in_its_config() {
+fn etcd_machine_joins_existing_cluster_and_first_removes_its_own_stale_member() {
     let desired = desired(ETCD_MACHINE, &[]);
     let mut observed = fresh(&desired);
     settled(&desired, &mut observed);

@@ -126,7 +126,7 @@ fn proxy() -> Receiver<String> {
 }
 
 #[test]
-fn image_pulls_use_configured_client_certificate_cas_and_proxy() {
+fn image_pulls_use_configured_client_certificate_trusted_ca_and_proxy_credentials() {
     enter_network_namespace();
     let mut route = Command::new("ip");
     route.args(["route", "add", "local", NETWORK, "dev", "lo"]);

@@ -11,7 +11,7 @@ fn every_redaction_regex_compiles() {
 }
 
 #[test]
-fn secret_values_are_redacted_and_their_context_is_kept() {
+fn passwords_tokens_and_keys_are_redacted_and_the_surrounding_text_is_kept() {
     let key = BASE64.encode(b"-----BEGIN EC PRIVATE KEY-----\nMHcCAQEEIB\n");
     for (text, expected) in [
         (
@@ -117,7 +117,7 @@ fn text_without_secrets_is_not_redacted() {
 }
 
 #[test]
-fn known_key_material_is_redacted_anywhere_in_the_text() {
+fn base64_line_of_a_known_private_key_is_redacted_without_its_pem_markers() {
     let key = Secret::new(
         "-----BEGIN PRIVATE KEY-----\nMIGHAgEAMBMGByqG\n-----END PRIVATE KEY-----\n".into(),
     );

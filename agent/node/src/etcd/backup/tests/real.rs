@@ -155,7 +155,7 @@ impl BackupFixture {
 }
 
 #[tokio::test]
-async fn backup_is_kept_only_after_a_successful_test_restore() {
+async fn backup_is_verified_recorded_and_pruned_but_skipped_if_no_cluster_data_or_job_is_stale() {
     let fixture = BackupFixture::new().await;
     fixture.put(&["/registry/pods/a", "/registry/pods/b"]);
     let end = fixture.take_backup(|_| {}).await;

@@ -70,7 +70,7 @@ async fn member_moves_to_a_new_address_despite_agent_kills() {
 /// The connections that the moved member opens itself are enough for a quorum, which then records
 /// its new address.
 #[tokio::test]
-async fn member_restarted_at_a_new_address_restores_quorum_by_dialing_out() {
+async fn member_restarted_at_a_new_address_updates_its_peer_url_while_another_member_is_down() {
     let mut machines = three_voters().await;
     let before = machines.started_members(0);
     machines.power_off(2).await;

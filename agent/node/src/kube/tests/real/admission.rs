@@ -10,7 +10,7 @@ use crate::kube::PatchType;
 use crate::testing::control_plane::{ControlPlane, stdout_of};
 
 #[tokio::test]
-async fn only_local_coredns_counts_as_ready_and_untaint_keeps_other_taints() {
+async fn dns_readiness_counts_only_coredns_on_this_node_and_untaint_keeps_other_taints() {
     let cluster = ControlPlane::start().await;
     let (kube, access) = (&cluster.kube, &cluster.access);
     let client = kube.client(access).unwrap();

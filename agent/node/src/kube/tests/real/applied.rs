@@ -27,7 +27,7 @@ fn object_exists(cluster: &ControlPlane, object: &str) -> bool {
 }
 
 #[tokio::test]
-async fn disabling_addons_deletes_owned_objects_and_keeps_an_edited_corefile() {
+async fn disabling_addons_deletes_agent_objects_but_keeps_user_created_or_edited_ones() {
     let cluster = ControlPlane::start().await;
     let (kube, access) = (&cluster.kube, &cluster.access);
     let objects = &cluster.desired.objects.wanted;

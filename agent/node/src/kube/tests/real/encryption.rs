@@ -7,7 +7,7 @@ use crate::testing::Scratch;
 use crate::testing::control_plane::{ControlPlane, stdout_of};
 
 #[tokio::test]
-async fn secrets_stay_readable_at_every_step_of_key_rotation() {
+async fn secrets_stay_readable_at_every_step_of_encryption_key_rotation() {
     let [control_plane, worker] = ControlPlane::documents();
     let read = |text: &machine_pki::Secret| {
         machine_config::parse_and_validate(text.expose().as_bytes()).unwrap()

@@ -44,7 +44,7 @@ const PRIVILEGED: &str = r#"{"apiVersion":"v1","kind":"Pod","metadata":{"name":"
     "spec":{"hostNetwork":true,"containers":[{"name":"c","image":"none"}]}}"#;
 
 #[tokio::test]
-async fn api_server_and_scheduler_use_config_files_embedded_in_the_config() {
+async fn embedded_authentication_admission_audit_and_scheduler_configs_are_loaded() {
     let cluster = ControlPlane::start_with_settings(SETTINGS).await;
     // An unauthenticated client can read the health endpoint and nothing else.
     let anonymous = RenderedFile::world_readable(

@@ -44,7 +44,7 @@ fn pairs(list: &[(&str, &str)]) -> Vec<(String, String)> {
 }
 
 #[test]
-fn default_bootstrap_token_lets_nodes_join() {
+fn bootstrap_token_secret_defaults_to_both_usages_and_the_joining_nodes_group() {
     let token = new_token(&[], &[]).unwrap();
     assert_eq!(token.id(), "abcdef");
     assert_eq!(

@@ -294,7 +294,7 @@ async fn denying_webhook(client: &KubeClient) -> ApiServer {
 }
 
 #[tokio::test]
-async fn the_machine_goes_down_only_if_kubectl_drain_succeeds() {
+async fn drain_outcome_matches_kubectl_drain_except_for_a_pod_stuck_on_a_finalizer() {
     let cluster = &ControlPlane::start().await;
     let client = &cluster.kube.client(&cluster.access).unwrap();
     let _webhook = denying_webhook(client).await;
