@@ -41,7 +41,7 @@ pub use reset::{ResetArgs, WipeTarget};
 pub use rollout::{RolloutCommand, RolloutWaitArgs, StartRolloutArgs};
 pub use rotate::{RotateCommand, RotateEncryptionKeyArgs};
 pub use support::SupportBundleArgs;
-pub use token::{CreateTokenArgs, TokenCommand, TokenUsage};
+pub use token::{BootstrapTokenUsage, CreateTokenArgs, TokenCommand};
 pub use upgrade::{RollbackArgs, UpgradeArgs};
 
 /// Manage Kubernetes nodes that run machined.

@@ -40,7 +40,7 @@ impl ReinstallStep {
 
 /// What a disk's state partition records about its two slots.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct SlotHistory {
+pub struct RecordedOsVersions {
     /// The OS version that was running when the last trial boot ended.
     pub kept: Option<OsVersion>,
     /// The OS version that was last written to a slot, unless its trial boot is in progress.
@@ -65,7 +65,7 @@ pub fn find_disk_with_installation(disks: &[Disk]) -> Result<Option<&Disk>, Stri
 /// Without `downgrade`, an image that was left in a machine never installs an earlier version.
 pub fn should_reinstall(
     disk: &Disk,
-    history: SlotHistory,
+    history: RecordedOsVersions,
     image_version: OsVersion,
     downgrade: bool,
 ) -> Result<bool, String> {
@@ -89,7 +89,7 @@ pub fn should_reinstall(
 
 /// Returns the OS version that the disk boots, ignoring a version that was only staged or that
 /// failed.
-fn current_version(disk: &Disk, history: SlotHistory) -> Option<OsVersion> {
+fn current_version(disk: &Disk, history: RecordedOsVersions) -> Option<OsVersion> {
     // Slots from before versioned releases are named after a digest, and are skipped.
     let names = disk.partitions.iter().map(|part| &part.name);
     let slots = names.filter_map(|name| name.strip_prefix("usr-")?.parse::<OsVersion>().ok());
@@ -129,7 +129,7 @@ mod tests {
                     .unwrap()
                     .map_or(Some(false), |disk| should_reinstall(
                         disk,
-                        SlotHistory::default(),
+                        RecordedOsVersions::default(),
                         installer,
                         false
                     )
@@ -224,7 +224,7 @@ mod tests {
                 formatted: true,
             };
             disk.partitions = ["usr-1.1.0", "usr-1.2.0"].map(slot).into();
-            let history = SlotHistory {
+            let history = RecordedOsVersions {
                 kept: kept.map(version),
                 staged: staged.map(version),
                 minimum_version: version(1),

@@ -28,14 +28,14 @@ pub enum TokenCommand {
 
 /// A purpose for which a bootstrap token may be used.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub enum TokenUsage {
+pub enum BootstrapTokenUsage {
     /// Lets a joining node verify the cluster.
     Signing,
     /// Lets a joining node request its certificate.
     Authentication,
 }
 
-impl TokenUsage {
+impl BootstrapTokenUsage {
     /// Returns the name that Kubernetes uses for this token usage.
     pub fn as_str(self) -> &'static str {
         match self {
@@ -60,7 +60,7 @@ pub struct CreateTokenArgs {
     pub description: String,
     /// Allowed usages. Defaults to both.
     #[arg(long, value_name = "USAGES", value_delimiter = ',')]
-    pub usages: Vec<TokenUsage>,
+    pub usages: Vec<BootstrapTokenUsage>,
     /// Groups that the token authenticates as, each system:bootstrappers:NAME. Defaults to the group that may join nodes.
     #[arg(long, value_name = "GROUPS", value_delimiter = ',')]
     pub groups: Vec<String>,

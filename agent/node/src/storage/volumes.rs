@@ -34,7 +34,7 @@ const MISSING_VOLUMES_PATH: &str = "/run/machined-volumes.json";
 /// The directory for each volume's `systemd-repart` partition definition.
 const DEFINITIONS_DIR: &str = "/run/machined-volumes";
 
-/// Timeout for formatting a volume. Discarding a large disk can be slow.
+/// Timeout for formatting a volume. Trimming a large disk can be slow.
 const FORMAT_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// The total time to wait for missing disks. Disks behind RAID adapters and USB appear late.

@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, ensure};
 use machine_plan::boot_entries::{self, BootEntry, BootTarget};
 use machine_plan::minor_versions::BundledMinorVersions;
-use machine_plan::reinstall::SlotHistory;
+use machine_plan::reinstall::RecordedOsVersions;
 use machine_plan::release::{LastTrial, OsSlots, OsVersion, ReleaseManifest};
 use machine_plan::trial::HealthSnapshot;
 use serde::{Deserialize, Serialize};
@@ -154,7 +154,7 @@ impl InstalledVersions {
 }
 
 /// Reads the slots' history from a state partition that is mounted at `var`.
-pub(crate) fn slot_history(var: &Path) -> SlotHistory {
+pub(crate) fn slot_history(var: &Path) -> RecordedOsVersions {
     let trial = TrialRecord::read(&paths::path_under_state_mount(
         var,
         paths::TRIAL_BOOT_RECORD_FILE,
@@ -168,7 +168,7 @@ pub(crate) fn slot_history(var: &Path) -> SlotHistory {
         (Some(outcome), Some(to)) => (Some(if outcome.kept { to } else { trial.from }), false),
         (_, to) => (None, to.is_some()),
     };
-    SlotHistory {
+    RecordedOsVersions {
         kept: confirmed,
         staged: staged.map(|staged| staged.version).filter(|_| !on_trial),
         minimum_version: trial.min_rollback_version(),

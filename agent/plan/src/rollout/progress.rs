@@ -17,7 +17,8 @@ pub(super) struct ProgressContext<'a> {
     pub version: OsVersion,
     /// Whether the rollout has an OS release to stage, rather than only minor version upgrades.
     pub has_release: bool,
-    /// The step that this machine is working on.
+    /// The upgrade that the rollout is applying to this machine: the OS release, or one component's
+    /// minor version.
     pub step: RolloutStep,
     pub options: &'a RolloutSettings,
     pub elapsed_ms: u64,

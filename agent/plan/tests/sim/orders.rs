@@ -291,7 +291,7 @@ impl World {
         let due = |disk| {
             reinstall::should_reinstall(
                 disk,
-                reinstall::SlotHistory::default(),
+                reinstall::RecordedOsVersions::default(),
                 version(INSTALLER_VERSION),
                 false,
             )

@@ -9,7 +9,7 @@ use std::path::Path;
 use anyhow::{Context, ensure};
 use machine_plan::disks::Disk;
 use machine_plan::minor_versions::OsImageVersions;
-use machine_plan::reinstall::{REINSTALL_STEPS, ReinstallStep, SlotHistory};
+use machine_plan::reinstall::{REINSTALL_STEPS, RecordedOsVersions, ReinstallStep};
 
 use super::layout::{PartitionOffsets, PartitionSpec};
 use super::write::{self, InstallSource};
@@ -189,9 +189,9 @@ pub(super) fn check_stored_config(
 impl Installer {
     /// Reads the result of the last upgrade from a disk's state partition. Returns an empty history
     /// if the partition is unreadable.
-    pub async fn slot_history(disk: &Disk) -> SlotHistory {
+    pub async fn slot_history(disk: &Disk) -> RecordedOsVersions {
         let Some(state) = disk.partitions.iter().find(|part| part.name == "state") else {
-            return SlotHistory::default();
+            return RecordedOsVersions::default();
         };
         let partition = std::path::PathBuf::from(&state.path);
         let read = run_blocking(move || {
