@@ -92,7 +92,10 @@ fn unmountable_state_partition_is_reported_and_the_mount_is_retried() -> anyhow:
     machine.sh(corrupt, 60)?;
     machine.cut_power();
     let mut machine = Machine::boot(&image, &test_dir, &spec)?;
-    machine.console("machined: state-unreadable /var: the partition cannot", 120)?;
+    machine.console(
+        "machined: state-unreadable /var: the state or etcd partition cannot",
+        120,
+    )?;
     machine.sh("mkfs.ext4 -q -F /dev/disk/by-partlabel/state", 120)?;
     machine.console("machined: state-unreadable /var is resolved", 120)?;
     machine.console("machined: maintenance", 60)?;
