@@ -92,22 +92,70 @@ impl Shell {
             .count()
     }
 
-    /// Runs a command and returns its output. The end marker is typed with quotes inside it, so
-    /// that the terminal's echo of the command does not match it.
+    /// Runs a command and returns its output, without the prompt and the terminal's echo.
     pub(crate) fn run(&mut self, command: &str, seconds: u64) -> anyhow::Result<String> {
         self.count += 1;
         let (count, first) = (self.count, self.serial.line_count());
         let deadline = Deadline::new(seconds, format!("a command in the guest: {command}"));
         // Input is lost if it is sent before the shell has started.
         self.serial.wait(STARTUP_MESSAGE, &deadline)?;
-        writeln!(self.stream, "{command}; echo EN\"\"D-{count}-$?.")?;
-        let end = self.serial.wait(&format!("END-{count}-"), &deadline)?;
-        let output = self.serial.lines_from(first).join("\n");
+        writeln!(self.stream, "{}", with_markers(command, count))?;
+        self.serial.wait(&format!("END-{count}-"), &deadline)?;
+        let transcript = self.serial.lines_from(first).join("\n");
+        let (output, exit_code) = output_and_exit_code(&transcript, count).with_context(|| {
+            format!("cannot find the output of a command in the guest: {command}: {transcript}")
+        })?;
         eprintln!("# {command}\n{output}");
         ensure!(
-            end.contains("-0."),
-            "command failed in the guest: {command}: {output}"
+            exit_code == 0,
+            "command failed in the guest with exit code {exit_code}: {command}: {output}"
         );
-        Ok(output)
+        Ok(output.to_owned())
+    }
+}
+
+/// Makes a command print a marker before and after its output. The markers are typed with quotes
+/// inside them, so that the terminal's echo of the command does not match them.
+fn with_markers(command: &str, count: u32) -> String {
+    format!("echo BEGI\"\"N-{count}; {command}; echo EN\"\"D-{count}-$?.")
+}
+
+/// Extracts the text between the markers. The shell's prompt may precede the terminal's echo, follow
+/// it or interrupt it, but always precedes the first marker.
+fn output_and_exit_code(transcript: &str, count: u32) -> Option<(&str, u8)> {
+    let (_, rest) = transcript.split_once(&format!("BEGIN-{count}\n"))?;
+    let (output, rest) = rest.split_once(&format!("END-{count}-"))?;
+    Some((output, rest.split_once('.')?.0.parse().ok()?))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the terminal's echo of the command, and the text that a real shell prints for it.
+    fn echo_and_printed_text(command: &str) -> (String, String) {
+        let typed = with_markers(command, 5);
+        let mut shell = std::process::Command::new("sh");
+        let printed = shell.args(["-c", &typed]).output().unwrap().stdout;
+        (format!("{typed}\n"), String::from_utf8(printed).unwrap())
+    }
+
+    #[test]
+    fn output_excludes_the_echo_and_the_prompt_wherever_the_prompt_appears() {
+        let (echo, printed) = echo_and_printed_text("echo 0; echo '# comment'");
+        for position in 0..=echo.len() {
+            let (before, after) = echo.split_at(position);
+            let transcript = format!("{before}# {after}{printed}# ");
+            let expected = Some(("0\n# comment\n", 0));
+            assert_eq!(output_and_exit_code(&transcript, 5), expected);
+        }
+    }
+
+    #[test]
+    fn output_without_a_final_newline_is_not_mistaken_for_the_exit_code() {
+        let (echo, printed) = echo_and_printed_text("printf machined-0.1; false");
+        let transcript = echo + &printed;
+        let expected = Some(("machined-0.1", 1));
+        assert_eq!(output_and_exit_code(&transcript, 5), expected);
     }
 }

@@ -103,11 +103,11 @@ fn pods_run_from_a_registry_with_a_private_ca_and_a_password() -> anyhow::Result
     apply(home, &kubeconfig, "pod.yaml", &pod("restartPolicy: Always"))?;
     let wait = ["wait", "--for=condition=Ready", "pod/own", "--timeout=-1s"];
     kubectl(&kubeconfig, &wait, 400)?;
-    let log = machine.sh(
+    // grep fails unless the audit log has recorded a request for pods.
+    machine.sh(
         "grep -c '\"resource\":\"pods\"' /var/log/kubernetes/audit.log",
         60,
     )?;
-    ensure!(!log.contains("No such file"), "{log}");
     check_node_debug_pod(
         &kubeconfig,
         &format!("company.example/{}:{}", tools.name, tools.tag),
