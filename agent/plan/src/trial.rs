@@ -3,6 +3,7 @@
 //! other machines count only while those machines respond.
 
 mod health;
+mod outcome;
 
 use std::collections::BTreeSet;
 
@@ -12,8 +13,25 @@ pub use self::health::{
     API_SERVER_CHECK_NAME, ETCD_CHECK_NAME, HealthSample, KUBELET_CHECK_NAME,
     MACHINE_API_CHECK_NAME, TrialHealthCheck, TrialProgress,
 };
-use crate::boot_entries::ReachablePeers;
-use crate::trial_rules::TrialEvidence;
+pub use self::outcome::TrialOutcome;
+use crate::boot_entries::{BootEntry, ReachablePeers};
+use crate::trial_rules::{TrialEvidence, TrialTimeouts};
+
+/// The agent's name in [`HealthSnapshot::units`].
+pub const AGENT_UNIT: &str = "machined.service";
+
+/// Returns the health check that the trial boot of `entry` must pass. `before` is the machine's
+/// health when the upgrade was requested.
+pub fn required_health_check(entry: &BootEntry, mut before: HealthSnapshot) -> TrialHealthCheck {
+    before.heard = entry.reachable_peers;
+    // Always require the agent, because the machine cannot be managed without it.
+    before.units.insert(AGENT_UNIT.to_owned());
+    let timeouts = match entry.target.version {
+        Some(_) => TrialTimeouts::OS_UPGRADE_TIMEOUTS,
+        None => TrialTimeouts::KERNEL_ARGUMENT_TIMEOUTS,
+    };
+    TrialHealthCheck::new(timeouts, before)
+}
 
 /// The units, servers and network peers that work on a machine at one point in time.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]

@@ -11,8 +11,8 @@ use std::time::{Duration, Instant};
 use anyhow::Context;
 use machine_plan::boot_entries::{self, BootEntry, BootEntryStatus};
 use machine_plan::release::OsVersion;
-use machine_plan::trial::{HealthSnapshot, TrialHealthCheck, TrialProgress};
-use machine_plan::trial_rules::{TrialResult, TrialTimeouts};
+pub use machine_plan::trial::TrialOutcome;
+use machine_plan::trial::{HealthSnapshot, TrialProgress, required_health_check};
 use serde::{Deserialize, Serialize};
 
 pub use self::health::sample_health;
@@ -36,19 +36,6 @@ const BOOT_COUNT_PATH_VARIABLE: &str = "LoaderBootCountPath-4a67b082-0a4c-41cf-b
 
 /// How often the health checks run.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
-
-/// The result of a finished trial boot.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
-pub struct TrialOutcome {
-    /// Whether the trial passed, so that the machine keeps the new version.
-    pub kept: bool,
-    /// The reason why the trial failed. Empty if it passed.
-    #[serde(default)]
-    pub why: String,
-    /// When the trial ended, in milliseconds since the Unix epoch.
-    pub at_ms: i64,
-}
 
 /// The stored record of the last trial boot. Newer agents may add fields, which older agents
 /// ignore.
@@ -211,21 +198,8 @@ impl TrialRecord {
             .to
             .filter(|_| self.outcome.is_none() && self.boot != boot::boot_id());
         let Some(to) = other else { return self };
-        let passed = to == running;
-        if !passed || !on_trial {
-            let why = match self.starts {
-                _ if passed => String::new(),
-                0 => "the new version failed to boot (its agent never started)".to_owned(),
-                starts => format!(
-                    "the new version booted {starts} times but never finished its health checks"
-                ),
-            };
-            self.outcome = Some(TrialOutcome {
-                kept: passed,
-                why,
-                at_ms: now_ms(),
-            });
-        }
+        self.outcome =
+            TrialOutcome::from_booted_version(to, running, on_trial, self.starts, now_ms());
         self
     }
 }
@@ -307,19 +281,10 @@ pub async fn run_trial() -> anyhow::Result<()> {
     hardware_watchdog::enable_for_trial_boot().await;
     let mut record = TrialRecord::for_boot_entry(TrialRecord::load(), &entry);
     record.save_progress(&entry);
-    let mut before = HealthSnapshot {
-        heard: entry.reachable_peers,
-        ..record.before.clone()
-    };
-    // Always require the agent, because the machine cannot be managed without it.
-    before.units.insert(health::AGENT_UNIT.to_owned());
     let ledger = Ledger::open(Path::new(paths::LEDGER_DIR), boot::ledger_clock_fn()).ok();
-    let timeouts = match entry.target.version {
-        Some(_) => TrialTimeouts::OS_UPGRADE_TIMEOUTS,
-        None => TrialTimeouts::KERNEL_ARGUMENT_TIMEOUTS,
-    };
-    let (started, mut check) = (Instant::now(), TrialHealthCheck::new(timeouts, before));
-    let (passed, why) = loop {
+    let mut check = required_health_check(&entry, record.before.clone());
+    let started = Instant::now();
+    let outcome = loop {
         tokio::time::sleep(CHECK_INTERVAL).await;
         let sample = sample_health(ledger.as_ref()).await;
         match check.evaluate_sample(&sample, started.elapsed()) {
@@ -332,21 +297,13 @@ pub async fn run_trial() -> anyhow::Result<()> {
                 record.waits = reason;
                 record.save_progress(&entry);
             }
-            TrialProgress::Done(TrialResult::Healthy) => break (true, String::new()),
-            TrialProgress::Done(TrialResult::Unhealthy(why)) => break (false, why),
-            TrialProgress::Done(TrialResult::Inconclusive(why)) => {
-                break (
-                    false,
-                    format!("{why}, although the cause may be unrelated to this upgrade"),
-                );
+            TrialProgress::Done(result) => {
+                break TrialOutcome::from_health_checks(result, now_ms());
             }
         }
     };
-    record.outcome = Some(TrialOutcome {
-        kept: passed,
-        why: why.clone(),
-        at_ms: now_ms(),
-    });
+    let (passed, why) = (outcome.kept, outcome.why.clone());
+    record.outcome = Some(outcome);
     if !passed {
         // Save the reason first, so that it is on record by the time the entry is rejected.
         record.save_progress(&entry);

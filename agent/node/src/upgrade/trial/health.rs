@@ -9,8 +9,8 @@ use machine_config::MachineConfig;
 use machine_plan::observed::Probe;
 use machine_plan::render::{API_SERVER_PORT, ETCD_CLIENT_PORT};
 use machine_plan::trial::{
-    API_SERVER_CHECK_NAME, ETCD_CHECK_NAME, HealthSample, HealthSnapshot, KUBELET_CHECK_NAME,
-    MACHINE_API_CHECK_NAME,
+    AGENT_UNIT, API_SERVER_CHECK_NAME, ETCD_CHECK_NAME, HealthSample, HealthSnapshot,
+    KUBELET_CHECK_NAME, MACHINE_API_CHECK_NAME,
 };
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpStream, ToSocketAddrs};
@@ -21,8 +21,6 @@ use crate::kube::KubeApi;
 use crate::ledger::{ConfigEntry, Ledger};
 use crate::network::reachability;
 use crate::{etcd, facts};
-
-pub(super) const AGENT_UNIT: &str = "machined.service";
 
 /// The units that must be active after an upgrade if they were active before.
 const CHECKED_UNITS: [&str; 4] = [
