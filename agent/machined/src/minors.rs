@@ -1,15 +1,13 @@
-//! Updates the stored Kubernetes and etcd minor versions around each reconcile pass.
-//!
-//! A machine in a cluster is pinned to the minor versions that it runs. If kube-apiserver does not
-//! become ready on a new minor version, it is rolled back to the previous one.
+//! Restores missing minor versions from etcd's data before a reconcile pass, and times a failing
+//! API server upgrade for the `versions` stage.
 
 use std::time::{Duration, Instant, SystemTime};
 
 use machine_node::etcd::data::EtcdDataDir;
-use machine_node::ledger::{ConfigEntry, Ledger, LedgerError};
+use machine_node::ledger::{Ledger, LedgerError};
 use machine_plan::minor_versions::{PinnedVersions, upgraded_api_server_health};
 use machine_plan::snapshot::SnapshotMinorVersions;
-use machine_plan::trial_rules::{TrialEvidence, TrialResult, TrialTimeouts};
+use machine_plan::trial_rules::TrialEvidence;
 
 use crate::status::{ReconcilePass, StatusBoard};
 
@@ -57,8 +55,8 @@ impl MinorVersionTracker {
         let adopt =
             |pins: PinnedVersions| pins.with_versions_from_etcd_data(versions, config, image);
         let adopted = adopt(ledger.pinned_versions());
-        // Versions that would run anyway are left for `update` to store, because `update` tolerates
-        // a full disk.
+        // Versions that would run anyway are left for the `versions` stage to store, because a
+        // full disk then does not pause reconciliation.
         let matters = adopted.kubernetes_of_data.is_some()
             || adopted
                 .resolve_versions(config.clone(), image)
@@ -71,69 +69,24 @@ impl MinorVersionTracker {
         Ok(())
     }
 
-    /// Updates the pinned minor versions from a reconcile pass. Returns whether they changed.
-    pub fn update_pinned_minor_versions(
-        &mut self,
-        ledger: &Ledger,
-        board: &StatusBoard,
-        entry: &ConfigEntry,
-        pass: &ReconcilePass,
-    ) -> bool {
-        let (config, observed) = (&entry.bundle.config, &pass.observed);
-        // Pin nothing during a trial boot, which may be rolled back, or if a minor version was
-        // upgraded after this pass began.
-        if observed.host.on_trial
-            || ledger
-                .resolve_config_versions(config.clone())
-                .running_component_versions()
-                != config.running_component_versions()
-        {
-            return false;
-        }
-        let in_cluster = if config.role().is_control_plane() {
-            observed.kube.api_server.seen().is_some()
-        } else {
-            observed.kube.node.seen().is_some()
-        };
-        let evidence = ledger
-            .pinned_versions()
-            .is_api_server_on_trial()
-            .then(|| upgraded_api_server_health(&pass.desired, observed, &pass.plan));
-        let fails = matches!(evidence, Some(TrialEvidence::Failing(_)));
+    /// Returns how long an API server with a new minor version has been failing.
+    pub fn api_server_failing_for(&self) -> Duration {
+        self.api_server_failing_since
+            .map_or(Duration::ZERO, |since| since.elapsed())
+    }
+
+    /// Starts the timer if the pass found an upgraded API server failing, and otherwise resets it.
+    pub fn finish_pass(&mut self, pass: &ReconcilePass) {
+        let observed = &pass.observed;
+        let pins = observed.version_pins.as_ref();
+        let is_failing = pins.is_some_and(|pins| pins.stored.is_api_server_on_trial())
+            && !observed.host.on_trial
+            && matches!(
+                upgraded_api_server_health(&pass.desired, observed, &pass.plan),
+                TrialEvidence::Failing(_)
+            );
         self.api_server_failing_since =
-            fails.then(|| self.api_server_failing_since.unwrap_or_else(Instant::now));
-        let failing = self
-            .api_server_failing_since
-            .map_or(Duration::ZERO, |since| since.elapsed());
-        let timeouts =
-            TrialTimeouts::api_server_upgrade_timeouts(config.control_plane_start_timeout());
-        let trial_result =
-            match evidence.and_then(|evidence| timeouts.result_if_decided(&evidence, failing)) {
-                Some(TrialResult::Healthy) => Some(None),
-                Some(TrialResult::Unhealthy(why)) => {
-                    let why = format!(
-                        "kube-apiserver {} was not ready within {} s: {why}",
-                        config.api_server_version(),
-                        failing.as_secs()
-                    );
-                    board.emit_event(
-                        "upgrade",
-                        "kube-apiserver",
-                        format!("rolling back to the previous Kubernetes minor version: {why}"),
-                    );
-                    Some(Some(why))
-                }
-                Some(TrialResult::Inconclusive(_)) | None => None,
-            };
-        let changed = ledger.update_pinned_versions(|pins| {
-            let pins =
-                pins.pin_running_versions(config, in_cluster, observed.etcd.data.seen().is_some());
-            trial_result
-                .into_iter()
-                .fold(pins, PinnedVersions::finish_api_server_trial)
-        });
-        // The ledger records a write failure itself, and the next reconcile pass reports it.
-        changed.unwrap_or(false)
+            is_failing.then(|| self.api_server_failing_since.unwrap_or_else(Instant::now));
     }
 }
 

@@ -20,7 +20,7 @@ use machine_plan::membership::EtcdMembershipRecord;
 use machine_plan::observed::ObservedState;
 use machine_plan::render::{BOOTSTRAP_TOKEN_LIFETIME, EarlierConfig};
 use machine_plan::stable_text::with_next_step;
-use machine_plan::stages::{Stage, plan_all_stages};
+use machine_plan::stages::{Stage, only_updates_ledger, plan_all_stages};
 use machine_plan::verdict::{ReconcilePlan, Verdict};
 
 use crate::fallback::{CrashingSettingsFallback, FallbackComponents};
@@ -47,7 +47,7 @@ pub struct Reconciler {
     pub watch: ConditionMonitor,
     /// Reverts extra settings that make a component crash.
     pub fallback: CrashingSettingsFallback,
-    /// Pins the machine's Kubernetes and etcd minor versions.
+    /// Restores missing minor versions, and times a failing API server upgrade.
     pub minors: MinorVersionTracker,
 }
 
@@ -162,7 +162,12 @@ impl Reconciler {
             desired,
             plan,
         };
-        let inputs_changed = self.check_health(entry, &pass, &stages).await;
+        self.report_conditions(entry, &pass, &stages).await;
+        self.minors.finish_pass(&pass);
+        let pins_changed = outcomes
+            .iter()
+            .any(|outcome| outcome.stage == Stage::Versions && outcome.changed);
+        let inputs_changed = self.fallback.finish_pass(&pass.observed, &pass.plan) || pins_changed;
         self.publish(entry, pass, &stages, history.passes);
         history.stages = stages;
 
@@ -189,32 +194,20 @@ impl Reconciler {
         Some(limits.into_iter().flatten().fold(pause, Duration::min))
     }
 
-    /// Updates the conditions, the fallback settings and the stored minor versions. Returns whether the desired state has changed as a result.
-    async fn check_health(
+    async fn report_conditions(
         &mut self,
         entry: &ConfigEntry,
         pass: &ReconcilePass,
         stages: &[StageStatus],
-    ) -> bool {
+    ) {
         let mut conditions = self.fallback.conditions_for_fallbacks(entry);
         conditions.extend(volumes::missing_volume_conditions(
             entry.bundle.config.data_volumes(),
         ));
         conditions.extend(backup::backup_conditions(&pass.observed.etcd.backups));
-        let loops = self
-            .watch
+        self.watch
             .update_conditions(&self.board, &self.ledger, entry, pass, stages, conditions)
             .await;
-        let fell_back = self.fallback.track_working_and_crashing_settings(
-            entry,
-            &loops,
-            &pass.observed,
-            stages,
-            Instant::now(),
-        );
-        self.minors
-            .update_pinned_minor_versions(&self.ledger, &self.board, entry, pass)
-            || fell_back
     }
 
     /// The time until an unconfirmed config in try mode is reverted.
@@ -232,7 +225,7 @@ impl Reconciler {
     }
 
     async fn observe_and_plan(
-        &self,
+        &mut self,
         entry: &ConfigEntry,
         secrets: &ClusterSecrets,
         cache: &mut Option<(DesiredInputs, Arc<DesiredState>)>,
@@ -240,7 +233,13 @@ impl Reconciler {
         let now = unix_seconds();
         let facts = self.node.collect_host_facts(entry);
         let desired = self.desired_state(entry, secrets, &facts, cache);
-        let observed = Box::pin(self.node.observe(entry, &desired, &facts)).await;
+        let mut observed = Box::pin(self.node.observe(entry, &desired, &facts)).await;
+        let loops = self.watch.find_crash_loops(&desired, &observed).await;
+        observed.extra_settings =
+            Some(self.fallback.observe_settings(entry, loops, Instant::now()));
+        if let Some(pins) = &mut observed.version_pins {
+            pins.api_server_failing_for = self.minors.api_server_failing_for();
+        }
         (plan_all_stages(&desired, &observed, now), observed, desired)
     }
 
@@ -355,13 +354,27 @@ impl Reconciler {
                 continue;
             }
             changed = true;
-            self.board
-                .emit_event("action", action.target_name(), action.to_string());
+            self.emit_action_event(stage, action);
         }
         StageOutcome {
             stage,
             changed,
             failure: None,
+        }
+    }
+
+    fn emit_action_event(&self, stage: Stage, action: &Action) {
+        if let Action::PinVersions {
+            rollback_reason: Some(reason),
+            ..
+        } = action
+        {
+            let message =
+                format!("rolling back to the previous Kubernetes minor version: {reason}");
+            self.board.emit_event("upgrade", "kube-apiserver", message);
+        } else if !only_updates_ledger(stage) {
+            self.board
+                .emit_event("action", action.target_name(), action.to_string());
         }
     }
 
@@ -408,7 +421,9 @@ impl Reconciler {
     ) {
         let status = MachineStatus {
             generation: entry.generation.number,
-            settled: pass.plan.is_settled(),
+            settled: stages
+                .iter()
+                .all(|stage| stage.verdict == StageVerdict::Settled),
             stages: stages.to_vec(),
             node_ready: pass
                 .observed
@@ -448,6 +463,9 @@ fn stage_statuses(plan: &ReconcilePlan, outcomes: &[StageOutcome]) -> Vec<StageS
         let (verdict, message) = match (verdict, failed) {
             (_, Some(error)) => (StageVerdict::Failed, error.to_string()),
             (Verdict::Settled, _) => (StageVerdict::Settled, String::new()),
+            (Verdict::Act { .. }, _) if only_updates_ledger(*stage) => {
+                (StageVerdict::Settled, String::new())
+            }
             (Verdict::Act { actions }, _) => {
                 let names: Vec<_> = actions.iter().map(ToString::to_string).collect();
                 (StageVerdict::Acting, names.join(", "))
@@ -488,6 +506,23 @@ fn unix_seconds() -> i64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn recording_working_settings_does_not_make_a_settled_machine_look_busy() {
+        let record = Action::RecordSettings {
+            history: Default::default(),
+        };
+        let stages = vec![
+            (
+                Stage::Host,
+                Verdict::from_actions(vec![Action::ReloadManager]),
+            ),
+            (Stage::Settings, Verdict::from_actions(vec![record])),
+        ];
+        let statuses = stage_statuses(&ReconcilePlan { stages }, &[]);
+        assert_eq!(statuses[0].verdict, StageVerdict::Acting);
+        assert_eq!(statuses[1].verdict, StageVerdict::Settled);
+    }
 
     #[tokio::test(start_paused = true)]
     async fn long_running_action_is_cut_off_at_the_deadline() {

@@ -55,6 +55,7 @@ pub struct ConditionMonitor {
     clock_adjustment: Option<ClockAdjustment>,
     started: Instant,
     crashes: CrashLoopDetector,
+    crash_loops: Vec<CrashingComponent>,
     log_excerpts: BTreeMap<String, (Instant, Vec<String>)>,
     last_exits: BTreeMap<String, String>,
     etcd_down_since: Option<Instant>,
@@ -71,6 +72,7 @@ impl ConditionMonitor {
             clock_adjustment,
             started: Instant::now(),
             crashes: CrashLoopDetector::default(),
+            crash_loops: Vec::new(),
             log_excerpts: BTreeMap::new(),
             last_exits: BTreeMap::new(),
             etcd_down_since: None,
@@ -80,7 +82,6 @@ impl ConditionMonitor {
     }
 
     /// Publishes the conditions found in a reconcile pass, together with `other_conditions`.
-    /// Returns the units and static pods that are in a crash loop.
     pub async fn update_conditions(
         &mut self,
         board: &StatusBoard,
@@ -89,12 +90,12 @@ impl ConditionMonitor {
         pass: &ReconcilePass,
         stages: &[StageStatus],
         other_conditions: Vec<Condition>,
-    ) -> Vec<CrashingComponent> {
+    ) {
         let ReconcilePass {
             desired, observed, ..
         } = pass;
         self.endpoint_unreachable = observed.kube.endpoint_silence.is_some();
-        let loops = self.find_crash_loops(desired, observed).await;
+        let etcd_downtime = self.etcd_downtime(desired, observed);
         let rejected = self.rejected_kernel_settings(entry, observed).await;
         let (unreadable, unwritable) = (ledger.unreadable_files(), ledger.recheck_write_failure());
         let inputs = ConditionInputs {
@@ -102,8 +103,8 @@ impl ConditionMonitor {
             stages,
             unreadable: &unreadable,
             unwritable: unwritable.as_ref(),
-            crash_loops: &loops,
-            etcd_downtime: self.etcd_downtime(desired, observed),
+            crash_loops: &self.crash_loops,
+            etcd_downtime,
             clock: &self.clock_evidence(ledger, entry),
             version_mismatch: ledger.version_mismatch(&entry.bundle.config),
             config: &entry.bundle.config,
@@ -115,7 +116,6 @@ impl ConditionMonitor {
         found.extend(other_conditions);
         found.extend(self.host_paths.in_memory_path_conditions());
         board.set_conditions(ConditionSource::Reconciler, found);
-        loops
     }
 
     /// Returns the longest that the reconciler may pause before the conditions must be checked
@@ -130,11 +130,13 @@ impl ConditionMonitor {
         etcd_deadline.into_iter().chain(recheck).min()
     }
 
-    async fn find_crash_loops(
+    /// Returns the units and static pods that are in a crash loop. The next call of
+    /// [`Self::update_conditions`] reports them.
+    pub async fn find_crash_loops(
         &mut self,
         desired: &DesiredState,
         observed: &ObservedState,
-    ) -> Vec<CrashingComponent> {
+    ) -> &[CrashingComponent] {
         let now = self.started.elapsed();
         let (mut loops, mut pods) = (Vec::new(), Vec::new());
         for (name, probe) in &observed.host.units {
@@ -199,7 +201,8 @@ impl ConditionMonitor {
                 log: crash_excerpt(&log),
             });
         }
-        loops
+        self.crash_loops = loops;
+        &self.crash_loops
     }
 
     // A unit's result counts only once the unit has run with the current config.

@@ -81,6 +81,8 @@ effects! {
     StopPods: Row::new("the controllers and the API server", [Rule(page::OPERATION); 6], page::GOING_DOWN),
     GoDown: Row::new("each kind of operation", [Rule(page::OPERATION); 6], page::GOING_DOWN),
     CallOff: Row::new("each kind of operation", [Rule(page::OPERATION); 6], page::GOING_DOWN),
+    RecordSettings: scenario_row("extra settings that crash containerd", &scenes::record_settings(), None),
+    PinVersions: scenario_row("the minor versions of a new control plane", &scenes::pin_versions(), None),
 }
 
 macro_rules! scripted {
@@ -114,6 +116,8 @@ scripted! {
     set_etcd_aside,
     finish_etcd_order,
     finish_bootstrap,
+    record_settings,
+    pin_versions,
 }
 
 fn try_scripted(scene: scenes::Scenario) {

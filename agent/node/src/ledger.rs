@@ -37,6 +37,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use machine_config::ConfigBundle;
+use machine_plan::extra_settings::ExtraSettingsHistory;
 use machine_plan::minor_versions::{OsImageVersions, PinnedVersions};
 
 use crate::boot::ClockReading;
@@ -45,7 +46,6 @@ use crate::durable;
 pub use active::PreviousGeneration;
 pub use bootstrap::{BootstrapOperation, BootstrapState};
 pub use entry::{ActivationMode, ConfigEntry, GenerationMetadata, GenerationState};
-pub use extras::{CrashingExtraSettings, ExtraSettingsHistory, WorkingExtraSettings};
 pub(crate) use image::read_pinned_versions;
 pub use network_trial::RespondingPeers;
 
@@ -172,6 +172,7 @@ struct Inner {
     /// Whether `minors.copy` differs from `minors`, because an earlier run stopped between the two
     /// writes.
     copy_is_behind: bool,
+    settings_history: Option<ExtraSettingsHistory>,
 }
 
 impl Ledger {
@@ -193,6 +194,7 @@ impl Ledger {
             newest,
             pins: pins.with_pending_kubelet_upgrade(&clock().boot_id),
             copy_is_behind,
+            settings_history: extras::read_settings_history(directory),
         });
         Ok(Self {
             directory: directory.to_owned(),

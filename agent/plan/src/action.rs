@@ -11,9 +11,11 @@ use serde::Serialize;
 use serde_json::Value;
 
 use crate::etcd_operation::RecoverySource;
+use crate::extra_settings::ExtraSettingsHistory;
 use crate::files::RenderedFile;
 use crate::maintenance_lock::{MaintenanceLock, ObservedLock};
 use crate::membership::{EtcdMembershipRecord, MemberId};
+use crate::minor_versions::PinnedVersions;
 use crate::observed::{ControlPlaneStopLevel, PodRoute};
 use crate::render::{LeafSpec, NodePatch, ObjectRemovedFromConfig, UserEditableObject};
 
@@ -321,6 +323,20 @@ pub enum Action {
         order: String,
         /// The reason for the cancellation.
         why: String,
+    },
+    /// Stores which extra settings each component has run with, and which made it crash.
+    RecordSettings {
+        /// Plans omit the history, because it quotes the components' logs.
+        #[serde(skip)]
+        history: ExtraSettingsHistory,
+    },
+    /// Stores the machine's Kubernetes and etcd minor versions.
+    PinVersions {
+        /// The observed versions. If an upgrade request has replaced them since, nothing is stored.
+        expected: Box<PinnedVersions>,
+        updated: Box<PinnedVersions>,
+        /// Set if the update rolls the API server back to its previous minor version.
+        rollback_reason: Option<String>,
     },
 }
 

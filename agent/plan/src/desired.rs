@@ -152,7 +152,7 @@ pub struct DesiredState {
     /// The machine config, kept for rendering files that depend on what the cluster assigns to this
     /// node.
     #[serde(skip)]
-    config: MachineConfig,
+    pub(crate) config: MachineConfig,
 }
 
 impl DesiredState {

@@ -23,6 +23,7 @@ pub mod disks;
 pub mod drain;
 pub mod etcd_health;
 pub mod etcd_operation;
+pub mod extra_settings;
 pub mod facts;
 pub mod files;
 pub mod machine_operation;

@@ -4,6 +4,7 @@ mod etcd;
 mod host;
 mod kube;
 mod operations;
+mod records;
 
 use serde::Serialize;
 
@@ -18,6 +19,9 @@ pub use kube::{
 };
 pub use operations::{
     ControlPlaneStopLevel, DrainProgress, EtcdRestoreProgress, ObservedOperations, PendingOperation,
+};
+pub use records::{
+    ComponentCrashLoop, ComponentUptime, ObservedExtraSettings, ObservedVersionPins, SettingsTrials,
 };
 
 /// The result of one probe. An unreachable peer is a value, not an error.
@@ -60,6 +64,12 @@ pub struct ObservedState {
     /// The operations that operators have requested, and their progress.
     #[serde(flatten)]
     pub orders: ObservedOperations,
+    /// The stored minor versions, or `None` if they changed after the desired state was rendered.
+    #[serde(skip)]
+    pub version_pins: Option<ObservedVersionPins>,
+    /// The reconciler adds this field, because detecting a crash loop takes several observations.
+    #[serde(skip)]
+    pub extra_settings: Option<ObservedExtraSettings>,
 }
 
 impl ObservedState {

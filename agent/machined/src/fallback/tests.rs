@@ -4,7 +4,9 @@ use std::sync::Arc;
 use machine_node::ledger::ConfigSubmission;
 use machine_node::testing::Scratch;
 use machine_node::testing::cluster::{cluster, enrolled};
-use machine_plan::observed::{ObservedNode, ObservedUnit};
+use machine_plan::observed::{ObservedNode, ObservedUnit, Probe};
+use machine_plan::stages::Stage;
+use machine_plan::verdict::Verdict;
 use sha2::Digest;
 
 use super::*;
@@ -46,7 +48,7 @@ fn max_pods(fallback: &CrashingSettingsFallback, entry: &ConfigEntry) -> Option<
 }
 
 /// Returns the observation of a kubelet with the given restart count whose node is Ready.
-fn healthy_kubelet(restarts: u32) -> (ObservedState, [StageStatus; 1]) {
+fn healthy_kubelet(restarts: u32) -> (ObservedState, [Stage; 1]) {
     let node = ObservedNode {
         ready: true,
         ..ObservedNode::default()
@@ -58,12 +60,33 @@ fn healthy_kubelet(restarts: u32) -> (ObservedState, [StageStatus; 1]) {
     let mut observed = ObservedState::default();
     observed.kube.node = Probe::Seen(node);
     observed.host.units = BTreeMap::from([("kubelet.service".to_owned(), Probe::Seen(unit))]);
-    let settled = StageStatus {
-        name: Stage::Kubelet.as_str(),
-        verdict: StageVerdict::Settled,
-        ..StageStatus::default()
-    };
-    (observed, [settled])
+    (observed, [Stage::Kubelet])
+}
+
+impl CrashingSettingsFallback {
+    /// Runs a reconcile pass in which the `settled` stages are settled. Returns whether the
+    /// effective config has changed.
+    fn run_pass(
+        &mut self,
+        entry: &ConfigEntry,
+        loops: &[CrashingComponent],
+        observed: &ObservedState,
+        settled: &[Stage],
+        now: Instant,
+    ) -> bool {
+        let stages = settled.iter().map(|stage| (*stage, Verdict::Settled));
+        let plan = ReconcilePlan {
+            stages: stages.collect(),
+        };
+        let settings = self.observe_settings(entry, loops, now);
+        let (history, _) = advance_settings_trials(&settings, observed, &plan);
+        self.ledger.store_extra_settings_history(&history);
+        let observed = ObservedState {
+            extra_settings: Some(settings),
+            ..observed.clone()
+        };
+        self.finish_pass(&observed, &plan)
+    }
 }
 
 fn run_until_stable(fallback: &mut CrashingSettingsFallback, entry: &ConfigEntry) {
@@ -71,7 +94,7 @@ fn run_until_stable(fallback: &mut CrashingSettingsFallback, entry: &ConfigEntry
     for seconds in [0, STABLE_UPTIME.as_secs()] {
         let (observed, stages) = healthy_kubelet(0);
         let now = started + Duration::from_secs(seconds);
-        assert!(!fallback.track_working_and_crashing_settings(entry, &[], &observed, &stages, now));
+        assert!(!fallback.run_pass(entry, &[], &observed, &stages, now));
     }
 }
 
@@ -85,13 +108,7 @@ fn crash_causes_fallback(fallback: &mut CrashingSettingsFallback, entry: &Config
         log: vec!["must not be negative".to_owned()],
     };
     let (observed, stages) = healthy_kubelet(3);
-    fallback.track_working_and_crashing_settings(
-        entry,
-        &[looping],
-        &observed,
-        &stages[..],
-        Instant::now(),
-    )
+    fallback.run_pass(entry, &[looping], &observed, &stages[..], Instant::now())
 }
 
 #[test]
@@ -119,7 +136,7 @@ fn kubelet_settings_are_not_blamed_while_containerd_is_down() {
         .host
         .units
         .insert(containerd, Probe::Seen(activating));
-    assert!(!fallback.track_working_and_crashing_settings(
+    assert!(!fallback.run_pass(
         &entry,
         &[looping("kubelet")],
         &observed,
@@ -127,13 +144,7 @@ fn kubelet_settings_are_not_blamed_while_containerd_is_down() {
         Instant::now()
     ));
     let both = [looping("kubelet"), looping("containerd")];
-    assert!(fallback.track_working_and_crashing_settings(
-        &entry,
-        &both,
-        &observed,
-        &stages,
-        Instant::now()
-    ));
+    assert!(fallback.run_pass(&entry, &both, &observed, &stages, Instant::now()));
     assert_eq!(
         fallback.components_in_fallback(2),
         [(ComponentKind::Containerd, None)]
@@ -145,7 +156,7 @@ fn kubelet_settings_are_not_blamed_while_containerd_is_down() {
 
 #[test]
 fn component_crashing_on_new_settings_falls_back_to_previous_settings() {
-    let (_scratch, ledger, mut fallback) = machine();
+    let (scratch, ledger, mut fallback) = machine();
     let first = accept(&ledger, 50);
     run_until_stable(&mut fallback, &first);
     assert_eq!(
@@ -172,6 +183,7 @@ fn component_crashing_on_new_settings_falls_back_to_previous_settings() {
     );
 
     // The fallback survives a reboot, so the kubelet does not have to crash again.
+    let ledger = machine_node::testing::cluster::ledger(scratch.path());
     let mut fallback = fallback_on_image(&ledger, IMAGE);
     assert_eq!(max_pods(&fallback, &second), Some(50));
     // Running with the old settings does not clear the record of the rejected settings.
@@ -304,9 +316,9 @@ fn api_server_settings_are_not_blamed_while_etcd_is_down() {
     }];
     let mut observed = ObservedState::default();
     let now = Instant::now();
-    assert!(!fallback.track_working_and_crashing_settings(&entry, &looping, &observed, &[], now));
+    assert!(!fallback.run_pass(&entry, &looping, &observed, &[], now));
     observed.etcd.health = Probe::Seen(());
-    assert!(fallback.track_working_and_crashing_settings(&entry, &looping, &observed, &[], now));
+    assert!(fallback.run_pass(&entry, &looping, &observed, &[], now));
 }
 
 #[test]
@@ -319,10 +331,22 @@ fn component_restart_resets_the_stability_timer() {
     for (seconds, restarts, left) in [(0, 0, 180), (100, 0, 80), (110, 1, 180), (200, 1, 90)] {
         let now = started + Duration::from_secs(seconds);
         let (observed, stages) = healthy_kubelet(restarts);
-        fallback.track_working_and_crashing_settings(&entry, &[], &observed, &stages, now);
+        fallback.run_pass(&entry, &[], &observed, &stages, now);
         assert_eq!(
             fallback.time_until_settings_trial_ends(now),
             Some(Duration::from_secs(left))
         );
     }
+}
+
+#[test]
+fn crashing_settings_are_reverted_even_if_the_ledger_cannot_be_written() {
+    let (scratch, ledger, mut fallback) = machine();
+    let entry = accept(&ledger, 50);
+    let directory = scratch.path().join("ledger");
+    std::fs::remove_dir_all(&directory).unwrap();
+    machine_node::durable::write_atomically(&directory, b"not a directory", 0o600).unwrap();
+    assert!(crash_causes_fallback(&mut fallback, &entry));
+    assert_eq!(max_pods(&fallback, &entry), None);
+    assert!(ledger.recheck_write_failure().is_some());
 }

@@ -5,8 +5,8 @@ use std::path::Path;
 use std::process::Command;
 use std::sync::Arc;
 
-use machine_config::Role;
 use machine_config::generate::{self, ClusterDescription, NodeDescription};
+use machine_config::{KubernetesVersion, Role};
 use machine_plan::action::Action;
 use machine_plan::desired::DesiredState;
 use machine_plan::observed::{ObservedState, PodRoute, Probe};
@@ -228,7 +228,9 @@ pub(super) type MockObservations = fn(&DesiredState, &mut ObservedState);
 
 impl Agent {
     pub(super) fn start(bench: &Bench) -> Self {
-        let ledger = cluster::ledger(Path::new(STATE));
+        let ledger = Arc::into_inner(cluster::ledger(Path::new(STATE))).unwrap();
+        let version: KubernetesVersion = kubernetes_version().parse().unwrap();
+        let ledger = Arc::new(ledger.with_image(Some(version.into())));
         Self {
             node: Node::new(
                 bench.systemd.clone(),

@@ -2,15 +2,22 @@
 //! from the disk contents; observations of other components are mocked.
 
 use std::path::Path;
+use std::time::Duration;
 
+use machine_config::ComponentKind;
 use machine_plan::desired::{DesiredState, objects_digest};
 use machine_plan::etcd_operation::{EtcdOperationKind, RecoverySource};
+use machine_plan::extra_settings::WorkingExtraSettings;
 use machine_plan::membership::{EtcdMember, EtcdMembershipRecord, MemberId};
-use machine_plan::observed::{ObservedPeerNode, ObservedState, Probe};
+use machine_plan::observed::{
+    ComponentCrashLoop, ObservedExtraSettings, ObservedPeerNode, ObservedState, Probe,
+    SettingsTrials,
+};
 use machine_plan::stages::Stage;
 
-use super::machine::{Agent, MockObservations, document, with_virtual_ip};
+use super::machine::{Agent, MockObservations, STATE, document, with_virtual_ip};
 use crate::durable::{self, steps};
+use crate::testing::cluster;
 
 /// The setup that makes the planner produce one action, and the properties of that action.
 pub(super) struct Scenario {
@@ -215,6 +222,35 @@ pub(super) const fn finish_bootstrap() -> Scenario {
         },
         survives_power_cut: true,
         ..scenario("FinishBootstrap", Stage::Cluster)
+    }
+}
+
+pub(super) const fn record_settings() -> Scenario {
+    Scenario {
+        mock_observations: |_, observed| {
+            let stored = cluster::ledger(Path::new(STATE)).extra_settings_history();
+            let crash_loop = ComponentCrashLoop {
+                log: vec!["invalid config".to_owned()],
+                has_other_settings: true,
+            };
+            observed.extra_settings = Some(ObservedExtraSettings {
+                history: stored.unwrap_or_default(),
+                active: WorkingExtraSettings::new(1, None),
+                crash_loops: [(ComponentKind::Containerd, crash_loop)].into(),
+                trials: SettingsTrials::default(),
+                now: Duration::ZERO,
+            });
+        },
+        survives_power_cut: true,
+        ..scenario("RecordSettings", Stage::Settings)
+    }
+}
+
+pub(super) const fn pin_versions() -> Scenario {
+    Scenario {
+        mock_observations: |_, observed| observed.kube.api_server = Probe::Seen(()),
+        survives_power_cut: true,
+        ..scenario("PinVersions", Stage::Versions)
     }
 }
 

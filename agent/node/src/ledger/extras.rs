@@ -2,55 +2,14 @@
 //! rejected. A component that crashes with new settings falls back to the previous ones, also after
 //! a power cut.
 
-use std::collections::BTreeMap;
 use std::path::Path;
 
-use machine_config::KubernetesVersion;
-use serde::{Deserialize, Serialize};
+use machine_plan::extra_settings::ExtraSettingsHistory;
 
 use super::LedgerError;
 
 const FILE: &str = "extras";
 const VERSION: u32 = 1;
-
-/// The stored history of which extra settings worked for each component and which did not.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ExtraSettingsHistory {
-    version: u32,
-    /// The last settings with which each component ran successfully, by component name.
-    pub ran: BTreeMap<String, WorkingExtraSettings>,
-    /// The settings with which each component crashed, by component name.
-    pub refused: BTreeMap<String, CrashingExtraSettings>,
-}
-
-/// Identifies the extra settings with which a component ran successfully.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct WorkingExtraSettings {
-    /// The config generation that contained the settings.
-    pub generation: u64,
-    /// The image's Kubernetes version at the time. Another version may reject the same settings.
-    pub kubernetes: Option<String>,
-}
-
-impl WorkingExtraSettings {
-    /// Creates a record for `generation` and the running image's Kubernetes version.
-    pub fn new(generation: u64, image: Option<KubernetesVersion>) -> Self {
-        Self {
-            generation,
-            kubernetes: image.map(|version| version.to_string()),
-        }
-    }
-}
-
-/// Identifies the extra settings with which a component crashed.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct CrashingExtraSettings {
-    /// The config generation that contained the settings. The settings of a later generation are
-    /// tried again.
-    pub generation: u64,
-    /// The component's last log lines before it exited.
-    pub log: Vec<String>,
-}
 
 // Reads the history of extra settings. Returns `None` if the file was never written, and an empty
 // history if the file is damaged or from a newer release.

@@ -6,6 +6,7 @@ use std::sync::{Arc, PoisonError};
 
 use machine_config::MachineConfig;
 use machine_plan::minor_versions::{OsImageVersions, PinnedVersions, VersionMismatch};
+use machine_plan::observed::ObservedVersionPins;
 use serde::{Deserialize, Serialize};
 
 use super::{Inner, Ledger, LedgerError};
@@ -75,6 +76,40 @@ impl Ledger {
     /// Returns the Kubernetes and etcd minor versions to which the machine is pinned.
     pub fn pinned_versions(&self) -> PinnedVersions {
         self.lock().pins.clone()
+    }
+
+    /// Returns the stored minor versions, or `None` if a version was upgraded after `config` was
+    /// read from the ledger.
+    pub(crate) fn observe_version_pins(
+        &self,
+        config: &MachineConfig,
+    ) -> Option<ObservedVersionPins> {
+        let inner = self.lock();
+        let is_current = self.image.as_ref().is_none_or(|image| {
+            let resolved = inner.pins.resolve_versions(config.clone(), image);
+            resolved.running_component_versions() == config.running_component_versions()
+        });
+        is_current.then(|| ObservedVersionPins {
+            stored: inner.pins.clone(),
+            copy_is_outdated: inner.copy_is_behind,
+            ..ObservedVersionPins::default()
+        })
+    }
+
+    /// Stores `updated`, unless the stored minor versions differ from `expected`.
+    pub(crate) fn compare_and_swap_pins(
+        &self,
+        expected: &PinnedVersions,
+        updated: &PinnedVersions,
+    ) -> Result<(), LedgerError> {
+        let swap = |pins| {
+            if pins == *expected {
+                updated.clone()
+            } else {
+                pins
+            }
+        };
+        self.update_pinned_versions(swap).map(drop)
     }
 
     /// Returns `config` with the Kubernetes and etcd versions that this machine would actually run.
@@ -156,12 +191,20 @@ mod tests {
             .store_config(ConfigSubmission::new(text, bundle, "ann".to_owned()))
             .unwrap();
         assert_eq!(runs(&ledger), [6, 37, 36, 36]);
+        let outdated_config = ledger.active_config().unwrap().bundle.config.clone();
+        let outdated = ledger
+            .observe_version_pins(&outdated_config)
+            .unwrap()
+            .stored;
 
         assert!(
             ledger
                 .update_pinned_versions(|pins| pins.finish_api_server_trial(Some("why".to_owned())))
                 .unwrap()
         );
+        // A reconcile pass that started before the change must not undo the change.
+        assert_eq!(ledger.observe_version_pins(&outdated_config), None);
+        ledger.compare_and_swap_pins(&outdated, &outdated).unwrap();
         assert_eq!(runs(&ledger), [6, 36, 36, 36]);
         assert!(
             !ledger

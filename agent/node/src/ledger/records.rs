@@ -84,14 +84,19 @@ impl Ledger {
     /// Returns which extra settings have worked for each component and which have not, or `None` if
     /// this was never stored.
     pub fn extra_settings_history(&self) -> Option<ExtraSettingsHistory> {
-        extras::read_settings_history(&self.directory)
+        self.lock().settings_history.clone()
     }
 
-    /// Stores the history of extra settings durably.
-    pub fn store_extra_settings_history(
-        &self,
-        extras: &ExtraSettingsHistory,
-    ) -> Result<(), LedgerError> {
-        self.track_write_failure(extras::write_settings_history(&self.directory, extras))
+    /// Stores the history of extra settings. If the write fails, the history still applies until the
+    /// agent exits, so that a full disk cannot keep a component on settings that crash it.
+    /// [`Ledger::recheck_write_failure`] reports the failure.
+    pub fn store_extra_settings_history(&self, history: &ExtraSettingsHistory) {
+        self.lock().settings_history = Some(history.clone());
+        let written = extras::write_settings_history(&self.directory, history);
+        if let Err(error) = self.track_write_failure(written) {
+            tracing::warn!(
+                "cannot store the record of which extra settings each component has run with successfully: {error}"
+            );
+        }
     }
 }

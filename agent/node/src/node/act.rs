@@ -201,6 +201,13 @@ impl Node {
                 Ok(self.ledger.store_etcd_membership(membership)?)
             }
             Action::FinishBootstrap => Ok(self.ledger.finish_bootstrap()?),
+            Action::RecordSettings { history } => {
+                self.ledger.store_extra_settings_history(history);
+                Ok(())
+            }
+            Action::PinVersions {
+                expected, updated, ..
+            } => Ok(self.ledger.compare_and_swap_pins(expected, updated)?),
         }
     }
 }

@@ -68,6 +68,8 @@ impl Node {
             etcd,
             kube,
             orders: operations,
+            version_pins: self.ledger.observe_version_pins(&entry.bundle.config),
+            extra_settings: None,
         }
     }
 

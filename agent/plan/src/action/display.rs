@@ -63,6 +63,8 @@ impl Action {
             | Self::GoDown { order }
             | Self::CallOff { order, .. } => order.clone(),
             Self::FinishBootstrap => "bootstrap order".to_owned(),
+            Self::RecordSettings { .. } => "extra settings".to_owned(),
+            Self::PinVersions { .. } => "minor versions".to_owned(),
         }
     }
 }
@@ -194,6 +196,10 @@ impl fmt::Display for Action {
             Self::StopPods { .. } => write!(f, "stop controller manager and scheduler ({object})"),
             Self::GoDown { .. } => write!(f, "reboot or power off the machine ({object})"),
             Self::CallOff { why, .. } => write!(f, "cancel {object}: {why}"),
+            Self::RecordSettings { .. } => {
+                write!(f, "record which {object} work for each component")
+            }
+            Self::PinVersions { .. } => write!(f, "store the Kubernetes and etcd {object}"),
         }
     }
 }

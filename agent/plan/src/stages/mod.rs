@@ -27,15 +27,18 @@ mod operation;
 mod pods;
 mod routes;
 mod serving;
+mod settings;
 mod stage;
 #[cfg(test)]
 mod tests;
 mod units;
+mod versions;
 
 use crate::desired::DesiredState;
 use crate::observed::ObservedState;
 use crate::verdict::{ReconcilePlan, Verdict};
 use context::StageContext;
+pub use settings::advance_settings_trials;
 pub use stage::Stage;
 
 type StagePlanner = fn(&StageContext<'_>) -> Verdict;
@@ -144,6 +147,15 @@ const STAGE_TABLE: [(Stage, &[Stage], StagePlanner); 21] = [
     (Stage::Order, &[], operation::plan_drain_and_shutdown),
 ];
 
+type RecordingStagePlanner = fn(&StageContext<'_>, &ReconcilePlan) -> Verdict;
+
+// These stages store in the ledger whether the other stages' work has succeeded. They read the other
+// verdicts instead of depending on those stages, because they must also record a failure.
+const RECORDING_STAGES: [(Stage, RecordingStagePlanner); 2] = [
+    (Stage::Settings, settings::plan_settings_record),
+    (Stage::Versions, versions::plan_version_pins),
+];
+
 /// Plans one reconcile pass and returns a verdict for each stage. The function is pure and total:
 /// the same inputs always give the same plan.
 pub fn plan_all_stages(
@@ -169,7 +181,10 @@ pub fn plan_all_stages(
         };
         stages.push((stage, verdict));
     }
-    ReconcilePlan { stages }
+    let mut plan = ReconcilePlan { stages };
+    let recording = RECORDING_STAGES.map(|(stage, planner)| (stage, planner(&ctx, &plan)));
+    plan.stages.extend(recording);
+    plan
 }
 
 /// Returns the verdict of a single stage, ignoring the stage's dependencies.
@@ -179,6 +194,11 @@ pub fn plan_single_stage(
     observed: &ObservedState,
     now: i64,
 ) -> Option<Verdict> {
+    if only_updates_ledger(stage) {
+        return plan_all_stages(desired, observed, now)
+            .verdict(stage)
+            .cloned();
+    }
     let ctx = StageContext {
         desired,
         observed,
@@ -195,4 +215,12 @@ pub fn dependencies_of(stage: Stage) -> &'static [Stage] {
         .iter()
         .find(|(s, _, _)| *s == stage)
         .map_or(&[], |(_, needs, _)| needs)
+}
+
+/// Whether the stage's only effect is to update a record in the ledger. Such a stage is settled as
+/// soon as its action succeeds, and the action is not reported as an event.
+pub fn only_updates_ledger(stage: Stage) -> bool {
+    RECORDING_STAGES
+        .iter()
+        .any(|(recording, _)| *recording == stage)
 }

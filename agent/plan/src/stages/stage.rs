@@ -50,6 +50,10 @@ pub enum Stage {
     Space,
     /// Carries out a pending reboot, shutdown, upgrade or reset.
     Order,
+    /// Records which extra settings work, and reverts those that make a component crash.
+    Settings,
+    /// Pins the Kubernetes and etcd minor versions, and rolls back a failed API server upgrade.
+    Versions,
 }
 
 impl Stage {
@@ -77,6 +81,8 @@ impl Stage {
             Self::Backup => "backup",
             Self::Space => "space",
             Self::Order => "order",
+            Self::Settings => "settings",
+            Self::Versions => "versions",
         }
     }
 }

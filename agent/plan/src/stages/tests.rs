@@ -208,6 +208,8 @@ pub(super) fn execute(desired: &DesiredState, observed: &mut ObservedState, acti
         | Action::ReleaseLock { .. }
         | Action::DisarmAlarm { .. }
         | Action::DefragmentEtcd { .. }
+        | Action::RecordSettings { .. }
+        | Action::PinVersions { .. }
         | Action::ApproveServing { .. }
         | Action::TellServing { .. }
         | Action::BackUpEtcd { .. }

@@ -1,10 +1,13 @@
-//! Tests the Kubernetes version skew checks, and the health evidence for an API server with a new
-//! minor version.
+//! Tests the Kubernetes version skew checks, the pinning of minor versions, and the trial of an API
+//! server with a new minor version.
+
+use std::time::Duration;
 
 use machine_config::KubernetesVersion;
 
 use super::*;
 use crate::minor_versions::{PinnedVersions, upgraded_api_server_health};
+use crate::observed::ObservedVersionPins;
 use crate::trial_rules::TrialEvidence;
 
 fn desired_state(role: &str, version: &str) -> DesiredState {
@@ -109,4 +112,72 @@ fn new_api_server_counts_as_failed_only_if_manifest_is_written_and_etcd_is_up() 
         evidence(true, false, None),
         TrialEvidence::NoResponse(_)
     ));
+}
+
+/// Returns the versions that the `versions` stage stores once the API server's manifest is written.
+fn planned_pins(desired: &DesiredState, observed: &ObservedState) -> Option<PinnedVersions> {
+    let ctx = StageContext {
+        desired,
+        observed,
+        now: NOW,
+    };
+    let stages = vec![(Stage::ControlPlane, Verdict::Settled)];
+    match versions::plan_version_pins(&ctx, &ReconcilePlan { stages }) {
+        Verdict::Settled => None,
+        Verdict::Act { actions } => match actions.as_slice() {
+            [Action::PinVersions { updated, .. }] => Some((**updated).clone()),
+            other => panic!("{other:?}"),
+        },
+        other => panic!("{other:?}"),
+    }
+}
+
+#[test]
+fn versions_are_pinned_once_after_joining_and_never_during_a_trial_boot() {
+    let desired = desired_state("worker", "v1.36.0");
+    let mut observed = fresh(&desired);
+    observed.version_pins = Some(ObservedVersionPins::default());
+    assert_eq!(planned_pins(&desired, &observed), None);
+
+    observed.kube.node = Probe::Seen(ObservedNode::default());
+    observed.host.on_trial = true;
+    assert_eq!(planned_pins(&desired, &observed), None);
+
+    observed.host.on_trial = false;
+    let pinned = planned_pins(&desired, &observed).unwrap();
+    assert!(pinned.is_kubernetes_pinned());
+    observed.version_pins.as_mut().unwrap().stored = pinned;
+    assert_eq!(planned_pins(&desired, &observed), None);
+}
+
+#[test]
+fn upgraded_api_server_is_kept_when_ready_and_rolled_back_only_after_its_timeout() {
+    let desired = desired_state("controlplane", "v1.36.0");
+    let timeout = desired.config.control_plane_start_timeout() + Duration::from_secs(90);
+    let pinned_minor = |ready: bool, etcd_responds: bool, failing_for| {
+        let mut observed = fresh(&desired);
+        if ready {
+            observed.kube.api_server = Probe::Seen(());
+            observed.kube.api_server_minor = Some(36);
+        }
+        if etcd_responds {
+            observed.etcd.members = Probe::Seen(Vec::new());
+        }
+        observed.version_pins = Some(ObservedVersionPins {
+            stored: serde_json::from_str(r#"{"apiServer":36,"apiServerBefore":35}"#).unwrap(),
+            copy_is_outdated: false,
+            api_server_failing_for: failing_for,
+        });
+        let pins = planned_pins(&desired, &observed)?;
+        assert!(!pins.is_api_server_on_trial());
+        assert_eq!(pins.went_back.is_none(), ready);
+        serde_json::to_value(pins).unwrap()["apiServer"].as_u64()
+    };
+    assert_eq!(pinned_minor(true, true, timeout), Some(36));
+    assert_eq!(
+        pinned_minor(false, true, timeout - Duration::from_secs(1)),
+        None
+    );
+    assert_eq!(pinned_minor(false, true, timeout), Some(35));
+    assert_eq!(pinned_minor(false, false, timeout), None);
 }
