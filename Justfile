@@ -6,6 +6,10 @@ cache := env("XDG_CACHE_HOME", env("HOME") / ".cache") / "machined"
 profile := "image"
 bin := justfile_directory() / "target" / profile
 
+# Test recipes build the whole workspace and select their tests with filters. Selecting packages would change the features of
+# the dependencies, so Cargo would compile them again.
+without_e2e := "--workspace --filterset 'not (package(qemu-tests) and kind(test))'"
+
 # Programs that `.ci/tool` installs come last, so the host's own take precedence.
 export PATH := env("PATH") + ":" + cache / "tools/bin"
 
@@ -63,16 +67,14 @@ rooms:
 # Runs the tests that need no other programs.
 [group('parts of check')]
 unit: nextest
-    cargo nextest run --workspace --exclude qemu-tests
-    cargo nextest run -p qemu-tests --lib --bins
+    cargo nextest run {{ without_e2e }}
     # Doc tests run only if there are any, because cargo needs a minute to find none.
-    ! grep -rqE --include='*.rs' '^ *//[/!] ```' agent machined-proto || cargo test --workspace --exclude qemu-tests --doc --quiet
+    ! grep -rqE --include='*.rs' '^ *//[/!] ```' agent machined-proto || cargo test --workspace --doc --quiet
 
 # Tests the agent's adapters against real programs: systemd, etcd, kube-apiserver and kubectl.
 [group('parts of check')]
 adapters: nextest prometheus
-    # The same packages as in `unit`: another selection would compile everything again.
-    image/programs.sh cargo nextest run --workspace --exclude qemu-tests --profile adapters
+    image/programs.sh cargo nextest run {{ without_e2e }} --profile adapters
 
 # Tests real agents and control planes in network namespaces. Needs root.
 [group('parts of check')]
@@ -145,7 +147,7 @@ docs: setup
 # Rewrites the generated files: protobuf code, golden files and reference pages.
 [group('build')]
 regenerate: nextest
-    UPDATE=1 cargo nextest run --workspace --exclude qemu-tests
+    UPDATE=1 cargo nextest run {{ without_e2e }}
 
 # Builds and signs all files of a release, in target/dist.
 [group('release')]
@@ -307,7 +309,7 @@ run-suite suite $FILTER="" options="" $MACHINED_IMAGE=(cache / "current-image") 
     @if [ -e "qemu-tests/tests/$FILTER.rs" ]; then select=(--test "$FILTER"); else select=(${FILTER:+"$FILTER"}); fi; \
         export MACHINED={{ quote(bin) }}/machined MACHINECTL={{ quote(bin) }}/machinectl; \
         export STORY_LOGS="{{ cache }}/stories" MACHINED_SNAPSHOTS="${MACHINED_SNAPSHOTS-{{ cache }}/snapshots}"; \
-        image/programs.sh cargo nextest run -p qemu-tests --profile {{ suite }} {{ options }} "${select[@]}"
+        image/programs.sh cargo nextest run --workspace --filterset 'package(qemu-tests)' --profile {{ suite }} {{ options }} "${select[@]}"
 
 # Runs a profile on an image with Kubernetes 1.35 and etcd 3.6, and a release that has the newest versions too.
 [private]
@@ -323,8 +325,7 @@ stories-minor: image qemu (run-suite "stories-minor")
 # Compiles the tests without running them, so that a run's summary shows compiling and testing separately.
 [private]
 test-binaries: nextest
-    cargo nextest run --no-run --workspace --exclude qemu-tests
-    cargo nextest run --no-run -p qemu-tests
+    cargo nextest run --no-run --workspace
 
 [private]
 test-images: media qemu (test-releases "0.0.1" "no-usr other-patch")
