@@ -64,6 +64,7 @@ const FIELD_HINTS: &[(&str, &str, &str)] = &[
     ("clusterName", "=cluster", "use cluster.name"),
     ("controlPlane", "=cluster", "use cluster.controlPlaneEndpoint"),
     ("allowSchedulingOnMasters", "cluster", "use cluster.allowSchedulingOnControlPlanes"),
+    ("network", "=cluster", "use cluster.networking for the subnets; to install your own CNI, set cluster.networkAddon.type: none"),
     ("cni", "cluster", "use cluster.networkAddon; set type: none to install your own CNI"),
     ("coreDNS", "cluster", "use cluster.dns to turn CoreDNS on or off"),
     ("inlineManifests", "cluster", "put the manifests' text in cluster.extraManifests"),
@@ -77,6 +78,7 @@ const FIELD_HINTS: &[(&str, &str, &str)] = &[
     ("accessKey", "cluster.etcd.backup", "accessKey and secretKey belong in backupStore in the ClusterSecrets"),
     ("secretKey", "cluster.etcd.backup", "accessKey and secretKey belong in backupStore in the ClusterSecrets"),
     ("advertisedSubnets", "cluster.etcd", "etcd uses the node IP; select it with machine.nodeAddress.subnets"),
+    ("disabled", "cluster.proxy", "to turn kube-proxy off, set cluster.proxy.enabled: false"),
     ("disabled", "cluster", "use enabled: false instead of a disabled field to turn the cluster component off"),
 ];
 

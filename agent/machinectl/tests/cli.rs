@@ -324,6 +324,23 @@ fn gen_config_accepts_empty_or_comment_only_patch_files() {
 }
 
 #[test]
+fn gen_config_rejects_a_talos_patch_and_names_the_equivalent_settings() {
+    let home = home();
+    let patch = "cluster:\n  network:\n    cni:\n      name: none\n  proxy:\n    disabled: true\n";
+    std::fs::write(home.path().join("talos.yaml"), patch).unwrap();
+    let line = "gen config --name a --endpoint 192.0.2.11 --control-planes cp1=192.0.2.11 -o out --no-context --patch talos.yaml";
+    let (code, _, err) = run(&home, &line.split(' ').collect::<Vec<_>>());
+    assert_ne!(code, 0, "{err}");
+    for expected in [
+        "talos.yaml:",
+        "cluster.networkAddon.type: none",
+        "cluster.proxy.enabled: false",
+    ] {
+        assert!(err.contains(expected), "{err}");
+    }
+}
+
+#[test]
 fn refused_connection_exits_with_4_and_an_out_of_range_port_exits_with_2() {
     let home = home();
     generate_demo_cluster(&home);
